@@ -41,6 +41,7 @@ refuse!(
     ReplyLseek,
     ReplyOpen,
     ReplyStatfs,
+    ReplyStatx,
     ReplyWrite,
     ReplyXattr
 );

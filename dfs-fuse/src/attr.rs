@@ -1,8 +1,4 @@
 //! Attributes in the words of the kernel, and back.
-//!
-//! The times need care: fuser 0.18 hands over a moment before 1970 with the sign of its fraction
-//! turned (`epoch - (seconds, nanos)` for what the kernel gave as seconds below zero and nanos
-//! after them). [`moment`] undoes exactly that.
 
 use dfs_proto::{
     attr::{Attr, FileKind, MODE_MASK, SetAttr, SetTime},
@@ -14,6 +10,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// What st_blksize says: reads and writes of this size are cheap. One piece, so that the buffers
 /// of stdio and of copying tools fill pieces.
 pub(crate) const IO_BYTES: u32 = 64 << 10;
+
+const NANOS_PER_SECOND: u32 = 1_000_000_000;
 
 /// The unit of st_blocks.
 const STAT_BLOCK_BYTES: u64 = 512;
@@ -81,12 +79,12 @@ pub(crate) fn permissions(mode: u32) -> u16 {
 
 /// What a FUSE setattr asks for, with the clearing of set-user-id bits that the kernel leaves to us
 /// under HANDLE_KILLPRIV_V2: always when the owner or group is set (also to what it is: a setattr
-/// that names nothing is chown(-1, -1)), and when the size is set by another user than root.
+/// that names nothing is chown(-1, -1)), and when the kernel sets `kill_suid_gid`.
 pub(crate) fn to_set(
     asked: (Option<u32>, Option<u32>, Option<u32>, Option<u64>),
     atime: Option<TimeOrNow>,
     mtime: Option<TimeOrNow>,
-    caller_is_root: bool,
+    kill_suid_gid: bool,
 ) -> SetAttr {
     let (mode, uid, gid, size) = asked;
     let owned = uid.is_some() || gid.is_some();
@@ -98,7 +96,7 @@ pub(crate) fn to_set(
         size,
         atime: atime.map(set_time),
         mtime: mtime.map(set_time),
-        kill_privileges: owned || nothing || (size.is_some() && !caller_is_root),
+        kill_privileges: owned || nothing || kill_suid_gid,
     }
 }
 
@@ -109,7 +107,7 @@ fn set_time(time: TimeOrNow) -> SetTime {
     }
 }
 
-/// The moment that the kernel meant by what fuser made of it.
+/// The inverse of [`system_time`].
 fn moment(time: SystemTime) -> Timestamp {
     match time.duration_since(UNIX_EPOCH) {
         Ok(after) => Timestamp {
@@ -118,9 +116,12 @@ fn moment(time: SystemTime) -> Timestamp {
         },
         Err(before) => {
             let before = before.duration();
+            // Nanoseconds count forward, also from a negative second.
+            let nanos = (NANOS_PER_SECOND - before.subsec_nanos()) % NANOS_PER_SECOND;
+            let seconds = before.as_secs() + u64::from(nanos != 0);
             Timestamp {
-                seconds: i64::try_from(before.as_secs()).map_or(i64::MIN, |s| -s),
-                nanos: before.subsec_nanos(),
+                seconds: 0i64.saturating_sub_unsigned(seconds),
+                nanos,
             }
         }
     }
@@ -141,19 +142,10 @@ fn system_time(time: Timestamp) -> SystemTime {
 mod tests {
     use super::*;
 
-    /// What fuser 0.18 makes of the seconds and nanoseconds of a setattr request.
-    fn as_fuser_hands_over(seconds: i64, nanos: u32) -> SystemTime {
-        if seconds >= 0 {
-            UNIX_EPOCH + Duration::new(seconds.unsigned_abs(), nanos)
-        } else {
-            UNIX_EPOCH - Duration::new(seconds.unsigned_abs(), nanos)
-        }
-    }
-
     #[test]
     fn times_on_both_sides_of_1970_come_through() {
         for (seconds, nanos) in [(0, 0), (0, 5), (1 << 33, 999_999_999), (-1, 1), (-7, 0)] {
-            let kept = moment(as_fuser_hands_over(seconds, nanos));
+            let kept = moment(system_time(Timestamp { seconds, nanos }));
             assert_eq!(kept, Timestamp { seconds, nanos });
             let told = system_time(kept);
             let nanos_since = match told.duration_since(UNIX_EPOCH) {
@@ -166,17 +158,17 @@ mod tests {
 
     #[test]
     fn privileges_are_killed_as_the_kernel_would() {
-        let kills = |mode, uid, size, root| {
-            to_set((mode, uid, None, size), None, None, root).kill_privileges
+        let kills = |mode, uid, size, flag| {
+            to_set((mode, uid, None, size), None, None, flag).kill_privileges
         };
         assert!(!kills(Some(0o644), None, None, false));
         assert!(
-            kills(None, Some(0), None, true),
+            kills(None, Some(0), None, false),
             "chown clears for root too"
         );
-        assert!(kills(None, None, None, true), "chown(-1, -1)");
-        assert!(kills(None, None, Some(0), false));
-        assert!(!kills(None, None, Some(0), true));
+        assert!(kills(None, None, None, false), "chown(-1, -1)");
+        assert!(kills(None, None, Some(0), true));
+        assert!(!kills(None, None, Some(0), false));
         let touch = to_set(
             (None, None, None, None),
             Some(TimeOrNow::Now),

@@ -3,14 +3,37 @@
 //! Each is told while nothing can be recalled ([`Dfs::vouch`]), and noted: the kernel takes it in a
 //! moment later, and what is recalled in that moment has to be forgotten twice (see `forget`).
 
-use crate::{attr, forget::Invalidator};
+use crate::{answer::Refuse, attr, forget::Invalidator};
 use dfs_client::{Dfs, Kept};
 use dfs_proto::{attr::Attr, id::InodeId, name::Name};
-use fuser::{FileHandle, FopenFlags, Generation, ReplyAttr, ReplyCreate, ReplyEmpty, ReplyEntry};
+use fuser::{
+    FileHandle, FopenFlags, Generation, ReplyAttr, ReplyCreate, ReplyEmpty, ReplyEntry, ReplyStatx,
+    StatxAttr,
+};
 use std::time::Duration;
 
 /// Inode ids are never given out twice, so that a generation never changes.
 pub(crate) const GENERATION: Generation = Generation(0);
+
+/// A reply that carries the attributes of one inode.
+pub(crate) trait AttrReply: Refuse {
+    /// Sends attributes that the kernel may cache for `ttl`.
+    fn send(self, attr: &Attr, ttl: Duration);
+}
+
+impl AttrReply for ReplyAttr {
+    fn send(self, attr: &Attr, ttl: Duration) {
+        self.attr(&ttl, &attr::to_kernel(attr));
+    }
+}
+
+impl AttrReply for ReplyStatx {
+    fn send(self, attr: &Attr, ttl: Duration) {
+        let mut statx = StatxAttr::from(attr::to_kernel(attr));
+        statx.btime = Some(statx.attr.crtime);
+        self.statx(&ttl, &statx);
+    }
+}
 
 /// Tells the kernel. Clones share everything.
 #[derive(Debug, Clone)]
@@ -109,10 +132,10 @@ impl Teller {
     }
 
     /// Attributes that were asked for.
-    pub(crate) fn looked_up(&self, reply: ReplyAttr, answered: Attr) {
+    pub(crate) fn looked_up(&self, reply: impl AttrReply, answered: Attr) {
         let vouch = self.dfs.vouch();
         let (told, left) = vouch.attr_or(answered);
-        reply.attr(&left, &attr::to_kernel(&told));
+        reply.send(&told, left);
     }
 
     /// Attributes after a change.
@@ -120,15 +143,15 @@ impl Teller {
         let vouch = self.dfs.vouch();
         self.invalidator.tells([answered.inode]);
         let (told, left) = vouch.attr_or(answered);
-        reply.attr(&left, &attr::to_kernel(&told));
+        reply.send(&told, left);
     }
 
     /// Attributes, if they are at hand; the reply is given back if they are not.
-    pub(crate) fn attributes_at_hand(&self, reply: ReplyAttr, inode: InodeId) -> Option<ReplyAttr> {
+    pub(crate) fn attributes_at_hand<R: AttrReply>(&self, reply: R, inode: InodeId) -> Option<R> {
         let vouch = self.dfs.vouch();
         match vouch.attr(inode) {
             Some((told, left)) => {
-                reply.attr(&left, &attr::to_kernel(&told));
+                reply.send(&told, left);
                 None
             }
             None => Some(reply),

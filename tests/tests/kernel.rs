@@ -84,7 +84,7 @@ impl Filesystem for OneFile {
         reply.attr(&TTL, &self.attr(inode));
     }
 
-    fn open(&self, _: &Request, _: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, _: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let to_run = flags.0 & 0x20 != 0;
         self.world().asked.push(Asked::Open { to_run });
         reply.opened(FileHandle(0), FopenFlags::FOPEN_KEEP_CACHE);

@@ -1,7 +1,7 @@
 //! What who asks may do, where the kernel does not know or has not looked well enough.
 //!
 //! Who sets an access-control list may leave set-group-id where it is as a member of the group, or with the right
-//! for it. Requests carry one group only (and fuser 0.18 does not read the flag with which newer kernels tell), so
+//! for it. Requests carry one group only (and fuser does not pass on `FUSE_SETXATTR_ACL_KILL_SGID`), so
 //! the caller is looked at.
 //!
 //! Attributes are for the owner to change. The kernel compares with the owner that it knew last, who may have lost
@@ -36,8 +36,8 @@ impl Owners {
 /// Who asks.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Asker {
-    uid: u32,
-    gid: u32,
+    uid: Option<u32>,
+    gid: Option<u32>,
     thread: u32,
 }
 
@@ -51,7 +51,7 @@ impl Asker {
     }
 
     pub(super) fn is_root(self) -> bool {
-        self.uid == 0
+        self.uid == Some(0)
     }
 
     /// Whether it may change these attributes of an inode. Asked while the request is not answered.
@@ -59,7 +59,7 @@ impl Asker {
         // Kernels before Linux 5.11 take set-user-id away themselves, for whoever writes.
         let takes_only = |mode| mode & !known.mode == 0 && mode | 0o6000 == known.mode | 0o6000;
         let writes = !what.owner && !what.times && what.mode.is_some_and(takes_only);
-        if writes || self.uid == known.uid {
+        if writes || self.uid == Some(known.uid) {
             return true;
         }
         let status = self.status();
@@ -76,12 +76,12 @@ impl Asker {
     /// Whether files of this group may keep set-group-id. Asked while the request is not answered:
     /// until then its thread is there.
     pub(super) fn may_set_group(self, group: u32) -> bool {
-        if self.gid == group {
+        if self.gid == Some(group) {
             return true;
         }
         let status = self.status();
         // The rights of a root of its own, in a user namespace, do not count here.
-        self.uid == 0 && has_right(&status, CAP_FSETID) || is_member(&status, group)
+        self.uid == Some(0) && has_right(&status, CAP_FSETID) || is_member(&status, group)
     }
 }
 

@@ -10,7 +10,7 @@ use dfs_client::{Error, OpenFile, OpenHow, Opened, Seek, Waiting};
 use dfs_proto::{change::Caller, error::FsError, extent::FileRange, id::InodeId};
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyCreate, ReplyData,
-    ReplyEmpty, ReplyLseek, ReplyOpen, ReplyWrite, Request,
+    ReplyEmpty, ReplyLseek, ReplyOpen, ReplyWrite,
 };
 use std::{
     ffi::OsStr,
@@ -107,9 +107,9 @@ impl Adapter {
     /// Opens a file.
     pub(super) fn open_file(
         &self,
-        request: &Request,
         inode: INodeNo,
         flags: OpenFlags,
+        kill_privileges: bool,
         reply: ReplyOpen,
     ) {
         let asked = asked("open", inode);
@@ -117,7 +117,7 @@ impl Adapter {
         let how_opened = flags.0;
         let how = OpenHow {
             truncate,
-            kill_privileges: truncate && request.uid() != 0,
+            kill_privileges: truncate && kill_privileges,
         };
         let reads_only = flags.0 & libc::O_ACCMODE == libc::O_RDONLY;
         // Who opens it to write the kernel refuses itself, before it asks.

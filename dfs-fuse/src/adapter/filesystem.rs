@@ -2,7 +2,6 @@
 //! the answer out.
 
 use super::{
-    asker::{Asker, Owners},
     files::Write,
     locks::Wanted,
     names,
@@ -13,17 +12,17 @@ use super::{
 };
 use crate::{
     attr,
-    forget::Asks,
     listing::{Names, OpenDirectory},
 };
 use bytes::Bytes;
-use dfs_proto::{attr::AclKind, change::Make, error::FsError, extent::FileRange, id::InodeId};
+use dfs_proto::{attr::AclKind, change::Make, extent::FileRange, id::InodeId};
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo,
-    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, PollEvents, PollFlags, PollNotifier,
-    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
-    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyWrite,
-    ReplyXattr, Request, TimeOrNow, WriteFlags,
+    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags,
+    PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow,
+    WriteFlags,
 };
 use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::Path, time::SystemTime};
 
@@ -46,6 +45,8 @@ impl Filesystem for Adapter {
         // It came with this capability.
         let direct = InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
         self.drops_pages = config.capabilities().contains(direct);
+        let kills = InitFlags::FUSE_HANDLE_KILLPRIV_V2;
+        self.reports_kills = config.capabilities().contains(kills);
         self.acls = config.add_capabilities(ACL_CAPABILITIES).is_ok();
         // The nearest value is as good where one of these is not possible.
         let _ = config.set_max_write(REQUEST_BYTES);
@@ -60,18 +61,19 @@ impl Filesystem for Adapter {
     fn forget(&self, _: &Request, _inode: INodeNo, _lookups: u64) {}
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let asked = asked("getattr", inode);
-        let looking = self.invalidator.looks(asked.inode, Asks::Attributes);
-        let Some(reply) = self.teller.attributes_at_hand(reply, asked.inode) else {
-            return;
-        };
-        let (dfs, root) = (self.dfs.clone(), self.root.clone());
-        let work = async move { root.getattr(&dfs, asked.inode).await };
-        let teller = self.teller.clone();
-        self.answers.later(asked, reply, work, move |reply, attr| {
-            teller.looked_up(reply, attr);
-            drop(looking);
-        });
+        self.get_attributes(inode, reply);
+    }
+
+    fn statx(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        _: Option<FileHandle>,
+        _flags: u32,
+        _: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        self.get_attributes(inode, reply);
     }
 
     fn setattr(
@@ -90,35 +92,11 @@ impl Filesystem for Adapter {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let asked = asked("setattr", inode);
-        let set = attr::to_set((mode, uid, gid, size), atime, mtime, request.uid() == 0);
-        // Whose file was lost with a session must not cut what others have written since.
-        let cut = handle.filter(|_| size.is_some());
-        let cut = cut.and_then(|handle| self.files.get(handle));
-        let dfs = self.dfs.clone();
-        // The kernel has looked, at what it knew.
-        let explicit = |time: &Option<TimeOrNow>| matches!(time, Some(TimeOrNow::SpecificTime(_)));
-        let owners = Owners {
-            mode: mode.map(attr::permissions),
-            owner: uid.or(gid).is_some(),
-            times: explicit(&atime) || explicit(&mtime),
-        };
-        let asker = Asker::of(request);
-        let work = async move {
-            if owners.is_any() && !asker.is_root() {
-                let known = dfs.getattr_of_open(asked.inode).await?;
-                if !asker.may_change(&known, &owners) {
-                    return Err(FsError::NotPermitted.into());
-                }
-            }
-            match cut {
-                Some(held) => held.file.setattr(set).await,
-                None => dfs.setattr(asked.inode, set).await,
-            }
-        };
-        self.attributes_later(asked, reply, work);
+        let set = attr::to_set((mode, uid, gid, size), atime, mtime, kill_suid_gid);
+        self.set_attributes(request, inode, handle, set, reply);
     }
 
     fn readlink(&self, _: &Request, inode: INodeNo, reply: ReplyData) {
@@ -127,12 +105,13 @@ impl Filesystem for Adapter {
 
     fn mknod(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         umask: u32,
         rdev: u32,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let Some((name, reply)) = named(name, reply) else {
@@ -144,7 +123,7 @@ impl Filesystem for Adapter {
                 name,
                 what,
                 mode,
-                caller(request, umask),
+                caller(owner, umask),
                 reply,
             ),
             None => reply.error(Errno::EINVAL),
@@ -153,11 +132,12 @@ impl Filesystem for Adapter {
 
     fn mkdir(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         umask: u32,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         if let Some((name, reply)) = named(name, reply) {
@@ -167,7 +147,7 @@ impl Filesystem for Adapter {
                 name,
                 Make::Directory,
                 mode,
-                caller(request, umask),
+                caller(owner, umask),
                 reply,
             );
         }
@@ -175,10 +155,11 @@ impl Filesystem for Adapter {
 
     fn symlink(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         if let Some((name, reply)) = named(name, reply) {
@@ -188,7 +169,7 @@ impl Filesystem for Adapter {
                 name,
                 what,
                 0o777,
-                caller(request, 0),
+                caller(owner, 0),
                 reply,
             );
         }
@@ -210,6 +191,7 @@ impl Filesystem for Adapter {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         self.rename_name((parent, name), (new_parent, new_name), flags, reply);
@@ -226,21 +208,31 @@ impl Filesystem for Adapter {
         self.link_name(inode, new_parent, new_name, reply);
     }
 
-    fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        self.open_file(request, inode, flags, reply);
+    fn open(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        flags: OpenFlags,
+        kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
+        let kill = kill_suid_gid || !self.reports_kills && request.uid() != Some(0);
+        self.open_file(inode, flags, kill, reply);
     }
 
     fn create(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
-        self.create_file(parent, name, (mode, caller(request, umask)), flags, reply);
+        self.create_file(parent, name, (mode, caller(owner, umask)), flags, reply);
     }
 
     fn read(

@@ -5,6 +5,7 @@
 
 mod acls;
 mod asker;
+mod attrs;
 mod caller;
 mod files;
 mod filesystem;

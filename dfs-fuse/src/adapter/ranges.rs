@@ -55,7 +55,7 @@ impl Adapter {
             return reply.error(Errno::EOPNOTSUPP);
         };
         // The kernel does not say, as it does of a write.
-        let kill = request.uid() != 0;
+        let kill = request.uid() != Some(0);
         let work = async move {
             let file = &held.file;
             match wanted {
@@ -80,7 +80,7 @@ impl Adapter {
         let (Some(source), Some(held)) = (self.files.get(source), self.files.get(handle)) else {
             return reply.error(Errno::EBADF);
         };
-        let kill = request.uid() != 0;
+        let kill = request.uid() != Some(0);
         let range = (from, at, len.min(COPY_BYTES_MAX));
         let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let work = async move {

@@ -15,7 +15,7 @@ use crate::{
 use dfs_client::{Dfs, OpenFile};
 use dfs_host::clock::Clock;
 use dfs_proto::{change::Caller, id::InodeId, name::Name};
-use fuser::{INodeNo, InitFlags, ReplyEmpty, Request};
+use fuser::{INodeNo, InitFlags, Owner, ReplyEmpty};
 use std::{
     ffi::OsStr,
     fs,
@@ -66,6 +66,8 @@ pub(crate) struct Adapter {
     pub(super) counted: Counted,
     /// The kernel drops its pages of what is written past them (since Linux 6.6).
     pub(super) drops_pages: bool,
+    /// The kernel reports when a truncation must clear set-user-id (since Linux 5.11).
+    pub(super) reports_kills: bool,
     /// The kernel obeys access-control lists.
     pub(super) acls: bool,
     /// The kernel gives labels of SELinux a meaning.
@@ -124,6 +126,7 @@ impl Adapter {
             invalidator,
             counted,
             drops_pages: false,
+            reports_kills: false,
             acls: false,
             labels: has_labels(),
         }
@@ -146,10 +149,10 @@ pub(super) fn asked(verb: &'static str, inode: INodeNo) -> Asked {
     Asked { verb, inode }
 }
 
-pub(super) fn caller(request: &Request, umask: u32) -> Caller {
+pub(super) fn caller(owner: Owner, umask: u32) -> Caller {
     Caller {
-        uid: request.uid(),
-        gid: request.gid(),
+        uid: owner.uid,
+        gid: owner.gid,
         umask: attr::permissions(umask),
     }
 }

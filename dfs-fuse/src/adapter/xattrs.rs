@@ -70,7 +70,7 @@ impl Adapter {
         }
         let (dfs, root) = (self.dfs.clone(), self.root.clone());
         let work = async move { root.listxattr(&dfs, asked.inode).await };
-        let privileged = request.uid() == 0;
+        let privileged = request.uid() == Some(0);
         self.answers.later(asked, reply, work, move |reply, names| {
             let told = names
                 .iter()

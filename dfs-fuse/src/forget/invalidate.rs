@@ -22,9 +22,7 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::{Condvar, Mutex};
 use std::{
     collections::{HashMap, HashSet, VecDeque},
-    fs::{self, File},
-    io,
-    os::fd::OwnedFd,
+    fs, io,
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
@@ -146,9 +144,8 @@ pub(crate) struct Holds {
 
 impl Invalidator {
     /// Begins with the kernel's ear; until then there is nothing that the kernel could know.
-    pub(crate) fn start(&self, notifier: Notifier, device: OwnedFd) -> io::Result<()> {
-        let device = File::from(device);
-        let kernel = Kernel { notifier, device };
+    pub(crate) fn start(&self, notifier: Notifier) -> io::Result<()> {
+        let kernel = Kernel { notifier };
         if self.shared.kernel.set(kernel).is_err() {
             return Ok(());
         }

@@ -120,18 +120,16 @@ pub async fn run(
 
     let master = settings.master.join(",");
     let (to, config) = (dir.clone(), config(&settings));
-    let (session, ear) = blocking(move || {
+    let session = blocking(move || {
         let device = device::attach(&to, &master, &options)?;
-        let ear = device.try_clone()?;
         let session = Session::from_fd(adapter, device, SessionACL::All, config);
-        let session = session.map_err(|error| {
+        session.map_err(|error| {
             let _ = device::detach(&to);
             MountError::Session(error)
-        })?;
-        Ok((session, ear))
+        })
     })
     .await?;
-    invalidator.start(session.notifier(), ear)?;
+    invalidator.start(session.notifier())?;
     let mut ended = serve(session)?;
     let device = announce(&settings, &dir).await;
     let connection = device.as_deref().and_then(Connection::of);

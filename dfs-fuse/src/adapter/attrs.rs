@@ -1,0 +1,67 @@
+//! Attribute requests: getattr, statx and setattr.
+
+use super::{
+    asker::{Asker, Owners},
+    shared::{Adapter, asked},
+};
+use crate::{forget::Asks, tell::AttrReply};
+use dfs_proto::{
+    attr::{SetAttr, SetTime},
+    error::FsError,
+};
+use fuser::{FileHandle, INodeNo, ReplyAttr, Request};
+
+impl Adapter {
+    /// Answers getattr or statx, from the cache if possible.
+    pub(super) fn get_attributes(&self, inode: INodeNo, reply: impl AttrReply) {
+        let asked = asked("getattr", inode);
+        let looking = self.invalidator.looks(asked.inode, Asks::Attributes);
+        let Some(reply) = self.teller.attributes_at_hand(reply, asked.inode) else {
+            return;
+        };
+        let (dfs, root) = (self.dfs.clone(), self.root.clone());
+        let work = async move { root.getattr(&dfs, asked.inode).await };
+        let teller = self.teller.clone();
+        self.answers.later(asked, reply, work, move |reply, attr| {
+            teller.looked_up(reply, attr);
+            drop(looking);
+        });
+    }
+
+    /// Changes attributes, after checking the caller against the current owner.
+    pub(super) fn set_attributes(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        handle: Option<FileHandle>,
+        set: SetAttr,
+        reply: ReplyAttr,
+    ) {
+        let asked = asked("setattr", inode);
+        // A handle of an expired session must not truncate newer data.
+        let cut = handle.filter(|_| set.size.is_some());
+        let cut = cut.and_then(|handle| self.files.get(handle));
+        let dfs = self.dfs.clone();
+        // The kernel has checked its cached owner only, which may be stale.
+        let explicit = |time: &Option<SetTime>| matches!(time, Some(SetTime::At(_)));
+        let owners = Owners {
+            mode: set.mode,
+            owner: set.uid.or(set.gid).is_some(),
+            times: explicit(&set.atime) || explicit(&set.mtime),
+        };
+        let asker = Asker::of(request);
+        let work = async move {
+            if owners.is_any() && !asker.is_root() {
+                let known = dfs.getattr_of_open(asked.inode).await?;
+                if !asker.may_change(&known, &owners) {
+                    return Err(FsError::NotPermitted.into());
+                }
+            }
+            match cut {
+                Some(held) => held.file.setattr(set).await,
+                None => dfs.setattr(asked.inode, set).await,
+            }
+        };
+        self.attributes_later(asked, reply, work);
+    }
+}
