@@ -10,6 +10,19 @@ use std::{
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 const CONTROLS: &str = "fusectl";
 
+/// Warns if the kernel limits the duration of FUSE requests (Linux 6.15 and newer).
+pub(super) fn warn_of_request_timeouts() {
+    for name in ["default_request_timeout", "max_request_timeout"] {
+        let value = fs::read_to_string(format!("/proc/sys/fs/fuse/{name}")).unwrap_or_default();
+        if let Ok(seconds @ 1..) = value.trim().parse::<u32>() {
+            tracing::warn!(
+                "fs.fuse.{name} is {seconds} s: the kernel aborts this mount when a request waits \
+                 longer, for example for a lock; run `sysctl fs.fuse.{name}=0` and mount again"
+            );
+        }
+    }
+}
+
 /// A connection of the kernel's to a FUSE file system.
 pub(super) struct Connection<'a> {
     number: &'a str,

@@ -4,7 +4,7 @@
 //! stands on the directory is still this mount. When somebody else has unmounted it, nothing is.
 
 use super::{
-    connection::Connection,
+    connection::{Connection, warn_of_request_timeouts},
     device::{self, AttachError},
     guard::Guard,
     options::{self, UnknownOption},
@@ -22,6 +22,7 @@ use crate::{
 };
 use dfs_client::{Dfs, Error};
 use dfs_host::{board::Board, clock::Clock, notify};
+use dfs_proto::wire::{Greeting, ServiceKind, dial};
 use fuser::{Config, Session, SessionACL};
 use std::{
     fs, io,
@@ -51,6 +52,9 @@ const SESSION_END: Duration = Duration::from_secs(1);
 
 /// What the master is told at the end takes no longer; it has time for that whatever was sent before.
 const GOODBYE: Duration = Duration::from_secs(3);
+
+/// Deadline of the connection attempt that explains a failed start.
+const DIAGNOSIS: Duration = Duration::from_secs(1);
 
 /// Why a mount ended, or did not begin.
 #[derive(Debug, thiserror::Error)]
@@ -105,6 +109,7 @@ pub async fn run(
 ) -> Result<(), MountError> {
     let options = options::read(&settings.options)?;
     let dir = prepare(&settings, options.nonempty).await?;
+    warn_of_request_timeouts();
     let invalidator = Invalidator::default();
     let connecting = connect(&settings, &dir, &clock, &invalidator, &shutdown);
     let Some(dfs) = connecting.await? else {
@@ -213,7 +218,7 @@ async fn connect(
             Ok(Ok(dfs)) => return Ok(Some(dfs)),
             Ok(Err(error @ Error::NotAnAddress(_))) => return Err(error.into()),
             Ok(Err(error)) => heard = Some(error.to_string()),
-            Err(_) => {}
+            Err(_) => heard = diagnose(&settings.master).await.or(heard),
         }
         let failed = MountError::NoMaster {
             master: settings.master.join(", "),
@@ -230,6 +235,21 @@ async fn connect(
             () = shutdown.cancelled() => return Ok(None),
         }
     }
+}
+
+/// Dials each master once and returns the errors. A cancelled client does not report its own.
+async fn diagnose(masters: &[String]) -> Option<String> {
+    let greeting = Greeting {
+        service: ServiceKind::Master,
+        filesystem: None,
+    };
+    let attempts = masters.iter().map(|master| async {
+        let dialed = dial(&master.parse().ok()?, &greeting, DIAGNOSIS).await;
+        Some(dialed.err()?.to_string())
+    });
+    let errors = futures::future::join_all(attempts).await;
+    let errors: Vec<String> = errors.into_iter().flatten().collect();
+    (!errors.is_empty()).then(|| errors.join("; "))
 }
 
 fn config(settings: &Settings) -> Config {
