@@ -41,6 +41,9 @@ const SPACES_MAX: usize = 64;
 /// The end of a session is told to the master for so long; a session that is not ended expires.
 const GOODBYE_WAIT: Duration = Duration::from_secs(2);
 
+/// The shorter wait after a link failure: enough to reconnect to a master that has restarted.
+const GOODBYE_RECONNECT: Duration = Duration::from_millis(400);
+
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OpenHow {
@@ -466,9 +469,22 @@ impl Dfs {
                 tasks::tell_accesses(&self.core).await;
                 self.change(Change::EndSession).await
             };
-            let ended = tokio::time::timeout(GOODBYE_WAIT, goodbye).await;
+            let mut losses = self.core.master.losses();
+            let unreachable = async {
+                if tokio::time::timeout(GOODBYE_WAIT, losses.changed())
+                    .await
+                    .is_ok()
+                {
+                    tokio::time::sleep(GOODBYE_RECONNECT).await;
+                }
+            };
+            let ended = tokio::select! {
+                biased;
+                ended = goodbye => ended.map(drop),
+                () = unreachable => Ok(()),
+            };
             flushed.into_iter().collect::<Result<(), Error>>()?;
-            ended.map_or(Ok(()), |ended| ended.map(|_| ()))
+            ended
         };
         let outcome = tokio::time::timeout(deadline, work).await;
         self.stop.0.cancel();
