@@ -24,8 +24,9 @@ pub struct Settings {
     pub master: Vec<String>,
 
     /// Mount options as mount(8) passes them: ro, noatime, nodiratime, nosuid, nodev, noexec, sync
-    /// and their opposites, nonempty (cover what is in the directory), private (for this
-    /// user only). nosuid, nodev and relatime are the default; there is no dirsync or strictatime
+    /// and their opposites, nonempty (cover what is in the directory), owner_only or private (for this
+    /// user only), plain_source (no `dfs@` in the mount table).
+    /// nosuid, nodev and relatime are the default; there is no dirsync or strictatime
     #[arg(short = 'o', long = "options", value_delimiter = ',')]
     pub options: Vec<String>,
 
