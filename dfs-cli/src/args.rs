@@ -67,7 +67,7 @@ pub(crate) enum Command {
 pub(crate) struct Master {
     /// Addresses of the masters, separated by commas [default: that of the mount that the path is
     /// in, else DFS_MASTER in the environment, else that of the mount that the current directory is
-    /// in, else 127.0.0.1:7400]
+    /// in, else 127.0.0.1:7400 if a master listens there, else the only cluster of this machine]
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     pub(crate) master: Vec<String>,
 
@@ -335,6 +335,10 @@ pub(crate) struct Umount {
     /// How long to wait until the mount has sent what it still holds
     #[arg(long, default_value = "60s", value_name = "TIME", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
+
+    /// Wait this long for programs to leave a busy mount, then flush their writes and disconnect them
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with_all = ["force", "lazy"])]
+    pub(crate) grace: Option<Duration>,
 }
 
 #[derive(Debug, Args)]

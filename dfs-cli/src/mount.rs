@@ -1,23 +1,30 @@
 //! `dfs mount`: starts the mount's daemon, waits until it serves, and leaves it running.
 //!
-//! Readiness is what the daemon tells a service manager: it is given a socket of ours for that. A
-//! daemon that ends before is quoted.
+//! The daemon is ready when it answers on its report socket. No step needs a writable file system.
 
-use crate::{args, failure::Failure, mounts};
+use crate::{
+    args,
+    failure::Failure,
+    mounts::{self, Mount, State},
+};
 use std::{
-    fs, io,
-    os::unix::process::CommandExt,
+    fs::{self, File},
+    io,
+    os::unix::{
+        fs::{DirBuilderExt, OpenOptionsExt},
+        process::CommandExt,
+    },
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
+    time::Duration,
 };
-use tokio::{
-    net::UnixDatagram,
-    signal::unix::{SignalKind, signal},
-    time::timeout,
-};
+use tokio::time::timeout;
 
 /// The daemon of a mount.
 const DAEMON: &str = "dfs-fuse";
+
+/// Interval between readiness checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs `dfs mount`.
 pub(crate) async fn run(args: &args::Mount) -> Result<(), Failure> {
@@ -25,45 +32,67 @@ pub(crate) async fn run(args: &args::Mount) -> Result<(), Failure> {
         dir: args.dir.clone(),
         why,
     };
+    let master = dfs_proto::mount::masters_of(&args.master);
     let dir = free(&args.dir).map_err(&cannot)?;
-    let room = Room::new().map_err(|error| cannot(error.to_string()))?;
-    let socket = room.path.join("ready");
-    let log = log_file(&dir).map_err(&cannot)?;
-    let logged = fs::metadata(&log).map_or(0, |known| known.len());
-    let ready = UnixDatagram::bind(&socket).map_err(|error| cannot(error.to_string()))?;
-    let child = start(args, &dir, &socket, &log).map_err(&cannot)?;
-    match timeout(args.timeout, outcome(ready, child)).await {
+    if is_autofs(&dir) {
+        // Opening the directory triggers the automounter, unless the automounter runs this command.
+        fs::read_dir(&dir).map_err(|error| cannot(error.to_string()))?;
+        if mount_of(&dir).is_some_and(|mount| mount.master.as_ref() == Some(&master)) {
+            return Ok(());
+        }
+    }
+    let log = open_log(&dir).inspect_err(|why| {
+        eprintln!("dfs: mounting without a log ({why}); set XDG_STATE_HOME to a writable folder");
+    });
+    let (path, file) = log.ok().unzip();
+    let logged = file
+        .as_ref()
+        .and_then(|file| file.metadata().ok())
+        .map_or(0, |known| known.len());
+    // Without a log, a pipe carries the errors of the start.
+    let stderr = file.map_or_else(Stdio::piped, Stdio::from);
+    let mut child = start(args, &dir, &master, stderr).map_err(&cannot)?;
+    match timeout(args.timeout, outcome(&dir, &mut child)).await {
         Ok(Ok(None)) => Ok(()),
         Ok(Ok(Some(status))) => {
-            let said = said_since(&log, logged);
-            Err(cannot(format!("{DAEMON} ended ({status})\n{said}")))
+            let piped = child.stderr.and_then(|pipe| io::read_to_string(pipe).ok());
+            let said = path
+                .map(|path| said_since(&path, logged))
+                .or(piped)
+                .unwrap_or_default();
+            Err(cannot(format!(
+                "{DAEMON} ended ({status})\n{}",
+                said.trim_end()
+            )))
         }
         Ok(Err(error)) => Err(cannot(error.to_string())),
         Err(_) => Err(cannot(format!(
-            "{DAEMON} does not serve after {} s; it goes on trying, and logs to {}",
+            "{DAEMON} does not serve after {} s; it goes on trying{}",
             args.timeout.as_secs(),
-            log.display()
+            path.map(|path| format!(", and logs to {}", path.display()))
+                .unwrap_or_default()
         ))),
     }
 }
 
-/// The absolute path of a directory that can be mounted on.
+/// The mount that contains a directory.
+fn mount_of(dir: &Path) -> Option<Mount> {
+    mounts::mount_of(dir, &mounts::all().ok()?).cloned()
+}
+
+fn is_autofs(dir: &Path) -> bool {
+    mount_of(dir).is_some_and(|mount| mount.autofs)
+}
+
+/// The absolute path of a mount point that no other file system uses. The daemon checks its contents.
 fn free(dir: &Path) -> Result<PathBuf, String> {
     let absolute = std::path::absolute(dir).map_err(|error| error.to_string())?;
-    let mounts = mounts::all().map_err(|error| error.to_string())?;
-    // A dead mount of ours would not answer for its directory; the daemon detaches it first.
-    let mounted = mounts.iter().rev().find(|mount| mount.point == absolute);
-    match mounted.map(|mount| &mount.master) {
-        Some(Some(_)) => return Ok(absolute),
-        Some(None) => return Err("another file system is mounted there".to_owned()),
-        None => {}
-    }
-    let canonical = fs::canonicalize(&absolute)
-        .map_err(|error| format!("{error}; make the directory first"))?;
-    let mut entries = fs::read_dir(&canonical).map_err(|error| error.to_string())?;
-    match entries.next() {
-        None => Ok(canonical),
-        Some(_) => Err("it is not empty; name an empty directory".to_owned()),
+    match mount_of(&absolute).filter(|mount| mount.point == absolute) {
+        // A dead mount of ours would not answer for its directory; the daemon detaches it first.
+        Some(mount) if mount.master.is_some() || mount.autofs => Ok(mount.point),
+        Some(_) => Err("another file system is mounted there".to_owned()),
+        None => fs::canonicalize(&absolute)
+            .map_err(|error| format!("{error}; make the directory first")),
     }
 }
 
@@ -75,23 +104,27 @@ pub(crate) fn program(name: &str) -> PathBuf {
     there.unwrap_or_else(|| PathBuf::from(name))
 }
 
-fn start(args: &args::Mount, dir: &Path, socket: &Path, log: &Path) -> Result<Child, String> {
-    let log = fs::OpenOptions::new().create(true).append(true).open(log);
-    let log = log.map_err(|error| error.to_string())?;
+fn start(args: &args::Mount, dir: &Path, master: &str, stderr: Stdio) -> Result<Child, String> {
     let program = program(DAEMON);
     let mut command = Command::new(&program);
-    command.arg(dir).args(["--master", &args.master]);
+    command.arg(dir).args(["--master", master]);
     for options in &args.options {
         command.args(["-o", options]);
     }
     command.args(&args.rest);
-    command.env("NOTIFY_SOCKET", socket);
+    // Both variables describe the caller's unit. JOURNAL_STREAM would remove the times from the log.
+    command
+        .env_remove("NOTIFY_SOCKET")
+        .env_remove("JOURNAL_STREAM");
     command
         .stdin(Stdio::null())
         .stdout(Stdio::null())
-        .stderr(log);
-    // A group of its own, so that Ctrl-C in this terminal is not meant for it.
-    command.process_group(0);
+        .stderr(stderr);
+    // A separate process group shields the daemon from Ctrl-C. But autofs blocks every process outside
+    // the automounter's group until the mount is complete.
+    if !is_autofs(dir) {
+        command.process_group(0);
+    }
     command.spawn().map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => {
             format!("{DAEMON} is not installed: it is not beside dfs, nor in PATH")
@@ -100,24 +133,28 @@ fn start(args: &args::Mount, dir: &Path, socket: &Path, log: &Path) -> Result<Ch
     })
 }
 
-/// Where the daemon of this mount logs: XDG_STATE_HOME where that is set, else /var/log/dfs, or the
-/// state folder of a user who may not write there.
-fn log_file(dir: &Path) -> Result<PathBuf, String> {
+/// Opens the daemon's log in the first writable folder.
+fn open_log(dir: &Path) -> Result<(PathBuf, File), String> {
     let of = |variable: &str| std::env::var_os(variable).map(PathBuf::from);
     let folders = [
         of("XDG_STATE_HOME").map(|state| state.join("dfs")),
         Some(PathBuf::from("/var/log/dfs")),
         of("HOME").map(|home| home.join(".local/state/dfs")),
+        Some(PathBuf::from("/run/log/dfs")),
+        of("XDG_RUNTIME_DIR").map(|run| run.join("dfs")),
     ];
-    let mut why = "no folder for the log: HOME is not set".to_owned();
+    let mut why = String::new();
     for folder in folders.into_iter().flatten() {
         let name = dir.to_string_lossy().trim_matches('/').replace('/', "-");
         let file = folder.join(format!("mount-{name}.log"));
-        let made = fs::create_dir_all(&folder);
+        let made = fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&folder);
         let mut options = fs::OpenOptions::new();
-        match made.and_then(|()| options.create(true).append(true).open(&file)) {
-            Ok(_) => return Ok(file),
-            Err(error) => why = format!("cannot log to {}: {error}", file.display()),
+        match made.and_then(|()| options.create(true).append(true).mode(0o600).open(&file)) {
+            Ok(opened) => return Ok((file, opened)),
+            Err(error) => why = format!("{}: {error}", file.display()),
         }
     }
     Err(why)
@@ -129,53 +166,23 @@ fn said_since(log: &Path, logged: u64) -> String {
     let from = usize::try_from(logged)
         .unwrap_or(bytes.len())
         .min(bytes.len());
-    String::from_utf8_lossy(&bytes[from..])
-        .trim_end()
-        .to_owned()
+    String::from_utf8_lossy(&bytes[from..]).into_owned()
 }
 
 /// `None` when the daemon serves, or how it ended before.
-async fn outcome(ready: UnixDatagram, mut child: Child) -> io::Result<Option<ExitStatus>> {
-    let mut ended = signal(SignalKind::child())?;
-    let mut message = [0; 4096];
+async fn outcome(dir: &Path, child: &mut Child) -> io::Result<Option<ExitStatus>> {
+    let mut poll = tokio::time::interval(POLL_INTERVAL);
     loop {
+        poll.tick().await;
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }
-        tokio::select! {
-            _ = ended.recv() => {}
-            read = ready.recv(&mut message) => {
-                if told_ready(&message[..read?]) {
-                    return Ok(None);
-                }
-            }
+        if let Some(mount) = mount_of(dir).filter(|mount| mount.point == dir && !mount.autofs)
+            && let State::Serves(report) = mounts::ask(&mount).await
+            && report.pid == child.id()
+        {
+            return Ok(None);
         }
-    }
-}
-
-fn told_ready(message: &[u8]) -> bool {
-    message
-        .split(|b| *b == b'\n')
-        .any(|line| line == b"READY=1")
-}
-
-/// A folder for the socket, for as long as the start takes.
-struct Room {
-    path: PathBuf,
-}
-
-impl Room {
-    fn new() -> io::Result<Room> {
-        let path = std::env::temp_dir().join(format!("dfs-mount-{}", std::process::id()));
-        fs::create_dir(&path)?;
-        Ok(Room { path })
-    }
-}
-
-impl Drop for Room {
-    fn drop(&mut self) {
-        // What is left of it harms nobody.
-        let _ = fs::remove_dir_all(&self.path);
     }
 }
 
@@ -184,18 +191,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_must_be_there_and_empty() {
+    fn a_directory_must_exist_and_be_unused() {
         let missing = free(Path::new("/nowhere/at/all")).expect_err("is missing");
         assert!(missing.contains("make the directory first"), "{missing}");
-        let full = free(Path::new("/etc")).expect_err("is full");
-        assert!(full.contains("not empty"), "{full}");
         let other = free(Path::new("/proc")).expect_err("is another file system");
         assert!(other.contains("another file system"), "{other}");
-    }
-
-    #[test]
-    fn readiness_is_one_line_of_many() {
-        assert!(told_ready(b"STATUS=up\nREADY=1\n"));
-        assert!(!told_ready(b"STATUS=not READY=1"));
     }
 }

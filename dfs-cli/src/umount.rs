@@ -12,6 +12,10 @@ use crate::{
         daemon::{frozen, lives, processes},
     },
 };
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -25,6 +29,9 @@ const DETACH_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// How often a daemon that is still sending is looked at.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Interval between attempts to detach a busy mount.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Who is cut off by force has so long to end by himself.
 const FORCED_END: Duration = Duration::from_secs(2);
@@ -42,7 +49,9 @@ pub(crate) async fn run(args: &args::Umount) -> Result<(), Failure> {
             None => Ok(()),
         };
     }
-    if args.lazy {
+    if let (Some(grace), Some(pid)) = (args.grace, daemon.filter(|pid| !frozen(*pid))) {
+        detach_within(grace, &mount, pid).await?;
+    } else if args.lazy {
         detach(dir, true).await?;
     } else {
         match timeout(DETACH_TIMEOUT, detach(dir, false)).await {
@@ -54,18 +63,63 @@ pub(crate) async fn run(args: &args::Umount) -> Result<(), Failure> {
         }
     }
     let Some(pid) = daemon else { return Ok(()) };
-    // Its daemon goes on for what else shows the same (mount --bind).
-    let left = mounts::all().unwrap_or_default();
-    if frozen(pid) || left.iter().any(|other| other.device == mount.device) {
+    if frozen(pid) || is_bound_elsewhere(&mount) {
         return Ok(());
     }
     match timeout(args.timeout, gone(pid)).await {
+        // A stopped daemon detaches its original mount point only, and leaves a bind mount behind.
+        Ok(()) if args.grace.is_some() && mounts::all().is_ok_and(|all| all.contains(&mount)) => {
+            detach(dir, true).await
+        }
         Ok(()) => Ok(()),
         Err(_) => Err(Failure::StillFlushing {
             dir: dir.clone(),
             pid,
             waited: args.timeout,
         }),
+    }
+}
+
+/// Whether the daemon also serves another mount point (mount --bind).
+fn is_bound_elsewhere(mount: &Mount) -> bool {
+    let all = mounts::all().unwrap_or_default();
+    all.iter()
+        .any(|other| other.device == mount.device && other != mount)
+}
+
+/// Detaches a mount as soon as it is idle. After `grace` the daemon gets SIGTERM, flushes and detaches.
+async fn detach_within(grace: Duration, mount: &Mount, pid: u32) -> Result<(), Failure> {
+    let released = async {
+        let mut retry = tokio::time::interval(RETRY_INTERVAL);
+        loop {
+            retry.tick().await;
+            match detach(&mount.point, false).await {
+                Ok(()) => break,
+                Err(Failure::Busy { .. }) => {}
+                Err(refused) => return Err(refused),
+            }
+        }
+        // A container may still use its own copy of the mount.
+        if !is_bound_elsewhere(mount) {
+            gone(pid).await;
+        }
+        Ok(())
+    };
+    match timeout(grace, released).await {
+        Ok(outcome) => outcome,
+        Err(_) if is_bound_elsewhere(mount) => detach(&mount.point, true).await,
+        Err(_) => signal(pid, Signal::SIGTERM).map_err(|error| Failure::CannotUmount {
+            dir: mount.point.clone(),
+            why: format!("cannot stop process {pid}: {error}"),
+        }),
+    }
+}
+
+/// Signals a daemon, unless it has ended.
+fn signal(pid: u32, signal: Signal) -> nix::Result<()> {
+    match kill(Pid::from_raw(pid.cast_signed()), signal) {
+        Err(nix::Error::ESRCH) => Ok(()),
+        other => other,
     }
 }
 
@@ -126,11 +180,9 @@ async fn end(pid: u32, dir: &Path) -> Result<(), Failure> {
     if !frozen(pid) && timeout(FORCED_END, gone(pid)).await.is_ok() {
         return Ok(());
     }
-    let kill = Command::new("kill")
-        .args(["-KILL", &pid.to_string()])
-        .output();
-    match (kill, timeout(FORCED_END, gone(pid)).await) {
-        (Ok(_), Ok(())) => Ok(()),
+    let killed = signal(pid, Signal::SIGKILL);
+    match (killed, timeout(FORCED_END, gone(pid)).await) {
+        (Ok(()), Ok(())) => Ok(()),
         _ => Err(Failure::NotEnded {
             dir: dir.to_owned(),
             pid,

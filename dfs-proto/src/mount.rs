@@ -1,6 +1,6 @@
-//! What a mount says of itself to people on its machine: JSON, to whoever connects to a socket that
-//! it listens at, and nothing else.
+//! A mount's description for local tools: its source in the mount table, and a JSON report on a socket.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 /// What a mount is doing.
@@ -39,4 +39,52 @@ pub fn socket_names(device: &str) -> String {
 /// The name that a process listens at. It goes away with the process, however that ends.
 pub fn socket_name(device: &str, pid: u32) -> String {
     format!("{}{pid}", socket_names(device))
+}
+
+/// Prefix of an encoded source.
+const SOURCE: &str = "dfs@";
+
+/// Bytes that a source escapes, so that an address cannot add an option for fusermount3.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'-')
+    .remove(b':')
+    .remove(b'/')
+    .remove(b'[')
+    .remove(b']');
+
+/// Encodes comma-separated master addresses as a mount source: `dfs@ADDRESS+ADDRESS`.
+pub fn source_of(masters: &str) -> String {
+    let encode = |address| utf8_percent_encode(address, ESCAPED).to_string();
+    let addresses: Vec<String> = masters.split(',').map(encode).collect();
+    format!("{SOURCE}{}", addresses.join("+"))
+}
+
+/// Reverses [`source_of`]. A source without the prefix is a list of addresses already.
+pub fn masters_of(source: &str) -> String {
+    match source.strip_prefix(SOURCE) {
+        Some(encoded) => percent_decode_str(&encoded.replace('+', ","))
+            .decode_utf8_lossy()
+            .into_owned(),
+        None => source.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_preserves_addresses_and_cannot_add_an_option() {
+        for (masters, source) in [
+            ("127.0.0.1:7400,[::1]:7400", "dfs@127.0.0.1:7400+[::1]:7400"),
+            ("unix:/my c++/ü%", "dfs@unix:/my%20c%2B%2B/%C3%BC%25"),
+            ("a,suid\\,\n\0", "dfs@a+suid%5C+%0A%00"),
+        ] {
+            assert_eq!(source_of(masters), source);
+            assert_eq!(masters_of(source), masters);
+            assert_eq!(masters_of(masters), masters);
+        }
+    }
 }

@@ -201,6 +201,7 @@ mod tests {
             device: "0:41".to_owned(),
             root: PathBuf::from("/"),
             user: Some(0),
+            autofs: false,
             master: Some("a:7400".to_owned()),
         }
     }

@@ -4,11 +4,12 @@
 //! Answers without touching a mount, so that a dead one cannot make it wait.
 
 mod ask;
+pub(crate) mod clusters;
 mod command;
 pub(crate) mod daemon;
 
 pub(crate) use {
-    ask::ask,
+    ask::{State, ask},
     command::{run, waiting},
 };
 
@@ -21,9 +22,6 @@ use std::{
 
 /// What our mounts have for a type.
 const TYPE: &str = "fuse.dfs";
-
-/// What stands before the master's address in the source of our mounts.
-const SOURCE: &str = "dfs@";
 
 /// Symbolic links that one path may lead over.
 const LINKS_MAX: u32 = 40;
@@ -41,6 +39,8 @@ pub(crate) struct Mount {
     pub(crate) master: Option<String>,
     /// The user who has mounted it, if it is a FUSE mount.
     pub(crate) user: Option<u32>,
+    /// Whether this is the trigger of an automounter.
+    pub(crate) autofs: bool,
 }
 
 impl Mount {
@@ -74,8 +74,8 @@ fn mount(line: &[u8]) -> Option<Mount> {
         point: unescaped(fields.get(4)?).into(),
         device: String::from_utf8_lossy(fields.get(2)?).into_owned(),
         root: unescaped(fields.get(3)?).into(),
-        // A comma would end an option.
-        master: ours.and_then(|source| Some(source.strip_prefix(SOURCE)?.replace('+', ","))),
+        master: ours.as_deref().map(dfs_proto::mount::masters_of),
+        autofs: *kind == b"autofs",
         user: user.and_then(|id| std::str::from_utf8(id).ok()?.parse().ok()),
     })
 }

@@ -54,9 +54,15 @@ pub(crate) fn attach(
     master: &str,
     options: &MountOptions,
 ) -> Result<OwnedFd, AttachError> {
-    let source = source(master);
+    let source = dfs_proto::mount::source_of(master);
+    // mount(2) takes the source apart from the options, so unescaped text is safe there.
+    let direct = if options.plain_source {
+        master
+    } else {
+        &source
+    };
     match OpenOptions::new().read(true).write(true).open(DEVICE) {
-        Ok(device) => match attach_directly(device.as_raw_fd(), dir, &source, options) {
+        Ok(device) => match attach_directly(device.as_raw_fd(), dir, direct, options) {
             Ok(()) => return Ok(device.into()),
             Err(Errno::EPERM) => {}
             Err(errno) => return Err(errno.into()),
@@ -94,18 +100,6 @@ pub(crate) fn detach(dir: &Path) -> Result<(), AttachError> {
         return Ok(());
     }
     Err(refusal(&output.stderr))
-}
-
-/// What df shows as the source. Of an address only what can neither end an option nor begin another
-/// is kept; between several stands a plus sign.
-fn source(master: &str) -> String {
-    let harmless = |c: char| c.is_ascii_alphanumeric() || "._-:/[]".contains(c);
-    let kept = |c: char| match c {
-        ',' => '+',
-        c if harmless(c) => c,
-        _ => '_',
-    };
-    format!("dfs@{}", master.chars().map(kept).collect::<String>())
 }
 
 fn attach_directly(
@@ -187,19 +181,4 @@ fn receive(socket: &UnixStream) -> Result<Option<OwnedFd>, Errno> {
 
 fn refusal(stderr: &[u8]) -> AttachError {
     AttachError::FusermountRefused(String::from_utf8_lossy(stderr).trim().to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_address_can_smuggle_an_option() {
-        assert_eq!(source("127.0.0.1:7400"), "dfs@127.0.0.1:7400");
-        assert_eq!(source("[::1]:7400"), "dfs@[::1]:7400");
-        assert_eq!(
-            source("a,allow_root,suid\\,\n\0 b"),
-            "dfs@a+allow_root+suid_+___b"
-        );
-    }
 }

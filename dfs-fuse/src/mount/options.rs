@@ -15,6 +15,8 @@ pub(crate) struct MountOptions {
     pub(crate) nonempty: bool,
     /// Only the user who mounts may look inside.
     pub(crate) private: bool,
+    /// The mount table shows the addresses as given, so that mount(8) matches them with /etc/fstab.
+    pub(crate) plain_source: bool,
 }
 
 /// An option that means nothing here.
@@ -46,9 +48,10 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
         flags: MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
         nonempty: false,
         private: false,
+        plain_source: false,
     };
     for option in options.iter().map(|option| option.trim()) {
-        let personal = ["x-", "X-", "comment="]
+        let personal = ["x-", "X-", "comment=", "user="]
             .iter()
             .any(|p| option.starts_with(p));
         if option.is_empty() || personal || PASSED_OVER.contains(&option) {
@@ -56,7 +59,9 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
         }
         match option {
             "nonempty" => read.nonempty = true,
-            "private" => read.private = true,
+            // mount(8) consumes `private` as a propagation flag.
+            "owner_only" | "private" => read.private = true,
+            "plain_source" => read.plain_source = true,
             _ => {
                 let (flag, set) = flag(option).ok_or_else(|| UnknownOption(option.to_owned()))?;
                 read.flags.set(flag, set);
