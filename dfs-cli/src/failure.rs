@@ -17,6 +17,9 @@ pub(crate) enum Failure {
         /// Why this address was asked.
         asked: String,
     },
+    /// The command names no master, and discovery found more than one.
+    #[error("this machine uses several masters; choose one:\n  {}", .0.join("\n  "))]
+    SeveralClusters(Vec<String>),
     /// An address that is none.
     #[error("{0}")]
     Address(#[from] dfs_proto::wire::NotAnAddress),
@@ -145,7 +148,7 @@ impl Failure {
         match self {
             Failure::OutputClosed => 0,
             Failure::Address(_) | Failure::NotAbsolute(_) => 2,
-            Failure::Unreachable { .. } => 3,
+            Failure::Unreachable { .. } | Failure::SeveralClusters(_) => 3,
             Failure::NeedsAttention => 4,
             Failure::Found { code, .. } => *code,
             Failure::Unchecked(why) => match why.code() {

@@ -1,14 +1,18 @@
 //! Whom to ask about a path: the master, and the path as it knows it.
 
-use crate::{args, failure::Failure, mounts};
+use crate::{
+    args,
+    failure::Failure,
+    mounts::{self, Mount, clusters},
+};
 use dfs_proto::wire::Address;
 use std::{
     os::unix::ffi::{OsStrExt, OsStringExt},
     path::{Path, PathBuf},
 };
 
-/// The master of a machine that nobody configured.
-const DEFAULT: &str = "127.0.0.1:7400";
+/// The port of a master with default settings.
+const DEFAULT_PORT: u16 = 7400;
 
 /// The masters to ask, and why these.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +42,28 @@ pub(crate) fn masters(named: &args::Master) -> Result<Masters, Failure> {
     let mount = here.and_then(|here| mounts::mount_of(&here, &mounts));
     match mount.and_then(|mount| Some((mount, mount.master.as_ref()?))) {
         Some((mount, master)) => of_mount(&mount.point, master),
-        None => some(&[DEFAULT.to_owned()], "it is the default".to_owned()),
+        None => of_machine(&mounts),
+    }
+}
+
+/// The default address if a process listens there, else the only cluster of this machine.
+fn of_machine(mounts: &[Mount]) -> Result<Masters, Failure> {
+    let default = [format!("127.0.0.1:{DEFAULT_PORT}")];
+    let mut found = Vec::new();
+    if !clusters::listens_on_loopback(DEFAULT_PORT) {
+        found.extend(clusters::discover(mounts));
+    }
+    match &found[..] {
+        [] => some(&default, "it is the default".to_owned()),
+        [(master, origin)] => {
+            let listed: Vec<String> = master.split(',').map(str::to_owned).collect();
+            some(&listed, origin.clone())
+        }
+        several => {
+            let line =
+                |(master, origin): &(String, String)| format!("--master {master}  ({origin})");
+            Err(Failure::SeveralClusters(several.iter().map(line).collect()))
+        }
     }
 }
 
@@ -89,7 +114,7 @@ fn of_mount(point: &Path, master: &str) -> Result<Masters, Failure> {
 }
 
 fn some(listed: &[String], because: String) -> Result<Masters, Failure> {
-    let addresses: Result<_, _> = listed.iter().map(|text| text.parse()).collect();
+    let addresses: Result<_, _> = listed.iter().map(|text| text.trim().parse()).collect();
     Ok(Masters {
         addresses: addresses?,
         because,
