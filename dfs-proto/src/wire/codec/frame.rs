@@ -84,6 +84,9 @@ pub enum WireError {
     /// The peer sent a part of a frame and then nothing, or took nothing of what was sent to it.
     #[error("the peer stopped in the middle of a frame")]
     Stalled,
+    /// The listener's heartbeats stopped arriving.
+    #[error("the connection is lost: the peer's heartbeats are missing")]
+    Silent,
     /// Something was to be sent after the link had ended.
     #[error("the connection has ended")]
     Ended,
@@ -100,6 +103,14 @@ pub(crate) struct Prefix {
 }
 
 impl Prefix {
+    /// A heartbeat: a frame without a message.
+    pub(crate) const HEARTBEAT: Prefix = Prefix {
+        message_bytes: 0,
+        payloads: 0,
+        summed: false,
+        sum: Crc32c(0),
+    };
+
     /// Bytes of the table and the message, which follow the prefix.
     pub(crate) fn head_bytes(&self) -> usize {
         self.payloads * ROW_BYTES + self.message_bytes

@@ -5,6 +5,7 @@
 
 use super::{
     frame::WireError,
+    heartbeat::Heartbeat,
     message::{Incoming, Outgoing},
     reader::Reader,
     stall::Stall,
@@ -26,6 +27,9 @@ pub fn transport<Item: Incoming, SinkItem: Outgoing>(link: Link) -> Framed<Item,
         reading: Stall::default(),
         writer: Writer::new(link.leaves_memory()),
         writing: Stall::default(),
+        heartbeat: link
+            .leaves_memory()
+            .then(|| Heartbeat::new(SinkItem::ANSWER)),
         link,
         ended: false,
         messages: PhantomData,
@@ -39,6 +43,8 @@ pub struct Framed<Item, SinkItem> {
     reading: Stall,
     writer: Writer,
     writing: Stall,
+    /// `None` on local links, where the kernel reports a lost peer.
+    heartbeat: Option<Heartbeat>,
     ended: bool,
     messages: PhantomData<fn(SinkItem) -> Item>,
 }
@@ -51,7 +57,9 @@ impl<Item, SinkItem> Framed<Item, SinkItem> {
             self.link.give_up();
             let peer = self.link.peer();
             match &error {
-                WireError::Io(_) | WireError::Truncated => tracing::info!(peer, "{error}"),
+                WireError::Io(_) | WireError::Truncated | WireError::Silent => {
+                    tracing::info!(peer, "{error}")
+                }
                 _ => tracing::warn!(peer, "connection closed: {error}"),
             }
         }
@@ -74,6 +82,32 @@ impl<Item, SinkItem> Framed<Item, SinkItem> {
     }
 }
 
+impl<Item, SinkItem: Outgoing> Framed<Item, SinkItem> {
+    /// Runs the timers while no message is readable. Ready with the error that ends the link.
+    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<WireError> {
+        let received = self.reader.received();
+        if self.reader.is_amid_frame() && self.reading.poll(received, cx).is_ready() {
+            return Poll::Ready(WireError::Stalled);
+        }
+        let Some(heartbeat) = &mut self.heartbeat else {
+            return Poll::Pending;
+        };
+        if !SinkItem::ANSWER {
+            return heartbeat
+                .poll_missing(received, cx)
+                .map(|()| WireError::Silent);
+        }
+        while heartbeat.poll_due(cx).is_ready() {
+            self.writer.put_heartbeat();
+            // The channel's next flush sends any bytes that the link does not take now.
+            if let Poll::Ready(Err(error)) = self.writer.poll_write(&mut self.link, cx) {
+                return Poll::Ready(error);
+            }
+        }
+        Poll::Pending
+    }
+}
+
 impl<Item: Incoming, SinkItem: Outgoing> Stream for Framed<Item, SinkItem> {
     type Item = Result<Item, WireError>;
 
@@ -88,11 +122,7 @@ impl<Item: Incoming, SinkItem: Outgoing> Stream for Framed<Item, SinkItem> {
         }
         let message = match this.reader.poll_message(&mut this.link, cx) {
             Poll::Ready(message) => message,
-            Poll::Pending if this.reader.is_amid_frame() => {
-                ready!(this.reading.poll(this.reader.received(), cx));
-                Err(WireError::Stalled)
-            }
-            Poll::Pending => return Poll::Pending,
+            Poll::Pending => Err(ready!(this.poll_idle(cx))),
         };
         match message {
             Ok(Some(message)) => Poll::Ready(Some(Ok(message))),
@@ -153,7 +183,7 @@ mod tests {
     use bytes::Bytes;
     use futures::{SinkExt, StreamExt};
     use std::time::Duration;
-    use tarpc::Response;
+    use tarpc::{ClientMessage, Response};
     use tokio::io::{AsyncWriteExt, duplex};
 
     type Codec = Framed<Response<Bytes>, Response<Bytes>>;
@@ -216,5 +246,26 @@ mod tests {
         };
         let (_, message) = tokio::join!(sent, received);
         assert_eq!(message.expect("whole"), answer(1000));
+    }
+
+    #[tokio::test]
+    async fn an_idle_link_lasts_until_its_heartbeats_stop() {
+        let period = Duration::from_millis(10);
+        let (here, there) = duplex(1000);
+        let mut dialer = transport::<Response<Bytes>, ClientMessage<()>>(Link::other(here, "test"));
+        let mut listener: Codec = transport(Link::other(there, "test"));
+        dialer.heartbeat = Some(Heartbeat::every(period));
+        listener.heartbeat = Some(Heartbeat::every(period));
+        let both = futures::future::select(dialer.next(), listener.next());
+        assert!(tokio::time::timeout(30 * period, both).await.is_err());
+        listener.send(answer(3)).await.expect("sent");
+        assert_eq!(
+            dialer.next().await.expect("open").expect("whole"),
+            answer(3)
+        );
+        // The listener stays open, but sends no heartbeat unless it is polled.
+        let ended = dialer.next().await.expect("an error");
+        assert!(matches!(ended, Err(WireError::Silent)), "{ended:?}");
+        assert!(!dialer.link.watch().is_open());
     }
 }

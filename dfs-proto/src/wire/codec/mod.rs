@@ -4,6 +4,7 @@ mod bounded;
 mod buffers;
 mod frame;
 mod framed;
+mod heartbeat;
 mod message;
 mod reader;
 mod stall;

@@ -62,6 +62,7 @@ impl Reader {
         loop {
             match self.prefix {
                 None => match self.take_head()? {
+                    Some(Prefix::HEARTBEAT) => {}
                     Some(prefix) => self.prefix = Some(prefix),
                     None => match ready!(self.poll_fill(link, cx))? {
                         0 if self.start == self.end => return Poll::Ready(Ok(None)),

@@ -119,6 +119,16 @@ impl Writer {
         Ok(())
     }
 
+    /// Queues a heartbeat, unless other bytes already wait.
+    pub(super) fn put_heartbeat(&mut self) {
+        if self.is_empty() {
+            self.staging.extend_from_slice(&Prefix::HEARTBEAT.encode());
+            self.parts.push_back(Part::Staged(PREFIX_BYTES));
+            self.queued = PREFIX_BYTES;
+            ALL_BYTES.fetch_add(PREFIX_BYTES, Ordering::Relaxed);
+        }
+    }
+
     /// Appends prefix, table and message of a frame to the staging buffer.
     fn stage(&mut self, message: &impl Outgoing, begin: usize) -> Result<(), FrameError> {
         self.staging.resize(begin + PREFIX_BYTES, 0);

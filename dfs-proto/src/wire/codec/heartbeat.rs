@@ -1,0 +1,66 @@
+//! Link heartbeats: the listener sends empty frames, and the dialer ends a link without them.
+//!
+//! TCP keepalive tests only the path to the nearest relay (`ssh -L`, a load balancer). A relay that
+//! has lost its far side still acknowledges bytes, so only an end-to-end signal detects the loss.
+
+use futures::ready;
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+use tokio::time::{Instant, Sleep, sleep};
+
+/// Interval of the listener's heartbeats.
+const SEND_EVERY: Duration = Duration::from_secs(2);
+/// Interval of the dialer's checks.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Consecutive checks without a received byte that end a link. The dialer counts checks instead of
+/// time, so that a pause of its own process does not end its links.
+const SILENT_CHECKS_MAX: u32 = 6;
+
+/// The heartbeat timer of one end of a link.
+pub(super) struct Heartbeat {
+    period: Duration,
+    timer: Option<Pin<Box<Sleep>>>,
+    /// Total bytes received at the last check.
+    received: u64,
+    silent_checks: u32,
+}
+
+impl Heartbeat {
+    /// The timer of a listener or of a dialer.
+    pub(super) fn new(listens: bool) -> Heartbeat {
+        Heartbeat::every(if listens { SEND_EVERY } else { CHECK_EVERY })
+    }
+
+    /// A timer with the given period.
+    pub(super) fn every(period: Duration) -> Heartbeat {
+        Heartbeat {
+            period,
+            timer: None,
+            received: 0,
+            silent_checks: 0,
+        }
+    }
+
+    /// Ready once per period.
+    pub(super) fn poll_due(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let timer = self
+            .timer
+            .get_or_insert_with(|| Box::pin(sleep(self.period)));
+        ready!(timer.as_mut().poll(cx));
+        timer.as_mut().reset(Instant::now() + self.period);
+        Poll::Ready(())
+    }
+
+    /// Ready when the peer has been silent for too long. `received` is the link's total in bytes.
+    pub(super) fn poll_missing(&mut self, received: u64, cx: &mut Context<'_>) -> Poll<()> {
+        while self.silent_checks < SILENT_CHECKS_MAX {
+            ready!(self.poll_due(cx));
+            let silent = std::mem::replace(&mut self.received, received) == received;
+            self.silent_checks = if silent { self.silent_checks + 1 } else { 0 };
+        }
+        Poll::Ready(())
+    }
+}
