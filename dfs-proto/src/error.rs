@@ -121,8 +121,8 @@ pub enum FsError {
     /// The master is going down or could not finish in time; the request may be retried.
     #[error("the master is not able to answer now: {0}")]
     Unavailable(String),
-    /// The master found its own tables damaged; says where.
-    #[error("the master's tables are damaged: {0}")]
+    /// The master's tables are damaged, or their disk failed; the text names the remedy.
+    #[error("the master's tables cannot be used: {0}")]
     Damaged(String),
     /// The inode has inline bytes, which cannot be cloned to or from what has none: copy them.
     #[error("inode {0} has inline bytes")]

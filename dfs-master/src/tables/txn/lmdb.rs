@@ -30,6 +30,9 @@ use std::{
 /// Readers at a time. Each has a slot in the lock file.
 const READERS_MAX: u32 = 2048;
 
+/// A failure to map this many bytes is final.
+const MAP_BYTES_MIN: usize = 128 << 20;
+
 /// Name of the file.
 const FILE: &str = "tables.mdb";
 
@@ -57,14 +60,18 @@ fn damage(path: &Path, what: &str, error: &heed::Error) -> Damage {
     let file = path.display();
     match error {
         heed::Error::Mdb(MdbError::MapFull) => Damage::Disk(format!(
-            "{what} {file}: it has reached the largest size that was reserved for it; start with a \
-             larger reservation"
+            "{what} {file}: it has reached the largest size that was reserved for it; restart the \
+             master with more address space (`ulimit -v`, or a kernel with 48-bit addresses)"
+        )),
+        // LMDB rejects every transaction after one failed write of a meta page.
+        heed::Error::Mdb(MdbError::Panic) => Damage::Disk(format!(
+            "{what} {file}: an earlier write to the disk failed (MDB_PANIC); the file is intact: \
+             restart the master when the disk is well"
         )),
         heed::Error::Mdb(
             MdbError::Corrupted
             | MdbError::PageNotFound
             | MdbError::Invalid
-            | MdbError::Panic
             | MdbError::VersionMismatch,
         ) => Damage::Content(format!(
             "{what} {file}: {error}; the file is damaged: restore the master's folder from a copy, \
@@ -93,22 +100,50 @@ fn sync_folder(folder: &Path) -> Result<(), Damage> {
     synced.map_err(|error| Damage::Disk(format!("syncing {}: {error}", folder.display())))
 }
 
+/// Opens the file with a map of `map_bytes`.
+#[expect(unsafe_code, reason = "LMDB maps its file into memory")]
+fn open_env(path: &Path, map_bytes: usize) -> Result<Env<WithoutTls>, heed::Error> {
+    let mut options = EnvOpenOptions::new().read_txn_without_tls();
+    options.map_size(map_bytes).max_readers(READERS_MAX);
+    // SAFETY: NO_SUB_DIR only names the file itself. The file is mapped: nobody else changes it
+    // under us, because the daemon holds the lock of its folder and opens it once, and no
+    // network file system is to be used for the folder. No flag that weakens syncing is set.
+    unsafe {
+        options.flags(EnvFlags::NO_SUB_DIR);
+        options.open(path)
+    }
+}
+
+/// Opens the file, with a smaller map if the address space cannot hold `map_bytes`: on kernels with
+/// 39-bit addresses, or under `ulimit -v`.
+fn open_fitting(path: &Path, map_bytes: usize) -> Result<Env<WithoutTls>, heed::Error> {
+    let mut bytes = map_bytes;
+    loop {
+        match open_env(path, bytes) {
+            Err(heed::Error::Io(error))
+                if error.kind() == std::io::ErrorKind::OutOfMemory && bytes > MAP_BYTES_MIN =>
+            {
+                bytes /= 2
+            }
+            Ok(env) if bytes < map_bytes => {
+                // The largest possible map could leave no addresses for the heap.
+                drop(env);
+                let map_bytes = bytes / 2;
+                tracing::info!(map_bytes, "the address space limits the size of the tables");
+                return open_env(path, map_bytes);
+            }
+            opened => return opened,
+        }
+    }
+}
+
 impl LmdbBase {
     /// Opens the file in `folder`, or makes it. `map_bytes` is the largest that it may become.
-    #[expect(unsafe_code, reason = "LMDB maps its file into memory")]
     pub(super) fn open(folder: &Path, map_bytes: usize) -> Result<LmdbBase, Damage> {
         let path = folder.join(FILE);
         make_folder(folder)?;
         cut::refuse(&path)?;
-        let mut options = EnvOpenOptions::new().read_txn_without_tls();
-        options.map_size(map_bytes).max_readers(READERS_MAX);
-        // SAFETY: NO_SUB_DIR only names the file itself. The file is mapped: nobody else changes it
-        // under us, because the daemon holds the lock of its folder and opens it once, and no
-        // network file system is to be used for the folder. No flag that weakens syncing is set.
-        let env = unsafe {
-            options.flags(EnvFlags::NO_SUB_DIR);
-            options.open(&path)
-        };
+        let env = open_fitting(&path, map_bytes);
         let env = env.map_err(|error| damage(&path, "opening", &error))?;
         // LMDB makes a new file without syncing it, and a torn one is refused at the next start. The
         // log is purged behind a checkpoint: its file must not lose its name either.
@@ -308,5 +343,29 @@ mod tests {
         let refused = LmdbBase::open(folder.path(), 1 << 30).err();
         let refused = refused.expect("half of it is missing").to_string();
         assert!(refused.contains("was cut"), "{refused}");
+    }
+
+    #[test]
+    fn a_map_larger_than_the_address_space_is_reduced() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let base = LmdbBase::open(folder.path(), 1 << 62).expect("opens");
+        let mut rows = [Ok((b"key".to_vec(), b"value".to_vec()))].into_iter();
+        base.replace(&mut rows).expect("is written");
+        drop(base);
+        let base = LmdbBase::open(folder.path(), 1 << 30).expect("opens with another map");
+        let view = base.view().expect("is read");
+        assert_eq!(view.get(b"key"), Ok(Some(&b"value"[..])));
+    }
+
+    #[test]
+    fn a_failed_meta_page_write_asks_for_a_restart() {
+        let damage = damage(Path::new(FILE), "writing", &MdbError::Panic.into());
+        assert!(matches!(damage, Damage::Disk(_)));
+        let text = dfs_proto::error::FsError::from(damage).to_string();
+        assert!(text.contains("restart the master"), "{text}");
+        assert!(
+            !text.contains("restore") && !text.contains("damaged"),
+            "{text}"
+        );
     }
 }
