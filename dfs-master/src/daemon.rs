@@ -429,7 +429,7 @@ pub fn listen(leader: &Arc<Leader>, listeners: Vec<Listener>, shutdown: &Cancell
                 ending,
             )),
             ServiceKind::Control => tokio::spawn(answer(
-                channel(link).execute(control.clone().serve()),
+                channel(link).execute(control.for_link().serve()),
                 ending,
             )),
             ServiceKind::Admin => {

@@ -86,7 +86,10 @@ impl World {
             build: String::new(),
             disks: vec![disk()],
         };
-        let minion = control.clone().register(within(SOON), registration).await;
+        let minion = control
+            .clone()
+            .register(within(SOON), registration, false)
+            .await;
         World {
             clock,
             leader,

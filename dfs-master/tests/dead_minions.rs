@@ -77,7 +77,10 @@ async fn register(control: &ControlService, number: u32) -> Registered {
         build: "test".to_owned(),
         disks: vec![disk(number)],
     };
-    let registered = control.clone().register(within(SOON), registration).await;
+    let registered = control
+        .clone()
+        .register(within(SOON), registration, false)
+        .await;
     registered.expect("registered")
 }
 

@@ -123,7 +123,7 @@ async fn register(control: &ControlClient, number: u32) -> Registered {
         disks: vec![disk(number)],
     };
     control
-        .register(within(SOON), registration)
+        .register(within(SOON), registration, false)
         .await
         .expect("called")
         .expect("registered")

@@ -48,6 +48,12 @@ pub enum BeatError {
         /// Why.
         why: String,
     },
+    /// Another process runs as this minion. The text is the master's.
+    #[error("{0}")]
+    Cloned(String),
+    /// An empty data directory was a disk of a known minion. The text is the master's.
+    #[error("{0}")]
+    Unmounted(String),
     /// The markers cannot be written.
     #[error("the marker of {path} cannot be written: {why}")]
     Marker {
@@ -65,6 +71,7 @@ pub(crate) struct Introduction {
     pub(crate) host: String,
     pub(crate) rack: String,
     pub(crate) build: String,
+    pub(crate) accept_new_disks: bool,
 }
 
 /// The talk with the master.
@@ -95,33 +102,55 @@ enum Ended {
     For(BeatError),
 }
 
+/// Distinct failures that one outage logs at most.
+const LOGGED_MAX: usize = 64;
+
+/// The retry state since the last registration.
+struct Outage {
+    wait: Duration,
+    logged: BTreeSet<(Address, String)>,
+}
+
+impl Outage {
+    fn new() -> Outage {
+        Outage {
+            wait: RETRY_MIN,
+            logged: BTreeSet::new(),
+        }
+    }
+
+    /// Whether a failure is new in this outage. Digits are ignored, because timeouts vary.
+    fn is_new(&mut self, master: &Address, why: &str) -> bool {
+        let kind = why.replace(|letter: char| letter.is_ascii_digit(), "");
+        self.logged.len() < LOGGED_MAX && self.logged.insert((master.clone(), kind))
+    }
+}
+
 impl Talk {
     /// Talks until something happens that no waiting mends.
     pub(crate) async fn run(mut self) -> BeatError {
-        let mut wait = RETRY_MIN;
-        let mut last = String::new();
+        let mut outage = Outage::new();
         for turn in 0.. {
             let master = self.masters[turn % self.masters.len()].clone();
-            match self.converse(&master, &mut wait).await {
+            match self.converse(&master, &mut outage).await {
                 Ended::For(error) => return error,
                 Ended::Forgotten => {
                     tracing::info!(%master, "the master does not know this minion any more");
                 }
                 Ended::Lost(why) => {
-                    if why != last {
+                    if outage.is_new(&master, &why) {
                         tracing::warn!(%master, "no master: {why}; trying on");
-                        last = why;
                     }
                 }
             }
-            sleep(wait).await;
-            wait = (wait * 2).min(RETRY_MAX);
+            sleep(outage.wait).await;
+            outage.wait = (outage.wait * 2).min(RETRY_MAX);
         }
         unreachable!("the turns do not end")
     }
 
-    async fn converse(&mut self, master: &Address, wait: &mut Duration) -> Ended {
-        match self.try_converse(master, wait).await {
+    async fn converse(&mut self, master: &Address, outage: &mut Outage) -> Ended {
+        match self.try_converse(master, outage).await {
             Ok(never) => match never {},
             Err(ended) => ended,
         }
@@ -130,23 +159,23 @@ impl Talk {
     async fn try_converse(
         &mut self,
         master: &Address,
-        wait: &mut Duration,
+        outage: &mut Outage,
     ) -> Result<std::convert::Infallible, Ended> {
         let peer = [master.clone()];
         let client = self.control.control(&peer).await;
         let client = client.map_err(|error| match error {
             DialError::WrongFilesystem { .. } => refused(master, &error),
+            DialError::BackingOff { last, .. } => Ended::Lost(last.to_string()),
             error => Ended::Lost(error.to_string()),
         })?;
-        let registered = client.register(within(TIMEOUT), self.registration()).await;
-        let registered = self.answered(master, registered)?;
+        let registered = self.register(master, &client).await?;
         // Who asks for a registration may not know what was lost before it.
         self.failed.fill(false);
         self.lost.clear();
         self.join(&registered).await?;
         let minion = registered.minion;
         tracing::info!(%master, %minion, filesystem = %registered.filesystem, "registered");
-        *wait = RETRY_MIN;
+        *outage = Outage::new();
         self.registered.send_replace(Some(Master {
             address: master.clone(),
             filesystem: registered.filesystem,
@@ -167,6 +196,21 @@ impl Talk {
             if answer.report {
                 self.report(master, &client, &registered).await?;
             }
+        }
+    }
+
+    async fn register(
+        &self,
+        master: &Address,
+        client: &ControlClient,
+    ) -> Result<Registered, Ended> {
+        let registration = self.registration();
+        let is_new = registration.minion.is_none();
+        let accept = self.introduction.accept_new_disks;
+        match client.register(within(TIMEOUT), registration, accept).await {
+            Ok(Err(FsError::Invalid(why))) if is_new => Err(Ended::For(BeatError::Unmounted(why))),
+            Ok(Err(FsError::Invalid(why))) => Err(Ended::For(BeatError::Cloned(why))),
+            answer => self.answered(master, answer),
         }
     }
 
@@ -355,5 +399,20 @@ fn measure(store: &Store) {
         let measured = Arc::clone(drive);
         // A queue without room says enough: the figures of before will do.
         let _ = drive.threads.submit(move || measured.measure());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_logs_each_failure_once_per_master() {
+        let masters = ["a", "b"].map(|name| Address::Memory(name.into()));
+        let mut outage = Outage::new();
+        let logged = (0..100)
+            .filter(|turn| outage.is_new(&masters[turn % 2], &format!("no answer in {turn} ms")));
+        assert_eq!(logged.count(), 2);
+        assert!(outage.is_new(&masters[0], "connection refused"));
     }
 }

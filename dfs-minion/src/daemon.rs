@@ -71,7 +71,12 @@ pub enum DaemonError {
 impl DaemonError {
     /// Whether it would be the same each time, because of what was set.
     pub fn is_of_settings(&self) -> bool {
-        matches!(self, DaemonError::Setting(_) | DaemonError::Address(_))
+        matches!(
+            self,
+            DaemonError::Setting(_)
+                | DaemonError::Address(_)
+                | DaemonError::Beat(BeatError::Cloned(_))
+        )
     }
 }
 
@@ -339,6 +344,7 @@ impl Parts {
                 addresses,
                 host,
                 rack: settings.rack.clone(),
+                accept_new_disks: settings.accept_new_disks,
                 build: build(),
             },
             lost: Vec::new(),
@@ -387,6 +393,7 @@ fn advertised(
     let mut told: Vec<String> = bound.iter().map(Address::to_string).collect();
     if let Some(advertise) = &settings.advertise {
         told[0] = advertise.parse::<Address>()?.to_string();
+        check_advertise(&told[0], masters)?;
     } else if let Address::Tcp(at) = &bound[0] {
         let everywhere = at
             .strip_prefix("0.0.0.0:")
@@ -399,6 +406,26 @@ fn advertised(
         tracing::warn!("{why}");
     }
     Ok(told)
+}
+
+/// Rejects an advertised address that cannot be dialed. A wildcard address works within one machine,
+/// so it is only a warning where all masters are local.
+fn check_advertise(address: &str, masters: &[Address]) -> Result<(), DaemonError> {
+    let ip = address.parse::<std::net::SocketAddr>().map(|at| at.ip());
+    let (wildcard, multicast) = ip.map_or((false, false), |ip| {
+        (ip.is_unspecified(), ip.is_multicast())
+    });
+    let why = format!(
+        "other machines cannot dial {address}: set `advertise` to this machine's name or address, \
+         with the minion's port"
+    );
+    if address.ends_with(":0") || multicast || wildcard && !masters.iter().all(is_local) {
+        return Err(DaemonError::Setting(why));
+    }
+    if wildcard {
+        tracing::warn!("{why}");
+    }
+    Ok(())
 }
 
 /// Why other machines cannot use this minion, if the master may be on one of them.
@@ -465,5 +492,16 @@ mod tests {
         }
         let why = says("127.0.0.1:7500", "m:7400").expect("nobody reaches it");
         assert!(why.contains("`advertise`"), "{why}");
+    }
+
+    #[test]
+    fn an_advertised_address_must_be_dialable() {
+        let accepts =
+            |at, master: &str| check_advertise(at, &[Address::Tcp(master.into())]).is_ok();
+        for at in ["0.0.0.0:7500", "[::]:7500", "here:0", "224.0.0.1:7500"] {
+            assert!(!accepts(at, "m:7400"), "{at}");
+        }
+        assert!(accepts("here:7500", "m:7400"));
+        assert!(accepts("0.0.0.0:7500", "localhost:7400"));
     }
 }

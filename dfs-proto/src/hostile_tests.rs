@@ -170,6 +170,7 @@ fn frames() -> Vec<(u8, Vec<u8>)> {
     }
     let register = ControlRequest::Register {
         registration: registration(),
+        accept_new_disks: false,
     };
     frames.push((2, frame::<Response<()>, _>(request(register))));
     let status = request(AdminRequest::Status {});

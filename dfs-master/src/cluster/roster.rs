@@ -5,7 +5,7 @@ use dfs_proto::{
     id::MinionId,
     minion::{DiskState, Liveness, MinionEntry, Registration},
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
 /// A minion.
 #[derive(Clone, Debug)]
@@ -28,6 +28,10 @@ pub struct Member {
     pub report_wanted: bool,
     /// It is being drained: it gets no more blocks, and what it has is copied to others.
     pub drains: bool,
+    /// Heartbeats that this master has received since the registration.
+    pub heartbeats: u64,
+    /// The link of the registration, alive while it is open. `None` if the entry is from the tables.
+    pub link: Option<Weak<()>>,
 }
 
 impl Member {
@@ -86,6 +90,8 @@ impl Roster {
             scrub_late_ms: 0,
             liveness: Liveness::Alive,
             report_wanted: true,
+            heartbeats: 0,
+            link: None,
             drains: self.get(minion).is_some_and(|known| known.drains),
         };
         self.members.insert(minion, member);
@@ -133,6 +139,7 @@ impl Roster {
         let member = self.current(minion, incarnation)?;
         member.heard = now;
         member.disks = disks;
+        member.heartbeats += 1;
         let back = member.liveness != Liveness::Alive;
         // What it has was not waited for meanwhile.
         member.report_wanted |= member.liveness == Liveness::Dead;

@@ -1,6 +1,7 @@
 //! Minion -> master.
 
 use crate::{
+    cluster::{Admission, Rejection},
     engine::{
         command::{Act, Outcome, ReplicaNews},
         leader::{Leader, unexpected},
@@ -39,6 +40,7 @@ pub struct ControlService {
     pub reports: Arc<Mutex<HashMap<MinionId, (u32, BlockId)>>>,
     /// How often replicas could not be ended.
     pub seals: Arc<Mutex<HashMap<(BlockId, MinionId), u32>>>,
+    admission: Arc<Mutex<Admission>>,
 }
 
 impl ControlService {
@@ -48,7 +50,31 @@ impl ControlService {
             leader,
             reports: Arc::default(),
             seals: Arc::default(),
+            admission: Arc::default(),
         }
+    }
+
+    /// The service for a new link.
+    pub fn for_link(&self) -> ControlService {
+        ControlService {
+            admission: Arc::default(),
+            ..self.clone()
+        }
+    }
+
+    /// Rejects cloned minions and unmounted disks.
+    fn admit(&self, new: &Registration, accept_new_disks: bool) -> Result<(), FsError> {
+        let roster = self.leader.roster.lock();
+        let checked = self.admission.lock().check(&roster, new, accept_new_disks);
+        drop(roster);
+        checked.map_err(|why| match why {
+            Rejection::Undecided(..) => FsError::Unavailable(why.to_string()),
+            Rejection::Unmounted(..) => FsError::Invalid(why.to_string()),
+            Rejection::Cloned(..) => {
+                tracing::warn!(host = new.host, "registration rejected: {why}");
+                FsError::Invalid(why.to_string())
+            }
+        })
     }
 
     pub(super) async fn tell(&self, news: News) -> Result<(), FsError> {
@@ -282,12 +308,18 @@ impl ControlService {
 }
 
 impl Control for ControlService {
-    async fn register(self, _: Context, registration: Registration) -> Result<Registered, FsError> {
+    async fn register(
+        self,
+        _: Context,
+        registration: Registration,
+        accept_new_disks: bool,
+    ) -> Result<Registered, FsError> {
         let leader = &self.leader;
         let ours = leader.filesystem;
         if let Some(theirs) = registration.filesystem.filter(|theirs| *theirs != ours) {
             return Err(FsError::WrongFilesystem { ours, theirs });
         }
+        self.admit(&registration, accept_new_disks)?;
         let outcome = leader
             .act(Act::RegisterMinion(registration.clone()))
             .await?;
@@ -299,10 +331,13 @@ impl Control for ControlService {
             return Err(unexpected(&outcome));
         };
         let host = registration.host.clone();
-        leader
-            .roster
-            .lock()
-            .register(minion, registration, incarnation, leader.now());
+        {
+            let mut roster = leader.roster.lock();
+            roster.register(minion, registration, incarnation, leader.now());
+            if let Some(member) = roster.current(minion, incarnation) {
+                member.link = Some(self.admission.lock().link());
+            }
+        }
         leader.desk.lock().spare(minion);
         self.reports.lock().remove(&minion);
         tracing::info!(%minion, host, incarnation, "minion registered");

@@ -45,7 +45,12 @@ pub struct Master {
 }
 
 impl Control for Master {
-    async fn register(self, _: Context, hello: Registration) -> Result<Registered, FsError> {
+    async fn register(
+        self,
+        _: Context,
+        hello: Registration,
+        _: bool,
+    ) -> Result<Registered, FsError> {
         if let Some(theirs) = hello.filesystem.filter(|fs| *fs != FILESYSTEM) {
             let ours = FILESYSTEM;
             return Err(FsError::WrongFilesystem { ours, theirs });

@@ -12,7 +12,13 @@ use serde::{Deserialize, Serialize};
 pub trait Control {
     /// Introduces a minion and gives it its number and its file system. A minion of another file
     /// system is refused with `WrongFilesystem`.
-    async fn register(registration: Registration) -> Result<Registered, FsError>;
+    ///
+    /// `Invalid` rejects a clone of a running minion. It also rejects an empty directory in the place
+    /// of a known disk, unless `accept_new_disks` is set. `Unavailable` asks for a retry on this link.
+    async fn register(
+        registration: Registration,
+        accept_new_disks: bool,
+    ) -> Result<Registered, FsError>;
 
     /// I live. Refused with `UnknownMinion` when the registration is not (or no more) the current
     /// one: register again.

@@ -287,6 +287,8 @@ impl World {
         let mut settings = dfs_minion::settings::Settings::local(Vec::new(), master);
         settings.listen = format!("memory:{}", machine.place.name());
         settings.host = Some(format!("host-{number}"));
+        // A crash between the first registration and the marker leaves a known disk empty.
+        settings.accept_new_disks = true;
         let disks = vec![DataDisk {
             path: format!("the disk of {}", machine.place.name()),
             disk: Arc::clone(&machine.disk) as _,

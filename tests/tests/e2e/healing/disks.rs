@@ -230,6 +230,9 @@ fn a_disk_that_is_pulled_out_is_replaced_by_an_empty_one() {
         image = image.display(),
         data = data.display()
     ));
+    cluster.minions[minion]
+        .arguments()
+        .push("--accept-new-disks".into());
     cluster.start_minion(minion);
     wait::until(HEALED, "the new disk", || {
         let status = cluster.status();
