@@ -17,7 +17,7 @@ use dfs_proto::{
     log::{KEEPSAKE_PART_MAX, Keepsake, KeepsakeFile},
     payload::Payload,
     service::{Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked, Minion},
-    wire::Identity,
+    wire::{Identity, probe},
 };
 use parking_lot::RwLock;
 use std::{sync::Arc, time::Duration};
@@ -205,6 +205,17 @@ impl Minion for Service {
         held.drain(..held.partition_point(|replica| replica.block <= after));
         held.truncate(limit);
         Ok(held)
+    }
+
+    async fn probe(
+        self,
+        _: Context,
+        minion: MinionId,
+        addresses: Vec<String>,
+    ) -> Result<(), String> {
+        let filesystem = self.who.read().filesystem;
+        let link = probe(filesystem, minion, &addresses).await;
+        link.map(drop).map_err(|error| error.to_string())
     }
 
     async fn whoami(self, _: Context) -> Option<MinionId> {

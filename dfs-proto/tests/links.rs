@@ -72,6 +72,10 @@ impl Minion for Echo {
         Err(BlockError::NotHere(block))
     }
 
+    async fn probe(self, _: Context, _: MinionId, _: Vec<String>) -> Result<(), String> {
+        Ok(())
+    }
+
     async fn whoami(self, _: Context) -> Option<MinionId> {
         Some(MinionId(3))
     }

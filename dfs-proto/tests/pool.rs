@@ -76,6 +76,10 @@ impl Minion for Named {
         Err(BlockError::NotHere(block))
     }
 
+    async fn probe(self, _: Context, _: MinionId, _: Vec<String>) -> Result<(), String> {
+        Ok(())
+    }
+
     async fn whoami(self, _: Context) -> Option<MinionId> {
         Some(self.minion)
     }

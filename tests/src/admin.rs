@@ -44,7 +44,7 @@ pub fn wait_alive(master: &str, minions: usize, timeout: Duration) {
             let alive = status
                 .minions
                 .iter()
-                .filter(|m| m.liveness == Liveness::Alive)
+                .filter(|m| m.liveness == Liveness::Alive && m.confirmed)
                 .count();
             last = format!("{alive} are alive");
             (alive == minions).then_some(())

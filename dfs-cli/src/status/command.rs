@@ -3,6 +3,7 @@
 use super::{
     health::{Health, health},
     json, people,
+    reach::Reach,
 };
 use crate::{
     admin::Admin,
@@ -14,8 +15,9 @@ use std::io::Write;
 /// Runs `dfs status`.
 pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
-    let status = admin.status().await?;
-    let (health, sentence) = health(&status);
+    let mut status = admin.status().await?;
+    let reach = Reach::check(&mut status).await;
+    let (health, sentence) = health(&status, &reach);
     let text = match args.json {
         true => json::render(&status, health, &sentence),
         false => people::render(&status, &admin.address.to_string(), &sentence),

@@ -1,7 +1,15 @@
 //! The health of a cluster in one sentence: the worst first, and what it means.
 
+use super::reach::Reach;
 use crate::text::count;
-use dfs_proto::{minion::Liveness, service::Status};
+use dfs_proto::{
+    minion::Liveness,
+    service::{MinionStatus, Status},
+};
+use std::collections::BTreeMap;
+
+/// The state of a minion that can still be the first of a write chain.
+const PARTITIONED: &str = "unreachable from another minion";
 
 /// How it is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -26,11 +34,11 @@ impl Health {
 }
 
 /// How the cluster is, and the sentence that says so.
-pub(crate) fn health(status: &Status) -> (Health, String) {
+pub(crate) fn health(status: &Status, reach: &Reach) -> (Health, String) {
     let mut found = Vec::new();
     let mut say = |health: Health, what: String| found.push((health, what));
     bytes(status, &mut say);
-    minions(status, &mut say);
+    minions(status, reach, &mut say);
     // Most alarms are about the same things; they are printed below in any case.
     if let (true, [first, rest @ ..]) = (found.is_empty(), status.alarms.as_slice()) {
         let what = first.what.trim_end_matches('.');
@@ -39,6 +47,10 @@ pub(crate) fn health(status: &Status) -> (Health, String) {
             more => format!(", and {}", count(more, "more alarm")),
         };
         found.push((Health::Weakened, format!("{what}{more}")));
+    }
+    if status.blocks > 0 && !status.surveyed {
+        let what = "the copies of the blocks are still being counted";
+        found.push((Health::Weakened, what.to_owned()));
     }
     let worst = found.iter().map(|(health, _)| *health).max();
     found.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
@@ -57,11 +69,10 @@ fn well(status: &Status) -> String {
         2 => "both minions are alive".to_owned(),
         many => format!("all {many} minions are alive"),
     };
-    let blocks = match (status.blocks, status.surveyed) {
-        (0, _) => "there are no blocks yet".to_owned(),
-        (_, false) => "the copies of the blocks are still being counted".to_owned(),
-        (1, true) => "the one block has its copies".to_owned(),
-        (many, true) => format!("all {} have their copies", count(many, "block")),
+    let blocks = match status.blocks {
+        0 => "there are no blocks yet".to_owned(),
+        1 => "the one block has its copies".to_owned(),
+        many => format!("all {} have their copies", count(many, "block")),
     };
     format!("{minions}, {blocks}")
 }
@@ -96,25 +107,51 @@ fn bytes(status: &Status, say: &mut dyn FnMut(Health, String)) {
     }
 }
 
-fn minions(status: &Status, say: &mut dyn FnMut(Health, String)) {
+/// The state of a minion, unless it is healthy.
+fn trouble(minion: &MinionStatus, reach: &Reach) -> Option<&'static str> {
+    match minion.liveness {
+        Liveness::Dead => Some("dead"),
+        Liveness::Suspect => Some("suspect"),
+        Liveness::Alive if !minion.confirmed => Some("not yet connected to this master"),
+        Liveness::Alive if reach.from_here.contains_key(&minion.minion) => {
+            Some("unreachable from this machine")
+        }
+        Liveness::Alive if reach.from_peer.contains_key(&minion.minion) => Some(PARTITIONED),
+        Liveness::Alive => None,
+    }
+}
+
+fn minions(status: &Status, reach: &Reach, say: &mut dyn FnMut(Health, String)) {
     let all = status.minions.len();
     if all == 0 {
         let what = "no minion has registered, so there is no space for files";
         return say(Health::Failing, what.to_owned());
     }
-    let such = |state| status.minions.iter().filter(move |m| m.liveness == state);
-    let alive = such(Liveness::Alive).count();
-    if alive < status.copies_min as usize {
+    let usable = status
+        .minions
+        .iter()
+        .filter(|m| !m.drains && matches!(trouble(m, reach), None | Some(PARTITIONED)));
+    let usable = usable.count();
+    if usable < status.copies_min as usize {
+        let needed = count(u64::from(status.copies_min), "minion");
         say(
             Health::Failing,
-            format!(
-                "nothing can be written: {} needed and {alive} alive",
-                count(u64::from(status.copies_min), "minion")
-            ),
+            format!("nothing can be written: {needed} needed and {usable} usable"),
         );
+    } else if status.copies_min > 1 && !reach.from_peer.is_empty() && !reach.any_chain {
+        let what = "nothing can be written: no minion reaches another";
+        say(Health::Failing, what.to_owned());
     }
-    for (state, word) in [(Liveness::Dead, "dead"), (Liveness::Suspect, "suspect")] {
-        let ids: Vec<String> = such(state).map(|m| m.minion.to_string()).collect();
+    let mut troubled: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for minion in &status.minions {
+        if let Some(word) = trouble(minion, reach) {
+            troubled
+                .entry(word)
+                .or_default()
+                .push(minion.minion.to_string());
+        }
+    }
+    for (word, ids) in troubled {
         match ids.as_slice() {
             [] => {}
             [one] => say(Health::Weakened, format!("minion {one} of {all} is {word}")),
@@ -141,7 +178,7 @@ pub(crate) mod tests {
         id::{DiskId, FilesystemId, MinionId, SessionId},
         log::KeepsakeStatus,
         minion::DiskState,
-        service::{Alarm, MinionStatus, SessionStatus},
+        service::{Alarm, SessionStatus},
         view::Space,
     };
 
@@ -152,6 +189,7 @@ pub(crate) mod tests {
             rack: String::new(),
             addresses: vec![format!("10.0.0.{number}:7500"), "unix:/run/x".to_owned()],
             liveness,
+            confirmed: true,
             beat_age_ms: 400,
             up_ms: 120_000,
             disks: vec![DiskState {
@@ -216,7 +254,7 @@ pub(crate) mod tests {
     fn says(change: impl Fn(&mut Status)) -> (Health, String) {
         let mut status = cluster();
         change(&mut status);
-        health(&status)
+        health(&status, &Default::default())
     }
 
     #[test]
@@ -279,7 +317,7 @@ pub(crate) mod tests {
             (
                 |s| s.minions.truncate(1),
                 Health::Failing,
-                "2 minions needed and 1 alive",
+                "2 minions needed and 1 usable",
             ),
             (|s| s.space.bytes_free = 0, Health::Failing, "full"),
             (
@@ -298,5 +336,30 @@ pub(crate) mod tests {
             assert_eq!(health, expected, "{sentence}");
             assert!(sentence.contains(part), "{sentence}");
         }
+    }
+
+    #[test]
+    fn unverified_state_is_not_healthy() {
+        assert_eq!(says(|s| s.surveyed = false).0, Health::Weakened);
+        assert_eq!(says(|s| s.minions[0].confirmed = false).0, Health::Weakened);
+        let (health, _) = says(|s| {
+            s.minions[0].confirmed = false;
+            s.minions[1].drains = true;
+        });
+        assert_eq!(health, Health::Failing);
+    }
+
+    #[test]
+    fn writes_need_a_link_between_two_minions() {
+        let mut reach = Reach::default();
+        reach
+            .from_peer
+            .insert(MinionId(1), (MinionId(2), "refused".into()));
+        assert_eq!(health(&cluster(), &reach).0, Health::Failing);
+        reach.any_chain = true;
+        assert_eq!(
+            health(&cluster(), &reach).1,
+            "weakened: minion 1 of 3 is unreachable from another minion."
+        );
     }
 }

@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn programs_can_read_it() {
         let status = cluster();
-        let (health, sentence) = health(&status);
+        let (health, sentence) = health(&status, &Default::default());
         let text = render(&status, health, &sentence);
         let value: Value = serde_json::from_str(&text).expect("is JSON");
         assert_eq!(value["health"], "healthy");

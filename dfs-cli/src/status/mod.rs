@@ -4,9 +4,11 @@ mod command;
 mod health;
 mod json;
 mod people;
+mod reach;
 
 pub(crate) use command::run;
 pub(crate) use people::{failed_disks, is_drained, minions};
+pub(crate) use reach::Reach;
 
 #[cfg(test)]
 pub(crate) use health::tests;

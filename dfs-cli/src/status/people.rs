@@ -264,7 +264,11 @@ mod tests {
     #[test]
     fn a_healthy_cluster_reads_well() {
         let status = cluster();
-        let page = render(&status, "10.0.0.9:7400", &health(&status).1);
+        let page = render(
+            &status,
+            "10.0.0.9:7400",
+            &health(&status, &Default::default()).1,
+        );
         let first = page.lines().next().expect("has a line");
         assert!(first.starts_with("healthy: "), "{page}");
         for part in [

@@ -8,6 +8,7 @@ use crate::{
     failure::{Failure, machine},
     mounts,
     place::{self, Place},
+    status::Reach,
     text::printable,
 };
 use dfs_proto::attr::FileKind;
@@ -38,7 +39,8 @@ pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), F
 /// What there is to say of a path where a master answers.
 async fn known(place: &Place, within: Duration) -> Result<Vec<String>, Failure> {
     let admin = Admin::reach(place.masters.clone(), within).await?;
-    let status = admin.status().await?;
+    let mut status = admin.status().await?;
+    Reach::check(&mut status).await;
     let attr = admin.find(place, true).await?;
     let mut facts = Facts::of(&status, attr.policy);
     for quota in admin.quotas_of(attr.inode).await? {

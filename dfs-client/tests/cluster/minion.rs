@@ -210,6 +210,10 @@ impl Minion for Served {
         Ok(GivenUp::default())
     }
 
+    async fn probe(self, _: Context, _: MinionId, _: Vec<String>) -> Result<(), String> {
+        Ok(())
+    }
+
     async fn whoami(self, _: Context) -> Option<MinionId> {
         self.0.thaw().await;
         Some(self.0.id)

@@ -37,6 +37,8 @@ pub struct MinionStatus {
     pub addresses: Vec<String>,
     /// Whether it can be counted on.
     pub liveness: Liveness,
+    /// Whether a heartbeat has arrived. A restarted master presumes its minions alive before that.
+    pub confirmed: bool,
     /// Milliseconds since its last beat.
     pub beat_age_ms: u64,
     /// Milliseconds since it registered.

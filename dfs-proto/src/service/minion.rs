@@ -130,4 +130,7 @@ pub trait Minion {
 
     /// Bytes of a file of it from `offset` on, 256 KiB at the most; none where it ends.
     async fn read_keepsake(file: KeepsakeFile, offset: u64) -> Result<Payload, BlockError>;
+
+    /// Opens a new link to another minion, as a write chain would. The error describes the failure.
+    async fn probe(minion: MinionId, addresses: Vec<String>) -> Result<(), String>;
 }

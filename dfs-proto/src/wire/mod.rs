@@ -23,7 +23,7 @@ pub use codec::{Framed, Incoming, Outgoing, transport};
 pub use deadline::within;
 pub use dial::{DialError, Dialed, dial};
 pub use handshake::{Greeting, Identity, PROTOCOL_VERSION, ServiceKind};
-pub use peers::{Pool, PoolSettings};
+pub use peers::{Pool, PoolSettings, probe};
 pub use serve::{Accepted, answer, channel, serve};
 pub use transport::{
     Address, ByteStream, Dialing, Link, LinkWatch, ListenError, Listener, Network, NotAnAddress,

@@ -90,6 +90,15 @@ impl Minion for Deaf {
         Err(BlockError::NotHere(block))
     }
 
+    async fn probe(
+        self,
+        _: tarpc::context::Context,
+        _: MinionId,
+        _: Vec<String>,
+    ) -> Result<(), String> {
+        Ok(())
+    }
+
     async fn whoami(self, _: tarpc::context::Context) -> Option<MinionId> {
         None
     }

@@ -80,6 +80,7 @@ impl AdminService {
             rack: member.registration.rack.clone(),
             addresses: member.registration.addresses.clone(),
             liveness: member.liveness,
+            confirmed: member.heartbeats > 0,
             beat_age_ms: millis(now.saturating_sub(member.heard)),
             up_ms: millis(now.saturating_sub(member.since)),
             disks: member.disks.clone(),

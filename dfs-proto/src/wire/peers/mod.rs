@@ -3,6 +3,8 @@
 mod backoff;
 mod peer;
 mod pool;
+mod probe;
 
 pub use peer::PoolSettings;
 pub use pool::Pool;
+pub use probe::probe;
