@@ -95,25 +95,26 @@ fn a_line_of_fstab_becomes_a_mount() {
     for (line, expected) in [
         (
             "127.0.0.1:7400 /mnt/dfs -o rw,_netdev",
-            "dfs mount /mnt/dfs --master 127.0.0.1:7400 -o rw,_netdev --timeout 90s -- --wait 80s",
+            "dfs mount /mnt/dfs --master 127.0.0.1:7400 -o plain_source -o rw,_netdev --timeout 90s -- --wait 80s",
         ),
         (
             "dfs@a:1,b:2 /mnt/dfs -s -n -o ro -t fuse.dfs",
-            "dfs mount /mnt/dfs --master a:1,b:2 -o ro --timeout 90s -- --wait 80s",
+            "dfs mount /mnt/dfs --master dfs@a:1,b:2 -o ro --timeout 90s -- --wait 80s",
         ),
         (
             "m:1 /mnt/dfs",
-            "dfs mount /mnt/dfs --master m:1 --timeout 90s -- --wait 80s",
+            "dfs mount /mnt/dfs --master m:1 -o plain_source --timeout 90s -- --wait 80s",
         ),
         (
             "dfs@m:1 /mnt/dfs -o rw,remount,ro",
-            "mount -i -o rw,remount,ro /mnt/dfs",
+            "env LIBMOUNT_FORCE_MOUNT2=always mount -i --options-mode ignore -o rw,remount,ro /mnt/dfs",
         ),
     ] {
         for program in ["mount.dfs", "mount.fuse.dfs"] {
             let program = top().join("packaging").join(program);
             let said = shell::ok(&format!("{} {line} -f -v", program.display()));
-            assert_eq!(said.trim(), expected);
+            // Only root gets these options; the fstab tests check their effect.
+            assert_eq!(said.trim().replace(" -o suid,dev", ""), expected);
         }
     }
     let program = top().join("packaging/mount.dfs");
@@ -143,6 +144,7 @@ fn install_puts_everything_in_its_place() {
         "./opt/dfs/bin/dfs-minion",
         "./sbin/mount.dfs",
         "./sbin/mount.fuse.dfs",
+        "./sbin/umount.fuse.dfs",
         "./usr/lib/systemd/system/dfs-mount@.service",
         "./usr/lib/sysusers.d/dfs.conf",
     ] {
