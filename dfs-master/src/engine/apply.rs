@@ -17,7 +17,7 @@ use crate::{
         reader::Reader,
         replies::{self, Admission},
     },
-    namespace::session,
+    namespace::{open, session},
     policy, quota,
     tables::{
         key::{Key, all},
@@ -259,6 +259,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             session,
             step,
         } => rewrite(txn, now, (*session, *block), step),
+        Act::Overtaken(opens, mark) => each(opens, |one| open::set_overtaken(txn, *one, *mark)),
         Act::Mend(mends) => each(mends, |one| mend(txn, now, one)),
         Act::Change { .. } => unreachable!("changes of sessions are carried out once, elsewhere"),
     }

@@ -183,6 +183,9 @@ pub enum Act {
         /// The copies of what is in and below it; `None` takes its policy away.
         copies: Option<Copies>,
     },
+    /// Marks open files as overtaken by another session's writes (`true`), or clears the mark.
+    /// Answered with `Done`.
+    Overtaken(Vec<(SessionId, InodeId)>, bool),
 }
 
 /// A step of a rewrite.
@@ -266,6 +269,7 @@ impl Command {
             | Act::Count { .. }
             | Act::Punch { .. }
             | Act::Punched(_)
+            | Act::Overtaken(..)
             | Act::Rewrite { .. } => false,
         }
     }

@@ -27,8 +27,20 @@ pub fn hold(
     row: &mut InodeRow,
 ) -> Result<(), Damage> {
     if !txn.has::<OpenRow>((session, inode))? {
-        txn.insert((session, inode), &OpenRow);
+        txn.insert((session, inode), &OpenRow::default());
         row.opens += 1;
+    }
+    Ok(())
+}
+
+/// Sets or clears [`OpenRow::overtaken`]. Ignores a file that the session has closed.
+pub fn set_overtaken(
+    txn: &mut Txn<'_>,
+    open: (SessionId, InodeId),
+    overtaken: bool,
+) -> Result<(), FsError> {
+    if txn.has::<OpenRow>(open)? {
+        txn.put(open, &OpenRow { overtaken });
     }
     Ok(())
 }

@@ -5,18 +5,26 @@
 //! lease has lasted without a renewal. Until then nothing changes, and nobody is told what such a
 //! session may have written: that is in files that it holds open, because a write lease ends with the
 //! close at the latest. What is open is in the tables.
+//!
+//! A file is *overtaken* when another session writes to it before such a session has committed. The
+//! mark is logged ahead of the newer write, so it survives every restart that the write survives.
 
 use crate::{
-    engine::leader::Leader,
+    engine::{command::Act, leader::Leader},
     lease::{LEASE_TERM, NOBODY, Yet},
-    tables::{damage::Damage, rows::OpenRow, txn::Rows, txn::View as TablesView},
+    tables::{
+        damage::Damage,
+        key::{Key, all},
+        rows::OpenRow,
+        txn::{Direction, Rows, View as TablesView},
+    },
 };
 use dfs_proto::{
     change::FileCommit,
     error::FsError,
     id::{InodeId, SessionId},
 };
-use std::time::Duration;
+use std::{ops::ControlFlow, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
 /// Clocks of two machines may differ by so much in the time that a lease lasts.
@@ -27,6 +35,9 @@ const COMMIT_MAX: Duration = Duration::from_secs(30);
 
 /// Until it is looked again who lives.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// Maximum number of marks in one log entry.
+const MARKS_MAX: usize = 1024;
 
 /// Sessions from before that have yet to say what they have forgotten and committed.
 pub(super) struct Before {
@@ -108,6 +119,10 @@ impl Leader {
     /// have written to it first, however long ago a lease of an earlier leader ended; who is silent is not
     /// waited for, and must not commit it later: it would go over what is newer.
     pub(super) async fn overtake(&self, session: SessionId, inode: InodeId) -> Result<(), FsError> {
+        if !self.seats.lock().is_uncommitted(session) {
+            // The session's next writes are the newest, so its own mark is obsolete.
+            self.log_overtaken([(session, inode)], false).await?;
+        }
         let until = self.now() + COMMIT_MAX;
         loop {
             let mut waits = self.seats.lock().yet();
@@ -116,12 +131,53 @@ impl Leader {
             }
             let others = self.may_commit(session, inode)?;
             if self.now() >= until || !self.any_lives(&others) {
-                let mut seats = self.seats.lock();
-                others.iter().for_each(|one| seats.overtake(*one, inode));
-                return Ok(());
+                // The mark in memory takes effect while the log entry is in flight.
+                for other in &others {
+                    self.seats.lock().overtake(*other, inode);
+                }
+                let opens = others.into_iter().map(|other| (other, inode));
+                return self.log_overtaken(opens, true).await;
             }
             let _ = timeout(LOOK_AGAIN, waits.changed()).await;
         }
+    }
+
+    /// Sets or clears the durable mark of open files. Logs nothing if the rows already agree.
+    async fn log_overtaken(
+        &self,
+        opens: impl IntoIterator<Item = (SessionId, InodeId)>,
+        mark: bool,
+    ) -> Result<(), FsError> {
+        let mut changed = Vec::new();
+        for open in opens {
+            if self.is_marked(open)? != mark {
+                changed.push(open);
+            }
+        }
+        for part in changed.chunks(MARKS_MAX) {
+            self.act(Act::Overtaken(part.to_vec(), mark)).await?;
+        }
+        Ok(())
+    }
+
+    fn is_marked(&self, open: (SessionId, InodeId)) -> Result<bool, Damage> {
+        let row = self.reader.view_tables().row::<OpenRow>(open)?;
+        Ok(row.is_some_and(|row| row.overtaken))
+    }
+
+    /// Clears the marks of a session that has reconnected and buffers no older writes.
+    pub(super) async fn clear_overtaken(&self, session: SessionId) -> Result<(), FsError> {
+        let mut marked = Vec::new();
+        let opens = all::opens(session).prefix();
+        self.reader
+            .view_tables()
+            .each(opens, Direction::Up, |key, row: OpenRow| {
+                if let (Key::Open { inode, .. }, true) = (key, row.overtaken) {
+                    marked.push((session, inode));
+                }
+                ControlFlow::Continue(())
+            })?;
+        self.log_overtaken(marked, false).await
     }
 
     /// Sessions from before that have a file open, and have yet to commit what they wrote.
@@ -149,11 +205,14 @@ impl Leader {
         session: SessionId,
         files: &[FileCommit],
     ) -> Result<(), FsError> {
-        let late = {
-            let seats = self.seats.lock();
-            let mut files = files.iter();
-            files.any(|file| seats.is_overtaken(session, file.inode))
-        };
+        if !self.seats.lock().is_uncommitted(session) {
+            return Ok(());
+        }
+        let mut late = false;
+        for file in files {
+            late |= self.seats.lock().is_overtaken(session, file.inode);
+            late |= self.is_marked((session, file.inode))?;
+        }
         if late {
             tracing::info!(%session, "session commits what others have written to since it was silent: fenced");
             self.end_session(session).await?;

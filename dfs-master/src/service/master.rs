@@ -141,6 +141,9 @@ impl Master for MasterService {
             let confirms = before != seats.is_confirmed(session);
             (confirms, seats.watch(session).ok_or_else(ended)?)
         };
+        if confirms {
+            leader.clear_overtaken(session).await?;
+        }
         // The time-out is not an error: a renewal is an answer, too. Who was confirmed just now has
         // waited for that.
         let hang = if confirms { Duration::ZERO } else { HANG };

@@ -318,7 +318,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         },
     ),
     ("inode 97 is open and not there", Mended, |txn| {
-        txn.put((SESSION, InodeId(97)), &OpenRow)
+        txn.put((SESSION, InodeId(97)), &OpenRow::default())
     }),
     (
         "inode 96 has no name, is not open, and is not to go",
@@ -474,7 +474,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         "session 50 holds inode 23 and is not there",
         Mended,
         |txn| {
-            txn.put((SessionId(50), SMALL), &OpenRow);
+            txn.put((SessionId(50), SMALL), &OpenRow::default());
             inode(txn, SMALL, |row| row.opens += 1);
         },
     ),

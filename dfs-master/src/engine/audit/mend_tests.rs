@@ -164,7 +164,7 @@ fn what_nobody_can_reach_goes_as_at_the_last_close() {
         inode(txn, LARGE, |row| row.links = 0);
         // A session that has ended long ago held it.
         txn.delete::<OpenRow>((SESSION, LARGE));
-        txn.put((SessionId(50), LARGE), &OpenRow);
+        txn.put((SessionId(50), LARGE), &OpenRow::default());
     });
     assert_eq!(bench.mended(), Faults::default());
     let reclaim = Act::Reclaim {
@@ -372,7 +372,7 @@ fn an_entry_that_names_something_else_meanwhile_stays() {
 fn who_is_there_meanwhile_keeps_what_is_noted() {
     let mut bench = Bench::new();
     bench.damage(|txn| {
-        txn.put((SessionId(50), SMALL), &OpenRow);
+        txn.put((SessionId(50), SMALL), &OpenRow::default());
         inode(txn, SMALL, |row| row.opens += 1);
         txn.put((SESSION, BlockId(9)), &WritingRow);
         txn.put(InodeId(94), &UncountedRow::default());

@@ -1,6 +1,9 @@
 //! `S session`: a session; `O session inode`: what it holds open.
 
-use crate::tables::{key::Key, row::Row};
+use crate::tables::{
+    key::Key,
+    row::{Row, with_end},
+};
 use dfs_proto::{
     id::{InodeId, SessionId},
     time::Timestamp,
@@ -30,15 +33,24 @@ impl Row for SessionRow {
 }
 
 /// That a session holds an inode open.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct OpenRow;
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct OpenRow {
+    /// Another session wrote to the file while this one was unreachable after a master restart.
+    /// Writes that this session still buffers are older, and must not be committed.
+    pub overtaken: bool,
+}
 
 impl Row for OpenRow {
     type Id<'a> = (SessionId, InodeId);
+    const VERSION: u8 = 2;
     const WHAT: &'static str = "open inode";
 
     fn key<'a>((session, inode): Self::Id<'a>) -> Key<'a> {
         Key::Open { session, inode }
+    }
+
+    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
+        with_end(bytes, &[0]).filter(|_| version == 1)
     }
 }
 
@@ -62,6 +74,8 @@ mod tests {
             "010168056d6f756e74000000",
         );
         let id = (SessionId(5), InodeId(3));
-        golden::check(id, &OpenRow, "4f00000000000000050000000000000003", "01");
+        let row = OpenRow { overtaken: true };
+        golden::check(id, &row, "4f00000000000000050000000000000003", "0201");
+        assert_eq!(OpenRow::upgrade(1, &[]), Some(OpenRow::default()));
     }
 }

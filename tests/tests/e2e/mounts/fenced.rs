@@ -201,6 +201,15 @@ fn a_mount_that_dies_with_the_master_holds_up_only_what_it_may_have_written() {
 /// It may not be answered for longer than a lease lasts, and not be fenced yet when it is back.
 #[test]
 fn what_a_frozen_mount_had_written_before_the_master_died_goes_over_nothing_newer() {
+    overtake_a_frozen_mount(false);
+}
+
+#[test]
+fn an_overtaken_mount_overwrites_nothing_after_a_second_restart() {
+    overtake_a_frozen_mount(true);
+}
+
+fn overtake_a_frozen_mount(restart_again: bool) {
     let (mut cluster, mine, others) = two_mounts();
     let names = ["truncated", "written", "left"];
     let files = names.map(|name| {
@@ -223,6 +232,9 @@ fn what_a_frozen_mount_had_written_before_the_master_died_goes_over_nothing_newe
     waits.time("write", || open.write_all_at(&version(3), 0));
     waits.time("sync", || open.sync_all());
     waits.judge();
+    if restart_again {
+        cluster.restart_master();
+    }
     cluster.mounts[0].daemon().thaw();
     // It goes on in one session or the other, and has sent what it is going to.
     fs::write(mine.join("new"), "new").expect("goes on");
