@@ -38,6 +38,10 @@ impl Adapter {
         reply: ReplyAttr,
     ) {
         let asked = asked("setattr", inode);
+        if set.size.is_some() {
+            // A truncation holds the inode lock.
+            self.invalidator.no_write_in_flight(asked.inode);
+        }
         // A handle of an expired session must not truncate newer data.
         let cut = handle.filter(|_| set.size.is_some());
         let cut = cut.and_then(|handle| self.files.get(handle));

@@ -3,7 +3,7 @@
 use super::shared::{Adapter, HeldFile, asked, done, named};
 use crate::{
     answer, attr,
-    forget::{Asks, Invalidator},
+    forget::{Asks, BufferedWrite, Invalidator},
 };
 use bytes::Bytes;
 use dfs_client::{Error, OpenFile, OpenHow, Opened, Seek, Waiting};
@@ -50,13 +50,22 @@ struct Written {
     came: Instant,
     /// Where it goes through the kernel's pages.
     waiting: Option<Waiting>,
+    buffered: Option<BufferedWrite>,
 }
 
 impl Written {
     /// Whether the kernel has the bytes, where they went: it puts them into its pages before it asks,
     /// and to the offset that it asks for. A page that it has forgotten since, and read again before
     /// the bytes were taken in, is without them.
-    fn is_in_cache(&self, at: u64) -> bool {
+    fn is_in_cache(&mut self, at: u64) -> bool {
+        let range = FileRange::of(self.offset, u64::from(self.len));
+        if self
+            .buffered
+            .take()
+            .is_some_and(|write| !write.raced(range))
+        {
+            return at == self.offset;
+        }
         let since = self.came.elapsed();
         if self
             .replaces
@@ -292,7 +301,7 @@ impl Adapter {
         let sync = is_synced(flags.0);
         let len = u32::try_from(data.len()).expect("a request is at most a few MiB");
         let direct = held.direct || flags.0 & libc::O_DIRECT != 0;
-        let written = Written {
+        let mut written = Written {
             invalidator: self.invalidator.clone(),
             inode: asked.inode,
             pages_dropped: self.invalidator.pages_dropped(asked.inode),
@@ -302,6 +311,7 @@ impl Adapter {
             replaces: direct.then(|| held.file.clone()),
             came: Instant::now(),
             waiting: (!direct).then(|| held.file.waits(offset, len)),
+            buffered: (!direct).then(|| self.invalidator.buffered_write(asked.inode)),
         };
         let wrote = move |reply: ReplyWrite, ()| reply.written(len);
         // The kernel does not ask for the size again before it appends: such writes go to the true end,

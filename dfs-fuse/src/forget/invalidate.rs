@@ -13,7 +13,7 @@
 
 use super::{
     kernel::Kernel,
-    looks::{Asks, Looking, Looks},
+    looks::{Asks, BufferedWrite, Looking, Looks},
 };
 use dfs_client::Audience;
 use dfs_proto::{extent::FileRange, id::InodeId, name::Name, session::Recall};
@@ -175,6 +175,19 @@ impl Invalidator {
     /// have the file open, or it is opened `alone`.
     pub(crate) fn drops_pages(&self, inode: InodeId, alone: bool) {
         self.shared.looks.opens(inode, alone);
+        if alone {
+            self.no_write_in_flight(inode);
+        }
+    }
+
+    /// Registers a write through the page cache.
+    pub(crate) fn buffered_write(&self, inode: InodeId) -> BufferedWrite {
+        self.shared.looks.buffered_write(inode)
+    }
+
+    /// Notes that the kernel is not writing to the file, so no earlier read races with a write.
+    pub(crate) fn no_write_in_flight(&self, inode: InodeId) {
+        self.shared.looks.discard_reads(inode, u64::MAX, ALL);
     }
 
     /// Whether the kernel may still have pages that the answer to another open has it forget.
@@ -519,7 +532,9 @@ impl Shared {
             u64::MAX => 0,
             _ => i64::try_from(range.len()).unwrap_or(0),
         };
+        let last_read = self.looks.last_read();
         self.tell_part(inode, offset, length);
+        self.looks.discard_reads(inode, last_read, range);
     }
 
     fn tell_attributes(&self, inode: InodeId) {

@@ -8,6 +8,7 @@
 //!
 //! Waits are short and bounded: a reader that asks without end does not hold a writer up for ever.
 
+use super::fills::Fills;
 use dfs_proto::{extent::FileRange, id::InodeId};
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -56,6 +57,7 @@ struct Look {
     under_way: u32,
     /// Those for bytes, and others that were answered just now.
     reads: Vec<Read>,
+    fills: Fills,
     /// How often the kernel was told to forget.
     forgot: u64,
     /// How often it forgot pages besides.
@@ -77,6 +79,8 @@ struct World {
     inodes: HashMap<InodeId, Look>,
     /// How many there may be before those of the past are looked for.
     room: usize,
+    /// Sequence number of the last read.
+    last_read: u64,
     /// What counts begin with.
     dropped: u64,
 }
@@ -86,6 +90,7 @@ impl Default for World {
         World {
             inodes: HashMap::new(),
             room: INODES_MAX,
+            last_read: 0,
             dropped: 0,
         }
     }
@@ -112,6 +117,31 @@ impl Drop for Looking {
     }
 }
 
+/// A write through the page cache, from its arrival until the mount has accepted its bytes.
+#[derive(Debug)]
+pub(crate) struct BufferedWrite {
+    looks: Looks,
+    inode: InodeId,
+}
+
+impl BufferedWrite {
+    /// Whether a read may have filled a page of `range` without the written bytes. Call this after the
+    /// bytes are accepted and before the write is answered.
+    pub(crate) fn raced(self, range: FileRange) -> bool {
+        let mut looks = self.looks.0.lock();
+        let look = looks.inodes.get_mut(&self.inode);
+        look.is_none_or(|look| look.fills.take(range))
+    }
+}
+
+impl Drop for BufferedWrite {
+    fn drop(&mut self) {
+        if let Some(look) = self.looks.0.lock().inodes.get_mut(&self.inode) {
+            look.fills.writes -= 1;
+        }
+    }
+}
+
 impl Read {
     fn is_past(&self, now: Instant) -> bool {
         self.answered.is_some_and(|at| now >= at + TAKEN_IN)
@@ -123,6 +153,7 @@ impl Look {
         Look {
             under_way: 0,
             reads: Vec::new(),
+            fills: Fills::default(),
             forgot: 0,
             dropped,
             unsure: None,
@@ -187,7 +218,8 @@ impl Look {
     fn is_forgettable(&self, now: Instant) -> bool {
         let sure = self.unsure.is_none_or(|until| now >= until);
         let begun = self.opening.is_none_or(|until| now >= until);
-        sure && begun && self.under_way == 0 && now >= self.answered + AGAIN_WAIT
+        let idle = self.under_way == 0 && self.fills.writes == 0;
+        sure && begun && idle && now >= self.answered + AGAIN_WAIT
     }
 
     /// Whether attributes were taken in since the kernel was told to forget.
@@ -208,8 +240,13 @@ impl Looks {
     /// A question about an inode is being answered.
     pub(crate) fn begin(&self, inode: InodeId, asks: Asks) -> Looking {
         let mut looks = self.0.lock();
+        looks.last_read += 1;
+        let number = looks.last_read;
         let look = self.entry(&mut looks, inode);
         look.begin(asks, Instant::now());
+        if let Asks::Pages(range) = asks {
+            look.fills.record(number, range);
+        }
         let forgot = look.forgot;
         drop(looks);
         let looks = self.clone();
@@ -218,6 +255,25 @@ impl Looks {
             inode,
             asks,
             forgot,
+        }
+    }
+
+    /// Registers a write through the page cache.
+    pub(crate) fn buffered_write(&self, inode: InodeId) -> BufferedWrite {
+        self.entry(&mut self.0.lock(), inode).fills.writes += 1;
+        let looks = self.clone();
+        BufferedWrite { looks, inode }
+    }
+
+    /// The sequence number of the last read of any file.
+    pub(crate) fn last_read(&self) -> u64 {
+        self.0.lock().last_read
+    }
+
+    /// Notes that the reads up to `number` inside `range` cannot have left a stale page.
+    pub(crate) fn discard_reads(&self, inode: InodeId, number: u64, range: FileRange) {
+        if let Some(look) = self.0.lock().inodes.get_mut(&inode) {
+            look.fills.discard(number, range);
         }
     }
 

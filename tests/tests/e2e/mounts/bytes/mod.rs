@@ -4,4 +4,5 @@ mod append;
 mod mapping;
 mod registers;
 mod replace;
+mod small;
 mod turns;
