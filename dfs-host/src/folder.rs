@@ -1,4 +1,4 @@
-//! A data folder belongs to one process at a time.
+//! A data folder belongs to one process at a time, and is private to its user.
 //!
 //! The lock is flock(2) on the file `lock` in it, so that it ends with the process however that
 //! ends. The file says who holds it, for the message to the second comer.
@@ -6,11 +6,15 @@
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, Read, Write},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
 /// The name of the lock file.
 pub const LOCK_FILE: &str = "lock";
+
+/// The permission bits of the group and of other users.
+const SHARED: u32 = 0o077;
 
 /// The right to use a folder; ends when it is dropped.
 #[derive(Debug)]
@@ -45,9 +49,14 @@ pub fn lock(path: &Path) -> Result<FolderLock, FolderError> {
         path: path.to_owned(),
         source,
     };
-    fs::create_dir_all(path).map_err(unusable)?;
+    create(path).map_err(unusable)?;
     let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false);
+    options
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600);
     let mut file = options.open(path.join(LOCK_FILE)).map_err(unusable)?;
     match file.try_lock() {
         Ok(()) => {}
@@ -71,12 +80,79 @@ pub fn lock(path: &Path) -> Result<FolderLock, FolderError> {
     Ok(FolderLock { _file: file })
 }
 
+/// Creates a folder with mode 0700 unless it exists. Missing parents get the usual mode.
+pub fn create(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+}
+
+/// Creates a file with mode 0600. A leftover file is unlinked first: other users may have it open.
+pub fn create_file(path: &Path) -> io::Result<File> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path),
+    }
+}
+
+/// Closes an existing data folder to other users.
+///
+/// The entries `names` belong to the daemon if the file `marker` exists. All other entries keep
+/// their modes, and so does a folder that shares them: a mistaken `--data /var` must do no harm.
+pub fn restrict(path: &Path, marker: &str, names: &[&str]) {
+    if let Err(error) = try_restrict(path, marker, names) {
+        let path = path.display();
+        tracing::warn!("cannot close {path} to other users: {error}; run chmod 700 on it");
+    }
+}
+
+fn try_restrict(path: &Path, marker: &str, names: &[&str]) -> io::Result<()> {
+    let folder = fs::metadata(path)?;
+    let marked = path.join(marker).is_file();
+    let mut shared = folder.mode() & libc::S_ISVTX != 0;
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        let (name, metadata) = (entry.file_name(), entry.metadata()?);
+        let name = name.to_string_lossy();
+        let name = name.trim_end_matches(".new");
+        if marked && (names.contains(&name) || [marker, LOCK_FILE, "address"].contains(&name)) {
+            restrict_tree(&entry.path())?;
+        } else if ![LOCK_FILE, "lost+found"].contains(&name) {
+            shared |= metadata.mode() & SHARED != 0 || metadata.uid() != folder.uid();
+        }
+    }
+    if shared || folder.mode() & SHARED == 0 {
+        return Ok(());
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(folder.mode() & !SHARED))
+}
+
+/// Changes a folder after its entries, so that later starts can skip a private folder.
+fn restrict_tree(path: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(path)?;
+    if metadata.is_symlink() || metadata.mode() & SHARED == 0 {
+        return Ok(());
+    }
+    if metadata.is_dir() {
+        for entry in fs::read_dir(path)? {
+            restrict_tree(&entry?.path())?;
+        }
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(metadata.mode() & !SHARED))
+}
+
 /// Says in a folder where its daemon listens, for people and scripts on this machine: who do without where the
 /// disk is full.
 pub fn note_addresses(folder: &Path, addresses: &[String]) {
     let text = addresses.join("\n") + "\n";
     let fresh = folder.join("address.new");
-    let written = fs::write(&fresh, text);
+    let written = create_file(&fresh).and_then(|mut file| file.write_all(text.as_bytes()));
     let written = written.and_then(|()| fs::rename(&fresh, folder.join("address")));
     if let Err(error) = written {
         tracing::warn!("cannot write {}/address: {error}", folder.display());

@@ -6,7 +6,7 @@ use crate::{
     args,
     failure::{Failure, machine},
 };
-use dfs_host::settings::show_bytes;
+use dfs_host::{folder, settings::show_bytes};
 use dfs_proto::{checksum::SelfSummed, log::StreamSpot};
 use std::{
     fs::{self, File},
@@ -48,7 +48,7 @@ fn part_of(file: &Path) -> PathBuf {
 
 /// Writes all parts; the entry that they are as of, and how many bytes they are.
 async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
-    let mut file = File::create(to).map_err(machine("write the file"))?;
+    let mut file = folder::create_file(to).map_err(machine("write the file"))?;
     let mut sum = SelfSummed::default();
     let mut at: Option<StreamSpot> = None;
     loop {

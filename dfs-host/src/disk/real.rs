@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::{
     fs::{self, File, OpenOptions},
     io,
-    os::unix::fs::FileExt,
+    os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -48,7 +48,7 @@ impl RealDisk {
 impl Disk for RealDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create_new(true);
+        options.read(true).write(true).create_new(true).mode(0o600);
         Ok(Arc::new(self.file(name, &options, "create")?))
     }
 
@@ -70,7 +70,7 @@ impl Disk for RealDisk {
 
     fn create_folder(&self, name: &str) -> io::Result<()> {
         let path = self.path(name);
-        match fs::create_dir(&path) {
+        match fs::DirBuilder::new().mode(0o700).create(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
             made => made.map_err(named("create folder", &path))?,
         }

@@ -3,16 +3,37 @@
 use super::link::Link;
 use std::{
     fs, io,
-    os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
+    },
     path::{Path, PathBuf},
 };
 use tokio::net::{UnixListener, UnixStream};
+
+/// The longest path that fits into a socket address.
+const PATH_BYTES_MAX: usize = 107;
+
+/// A name of `path` that fits into a socket address, valid while the returned folder stays open.
+fn shorten(path: &Path) -> io::Result<(PathBuf, Option<fs::File>)> {
+    match (path.parent(), path.file_name()) {
+        (Some(parent), Some(name)) if path.as_os_str().len() > PATH_BYTES_MAX => {
+            // The dot makes the call fail, and not block, if the parent is a pipe.
+            let folder = fs::File::open(parent.join("."))?;
+            let short = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
+            Ok((short.join(name), Some(folder)))
+        }
+        _ => Ok((path.to_owned(), None)),
+    }
+}
 
 /// A listening socket; its file is removed with it.
 pub(super) struct SocketFile {
     listener: UnixListener,
     path: PathBuf,
     inode: u64,
+    /// The effective uid of this process.
+    owner: u32,
 }
 
 impl SocketFile {
@@ -20,9 +41,11 @@ impl SocketFile {
     /// at (of a process that was killed) is replaced; `AddrInUse` if somebody does, or if the file
     /// is not a socket.
     pub(super) async fn bind(path: &Path) -> io::Result<SocketFile> {
+        let (short, _folder) = shorten(path)?;
+        let owner = UnixStream::pair()?.0.peer_cred()?.uid();
         if let Ok(there) = fs::symlink_metadata(path) {
             let stale = there.file_type().is_socket()
-                && UnixStream::connect(path)
+                && UnixStream::connect(&short)
                     .await
                     .is_err_and(|e| e.kind() == io::ErrorKind::ConnectionRefused);
             if !stale {
@@ -30,7 +53,7 @@ impl SocketFile {
             }
             fs::remove_file(path)?;
         }
-        let listener = UnixListener::bind(path)?;
+        let listener = UnixListener::bind(&short)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
         let inode = fs::symlink_metadata(path)?.ino();
         let path = path.to_owned();
@@ -38,13 +61,21 @@ impl SocketFile {
             listener,
             path,
             inode,
+            owner,
         })
     }
 
-    /// The next connection.
+    /// The next connection of the same user or root. The file's mode is not enough: the socket
+    /// accepts connections before the mode is set.
     pub(super) async fn accept(&self) -> io::Result<Link> {
-        let (stream, _) = self.listener.accept().await?;
-        Ok(Link::unix(stream, &self.label()))
+        loop {
+            let (stream, _) = self.listener.accept().await?;
+            let uid = stream.peer_cred()?.uid();
+            if uid == self.owner || uid == 0 {
+                return Ok(Link::unix(stream, &self.label()));
+            }
+            tracing::debug!(uid, "rejected another user at {}", self.label());
+        }
     }
 
     fn label(&self) -> String {
@@ -63,6 +94,7 @@ impl Drop for SocketFile {
 
 /// Connects to the socket at `path`.
 pub(crate) async fn connect(path: &Path) -> io::Result<Link> {
-    let stream = UnixStream::connect(path).await?;
+    let (short, _folder) = shorten(path)?;
+    let stream = UnixStream::connect(short).await?;
     Ok(Link::unix(stream, &format!("unix:{}", path.display())))
 }
