@@ -1,7 +1,7 @@
 //! The program `dfs-fuse`: settings, logs, the mount, an exit code.
 
 use dfs_fuse::{Settings, mount};
-use dfs_host::{clock::SystemClock, limits, runtime, settings, signals};
+use dfs_host::{clock::SystemClock, limits, logs, runtime, settings, signals};
 use std::{process::ExitCode, sync::Arc};
 use tikv_jemallocator::Jemalloc;
 
@@ -13,8 +13,9 @@ fn main() -> ExitCode {
     if let Some(ended) = mount::run_as_guard() {
         return ended;
     }
-    let settings: Settings = settings::load();
+    let (settings, warnings) = settings::load(Settings::review);
     settings.logs.init();
+    warnings.log();
     limits::open_files();
     let runtime = match runtime::runtime(settings.task_threads) {
         Ok(runtime) => runtime,
@@ -32,7 +33,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!("{error}");
+            logs::fatal(&error);
             match error.is_of_settings() {
                 true => ExitCode::from(settings::WRONG),
                 false => ExitCode::FAILURE,

@@ -3,7 +3,7 @@
 use clap::Parser;
 use dfs_host::{
     logs::LogSettings,
-    settings::{parse_bytes, parse_duration},
+    settings::{Finding, parse_address, parse_bytes, parse_name, parse_period, parse_timeout},
 };
 use std::{path::PathBuf, time::Duration};
 
@@ -20,7 +20,7 @@ pub struct Settings {
     pub dir: PathBuf,
 
     /// Addresses of the masters, separated by commas
-    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7400")]
+    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7400", value_parser = parse_address)]
     pub master: Vec<String>,
 
     /// Mount options as mount(8) passes them: ro, noatime, nodiratime, nosuid, nodev, noexec, sync
@@ -31,11 +31,11 @@ pub struct Settings {
     pub options: Vec<String>,
 
     /// Time after which an operation that the cluster does not answer fails
-    #[arg(long, default_value = "75s", value_parser = parse_duration)]
+    #[arg(long, default_value = "75s", value_parser = parse_period)]
     pub op_timeout: Duration,
 
     /// Time that sending what was written may take when the mount is told to stop
-    #[arg(long, default_value = "60s", value_parser = parse_duration)]
+    #[arg(long, default_value = "60s", value_parser = parse_timeout)]
     pub stop_timeout: Duration,
 
     /// Memory for blocks that were read or read ahead
@@ -64,11 +64,11 @@ pub struct Settings {
     pub clone_fd: bool,
 
     /// Name of this machine: replicas on it are read first [default: the host name]
-    #[arg(long)]
+    #[arg(long, value_parser = parse_name)]
     pub host: Option<String>,
 
     /// How long a master is waited for at the start
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_timeout)]
     pub wait: Duration,
 
     /// Wait for the master as long as it takes
@@ -81,6 +81,26 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Problems that the parsers of single values do not detect.
+    pub fn review(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if self.master.is_empty() {
+            findings.push(Finding::error(
+                &["master"],
+                "the list is empty; name a master as host:port",
+            ));
+        }
+        findings.extend(Finding::small("dirty-bytes", self.dirty_bytes, 4 << 20));
+        // Zero turns these two off.
+        if self.cache_bytes > 0 {
+            findings.extend(Finding::small("cache-bytes", self.cache_bytes, 64 << 10));
+        }
+        if self.read_ahead > 0 {
+            findings.extend(Finding::small("read-ahead", self.read_ahead, 4 << 10));
+        }
+        findings
+    }
+
     /// The defaults, for this directory and these masters: what a test wants.
     pub fn local(dir: PathBuf, master: Vec<String>) -> Settings {
         let mut settings = Settings::parse_from(["dfs-fuse", "/"]);

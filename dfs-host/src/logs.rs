@@ -1,10 +1,42 @@
 //! Logs: one line for each event on stderr, for people or for machines.
 
 use clap::ValueEnum;
-use std::io::IsTerminal;
-use tracing_subscriber::{
-    EnvFilter, filter::ParseError, fmt, layer::SubscriberExt, util::SubscriberInitExt,
+use nix::{sys::stat::fstat, unistd};
+use std::{
+    fmt::Display,
+    fs::{self, File},
+    io::{self, IsTerminal},
+    os::{fd::AsFd, unix::fs::OpenOptionsExt},
+    path::PathBuf,
+    sync::OnceLock,
 };
+use tracing_subscriber::{
+    EnvFilter,
+    filter::{LevelFilter, ParseError},
+    fmt,
+    layer::SubscriberExt,
+    util::SubscriberInitExt,
+};
+
+/// The path that stderr had at the start, if stderr is a regular file.
+static LOG_FILE: OnceLock<PathBuf> = OnceLock::new();
+
+/// The crates that a filter may name. A misspelled name would match nothing, silently.
+const CRATES: &[&str] = &[
+    "dfs",
+    "dfs_client",
+    "dfs_fuse",
+    "dfs_host",
+    "dfs_master",
+    "dfs_minion",
+    "dfs_proto",
+    "fuser",
+    "mio",
+    "openraft",
+    "tarpc",
+    "tokio",
+    "tokio_util",
+];
 
 /// What is logged unless told otherwise.
 const DEFAULT_FILTER: &str = "info";
@@ -32,7 +64,7 @@ pub struct LogSettings {
     pub log_format: LogFormat,
 
     /// What is logged, as `level` and `module=level`
-    #[arg(long, value_name = "FILTER", default_value = DEFAULT_FILTER)]
+    #[arg(long, value_name = "FILTER", default_value = DEFAULT_FILTER, value_parser = parse_filter)]
     pub log: String,
 }
 
@@ -40,6 +72,56 @@ impl LogSettings {
     /// Begins to log so.
     pub fn init(&self) {
         init(self.log_format, &self.log);
+    }
+}
+
+/// Checks and normalizes a filter. Modules that the filter omits keep the default level.
+fn parse_filter(text: &str) -> Result<String, String> {
+    let parts = text
+        .split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty());
+    let mut parts: Vec<String> = parts.map(directive).collect::<Result<_, _>>()?;
+    if !parts.iter().any(|part| level(part).is_some()) {
+        parts.insert(0, DEFAULT_FILTER.to_owned());
+    }
+    let filter = parts.join(",");
+    chosen(&filter).map_err(|error| format!("{error}; write it like info,dfs_master=debug"))?;
+    Ok(filter)
+}
+
+fn level(text: &str) -> Option<LevelFilter> {
+    match text.trim().to_lowercase().as_str() {
+        "" => None,
+        "warning" => Some(LevelFilter::WARN),
+        text => text.parse().ok(),
+    }
+}
+
+fn directive(text: &str) -> Result<String, String> {
+    if let Some(level) = level(text) {
+        return Ok(level.to_string());
+    }
+    // tracing-subscriber checks filters on spans and fields.
+    if text.contains(['[', ']']) {
+        return Ok(text.to_owned());
+    }
+    let (module, wanted) = text.split_once('=').unwrap_or((text, "trace"));
+    let module = module.trim().to_lowercase().replace('-', "_");
+    let known = module
+        .split("::")
+        .next()
+        .is_some_and(|name| CRATES.contains(&name));
+    match level(wanted) {
+        Some(level) if known => Ok(format!("{module}={level}")),
+        Some(_) if text.contains('=') => Err(format!(
+            "there is no module {module:?}; begin with one of {}",
+            CRATES.join(", ")
+        )),
+        _ => Err(
+            "write off, error, warn, info, debug or trace, or a list like info,dfs_master=debug"
+                .into(),
+        ),
     }
 }
 
@@ -58,23 +140,72 @@ pub fn init(format: LogFormat, filter: &str) {
             Some(error),
         ),
     };
-    let stderr = fmt::layer().with_writer(std::io::stderr);
+    if let Some(path) = fs::read_link("/proc/self/fd/2")
+        .ok()
+        .filter(|path| path.is_file())
+    {
+        LOG_FILE.get_or_init(|| path);
+    }
+    // Reporting a failed write would panic once the terminal is closed or the disk is full.
+    let stderr = fmt::layer()
+        .with_writer(io::stderr)
+        .log_internal_errors(false);
     let registry = tracing_subscriber::registry().with(chosen);
     let begun = match format {
         LogFormat::Json => registry.with(stderr.json().flatten_event(true)).try_init(),
         LogFormat::Human => {
             let people = stderr
                 .with_target(false)
-                .with_ansi(std::io::stderr().is_terminal());
+                .with_ansi(io::stderr().is_terminal());
             // The journal stamps each line itself.
-            match std::env::var_os("JOURNAL_STREAM") {
-                Some(_) => registry.with(people.without_time()).try_init(),
-                None => registry.with(people).try_init(),
+            match is_journal() {
+                true => registry.with(people.without_time()).try_init(),
+                false => registry.with(people).try_init(),
             }
         }
     };
     if let (Ok(()), Some(error)) = (begun, error) {
         tracing::warn!(filter, %error, "cannot read the log filter; logging {DEFAULT_FILTER}");
+    }
+}
+
+/// Whether stderr is the journal. A child with another stderr still inherits the variable.
+fn is_journal() -> bool {
+    std::env::var("JOURNAL_STREAM").is_ok_and(|stream| Some(stream) == identity(io::stderr()))
+}
+
+/// `DEVICE:INODE` of an open file.
+fn identity(file: impl AsFd) -> Option<String> {
+    fstat(file)
+        .ok()
+        .map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino))
+}
+
+/// Opens the log file again under its original path. Returns false if stderr is not a file.
+pub(crate) fn reopen() -> io::Result<bool> {
+    let Some(path) = LOG_FILE.get() else {
+        return Ok(false);
+    };
+    // A link or a pipe put in the file's place must neither redirect nor block the daemon.
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let file = File::options()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .custom_flags(flags)
+        .open(path)?;
+    if identity(io::stdout()) == identity(io::stderr()) {
+        unistd::dup2_stdout(&file)?;
+    }
+    unistd::dup2_stderr(&file)?;
+    Ok(true)
+}
+
+/// Reports the error that ends the program, even if logging is off.
+pub fn fatal(error: impl Display) {
+    match tracing::enabled!(tracing::Level::ERROR) {
+        true => tracing::error!("{error}"),
+        false => eprintln!("error: {error}"),
     }
 }
 

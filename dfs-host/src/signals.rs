@@ -1,5 +1,6 @@
-//! Signals: SIGTERM and SIGINT ask a daemon to end.
+//! Signals: SIGTERM and SIGINT ask a daemon to end; SIGHUP reopens its log file.
 
+use crate::logs;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -13,6 +14,7 @@ pub fn shutdown() -> CancellationToken {
         listen(SignalKind::terminate()),
         listen(SignalKind::interrupt()),
     );
+    tokio::spawn(reopen_logs(listen(SignalKind::hangup())));
     tokio::spawn(async move {
         let (mut terminate, mut interrupt) = handlers;
         let which = tokio::select! {
@@ -26,6 +28,17 @@ pub fn shutdown() -> CancellationToken {
         std::process::exit(130);
     });
     token
+}
+
+async fn reopen_logs(mut hangup: Option<Signal>) {
+    loop {
+        next(&mut hangup).await;
+        match logs::reopen() {
+            Ok(true) => tracing::info!("SIGHUP: log file reopened"),
+            Ok(false) => tracing::info!("SIGHUP ignored; changed settings need a restart"),
+            Err(error) => tracing::warn!("SIGHUP: cannot reopen the log file: {error}"),
+        }
+    }
 }
 
 fn listen(kind: SignalKind) -> Option<Signal> {

@@ -3,7 +3,9 @@
 use clap::Parser;
 use dfs_host::{
     logs::LogSettings,
-    settings::{parse_bytes, parse_duration},
+    settings::{
+        Finding, parse_bytes, parse_duration, parse_listen, parse_path, parse_period, parse_socket,
+    },
 };
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
@@ -32,15 +34,15 @@ pub enum SyncMode {
 )]
 pub struct Settings {
     /// Folder for the log, the tables and everything else this master keeps.
-    #[arg(long, default_value = "/var/lib/dfs/master")]
+    #[arg(long, default_value = "/var/lib/dfs/master", value_parser = parse_path)]
     pub data: PathBuf,
 
-    /// Where to listen: HOST:PORT (port 0 picks a free one); may be given several times.
-    #[arg(long, default_value = "127.0.0.1:7400", value_delimiter = ',')]
+    /// Where to listen: HOST:PORT (port 0 picks a free one) or unix:PATH; may be given several times.
+    #[arg(long, default_value = "127.0.0.1:7400", value_delimiter = ',', value_parser = parse_listen)]
     pub listen: Vec<String>,
 
     /// Unix socket to listen on besides; `none` for none. Default: DATA/socket.
-    #[arg(long)]
+    #[arg(long, value_parser = parse_socket)]
     pub socket: Option<String>,
 
     /// Copies of every block. Default: 3, or as many as there are minions.
@@ -68,7 +70,7 @@ pub struct Settings {
     pub repair_after: Duration,
 
     /// For so long blocks are left alone that a recovered master knows nothing of
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_period)]
     pub spare_unknown_for: Duration,
 
     /// When the log is synced.
@@ -118,6 +120,31 @@ fn segment_bytes(text: &str) -> Result<u32, String> {
 }
 
 impl Settings {
+    /// Problems that the parsers of single values do not detect.
+    pub fn review(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if let Err(error) = self.check() {
+            let keys = ["beat-every", "suspect-after", "dead-after", "repair-after"];
+            findings.push(Finding::error(&keys, error));
+        }
+        if self.listen.is_empty() && self.socket.as_deref() == Some("none") {
+            let problem = "the master would listen nowhere; name an address or a socket";
+            findings.push(Finding::error(&["listen", "socket"], problem));
+        }
+        if self
+            .copies_min
+            .zip(self.copies)
+            .is_some_and(|(least, copies)| least > copies)
+        {
+            let problem = "copies-min cannot exceed copies; lower copies-min or raise copies";
+            findings.push(Finding::warning(&["copies", "copies-min"], problem));
+        }
+        if self.reserve > 0 {
+            findings.extend(Finding::small("reserve", self.reserve, 4 << 10));
+        }
+        findings
+    }
+
     /// Whether the settings go together.
     pub fn check(&self) -> Result<(), Impatient> {
         let (beat, suspect) = (self.beat_every, self.suspect_after);

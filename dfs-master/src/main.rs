@@ -1,6 +1,6 @@
 //! The program `dfs-master`: settings, logs, the daemon, an exit code.
 
-use dfs_host::{clock::SystemClock, limits, settings, signals};
+use dfs_host::{clock::SystemClock, limits, logs, settings, signals};
 use dfs_master::{config::Settings, daemon, recover};
 use std::{process::ExitCode, sync::Arc};
 use tikv_jemallocator::Jemalloc;
@@ -13,8 +13,9 @@ fn main() -> ExitCode {
     if recover::is_meant(std::env::args_os()) {
         return recover::main();
     }
-    let settings: Settings = settings::load();
+    let (settings, warnings) = settings::load(Settings::review);
     settings.logs.init();
+    warnings.log();
     limits::open_files();
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -34,7 +35,7 @@ fn main() -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!("{error}");
+            logs::fatal(&error);
             match error.is_of_settings() {
                 true => ExitCode::from(settings::WRONG),
                 false => ExitCode::FAILURE,

@@ -1,6 +1,6 @@
 //! The program `dfs-minion`: settings, logs, the daemon, an exit code.
 
-use dfs_host::{clock::SystemClock, limits, notify, runtime, settings, signals};
+use dfs_host::{clock::SystemClock, limits, logs, notify, runtime, settings, signals};
 use dfs_minion::{daemon, settings::Settings};
 use std::{process::ExitCode, sync::Arc};
 use tikv_jemallocator::Jemalloc;
@@ -10,8 +10,9 @@ use tikv_jemallocator::Jemalloc;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
-    let settings: Settings = settings::load();
+    let (settings, warnings) = settings::load(Settings::review);
     settings.logs.init();
+    warnings.log();
     limits::open_files();
     let runtime = match runtime::runtime(settings.threads) {
         Ok(runtime) => runtime,
@@ -30,7 +31,7 @@ fn main() -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!("{error}");
+            logs::fatal(&error);
             match error.is_of_settings() {
                 true => ExitCode::from(settings::WRONG),
                 false => ExitCode::FAILURE,

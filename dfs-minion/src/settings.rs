@@ -3,7 +3,10 @@
 use clap::Parser;
 use dfs_host::{
     logs::LogSettings,
-    settings::{parse_bytes, parse_duration},
+    settings::{
+        Finding, parse_address, parse_bytes, parse_listen, parse_name, parse_path, parse_period,
+        parse_socket,
+    },
 };
 use std::{path::PathBuf, time::Duration};
 
@@ -12,32 +15,32 @@ use std::{path::PathBuf, time::Duration};
 #[command(name = "dfs-minion", version)]
 pub struct Settings {
     /// Data directories, one for each disk, separated by commas
-    #[arg(long, value_delimiter = ',', default_value = "/var/lib/dfs/minion")]
+    #[arg(long, value_delimiter = ',', default_value = "/var/lib/dfs/minion", value_parser = parse_path)]
     pub data: Vec<PathBuf>,
 
     /// Addresses of the masters, separated by commas
-    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7400")]
+    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7400", value_parser = parse_address)]
     pub master: Vec<String>,
 
-    /// Where to listen; port 0 picks a free one
-    #[arg(long, default_value = "127.0.0.1:7500")]
+    /// Where to listen: HOST:PORT (port 0 picks a free one) or unix:PATH
+    #[arg(long, default_value = "127.0.0.1:7500", value_parser = parse_listen)]
     pub listen: String,
 
     /// What to tell others to dial [default: where it listens; for 0.0.0.0 the host name]
-    #[arg(long)]
+    #[arg(long, value_parser = parse_address)]
     pub advertise: Option<String>,
 
     /// Unix socket for those on this machine, or "none" [default: `socket` in the first data
     /// directory]
-    #[arg(long)]
+    #[arg(long, value_parser = parse_socket)]
     pub socket: Option<String>,
 
     /// Name of this machine: copies of a block go to different ones [default: the host name]
-    #[arg(long)]
+    #[arg(long, value_parser = parse_name)]
     pub host: Option<String>,
 
     /// Rack of this machine, where there are racks
-    #[arg(long, default_value = "")]
+    #[arg(long, default_value = "", value_parser = parse_name)]
     pub rack: String,
 
     /// Space on each disk that no block may take [default: 2 % of it, 16 MiB to 1 GiB]
@@ -62,7 +65,7 @@ pub struct Settings {
     pub background_rate: u64,
 
     /// All blocks are read and verified once in so long
-    #[arg(long, value_name = "TIME", default_value = "14d", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "14d", value_parser = parse_period)]
     pub scrub_period: Duration,
 
     /// Take empty data directories as new disks although others of this minion are missing
@@ -78,6 +81,41 @@ pub struct Settings {
 const BACKGROUND_RATE_MIN: u64 = 8 << 20;
 
 impl Settings {
+    /// Problems that the parsers of single values do not detect.
+    pub fn review(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if self.master.is_empty() {
+            findings.push(Finding::error(
+                &["master"],
+                "the list is empty; name a master as host:port",
+            ));
+        }
+        if self.data.is_empty() {
+            findings.push(Finding::error(
+                &["data"],
+                "the list is empty; name a directory",
+            ));
+        }
+        for (index, path) in self.data.iter().enumerate() {
+            if self.data[..index].contains(path) {
+                let problem = format!("{} is listed twice; remove one", path.display());
+                findings.push(Finding::error(&["data"], problem));
+            }
+        }
+        if self.host.as_deref() == Some("") {
+            let problem = "the name is empty; name this machine, or remove the setting";
+            findings.push(Finding::error(&["host"], problem));
+        }
+        if let Err(problem) = self.check() {
+            findings.push(Finding::error(&["background-rate"], problem));
+        }
+        findings.extend(Finding::small("flight", self.flight, 16 << 20));
+        if let Some(reserve @ 1..) = self.reserve {
+            findings.extend(Finding::small("reserve", reserve, 4 << 10));
+        }
+        findings
+    }
+
     /// Whether a minion can work with them; otherwise why not.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self.background_rate {

@@ -1,44 +1,84 @@
 //! The TOML file of settings: keys with one value or a list of values, all as text.
 //!
-//! Which keys there are and what their values mean is the command line's to say; here is only what
-//! can be wrong with a file.
+//! This module checks encoding and syntax. The program's clap struct defines keys and values.
 
-use super::load::SettingsError;
-use std::path::Path;
-use toml::Value;
+use super::error::{Origin, SettingsError};
+use std::{collections::BTreeMap, path::Path};
+use toml::{Spanned, Value};
 
-/// A key of the file, in the form of a flag (`log-format`), and its values.
+/// A key in the form of a flag (`log-format`), with its values and their origin.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Setting {
     pub(super) key: String,
     pub(super) values: Vec<String>,
+    pub(super) origin: Origin,
 }
 
-/// The text of a file.
+impl Setting {
+    pub(super) fn error(&self, problem: impl Into<String>) -> SettingsError {
+        SettingsError::Setting {
+            origin: self.origin.clone(),
+            key: self.key.clone(),
+            problem: problem.into(),
+        }
+    }
+}
+
+/// Reads UTF-8, or UTF-16 with a byte order mark. Invalid bytes become replacement characters,
+/// which [`parse`] accepts in comments only.
 pub(super) fn read(path: &Path) -> Result<String, SettingsError> {
-    std::fs::read_to_string(path).map_err(|source| SettingsError::Unreadable {
+    let bytes = std::fs::read(path).map_err(|source| SettingsError::Unreadable {
         path: path.to_owned(),
         source,
+    })?;
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
+        String::from_utf16_lossy(&units)
+    };
+    Ok(match bytes.as_slice() {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        bytes => String::from_utf8_lossy(bytes).into_owned(),
     })
 }
 
-/// All settings of a file with this text; none if it is empty.
+/// All settings of a file with this text, in the order of their lines.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, SettingsError> {
-    let table: toml::Table = text.parse().map_err(|source| SettingsError::Syntax {
-        path: path.to_owned(),
+    let text = text.trim_start_matches('\u{feff}');
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let origin = |offset: usize| {
+        let breaks = text.bytes().take(offset).filter(|byte| *byte == b'\n');
+        Origin::File(path.to_owned(), breaks.count() + 1)
+    };
+    let table = toml::from_str::<BTreeMap<Spanned<String>, Value>>(&text);
+    let table = table.map_err(|source| SettingsError::Syntax {
+        origin: origin(source.span().map_or(0, |span| span.start)),
         source: Box::new(source),
     })?;
-    let setting = |(key, value): (String, Value)| match values(value) {
-        Some(values) => Ok(Setting {
-            key: key.replace('_', "-"),
-            values,
-        }),
-        None => Err(SettingsError::Table {
-            path: path.to_owned(),
-            key,
-        }),
-    };
-    table.into_iter().map(setting).collect()
+    let mut entries: Vec<_> = table.into_iter().collect();
+    entries.sort_by_key(|(key, _)| key.span().start);
+    let mut settings: Vec<Setting> = Vec::new();
+    for (key, value) in entries {
+        let mut setting = Setting {
+            key: key.get_ref().trim().to_lowercase().replace('_', "-"),
+            values: Vec::new(),
+            origin: origin(key.span().start),
+        };
+        let nested = "settings have no sections; write a plain value or a list of plain values";
+        setting.values = values(value).ok_or_else(|| setting.error(nested))?;
+        if setting
+            .values
+            .iter()
+            .any(|value| value.contains(char::REPLACEMENT_CHARACTER))
+        {
+            return Err(setting.error("the value has an unknown encoding; save the file as UTF-8"));
+        }
+        if let Some(first) = settings.iter().find(|first| first.key == setting.key) {
+            return Err(setting.error(format!("already set at {}; remove one line", first.origin)));
+        }
+        settings.push(setting);
+    }
+    Ok(settings)
 }
 
 fn values(value: Value) -> Option<Vec<String>> {

@@ -2,97 +2,63 @@
 //!
 //! A program describes its settings once, as a clap struct. Here each of them also becomes an
 //! environment variable (`DFS_MINION_DISK_THREADS` for `--disk-threads` of `dfs-minion`) and a key
-//! of the file named by `--config` (`disk-threads = 8`). What the file says is handed to clap as
-//! the default of that flag, which gives the order of precedence.
+//! of the file named by `--config` (`disk-threads = 8`). The loader trims and checks each value of
+//! the file and the environment, then hands it to clap as the default of its flag.
 
-use super::file::{self, Setting};
-use clap::{Arg, Command, FromArgMatches, Parser, error::ErrorKind};
+use super::{
+    error::{Origin, SettingsError, WRONG},
+    file::{self, Setting},
+    report::{self, Finding, Origins, Warnings},
+};
+use clap::{
+    Arg, ArgAction, ArgMatches, Command, Parser, ValueHint, builder::BoolishValueParser,
+    error::ErrorKind, parser::ValueSource,
+};
 use std::{
+    error::Error,
     ffi::OsString,
-    io,
+    io::{self, Write},
+    num::ParseIntError,
     path::{Path, PathBuf},
+    process,
 };
 
-/// The exit code of a program that cannot be meant to run as it is set: starting it again changes nothing.
-pub const WRONG: u8 = 2;
+const CONFIG: &str = "config";
+const CHECK: &str = "check-config";
 
-/// Why settings could not be had.
-#[derive(Debug, thiserror::Error)]
-pub enum SettingsError {
-    /// The command line or the environment is wrong, or asks for help.
-    #[error(transparent)]
-    CommandLine(#[from] clap::Error),
-    /// No such file, or not ours to read.
-    #[error("cannot read the settings in {}: {source}; name another file with --config", .path.display())]
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// It is no TOML.
-    #[error("{} is no valid TOML:\n{source}", .path.display())]
-    Syntax {
-        /// The file.
-        path: PathBuf,
-        /// Where and why.
-        source: Box<toml::de::Error>,
-    },
-    /// A key has a table or a list of lists for its value.
-    #[error("{}: {key} must have a plain value or a list of plain values; settings have no sections", .path.display())]
-    Table {
-        /// The file.
-        path: PathBuf,
-        /// The key.
-        key: String,
-    },
-    /// A key that the program does not know.
-    #[error("{}: there is no setting {key:?}; {nearest}", .path.display())]
-    Unknown {
-        /// The file.
-        path: PathBuf,
-        /// The key.
-        key: String,
-        /// What could have been meant.
-        nearest: String,
-    },
-    /// A value that the program cannot use.
-    #[error("{}: {source}", .path.display())]
-    Value {
-        /// The file.
-        path: PathBuf,
-        /// Which and why.
-        source: clap::Error,
-    },
+struct Loaded<T> {
+    settings: T,
+    matches: ArgMatches,
+    origins: Origins,
+    findings: Vec<Finding>,
 }
 
-impl SettingsError {
-    /// Says it on the terminal and ends the process: 0 after help and version, else 2.
-    pub fn exit(&self) -> ! {
-        match self {
-            SettingsError::CommandLine(error) => error.exit(),
-            other => {
-                eprintln!("error: {}", other.to_string().trim_end());
-                std::process::exit(i32::from(WRONG))
-            }
-        }
+/// Loads the settings of this process; `review` checks them as a whole.
+///
+/// Ends the process if the settings are invalid, and after `--check-config`.
+pub fn load<T: Parser>(review: impl FnOnce(&T) -> Vec<Finding>) -> (T, Warnings) {
+    let mut loaded = fill::<T>(std::env::args_os(), None).unwrap_or_else(|error| error.exit());
+    loaded.findings.extend(review(&loaded.settings));
+    let fatal = loaded.findings.iter().any(|finding| finding.fatal);
+    let message = |finding: &Finding| finding.message(&loaded.origins);
+    if !fatal && !loaded.matches.contains_id(CHECK) {
+        let warnings = loaded.findings.iter().map(message).collect();
+        return (loaded.settings, Warnings(warnings));
     }
-}
-
-/// The settings of this process; says what is wrong with them and exits, if they are.
-pub fn load<T: Parser>() -> T {
-    try_load(std::env::args_os()).unwrap_or_else(|error| error.exit())
+    for finding in &loaded.findings {
+        let level = if finding.fatal { "error" } else { "warning" };
+        eprintln!("{level}: {}", message(finding));
+    }
+    if fatal {
+        process::exit(i32::from(WRONG));
+    }
+    let printed = io::stdout().write_all(listing(&loaded).as_bytes());
+    process::exit(i32::from(printed.is_err()))
 }
 
 /// The settings that this command line, the environment and the file give.
 pub fn try_load<T: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<T, SettingsError> {
-    let args: Vec<OsString> = args.into_iter().collect();
-    let command = with_variables(T::command());
-    let Some(path) = config_of(&command, &args) else {
-        return parse(command, &args).map_err(SettingsError::CommandLine);
-    };
-    let text = file::read(&path)?;
-    filled(command, &args, path, &text)
+    fill(args, None).map(|loaded| loaded.settings)
 }
 
 /// The settings that this command line, the environment and a file at `path` with this text give;
@@ -102,97 +68,196 @@ pub fn try_load_text<T: Parser>(
     path: &Path,
     text: &str,
 ) -> Result<T, SettingsError> {
-    let args: Vec<OsString> = args.into_iter().collect();
-    filled(with_variables(T::command()), &args, path.to_owned(), text)
+    fill(args, Some(file::parse(path, text)?)).map(|loaded| loaded.settings)
 }
 
-fn filled<T: Parser>(
-    command: Command,
-    args: &[OsString],
-    path: PathBuf,
-    text: &str,
-) -> Result<T, SettingsError> {
-    let settings = file::parse(&path, text)?;
-    let filled = with_file(command.clone(), &path, settings)?;
-    parse(filled, args).map_err(|source| {
-        let told = matches!(
-            source.kind(),
-            ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
-        );
-        // Without the file only a value of the file can have been wrong.
-        let alone = parse::<T>(command, args).err();
-        let missing = Some(ErrorKind::MissingRequiredArgument);
-        let by_file =
-            alone.is_none_or(|e| Some(e.kind()) == missing && Some(source.kind()) != missing);
-        match by_file && !told {
-            true => SettingsError::Value { path, source },
-            false => SettingsError::CommandLine(source),
+fn fill<T: Parser>(
+    args: impl IntoIterator<Item = OsString>,
+    of_file: Option<Vec<Setting>>,
+) -> Result<Loaded<T>, SettingsError> {
+    let args: Vec<OsString> = args.into_iter().collect();
+    let mut command = with_variables(T::command());
+    let flags = flags_alone(&command, &args)?;
+    let path = flags.get_one::<PathBuf>(CHECK).or(flags.get_one(CONFIG));
+    let mut settings = match (of_file, path) {
+        (Some(settings), _) => settings,
+        (None, Some(path)) => file::parse(path, &file::read(path)?)?,
+        (None, None) => Vec::new(),
+    };
+    settings.extend(settings_of(&command).filter_map(of_variable));
+    let (mut origins, mut findings) = (Origins::new(), Vec::new());
+    let mut accepted = Vec::new();
+    for setting in settings {
+        let arg = settings_of(&command).find(|arg| key_of(arg) == setting.key);
+        let arg = arg.ok_or_else(|| setting.error(unknown(&command, &setting.key)))?;
+        let values = checked(arg, &setting.values).map_err(|problem| setting.error(problem))?;
+        accepted.push((arg.clone(), Setting { values, ..setting }));
+    }
+    for arg in settings_of(&command) {
+        if flags.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
+            origins.insert(key_of(arg), Origin::CommandLine);
         }
+    }
+    // In reverse order, a variable comes before the line that it overrides.
+    for (arg, setting) in accepted.into_iter().rev() {
+        if origins.contains_key(&setting.key) {
+            continue;
+        }
+        findings.extend(relative(&arg, &setting));
+        origins.insert(setting.key, setting.origin);
+        let values = setting.values.into_iter().map(kept);
+        command = command.mut_arg(arg.get_id(), |arg| {
+            arg.required(false).env(None).default_values(values)
+        });
+    }
+    if flags.contains_id(CHECK) {
+        // A mount's file can be checked without a mount point. The listing omits the placeholder.
+        command = command.mut_args(|arg| match arg.is_required_set() {
+            true => arg.required(false).default_value("/"),
+            false => arg,
+        });
+    }
+    let matches = command.try_get_matches_from_mut(args)?;
+    let settings = T::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+    Ok(Loaded {
+        settings,
+        matches,
+        origins,
+        findings,
     })
 }
 
-fn parse<T: FromArgMatches>(command: Command, args: &[OsString]) -> Result<T, clap::Error> {
-    let mut usage = command.clone();
-    let matches = command.try_get_matches_from(args)?;
-    T::from_arg_matches(&matches).map_err(|error| error.format(&mut usage))
-}
-
-/// Gives each setting its environment variable, and adds `--config`.
+/// Gives each setting its environment variable, and adds `--config` and `--check-config`.
 fn with_variables(command: Command) -> Command {
     let program = command.get_name().trim_start_matches("dfs-").to_owned();
-    let config = Arg::new("config")
-        .long("config")
-        .value_name("FILE")
-        .value_parser(clap::value_parser!(PathBuf))
-        .help("TOML file with settings; its keys are the names of the flags");
-    command.arg(config).mut_args(|arg| {
+    let file = |id: &'static str| {
+        Arg::new(id)
+            .long(id)
+            .value_name("FILE")
+            .value_parser(clap::value_parser!(PathBuf))
+    };
+    let config = file(CONFIG).help("TOML file with settings; its keys are the names of the flags");
+    let check = file(CHECK).num_args(0..=1).help(
+        "Check the settings, print each value with its origin, and exit; FILE replaces --config",
+    );
+    let command = command.arg(config).mut_args(|arg| {
+        let arg = match arg.get_action() {
+            ArgAction::SetTrue => arg.value_parser(BoolishValueParser::new()),
+            _ => arg.ignore_case(true),
+        };
         if arg.get_env().is_some() {
             return arg;
         }
         let name = format!("DFS_{program}_{}", arg.get_id());
         arg.env(kept(name.to_uppercase().replace('-', "_")))
+    });
+    command.arg(check)
+}
+
+/// Parses the command line without the values that the file or the environment may add.
+fn flags_alone(command: &Command, args: &[OsString]) -> Result<ArgMatches, clap::Error> {
+    let alone = command
+        .clone()
+        .mut_args(|arg| match arg.get_id() == CONFIG {
+            true => arg,
+            false => arg.required(false).env(None),
+        });
+    alone
+        .try_get_matches_from(args)
+        .or_else(|error| match error.kind() {
+            // The help text lists the variables.
+            ErrorKind::DisplayHelp => command.clone().try_get_matches_from(args),
+            _ => Err(error),
+        })
+}
+
+fn settings_of(command: &Command) -> impl Iterator<Item = &Arg> {
+    command
+        .get_arguments()
+        .filter(|arg| arg.get_id() != CONFIG && arg.get_id() != CHECK)
+}
+
+fn of_variable(arg: &Arg) -> Option<Setting> {
+    let name = arg.get_env()?.to_str()?;
+    Some(Setting {
+        key: key_of(arg),
+        values: vec![std::env::var(name).ok()?],
+        origin: Origin::Variable(name.to_owned()),
     })
 }
 
-/// The file that the command line or the environment names.
-fn config_of(command: &Command, args: &[OsString]) -> Option<PathBuf> {
-    let flags = args.iter().take_while(|arg| *arg != "--");
-    let mut after = false;
-    let mut named = None;
-    for arg in flags {
-        if after {
-            named = Some(PathBuf::from(arg));
-        } else if let Some(value) = arg.to_str().and_then(|a| a.strip_prefix("--config=")) {
-            named = Some(PathBuf::from(value));
-        }
-        after = !after && arg == "--config";
+/// Splits and trims values, and runs the flag's parser on each.
+fn checked(arg: &Arg, values: &[String]) -> Result<Vec<String>, String> {
+    let delimiter = arg.get_value_delimiter();
+    let parts = values
+        .iter()
+        .flat_map(|value| value.split(|c| Some(c) == delimiter));
+    let parts = parts
+        .map(str::trim)
+        .filter(|part| delimiter.is_none() || !part.is_empty());
+    let values: Vec<String> = parts.map(str::to_owned).collect();
+    if values.len() != 1 && !matches!(arg.get_action(), ArgAction::Append) {
+        return Err("write one value, not a list".to_owned());
     }
-    let config = command.get_arguments().find(|arg| arg.get_id() == "config");
-    let variable = config.and_then(Arg::get_env).and_then(std::env::var_os);
-    named.or_else(|| variable.map(PathBuf::from))
+    let value = Arg::new("value").value_parser(arg.get_value_parser().clone());
+    let mut probe = Command::new("probe").arg(value.ignore_case(true));
+    for value in &values {
+        if let Err(error) = probe.try_get_matches_from_mut(["probe", "--", value]) {
+            return Err(format!("invalid value {value:?}: {}", remedy(arg, &error)));
+        }
+    }
+    Ok(values)
 }
 
-/// Makes what the file says the defaults of the command line.
-fn with_file(
-    mut command: Command,
-    path: &Path,
-    settings: Vec<Setting>,
-) -> Result<Command, SettingsError> {
-    for Setting { key, values } in settings {
-        let known = command
-            .get_arguments()
-            .find(|arg| key_of(arg) == key && arg.get_id() != "config");
-        let Some(id) = known.map(|arg| arg.get_id().to_string()) else {
-            return Err(SettingsError::Unknown {
-                path: path.to_owned(),
-                nearest: nearest(&command, &key),
-                key,
-            });
-        };
-        let values: Vec<&'static str> = values.into_iter().map(kept).collect();
-        command = command.mut_arg(id, |arg| arg.required(false).default_values(values));
+fn remedy(arg: &Arg, error: &clap::Error) -> String {
+    if let Some(choices) = arg.get_value_parser().possible_values() {
+        let shown = choices.filter(|choice| !choice.is_hide_set());
+        let names: Vec<_> = shown.map(|choice| choice.get_name().to_owned()).collect();
+        return format!("write {}", names.join(" or "));
     }
-    Ok(command)
+    match error.source() {
+        Some(cause) if cause.is::<ParseIntError>() => "write a whole number".to_owned(),
+        Some(cause) => match cause.to_string().split_once(" is not in ") {
+            Some((_, range)) => format!("write a number from {}", range.replace("..=", " to ")),
+            None => cause.to_string(),
+        },
+        None => "--help describes the setting".to_owned(),
+    }
+}
+
+/// A warning for a relative path in the file: its meaning changes with the working directory.
+fn relative(arg: &Arg, setting: &Setting) -> Option<Finding> {
+    if arg.get_value_hint() != ValueHint::AnyPath || !matches!(setting.origin, Origin::File(..)) {
+        return None;
+    }
+    let path = setting
+        .values
+        .iter()
+        .find(|path| Path::new(path).is_relative())?;
+    let absolute = std::path::absolute(path).ok()?;
+    let problem = format!(
+        "{path:?} depends on the working directory and now means {}; write an absolute path",
+        absolute.display()
+    );
+    Some(Finding::warning(&[&setting.key], problem))
+}
+
+/// The output of `--check-config`: a valid settings file, with each origin in a comment.
+fn listing<T: Parser>(loaded: &Loaded<T>) -> String {
+    let line = |arg: &Arg| {
+        let key = key_of(arg);
+        match (
+            report::value(arg, &loaded.matches),
+            loaded.origins.get(&key),
+        ) {
+            (Some(value), Some(origin)) => format!("{key} = {value}  # {origin}\n"),
+            (Some(value), None) if !arg.is_required_set() => {
+                format!("{key} = {value}  # default\n")
+            }
+            _ => format!("# {key} is not set\n"),
+        }
+    };
+    T::command().get_arguments().map(line).collect()
 }
 
 /// The key of a setting in the file: its long flag, or its name if it has none.
@@ -203,17 +268,13 @@ fn key_of(arg: &Arg) -> String {
     }
 }
 
-fn nearest(command: &Command, key: &str) -> String {
-    let keys = command
-        .get_arguments()
-        .map(key_of)
-        .filter(|k| k != "config");
-    let near = keys.min_by_key(|known| strsim::damerau_levenshtein(known, key));
-    match near {
+fn unknown(command: &Command, key: &str) -> String {
+    let keys = settings_of(command).map(key_of);
+    match keys.min_by_key(|known| strsim::damerau_levenshtein(known, key)) {
         Some(near) if strsim::damerau_levenshtein(&near, key) <= key.len().max(3) / 2 => {
-            format!("did you mean {near:?}?")
+            format!("there is no setting {key:?}; did you mean {near:?}?")
         }
-        _ => "--help lists them".to_owned(),
+        _ => format!("there is no setting {key:?}; --help lists them"),
     }
 }
 
@@ -306,11 +367,8 @@ mod tests {
         for (file, says) in [
             ("mastre = 'x'", "did you mean \"master\"?"),
             ("zzzzzzzzzzz = 1", "--help lists them"),
-            (
-                "copies-min = 'many'",
-                "invalid value 'many' for '--copies-min",
-            ),
-            ("master = \n", "no valid TOML"),
+            ("copies-min = 'many'", ":1: copies-min: invalid value"),
+            ("master = \n", "invalid TOML"),
             ("[master]\nhost = 'x'", "no sections"),
             ("config = 'other.toml'", "no setting \"config\""),
         ] {

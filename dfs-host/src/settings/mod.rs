@@ -1,8 +1,16 @@
 //! Settings: one clap struct for each program, filled from flags, environment and a TOML file.
 
+mod error;
 mod file;
 mod load;
+mod report;
 mod units;
+mod values;
 
-pub use load::{SettingsError, WRONG, load, try_load, try_load_text};
+pub use error::{SettingsError, WRONG};
+pub use load::{load, try_load, try_load_text};
+pub use report::{Finding, Warnings};
 pub use units::{UnitError, parse_bytes, parse_duration, show_bytes};
+pub use values::{
+    parse_address, parse_listen, parse_name, parse_path, parse_period, parse_socket, parse_timeout,
+};
