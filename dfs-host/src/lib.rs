@@ -14,3 +14,4 @@ pub mod runtime;
 pub mod settings;
 pub mod signals;
 pub mod threads;
+pub mod version;

@@ -13,7 +13,8 @@ use std::fs;
 /// Crates of ours that each crate may depend on.
 const BELOW: &[(&str, &[&str])] = &[
     ("dfs-proto", &[]),
-    ("dfs-host", &["dfs-proto"]),
+    ("dfs-commit", &[]),
+    ("dfs-host", &["dfs-commit", "dfs-proto"]),
     ("dfs-minion", &["dfs-proto", "dfs-host"]),
     ("dfs-master", &["dfs-proto", "dfs-host"]),
     ("dfs-client", &["dfs-proto", "dfs-host"]),
@@ -27,6 +28,7 @@ type Floors = &'static [(u32, &'static [&'static str])];
 /// The floor of every room (a folder with all in it) and file below `src`, without `.rs`. The
 /// longest entry that fits counts. What is not named here has no floor yet: give it one.
 const FLOORS: &[(&str, Floors)] = &[
+    ("dfs-commit", &[(0, &["lib"])]),
     (
         "dfs-proto",
         &[
@@ -48,7 +50,7 @@ const FLOORS: &[(&str, Floors)] = &[
                 0,
                 &[
                     "clock", "disk", "limits", "settings", "logs", "notify", "runtime", "signals",
-                    "folder", "threads",
+                    "folder", "threads", "version",
                 ],
             ),
             (1, &["board"]),
@@ -195,10 +197,8 @@ fn every_file_has_a_floor_and_imports_downwards() {
 }
 
 /// Imports that close a ring and are to go: crate, file, import. The list may only shrink.
-const RINGS: &[(&str, &str, &str)] = &[
-    ("dfs-host", "settings/file", "settings/load"),
-    ("dfs-master", "tables/txn/transaction", "tables/txn/store"),
-];
+const RINGS: &[(&str, &str, &str)] =
+    &[("dfs-master", "tables/txn/transaction", "tables/txn/store")];
 
 #[test]
 fn no_cycle_of_imports() {

@@ -7,7 +7,8 @@
 use std::{fs, path::Path, path::PathBuf};
 
 /// Folders at the top that hold crates.
-pub(crate) const CRATES: [&str; 8] = [
+pub(crate) const CRATES: [&str; 9] = [
+    "dfs-commit",
     "dfs-proto",
     "dfs-host",
     "dfs-minion",
