@@ -1,7 +1,7 @@
 //! The command line of `dfs`.
 
 use clap::{Args, Parser, Subcommand};
-use dfs_host::settings::{UnitError, parse_bytes, parse_duration};
+use dfs_host::settings::{UnitError, parse_bytes, parse_duration, parse_timeout};
 use dfs_proto::id::FilesystemId;
 use std::{num::ParseIntError, path::PathBuf, time::Duration};
 
@@ -72,7 +72,7 @@ pub(crate) struct Master {
     pub(crate) master: Vec<String>,
 
     /// How long an answer may take
-    #[arg(long, default_value = "900ms", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, default_value = "900ms", value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
 }
 
@@ -310,7 +310,7 @@ pub(crate) struct Mount {
     pub(crate) options: Vec<String>,
 
     /// How long the mount may take to answer
-    #[arg(long, default_value = "20s", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, default_value = "20s", value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
 
     /// Further arguments for dfs-fuse, after --

@@ -1,7 +1,12 @@
 //! The program `dfs-fuse`: settings, logs, the mount, an exit code.
 
 use dfs_fuse::{Settings, mount};
-use dfs_host::{clock::SystemClock, limits, logs, runtime, settings, signals};
+use dfs_host::{
+    clock::SystemClock,
+    limits, logs, runtime,
+    settings::{self, Finding},
+    signals,
+};
 use std::{process::ExitCode, sync::Arc};
 use tikv_jemallocator::Jemalloc;
 
@@ -13,7 +18,7 @@ fn main() -> ExitCode {
     if let Some(ended) = mount::run_as_guard() {
         return ended;
     }
-    let (settings, warnings) = settings::load(Settings::review);
+    let (settings, warnings) = settings::load(review);
     settings.logs.init();
     warnings.log();
     limits::open_files();
@@ -40,4 +45,12 @@ fn main() -> ExitCode {
             }
         }
     }
+}
+
+fn review(settings: &Settings) -> Vec<Finding> {
+    let mut findings = settings.review();
+    if let Err(error) = mount::check_options(&settings.options) {
+        findings.push(Finding::error(&["options"], error));
+    }
+    findings
 }

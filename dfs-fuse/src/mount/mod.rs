@@ -10,6 +10,6 @@ mod serve;
 
 pub use device::AttachError;
 pub use guard::run_as_guard;
-pub use options::UnknownOption;
+pub use options::{UnknownOption, check as check_options};
 pub use point::PointError;
 pub use serve::{MountError, run};

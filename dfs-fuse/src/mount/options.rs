@@ -71,6 +71,11 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
     Ok(read)
 }
 
+/// Checks options without mounting.
+pub fn check(options: &[String]) -> Result<(), UnknownOption> {
+    read(options).map(drop)
+}
+
 fn flag(option: &str) -> Option<(MsFlags, bool)> {
     Some(match option {
         "ro" => (MsFlags::MS_RDONLY, true),
