@@ -7,7 +7,7 @@ use crate::{
     link::{Master, Minions, Wait, Waits},
     read::Fetcher,
     settings::Settings,
-    write::{Blocks, Buffers, Room, SENT_WITHIN},
+    write::{Blocks, Buffers, Grants, Room, SENT_WITHIN},
 };
 use dfs_host::{board::Board, clock::Clock};
 use dfs_proto::{
@@ -52,6 +52,7 @@ pub(crate) struct Core {
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) blocks: Arc<Blocks>,
     pub(crate) buffers: Arc<Buffers>,
+    pub(crate) grants: Grants,
     /// Room for dirty bytes.
     dirty: Room,
     /// Somebody waits for room: whoever has dirty bytes should send them.
@@ -95,6 +96,7 @@ impl Core {
             fetcher: Arc::new(fetcher),
             blocks,
             buffers: Arc::default(),
+            grants: Grants::default(),
             dirty: Room::new(settings.dirty_bytes),
             pressed: Notify::new(),
             lock_waits: Semaphore::new(LOCK_WAITS_MAX),

@@ -198,7 +198,13 @@ impl OpenFile {
         if !may || !self.core.try_room(len) {
             return None;
         }
-        let put = self.file.put(offset, data, kill_privileges, true);
+        let Some(charge) = self.file.try_charge(len) else {
+            self.core.give_back(u64::from(len));
+            return None;
+        };
+        let put = self
+            .file
+            .put(offset, data, kill_privileges, true, &mut Some(charge));
         put.transpose()
     }
 
@@ -220,8 +226,10 @@ impl OpenFile {
         for (at, part) in (offset..).step_by(PART_BYTES).zip(data.chunks(PART_BYTES)) {
             let len = u32::try_from(part.len()).expect("at most 1 MiB");
             self.file.settled().await?;
+            let mut charge = self.file.charge_mapped(at, len).await?;
             self.core.room(len).await?;
-            self.file.put(Some(at), part, kill_privileges, false)?;
+            self.file
+                .put(Some(at), part, kill_privileges, false, &mut charge)?;
         }
         Ok(())
     }

@@ -236,6 +236,9 @@ impl Dfs {
             absences.changed(&dir, None);
         }
         absences.changed(&new_dir, Some(new_name));
+        let moved = other.iter().chain([&attr]).filter(|_| parent != new_parent);
+        let open = moved.filter_map(|moved| self.table.get(moved.inode));
+        open.for_each(|file| file.reset_account());
         self.learn(dir, source);
         self.learn(new_dir, source);
         let attrs = &self.core.attrs;

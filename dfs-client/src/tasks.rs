@@ -93,6 +93,7 @@ pub(crate) fn start(
         report(&c, bad).await;
     });
     runtime.spawn(report);
+    runtime.spawn(stop.run_until_cancelled_owned(return_space(core.clone())));
 }
 
 /// Hangs at the master for as long as there is a session, and opens the next one when it ends.
@@ -223,7 +224,9 @@ async fn happened(
             Event::SealSoon(block) => core.blocks.seal_soon(block),
             Event::Recall(recall) => recalls.push(recall),
             Event::Share(inode, lease) => shares.push((inode, lease)),
+            Event::ReturnSpace => core.grants.recall(),
             Event::ForgetAll => {
+                core.grants.recall();
                 all = true;
                 recalls.extend(table.all().iter().map(|file| everything_of(file.inode)));
             }
@@ -342,6 +345,7 @@ async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>
     if let Some(grant) = core.master.take_grant() {
         core.minions.learn(grant.roster);
     }
+    core.grants.recall();
     core.forget_names().await;
     // A power cut may have taken versions that others have made anew.
     core.attrs.doubt_all_pages();
@@ -407,6 +411,17 @@ async fn age(core: &Arc<Core>, table: &Arc<Table>) {
             if let Some(file) = table.get(inode) {
                 file.aged();
             }
+        }
+    }
+}
+
+/// Answers recalls of space grants: starts a flush of all files, and returns the unspent credit.
+async fn return_space(core: Arc<Core>) {
+    loop {
+        core.grants.recalled.notified().await;
+        core.pressed.notify_one();
+        if let Err(error) = core.grants.give_back(&core.master).await {
+            tracing::debug!("space grants were not returned: {error}");
         }
     }
 }

@@ -358,6 +358,7 @@ fn assemble(
         desk: parking_lot::Mutex::new(Desk::of(boot)),
         measures: Default::default(),
         heals: Default::default(),
+        grants: Default::default(),
         checks: Default::default(),
         survey: Default::default(),
         reserve: parking_lot::Mutex::new(reserve),

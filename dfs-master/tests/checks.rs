@@ -110,6 +110,7 @@ impl World {
             incarnation: self.minion.incarnation,
             disks: vec![disk()],
             scrub_late_ms: 0,
+            volumes: Vec::new(),
             finished: Vec::new(),
             changed: Vec::new(),
             lost: Vec::new(),

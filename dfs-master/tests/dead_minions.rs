@@ -185,6 +185,7 @@ async fn attend(control: &ControlService, who: &Registered) {
         incarnation: who.incarnation,
         disks: vec![disk(who.minion.0)],
         scrub_late_ms: 0,
+        volumes: Vec::new(),
         finished: Vec::new(),
         changed: Vec::new(),
         lost: Vec::new(),

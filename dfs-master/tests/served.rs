@@ -275,8 +275,8 @@ async fn status_tells_all_of_them(served: &Served) {
     );
     assert_eq!(
         status.space.bytes_free,
-        8 << 30,
-        "three copies on three minions"
+        (8 << 30) - (64 << 20),
+        "three copies on three minions, less the headroom"
     );
 }
 
@@ -327,6 +327,7 @@ async fn minions_register_beat_and_get_blocks() {
         incarnation,
         disks: vec![disk(of.minion.0)],
         scrub_late_ms: 0,
+        volumes: Vec::new(),
         finished: Vec::new(),
         changed: Vec::new(),
         lost: Vec::new(),

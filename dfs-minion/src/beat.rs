@@ -294,6 +294,7 @@ impl Talk {
             incarnation: registered.incarnation,
             disks: disks(&self.store),
             scrub_late_ms: self.scrub.millis(),
+            volumes: volumes(&self.store),
             finished,
             changed: changed
                 .iter()
@@ -373,6 +374,13 @@ fn refused(master: &Address, why: &dyn std::error::Error) -> Ended {
         master: master.clone(),
         why: why.to_string(),
     })
+}
+
+fn volumes(store: &Store) -> Vec<(DiskId, u64)> {
+    let drives = store.drives().iter();
+    drives
+        .filter_map(|drive| Some((drive.id, drive.disk.volume()?)))
+        .collect()
 }
 
 fn disks(store: &Store) -> Vec<DiskState> {

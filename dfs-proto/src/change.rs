@@ -50,6 +50,8 @@ pub struct Logged<T> {
     /// besides that nobody else has locked anything of the file, or waits for that: under this lease
     /// the session keeps the locks of its owners itself.
     pub writes: Option<u64>,
+    /// With a write lease: the directory of the nearest quota that counts the file.
+    pub quota: Option<InodeId>,
     /// The answer.
     pub answer: T,
 }

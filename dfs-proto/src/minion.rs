@@ -96,6 +96,8 @@ pub struct Beat {
     pub disks: Vec<DiskState>,
     /// By how many milliseconds it is late to read and verify again what it has.
     pub scrub_late_ms: u64,
+    /// The local file system of each disk, where known. Disks on the same one share its free space.
+    pub volumes: Vec<(DiskId, u64)>,
     /// Orders finished since the last beat that was answered.
     pub finished: Vec<Finished>,
     /// Replicas that changed by themselves since the last beat that was answered: found damaged

@@ -107,6 +107,8 @@ impl SmallDisk {
             "PATH=$PATH:/sbin:/usr/sbin mkfs.ext4 -q -m 0 -F {image}"
         ));
         shell::ok(&format!("mount -o loop {image} {at}"));
+        // The loop device holds the file open, so it goes with the mount.
+        fs::remove_file(point.with_extension("ext4")).expect("was just made");
         SmallDisk {
             point: point.to_path_buf(),
         }

@@ -325,7 +325,17 @@ impl Attrs {
             known.map(|known| (known.index, known.stamp, known.at))
         };
         if let Some((index, stamp, at)) = directory {
-            self.learn_name(parent, name, None, Source { index, stamp }, at);
+            self.learn_name(
+                parent,
+                name,
+                None,
+                Source {
+                    index,
+                    stamp,
+                    quota: None,
+                },
+                at,
+            );
         }
     }
 
@@ -439,7 +449,11 @@ pub(super) mod tests {
 
     fn source(lease: &Lease, index: u64) -> Source {
         let stamp = Some(lease.stamp());
-        Source { index, stamp }
+        Source {
+            index,
+            stamp,
+            quota: None,
+        }
     }
 
     fn recall(inode: InodeId, names: Vec<Name>, whole: bool) -> Recall {
@@ -462,7 +476,15 @@ pub(super) mod tests {
         assert_eq!(cache.attr(FILE, SECOND * 9), None);
         assert_eq!(cache.old_attr(FILE).map(|a| a.size), Some(10));
         let (index, stamp) = (8, None);
-        cache.learn(&attr(3, 11), Source { index, stamp }, SECOND);
+        cache.learn(
+            &attr(3, 11),
+            Source {
+                index,
+                stamp,
+                quota: None,
+            },
+            SECOND,
+        );
         assert_eq!(cache.attr(FILE, SECOND), None, "not leased");
     }
 

@@ -186,6 +186,8 @@ impl File {
             return;
         };
         self.core.give_back(gone.bytes);
+        // The grant did not cover these bytes, so the next write must ask again.
+        self.core.grants.recall();
         // Who keeps pages has bytes that nobody else will ever see.
         self.core.attrs.doubt_pages(self.inode);
         self.core.audience.forget_attributes(self.inode);

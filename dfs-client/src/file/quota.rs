@@ -1,17 +1,12 @@
-//! What becomes of written bytes that a quota does not allow.
+//! Drops written bytes whose commit a quota has refused.
 //!
-//! The master refuses the commit; whoever wrote has been answered long ago and is told at the next
-//! fsync or close, as of every error of write-behind. For a second after, who writes beyond the end
-//! that is committed is told at once, so that a long copy ends soon and does not send all it has.
-//! Bytes inside the file may replace others, and go on.
+//! Space grants normally fail the `write` itself. This path remains for bytes that were accepted
+//! before a quota was lowered, and for pages of a mapping. The next fsync or close reports the
+//! error. Bytes inside the file may replace others, and are still committed.
 
-use super::state::{Batch, File, Met, Stage, State};
+use super::state::{Batch, File, Stage, State};
 use crate::{error::Error, write::Sent};
 use dfs_proto::{error::FsError, extent::FileRange};
-use std::time::Duration;
-
-/// How long a refusal is believed before it is tried again.
-const BELIEVED: Duration = Duration::from_secs(1);
 
 /// Whether the master refused because of a quota.
 pub(super) fn is_quota(error: &Error) -> bool {
@@ -56,17 +51,6 @@ impl Batch {
 }
 
 impl State {
-    /// Why bytes that end at `end` are not taken in, if they are not.
-    pub(super) fn refuses(&mut self, end: u64, now: Duration) -> Option<FsError> {
-        let truncations = self.attr.truncations;
-        let over = |met: &Met| met.until <= now || met.truncations != truncations;
-        if self.met.as_ref().is_some_and(over) {
-            self.met = None;
-        }
-        let met = self.met.as_ref().filter(|_| end > self.attr.size)?;
-        Some(met.refusal.clone())
-    }
-
     /// Gives up what would grow the file beyond what is committed; of what does not, the batches up to
     /// `upto` where nothing else is left to blame. Answers how many bytes that were.
     fn give_up_growth(&mut self, upto: u64) -> u64 {
@@ -91,14 +75,11 @@ impl File {
     pub(super) fn met_quota(&self, error: &Error, upto: u64) {
         let mut state = self.state.lock();
         state.failed(error.clone());
-        if let Error::Refused(refusal) = error {
-            state.met = Some(Met {
-                refusal: refusal.clone(),
-                until: self.core.now() + BELIEVED,
-                truncations: state.attr.truncations,
-            });
-        }
+        self.core.grants.recall();
         let bytes = state.give_up_growth(upto);
+        if state.dirty.is_empty() {
+            state.charges.clear();
+        }
         drop(state);
         tracing::debug!(inode = %self.inode, bytes, "written bytes are given up: {error}");
         self.core.give_back(bytes);

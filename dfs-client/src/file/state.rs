@@ -9,12 +9,11 @@ use crate::{
     core::Core,
     error::Error,
     link::Session,
-    write::{Dirty, Sent, Share},
+    write::{Account, Charge, Dirty, Sent, Share},
 };
 use bytes::Bytes;
 use dfs_proto::{
     attr::Attr,
-    error::FsError,
     extent::FileRange,
     id::{BlockId, InodeId},
     time::Timestamp,
@@ -59,6 +58,8 @@ pub(super) struct Batch {
     pub(super) stage: Stage,
     /// Writes of the file up to and with this one.
     pub(super) writes: u64,
+    /// Granted space, held until the batch is committed or dropped.
+    charges: Vec<Charge>,
 }
 
 impl Batch {
@@ -66,16 +67,6 @@ impl Batch {
         let ends = self.segments.iter().map(|(at, b)| at + b.len() as u64);
         ends.max().unwrap_or(0)
     }
-}
-
-/// A quota that refused a commit.
-#[derive(Debug)]
-pub(super) struct Met {
-    pub(super) refusal: FsError,
-    /// Until when it is believed, on the monotonic clock.
-    pub(super) until: Duration,
-    /// Truncations of the file by then: after another there may be room.
-    pub(super) truncations: u32,
 }
 
 #[derive(Debug)]
@@ -109,11 +100,13 @@ pub(super) struct State {
     pub(super) unsynced: BTreeMap<BlockId, u32>,
     /// The master refused a commit because it would have replaced synced bytes: sync before.
     pub(super) overwrites: bool,
-    errors: u64,
+    pub(super) errors: u64,
     error: Option<Error>,
     pub(super) lost: bool,
-    /// A quota that its bytes met just now.
-    pub(super) met: Option<Met>,
+    /// The grant that writes are charged to, once the scope is known.
+    pub(super) account: Option<Account>,
+    /// The granted space that `dirty` occupies.
+    pub(super) charges: Vec<Charge>,
     pub(super) handles: u32,
     /// This client holds the write lease.
     pub(super) claimed: bool,
@@ -183,7 +176,8 @@ impl File {
             errors: 0,
             error: None,
             lost: false,
-            met: None,
+            account: None,
+            charges: Vec::new(),
             handles: 0,
             claimed: false,
             granted: 0,
@@ -217,8 +211,6 @@ impl File {
     pub(crate) fn hold(&self) -> u64 {
         let mut state = self.state.lock();
         state.handles += 1;
-        // Who opens it tries anew.
-        state.met = None;
         state.errors
     }
 
@@ -336,6 +328,7 @@ impl File {
         data: &[u8],
         kill_privileges: bool,
         claimed: bool,
+        charge: &mut Option<Charge>,
     ) -> Result<Option<u64>, Error> {
         let mtime = self.core.master.now();
         let now = self.core.now();
@@ -350,10 +343,8 @@ impl File {
             };
         }
         let offset = offset.unwrap_or_else(|| state.size());
-        if let Some(refused) = state.refuses(offset + data.len() as u64, now) {
-            drop(state);
-            self.core.give_back(data.len() as u64);
-            return Err(refused.into());
+        if let Some(charge) = charge.take() {
+            charge.add_to(&mut state.charges);
         }
         let before = state.dirty.bytes();
         let grown = state.dirty.write(offset, data);
@@ -411,6 +402,7 @@ impl File {
         let mut state = self.state.lock();
         state.lost = true;
         state.claimed = false;
+        state.charges.clear();
         let mut bytes = state.dirty.cut(0);
         bytes += state.batches.drain(..).map(|b| b.bytes).sum::<u64>();
         drop(state);
@@ -565,7 +557,12 @@ impl State {
                 kill_privileges: std::mem::take(&mut kill_privileges),
                 stage: if small { Stage::Inline } else { Stage::Sending },
                 writes: self.writes,
+                charges: Vec::new(),
             });
+        }
+        let charges = std::mem::take(&mut self.charges);
+        if let Some(last) = self.batches.back_mut() {
+            last.charges.extend(charges);
         }
         numbers
     }

@@ -5,6 +5,7 @@
 //! what it keeps only for that long after it sent the last renewal that was answered, whatever the
 //! master believes.
 
+use dfs_proto::id::InodeId;
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -17,6 +18,8 @@ pub(crate) struct Source {
     pub(crate) index: u64,
     /// Where it is leased, the recalls that had been heard when it was asked for.
     pub(crate) stamp: Option<u64>,
+    /// With a write lease: the directory of the nearest quota that counts the file.
+    pub(crate) quota: Option<InodeId>,
 }
 
 /// An answer of the master.

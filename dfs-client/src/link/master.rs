@@ -387,11 +387,16 @@ impl Master {
             index,
             leased,
             writes,
+            quota,
             answer,
         } = logged;
         self.seen_index.fetch_max(index, Ordering::AcqRel);
         let stamp = leased.then_some(stamp);
-        let source = Source { index, stamp };
+        let source = Source {
+            index,
+            stamp,
+            quota,
+        };
         Told {
             source,
             writes,

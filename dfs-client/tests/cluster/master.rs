@@ -13,6 +13,7 @@ use dfs_proto::{
     service::Master,
     session::{
         BadReplica, Event, Events, LockHeld, LockOwner, LockWish, SessionGrant, SessionHello,
+        space::{Scope, SpaceGrant, SpaceRequest},
     },
     view::{Cookie, Entry, Layout, Listing, Space, View},
 };
@@ -166,6 +167,17 @@ impl Master for Served {
             end: from,
         };
         world.logged(world.locate(file, part))
+    }
+
+    async fn grant_space(
+        self,
+        _: Context,
+        session: SessionId,
+        _: SpaceRequest,
+    ) -> Answer<SpaceGrant> {
+        let world = self.world.lock();
+        world.known(session)?;
+        world.logged(SpaceGrant::Credit(Scope::default(), 1 << 30))
     }
 
     async fn committed(self, _: Context, _: SessionId, _: u64) -> Result<(), FsError> {

@@ -124,6 +124,7 @@ impl World {
             index: self.index,
             leased: false,
             writes: None,
+            quota: None,
             answer,
         })
     }

@@ -51,6 +51,11 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Free and total space.
     fn space(&self) -> io::Result<DiskSpace>;
+
+    /// Identifies the underlying file system among those of all running machines. Does not block.
+    fn volume(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Removes a file that may be there. Durable only after [`Disk::sync_folder`].

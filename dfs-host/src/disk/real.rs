@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::{
     fs::{self, File, OpenOptions},
     io,
-    os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -17,6 +17,7 @@ use std::{
 /// The files below one directory of the machine.
 pub struct RealDisk {
     root: PathBuf,
+    volume: Option<u64>,
 }
 
 impl RealDisk {
@@ -27,7 +28,8 @@ impl RealDisk {
             let why = io::Error::from(io::ErrorKind::NotADirectory);
             return Err(named("open", path)(why));
         }
-        Ok(Arc::new(RealDisk { root }))
+        let volume = volume_of(&root);
+        Ok(Arc::new(RealDisk { root, volume }))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -100,6 +102,17 @@ impl Disk for RealDisk {
     fn space(&self) -> io::Result<DiskSpace> {
         syscalls::space(&self.root).map_err(named("measure", &self.root))
     }
+
+    fn volume(&self) -> Option<u64> {
+        self.volume
+    }
+}
+
+/// Combines the device number with the kernel's boot id, which the containers of a machine share.
+fn volume_of(path: &Path) -> Option<u64> {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let boot = u64::from_str_radix(boot.replace('-', "").get(..16)?, 16).ok()?;
+    Some(boot ^ fs::metadata(path).ok()?.dev())
 }
 
 struct RealFile {

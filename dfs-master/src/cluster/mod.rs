@@ -3,15 +3,18 @@
 //! Nothing here reads a clock, a disk or the tables: moments are arguments.
 
 mod admission;
+mod capacity;
 mod choose;
+mod grants;
 mod keepers;
 mod liveness;
 mod room;
 mod roster;
 
 pub use admission::{Admission, Rejection};
+pub use capacity::{LAST_BLOCK_BYTES, Tier, total_and_free, writable};
 pub use choose::{Candidate, Wish, choose, copies};
+pub use grants::{Claim, Demand, Grants, QuotaLeft};
 pub use keepers::{Aspirant, Keepers, wants_snapshot};
 pub use liveness::Patience;
-pub use room::logical_bytes;
 pub use roster::{Member, Roster};

@@ -3,7 +3,7 @@
 
 /// The most bytes of which every one can be kept `copies` times, on different minions with this
 /// much room each: the largest `b` with `sum(min(room, b)) >= copies * b`.
-pub fn logical_bytes(rooms: &[u64], copies: u32) -> u64 {
+pub(super) fn logical_bytes(rooms: &[u64], copies: u32) -> u64 {
     let copies = u64::from(copies.max(1));
     let mut rooms = rooms.to_vec();
     rooms.sort_unstable_by(|a, b| b.cmp(a));

@@ -2,7 +2,7 @@
 
 use super::{choose::Candidate, liveness::Patience};
 use dfs_proto::{
-    id::MinionId,
+    id::{DiskId, MinionId},
     minion::{DiskState, Liveness, MinionEntry, Registration},
 };
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
@@ -20,6 +20,8 @@ pub struct Member {
     pub since: Duration,
     /// Its disks, as of its last beat.
     pub disks: Vec<DiskState>,
+    /// The local file system of each disk, where known.
+    pub volumes: BTreeMap<DiskId, u64>,
     /// By how many milliseconds it is late to read and verify what it has, as of its last beat.
     pub scrub_late_ms: u64,
     /// Whether it can be counted on, as of the last judgement.
@@ -87,6 +89,7 @@ impl Roster {
             heard: now,
             since: now,
             disks,
+            volumes: BTreeMap::new(),
             scrub_late_ms: 0,
             liveness: Liveness::Alive,
             report_wanted: true,

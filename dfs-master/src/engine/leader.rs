@@ -6,7 +6,7 @@
 //! never across an await.
 
 use crate::{
-    cluster::{Aspirant, Keepers, Patience, Roster, copies, logical_bytes},
+    cluster::{Aspirant, Grants, Keepers, Patience, Roster, copies, total_and_free},
     engine::{
         audit::Runs,
         command::{Act, Outcome},
@@ -87,6 +87,8 @@ pub struct Leader {
     pub turns: Turns,
     /// Who waits for locks. The tables are read while it is held, never the other way round.
     pub lines: Mutex<Lines>,
+    /// Space granted to sessions. Locked before the tables, the roster and the reserve.
+    pub grants: Mutex<Grants>,
     /// The orders.
     pub desk: Mutex<Desk>,
     /// What replicas without a writer have.
@@ -238,21 +240,32 @@ impl Leader {
             })
     }
 
+    /// Runs `work` on the grant ledger, then sends the recalls that it has queued.
+    pub fn with_grants<T>(&self, work: impl FnOnce(&mut Grants) -> T) -> T {
+        let mut grants = self.grants.lock();
+        let result = work(&mut grants);
+        let recalls = grants.take_recalls();
+        drop(grants);
+        for session in recalls {
+            self.seats.lock().tell(session, Event::ReturnSpace);
+        }
+        result
+    }
+
     /// Space for what is under a policy, and inodes.
     pub fn space(&self, policy: Option<Copies>) -> Result<Space, FsError> {
         let copies = self.copies(policy).wanted;
-        let (rooms, frees): (Vec<u64>, Vec<u64>) = {
-            let roster = self.roster.lock();
-            roster
-                .iter()
-                .map(|(_, member)| (member.room(), member.free()))
-                .unzip()
-        };
+        let (bytes_total, free) = total_and_free(&self.roster.lock(), copies);
+        let read_only = self.reserve.lock().read_only();
         let totals = self.reader.totals()?;
         let master_free = self.disk.space().map_or(0, |space| space.free);
-        let bytes_free = logical_bytes(&frees, copies);
+        let bytes_free = if read_only {
+            0
+        } else {
+            self.grants.lock().usable(free)
+        };
         Ok(Space {
-            bytes_total: logical_bytes(&rooms, copies),
+            bytes_total,
             bytes_free,
             bytes_spare: bytes_free,
             inodes_used: totals.inodes,

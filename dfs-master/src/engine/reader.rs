@@ -91,6 +91,7 @@ impl Reader {
             index,
             leased,
             writes: None,
+            quota: None,
             answer,
         })
     }
@@ -215,6 +216,7 @@ impl Reader {
                     index,
                     leased,
                     writes: None,
+                    quota: None,
                     answer: Listing {
                         entries,
                         complete,
@@ -538,6 +540,7 @@ impl Reader {
             index: held.index,
             leased: false,
             writes: None,
+            quota: None,
             answer: held::in_the_way(&held.answer, owner, wish),
         })
     }

@@ -6,6 +6,7 @@ mod awake;
 mod count;
 mod heal;
 mod rewrite;
+mod space;
 mod wear;
 
 pub use self::count::count_at_once;
@@ -126,7 +127,8 @@ impl Ticks {
                 failed.insert(part, error);
             }
         };
-        note("the watch over its disk", watch_disk(leader));
+        note("the watch over its disk", space::watch_disk(leader));
+        space::review_grants(leader, now);
         judge(leader, now);
         note("the choice of keepers", keepers(leader, now));
         self.grace_ends(leader);
@@ -192,6 +194,7 @@ impl Ticks {
                 } else if row.state == BlockState::Open
                     && (self.is_thin(leader, block, &row, &mut round.thin)
                         || round.ending.contains(&block)
+                        || space::needs_seal(leader, &row)
                         || is_better_ended(leader, block, &row))
                 {
                     round.soon.insert((session, block));
@@ -371,23 +374,6 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
         }
     }
     Ok(())
-}
-
-fn watch_disk(leader: &Leader) -> Result<(), FsError> {
-    let mut reserve = leader.reserve.lock();
-    let before = reserve.read_only();
-    let watched = reserve.watch(&*leader.disk);
-    let after = reserve.read_only();
-    drop(reserve);
-    match (before, after) {
-        (false, true) => tracing::error!(
-            "the disk of the master is full: the file system is read-only. Delete files, or make \
-             space on the disk with the master's data"
-        ),
-        (true, false) => tracing::info!("the disk of the master has space again: writable"),
-        _ => {}
-    }
-    watched.map_err(|error| FsError::Unavailable(format!("the master's disk: {error}")))
 }
 
 /// Sees to it that somebody keeps a copy of this master.

@@ -3,7 +3,7 @@
 
 use super::locks::Unlocking;
 use crate::{
-    cluster::{Wish, choose},
+    cluster::{LAST_BLOCK_BYTES, Wish, choose},
     engine::{
         command::{Act, Grant, Outcome},
         leader::{Leader, unexpected},
@@ -31,21 +31,11 @@ impl Leader {
         gone: CancellationToken,
     ) -> Result<Logged<Changed>, FsError> {
         self.has_room(ticket, &change)?;
+        self.account_before(ticket, &change).await?;
         let session = ticket.session;
         let attempt = self.attempt(session, &change).await?;
         let unlocking = Unlocking::of(session, &change);
-        let grant = match &change {
-            Change::Make { .. } => Grant::Inode(self.ids.inode()),
-            // One that is asked for again has its block, even if there is no place for one any more.
-            Change::Allocate { .. } if self.reader.has_answered(ticket)? => Grant::Nothing,
-            Change::Allocate {
-                inode,
-                policy,
-                avoid,
-                near,
-            } => self.place((*inode, *policy), avoid, *near)?,
-            _ => Grant::Nothing,
-        };
+        let grant = self.complete(ticket, &change)?;
         let ends = matches!(change, Change::EndSession);
         let made = made(&change, &grant);
         let opens = match &change {
@@ -92,10 +82,17 @@ impl Leader {
         if !closed.is_empty() {
             self.leases.lock().closed(session, &closed);
         }
-        answer.map(|answer| Logged {
+        let answer = answer?;
+        if fresh {
+            self.account_after(session, &answer);
+        }
+        Ok(Logged {
             index: self.moments.tell(index),
             leased,
             writes,
+            quota: writes
+                .and(leased_file(&answer))
+                .map_or(Ok(None), |inode| self.quota_of(inode))?,
             answer,
         })
     }
@@ -124,8 +121,27 @@ impl Leader {
         }
     }
 
+    /// Chooses the ids and minions that a change needs.
+    fn complete(&self, ticket: Ticket, change: &Change) -> Result<Grant, FsError> {
+        Ok(match change {
+            Change::Make { .. } => Grant::Inode(self.ids.inode()),
+            // One that is asked for again has its block, even if there is no place for one any more.
+            Change::Allocate { .. } if self.reader.has_answered(ticket)? => Grant::Nothing,
+            Change::Allocate {
+                inode,
+                policy,
+                avoid,
+                near,
+            } => self.place((*inode, *policy), avoid, *near)?,
+            _ => Grant::Nothing,
+        })
+    }
+
     fn has_room(&self, ticket: Ticket, change: &Change) -> Result<(), FsError> {
         let full = self.reserve.lock().read_only() && !frees_space(change);
+        // Writes that were accepted under a grant must still be stored.
+        let stores = matches!(change, Change::Allocate { .. } | Change::Commit { .. });
+        let full = full && !(stores && self.grants.lock().holds(ticket.session));
         // What was done before the disk was full is done.
         match full && !self.reader.has_answered(ticket)? {
             false => Ok(()),
@@ -168,7 +184,18 @@ impl Leader {
             room,
             turn: block.0,
         };
-        choose(&candidates, &wish).map(|replicas| Grant::Block {
+        let chosen = match choose(&candidates, &wish) {
+            // Granted writes and overwrites go into the headroom.
+            Err(FsError::NoSpace(_)) => choose(
+                &candidates,
+                &Wish {
+                    room: LAST_BLOCK_BYTES,
+                    ..wish
+                },
+            ),
+            chosen => chosen,
+        };
+        chosen.map(|replicas| Grant::Block {
             block,
             replicas,
             copies,
@@ -183,6 +210,15 @@ fn made(change: &Change, grant: &Grant) -> Option<(InodeId, bool)> {
         (Change::Make { what, .. }, Grant::Inode(inode)) => {
             Some((*inode, matches!(what, Make::Directory)))
         }
+        _ => None,
+    }
+}
+
+/// The file whose write lease comes with an answer.
+fn leased_file(answer: &Changed) -> Option<InodeId> {
+    match answer {
+        Changed::Made { attr, .. } | Changed::Attr(attr) => Some(attr.inode),
+        Changed::Opened(view) => Some(view.attr.inode),
         _ => None,
     }
 }

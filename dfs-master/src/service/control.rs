@@ -357,16 +357,20 @@ impl Control for ControlService {
         let Beat {
             minion,
             incarnation,
-            disks,
+            mut disks,
             scrub_late_ms,
+            volumes,
             finished,
             changed,
             lost,
         } = beat;
+        let volumes = volumes.into_iter().collect();
+        leader.withhold_own_space(&mut disks, &volumes);
         let heard = {
             let mut roster = leader.roster.lock();
             if let Some(member) = roster.current(minion, incarnation) {
                 member.scrub_late_ms = scrub_late_ms;
+                member.volumes = volumes;
             }
             roster.beat(minion, incarnation, disks, leader.now())
         };

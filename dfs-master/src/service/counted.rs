@@ -34,6 +34,7 @@ fn call(asked: &MasterRequest) -> Option<(SessionId, &'static str)> {
         Asked::Getattr { session, .. } => (*session, "getattr"),
         Asked::View { session, .. } => (*session, "view"),
         Asked::Claim { session, .. } => (*session, "claim"),
+        Asked::GrantSpace { session, .. } => (*session, "grant_space"),
         Asked::Locate { session, .. } => (*session, "locate"),
         Asked::Unsynced { session, .. } => (*session, "unsynced"),
         Asked::Readdir { session, .. } => (*session, "readdir"),

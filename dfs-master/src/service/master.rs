@@ -17,7 +17,10 @@ use dfs_proto::{
     id::{BlockId, InodeId, SessionId},
     name::Name,
     service::Master,
-    session::{BadReplica, Events, LockHeld, LockWish, SessionGrant, SessionHello},
+    session::{
+        BadReplica, Events, LockHeld, LockWish, SessionGrant, SessionHello,
+        space::{SpaceGrant, SpaceRequest},
+    },
     view::{Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Listing, Space, View},
 };
 use parking_lot::Mutex;
@@ -247,7 +250,26 @@ impl Master for MasterService {
         let leader = self.leader.clone();
         let claiming = tokio::spawn(async move { leader.claim(session, inode).await });
         let claimed = claiming.await.map_err(unfinished)??;
-        Ok(self.told(claimed))
+        let quota = self.leader.quota_of(inode)?;
+        Ok(self.told(Logged { quota, ..claimed }))
+    }
+
+    async fn grant_space(
+        self,
+        _: Context,
+        session: SessionId,
+        request: SpaceRequest,
+    ) -> Result<Logged<SpaceGrant>, FsError> {
+        self.check(session).await?;
+        let answer = self.leader.grant_space(session, &request)?;
+        // A grant reveals no log entry that a power cut could take back.
+        Ok(Logged {
+            index: 0,
+            leased: false,
+            writes: None,
+            quota: None,
+            answer,
+        })
     }
 
     async fn locate(

@@ -9,6 +9,7 @@ mod keepsake;
 mod locks;
 mod master;
 mod share;
+mod space;
 mod touch;
 
 pub use admin::AdminService;

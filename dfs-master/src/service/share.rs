@@ -46,12 +46,14 @@ fn split<T, Beside>(logged: Logged<(T, Beside)>) -> (Logged<T>, Beside) {
         index,
         leased,
         writes,
+        quota,
         answer: (answer, beside),
     } = logged;
     let logged = Logged {
         index,
         leased,
         writes,
+        quota,
         answer,
     };
     (logged, beside)

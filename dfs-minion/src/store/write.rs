@@ -309,7 +309,10 @@ impl Block {
         if end <= reserved {
             return Ok(reserved);
         }
-        let step = end.clamp(RESERVE_STEP_MIN, RESERVE_STEP_MAX);
+        // Small steps on a filling disk: preallocation must not take space granted to other writers.
+        let step = end
+            .min(self.drive.room().1 / 256)
+            .clamp(RESERVE_STEP_MIN, RESERVE_STEP_MAX);
         let upto = end.max(reserved + step);
         match file.reserve(reserved, upto - reserved) {
             Ok(()) => {

@@ -7,7 +7,10 @@ use crate::{
     extent::FileRange,
     id::{BlockId, InodeId, SessionId},
     name::Name,
-    session::{BadReplica, Events, LockHeld, LockWish, SessionGrant, SessionHello},
+    session::{
+        BadReplica, Events, LockHeld, LockWish, SessionGrant, SessionHello,
+        space::{SpaceGrant, SpaceRequest},
+    },
     view::{Cookie, Layout, Listing, Space, View},
 };
 use bytes::Bytes;
@@ -122,4 +125,11 @@ pub trait Master {
     /// Under a new master, which has said in event `number` to forget everything: all that the session
     /// had written by then is committed, and others may be told of it. What it keeps it has yet to forget.
     async fn committed(session: SessionId, number: u64) -> Result<(), FsError>;
+
+    /// Reports the space grants that the session holds, and asks for space for a write. Refused with
+    /// `NoSpace` or `QuotaOfBytes` if the write cannot be stored. Never waits for another session.
+    async fn grant_space(
+        session: SessionId,
+        request: SpaceRequest,
+    ) -> Result<Logged<SpaceGrant>, FsError>;
 }

@@ -1,6 +1,7 @@
 //! Sessions: how a client is known to the master, and what it is told while it hangs on.
 
 pub mod locks;
+pub mod space;
 
 use crate::{
     extent::FileRange,
@@ -71,6 +72,8 @@ pub enum Event {
     /// Forget everything that was leased, and every cache: too much happened to tell it, or the
     /// master was started anew.
     ForgetAll,
+    /// Recalls all space grants: the client flushes, and reports the space that it still holds.
+    ReturnSpace,
 }
 
 /// A lease is taken back, or a part of it. The session asks for further events, with the number of

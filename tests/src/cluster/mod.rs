@@ -60,6 +60,8 @@ pub struct Shape {
     pub master_disk: Option<u64>,
     /// Mebibytes of a small disk of its own for each minion.
     pub minion_disk: Option<u64>,
+    /// Mebibytes of one small disk that all daemons share.
+    pub shared_disk: Option<u64>,
 }
 
 impl Default for Shape {
@@ -76,6 +78,7 @@ impl Default for Shape {
             recorded: false,
             master_disk: None,
             minion_disk: None,
+            shared_disk: None,
         }
     }
 }
@@ -113,6 +116,9 @@ impl Cluster {
         let turn = (!shape.beside).then(|| TURN.lock().unwrap_or_else(PoisonError::into_inner));
         let folder = Folder::new();
         let mut disks = Vec::new();
+        if let Some(mebibytes) = shape.shared_disk {
+            disks.push(crate::space::SmallDisk::new(folder.path(), mebibytes));
+        }
         let master_data = folder.path().join("master");
         if let Some(mebibytes) = shape.master_disk {
             disks.push(crate::space::SmallDisk::new(&master_data, mebibytes));

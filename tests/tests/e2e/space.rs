@@ -1,5 +1,7 @@
 //! Disks that fill up: the writer is told, deletes work, nothing is lost, and space comes back.
 
+mod programs;
+
 use dfs_tests::{
     cluster::{Cluster, Shape, is_root},
     pattern, shell, wait,

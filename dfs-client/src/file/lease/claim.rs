@@ -5,7 +5,7 @@ use crate::{
     file::{File, state::State},
     link::{Source, Told},
 };
-use dfs_proto::{id::SessionId, service::MasterClient};
+use dfs_proto::{id::SessionId, service::MasterClient, session::space::Scope};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -58,6 +58,13 @@ impl File {
         let len = u32::try_from(data.len()).expect("at most a few MiB");
         let until = Instant::now() + self.core.settings.operation_timeout;
         self.settled().await?;
+        // The write lease names the file's scope, which saves a space request.
+        let is_new = self.state.lock().account.is_none();
+        if is_new {
+            self.claim(until).await?;
+        }
+        let (charge, write_through) = self.charge(offset, len).await?;
+        let (mut charge, mut errors) = (Some(charge), self.state.lock().errors);
         let mut may = self.may_write();
         loop {
             // Before it may be asked back, so that each lease is worth a write.
@@ -72,9 +79,13 @@ impl File {
                     }
                 },
             };
-            let put = self.put(offset, data, kill_privileges, true);
+            let put = self.put(offset, data, kill_privileges, true, &mut charge);
             drop(claimed);
             if let Some(at) = put? {
+                if write_through {
+                    self.flush().await?;
+                    self.check(&mut errors)?;
+                }
                 return Ok(at);
             }
             may = false;
@@ -123,6 +134,11 @@ impl File {
         };
         let now = self.core.now();
         let mut state = self.state.lock();
+        let scope = Scope {
+            quota: source.quota,
+            policy: state.attr.policy,
+        };
+        state.account = Some(self.core.grants.account(scope));
         if number > state.granted {
             state.granted = number;
             state.granted_at = now;

@@ -5,6 +5,7 @@ mod claim;
 mod forget;
 mod held;
 mod recall;
+mod space;
 mod waiting;
 
 pub(super) use forget::Forgetting;

@@ -16,9 +16,12 @@ pub(super) async fn set(
     limits: Limits,
 ) -> Result<QuotaStatus, FsError> {
     let limits = Some(limits);
+    // Accepted writes are committed under the old limit; later ones need a grant under the new.
+    leader.recall_all_space().await;
     leader.act(Act::Quota { directory, limits }).await?;
     tracing::info!(%directory, ?limits, "a quota was set");
     ticks::count_at_once(leader).await;
+    leader.recall_all_space().await;
     let quotas = of(leader, directory).await?;
     let own = quotas
         .into_iter()

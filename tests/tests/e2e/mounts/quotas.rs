@@ -123,7 +123,7 @@ fn what_a_quota_does_not_allow_is_refused_on_every_mount() {
 }
 
 #[test]
-fn an_fsync_tells_of_the_quota_once_and_what_fits_goes_on() {
+fn a_write_beyond_the_quota_fails_and_smaller_ones_succeed() {
     let cluster = cluster(1);
     let at = cluster.path().join("d");
     fs::create_dir(&at).expect("a directory");
@@ -132,11 +132,10 @@ fn an_fsync_tells_of_the_quota_once_and_what_fits_goes_on() {
     file.write_all_at(&[1; 1000], 0).expect("is taken");
     file.sync_all().expect("there is room");
     file.write_all_at(&[5; 100], 0).expect("is inside it");
-    // The end of it is refused at once, perhaps; the fsync tells of it in any case.
     let wrote = file.write_all_at(&vec![2; 2 << 20], 1000);
-    assert!(wrote.as_ref().err().is_none_or(is_over), "{wrote:?}");
-    let error = file.sync_all().expect_err("there is not so much");
-    assert!(is_over(&error), "{error}");
+    assert!(wrote.as_ref().is_err_and(is_over), "{wrote:?}");
+    file.sync_all().expect("accepted bytes fit");
+    file.set_len(1000).expect("is cut");
     shell::drop_caches();
     let kept = fs::read(at.join("file")).expect("is read");
     assert_eq!(
@@ -145,7 +144,7 @@ fn an_fsync_tells_of_the_quota_once_and_what_fits_goes_on() {
         "what was inside"
     );
     file.write_all_at(&[3; 1000], 0).expect("inside it goes on");
-    file.sync_all().expect("it was told before");
+    file.sync_all().expect("an overwrite fits");
     wait::until(SOON, "the size to be what is committed", || {
         file.metadata().is_ok_and(|attr| attr.size() == 1000)
     });

@@ -1,0 +1,98 @@
+//! Obtains granted space for a write, so that `write` itself reports ENOSPC and EDQUOT.
+
+use crate::{error::Error, file::File, write::Charge};
+use dfs_proto::{error::FsError, extent::FileRange};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+/// The first and the longest pause while the master waits for space to come back.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
+
+/// The longest that pages of a mapping wait for a grant. A lease recall may be waiting for them.
+const MAPPED_WAIT: Duration = Duration::from_millis(200);
+
+impl File {
+    /// Charges a write against existing credit.
+    pub(crate) fn try_charge(&self, len: u32) -> Option<Charge> {
+        let state = self.state.lock();
+        self.core
+            .grants
+            .try_charge(state.account.as_ref()?, u64::from(len))
+    }
+
+    /// Charges a write, waiting for space that may come back. Also returns whether the write must
+    /// be committed before it is acknowledged.
+    pub(super) async fn charge(
+        &self,
+        offset: Option<u64>,
+        len: u32,
+    ) -> Result<(Charge, bool), Error> {
+        if let Some(charge) = self.try_charge(len) {
+            return Ok((charge, false));
+        }
+        self.check_lost()?;
+        let (since, patience) = (Instant::now(), self.core.settings.operation_timeout);
+        let mut pause = BACKOFF.0;
+        loop {
+            let asked = timeout_at(since + patience, self.ask_space(offset, len)).await;
+            match asked.map_err(|_| self.gave_up("a space grant"))?? {
+                Ok(charged) => return Ok(charged),
+                // Ahead of the deadline, so that the program sees the reason instead of EIO.
+                Err(why) if since.elapsed() >= patience.mul_f32(0.8) => return Err(why.into()),
+                Err(_) => sleep(pause).await,
+            }
+            pause = (pause * 2).min(BACKOFF.1);
+        }
+    }
+
+    /// Charges pages of a mapping. They are already written, so only a definite refusal stops them.
+    pub(crate) async fn charge_mapped(
+        &self,
+        offset: u64,
+        len: u32,
+    ) -> Result<Option<Charge>, Error> {
+        let charge = self.try_charge(len);
+        if charge.is_some() || self.core.master.lease.left(self.core.now()).is_zero() {
+            return Ok(charge);
+        }
+        match timeout(MAPPED_WAIT, self.ask_space(Some(offset), len)).await {
+            Ok(Ok(Ok((charge, _)))) => Ok(Some(charge)),
+            Ok(Err(refused @ Error::Refused(_))) => {
+                self.state.lock().failed(refused.clone());
+                self.core.attrs.doubt_pages(self.inode);
+                self.core.audience.forget_content(self.inode);
+                Err(refused)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Makes the next write ask for its scope, after the file has moved to another directory.
+    pub(crate) fn reset_account(&self) {
+        self.state.lock().account = None;
+    }
+
+    async fn ask_space(
+        &self,
+        offset: Option<u64>,
+        len: u32,
+    ) -> Result<Result<(Charge, bool), FsError>, Error> {
+        let (account, offset) = {
+            let state = self.state.lock();
+            (
+                state.account.clone(),
+                offset.unwrap_or_else(|| state.size()),
+            )
+        };
+        let write = (self.inode, FileRange::of(offset, u64::from(len)));
+        let asked = self
+            .core
+            .grants
+            .ask(&self.core.master, account, write)
+            .await?;
+        Ok(asked.map(|admission| {
+            self.state.lock().account = Some(admission.account);
+            (admission.charge, admission.write_through)
+        }))
+    }
+}

@@ -1,0 +1,56 @@
+//! Periodic space checks: the master's own disk, outstanding grants, open blocks on full disks.
+
+use crate::{
+    cluster::{LAST_BLOCK_BYTES, Tier, writable},
+    engine::{leader::Leader, reader::BlockRow},
+};
+use dfs_proto::error::FsError;
+use std::time::Duration;
+
+/// Resizes the reserve file, and switches read-only mode on or off.
+pub(super) fn watch_disk(leader: &Leader) -> Result<(), FsError> {
+    let mut reserve = leader.reserve.lock();
+    let before = reserve.read_only();
+    let watched = reserve.watch(&*leader.disk);
+    let after = reserve.read_only();
+    drop(reserve);
+    match (before, after) {
+        (false, true) => tracing::error!(
+            "the disk of the master is full: the file system is read-only. Delete files, or make \
+             space on the disk with the master's data"
+        ),
+        (true, false) => tracing::info!("the disk of the master has space again: writable"),
+        _ => {}
+    }
+    watched.map_err(|error| FsError::Unavailable(format!("the master's disk: {error}")))
+}
+
+/// Drops the grants of ended sessions, and recalls grants that the disks no longer cover.
+pub(super) fn review_grants(leader: &Leader, now: Duration) {
+    let mut ended = leader.grants.lock().sessions();
+    ended.retain(|session| !leader.seats.lock().is_open(*session));
+    let copies = leader.copies(None);
+    let read_only = leader.reserve.lock().read_only();
+    let free = match read_only {
+        true => 0,
+        false => writable(&leader.roster.lock(), copies, Tier::Growth),
+    };
+    leader.with_grants(|grants| {
+        ended.iter().for_each(|session| grants.end(*session));
+        grants.tick(free, copies.wanted, now);
+    });
+}
+
+/// Whether an open block should be sealed: it grows on a full minion, or writers need space and
+/// only sealed blocks release their garbage.
+pub(super) fn needs_seal(leader: &Leader, row: &BlockRow) -> bool {
+    if leader.grants.lock().is_short(leader.now()) {
+        return true;
+    }
+    let roster = leader.roster.lock();
+    let mut members = row
+        .replicas
+        .iter()
+        .filter_map(|(minion, _)| roster.get(*minion));
+    members.any(|member| member.largest_free() < LAST_BLOCK_BYTES)
+}
