@@ -119,6 +119,8 @@ pub async fn start(
 ) -> Result<Running, DaemonError> {
     settings.check()?;
     let lock = dfs_host::folder::lock(&settings.data)?;
+    let entries = ["log", "tables", "reserve", "replaced", "forgetful"];
+    dfs_host::folder::restrict(&settings.data, "dfs-master", &entries);
     let listeners = bind(&settings).await?;
     let disk = RealDisk::open(&settings.data)?;
     let tables = Storage::Folder(settings.data.join("tables"));
@@ -267,7 +269,7 @@ fn prepare(tables: &Storage, made: bool) -> std::io::Result<()> {
     if !made && path.exists() {
         std::fs::remove_dir_all(path)?;
     }
-    std::fs::create_dir_all(path)
+    dfs_host::folder::create(path)
 }
 
 /// Formats a new file system, checks an old one, and logs the start.

@@ -109,6 +109,7 @@ pub async fn start(
     let mut disks = Vec::new();
     for path in &settings.data {
         locks.push(folder::lock(path)?);
+        folder::restrict(path, "marker", &["blocks", "keepsake", "scrubbed"]);
         let machine = |why| machine(format!("cannot open {}", path.display()), why);
         disks.push(DataDisk {
             path: path.display().to_string(),

@@ -136,11 +136,13 @@ impl Minions {
         let old = std::mem::take(&mut *peers);
         for entry in roster {
             let near = !self.host.is_empty() && entry.host == self.host;
+            // A minion without a network address is dialed at its socket, whatever its host is called.
+            let local = near || entry.addresses.iter().all(|a| a.starts_with("unix:"));
             let mut addresses: Vec<Address> = entry
                 .addresses
                 .iter()
                 .filter_map(|a| a.parse().ok())
-                .filter(|a| near || !matches!(a, Address::Unix(_)))
+                .filter(|a| local || !matches!(a, Address::Unix(_)))
                 .collect();
             addresses.sort_by_key(|a| !matches!(a, Address::Unix(_)));
             let before = old.get(&entry.minion);

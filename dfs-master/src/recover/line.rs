@@ -11,6 +11,7 @@ use dfs_host::{
     clock::SystemClock,
     disk::{Disk, RealDisk},
     logs::LogSettings,
+    settings::{parse_address, parse_path},
 };
 use dfs_proto::{id::FilesystemId, wire::Address};
 use rand::{TryRng, rngs::SysRng};
@@ -30,11 +31,12 @@ pub enum Line {
     Recover {
         /// Address of the minion; of several, separated by commas, the one with the longest log is
         /// taken, and another where that is damaged
-        #[arg(long, value_name = "ADDR", value_delimiter = ',', required = true)]
+        #[arg(long, value_name = "ADDR", value_delimiter = ',', required = true,
+              value_parser = parse_address)]
         from: Vec<String>,
 
         /// Folder to make: an empty one, or none yet
-        #[arg(long)]
+        #[arg(long, value_parser = parse_path)]
         data: PathBuf,
 
         /// The file system that is meant, as `dfs status` shows it; any other is refused
@@ -51,7 +53,7 @@ pub enum Line {
         file: PathBuf,
 
         /// Folder to make: an empty one, or none yet
-        #[arg(long)]
+        #[arg(long, value_parser = parse_path)]
         data: PathBuf,
 
         /// The file system that is meant, as `dfs status` shows it; any other is refused
@@ -202,7 +204,8 @@ async fn make(
             });
         }
     }
-    fs::create_dir(data.join("tables"))?;
+    dfs_host::folder::restrict(data, "dfs-master", &[]);
+    dfs_host::folder::create(&data.join("tables"))?;
     let stores = Stores {
         disk: disk as Arc<dyn Disk>,
         tables: Storage::Folder(data.join("tables")),
