@@ -38,6 +38,11 @@ pub trait Audience: Send + Sync + fmt::Debug {
 
     /// What a name names is not remembered here any more. Never waits.
     fn forget_name(&self, parent: InodeId, name: &Name);
+
+    /// Waits, for a bounded time, until every handle that an application has closed is released.
+    fn deliver_releases(&self) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// Keeps nothing.

@@ -4,6 +4,9 @@
 //! what is dirty is sent before anything is unlocked or locked less, and a lock comes with the file
 //! as it is then. Where the locks of a file are kept here nobody else has written, and what is dirty
 //! is sent, as everything is that is known only here, before others may lock.
+//!
+//! The kernel reports the last close of a handle only after close(2) has returned. A conflict is
+//! therefore reported only after the holder's client has finished its pending releases.
 
 use crate::{error::Error, file, handle::OpenFile, link::Told};
 use dfs_proto::{
@@ -11,7 +14,7 @@ use dfs_proto::{
     extent::FileRange,
     id::SessionId,
     service::MasterClient,
-    session::{LockHeld, LockWish},
+    session::{LockHeld, LockKind, LockWish},
 };
 use std::time::Duration;
 
@@ -28,10 +31,39 @@ pub struct Locked {
 }
 
 impl OpenFile {
-    /// [`OpenFile::lock`], if that asks nobody.
+    fn number(&self) -> u64 {
+        *self.locks_as.get_or_init(|| self.file.locks.number())
+    }
+
+    /// The owner of this handle's flock(2) lock. The kernel's number is not enough: it also owns the
+    /// handle's OFD locks, and the kernel reuses it before the release arrives.
+    pub fn flock_owner(&self, kernel_owner: u64) -> u64 {
+        kernel_owner.wrapping_add(self.number())
+    }
+
+    /// Declares, before a lock, whether [`OpenFile::note_close`] is called for each close of this handle.
+    pub fn set_reports_closes(&self, reports: bool) {
+        self.file.locks.set_maybe_closed(self.number(), !reports);
+    }
+
+    /// Notes that a descriptor of this handle is being closed, perhaps the last one.
+    pub fn note_close(&self) {
+        if let Some(number) = self.locks_as.get() {
+            self.file.locks.set_maybe_closed(*number, true);
+        }
+    }
+
+    /// [`OpenFile::try_lock`], if the result is known without waiting.
     pub fn lock_now(&self, wish: LockWish) -> Option<Result<Locked, Error>> {
-        let number = *self.locks_as.get_or_init(|| self.file.locks.number());
-        Some(match self.file.lock_here(number, &wish)? {
+        let (locks, number) = (&self.file.locks, self.number());
+        if locks.may_be_released(wish.owner, number) || locks.conflict_may_end(&wish, number) {
+            return None;
+        }
+        self.lock_here(wish)
+    }
+
+    fn lock_here(&self, wish: LockWish) -> Option<Result<Locked, Error>> {
+        Some(match self.file.lock_here(self.number(), &wish)? {
             // Nobody else has written anything.
             true => Ok(Locked {
                 keep_cache: true,
@@ -44,18 +76,41 @@ impl OpenFile {
     /// Locks if nobody else's lock is in the way (`Refused(Locked)`). Not to be dropped before it
     /// answers.
     pub async fn lock(&self, wish: LockWish) -> Result<Locked, Error> {
-        if let Some(locked) = self.lock_now(wish) {
+        // A late release of the owner's previous handle would remove the new lock.
+        if self.file.locks.may_be_released(wish.owner, self.number()) {
+            self.file.finish_releases().await;
+        }
+        if let Some(locked) = self.lock_here(wish) {
             return locked;
         }
         self.send_dirty().await;
-        let number = *self.locks_as.get_or_init(|| self.file.locks.number());
-        let (attr, source) = self.file.lock(number, wish).await?;
+        let (attr, source) = self.file.lock(self.number(), wish).await?;
+        if wish.kind == LockKind::Shared && self.marks_wal_use(&wish) {
+            // Another mount may have opened the database since SQLite's own F_GETLK.
+            let kind = LockKind::Exclusive;
+            if let Err(error) = self.test_lock(LockWish { kind, ..wish }).await {
+                self.unlock(wish.owner, wish.range).await?;
+                return Err(error);
+            }
+        }
         let now = self.core.now();
         let reopened = self.core.attrs.open(&attr, source, now);
         Ok(Locked {
             keep_cache: reopened.keep_pages,
             attrs_changed: reopened.moved,
         })
+    }
+
+    /// As [`OpenFile::lock`], for a caller that will not wait: a lock of a handle that is already
+    /// closed, on any client, does not cause a refusal.
+    pub async fn try_lock(&self, wish: LockWish) -> Result<Locked, Error> {
+        match self.lock(wish).await {
+            Err(error) if file::is_locked(&error) => match self.find_conflict(wish).await? {
+                Some(_) => Err(error),
+                None => self.lock(wish).await,
+            },
+            locked => locked,
+        }
     }
 
     /// Whether [`OpenFile::lock`] failed because of somebody else's lock: it can be waited for.
@@ -105,7 +160,36 @@ impl OpenFile {
     }
 
     /// A lock of somebody else that is in the way of `wish`.
+    ///
+    /// Fails with `NoLocks` if `wish` opens an SQLite database that another client uses in WAL mode.
     pub async fn test_lock(&self, wish: LockWish) -> Result<Option<LockHeld>, Error> {
+        let found = self.find_conflict(wish).await?;
+        let holder = found.map(|held| held.owner.session);
+        let other = holder.filter(|holder| *holder != self.file.session().id);
+        if let Some(session) = other.filter(|_| self.marks_wal_use(&wish)) {
+            let inode = self.file.inode;
+            tracing::warn!(
+                %inode,
+                %session,
+                "SQLite database refused: another mount has it open in WAL mode; \
+                 use one mount at a time, or PRAGMA journal_mode=DELETE"
+            );
+            return Err(FsError::NoLocks(format!("on WAL index {inode}")).into());
+        }
+        Ok(found)
+    }
+
+    fn marks_wal_use(&self, wish: &LockWish) -> bool {
+        self.core
+            .attrs
+            .wal_indexes
+            .marks_use(self.file.inode, wish.range)
+    }
+
+    async fn find_conflict(&self, wish: LockWish) -> Result<Option<LockHeld>, Error> {
+        if self.file.locks.conflict_may_end(&wish, self.number()) {
+            self.file.finish_releases().await;
+        }
         if let Some(found) = self.file.test_lock_here(&wish) {
             return Ok(found);
         }

@@ -112,6 +112,7 @@ async fn watch(core: &Arc<Core>, table: &Arc<Table>, first: Arc<Session>) {
         };
         match told {
             Ok(Events { last, events, .. }) => {
+                finish_releases(table, &events).await;
                 // What takes long is no silence.
                 tokio::select! {
                     () = happened(core, table, (&session, last), events, losses.clone()) => {}
@@ -137,6 +138,15 @@ async fn watch(core: &Arc<Core>, table: &Arc<Table>, first: Arc<Session>) {
             }
         }
     }
+}
+
+/// Releases the locks of closed handles on the files that other sessions contend for.
+async fn finish_releases(table: &Table, events: &[Event]) {
+    let files = events.iter().filter_map(|event| match event {
+        Event::LockContended(inode) => table.get(*inode),
+        _ => None,
+    });
+    join_all(files.map(|file| async move { file.finish_releases().await })).await;
 }
 
 /// Renews the session now and then, acknowledging nothing; and as soon as the master is lost, because
@@ -225,6 +235,7 @@ async fn happened(
             Event::Recall(recall) => recalls.push(recall),
             Event::Share(inode, lease) => shares.push((inode, lease)),
             Event::ReturnSpace => core.grants.recall(),
+            Event::LockContended(_) => {}
             Event::ForgetAll => {
                 core.grants.recall();
                 all = true;

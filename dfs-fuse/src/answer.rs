@@ -1,9 +1,7 @@
 //! Every request gets an answer: what cannot be answered inline becomes a task with a deadline.
 //!
-//! The kernel's interrupts do not reach us (fuser 0.18 answers them with ENOSYS), and a caller that
-//! waits for a request cannot even be killed: a request without an answer would be a process in D
-//! state for ever. So each task ends by the deadline of operations, with EIO and a line in the
-//! log that says what was waited for.
+//! Only lock waits can be interrupted. The caller of any other request cannot even be killed until the
+//! reply arrives. So each task ends by the operation deadline, with EIO and a line in the log.
 
 use crate::errno;
 use dfs_client::Error;
@@ -84,11 +82,6 @@ impl Answers {
     /// as long as their caller likes, and that look after the caller.
     pub(crate) fn whenever(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(work);
-    }
-
-    /// How long a request may take.
-    pub(crate) fn deadline(&self) -> Duration {
-        self.deadline
     }
 
     /// Does `work` in a task and answers with `done` if it succeeds, with its errno if not.

@@ -5,7 +5,7 @@
 //! larger log index wins. One that was asked for before a recall of its inode is not kept as leased,
 //! whenever it comes.
 
-use super::{accesses::Accesses, recalls::Recalls};
+use super::{accesses::Accesses, recalls::Recalls, wal::WalIndexes};
 use crate::{
     audience::Audience,
     link::{Lease, Source},
@@ -68,6 +68,7 @@ pub(crate) struct Attrs {
     claims: Recalls,
     /// What was read, beside what is known.
     pub(crate) accesses: Accesses,
+    pub(crate) wal_indexes: WalIndexes,
     inodes: Mutex<LruCache<InodeId, Known>>,
     names: Mutex<LruCache<(InodeId, Name), Named>>,
 }
@@ -82,6 +83,7 @@ impl Attrs {
             whole: Recalls::default(),
             claims: Recalls::default(),
             accesses: Accesses::default(),
+            wal_indexes: WalIndexes::new(),
             inodes: Mutex::new(LruCache::new(INODES_MAX)),
             names: Mutex::new(LruCache::new(NAMES_MAX)),
         }
@@ -294,6 +296,7 @@ impl Attrs {
         source: Source,
         now: Duration,
     ) {
+        self.wal_indexes.learn(name, inode);
         let key = (parent, name.clone());
         let mut names = self.names.lock();
         let known = names.peek(&key);

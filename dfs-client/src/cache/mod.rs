@@ -7,6 +7,7 @@ mod layout;
 mod listings;
 mod recalls;
 mod runs;
+mod wal;
 
 pub(crate) use absences::Absences;
 pub(crate) use accesses::relatime;

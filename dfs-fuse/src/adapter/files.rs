@@ -157,6 +157,7 @@ impl Adapter {
                     direct,
                     counted,
                     runs,
+                    flushes: !flags.contains(FopenFlags::FOPEN_NOFLUSH),
                     begins: AtomicBool::new(!keeps),
                 };
                 reply.opened(files.insert(held), flags);
@@ -200,6 +201,7 @@ impl Adapter {
                     direct,
                     counted,
                     runs: false,
+                    flushes: true,
                     begins: AtomicBool::new(false),
                 });
                 let mut flags = FopenFlags::FOPEN_KEEP_CACHE;
@@ -357,6 +359,7 @@ impl Adapter {
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };
+        held.file.note_close();
         if held.file.may_hold(owner.0) {
             let work = async move {
                 let flushed = held.file.flush().await;

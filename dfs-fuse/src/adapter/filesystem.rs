@@ -21,8 +21,8 @@ use fuser::{
     InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags,
     PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow,
-    WriteFlags,
+    ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask,
+    TimeOrNow, WriteFlags,
 };
 use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::Path, time::SystemTime};
 
@@ -455,14 +455,31 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        match Wanted::of(owner, (start, end), typ, pid) {
-            Some(Wanted::Unlock(range)) => self.unlock(inode, handle, owner, range, reply),
-            Some(Wanted::Lock(wish)) if sleep => {
-                self.lock_or_wait(inode, handle, wish, request.pid(), reply);
-            }
-            Some(Wanted::Lock(wish)) => self.lock(inode, handle, wish, reply),
-            None => reply.error(Errno::EINVAL),
-        }
+        let wanted = Wanted::of(owner, (start, end), typ, pid);
+        let waits = sleep.then(|| request.request_id());
+        self.set_lock(inode, handle, wanted, waits, reply);
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let held = self.files.get(handle);
+        let wanted = held.and_then(|held| Wanted::flock(&held, owner, typ, pid));
+        let waits = sleep.then(|| request.request_id());
+        self.set_lock(inode, handle, wanted, waits, reply);
+    }
+
+    fn interrupt(&self, _: &Request, request: RequestId) -> Result<(), Errno> {
+        self.interrupts.interrupt(request);
+        Ok(())
     }
 
     fn fallocate(

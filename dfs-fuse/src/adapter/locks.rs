@@ -1,10 +1,9 @@
 //! Locks: what the kernel asks, and waits that last as long as their caller likes.
 //!
-//! flock(2) comes as a lock of the whole file with an owner of its own (fuser 0.18 does not say
-//! which of the two it is).
+//! A flock(2) lock is a lock of [`FLOCK_RANGE`] with an owner of its own.
 
 use super::{
-    caller::Caller,
+    interrupts::Interruptible,
     shared::{Adapter, HeldFile, asked, done},
 };
 use crate::{
@@ -14,15 +13,15 @@ use crate::{
 use dfs_client::{Error, Locked, OpenFile};
 use dfs_proto::{
     extent::FileRange,
-    session::{LOCK_END_MAX, LockHeld, LockKind, LockWish},
+    session::{FLOCK_RANGE, LOCK_END_MAX, LockHeld, LockKind, LockWish},
 };
-use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock};
+use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock, RequestId};
 use std::sync::Arc;
 
 /// What a request of the kernel wants.
 pub(super) enum Wanted {
     Lock(LockWish),
-    Unlock(FileRange),
+    Unlock(u64, FileRange),
 }
 
 impl Wanted {
@@ -34,15 +33,23 @@ impl Wanted {
         pid: u32,
     ) -> Option<Wanted> {
         let end = last.checked_add(1).filter(|end| *end <= LOCK_END_MAX)?;
-        let range = FileRange { start, end };
+        Wanted::new(owner.0, FileRange { start, end }, kind, pid)
+    }
+
+    /// A flock(2) request; `None` for an unknown kind.
+    pub(super) fn flock(held: &HeldFile, owner: LockOwner, kind: i32, pid: u32) -> Option<Wanted> {
+        Wanted::new(held.file.flock_owner(owner.0), FLOCK_RANGE, kind, pid)
+    }
+
+    fn new(owner: u64, range: FileRange, kind: i32, pid: u32) -> Option<Wanted> {
         let kind = match kind {
             libc::F_RDLCK => LockKind::Shared,
             libc::F_WRLCK => LockKind::Exclusive,
-            libc::F_UNLCK => return Some(Wanted::Unlock(range)),
+            libc::F_UNLCK => return Some(Wanted::Unlock(owner, range)),
             _ => return None,
         };
         Some(Wanted::Lock(LockWish {
-            owner: owner.0,
+            owner,
             range,
             kind,
             pid,
@@ -78,118 +85,102 @@ impl Adapter {
             });
     }
 
-    /// F_UNLCK, LOCK_UN.
-    pub(super) fn unlock(
+    /// F_SETLK, F_SETLKW and flock(2). `waits` names the request if it blocks on a conflict.
+    pub(super) fn set_lock(
         &self,
         inode: INodeNo,
         handle: FileHandle,
-        owner: LockOwner,
-        range: FileRange,
+        wanted: Option<Wanted>,
+        waits: Option<RequestId>,
         reply: ReplyEmpty,
     ) {
-        let asked = asked("unlock", inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };
-        if held.file.unlock_now(owner.0, range).is_some() {
-            return reply.ok();
+        match wanted {
+            Some(Wanted::Lock(wish)) => self.lock(asked("lock", inode), held, wish, waits, reply),
+            Some(Wanted::Unlock(owner, range)) => {
+                if held.file.unlock_now(owner, range).is_some() {
+                    return reply.ok();
+                }
+                let work = async move { held.file.unlock(owner, range).await };
+                self.answers
+                    .later(asked("unlock", inode), reply, work, done);
+            }
+            None => reply.error(Errno::EINVAL),
         }
-        let work = async move { held.file.unlock(owner.0, range).await };
-        self.answers.later(asked, reply, work, done);
     }
 
-    /// F_SETLK, LOCK_NB.
-    pub(super) fn lock(
+    fn lock(
         &self,
-        inode: INodeNo,
-        handle: FileHandle,
+        asked: Asked,
+        held: Arc<HeldFile>,
         wish: LockWish,
+        waits: Option<RequestId>,
         reply: ReplyEmpty,
     ) {
-        let asked = asked("lock", inode);
-        let Some(held) = self.files.get(handle) else {
-            return reply.error(Errno::EBADF);
-        };
+        held.file.set_reports_closes(held.flushes);
         match held.file.lock_now(wish) {
             Some(Ok(_)) => return reply.ok(),
-            Some(Err(error)) => return answer::refuse(asked, reply, &error),
-            None => {}
+            Some(Err(error)) if waits.is_none() => return answer::refuse(asked, reply, &error),
+            _ => {}
         }
         let invalidator = self.invalidator.clone();
-        let work = async move { lock(asked, &held, &invalidator, wish).await };
-        self.answers.later(asked, reply, work, done);
-    }
-
-    /// F_SETLKW, flock without LOCK_NB: waits until the lock is there or the caller leaves.
-    pub(super) fn lock_or_wait(
-        &self,
-        inode: INodeNo,
-        handle: FileHandle,
-        wish: LockWish,
-        thread: u32,
-        reply: ReplyEmpty,
-    ) {
-        let asked = asked("lock", inode);
-        let Some(held) = self.files.get(handle) else {
-            return reply.error(Errno::EBADF);
+        let Some(request) = waits else {
+            let work = async move {
+                invalidate(asked, invalidator, held.file.try_lock(wish).await?).await;
+                Ok(())
+            };
+            return self.answers.later(asked, reply, work, done);
         };
-        if let Some(Ok(_)) = held.file.lock_now(wish) {
-            return reply.ok();
-        }
-        let (invalidator, patience) = (self.invalidator.clone(), self.answers.deadline());
+        let caller = self.interrupts.register(request);
         let row = self.answers.unanswered(asked);
         self.answers.whenever(async move {
             let _row = row;
-            let mut caller = Caller::of(thread);
-            loop {
-                match lock(asked, &held, &invalidator, wish).await {
-                    Ok(()) => return reply.ok(),
-                    Err(error) if OpenFile::is_locked(&error) => {}
-                    Err(error) => return answer::refuse(asked, reply, &error),
+            match lock_or_wait(&held.file, wish, &caller).await {
+                Ok(Some(locked)) => {
+                    invalidate(asked, invalidator, locked).await;
+                    reply.ok();
                 }
-                let waited = held.file.wait_for_lock(wish);
-                let waited = match &mut caller {
-                    Some(caller) => tokio::select! {
-                        waited = waited => waited,
-                        // Nothing is held for a caller that leaves now: an attempt is never given
-                        // up half-way, and what it brings is unlocked when the caller's files are.
-                        () = caller.leaves() => return reply.error(Errno::EINTR),
-                    },
-                    // Nobody could interrupt it: it is not to last for ever.
-                    None => match tokio::time::timeout(patience, waited).await {
-                        Ok(waited) => waited,
-                        Err(_) => return reply.error(Errno::ENOLCK),
-                    },
-                };
-                if let Err(error) = waited {
-                    return answer::refuse(asked, reply, &error);
-                }
+                Ok(None) => reply.error(Errno::EINTR),
+                Err(error) => answer::refuse(asked, reply, &error),
             }
         });
     }
 }
 
-/// One attempt. Who has the lock sees what others wrote under it: the kernel has forgotten what it
-/// knew by the time this returns.
-async fn lock(
-    asked: Asked,
-    held: &Arc<HeldFile>,
-    invalidator: &Invalidator,
+/// Waits until the lock is granted; `None` if a signal interrupts the caller.
+async fn lock_or_wait(
+    file: &OpenFile,
     wish: LockWish,
-) -> Result<(), Error> {
-    let Locked {
-        keep_cache,
-        attrs_changed,
-    } = held.file.lock(wish).await?;
-    if !keep_cache {
-        let invalidator = invalidator.clone();
+    caller: &Interruptible,
+) -> Result<Option<Locked>, Error> {
+    loop {
+        // An attempt is never cancelled, so an interrupted caller gains no lock.
+        match file.lock(wish).await {
+            Err(error) if OpenFile::is_locked(&error) => {}
+            locked => return locked.map(Some),
+        }
+        // As on a local disk, a flock conversion drops the old lock, so two upgrades cannot deadlock.
+        if wish.range == FLOCK_RANGE && file.may_hold(wish.owner) {
+            file.unlock(wish.owner, FLOCK_RANGE).await?;
+        }
+        tokio::select! {
+            waited = file.wait_for_lock(wish) => waited?,
+            () = caller.interrupted() => return Ok(None),
+        }
+    }
+}
+
+/// Invalidates stale kernel caches, so that a new holder sees the writes of the previous one.
+async fn invalidate(asked: Asked, invalidator: Invalidator, locked: Locked) {
+    if !locked.keep_cache {
         let forgotten = tokio::task::spawn_blocking(move || invalidator.pages_now(asked.inode));
         // It fails only when the process ends.
         let _ = forgotten.await;
-    } else if attrs_changed {
+    } else if locked.attrs_changed {
         invalidator.attributes(asked.inode);
     }
-    Ok(())
 }
 
 fn to_kernel(kind: LockKind) -> i32 {
@@ -212,7 +203,7 @@ mod tests {
         assert_eq!(wish.range, FileRange { start: 3, end: 4 });
         assert_eq!((wish.kind, wish.owner, wish.pid), (LockKind::Shared, 7, 9));
         let to_the_end = of(0, i64::MAX as u64, libc::F_UNLCK);
-        let Some(Wanted::Unlock(range)) = to_the_end else {
+        let Some(Wanted::Unlock(7, range)) = to_the_end else {
             panic!("an unlock");
         };
         assert_eq!(range, FileRange::of(0, LOCK_END_MAX));

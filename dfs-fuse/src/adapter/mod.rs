@@ -6,9 +6,9 @@
 mod acls;
 mod asker;
 mod attrs;
-mod caller;
 mod files;
 mod filesystem;
+mod interrupts;
 mod locks;
 mod names;
 mod ranges;

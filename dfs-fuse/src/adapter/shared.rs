@@ -1,6 +1,7 @@
 //! What every translation needs: the adapter's parts, the settings of the kernel's side, and how
 //! common answers are said.
 
+use super::interrupts::Interrupts;
 use crate::{
     accesses::Counted,
     answer::{Answers, Refuse, Request as Asked},
@@ -61,6 +62,7 @@ pub(crate) struct Adapter {
     pub(super) files: Arc<Handles<HeldFile>>,
     pub(super) directories: Arc<Handles<OpenDirectory>>,
     pub(super) teller: Teller,
+    pub(super) interrupts: Interrupts,
     pub(super) invalidator: Invalidator,
     /// Which reads set access times.
     pub(super) counted: Counted,
@@ -89,6 +91,8 @@ pub(crate) struct HeldFile {
     pub(super) counted: bool,
     /// Whether it was opened in order to run it.
     pub(super) runs: bool,
+    /// Whether the kernel sends FLUSH for each close.
+    pub(super) flushes: bool,
     /// Whether the answer to its open has the kernel forget all pages, and may not be taken in yet.
     pub(super) begins: AtomicBool,
 }
@@ -123,6 +127,7 @@ impl Adapter {
             files: Arc::new(Handles::new()),
             directories: Arc::new(Handles::new()),
             teller,
+            interrupts: Interrupts::default(),
             invalidator,
             counted,
             drops_pages: false,

@@ -11,6 +11,7 @@
 //! moment has passed. (The answer to a question for attributes it takes in only if it was told nothing
 //! meanwhile: see `looks`.)
 
+use super::drain::{drain, thread_state};
 use super::{
     kernel::Kernel,
     looks::{Asks, BufferedWrite, Looking, Looks},
@@ -359,6 +360,10 @@ impl Audience for Invalidator {
         self.pages(inode);
     }
 
+    fn deliver_releases(&self) -> BoxFuture<'static, ()> {
+        Box::pin(drain())
+    }
+
     fn begins_anew(&self, inode: InodeId) {
         self.shared.looks.begins_anew(inode);
     }
@@ -371,14 +376,7 @@ impl Audience for Invalidator {
 /// Whether a thread, by its folder in /proc, is in uninterruptible sleep: in a notification it sleeps
 /// so only for a page that somebody else has locked.
 fn waits_for_page(thread: &PathBuf) -> bool {
-    let stat = fs::read_to_string(Path::new("/proc").join(thread).join("stat"));
-    // The name in brackets may contain anything.
-    let state = stat.map(|stat| {
-        stat.rsplit(") ")
-            .next()
-            .and_then(|rest| rest.chars().next())
-    });
-    state.is_ok_and(|state| state == Some('D'))
+    thread_state(&Path::new("/proc").join(thread)) == Some('D')
 }
 
 impl Shared {

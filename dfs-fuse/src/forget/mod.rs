@@ -1,5 +1,6 @@
 //! What the kernel must forget, and when it may be told to.
 
+mod drain;
 mod fills;
 mod invalidate;
 mod kernel;

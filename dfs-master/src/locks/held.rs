@@ -12,7 +12,7 @@ use dfs_proto::{
     extent::FileRange,
     id::{InodeId, SessionId},
     session::{
-        LOCK_END_MAX, LockHeld, LockOwner, LockWish,
+        FLOCK_RANGE, LockHeld, LockOwner, LockWish,
         locks::{self, conflict},
     },
 };
@@ -28,7 +28,7 @@ const ALL: InodeId = InodeId(0);
 
 /// Whether a wish can be meant.
 pub fn check_range(range: FileRange) -> Result<(), FsError> {
-    if range.is_empty() || range.end > LOCK_END_MAX {
+    if range.is_empty() || range.end > FLOCK_RANGE.end {
         return Err(FsError::Invalid(format!("no range to lock: {range:?}")));
     }
     Ok(())
@@ -206,12 +206,13 @@ pub fn all_of(read: &impl Rows, inode: InodeId) -> Result<Vec<LockHeld>, Damage>
 }
 
 /// The lock of another owner that stands in the way of a wish, the one that begins first.
+/// On a tie, a lock of another session is preferred.
 pub fn in_the_way(held: &[LockHeld], owner: LockOwner, wish: &LockWish) -> Option<LockHeld> {
     held.iter()
         .filter(|other| {
             other.owner != owner && conflict((other.range, other.kind), (wish.range, wish.kind))
         })
-        .min_by_key(|other| other.range.start)
+        .min_by_key(|other| (other.range.start, other.owner.session == owner.session))
         .copied()
 }
 

@@ -5,13 +5,14 @@
 
 use crate::{
     engine::leader::Leader,
+    lease::Heard,
     locks::{Lines, Place, Verdict, held, judge},
 };
 use dfs_proto::{
     change::{Change, Logged},
     error::FsError,
     id::{InodeId, SessionId},
-    session::{LockHeld, LockOwner, LockWish},
+    session::{Event, LockHeld, LockOwner, LockWish},
 };
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -20,6 +21,8 @@ use tokio::time::{Instant, timeout_at};
 const HANG: Duration = Duration::from_secs(10);
 /// Between two looks whether it would be granted now, at the most.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Maximum wait for holders to release the locks of closed handles.
+const RELEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// A place in a line that is left when the call ends in any way but [`Standing::keep`].
 struct Standing<'a> {
@@ -140,6 +143,16 @@ pub(super) async fn test(
     };
     leader.collect_locks(session, inode).await?;
     let mut found = leader.reader.lock_in_the_way(inode, owner, wish)?;
+    // close(2) returns before the holder's mount learns of it, so the lock may be obsolete.
+    let until = Instant::now() + RELEASE_WAIT;
+    let mut asked = vec![session];
+    while let Some(holder) = found.answer.map(|held| held.owner.session)
+        && !asked.contains(&holder)
+    {
+        asked.push(holder);
+        let _ = timeout_at(until, leader.report_contention(holder, inode)).await;
+        found = leader.reader.lock_in_the_way(inode, owner, wish)?;
+    }
     if let Some(held) = &mut found.answer {
         let host = |of| {
             let row = leader.reader.session(of);
@@ -153,6 +166,20 @@ pub(super) async fn test(
 }
 
 impl Leader {
+    /// Sends [`Event::LockContended`] and waits for the acknowledgement. Skips a holder whose lease
+    /// has expired. The caller sets the deadline.
+    async fn report_contention(&self, holder: SessionId, inode: InodeId) {
+        let next = self.seats.lock().heard(holder, u64::MAX, self.now());
+        let Heard::NotYet(mut acknowledged, _) = next else {
+            return;
+        };
+        let number = self.seats.lock().tell(holder, Event::LockContended(inode));
+        if let Some(number) = number {
+            // An error means that the session has ended.
+            let _ = acknowledged.wait_for(|last| *last >= number).await;
+        }
+    }
+
     /// Judges what an owner wants to lock of an inode, in its place in the line or as the last.
     fn judge_lock(
         &self,

@@ -74,6 +74,9 @@ pub enum Event {
     ForgetAll,
     /// Recalls all space grants: the client flushes, and reports the space that it still holds.
     ReturnSpace,
+    /// A lock of this session on the file blocks another session. Before it acknowledges the event,
+    /// the session releases the locks of handles that are already closed.
+    LockContended(InodeId),
 }
 
 /// A lease is taken back, or a part of it. The session asks for further events, with the number of
@@ -131,7 +134,7 @@ pub struct LockOwner {
 pub struct LockWish {
     /// The kernel's number of the owner.
     pub owner: u64,
-    /// Which bytes; not empty, and ending at [`LOCK_END_MAX`] at the most.
+    /// Which bytes; not empty, and ending at [`LOCK_END_MAX`] at the most. Or [`FLOCK_RANGE`].
     pub range: FileRange,
     /// How.
     pub kind: LockKind,
@@ -155,3 +158,9 @@ pub struct LockHeld {
 /// Where a lock "to the end of the file, wherever that will be" ends: the byte after the largest
 /// offset (OFFSET_MAX of the kernel).
 pub const LOCK_END_MAX: u64 = 1 << 63;
+
+/// The range that stands for a flock(2) lock. No fcntl(2) lock reaches it, so the two kinds never conflict.
+pub const FLOCK_RANGE: FileRange = FileRange {
+    start: LOCK_END_MAX,
+    end: LOCK_END_MAX + 1,
+};

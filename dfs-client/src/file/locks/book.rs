@@ -68,6 +68,8 @@ pub(super) enum Begun {
 pub(super) struct Book {
     pub(super) last_handle: u64,
     owners: BTreeMap<u64, Owner>,
+    /// Handles that an application may have closed, although they are not released yet.
+    pub(super) maybe_closed: BTreeSet<u64>,
     keeper: Keeper,
     /// Calls that wait for a lock at the master.
     pub(super) waiting: u32,
@@ -89,6 +91,27 @@ impl Book {
     /// Whether something is still being unlocked.
     pub(super) fn leaving(&self) -> bool {
         self.owners.values().any(|entry| entry.leaving)
+    }
+
+    /// Whether any lock may belong to a closed handle.
+    pub(super) fn any_maybe_closed(&self) -> bool {
+        let mut owners = self.owners.values();
+        owners.any(|entry| entry.holds && !entry.handles.is_disjoint(&self.maybe_closed))
+    }
+
+    /// Whether a pending release of a handle other than `handle` may unlock `owner`.
+    pub(super) fn may_be_released(&self, owner: u64, handle: u64) -> bool {
+        self.owners.get(&owner).is_some_and(|entry| {
+            let mut closed = entry.handles.intersection(&self.maybe_closed);
+            entry.holds && closed.any(|other| *other != handle)
+        })
+    }
+
+    /// Whether a pending release may remove the first lock that conflicts with `wish`.
+    pub(super) fn conflict_may_end(&self, wish: &LockWish, handle: u64) -> bool {
+        self.in_the_way(wish).is_some_and(|(owner, _)| {
+            self.owners[&owner].leaving || self.may_be_released(owner, handle)
+        })
     }
 
     /// Locks here, where they are kept here: whether nobody else's lock was in the way.
@@ -220,6 +243,7 @@ impl Book {
 
     /// A handle was closed: the owners who have to leave with it.
     pub(super) fn leave_with(&mut self, handle: u64) -> Vec<u64> {
+        self.maybe_closed.remove(&handle);
         let through = |(owner, entry): (&u64, &Owner)| {
             let leaves = entry.handles.contains(&handle);
             leaves.then_some(*owner)

@@ -12,7 +12,7 @@ use dfs_proto::{
     change::{Change, Changed},
     error::FsError,
     extent::FileRange,
-    session::{LOCK_END_MAX, LockWish},
+    session::{FLOCK_RANGE, LOCK_END_MAX, LockWish},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
@@ -20,8 +20,11 @@ use tokio::time::{Instant, sleep};
 /// Every byte that can be locked.
 const ALL: FileRange = FileRange {
     start: 0,
-    end: LOCK_END_MAX,
+    end: FLOCK_RANGE.end,
 };
+
+/// Maximum wait for the unlocks of released handles.
+const UNLOCKS_WAIT: Duration = Duration::from_millis(500);
 
 /// A lock that somebody may be about to let go of is asked for so often again.
 const REFUSED_MAX: u32 = 3;
@@ -137,7 +140,8 @@ impl File {
 
     /// Unlocks a range of what an owner holds.
     pub(crate) async fn unlock(&self, owner: u64, range: FileRange) -> Result<(), Error> {
-        if range == ALL {
+        // An owner holds either a flock lock or fcntl locks.
+        if range == FLOCK_RANGE || range == FileRange::of(0, LOCK_END_MAX) {
             return self.unlock_all(owner).await;
         }
         self.check_lost()?;
@@ -187,6 +191,17 @@ impl File {
                 Some(()) => self.locks.left(owner),
                 None => self.unlock_soon(owner),
             }
+        }
+    }
+
+    /// Waits, for a bounded time, until closed handles of this client hold no locks.
+    pub(crate) async fn finish_releases(&self) {
+        if self.locks.book.lock().any_maybe_closed() {
+            self.core.audience.deliver_releases().await;
+        }
+        let until = Instant::now() + UNLOCKS_WAIT;
+        while self.locks.leaving() && Instant::now() < until {
+            self.locks.one_left(until).await;
         }
     }
 

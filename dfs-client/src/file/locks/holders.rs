@@ -5,6 +5,7 @@
 //! session: the locks went with the old one.
 
 use super::book::{Begun, Book};
+use dfs_proto::session::LockWish;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::{sync::Notify, time::Instant};
@@ -48,6 +49,25 @@ impl Locks {
     /// Whether something is still being unlocked.
     pub(crate) fn leaving(&self) -> bool {
         self.ever() && self.book.lock().leaving()
+    }
+
+    /// Records whether an application may have closed a handle that is not released yet.
+    pub(crate) fn set_maybe_closed(&self, handle: u64, maybe: bool) {
+        let handles = &mut self.book.lock().maybe_closed;
+        match maybe {
+            true => handles.insert(handle),
+            false => handles.remove(&handle),
+        };
+    }
+
+    /// Whether a pending release of a handle other than `handle` may unlock `owner`.
+    pub(crate) fn may_be_released(&self, owner: u64, handle: u64) -> bool {
+        self.book.lock().may_be_released(owner, handle)
+    }
+
+    /// Whether a pending release may remove a lock of this client that conflicts with `wish`.
+    pub(crate) fn conflict_may_end(&self, wish: &LockWish, handle: u64) -> bool {
+        self.book.lock().conflict_may_end(wish, handle)
     }
 
     /// The session that they belonged to has ended, and nothing was locked.

@@ -3,6 +3,7 @@
 //! A thread with descriptors of its own is to the kernel what a process is: another owner of locks.
 
 mod kept;
+mod kinds;
 
 use dfs_tests::{
     cluster::{Cluster, Shape},

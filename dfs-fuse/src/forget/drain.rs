@@ -1,0 +1,59 @@
+//! Waits until the requests that the kernel has queued so far are dispatched.
+//!
+//! The kernel queues RELEASE before close(2) returns, but does not wait for the reply. A later request
+//! can overtake it on another thread. FUSE has no barrier, so the request threads are observed in /proc:
+//! a thread that sleeps on the device has found the queue empty and holds no request.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+/// Maximum wait: the threads of a saturated mount never sleep.
+const DRAIN_MAX: Duration = Duration::from_millis(100);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Returns when the requests queued before the call are dispatched, or after [`DRAIN_MAX`].
+pub(super) async fn drain() {
+    let until = Instant::now() + DRAIN_MAX;
+    let threads = request_threads();
+    // The first pass shows that the requests have left the queue, the second that they are dispatched.
+    for thread in threads.iter().chain(&threads) {
+        while !is_idle(thread) && Instant::now() < until {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// The /proc folders of the threads that fuser names `fuser-0`, `fuser-1` and so on.
+fn request_threads() -> Vec<PathBuf> {
+    let takes_requests = |thread: &PathBuf| {
+        let name = fs::read_to_string(thread.join("comm")).unwrap_or_default();
+        let number = name.trim_end().strip_prefix("fuser-");
+        number.is_some_and(|number| number.parse::<u16>().is_ok())
+    };
+    let threads = fs::read_dir("/proc/self/task")
+        .into_iter()
+        .flatten()
+        .flatten();
+    threads
+        .map(|entry| entry.path())
+        .filter(takes_requests)
+        .collect()
+}
+
+/// Whether a thread sleeps, other than on a mutex.
+fn is_idle(thread: &Path) -> bool {
+    let on_mutex = || fs::read_to_string(thread.join("wchan")).is_ok_and(|at| at.contains("futex"));
+    thread_state(thread).is_none_or(|state| state == 'S') && !on_mutex()
+}
+
+/// The scheduler state of a thread, by its folder in /proc.
+pub(super) fn thread_state(thread: &Path) -> Option<char> {
+    let stat = fs::read_to_string(thread.join("stat")).ok()?;
+    // The name in brackets may contain anything.
+    stat.rsplit(") ").next()?.chars().next()
+}
