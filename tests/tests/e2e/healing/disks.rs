@@ -226,7 +226,7 @@ fn a_disk_that_is_pulled_out_is_replaced_by_an_empty_one() {
     );
     let image = data.with_extension("ext4");
     shell::ok(&format!(
-        "PATH=$PATH:/sbin:/usr/sbin mkfs.ext4 -q -m 0 -F {image}; mount -o loop {image} {data}",
+        "PATH=$PATH:/sbin:/usr/sbin mkfs.ext4 -q -m 0 -F {image} 400M; mount -o loop {image} {data}",
         image = image.display(),
         data = data.display()
     ));
