@@ -258,7 +258,9 @@ pub async fn lead(
         folder::made(&*disk, home)?;
     }
     let begun = (home.filesystem, boot, since);
-    assemble(settings, group, proposer, disk, clock, begun, metrics)
+    let leader = assemble(settings, group, proposer, disk, clock, begun, metrics)?;
+    leader.reserve_inodes().await?;
+    Ok(leader)
 }
 
 /// Makes the folder of the tables; what an interrupted first start left in it goes.
@@ -343,8 +345,8 @@ fn assemble(
         clock,
         group,
         proposer,
+        ids: Ids::of(boot, reader.reserved_inodes()?),
         reader,
-        ids: Ids::of(boot),
         moments,
         copies: (settings.copies, settings.copies_min),
         patience: patience(settings),

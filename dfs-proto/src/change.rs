@@ -379,6 +379,24 @@ pub enum Change {
         /// What, how and for whom; at most [`KEPT_LOCKS_MAX`].
         held: Vec<LockWish>,
     },
+    /// Create a file without a name and hold it open (O_TMPFILE). Answer: `Attr`.
+    MakeUnnamed {
+        /// The directory that passes on its group, default access list, quota and policy.
+        parent: InodeId,
+        /// Permission bits, before the caller's umask.
+        mode: u16,
+        /// The owner.
+        caller: Caller,
+    },
+    /// As `Link`, but also accepts a file of `MakeUnnamed` that has no name yet. Answer: `Made`.
+    LinkUnnamed {
+        /// The file.
+        inode: InodeId,
+        /// The directory of the new name.
+        parent: InodeId,
+        /// The new name.
+        name: Name,
+    },
 }
 
 /// The answer to a [`Change`].

@@ -3,6 +3,8 @@
 //! Inode, block and session ids are given out by the master as (boot, counter): the upper 24 bits
 //! count the starts of a leader, the lower 40 what it gave out since. A leader logs its boot before
 //! it serves, so an id that an un-synced log tail lost is never given out again (N6).
+//!
+//! Inode ids come from logged reservations below 2^32 first. Those ids have boot 0, which no leader has.
 
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};

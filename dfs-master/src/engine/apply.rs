@@ -21,7 +21,10 @@ use crate::{
     policy, quota,
     tables::{
         key::{Key, all},
-        rows::{BootsRow, FilesystemRow, InodeRow, MinionRow, NumbersRow, RecoveredRow},
+        rows::{
+            BootsRow, FilesystemRow, InodeRow, MinionRow, NumbersRow, RecoveredRow,
+            ReservedInodesRow,
+        },
         txn::{Direction, Rows, Tables, Txn},
     },
 };
@@ -211,6 +214,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             format(txn, now, &row, (*uid, *gid), *mode)
         }
         Act::Boot { log_end } => boot(txn, *log_end),
+        Act::ReserveInodes { until } => reserve_inodes(txn, *until),
         Act::Recover {
             log_end,
             boots,
@@ -238,10 +242,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             blocks_max,
             rows_max,
         } => reclaim(txn, now, *before, (*blocks_max, *rows_max)),
-        Act::Quota { .. } | Act::Policy { .. } => {
-            rule(txn, act)?;
-            Ok(Outcome::Done)
-        }
+        Act::Quota { .. } | Act::Policy { .. } => rule(txn, act).map(|()| Outcome::Done),
         Act::Count { entries_max } => {
             let more = policy::step::step(txn, *entries_max)? == 0;
             Ok(Outcome::Counted { more })
@@ -282,6 +283,13 @@ fn rule(txn: &mut Txn<'_>, act: &Act) -> Result<(), FsError> {
 
 fn each<T>(all: &[T], act: impl FnMut(&T) -> Result<(), FsError>) -> Result<Outcome, FsError> {
     all.iter().try_for_each(act)?;
+    Ok(Outcome::Done)
+}
+
+fn reserve_inodes(txn: &mut Txn<'_>, until: u64) -> Result<Outcome, FsError> {
+    let before = txn.row::<ReservedInodesRow>(())?;
+    let until = before.map_or(until, |before| before.until.max(until));
+    txn.put((), &ReservedInodesRow { until });
     Ok(Outcome::Done)
 }
 

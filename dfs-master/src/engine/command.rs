@@ -186,6 +186,11 @@ pub enum Act {
     /// Marks open files as overtaken by another session's writes (`true`), or clears the mark.
     /// Answered with `Done`.
     Overtaken(Vec<(SessionId, InodeId)>, bool),
+    /// Reserves 32-bit inode ids for this leader; later leaders skip them (N6). Answered with `Done`.
+    ReserveInodes {
+        /// The first id that stays unreserved.
+        until: u64,
+    },
 }
 
 /// A step of a rewrite.
@@ -251,6 +256,7 @@ impl Command {
         match &self.act {
             Act::Format { .. }
             | Act::Boot { .. }
+            | Act::ReserveInodes { .. }
             | Act::Recover { .. }
             | Act::RegisterMinion(_)
             | Act::DrainMinion { .. }

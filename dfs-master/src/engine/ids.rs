@@ -1,12 +1,26 @@
 //! The ids that a leader gives out: its boot, and a count since.
+//!
+//! Inode ids fit in 32 bits while such ids last, because 32-bit programs get EOVERFLOW for larger ones.
+//! The leader reserves them in batches, and syncs each reservation before using it (N6).
 
 use dfs_proto::id::{BlockId, InodeId, SessionId};
-use std::sync::atomic::{AtomicU64, Ordering};
+use parking_lot::Mutex;
+use std::{
+    ops::Range,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+/// Inode ids in one reservation. A reservation costs one sync; a restart skips its unused rest.
+const BATCH: u64 = 1 << 16;
+/// The end of the small inode ids. FUSE uses this value for an unknown inode.
+const SMALL_END: u64 = 0xffff_ffff;
 
 /// New ids of one leader.
 #[derive(Debug)]
 pub struct Ids {
     boot: u64,
+    /// Small inode ids that are reserved and unused.
+    small: Mutex<Range<u64>>,
     inodes: AtomicU64,
     blocks: AtomicU64,
     sessions: AtomicU64,
@@ -14,11 +28,13 @@ pub struct Ids {
 
 impl Ids {
     /// The ids of the leader of this boot. It must be logged, synced, before the first is given out
-    /// (N6).
-    pub fn of(boot: u64) -> Ids {
+    /// (N6). `reserved` is the end of earlier reservations; if it is unknown, no small id is safe.
+    pub fn of(boot: u64, reserved: Option<u64>) -> Ids {
+        let next = reserved.map_or(SMALL_END, |until| until.max(BATCH));
         let first = || AtomicU64::new(1);
         Ids {
             boot,
+            small: Mutex::new(next..next),
             inodes: first(),
             blocks: first(),
             sessions: first(),
@@ -30,9 +46,27 @@ impl Ids {
         self.boot
     }
 
-    /// A new inode's.
+    /// A reserved 32-bit inode id, if one is left.
+    pub fn small_inode(&self) -> Option<InodeId> {
+        self.small.lock().next().map(InodeId)
+    }
+
+    /// The end of the next reservation; `None` once all small ids are reserved.
+    pub fn next_reservation(&self) -> Option<u64> {
+        let end = self.small.lock().end;
+        (end < SMALL_END).then(|| SMALL_END.min(end + BATCH))
+    }
+
+    /// Makes the ids of a synced reservation available.
+    pub fn reserved(&self, until: u64) {
+        let mut small = self.small.lock();
+        small.end = small.end.max(until);
+    }
+
+    /// A new inode id: a small one if any is reserved.
     pub fn inode(&self) -> InodeId {
-        InodeId::of(self.boot, self.inodes.fetch_add(1, Ordering::Relaxed))
+        let large = || InodeId::of(self.boot, self.inodes.fetch_add(1, Ordering::Relaxed));
+        self.small_inode().unwrap_or_else(large)
     }
 
     /// A new block's.
@@ -43,5 +77,21 @@ impl Ids {
     /// A new session's.
     pub fn session(&self) -> SessionId {
         SessionId::of(self.boot, self.sessions.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_inode_ids_need_a_reservation_and_large_ones_follow_them() {
+        let ids = Ids::of(3, Some(SMALL_END - 1));
+        assert_eq!(ids.small_inode(), None);
+        ids.reserved(ids.next_reservation().unwrap());
+        assert_eq!(ids.inode(), InodeId(SMALL_END - 1));
+        assert_eq!(ids.next_reservation(), None);
+        assert_eq!(ids.inode(), InodeId::of(3, 1));
+        assert_eq!(Ids::of(3, None).next_reservation(), None);
     }
 }

@@ -224,6 +224,30 @@ impl Leader {
         aspirant.collect()
     }
 
+    /// Reserves the next batch of 32-bit inode ids; `false` if none are left.
+    pub async fn reserve_inodes(&self) -> Result<bool, FsError> {
+        let Some(until) = self.ids.next_reservation() else {
+            return Ok(false);
+        };
+        match self.act(Act::ReserveInodes { until }).await? {
+            Outcome::Done => self.ids.reserved(until),
+            other => return Err(unexpected(&other)),
+        }
+        Ok(true)
+    }
+
+    /// An id for a new inode. Waits for a reservation when the current one is used up.
+    pub async fn new_inode(&self) -> Result<InodeId, FsError> {
+        loop {
+            if let Some(inode) = self.ids.small_inode() {
+                return Ok(inode);
+            }
+            if !self.reserve_inodes().await? {
+                return Ok(self.ids.inode());
+            }
+        }
+    }
+
     /// Whether a block of which nothing is known here is left alone: it may be of what a copy lacked
     /// that the log was recovered from; or this master has just begun, and may hear yet that a later
     /// one has taken its place, whose block it is, as the block's id may say itself.

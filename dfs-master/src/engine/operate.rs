@@ -15,7 +15,7 @@ use dfs_proto::{
     attr::AclKind,
     change::{Change, Changed},
     error::FsError,
-    id::SessionId,
+    id::{InodeId, SessionId},
     session::LockOwner,
     time::Timestamp,
 };
@@ -30,7 +30,9 @@ pub fn operate(
 ) -> Result<Changed, FsError> {
     match change {
         Change::Make { .. }
+        | Change::MakeUnnamed { .. }
         | Change::Link { .. }
+        | Change::LinkUnnamed { .. }
         | Change::Unlink { .. }
         | Change::Rmdir { .. }
         | Change::Rename { .. } => names(txn, now, session, change, grant),
@@ -110,25 +112,34 @@ fn names(
             mode,
             caller,
         } => {
-            let Grant::Inode(inode) = grant else {
-                return Err(no_grant("inode"));
-            };
             let request = make::Request {
                 session,
-                inode: *inode,
+                inode: granted_inode(grant)?,
                 parent: *parent,
-                name,
                 what,
                 mode: *mode,
                 caller: *caller,
             };
-            make::make(txn, now, request)
+            make::make(txn, now, request, name)
         }
+        Change::MakeUnnamed {
+            parent,
+            mode,
+            caller,
+        } => {
+            let ids = (session, granted_inode(grant)?, *parent);
+            make::unnamed(txn, now, ids, *mode, *caller).map(Changed::Attr)
+        }
+        Change::LinkUnnamed {
+            inode,
+            parent,
+            name,
+        } => link::link(txn, now, *inode, (*parent, name), true),
         Change::Link {
             inode,
             parent,
             name,
-        } => link::link(txn, now, *inode, *parent, name),
+        } => link::link(txn, now, *inode, (*parent, name), false),
         Change::Unlink { parent, name } => unlink::unlink(txn, now, *parent, name),
         Change::Rmdir { parent, name } => unlink::rmdir(txn, now, *parent, name),
         Change::Rename {
@@ -215,6 +226,13 @@ fn locks(txn: &mut Txn<'_>, session: SessionId, change: &Change) -> Result<Chang
             held::replace(txn, session, *inode, held).map(|()| Changed::Done)
         }
         _ => unreachable!("the caller sends only changes of locks"),
+    }
+}
+
+fn granted_inode(grant: &Grant) -> Result<InodeId, FsError> {
+    match grant {
+        Grant::Inode(inode) => Ok(*inode),
+        _ => Err(no_grant("inode")),
     }
 }
 

@@ -5,7 +5,7 @@
 
 pub use crate::tables::rows::{
     BlockRow, BlockState, MinionRow, QuotaRow, RecoveredRow as Recovered, ReplicaHealth,
-    SessionRow, TotalsRow as Totals, Wants,
+    ReservedInodesRow, SessionRow, TotalsRow as Totals, Wants,
 };
 pub use crate::{
     blocks::{
@@ -151,6 +151,13 @@ impl Reader {
     /// When the log was recovered from a copy, if it ever was.
     pub fn recovered(&self) -> Result<Option<Recovered>, FsError> {
         Ok(self.tables.view().row::<Recovered>(())?)
+    }
+
+    /// The end of all reservations of inode ids; unknown after a recovery, which may lose some.
+    pub fn reserved_inodes(&self) -> Result<Option<u64>, FsError> {
+        let row = self.tables.view().row::<ReservedInodesRow>(())?;
+        let until = row.map_or(0, |row| row.until);
+        Ok(self.recovered()?.is_none().then_some(until))
     }
 
     /// Counters of the whole.

@@ -121,7 +121,9 @@ impl Bench {
             all_below: self.sequence,
         };
         let grant = match &change {
-            Change::Make { .. } => Grant::Inode(InodeId(100 + self.sequence)),
+            Change::Make { .. } | Change::MakeUnnamed { .. } => {
+                Grant::Inode(InodeId(100 + self.sequence))
+            }
             Change::Allocate { .. } => Grant::Block {
                 block: BlockId(200 + self.sequence),
                 replicas: vec![MinionId(1)],

@@ -16,8 +16,9 @@ use crate::{
         rows::{
             AmpleRow, BlockRow, BootsRow, DirentRow, ExtentRow, FilesystemRow, HolesRow, InlineRow,
             InodeRow, ListingRow, LockRow, LockedRow, MinionRow, NumbersRow, OpenRow, PolicyRow,
-            PositionRow, ProgressRow, QuotaRow, RecoveredRow, ReplyRow, SessionRow, TotalsRow,
-            TrimRow, UncountedRow, UnusedRow, UseRow, WornRow, WritingRow, XattrRow,
+            PositionRow, ProgressRow, QuotaRow, RecoveredRow, ReplyRow, ReservedInodesRow,
+            SessionRow, TotalsRow, TrimRow, UncountedRow, UnusedRow, UseRow, WornRow, WritingRow,
+            XattrRow,
         },
     },
 };
@@ -67,6 +68,7 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Counter(Counter::Totals) => row::<TotalsRow>(key, value),
         Key::Counter(Counter::Position) => row::<PositionRow>(key, value),
         Key::Counter(Counter::Recovered) => row::<RecoveredRow>(key, value),
+        Key::Counter(Counter::ReservedInodes) => row::<ReservedInodesRow>(key, value),
     }
 }
 

@@ -11,13 +11,13 @@ use crate::{
 };
 use dfs_proto::{change::Changed, error::FsError, id::InodeId, name::Name, time::Timestamp};
 
-/// Gives `inode` another name.
+/// Gives `inode` another name, or its first one if it was created `unnamed`.
 pub fn link(
     txn: &mut Txn<'_>,
     now: Timestamp,
     inode: InodeId,
-    parent: InodeId,
-    name: &Name,
+    (parent, name): (InodeId, &Name),
+    unnamed: bool,
 ) -> Result<Changed, FsError> {
     let mut row = directory::inode(txn, inode)?;
     let mut above = directory::growing(txn, parent)?;
@@ -25,7 +25,7 @@ pub fn link(
         return Err(FsError::NotPermitted);
     }
     // Its last name is gone: what was removed does not come back.
-    if row.links == 0 {
+    if row.links == 0 && !unnamed {
         return Err(FsError::NotFound);
     }
     if directory::entry(txn, parent, name)?.is_some() {

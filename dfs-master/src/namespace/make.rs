@@ -1,4 +1,4 @@
-//! create, mkdir, mknod, symlink: something new under a new name.
+//! create, mkdir, mknod, symlink: something new under a new name. O_TMPFILE: a new file without one.
 
 use crate::{
     blocks::{inline, space},
@@ -10,7 +10,7 @@ use crate::{
     },
 };
 use dfs_proto::{
-    attr::{FileKind, MODE_MASK},
+    attr::{Attr, FileKind, MODE_MASK},
     change::{Caller, Changed, Make},
     error::FsError,
     id::{InodeId, SessionId},
@@ -30,8 +30,6 @@ pub struct Request<'a> {
     pub inode: InodeId,
     /// In which directory.
     pub parent: InodeId,
-    /// Under which name.
-    pub name: &'a Name,
     /// What.
     pub what: &'a Make,
     /// With which permission bits, at the most.
@@ -40,18 +38,61 @@ pub struct Request<'a> {
     pub caller: Caller,
 }
 
-/// Makes it.
-pub fn make(txn: &mut Txn<'_>, now: Timestamp, request: Request<'_>) -> Result<Changed, FsError> {
-    let Request {
-        parent,
-        name,
-        inode,
-        ..
-    } = request;
+/// Creates an inode under `name`.
+pub fn make(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    request: Request<'_>,
+    name: &Name,
+) -> Result<Changed, FsError> {
+    let Request { parent, inode, .. } = request;
     let mut above = directory::growing(txn, parent)?;
     if directory::entry(txn, parent, name)?.is_some() {
         return Err(FsError::Exists);
     }
+    let is_directory = *request.what == Make::Directory;
+    if is_directory {
+        directory::link_one(&mut above)?;
+    }
+    let attr = insert(txn, now, request, &above, 1 + u32::from(is_directory))?;
+    directory::add(txn, parent, &mut above, name, inode, attr.kind)?;
+    above.modify(now);
+    txn.put(parent, &above);
+    Ok(Changed::Made {
+        attr,
+        parent: above.attr(parent),
+    })
+}
+
+/// Creates an open file without a name. The directory `parent` does not change.
+pub fn unnamed(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    (session, inode, parent): (SessionId, InodeId, InodeId),
+    mode: u16,
+    caller: Caller,
+) -> Result<Attr, FsError> {
+    let above = directory::growing(txn, parent)?;
+    let request = Request {
+        session,
+        inode,
+        parent,
+        what: &Make::File { open: true },
+        mode,
+        caller,
+    };
+    insert(txn, now, request, &above, 0)
+}
+
+/// Stores and counts a new inode that inherits from the directory `above`.
+fn insert(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    request: Request<'_>,
+    above: &InodeRow,
+    links: u32,
+) -> Result<Attr, FsError> {
+    let Request { parent, inode, .. } = request;
     if txn.has::<InodeRow>(inode)? {
         return Err(FsError::Invalid(format!(
             "inode {inode} was given out before"
@@ -60,19 +101,17 @@ pub fn make(txn: &mut Txn<'_>, now: Timestamp, request: Request<'_>) -> Result<C
     let (kind, rdev) = kind_of(request.what);
     let mut row = InodeRow::new(
         kind,
-        mode_of(kind, &request, &above),
-        owner(&request, &above),
+        mode_of(kind, &request, above),
+        owner(&request, above),
         now,
     );
-    acl::inherit(txn, (parent, &above), inode, &mut row, request.caller)?;
+    acl::inherit(txn, (parent, above), inode, &mut row, request.caller)?;
     row.rdev = rdev;
     row.quota = above.quota;
     row.policy = above.policy;
-    row.links = 1;
+    row.links = links;
     if kind == FileKind::Directory {
-        row.links = 2;
         row.parent = parent;
-        directory::link_one(&mut above)?;
     }
     if let Make::Symlink(target) = request.what {
         let len = target.len();
@@ -90,18 +129,12 @@ pub fn make(txn: &mut Txn<'_>, now: Timestamp, request: Request<'_>) -> Result<C
         open::hold(txn, request.session, inode, &mut row)?;
     }
     quota::made(txn, row.quota, row.stored)?;
-    directory::add(txn, parent, &mut above, name, inode, kind)?;
-    above.modify(now);
     txn.insert(inode, &row);
-    txn.put(parent, &above);
     space::count(txn, |totals| {
         totals.inodes += 1;
         totals.stored += row.stored;
     })?;
-    Ok(Changed::Made {
-        attr: row.attr(inode),
-        parent: above.attr(parent),
-    })
+    Ok(row.attr(inode))
 }
 
 fn kind_of(what: &Make) -> (FileKind, u32) {

@@ -35,7 +35,7 @@ impl Leader {
         let session = ticket.session;
         let attempt = self.attempt(session, &change).await?;
         let unlocking = Unlocking::of(session, &change);
-        let grant = self.complete(ticket, &change)?;
+        let grant = self.complete(ticket, &change).await?;
         let ends = matches!(change, Change::EndSession);
         let made = made(&change, &grant);
         let opens = match &change {
@@ -122,9 +122,11 @@ impl Leader {
     }
 
     /// Chooses the ids and minions that a change needs.
-    fn complete(&self, ticket: Ticket, change: &Change) -> Result<Grant, FsError> {
+    async fn complete(&self, ticket: Ticket, change: &Change) -> Result<Grant, FsError> {
         Ok(match change {
-            Change::Make { .. } => Grant::Inode(self.ids.inode()),
+            Change::Make { .. } | Change::MakeUnnamed { .. } => {
+                Grant::Inode(self.new_inode().await?)
+            }
             // One that is asked for again has its block, even if there is no place for one any more.
             Change::Allocate { .. } if self.reader.has_answered(ticket)? => Grant::Nothing,
             Change::Allocate {
@@ -207,6 +209,7 @@ impl Leader {
 /// The inode that a change makes, and whether it is a directory.
 fn made(change: &Change, grant: &Grant) -> Option<(InodeId, bool)> {
     match (change, grant) {
+        (Change::MakeUnnamed { .. }, Grant::Inode(inode)) => Some((*inode, false)),
         (Change::Make { what, .. }, Grant::Inode(inode)) => {
             Some((*inode, matches!(what, Make::Directory)))
         }
@@ -242,7 +245,8 @@ fn left_alone(change: &Change, made: Option<(InodeId, bool)>) -> Option<InodeId>
         Change::Make {
             what: Make::File { open: true },
             ..
-        } => made.map(|(inode, _)| inode),
+        }
+        | Change::MakeUnnamed { .. } => made.map(|(inode, _)| inode),
         _ => None,
     }
 }
@@ -264,7 +268,9 @@ fn frees_space(change: &Change) -> bool {
         Change::SetAttr { set, .. } => set.size.is_some(),
         Change::Fallocate { mode, .. } => *mode != RangeMode::Extend,
         Change::Make { .. }
+        | Change::MakeUnnamed { .. }
         | Change::Link { .. }
+        | Change::LinkUnnamed { .. }
         | Change::Rename { .. }
         | Change::SetXattr { .. }
         | Change::RemoveXattr { .. }

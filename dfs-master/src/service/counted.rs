@@ -50,8 +50,8 @@ fn call(asked: &MasterRequest) -> Option<(SessionId, &'static str)> {
 /// What a change is called where it is counted.
 fn name(change: &Change) -> &'static str {
     match change {
-        Change::Make { .. } => "make",
-        Change::Link { .. } => "link",
+        Change::Make { .. } | Change::MakeUnnamed { .. } => "make",
+        Change::Link { .. } | Change::LinkUnnamed { .. } => "link",
         Change::Unlink { .. } => "unlink",
         Change::Rmdir { .. } => "rmdir",
         Change::Rename { .. } => "rename",

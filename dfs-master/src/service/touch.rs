@@ -236,18 +236,7 @@ impl Leader {
         names: &[(InodeId, Name)],
         made: Option<(InodeId, bool)>,
     ) -> Vec<Touched> {
-        let mut touched: Vec<Touched> = Vec::new();
-        for (directory, name) in names {
-            match touched.iter_mut().find(|t| t.inode == *directory) {
-                Some(known) => known.names.push(name.clone()),
-                None => touched.push(Touched {
-                    inode: *directory,
-                    directory: true,
-                    names: vec![name.clone()],
-                    content: false,
-                }),
-            }
-        }
+        let mut touched = directories_of(names);
         let content = changes_content(change);
         let mut inode = |inode: InodeId, directory: bool| {
             if !touched.iter().any(|t| t.inode == inode) {
@@ -272,7 +261,9 @@ impl Leader {
             }
         }
         match change {
-            Change::Link { inode: file, .. } => inode(*file, false),
+            Change::Link { inode: file, .. } | Change::LinkUnnamed { inode: file, .. } => {
+                inode(*file, false);
+            }
             Change::SetAttr { inode: one, .. }
             | Change::SetXattr { inode: one, .. }
             | Change::RemoveXattr { inode: one, .. } => {
@@ -290,6 +281,7 @@ impl Leader {
             }
             Change::Commit { files, .. } => files.iter().for_each(|file| inode(file.inode, false)),
             Change::Make { .. }
+            | Change::MakeUnnamed { .. }
             | Change::Unlink { .. }
             | Change::Rmdir { .. }
             | Change::Rename { .. }
@@ -309,6 +301,23 @@ impl Leader {
         }
         touched
     }
+}
+
+/// Groups changed names by directory.
+fn directories_of(names: &[(InodeId, Name)]) -> Vec<Touched> {
+    let mut touched: Vec<Touched> = Vec::new();
+    for (directory, name) in names {
+        match touched.iter_mut().find(|t| t.inode == *directory) {
+            Some(known) => known.names.push(name.clone()),
+            None => touched.push(Touched {
+                inode: *directory,
+                directory: true,
+                names: vec![name.clone()],
+                content: false,
+            }),
+        }
+    }
+    touched
 }
 
 /// Whether names that a change changes may name something else, or nothing, after it.
@@ -334,6 +343,7 @@ fn names_of(change: &Change) -> Vec<(InodeId, Name)> {
     match change {
         Change::Make { parent, name, .. }
         | Change::Link { parent, name, .. }
+        | Change::LinkUnnamed { parent, name, .. }
         | Change::Unlink { parent, name }
         | Change::Rmdir { parent, name } => vec![(*parent, name.clone())],
         Change::Rename {
@@ -347,7 +357,8 @@ fn names_of(change: &Change) -> Vec<(InodeId, Name)> {
             names.dedup();
             names
         }
-        Change::SetAttr { .. }
+        Change::MakeUnnamed { .. }
+        | Change::SetAttr { .. }
         | Change::SetXattr { .. }
         | Change::RemoveXattr { .. }
         | Change::Open { .. }

@@ -148,6 +148,8 @@ pub enum Counter {
     Position,
     /// `C r`: when the log was recovered from a copy, last.
     Recovered,
+    /// `C i`: the end of the reserved 32-bit inode ids.
+    ReservedInodes,
 }
 
 /// The bytes of a key, without an allocation.
@@ -316,6 +318,7 @@ impl Key<'_> {
                 Counter::Totals => b't',
                 Counter::Position => b'p',
                 Counter::Recovered => b'r',
+                Counter::ReservedInodes => b'i',
             }]),
         }
     }
@@ -448,6 +451,7 @@ impl<'a> Parts<'a> {
             b't' => Counter::Totals,
             b'p' => Counter::Position,
             b'r' => Counter::Recovered,
+            b'i' => Counter::ReservedInodes,
             _ => return None,
         }))
     }

@@ -461,6 +461,7 @@ impl Plain {
                 let what = (*len, *kill_privileges);
                 self.clone_range(now, session, (*source, *from), (*inode, *at), what)
             }
+            Change::MakeUnnamed { .. } | Change::LinkUnnamed { .. } => unreachable!("not driven"),
             Change::Access { accesses } => self.access(now, accesses),
             Change::Locks { inode, held } => self.keep_locks(session, *inode, held),
         }

@@ -67,6 +67,13 @@ pub struct PositionRow {
     pub mark: Bytes,
 }
 
+/// The 32-bit inode ids that leaders have reserved so far.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReservedInodesRow {
+    /// The first unreserved id.
+    pub until: u64,
+}
+
 /// When the log was recovered from a copy, last. What minions have of before and is not known here may
 /// belong to what the copy lacked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -96,6 +103,7 @@ counter!(BootsRow, Boots, "boots");
 counter!(TotalsRow, Totals, "totals");
 counter!(PositionRow, Position, "position");
 counter!(RecoveredRow, Recovered, "recovery");
+counter!(ReservedInodesRow, ReservedInodes, "reserved inodes");
 
 #[cfg(test)]
 mod tests {
@@ -135,5 +143,6 @@ mod tests {
             boot: 300,
         };
         golden::check((), &row, "4372", "010000ac02");
+        golden::check((), &ReservedInodesRow { until: 300 }, "4369", "01ac02");
     }
 }

@@ -16,7 +16,9 @@ mod xattr;
 pub use block::{
     AmpleRow, BlockRow, BlockState, HolesRow, ReplicaHealth, UnusedRow, Wants, WornRow, WritingRow,
 };
-pub use counter::{BootsRow, FilesystemRow, NumbersRow, PositionRow, RecoveredRow, TotalsRow};
+pub use counter::{
+    BootsRow, FilesystemRow, NumbersRow, PositionRow, RecoveredRow, ReservedInodesRow, TotalsRow,
+};
 pub use dirent::{DirentRow, ListingRow};
 pub use extent::{ExtentId, ExtentRow, TrimRow, UseId, UseRow};
 pub use inline::InlineRow;
