@@ -7,9 +7,9 @@ use crate::{
     error::Error,
     file::File,
     handle::OpenFile,
-    link::{Source, Told, Wait},
+    link::{Session, Source, Told, Wait},
     settings::Settings,
-    table::Table,
+    table::{Opening, Table},
     tasks,
 };
 use bytes::Bytes;
@@ -25,7 +25,12 @@ use dfs_proto::{
     view::{Content, Cookie, Layout, Listing, Space, View},
 };
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -263,8 +268,40 @@ impl Dfs {
         let made = self.core.master.change(&session, change).await;
         let writes = made.as_ref().ok().and_then(|told| told.writes);
         let (attr, source) = self.made(parent, name, made)?;
-        let now = self.now();
-        self.core.attrs.open_anew(&attr, source, now);
+        self.open_created(&session, attr, source, writes)
+    }
+
+    /// Creates and opens a file without a name (O_TMPFILE). It inherits from `parent` like a named file.
+    /// The master deletes it after the last close, unless [`Dfs::link`] has named it.
+    pub async fn create_unnamed(
+        &self,
+        parent: InodeId,
+        mode: u16,
+        caller: Caller,
+    ) -> Result<(Attr, Arc<OpenFile>), Error> {
+        let change = Change::MakeUnnamed {
+            parent,
+            mode,
+            caller,
+        };
+        let session = self.core.master.session().await?;
+        let made = self.core.master.change(&session, change).await?;
+        let Changed::Attr(attr) = made.answer else {
+            return Err(Error::Unfitting("to MakeUnnamed".to_owned()));
+        };
+        let (attr, handle) = self.open_created(&session, attr, made.source, made.writes)?;
+        handle.file.unnamed.store(true, Ordering::Relaxed);
+        Ok((attr, handle))
+    }
+
+    fn open_created(
+        &self,
+        session: &Arc<Session>,
+        attr: Attr,
+        source: Source,
+        writes: Option<u64>,
+    ) -> Result<(Attr, Arc<OpenFile>), Error> {
+        self.core.attrs.open_anew(&attr, source, self.now());
         let layout = Layout {
             until: u64::MAX,
             ..Layout::default()
@@ -273,20 +310,14 @@ impl Dfs {
             attr: attr.clone(),
             content: Content::Extents(layout),
         };
-        let held = self.table.add(&self.core, &session, view, source.index);
+        let held = self.table.add(&self.core, session, view, source.index);
         held.0.note_claim(source, writes);
         Ok((attr, self.fresh_handle(held)?))
     }
 
     /// Opens a file.
     pub async fn open(&self, inode: InodeId, how: OpenHow) -> Result<Opened, Error> {
-        let until = Instant::now() + self.core.settings.operation_timeout;
-        let held = timeout_at(until, self.table.hold(inode)).await;
-        let held = held.map_err(|_| Error::TimedOut {
-            waited_for: format!("inode {inode}: whoever opens or closes it"),
-            after: self.core.settings.operation_timeout,
-        })?;
-        let (held, reopened) = match held {
+        let (held, reopened) = match self.hold(inode).await? {
             Ok((file, seen)) => {
                 let handle = self.handle((file.clone(), seen));
                 let as_it_was = !how.truncate && file.is_leased();
@@ -330,6 +361,41 @@ impl Dfs {
             attr,
             keep_cache,
             attrs_changed: reopened.moved,
+        })
+    }
+
+    /// A handle that only keeps a file alive, if the session holds the file already. Never waits.
+    pub fn try_pin(&self, inode: InodeId) -> Option<Arc<OpenFile>> {
+        let held = self.table.try_hold(inode)?;
+        Some(self.handle(held))
+    }
+
+    /// A handle that only keeps a file alive. Unlike [`Dfs::open`], it does not validate cached pages.
+    pub async fn pin(&self, inode: InodeId) -> Result<Arc<OpenFile>, Error> {
+        let _opening = match self.hold(inode).await? {
+            Ok(held) => return Ok(self.handle(held)),
+            Err(opening) => opening,
+        };
+        let change = Change::Open {
+            inode,
+            truncate: false,
+            kill_privileges: false,
+        };
+        let session = self.core.master.session().await?;
+        let Told { source, answer, .. } = self.core.master.change(&session, change).await?;
+        let Changed::Opened(view) = answer else {
+            return Err(Error::Unfitting("to Open".to_owned()));
+        };
+        self.fresh_handle(self.table.add(&self.core, &session, view, source.index))
+    }
+
+    /// [`Table::hold`] with a deadline.
+    async fn hold(&self, inode: InodeId) -> Result<Result<(Arc<File>, u64), Opening>, Error> {
+        let until = Instant::now() + self.core.settings.operation_timeout;
+        let held = timeout_at(until, self.table.hold(inode)).await;
+        held.map_err(|_| Error::TimedOut {
+            waited_for: format!("inode {inode}: whoever opens or closes it"),
+            after: self.core.settings.operation_timeout,
         })
     }
 

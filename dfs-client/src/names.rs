@@ -16,6 +16,7 @@ use dfs_proto::{
     name::Name,
     service::MasterClient,
 };
+use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 impl Dfs {
@@ -31,6 +32,11 @@ impl Dfs {
                 absent.then(|| Err(FsError::NotFound.into()))
             }
         }
+    }
+
+    /// The inode that the cache has for `name`, even if the entry has expired.
+    pub fn last_named(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
+        self.core.attrs.old_name(parent, name)
     }
 
     /// What `name` names in `parent`.
@@ -92,16 +98,31 @@ impl Dfs {
         Ok(made)
     }
 
-    /// Another name for an inode.
+    /// Another name for an inode, or the first one for a file of [`Dfs::create_unnamed`].
     pub async fn link(&self, inode: InodeId, parent: InodeId, name: &Name) -> Result<Attr, Error> {
-        let name_here = name.clone();
-        let change = Change::Link {
-            inode,
-            parent,
-            name: name_here,
+        let file = self.table.get(inode);
+        let unnamed = file.filter(|file| file.unnamed.load(Ordering::Relaxed));
+        let change = match &unnamed {
+            Some(file) => {
+                // The name must not appear before the content.
+                file.flush().await?;
+                Change::LinkUnnamed {
+                    inode,
+                    parent,
+                    name: name.clone(),
+                }
+            }
+            None => Change::Link {
+                inode,
+                parent,
+                name: name.clone(),
+            },
         };
         let made = self.change(change).await;
         let (attr, source) = self.made(parent, name, made)?;
+        if let Some(file) = unnamed {
+            file.unnamed.store(false, Ordering::Relaxed);
+        }
         Ok(self.learn(attr, source))
     }
 

@@ -113,6 +113,13 @@ impl Table {
         }
     }
 
+    /// As [`Table::hold`], but only for a file that is held now.
+    pub(crate) fn try_hold(&self, inode: InodeId) -> Option<(Arc<File>, u64)> {
+        let files = self.files.lock();
+        let file = files.get(&inode).filter(|file| file.check_lost().is_ok())?;
+        Some((file.clone(), file.hold()))
+    }
+
     /// One more handle of a file that the master has just opened.
     pub(crate) fn add(
         &self,

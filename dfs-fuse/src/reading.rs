@@ -8,7 +8,7 @@
 use crate::{
     answer::{Answers, Refuse, Request},
     attr,
-    forget::Invalidator,
+    forget::{Invalidator, References},
     listing::{self, AFTER_DOT, AFTER_DOTS, Listed, Names, OpenDirectory, Window},
     root::Root,
 };
@@ -61,6 +61,7 @@ pub(crate) struct Reader {
     pub(crate) root: Arc<Root>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) invalidator: Invalidator,
+    pub(crate) references: Arc<References>,
     pub(crate) listed: Arc<Listed>,
 }
 
@@ -167,7 +168,7 @@ impl Reader {
                 None if P::ATTRS => continue,
                 None => Kept::default(),
             };
-            if !self.try_add(page, entry, &kept) {
+            if !self.try_add(page, directory.inode, entry, &kept) {
                 return;
             }
         }
@@ -197,7 +198,7 @@ impl Reader {
             } else {
                 Kept::default()
             };
-            if !self.try_add(page, entry, &kept) {
+            if !self.try_add(page, directory.inode, entry, &kept) {
                 return true;
             }
             added = true;
@@ -214,7 +215,7 @@ impl Reader {
         self.listed.tells(directory, certain);
     }
 
-    fn try_add<P: Page>(&self, page: &mut P, entry: &Entry, kept: &Kept) -> bool {
+    fn try_add<P: Page>(&self, page: &mut P, parent: InodeId, entry: &Entry, kept: &Kept) -> bool {
         let next = listing::offset_after(entry.cookie);
         let name = OsStr::from_bytes(entry.name.as_bytes());
         let attr = kept.attr.as_ref();
@@ -222,7 +223,11 @@ impl Reader {
         self.invalidator.tells(attr.map(|attr| attr.inode));
         let known = attr.map_or_else(|| kind_only(entry.inode, entry.kind), attr::to_kernel);
         let both = kept.attr_for.min(kept.name_for);
-        page.try_add(next, name, &known, both)
+        let added = page.try_add(next, name, &known, both);
+        if let Some(attr) = attr.filter(|_| added && P::ATTRS) {
+            self.references.add(attr, Some((parent, &entry.name)));
+        }
+        added
     }
 }
 

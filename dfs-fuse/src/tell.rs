@@ -3,14 +3,18 @@
 //! Each is told while nothing can be recalled ([`Dfs::vouch`]), and noted: the kernel takes it in a
 //! moment later, and what is recalled in that moment has to be forgotten twice (see `forget`).
 
-use crate::{answer::Refuse, attr, forget::Invalidator};
+use crate::{
+    answer::Refuse,
+    attr,
+    forget::{Invalidator, References},
+};
 use dfs_client::{Dfs, Kept};
 use dfs_proto::{attr::Attr, id::InodeId, name::Name};
 use fuser::{
     FileHandle, FopenFlags, Generation, ReplyAttr, ReplyCreate, ReplyEmpty, ReplyEntry, ReplyStatx,
     StatxAttr,
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// Inode ids are never given out twice, so that a generation never changes.
 pub(crate) const GENERATION: Generation = Generation(0);
@@ -40,6 +44,7 @@ impl AttrReply for ReplyStatx {
 pub(crate) struct Teller {
     pub(crate) dfs: Dfs,
     pub(crate) invalidator: Invalidator,
+    pub(crate) references: Arc<References>,
 }
 
 impl Teller {
@@ -52,7 +57,7 @@ impl Teller {
     ) {
         let vouch = self.dfs.vouch();
         let kept = vouch.name_or(parent, name, answered);
-        self.reply(reply, parent, &kept);
+        self.reply(reply, (parent, name), &kept);
     }
 
     /// What a name names, if that is at hand; the reply is given back if it is not.
@@ -64,14 +69,17 @@ impl Teller {
         let vouch = self.dfs.vouch();
         match vouch.name(parent, name) {
             Some(kept) => {
-                self.reply(reply, parent, &kept);
+                self.reply(reply, (parent, name), &kept);
                 None
             }
             None => Some(reply),
         }
     }
 
-    fn reply(&self, reply: ReplyEntry, parent: InodeId, kept: &Kept) {
+    fn reply(&self, reply: ReplyEntry, (parent, name): (InodeId, &Name), kept: &Kept) {
+        if let Some(attr) = &kept.attr {
+            self.references.add(attr, Some((parent, name)));
+        }
         let named = kept.attr.as_ref().map(|attr| attr.inode);
         self.invalidator.tells([parent].into_iter().chain(named));
         let told = kept
@@ -91,24 +99,31 @@ impl Teller {
         let vouch = self.dfs.vouch();
         let (told, left) = vouch.attr_or(answered);
         self.invalidator.tells([told.inode]);
+        self.references.add(&told, None);
         let name_for = Duration::ZERO;
         reply.entry_with_ttls(&left, &name_for, &attr::to_kernel(&told), GENERATION);
     }
 
-    /// A file that was made and opened.
+    /// A file that was made and opened; O_TMPFILE gives it no name.
     pub(crate) fn created(
         &self,
         reply: ReplyCreate,
-        (parent, name): (InodeId, &Name),
+        (parent, name): (InodeId, Option<&Name>),
         answered: Attr,
         (handle, flags): (FileHandle, FopenFlags),
     ) {
         let vouch = self.dfs.vouch();
-        let kept = vouch.name_or(parent, name, Some(answered.clone()));
-        let told = kept.attr.as_ref().unwrap_or(&answered);
-        let both = kept.attr_for.min(kept.name_for);
         self.invalidator.tells([parent, answered.inode]);
-        reply.created(&both, &attr::to_kernel(told), GENERATION, handle, flags);
+        let (attr, ttl) = match name {
+            Some(name) => {
+                let kept = vouch.name_or(parent, name, Some(answered.clone()));
+                let ttl = kept.attr_for.min(kept.name_for);
+                (kept.attr.unwrap_or(answered), ttl)
+            }
+            None => vouch.attr_or(answered),
+        };
+        self.references.add(&attr, name.map(|name| (parent, name)));
+        reply.created(&ttl, &attr::to_kernel(&attr), GENERATION, handle, flags);
     }
 
     /// A name was moved, and perhaps another in exchange. The kernel moves what it knew of them

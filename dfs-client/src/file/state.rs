@@ -22,7 +22,7 @@ use dfs_proto::{
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 use tokio::{sync::Notify, time::Instant};
@@ -151,6 +151,8 @@ pub(crate) struct File {
     pub(super) stream: Share,
     /// Who may have locked it.
     pub(crate) locks: Locks,
+    /// The file was created without a name and has not been linked yet.
+    pub(crate) unnamed: AtomicBool,
 }
 
 impl File {
@@ -199,6 +201,7 @@ impl File {
             core,
             state: Mutex::new(state),
             lane: tokio::sync::Mutex::new(()),
+            unnamed: AtomicBool::new(false),
             sync_lane: tokio::sync::Mutex::new(()),
             claiming: tokio::sync::Mutex::new(()),
             progress: Notify::new(),

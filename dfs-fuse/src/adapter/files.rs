@@ -1,23 +1,20 @@
 //! Contents: files opened, read, written and synced.
 
-use super::shared::{Adapter, HeldFile, asked, done, named};
+use super::shared::{Adapter, HeldFile, asked, done};
 use crate::{
     answer, attr,
     forget::{Asks, BufferedWrite, Invalidator},
 };
 use bytes::Bytes;
 use dfs_client::{Error, OpenFile, OpenHow, Opened, Seek, Waiting};
-use dfs_proto::{change::Caller, error::FsError, extent::FileRange, id::InodeId};
+use dfs_proto::{change::Caller, error::FsError, extent::FileRange, id::InodeId, name::Name};
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyCreate, ReplyData,
     ReplyEmpty, ReplyLseek, ReplyOpen, ReplyWrite,
 };
-use std::{
-    ffi::OsStr,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
 use tokio::time::Instant;
 
@@ -164,26 +161,29 @@ impl Adapter {
             });
     }
 
-    /// Makes a file and opens it.
+    /// Creates and opens a file; without a name for O_TMPFILE.
     pub(super) fn create_file(
         &self,
         parent: INodeNo,
-        name: &OsStr,
+        name: Option<Name>,
         (mode, caller): (u32, Caller),
         flags: i32,
         reply: ReplyCreate,
     ) {
-        let Some((name, reply)) = named(name, reply) else {
-            return;
-        };
         let asked = asked("create", parent);
         let (mode, exclusive) = (attr::permissions(mode), flags & libc::O_EXCL != 0);
         let direct = goes_past_pages(flags);
         let (dfs, files, teller) = (self.dfs.clone(), self.files.clone(), self.teller.clone());
-        let held = self.invalidator.holds(vec![asked.inode]);
+        // The kernel does not lock the directory for O_TMPFILE.
+        let held = name
+            .is_some()
+            .then(|| self.invalidator.holds(vec![asked.inode]));
         let (synced, counted) = (is_synced(flags), self.counted.file(flags));
         let name_here = name.clone();
         let work = async move {
+            let Some(name_here) = name_here else {
+                return dfs.create_unnamed(asked.inode, mode, caller).await;
+            };
             match dfs.create(asked.inode, &name_here, mode, caller).await {
                 // It came into being since the kernel looked. ESTALE makes the kernel look again
                 // and open it as any other file, with the checks that belong to that.
@@ -207,7 +207,7 @@ impl Adapter {
                 let mut flags = FopenFlags::FOPEN_KEEP_CACHE;
                 flags.set(FopenFlags::FOPEN_DIRECT_IO, direct);
                 let opened = (handle, flags);
-                teller.created(reply, (asked.inode, &name), attr, opened);
+                teller.created(reply, (asked.inode, name.as_ref()), attr, opened);
                 drop(held);
             });
     }

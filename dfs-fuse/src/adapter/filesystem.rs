@@ -58,7 +58,9 @@ impl Filesystem for Adapter {
         self.look_up(parent, name, reply);
     }
 
-    fn forget(&self, _: &Request, _inode: INodeNo, _lookups: u64) {}
+    fn forget(&self, _: &Request, inode: INodeNo, lookups: u64) {
+        self.teller.references.forget(InodeId(inode.0), lookups);
+    }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         self.get_attributes(inode, reply);
@@ -232,7 +234,24 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        self.create_file(parent, name, (mode, caller(owner, umask)), flags, reply);
+        if let Some((name, reply)) = named(name, reply) {
+            let how = (mode, caller(owner, umask));
+            self.create_file(parent, Some(name), how, flags, reply);
+        }
+    }
+
+    fn tmpfile(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        self.create_file(parent, None, (mode, caller(owner, umask)), flags, reply);
     }
 
     fn read(

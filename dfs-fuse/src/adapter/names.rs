@@ -2,7 +2,7 @@
 
 use super::shared::{Adapter, asked, done, named};
 use crate::{answer::Request as Asked, attr};
-use dfs_client::{Error, absence};
+use dfs_client::{Dfs, Error, OpenFile, absence};
 use dfs_proto::{
     attr::Attr,
     change::{Caller, Make, RenameMode},
@@ -10,7 +10,7 @@ use dfs_proto::{
     name::Name,
 };
 use fuser::{Errno, INodeNo, RenameFlags, ReplyAttr, ReplyEmpty, ReplyEntry};
-use std::{ffi::OsStr, future::Future, os::unix::ffi::OsStrExt};
+use std::{ffi::OsStr, future::Future, os::unix::ffi::OsStrExt, sync::Arc};
 
 impl Adapter {
     /// What a name names, or that it names nothing.
@@ -106,6 +106,12 @@ impl Adapter {
         });
     }
 
+    /// The file under a name, if the mount may pin it before the name goes.
+    fn pinnable(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
+        let inode = self.dfs.last_named(parent, name);
+        inode.filter(|inode| self.teller.references.is_only_at(*inode, (parent, name)))
+    }
+
     /// Removes a name that is no directory's.
     pub(super) fn unlink_name(&self, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((name, reply)) = named(name, reply) else {
@@ -117,9 +123,17 @@ impl Adapter {
             self.forget_name(asked.inode, name.clone()),
         );
         let held = self.invalidator.holds(vec![asked.inode]);
+        // Opening a file only to pin it would double the cost of an unlink.
+        let pin = self
+            .pinnable(asked.inode, &name)
+            .and_then(|inode| dfs.try_pin(inode));
+        let references = self.teller.references.clone();
         let work = async move {
             let _held = held;
-            dfs.unlink(asked.inode, &name).await.map(|_| forget())
+            dfs.unlink(asked.inode, &name).await?;
+            references.keep(pin);
+            forget();
+            Ok(())
         };
         self.answers.later(asked, reply, work, done);
     }
@@ -173,10 +187,22 @@ impl Adapter {
         let held = self.invalidator.holds(vec![asked.inode, to]);
         let (teller, moved) = (self.teller.clone(), new_name.clone());
         let exchanged = (mode == RenameMode::Exchange).then(|| name.clone());
+        let source = dfs.last_named(asked.inode, &name);
+        let target = self.pinnable(to, &new_name);
+        let references = teller.references.clone();
         let work = async move {
             let _held = held;
-            let renamed = dfs.rename(asked.inode, &name, to, &new_name, mode);
-            renamed.await.map(|()| read_again())
+            let pin = pin(&dfs, target.filter(|_| mode == RenameMode::Replace)).await?;
+            dfs.rename(asked.inode, &name, to, &new_name, mode).await?;
+            references.keep(pin);
+            if let Some(source) = source {
+                references.moved(source, (asked.inode, &name), (to, &new_name));
+            }
+            if let Some(target) = target.filter(|_| mode == RenameMode::Exchange) {
+                references.moved(target, (to, &new_name), (asked.inode, &name));
+            }
+            read_again();
+            Ok(())
         };
         self.answers.later(asked, reply, work, move |reply, ()| {
             teller.moved(reply, (to, &moved), (asked.inode, exchanged.as_ref()));
@@ -203,6 +229,17 @@ impl Adapter {
             teller.entry(reply, (parent, &name), Some(attr));
             drop(held);
         });
+    }
+}
+
+/// Pins the file that a rename replaces. A refusal does not stop the rename: the file may be gone already.
+async fn pin(dfs: &Dfs, target: Option<InodeId>) -> Result<Option<Arc<OpenFile>>, Error> {
+    let Some(target) = target else {
+        return Ok(None);
+    };
+    match dfs.pin(target).await {
+        Err(Error::Refused(_)) => Ok(None),
+        pinned => pinned.map(Some),
     }
 }
 

@@ -114,8 +114,10 @@ impl Adapter {
             clock,
             invalidator: invalidator.clone(),
             listed: Arc::default(),
+            references: Arc::default(),
         };
         let teller = Teller {
+            references: reader.references.clone(),
             dfs: dfs.clone(),
             invalidator: invalidator.clone(),
         };

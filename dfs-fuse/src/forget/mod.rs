@@ -5,6 +5,8 @@ mod fills;
 mod invalidate;
 mod kernel;
 mod looks;
+mod references;
 
 pub(crate) use invalidate::Invalidator;
 pub(crate) use looks::{Asks, BufferedWrite};
+pub(crate) use references::References;

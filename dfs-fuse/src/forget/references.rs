@@ -1,0 +1,113 @@
+//! The kernel's references to regular files.
+//!
+//! A bind mount or an O_PATH descriptor uses a file without opening it. The mount therefore pins a file
+//! before it removes the file's name, and unpins it when the kernel sends FORGET.
+//!
+//! The mount does not pin a file that the kernel has seen under several names. A stale cached entry could
+//! delay FORGET indefinitely, and the file's space would not return.
+
+use dfs_client::OpenFile;
+use dfs_proto::{
+    attr::{Attr, FileKind},
+    id::InodeId,
+    name::Name,
+};
+use parking_lot::Mutex;
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+};
+
+/// A directory and a name in it.
+type Place<'a> = (InodeId, &'a Name);
+
+/// The names under which the kernel may cache a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Aliases {
+    #[default]
+    None,
+    /// The hash of the only name.
+    One(u64),
+    Several,
+}
+
+impl Aliases {
+    fn only(place: Place<'_>) -> Aliases {
+        let mut hasher = DefaultHasher::new();
+        place.hash(&mut hasher);
+        Aliases::One(hasher.finish())
+    }
+}
+
+#[derive(Debug, Default)]
+struct Referenced {
+    lookups: u64,
+    aliases: Aliases,
+    pin: Option<Arc<OpenFile>>,
+}
+
+/// One record for each regular file in the kernel's inode cache.
+#[derive(Debug, Default)]
+pub(crate) struct References {
+    files: Mutex<HashMap<InodeId, Referenced>>,
+}
+
+impl References {
+    /// Counts an entry. Call this before the reply that carries the entry.
+    pub(crate) fn add(&self, attr: &Attr, place: Option<Place<'_>>) {
+        if attr.kind != FileKind::File {
+            return;
+        }
+        let new = place.map_or(Aliases::None, Aliases::only);
+        let mut files = self.files.lock();
+        let file = files.entry(attr.inode).or_default();
+        file.lookups += 1;
+        file.aliases = match (file.aliases, new) {
+            (Aliases::None, other) | (other, Aliases::None) => other,
+            (old, new) if old == new => old,
+            _ => Aliases::Several,
+        };
+    }
+
+    /// Follows a rename on this mount, which moves the kernel's entry.
+    pub(crate) fn moved(&self, inode: InodeId, from: Place<'_>, to: Place<'_>) {
+        if let Some(file) = self.files.lock().get_mut(&inode)
+            && file.aliases == Aliases::only(from)
+        {
+            file.aliases = Aliases::only(to);
+        }
+    }
+
+    /// Whether `inode` is a regular file that the kernel caches under this name only.
+    pub(crate) fn is_only_at(&self, inode: InodeId, place: Place<'_>) -> bool {
+        let aliases = self.files.lock().get(&inode).map(|file| file.aliases);
+        aliases == Some(Aliases::only(place))
+    }
+
+    /// Holds `pin` until the next FORGET of its file.
+    pub(crate) fn keep(&self, pin: Option<Arc<OpenFile>>) {
+        if let Some(pin) = pin
+            && let Some(file) = self.files.lock().get_mut(&pin.inode())
+        {
+            file.pin = Some(pin);
+        }
+    }
+
+    /// Applies a FORGET.
+    pub(crate) fn forget(&self, inode: InodeId, lookups: u64) {
+        let mut files = self.files.lock();
+        let Entry::Occupied(mut entry) = files.entry(inode) else {
+            return;
+        };
+        let file = entry.get_mut();
+        // Any FORGET unpins, so that a reply that the kernel rejected cannot leak space.
+        let pin = file.pin.take();
+        file.lookups = file.lookups.saturating_sub(lookups);
+        if file.lookups == 0 {
+            entry.remove();
+        }
+        drop(files);
+        drop(pin);
+    }
+}
