@@ -20,7 +20,7 @@ Exit codes:
 
 /// Look at and mount a dfs file system.
 #[derive(Debug, Parser)]
-#[command(name = "dfs", version, after_help = EXIT_CODES)]
+#[command(name = "dfs", version = dfs_host::version::get(), after_help = EXIT_CODES)]
 pub(crate) struct Line {
     #[command(subcommand)]
     pub(crate) command: Command,

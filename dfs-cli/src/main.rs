@@ -21,6 +21,7 @@ mod why;
 
 use args::{Command, Line};
 use clap::Parser;
+use dfs_host::version;
 use failure::{Failure, machine};
 use std::{
     io::{BufWriter, Write},
@@ -28,6 +29,7 @@ use std::{
 };
 
 fn main() -> ExitCode {
+    version::set(version::describe!());
     let line = Line::parse();
     match run(&line.command) {
         Ok(()) => ExitCode::SUCCESS,

@@ -5,7 +5,7 @@ use dfs_host::{
     clock::SystemClock,
     limits, logs, runtime,
     settings::{self, Finding},
-    signals,
+    signals, version,
 };
 use std::{process::ExitCode, sync::Arc};
 use tikv_jemallocator::Jemalloc;
@@ -15,6 +15,7 @@ use tikv_jemallocator::Jemalloc;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
+    version::set(version::describe!());
     if let Some(ended) = mount::run_as_guard() {
         return ended;
     }

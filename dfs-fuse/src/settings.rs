@@ -14,7 +14,7 @@ use std::{path::PathBuf, time::Duration};
 /// --stop-timeout), then detaches the directory, also when it is in use. A directory whose mount
 /// has died is detached and mounted again.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "dfs-fuse", version)]
+#[command(name = "dfs-fuse", version = dfs_host::version::get())]
 pub struct Settings {
     /// The directory to mount on; it must be there and empty
     pub dir: PathBuf,

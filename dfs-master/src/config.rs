@@ -27,7 +27,7 @@ pub enum SyncMode {
 #[derive(Clone, Debug, Parser)]
 #[command(
     name = "dfs-master",
-    version,
+    version = dfs_host::version::get(),
     about = "Keeps the names of a dfs file system",
     after_help = "To make a data folder from what a minion keeps, or from a backup: \
                   dfs-master recover --help, dfs-master restore --help"

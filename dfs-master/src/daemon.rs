@@ -341,7 +341,7 @@ fn assemble(
     }
     let leader = Leader {
         filesystem,
-        build: format!("dfs {}", env!("CARGO_PKG_VERSION")),
+        build: format!("dfs {}", dfs_host::version::get()),
         clock,
         group,
         proposer,

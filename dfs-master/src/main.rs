@@ -1,6 +1,6 @@
 //! The program `dfs-master`: settings, logs, the daemon, an exit code.
 
-use dfs_host::{clock::SystemClock, limits, logs, settings, signals};
+use dfs_host::{clock::SystemClock, limits, logs, settings, signals, version};
 use dfs_master::{config::Settings, daemon, recover};
 use std::{process::ExitCode, sync::Arc};
 use tikv_jemallocator::Jemalloc;
@@ -10,6 +10,7 @@ use tikv_jemallocator::Jemalloc;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
+    version::set(version::describe!());
     if recover::is_meant(std::env::args_os()) {
         return recover::main();
     }

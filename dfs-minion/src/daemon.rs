@@ -380,7 +380,7 @@ impl Parts {
 }
 
 fn build() -> String {
-    env!("CARGO_PKG_VERSION").to_owned()
+    dfs_host::version::get().to_owned()
 }
 
 /// What others are told to dial: what was set, else where it listens, under the machine's name if

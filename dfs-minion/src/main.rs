@@ -1,6 +1,6 @@
 //! The program `dfs-minion`: settings, logs, the daemon, an exit code.
 
-use dfs_host::{clock::SystemClock, limits, logs, notify, runtime, settings, signals};
+use dfs_host::{clock::SystemClock, limits, logs, notify, runtime, settings, signals, version};
 use dfs_minion::{daemon, settings::Settings};
 use std::{process::ExitCode, sync::Arc};
 use tikv_jemallocator::Jemalloc;
@@ -10,6 +10,7 @@ use tikv_jemallocator::Jemalloc;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
+    version::set(version::describe!());
     let (settings, warnings) = settings::load(Settings::review);
     settings.logs.init();
     warnings.log();

@@ -12,7 +12,7 @@ use std::{path::PathBuf, time::Duration};
 
 /// Keeps blocks of a dfs file system on the disks of this machine.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "dfs-minion", version)]
+#[command(name = "dfs-minion", version = dfs_host::version::get())]
 pub struct Settings {
     /// Data directories, one for each disk, separated by commas
     #[arg(long, value_delimiter = ',', default_value = "/var/lib/dfs/minion", value_parser = parse_path)]

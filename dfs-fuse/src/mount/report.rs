@@ -84,7 +84,7 @@ fn report(dfs: &Dfs, answers: &Answers) -> MountReport {
     });
     MountReport {
         pid: std::process::id(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: dfs_host::version::get().to_owned(),
         requests: requests.collect(),
         requests_total: answers.board.len() as u64,
         waits: waits.collect(),

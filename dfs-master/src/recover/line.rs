@@ -25,7 +25,7 @@ use std::{
 
 /// Makes a data folder for dfs-master where the old one is lost.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "dfs-master", version)]
+#[command(name = "dfs-master", version = dfs_host::version::get())]
 pub enum Line {
     /// From the keepsake of the master's log that a minion has
     Recover {
