@@ -123,13 +123,15 @@ impl Adapter {
             self.forget_name(asked.inode, name.clone()),
         );
         let held = self.invalidator.holds(vec![asked.inode]);
-        // Opening a file only to pin it would double the cost of an unlink.
-        let pin = self
-            .pinnable(asked.inode, &name)
-            .and_then(|inode| dfs.try_pin(inode));
+        let target = self.pinnable(asked.inode, &name);
         let references = self.teller.references.clone();
         let work = async move {
             let _held = held;
+            // Opening every file only to pin it would double the cost of an unlink.
+            let pin = match target {
+                Some(inode) if !references.was_renamed(inode) => dfs.try_pin(inode),
+                _ => pin(&dfs, target).await?,
+            };
             dfs.unlink(asked.inode, &name).await?;
             references.keep(pin);
             forget();
@@ -232,7 +234,7 @@ impl Adapter {
     }
 }
 
-/// Pins the file that a rename replaces. A refusal does not stop the rename: the file may be gone already.
+/// Pins a file before its name goes. A refusal is not an error: the file may be gone already.
 async fn pin(dfs: &Dfs, target: Option<InodeId>) -> Result<Option<Arc<OpenFile>>, Error> {
     let Some(target) = target else {
         return Ok(None);

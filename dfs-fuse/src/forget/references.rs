@@ -14,10 +14,13 @@ use dfs_proto::{
 };
 use parking_lot::Mutex;
 use std::{
-    collections::{HashMap, hash_map::Entry},
+    collections::{HashMap, VecDeque, hash_map::Entry},
     hash::{DefaultHasher, Hash, Hasher},
     sync::Arc,
 };
+
+/// Renames that count as recent. The bound keeps the removal of many renamed files fast.
+const RENAMED_MAX: usize = 16;
 
 /// A directory and a name in it.
 type Place<'a> = (InodeId, &'a Name);
@@ -51,6 +54,8 @@ struct Referenced {
 #[derive(Debug, Default)]
 pub(crate) struct References {
     files: Mutex<HashMap<InodeId, Referenced>>,
+    /// The files renamed last, newest first.
+    renamed: Mutex<VecDeque<InodeId>>,
 }
 
 impl References {
@@ -77,6 +82,14 @@ impl References {
         {
             file.aliases = Aliases::only(to);
         }
+        let mut renamed = self.renamed.lock();
+        renamed.push_front(inode);
+        renamed.truncate(RENAMED_MAX);
+    }
+
+    /// Whether this mount renamed the file recently, as an editor does with its backup.
+    pub(crate) fn was_renamed(&self, inode: InodeId) -> bool {
+        self.renamed.lock().contains(&inode)
     }
 
     /// Whether `inode` is a regular file that the kernel caches under this name only.

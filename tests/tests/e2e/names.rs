@@ -1,13 +1,16 @@
-//! Names and paths at the edges of what is allowed.
+//! Names, paths and inodes at the edges of what is allowed.
 
-use dfs_tests::{cluster::Cluster, shell};
+use dfs_tests::{cluster::Cluster, shell, wait};
+use nix::{fcntl::OFlag, sys::stat::Mode};
 use std::{
     ffi::{OsStr, OsString},
     fs, io,
+    os::fd::AsRawFd,
     os::unix::{
         ffi::OsStrExt,
-        fs::{FileExt, OpenOptionsExt},
+        fs::{FileExt, MetadataExt, OpenOptionsExt},
     },
+    time::Duration,
 };
 
 #[test]
@@ -96,20 +99,140 @@ fn what_cannot_be_is_refused_as_posix_says() {
     cluster.end();
 }
 
+/// The path through which other processes reach a descriptor.
+fn path_of(file: &fs::File) -> String {
+    format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd())
+}
+
+fn wait_for_inodes(cluster: &Cluster, count: u64) {
+    wait::until(
+        Duration::from_secs(20),
+        "unused files to be deleted",
+        || cluster.status().space.inodes_used == count,
+    );
+}
+
 #[test]
-fn a_file_without_a_name_is_refused_so_that_programs_make_one_with_a_name() {
+fn an_unnamed_file_is_deleted_at_close_unless_it_is_linked() {
+    let mut cluster = Cluster::start();
+    cluster.add_mount();
+    let at = cluster.path().to_path_buf();
+    let before = fs::metadata(&at).expect("stat");
+    let bytes = vec![7; 300_000];
+    let [linked, dropped] = [0, libc::O_EXCL].map(|flag| {
+        let mut options = fs::File::options();
+        options
+            .write(true)
+            .mode(0o600)
+            .custom_flags(libc::O_TMPFILE | flag);
+        let file = options.open(&at).expect("O_TMPFILE");
+        file.write_all_at(&bytes, 0).expect("write");
+        let stat = file.metadata().expect("fstat");
+        assert_eq!((stat.nlink(), stat.mode()), (0, 0o100_600));
+        file
+    });
+    cluster.restart_master();
+    assert_eq!(fs::read_dir(&at).expect("list").count(), 0);
+    assert_eq!(
+        fs::metadata(&at).expect("stat").modified().ok(),
+        before.modified().ok()
+    );
+    let link = |file, name| {
+        shell::run(&format!("ln -L {} {}/{name}", path_of(file), at.display()))
+            .status
+            .success()
+    };
+    let elsewhere = cluster.mounts[1].path().join("linked");
+    assert!(!elsewhere.exists());
+    assert!(link(&linked, "linked") && !link(&dropped, "dropped"));
+    assert_eq!(linked.metadata().expect("fstat").nlink(), 1);
+    drop((linked, dropped));
+    wait_for_inodes(&cluster, 2);
+    assert!(fs::read(elsewhere).expect("read") == bytes);
+    cluster.end();
+}
+
+#[test]
+fn a_path_descriptor_keeps_a_replaced_file_until_it_is_closed() {
+    let mut cluster = Cluster::start();
+    cluster.add_mount();
+    let at = cluster.path();
+    let saves = ["echo new > g; mv g f", "mv f f~; echo new > f; rm f~"];
+    for save in saves {
+        // The first mount has never opened this file.
+        shell::ok(&format!(
+            "cd {}; rm -f f; echo old > f",
+            cluster.mounts[1].path().display()
+        ));
+        let held = nix::fcntl::open(
+            &at.join("f"),
+            OFlag::O_PATH | OFlag::O_CLOEXEC,
+            Mode::empty(),
+        );
+        let held = fs::File::from(held.expect("O_PATH"));
+        // The deletion of `later` shows that the mount has sent its pending closes.
+        shell::ok(&format!(
+            "cd {}; {save}; touch later; rm later",
+            at.display()
+        ));
+        wait_for_inodes(&cluster, 3);
+        assert_eq!(fs::read(path_of(&held)).expect(save), b"old\n");
+        assert_eq!(held.metadata().expect("fstat").nlink(), 0);
+        drop(held);
+        wait_for_inodes(&cluster, 2);
+    }
+    cluster.end();
+}
+
+#[test]
+fn a_stale_cached_name_does_not_keep_a_removed_file() {
+    let mut cluster = Cluster::start();
+    cluster.add_mount();
+    let [here, there] = [0, 1].map(|mount| cluster.mounts[mount].path().display());
+    shell::ok(&format!(
+        "cd {here}; touch a b c; mv {there}/a {there}/b; cat b; mv c b"
+    ));
+    wait_for_inodes(&cluster, 2);
+    cluster.end();
+}
+
+#[test]
+fn inode_numbers_fit_32_bits_and_never_repeat_after_a_restart() {
+    let mut cluster = Cluster::start();
+    let create = |cluster: &Cluster| {
+        let file = tempfile::NamedTempFile::new_in(cluster.path()).expect("create");
+        u32::try_from(file.as_file().metadata().expect("fstat").ino()).expect("32 bits")
+    };
+    let first = create(&cluster);
+    cluster.restart_master();
+    assert!(create(&cluster) > first);
+    cluster.end();
+}
+
+#[test]
+fn the_birth_time_survives_writes_and_renames() {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("read");
+    if release
+        .split('.')
+        .map_while(|part| part.parse::<u32>().ok())
+        .lt([6, 6])
+    {
+        return println!("left out: statx reaches FUSE since Linux 6.6");
+    }
     let cluster = Cluster::start();
     let at = cluster.path();
-    let mut nameless = fs::OpenOptions::new();
-    nameless.write(true).custom_flags(libc::O_TMPFILE);
-    let refused = nameless.open(at).expect_err("there are no such files");
-    assert_eq!(refused.raw_os_error(), Some(libc::EOPNOTSUPP));
-    let made = tempfile::tempfile_in(at).expect("it has a name for a moment");
-    made.write_all_at(b"bytes", 0).expect("is written");
-    let mut read = [0; 5];
-    made.read_exact_at(&mut read, 0).expect("is read");
-    assert_eq!(&read, b"bytes");
-    let left = fs::read_dir(at).expect("a folder").count();
-    assert_eq!(left, 0);
+    let new = fs::File::create(at.join("a"))
+        .and_then(|file| file.metadata())
+        .expect("create");
+    shell::ok(&format!(
+        "cd {}; echo x > a; touch -d @-1.25 a; mv a b",
+        at.display()
+    ));
+    let later = fs::metadata(at.join("b")).expect("stat");
+    assert_eq!(
+        later.created().expect("birth time"),
+        new.modified().expect("mtime")
+    );
+    assert_eq!((later.mtime(), later.mtime_nsec()), (-2, 750_000_000));
     cluster.end();
 }
