@@ -211,14 +211,8 @@ impl Dfs {
         new_name: &Name,
         mode: RenameMode,
     ) -> Result<(), Error> {
-        // Leased or not: where it named something else meanwhile, that is sent a little earlier.
-        let moving = self.core.attrs.old_name(parent, name);
-        if let Some(file) = moving.and_then(|inode| self.table.get(inode)) {
-            let sent = file.flush().await;
-            // What a quota has cut off takes nobody's place.
-            let replaces = !matches!(self.try_lookup(new_parent, new_name), Some(Err(_)));
-            if replaces { sent } else { but_for_quotas(sent) }?;
-        }
+        self.flush_source((parent, name), (new_parent, new_name))
+            .await?;
         let change = Change::Rename {
             parent,
             name: name.clone(),
@@ -255,11 +249,11 @@ impl Dfs {
         if parent != new_parent {
             // Exchanged, the other's name stays where it was.
             absences.changed(&dir, None);
+            let open = |moved: &Attr| self.table.get(moved.inode);
+            let files = other.iter().chain([&attr]).filter_map(open);
+            files.for_each(|file| file.reset_account());
         }
         absences.changed(&new_dir, Some(new_name));
-        let moved = other.iter().chain([&attr]).filter(|_| parent != new_parent);
-        let open = moved.filter_map(|moved| self.table.get(moved.inode));
-        open.for_each(|file| file.reset_account());
         self.learn(dir, source);
         self.learn(new_dir, source);
         let attrs = &self.core.attrs;
@@ -282,6 +276,23 @@ impl Dfs {
                 self.table.let_go(other.inode);
             }
             self.learn(other, source);
+        }
+        Ok(())
+    }
+
+    /// Flushes the file that a rename is about to move.
+    async fn flush_source(
+        &self,
+        (parent, name): (InodeId, &Name),
+        (new_parent, new_name): (InodeId, &Name),
+    ) -> Result<(), Error> {
+        // Leased or not: where it named something else meanwhile, that is sent a little earlier.
+        let moving = self.core.attrs.old_name(parent, name);
+        if let Some(file) = moving.and_then(|inode| self.table.get(inode)) {
+            let sent = file.flush().await;
+            // What a quota has cut off takes nobody's place.
+            let replaces = !matches!(self.try_lookup(new_parent, new_name), Some(Err(_)));
+            if replaces { sent } else { but_for_quotas(sent) }?;
         }
         Ok(())
     }

@@ -54,6 +54,10 @@ pub(crate) struct Charge {
 }
 
 impl Charge {
+    pub(crate) fn is_from(&self, account: &Account) -> bool {
+        Arc::ptr_eq(&self.balance, &account.balance)
+    }
+
     /// Adds this charge to a list, merged with the last one where the scope is the same.
     pub(crate) fn add_to(mut self, charges: &mut Vec<Charge>) {
         match charges.last_mut() {

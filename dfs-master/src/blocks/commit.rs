@@ -7,6 +7,7 @@
 
 use crate::{
     blocks::{extents, inline, reclaim},
+    quota::account::Growth,
     tables::{
         rows::{BlockRow, BlockState, Body, InodeRow, Wants},
         txn::{Rows, Txn},
@@ -49,6 +50,7 @@ pub fn file(
     session: SessionId,
     commit: &FileCommit,
     gone: &mut Vec<BlockId>,
+    growth: Growth,
 ) -> Result<Attr, FsError> {
     let inode = commit.inode;
     let mut row = row_of(txn, inode)?;
@@ -88,7 +90,7 @@ pub fn file(
     crate::blocks::truncate::drop_privileges(txn, inode, &mut row, commit.kill_privileges)?;
     // The client's clock may be ahead of what it estimates.
     row.modify(commit.mtime.min(now));
-    extents::recount(txn, stored, &row)?;
+    extents::recount_as(txn, stored, &row, growth)?;
     txn.put(inode, &row);
     Ok(row.attr(inode))
 }
@@ -112,6 +114,7 @@ pub fn commit(
     session: SessionId,
     files: &[FileCommit],
     synced: &[(BlockId, u32)],
+    growth: Growth,
 ) -> Result<Vec<Attr>, FsError> {
     note_synced(txn, session, synced)?;
     let mut inodes: Vec<InodeId> = files.iter().map(|file| file.inode).collect();
@@ -122,7 +125,7 @@ pub fn commit(
     let mut gone = Vec::new();
     let attrs = files
         .iter()
-        .map(|commit| file(txn, now, session, commit, &mut gone))
+        .map(|commit| file(txn, now, session, commit, &mut gone, growth))
         .collect::<Result<Vec<Attr>, FsError>>()?;
     reclaim::note_unused(txn, now, gone)?;
     Ok(attrs)

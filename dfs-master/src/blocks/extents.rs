@@ -4,7 +4,7 @@
 
 use crate::{
     blocks::space,
-    quota,
+    quota::{self, account::Growth},
     tables::{
         damage::Damage,
         key::{Key, KeyRange},
@@ -301,6 +301,16 @@ pub fn unsynced(read: &impl Rows, ends: &[(BlockId, u32)]) -> Result<Vec<(BlockI
 
 /// Counts the change of an inode's stored bytes in the totals, and in its quota, if that allows it.
 pub fn recount(txn: &mut Txn<'_>, before: u64, row: &InodeRow) -> Result<(), FsError> {
-    quota::resized(txn, row.quota, before, row.stored)?;
+    recount_as(txn, before, row, Growth::Limited)
+}
+
+/// Like [`recount`], with a choice of whether quota limits apply.
+pub fn recount_as(
+    txn: &mut Txn<'_>,
+    before: u64,
+    row: &InodeRow,
+    growth: Growth,
+) -> Result<(), FsError> {
+    quota::resized(txn, row.quota, before, row.stored, growth)?;
     Ok(space::count_stored(txn, before, row.stored)?)
 }

@@ -5,7 +5,7 @@
 //!
 //! | unclaimed space | answer |
 //! |---|---|
-//! | 4 MiB or more | credit for a quarter of it, at most 256 MiB |
+//! | plenty | credit for up to a quarter of it, 1 to 256 MiB |
 //! | enough for this write | write-through |
 //! | enough once grants are returned or garbage is collected | retry; the grants are recalled |
 //! | too little | ENOSPC or EDQUOT |
@@ -39,6 +39,11 @@ const REFILLS_MAX: usize = 4096;
 /// A truncated file may refill from the headroom until it has been idle for this long.
 const REFILL_TERM: Duration = Duration::from_secs(600);
 
+/// A refill may end this far past the old size: an edited file is often a little longer.
+const REFILL_SLACK: u64 = 4096;
+/// A deleted file counts in its quota until its delayed close, which arrives within this time.
+const CLOSE_DELAY: Duration = Duration::from_millis(500);
+
 /// Granted bytes of one scope.
 #[derive(Clone, Debug)]
 pub struct Claim {
@@ -57,8 +62,15 @@ pub struct QuotaLeft {
     pub directory: InodeId,
     /// The limit in bytes.
     pub limit: u64,
+    /// Committed bytes. They exceed the limit if it was lowered later.
+    pub used: u64,
+}
+
+impl QuotaLeft {
     /// Bytes between the committed usage and the limit.
-    pub left: u64,
+    pub fn left(&self) -> u64 {
+        self.limit.saturating_sub(self.used)
+    }
 }
 
 /// A write that waits for space.
@@ -88,6 +100,8 @@ struct Holder {
     recalled: Option<Duration>,
     /// Bytes of recently deleted files, and the time of the last deletion.
     deleted: (u64, Duration),
+    /// The end of the current wait for delayed closes.
+    closing_until: Duration,
 }
 
 /// A truncated file, whose writer has the first right to the freed bytes.
@@ -99,6 +113,24 @@ struct Refill {
     asked: Duration,
     /// The disks were short at one of its writes.
     short: bool,
+    /// The quotas before the truncation. The refill may return to their usage, even above a limit.
+    quotas: Vec<QuotaLeft>,
+    /// Commits are exempt from quota limits until the file stores this many bytes.
+    exempt_below: u64,
+}
+
+impl Refill {
+    /// Whether the missing bytes are withheld from other writers. The refill must progress at
+    /// 1 MB/s or wait for the disks: a rotated log that grows slowly reserves nothing.
+    fn reserves(&self, now: Duration) -> bool {
+        let earned = Duration::from_micros(self.stored_before.saturating_sub(self.missing.bytes));
+        let term = if self.short {
+            COLLECTION
+        } else {
+            COLLECTION.min(IDLE + earned)
+        };
+        now < self.asked + IDLE && now < self.truncated + term
+    }
 }
 
 /// All grants of a leader.
@@ -112,6 +144,7 @@ pub struct Grants {
     full: bool,
     short_until: Duration,
     garbage_until: Duration,
+    rebalance_after: Duration,
 }
 
 impl Grants {
@@ -129,35 +162,32 @@ impl Grants {
         now: Duration,
     ) -> Result<SpaceGrant, FsError> {
         let tier = self.classify(demand, now);
-        let mut unclaimed = u64::MAX;
-        for quota in &demand.quotas {
-            let QuotaLeft {
-                directory,
-                limit,
-                left,
-            } = *quota;
-            let refusal = FsError::QuotaOfBytes { directory, limit };
-            if demand.growth > left {
-                return Err(refusal);
-            }
-            let refills = self.other_refills(demand.inode, now).map(|r| &r.missing);
-            let left = left.saturating_sub(in_quota(self.claims().chain(refills), directory));
-            if demand.growth > left {
-                self.recall(Some(directory), now);
-                return Ok(SpaceGrant::Retry(refusal));
-            }
-            unclaimed = unclaimed.min(left);
-        }
+        let unclaimed = match self.fit_quotas(demand, now)? {
+            Ok(unclaimed) => unclaimed,
+            Err(why) => return Ok(SpaceGrant::Retry(why)),
+        };
         let free = self.usable(writable(Tier::Growth));
         let refills = self.other_refills(demand.inode, now).filter(|r| r.short);
         let copies = u64::from(demand.copies.max(1));
         let refills = on_disks(refills.map(|refill| &refill.missing)) / copies;
         let claimed = self.replica_bytes() / copies;
         let spare = free.saturating_sub(claimed).saturating_sub(refills);
-        let credit = (unclaimed.min(spare) / 4).min(CREDIT_MAX);
+        // The share shrinks with each claim, so that many mounts do not exhaust the space.
+        let shares = 4 + self.claims().count() as u64;
+        let credit = (unclaimed.min(spare) / shares).min(CREDIT_MAX);
         if credit >= CREDIT_MIN.max(demand.bytes) {
             self.claim(demand, credit, credit);
             return Ok(SpaceGrant::Credit(demand.scope, credit));
+        }
+        let without_claims = demand
+            .quotas
+            .iter()
+            .map(QuotaLeft::left)
+            .fold(free, u64::min);
+        if without_claims / 8 >= CREDIT_MIN && now >= self.rebalance_after {
+            // Idle credit must not force this writer into write-through.
+            self.rebalance_after = now + RECALL_AGAIN;
+            self.recall(None, now);
         }
         if demand.bytes > spare {
             self.short_until = now + IDLE;
@@ -187,12 +217,74 @@ impl Grants {
         Ok(SpaceGrant::WriteThrough(demand.scope))
     }
 
+    /// Checks a write against its quotas, and returns the least unclaimed space among them.
+    /// The inner error means that space may come back soon.
+    fn fit_quotas(
+        &mut self,
+        demand: &Demand,
+        now: Duration,
+    ) -> Result<Result<u64, FsError>, FsError> {
+        let mut unclaimed = u64::MAX;
+        let stored_after = demand.stored.saturating_add(demand.growth);
+        for quota in &demand.quotas {
+            let QuotaLeft {
+                directory,
+                limit,
+                used,
+            } = *quota;
+            let refusal = FsError::QuotaOfBytes { directory, limit };
+            let refill = self
+                .refills
+                .get(&demand.inode)
+                .filter(|r| stored_after <= r.stored_before);
+            let before = refill.and_then(|r| {
+                r.quotas
+                    .iter()
+                    .find(|q| (q.directory, q.limit) == (directory, limit))
+            });
+            let left = before
+                .map_or(limit, |before| before.used.max(limit))
+                .saturating_sub(used);
+            if demand.growth > left && demand.growth - left > self.closing(demand.session, now) {
+                return Err(refusal);
+            }
+            let refills = self.other_refills(demand.inode, now).map(|r| &r.missing);
+            let claimed = in_quota(self.claims().chain(refills), directory);
+            if demand.growth > left.saturating_sub(claimed) {
+                self.recall(Some(directory), now);
+                return Ok(Err(refusal));
+            }
+            unclaimed = unclaimed.min(quota.left().saturating_sub(claimed));
+        }
+        if demand.growth > unclaimed
+            && let Some(refill) = self.refills.get_mut(&demand.inode)
+        {
+            refill.exempt_below = stored_after;
+        }
+        Ok(Ok(unclaimed))
+    }
+
+    /// Bytes that a session has just deleted, and that quotas may still count. Each batch of
+    /// deletions causes one short wait, so steady deletions cannot postpone a refusal.
+    fn closing(&mut self, session: SessionId, now: Duration) -> u64 {
+        let holder = self.holders.entry(session).or_default();
+        let (bytes, at) = holder.deleted;
+        if now < at + CLOSE_DELAY && now >= holder.closing_until + CLOSE_DELAY {
+            holder.closing_until = at + CLOSE_DELAY;
+        }
+        if now < holder.closing_until { bytes } else { 0 }
+    }
+
+    /// The stored size below which a file's commits are exempt from quota limits, if any.
+    pub fn exempt_below(&self, inode: InodeId) -> Option<u64> {
+        Some(self.refills.get(&inode)?.exempt_below).filter(|bytes| *bytes > 0)
+    }
+
     /// Finds the tier of a write, and records the progress of a refill.
     fn classify(&mut self, demand: &Demand, now: Duration) -> Tier {
         if let Some(refill) = self.refills.get_mut(&demand.inode) {
             let missing = refill.stored_before.saturating_sub(demand.stored);
-            // The last write may go past the old size: an edited file is often a little longer.
-            if missing > 0 && demand.growth > 0 {
+            if missing > 0 && (1..=missing + REFILL_SLACK).contains(&demand.growth) {
                 refill.missing.bytes = missing.saturating_sub(demand.growth);
                 refill.asked = now;
                 return Tier::Refill;
@@ -208,6 +300,7 @@ impl Grants {
 
     fn claim(&mut self, demand: &Demand, bytes: u64, growth: u64) {
         let holder = self.holders.entry(demand.session).or_default();
+        holder.closing_until = Duration::ZERO;
         holder.deleted.0 = holder.deleted.0.saturating_sub(growth);
         holder.claims.push(Claim {
             bytes,
@@ -224,7 +317,7 @@ impl Grants {
     fn other_refills(&self, inode: InodeId, now: Duration) -> impl Iterator<Item = &Refill> {
         let others = self.refills.iter().filter(move |(of, _)| **of != inode);
         let others = others.map(|(_, refill)| refill);
-        others.filter(move |r| now < r.asked + IDLE && now < r.truncated + COLLECTION)
+        others.filter(move |r| r.reserves(now))
     }
 
     /// Replica bytes that are granted or committed, and that heartbeats may still report as free.
@@ -297,6 +390,7 @@ impl Grants {
         inode: InodeId,
         stored_before: u64,
         missing: Claim,
+        quotas: Vec<QuotaLeft>,
         now: Duration,
     ) {
         if self.refills.len() >= REFILLS_MAX {
@@ -310,6 +404,8 @@ impl Grants {
             truncated: now,
             asked: now,
             short: false,
+            quotas,
+            exempt_below: 0,
         };
         self.refills.insert(inode, refill);
         self.garbage_until = now + COLLECTION;
@@ -357,82 +453,4 @@ fn in_quota<'a>(claims: impl Iterator<Item = &'a Claim>, directory: InodeId) -> 
 fn on_disks<'a>(claims: impl Iterator<Item = &'a Claim>) -> u64 {
     let replicas = claims.map(|claim| claim.bytes.saturating_mul(u64::from(claim.copies)));
     replicas.fold(0, u64::saturating_add)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    const MIB: u64 = 1 << 20;
-    const NOW: Duration = Duration::from_secs(100);
-
-    fn append(writer: u64, bytes: u64, left: Option<u64>) -> Demand {
-        let quota = |left| QuotaLeft {
-            directory: InodeId::ROOT,
-            limit: left,
-            left,
-        };
-        Demand {
-            session: SessionId(writer),
-            inode: InodeId(writer),
-            scope: Scope::default(),
-            stored: 0,
-            bytes,
-            growth: bytes,
-            copies: 3,
-            quotas: left.map(quota).into_iter().collect(),
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn grants_never_exceed_the_disks_or_the_quota(
-            free in 0..64 * MIB,
-            left in 0..64 * MIB,
-            writes in prop::collection::vec((0..5u64, 1..=MIB), 1..200),
-        ) {
-            let mut grants = Grants::default();
-            let mut granted = 0;
-            for (writer, bytes) in writes {
-                granted += match grants.decide(&append(writer, bytes, Some(left)), |_| free, NOW) {
-                    Ok(SpaceGrant::Credit(_, credit)) => credit,
-                    Ok(SpaceGrant::WriteThrough(_)) => bytes,
-                    _ => 0,
-                };
-            }
-            prop_assert!(granted <= free.min(left));
-        }
-    }
-
-    #[test]
-    fn an_idle_grant_is_recalled_before_a_write_is_refused() {
-        let mut grants = Grants::default();
-        grants
-            .decide(&append(1, 1, None), |_| 8 * MIB, NOW)
-            .unwrap();
-        let ask = |grants: &mut Grants| grants.decide(&append(2, MIB, None), |_| MIB, NOW);
-        assert!(matches!(ask(&mut grants), Ok(SpaceGrant::Retry(_))));
-        assert_eq!(grants.take_recalls(), [SessionId(1)]);
-        grants.report(SessionId(1), Vec::new());
-        assert!(matches!(ask(&mut grants), Ok(SpaceGrant::WriteThrough(_))));
-    }
-
-    #[test]
-    fn truncated_bytes_go_to_their_writer_first() {
-        let mut grants = Grants::default();
-        let missing = Claim {
-            bytes: MIB,
-            copies: 3,
-            quotas: vec![InodeId::ROOT],
-        };
-        grants.truncating(InodeId(1), MIB, missing, NOW);
-        let headroom = |tier| if tier == Tier::Growth { 0 } else { MIB };
-        let rival = grants.decide(&append(2, 1, Some(MIB)), |_| u64::MAX, NOW);
-        assert!(matches!(rival, Ok(SpaceGrant::Retry(_))));
-        let rival = grants.decide(&append(2, 1, None), headroom, NOW);
-        assert!(matches!(rival, Err(FsError::NoSpace(_))));
-        let owner = grants.decide(&append(1, MIB, Some(MIB)), headroom, NOW);
-        assert!(matches!(owner, Ok(SpaceGrant::WriteThrough(_))));
-    }
 }

@@ -6,6 +6,8 @@ mod admission;
 mod capacity;
 mod choose;
 mod grants;
+#[cfg(test)]
+mod grants_tests;
 mod keepers;
 mod liveness;
 mod room;

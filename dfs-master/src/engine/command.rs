@@ -48,6 +48,8 @@ pub enum Grant {
         /// What the files want that it is for.
         wants: Wants,
     },
+    /// The `Commit` refills a truncated file, and may exceed quota limits.
+    Refill,
 }
 
 /// What is to happen.

@@ -6,6 +6,7 @@ use crate::{
     locks::held,
     namespace::{acl, link, lookup, make, open, rename, session, setattr, unlink, xattr},
     policy::blocks::want,
+    quota::account::Growth,
     tables::{
         rows::InodeRow,
         txn::{Rows, Txn},
@@ -78,10 +79,10 @@ pub fn operate(
                 let copies = *copies;
                 Ok(Changed::Placed { place, copies })
             }
-            Grant::Nothing | Grant::Inode(_) => Err(no_grant("block")),
+            Grant::Nothing | Grant::Refill | Grant::Inode(_) => Err(no_grant("block")),
         },
         Change::Commit { files, synced, .. } => {
-            commit::commit(txn, now, session, files, synced).map(Changed::Committed)
+            commit::commit(txn, now, session, files, synced, growth(grant)).map(Changed::Committed)
         }
         Change::Seal { block, length } => {
             seal::by_writer(txn, now, session, *block, *length).map(|()| Changed::Done)
@@ -238,4 +239,12 @@ fn granted_inode(grant: &Grant) -> Result<InodeId, FsError> {
 
 fn no_grant(what: &str) -> FsError {
     FsError::Invalid(format!("the leader granted no {what}"))
+}
+
+/// Whether quota limits apply to a commit.
+fn growth(grant: &Grant) -> Growth {
+    match grant {
+        Grant::Refill => Growth::Counted,
+        _ => Growth::Limited,
+    }
 }

@@ -180,6 +180,7 @@ pub fn resized(
     quota: Option<InodeId>,
     from: u64,
     to: u64,
+    growth: Growth,
 ) -> Result<(), FsError> {
     if quota.is_none() || from == to {
         return Ok(());
@@ -193,7 +194,7 @@ pub fn resized(
         true => shift.add(txn, quota, bytes(to - from))?,
         false => shift.take(txn, quota, bytes(from - to))?,
     }
-    shift.book(txn, Growth::Limited)
+    shift.book(txn, growth)
 }
 
 /// An inode that was counted in `quota` is no more.

@@ -135,6 +135,7 @@ impl Leader {
                 avoid,
                 near,
             } => self.place((*inode, *policy), avoid, *near)?,
+            Change::Commit { files, .. } if self.is_exempt_refill(files)? => Grant::Refill,
             _ => Grant::Nothing,
         })
     }

@@ -8,7 +8,7 @@ use crate::{
 };
 use dfs_proto::{
     attr::SetAttr,
-    change::{Change, Changed, CommitBytes, Ticket},
+    change::{Change, Changed, CommitBytes, FileCommit, Ticket},
     error::FsError,
     extent::FileRange,
     id::{DiskId, InodeId, SessionId},
@@ -130,11 +130,10 @@ impl Leader {
         };
         let limited = quotas.into_iter().filter_map(|(directory, row)| {
             let limit = row.limits.bytes?;
-            let left = limit.saturating_sub(row.counted.bytes);
             Some(QuotaLeft {
                 directory,
                 limit,
-                left,
+                used: row.counted.bytes,
             })
         });
         Ok(limited.collect())
@@ -213,12 +212,26 @@ impl Leader {
         }
     }
 
+    /// Whether a commit refills a truncated file below a quota that was already exceeded.
+    pub(super) fn is_exempt_refill(&self, files: &[FileCommit]) -> Result<bool, FsError> {
+        let [file] = files else {
+            return Ok(false);
+        };
+        let Some(below) = self.grants.lock().exempt_below(file.inode) else {
+            return Ok(false);
+        };
+        Ok(self
+            .inode_row(file.inode)?
+            .is_some_and(|row| row.stored < below))
+    }
+
     fn note_truncation(&self, inode: InodeId, size: u64) -> Result<(), FsError> {
         if let Some(row) = self.inode_row(inode)?.filter(|row| row.stored > size) {
             let missing = self.space_claim(scope_of(&row), row.stored - size)?;
+            let quotas = self.quotas_left(row.quota)?;
             self.grants
                 .lock()
-                .truncating(inode, row.stored, missing, self.now());
+                .truncating(inode, row.stored, missing, quotas, self.now());
         }
         Ok(())
     }
@@ -246,12 +259,13 @@ impl Leader {
         let counted = self.quotas_left(from)?;
         while bytes > 0 && !self.reader.has_answered(ticket)? {
             let mut quotas = self.quotas_left(Some(to))?;
-            quotas
-                .retain(|q| bytes <= q.left && counted.iter().all(|c| c.directory != q.directory));
+            quotas.retain(|q| {
+                bytes <= q.left() && counted.iter().all(|c| c.directory != q.directory)
+            });
             let contested = self.with_grants(|grants| {
                 let quota = quotas
                     .iter()
-                    .find(|q| grants.claimed_in(q.directory) > q.left - bytes)?;
+                    .find(|q| grants.claimed_in(q.directory) > q.left() - bytes)?;
                 grants.recall(Some(quota.directory), self.now());
                 Some(*quota)
             });

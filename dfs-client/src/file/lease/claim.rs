@@ -58,13 +58,8 @@ impl File {
         let len = u32::try_from(data.len()).expect("at most a few MiB");
         let until = Instant::now() + self.core.settings.operation_timeout;
         self.settled().await?;
-        // The write lease names the file's scope, which saves a space request.
-        let is_new = self.state.lock().account.is_none();
-        if is_new {
-            self.claim(until).await?;
-        }
-        let (charge, write_through) = self.charge(offset, len).await?;
-        let (mut charge, mut errors) = (Some(charge), self.state.lock().errors);
+        let (mut charge, mut write_through) = (None, false);
+        let mut errors = self.state.lock().errors;
         let mut may = self.may_write();
         loop {
             // Before it may be asked back, so that each lease is worth a write.
@@ -79,6 +74,18 @@ impl File {
                     }
                 },
             };
+            // After the claim: the write lease names the file's quota, which a rename may have changed.
+            charge = charge
+                .filter(|charge| self.is_in_scope(charge))
+                .or_else(|| self.try_charge(len));
+            if charge.is_none() {
+                drop(claimed);
+                self.core.give_back(u64::from(len));
+                let charged = self.charge(offset, len, until).await?;
+                (charge, write_through) = (Some(charged.0), charged.1);
+                may = self.may_write();
+                continue;
+            }
             let put = self.put(offset, data, kill_privileges, true, &mut charge);
             drop(claimed);
             if let Some(at) = put? {

@@ -20,25 +20,32 @@ impl File {
             .try_charge(state.account.as_ref()?, u64::from(len))
     }
 
+    /// Whether a charge belongs to the file's current scope.
+    pub(super) fn is_in_scope(&self, charge: &Charge) -> bool {
+        let state = self.state.lock();
+        state
+            .account
+            .as_ref()
+            .is_some_and(|account| charge.is_from(account))
+    }
+
     /// Charges a write, waiting for space that may come back. Also returns whether the write must
     /// be committed before it is acknowledged.
     pub(super) async fn charge(
         &self,
         offset: Option<u64>,
         len: u32,
+        until: Instant,
     ) -> Result<(Charge, bool), Error> {
-        if let Some(charge) = self.try_charge(len) {
-            return Ok((charge, false));
-        }
         self.check_lost()?;
-        let (since, patience) = (Instant::now(), self.core.settings.operation_timeout);
+        let last_retry = until - self.core.settings.operation_timeout / 5;
         let mut pause = BACKOFF.0;
         loop {
-            let asked = timeout_at(since + patience, self.ask_space(offset, len)).await;
+            let asked = timeout_at(until, self.ask_space(offset, len)).await;
             match asked.map_err(|_| self.gave_up("a space grant"))?? {
                 Ok(charged) => return Ok(charged),
                 // Ahead of the deadline, so that the program sees the reason instead of EIO.
-                Err(why) if since.elapsed() >= patience.mul_f32(0.8) => return Err(why.into()),
+                Err(why) if Instant::now() >= last_retry => return Err(why.into()),
                 Err(_) => sleep(pause).await,
             }
             pause = (pause * 2).min(BACKOFF.1);

@@ -261,3 +261,32 @@ fn renames_keep_the_counts(at: &Path, outside: &Path, inodes: u64) {
     fs::rename(outside.join("1"), at.join("1/deep/deeper/1")).expect("and back");
     assert_eq!(df(at, "iused"), [inodes]);
 }
+
+#[test]
+fn space_grants_follow_renames_deletions_and_lowered_quotas() {
+    let cluster = cluster(2);
+    let [here, there] = [0, 1].map(|mount| cluster.mounts[mount].path());
+    let at = here.join("d");
+    fs::create_dir(&at).expect("a directory");
+    quota(&format!("set {} --bytes 1MiB", at.display()));
+    for _ in 0..3 {
+        fill(&at.join("deleted"), 900 << 10).expect("takes the place of the deleted file");
+        fs::remove_file(at.join("deleted")).expect("removes");
+    }
+    fill(&at.join("text"), 900 << 10).expect("fits");
+    for mover in [here, there] {
+        let mut log = File::create(here.join("log")).expect("is created");
+        log.write_all(b"x").expect("fits");
+        fs::rename(mover.join("log"), mover.join("d/log")).expect("moves");
+        assert!(log.write_all(&vec![1; 200_000]).is_err_and(|e| is_over(&e)));
+        kernel::close(log).expect("accepted bytes fit");
+    }
+    quota(&format!("set {} --bytes 64KiB", at.display()));
+    fill(&at.join("text"), 900 << 10).expect("a rewrite fits above the limit");
+    assert_eq!(
+        fs::read(there.join("d/text")).expect("is read").len(),
+        900 << 10
+    );
+    assert!(fill(&at.join("text"), MIB).is_err_and(|e| is_over(&e)));
+    cluster.end();
+}
