@@ -1,8 +1,8 @@
 //! What all files of one client share: the ways out, the caches, the bound on dirty bytes.
 
 use crate::{
-    audience::Audience,
-    cache::{Absences, Attrs, Listings},
+    cache::{Attrs, Listings, NegativeCache},
+    cache_holder::CacheHolder,
     error::Error,
     link::{Master, Minions, Wait, Waits},
     read::Fetcher,
@@ -42,13 +42,13 @@ pub(crate) struct Core {
     pub(crate) master: Arc<Master>,
     pub(crate) minions: Arc<Minions>,
     pub(crate) attrs: Attrs,
-    pub(crate) absences: Absences,
+    pub(crate) negative_cache: NegativeCache,
     pub(crate) listings: Listings,
     /// Held by who tells others what they may keep, and by who forgets it: what was told before is
     /// with them when they are told to forget.
     pub(crate) gate: RwLock<()>,
     /// Who is told to forget.
-    pub(crate) audience: Arc<dyn Audience>,
+    pub(crate) cache_holder: Arc<dyn CacheHolder>,
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) blocks: Arc<Blocks>,
     pub(crate) buffers: Arc<Buffers>,
@@ -68,7 +68,7 @@ impl Core {
     pub(crate) fn new(
         settings: Settings,
         clock: Arc<dyn Clock>,
-        audience: Arc<dyn Audience>,
+        cache_holder: Arc<dyn CacheHolder>,
     ) -> Result<(Arc<Core>, mpsc::Receiver<BadReplica>), Error> {
         let settings = Arc::new(settings);
         let runtime = Handle::current();
@@ -88,11 +88,11 @@ impl Core {
             waits.clone(),
         );
         let core = Core {
-            attrs: Attrs::new(master.lease.clone(), audience.clone()),
-            absences: Absences::default(),
+            attrs: Attrs::new(master.lease.clone(), cache_holder.clone()),
+            negative_cache: NegativeCache::default(),
             listings: Listings::default(),
             gate: RwLock::default(),
-            audience,
+            cache_holder,
             fetcher: Arc::new(fetcher),
             blocks,
             buffers: Arc::default(),
@@ -117,10 +117,10 @@ impl Core {
             let _nobody_is_told = self.gate.write();
             let known = (self.attrs.inodes(), self.attrs.names());
             self.attrs.forget_all();
-            self.absences.doubt_all();
+            self.negative_cache.doubt_all();
             known
         };
-        self.audience.forget_all(inodes, names).await;
+        self.cache_holder.forget_all(inodes, names).await;
     }
 
     /// Forgets what is recalled; what is answered is done when others have, too.
@@ -141,7 +141,7 @@ impl Core {
             }
         }
         recalls.retain(|recall| !with_bytes.contains(&recall.inode));
-        self.audience.forget(recalls, places)
+        self.cache_holder.forget(recalls, places)
     }
 
     /// Monotonic time.

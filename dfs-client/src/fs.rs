@@ -1,13 +1,13 @@
 //! The file system: every call, one method each.
 
 use crate::{
-    audience::{Audience, Nobody},
     cache::relatime,
+    cache_holder::{CacheHolder, NoCache},
     core::Core,
     error::Error,
     file::File,
     handle::OpenFile,
-    link::{Session, Source, Told, Wait},
+    link::{Reply, Session, Source, Wait},
     settings::Settings,
     table::{Opening, Table},
     tasks,
@@ -99,16 +99,16 @@ impl fmt::Debug for Dfs {
 impl Dfs {
     /// Opens a session with the master, waiting for it up to the operation timeout.
     pub async fn connect(settings: Settings, clock: Arc<dyn Clock>) -> Result<Dfs, Error> {
-        Dfs::connect_for(settings, clock, Arc::new(Nobody)).await
+        Dfs::connect_for(settings, clock, Arc::new(NoCache)).await
     }
 
-    /// As [`Dfs::connect`], for someone who keeps what it is told ([`Dfs::vouch`]).
+    /// As [`Dfs::connect`], for someone who keeps what it is told ([`Dfs::cache_grant`]).
     pub async fn connect_for(
         settings: Settings,
         clock: Arc<dyn Clock>,
-        audience: Arc<dyn Audience>,
+        cache_holder: Arc<dyn CacheHolder>,
     ) -> Result<Dfs, Error> {
-        let (core, bad) = Core::new(settings, clock, audience)?;
+        let (core, bad) = Core::new(settings, clock, cache_holder)?;
         let session = core.master.session().await?;
         let stop = CancellationToken::new();
         let table = Arc::new(Table::default());
@@ -244,7 +244,7 @@ impl Dfs {
     }
 
     /// Makes a change in the session of now.
-    pub(crate) async fn change(&self, change: Change) -> Result<Told<Changed>, Error> {
+    pub(crate) async fn change(&self, change: Change) -> Result<Reply<Changed>, Error> {
         let session = self.core.master.session().await?;
         self.core.master.change(&session, change).await
     }
@@ -339,7 +339,7 @@ impl Dfs {
                 };
                 let session = self.core.master.session().await?;
                 let told = self.core.master.change(&session, change).await?;
-                let Told {
+                let Reply {
                     source,
                     writes,
                     answer,
@@ -382,7 +382,7 @@ impl Dfs {
             kill_privileges: false,
         };
         let session = self.core.master.session().await?;
-        let Told { source, answer, .. } = self.core.master.change(&session, change).await?;
+        let Reply { source, answer, .. } = self.core.master.change(&session, change).await?;
         let Changed::Opened(view) = answer else {
             return Err(Error::Unfitting("to Open".to_owned()));
         };
@@ -420,7 +420,7 @@ impl Dfs {
             return file.open_truncated(how.kill_privileges).await;
         }
         let inode = file.inode;
-        let Told { source, answer, .. } =
+        let Reply { source, answer, .. } =
             self.core.master.view(inode, FileRange::default()).await?;
         file.learn(answer.clone(), source.index);
         Ok((answer, source))
@@ -447,7 +447,7 @@ impl Dfs {
             let entries = client.readdir(context, session, inode, after, limit, attrs);
             entries.await
         };
-        let Told { source, answer, .. } = self.core.master.ask("a directory", readdir).await?;
+        let Reply { source, answer, .. } = self.core.master.ask("a directory", readdir).await?;
         let mut listing = answer;
         let now = self.now();
         let same = |(directory, _): &(Attr, Duration)| {

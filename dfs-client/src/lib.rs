@@ -3,8 +3,9 @@
 //! [`Dfs`] has one method for each call of a file system and speaks inodes, names and bytes; no
 //! FUSE type and no errno appears here, so that a mount, a gateway or a tool can stand on it alike.
 
-mod audience;
 mod cache;
+mod cache_grant;
+mod cache_holder;
 mod core;
 mod error;
 mod file;
@@ -17,10 +18,10 @@ mod read;
 mod settings;
 mod table;
 mod tasks;
-mod vouch;
 mod write;
 
-pub use audience::Audience;
+pub use cache_grant::{CacheGrant, FoundAcl, Kept, absence};
+pub use cache_holder::CacheHolder;
 pub use error::Error;
 pub use file::{Seek, Waiting};
 pub use fs::{Dfs, OpenHow, Opened};
@@ -28,4 +29,11 @@ pub use handle::OpenFile;
 pub use link::Wait;
 pub use locks::Locked;
 pub use settings::Settings;
-pub use vouch::{FoundAcl, Kept, Vouch, absence};
+
+// A trait cannot have a deprecated alias, so its released name is a hidden re-export.
+#[doc(hidden)]
+pub use cache_holder::CacheHolder as Audience;
+
+/// The released name of [`CacheGrant`].
+#[deprecated(note = "use `CacheGrant`")]
+pub type Vouch<'a> = CacheGrant<'a>;

@@ -8,7 +8,7 @@
 //! The kernel reports the last close of a handle only after close(2) has returned. A conflict is
 //! therefore reported only after the holder's client has finished its pending releases.
 
-use crate::{error::Error, file, handle::OpenFile, link::Told};
+use crate::{error::Error, file, handle::OpenFile, link::Reply};
 use dfs_proto::{
     error::FsError,
     extent::FileRange,
@@ -199,7 +199,7 @@ impl OpenFile {
         let test = |client: MasterClient, context, session: SessionId| async move {
             client.test_lock(context, session, inode, wish).await
         };
-        let Told { answer, .. } = self.core.master.ask("a test of a lock", test).await?;
+        let Reply { answer, .. } = self.core.master.ask("a test of a lock", test).await?;
         Ok(answer)
     }
 

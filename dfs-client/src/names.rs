@@ -4,7 +4,7 @@ use crate::{
     error::Error,
     file::but_for_quotas,
     fs::Dfs,
-    link::{Source, Told},
+    link::{Reply, Source},
     write::OTHERS_SYNC,
 };
 use bytes::Bytes;
@@ -28,7 +28,7 @@ impl Dfs {
             Some((None, _)) => Some(Err(FsError::NotFound.into())),
             None => {
                 let (directory, _) = self.core.attrs.attr(parent, now)?;
-                let absent = self.core.absences.is_absent(&directory, name);
+                let absent = self.core.negative_cache.is_absent(&directory, name);
                 absent.then(|| Err(FsError::NotFound.into()))
             }
         }
@@ -49,7 +49,7 @@ impl Dfs {
             async move { client.lookup(context, session, parent, name).await }
         };
         let asked = self.core.master.ask("a name", lookup).await;
-        let Told { source, answer, .. } =
+        let Reply { source, answer, .. } =
             asked.inspect_err(|_| self.core.attrs.forget_name(parent, name))?;
         let (now, named) = (self.now(), answer.as_ref().map(|attr| attr.inode));
         let attrs = &self.core.attrs;
@@ -67,7 +67,7 @@ impl Dfs {
         let parent = |client: MasterClient, context, session: SessionId| async move {
             client.parent(context, session, inode).await
         };
-        let Told { source, answer, .. } = self.core.master.ask("a parent", parent).await?;
+        let Reply { source, answer, .. } = self.core.master.ask("a parent", parent).await?;
         Ok(self.learn(answer, source).inode)
     }
 
@@ -91,7 +91,7 @@ impl Dfs {
         let made = self.change(change).await;
         let (attr, source) = self.made(parent, name, made)?;
         if attr.kind == FileKind::Directory {
-            self.core.absences.made(&attr);
+            self.core.negative_cache.made(&attr);
         }
         let made = self.learn(attr, source);
         self.core.attrs.learn_parent(made.inode, parent);
@@ -131,15 +131,15 @@ impl Dfs {
         &self,
         parent: InodeId,
         name: &Name,
-        made: Result<Told<Changed>, Error>,
+        made: Result<Reply<Changed>, Error>,
     ) -> Result<(Attr, Source), Error> {
         self.core.attrs.forget_name(parent, name);
-        let Told { source, answer, .. } = made.inspect_err(|e| self.doubt(e, &[parent]))?;
+        let Reply { source, answer, .. } = made.inspect_err(|e| self.doubt(e, &[parent]))?;
         let Changed::Made { attr, parent: dir } = answer else {
             return Err(Error::Unfitting("to Make or Link".to_owned()));
         };
         let (now, named) = (self.now(), Some(attr.inode));
-        self.core.absences.changed(&dir, Some(name));
+        self.core.negative_cache.changed(&dir, Some(name));
         let attrs = &self.core.attrs;
         attrs.learn_name(parent, name, named, source, now);
         self.learn(dir, source);
@@ -152,7 +152,7 @@ impl Dfs {
         let known = matches!(error, Error::Refused(why) if *why != FsError::Exists);
         if !known {
             for directory in directories {
-                self.core.absences.doubt(*directory);
+                self.core.negative_cache.doubt(*directory);
             }
         }
     }
@@ -181,18 +181,18 @@ impl Dfs {
         &self,
         parent: InodeId,
         name: &Name,
-        removed: Result<Told<Changed>, Error>,
+        removed: Result<Reply<Changed>, Error>,
     ) -> Result<Attr, Error> {
         self.core.attrs.forget_name(parent, name);
-        let Told { source, answer, .. } = removed.inspect_err(|e| self.doubt(e, &[parent]))?;
+        let Reply { source, answer, .. } = removed.inspect_err(|e| self.doubt(e, &[parent]))?;
         let Changed::Removed { attr, parent: dir } = answer else {
             return Err(Error::Unfitting("to Unlink or Rmdir".to_owned()));
         };
-        self.core.absences.changed(&dir, None);
+        self.core.negative_cache.changed(&dir, None);
         let (attrs, now) = (&self.core.attrs, self.now());
         attrs.learn_name(parent, name, None, source, now);
         if attr.kind == FileKind::Directory {
-            self.core.absences.doubt(attr.inode);
+            self.core.negative_cache.doubt(attr.inode);
         }
         self.learn(dir, source);
         if attr.links == 0 {
@@ -234,7 +234,7 @@ impl Dfs {
         self.core.attrs.forget_name(parent, name);
         self.core.attrs.forget_name(new_parent, new_name);
         let both = [parent, new_parent];
-        let Told { source, answer, .. } = renamed.inspect_err(|e| self.doubt(e, &both))?;
+        let Reply { source, answer, .. } = renamed.inspect_err(|e| self.doubt(e, &both))?;
         let Changed::Renamed {
             attr,
             parent: dir,
@@ -245,15 +245,15 @@ impl Dfs {
             return Err(Error::Unfitting("to Rename".to_owned()));
         };
         let (now, named) = (self.now(), Some(attr.inode));
-        let absences = &self.core.absences;
+        let negative_cache = &self.core.negative_cache;
         if parent != new_parent {
             // Exchanged, the other's name stays where it was.
-            absences.changed(&dir, None);
+            negative_cache.changed(&dir, None);
             let open = |moved: &Attr| self.table.get(moved.inode);
             let files = other.iter().chain([&attr]).filter_map(open);
             files.for_each(|file| file.reset_account());
         }
-        absences.changed(&new_dir, Some(new_name));
+        negative_cache.changed(&new_dir, Some(new_name));
         self.learn(dir, source);
         self.learn(new_dir, source);
         let attrs = &self.core.attrs;
@@ -271,7 +271,7 @@ impl Dfs {
         attrs.learn_parent(moved.inode, new_parent);
         if let Some(other) = other {
             attrs.learn_parent(other.inode, parent);
-            self.core.absences.doubt(other.inode);
+            self.core.negative_cache.doubt(other.inode);
             if other.links == 0 {
                 self.table.let_go(other.inode);
             }
@@ -342,7 +342,7 @@ impl Dfs {
     }
 
     async fn changed_attr(&self, change: Change) -> Result<(), Error> {
-        let Told { source, answer, .. } = self.change(change).await?;
+        let Reply { source, answer, .. } = self.change(change).await?;
         let Changed::Attr(attr) = answer else {
             return Err(Error::Unfitting("to a change of attributes".to_owned()));
         };

@@ -5,7 +5,7 @@ use crate::{
     core::Core,
     error::Error,
     file::{COMMIT_MAX, File},
-    link::{Session, Tally, Told},
+    link::{Reply, Session, Tally},
     table::Table,
 };
 use dfs_proto::{
@@ -393,7 +393,7 @@ async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>
             }
         };
         match opened {
-            Ok(Told { source, answer, .. }) => {
+            Ok(Reply { source, answer, .. }) => {
                 if let Changed::Opened(view) = answer {
                     file.move_to(session.clone(), view, source.index);
                 }

@@ -12,7 +12,7 @@ use crate::{
     listing::{self, AFTER_DOT, AFTER_DOTS, Listed, Names, OpenDirectory, Window},
     root::Root,
 };
-use dfs_client::{Dfs, Kept, Vouch};
+use dfs_client::{CacheGrant, Dfs, Kept};
 use dfs_host::clock::Clock;
 use dfs_proto::{attr::FileKind, id::InodeId, view::Entry};
 use fuser::{FileAttr, FileType, Generation, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
@@ -69,8 +69,8 @@ impl Reader {
     /// A directory is opened.
     pub(crate) fn opens(&self, inode: InodeId) -> Names {
         let now = self.clock.monotonic();
-        let vouch = self.dfs.vouch();
-        self.listed.opens(inode, version(&vouch, inode), now)
+        let cache_grant = self.dfs.cache_grant();
+        self.listed.opens(inode, version(&cache_grant, inode), now)
     }
 
     /// Fills `page` with the entries of `directory` from `offset` on: from its window at once where
@@ -136,11 +136,11 @@ impl Reader {
                 _ => Ok(inode),
             }
         };
-        let before = version(&self.dfs.vouch(), inode);
+        let before = version(&self.dfs.cache_grant(), inode);
         let listing = self.root.readdir(&self.dfs, inode, after, limit, attrs);
         let (listing, parent) = tokio::try_join!(listing, parent)?;
         let now = self.clock.monotonic();
-        let unchanged = before.filter(|_| before == version(&self.dfs.vouch(), inode));
+        let unchanged = before.filter(|_| before == version(&self.dfs.cache_grant(), inode));
         let mut window = directory.window();
         window.take(after, listing, attrs, now);
         window.set_version(unchanged);
@@ -159,11 +159,11 @@ impl Reader {
                 return;
             }
         }
-        let (mut window, vouch) = (directory.window(), self.dfs.vouch());
-        self.note_told(directory.inode, &mut window, &vouch);
+        let (mut window, cache_grant) = (directory.window(), self.dfs.cache_grant());
+        self.note_told(directory.inode, &mut window, &cache_grant);
         for entry in window.entries_after(listing::cookie_before(offset)) {
             let kept = match &entry.attr {
-                Some(attr) => vouch.name_or(directory.inode, &entry.name, Some(attr.clone())),
+                Some(attr) => cache_grant.name_or(directory.inode, &entry.name, Some(attr.clone())),
                 // What it names is not there, which is for `dfs check`: all else is told.
                 None if P::ATTRS => continue,
                 None => Kept::default(),
@@ -187,14 +187,14 @@ impl Reader {
         if !window.covers(after, P::ATTRS, self.clock.monotonic()) {
             return false;
         }
-        let (mut added, vouch) = (false, self.dfs.vouch());
-        self.note_told(directory.inode, &mut window, &vouch);
+        let (mut added, cache_grant) = (false, self.dfs.cache_grant());
+        self.note_told(directory.inode, &mut window, &cache_grant);
         for entry in window.entries_after(after) {
             let kept = if P::ATTRS {
-                let Some((attr, _)) = vouch.attr(entry.inode) else {
+                let Some((attr, _)) = cache_grant.attr(entry.inode) else {
                     return added;
                 };
-                vouch.name_or(directory.inode, &entry.name, Some(attr))
+                cache_grant.name_or(directory.inode, &entry.name, Some(attr))
             } else {
                 Kept::default()
             };
@@ -207,10 +207,10 @@ impl Reader {
     }
 
     /// The kernel is told of a directory what a window has.
-    fn note_told(&self, directory: InodeId, window: &mut Window, vouch: &Vouch<'_>) {
+    fn note_told(&self, directory: InodeId, window: &mut Window, cache_grant: &CacheGrant<'_>) {
         self.invalidator.tells([directory]);
         let of = window.version();
-        let certain = of.filter(|_| of == version(vouch, directory));
+        let certain = of.filter(|_| of == version(cache_grant, directory));
         window.set_version(certain);
         self.listed.tells(directory, certain);
     }
@@ -232,8 +232,10 @@ impl Reader {
 }
 
 /// The version of a directory, as long as nobody can change it.
-fn version(vouch: &Vouch<'_>, directory: InodeId) -> Option<u64> {
-    vouch.attr(directory).map(|(attr, _)| attr.data_version)
+fn version(cache_grant: &CacheGrant<'_>, directory: InodeId) -> Option<u64> {
+    cache_grant
+        .attr(directory)
+        .map(|(attr, _)| attr.data_version)
 }
 
 /// What is told of an entry whose attributes were not asked for.

@@ -1,6 +1,6 @@
 //! Telling the kernel names and attributes, and for how long it may keep them.
 //!
-//! Each is told while nothing can be recalled ([`Dfs::vouch`]), and noted: the kernel takes it in a
+//! Each is told while nothing can be recalled ([`Dfs::cache_grant`]), and noted: the kernel takes it in a
 //! moment later, and what is recalled in that moment has to be forgotten twice (see `forget`).
 
 use crate::{
@@ -55,8 +55,8 @@ impl Teller {
         (parent, name): (InodeId, &Name),
         answered: Option<Attr>,
     ) {
-        let vouch = self.dfs.vouch();
-        let kept = vouch.name_or(parent, name, answered);
+        let cache_grant = self.dfs.cache_grant();
+        let kept = cache_grant.name_or(parent, name, answered);
         self.reply(reply, (parent, name), &kept);
     }
 
@@ -66,8 +66,8 @@ impl Teller {
         reply: ReplyEntry,
         (parent, name): (InodeId, &Name),
     ) -> Option<ReplyEntry> {
-        let vouch = self.dfs.vouch();
-        match vouch.name(parent, name) {
+        let cache_grant = self.dfs.cache_grant();
+        match cache_grant.name(parent, name) {
             Some(kept) => {
                 self.reply(reply, (parent, name), &kept);
                 None
@@ -96,8 +96,8 @@ impl Teller {
 
     /// An inode that was not found by a name.
     pub(crate) fn found(&self, reply: ReplyEntry, answered: Attr) {
-        let vouch = self.dfs.vouch();
-        let (told, left) = vouch.attr_or(answered);
+        let cache_grant = self.dfs.cache_grant();
+        let (told, left) = cache_grant.attr_or(answered);
         self.invalidator.tells([told.inode]);
         self.references.add(&told, None);
         let name_for = Duration::ZERO;
@@ -112,15 +112,15 @@ impl Teller {
         answered: Attr,
         (handle, flags): (FileHandle, FopenFlags),
     ) {
-        let vouch = self.dfs.vouch();
+        let cache_grant = self.dfs.cache_grant();
         self.invalidator.tells([parent, answered.inode]);
         let (attr, ttl) = match name {
             Some(name) => {
-                let kept = vouch.name_or(parent, name, Some(answered.clone()));
+                let kept = cache_grant.name_or(parent, name, Some(answered.clone()));
                 let ttl = kept.attr_for.min(kept.name_for);
                 (kept.attr.unwrap_or(answered), ttl)
             }
-            None => vouch.attr_or(answered),
+            None => cache_grant.attr_or(answered),
         };
         self.references.add(&attr, name.map(|name| (parent, name)));
         reply.created(&ttl, &attr::to_kernel(&attr), GENERATION, handle, flags);
@@ -135,9 +135,9 @@ impl Teller {
         (parent, name): (InodeId, &Name),
         (other_parent, other_name): (InodeId, Option<&Name>),
     ) {
-        let vouch = self.dfs.vouch();
-        let other = other_name.is_none_or(|name| vouch.name(other_parent, name).is_some());
-        if !other || vouch.name(parent, name).is_none() {
+        let cache_grant = self.dfs.cache_grant();
+        let other = other_name.is_none_or(|name| cache_grant.name(other_parent, name).is_some());
+        if !other || cache_grant.name(parent, name).is_none() {
             self.invalidator.name(parent, name);
             if let Some(name) = other_name {
                 self.invalidator.name(other_parent, name);
@@ -148,23 +148,23 @@ impl Teller {
 
     /// Attributes that were asked for.
     pub(crate) fn looked_up(&self, reply: impl AttrReply, answered: Attr) {
-        let vouch = self.dfs.vouch();
-        let (told, left) = vouch.attr_or(answered);
+        let cache_grant = self.dfs.cache_grant();
+        let (told, left) = cache_grant.attr_or(answered);
         reply.send(&told, left);
     }
 
     /// Attributes after a change.
     pub(crate) fn attributes(&self, reply: ReplyAttr, answered: Attr) {
-        let vouch = self.dfs.vouch();
+        let cache_grant = self.dfs.cache_grant();
         self.invalidator.tells([answered.inode]);
-        let (told, left) = vouch.attr_or(answered);
+        let (told, left) = cache_grant.attr_or(answered);
         reply.send(&told, left);
     }
 
     /// Attributes, if they are at hand; the reply is given back if they are not.
     pub(crate) fn attributes_at_hand<R: AttrReply>(&self, reply: R, inode: InodeId) -> Option<R> {
-        let vouch = self.dfs.vouch();
-        match vouch.attr(inode) {
+        let cache_grant = self.dfs.cache_grant();
+        match cache_grant.attr(inode) {
             Some((told, left)) => {
                 reply.send(&told, left);
                 None

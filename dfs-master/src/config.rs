@@ -93,14 +93,14 @@ pub struct Settings {
 /// Settings that do not go together.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "a minion cannot beat every {beat:?} (--beat-every), be suspect after {suspect:?} \
+    "a minion cannot beat every {heartbeat:?} (--beat-every), be suspect after {suspect:?} \
      (--suspect-after), dead after {dead:?} (--dead-after) and repaired after {repair:?} \
      (--repair-after): the first is a second at the least, each longer than the one before, the last at \
      least as long"
 )]
 pub struct Impatient {
     /// `beat_every`.
-    pub beat: Duration,
+    pub heartbeat: Duration,
     /// `suspect_after`.
     pub suspect: Duration,
     /// `dead_after`.
@@ -147,12 +147,12 @@ impl Settings {
 
     /// Whether the settings go together.
     pub fn check(&self) -> Result<(), Impatient> {
-        let (beat, suspect) = (self.beat_every, self.suspect_after);
+        let (heartbeat, suspect) = (self.beat_every, self.suspect_after);
         let (dead, repair) = (self.dead_after, self.repair_after);
-        match Duration::from_secs(1) <= beat && beat < suspect && suspect < dead && dead <= repair {
+        match Duration::from_secs(1) <= heartbeat && heartbeat < suspect && suspect < dead && dead <= repair {
             true => Ok(()),
             false => Err(Impatient {
-                beat,
+                heartbeat,
                 suspect,
                 dead,
                 repair,

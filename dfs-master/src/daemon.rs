@@ -2,7 +2,7 @@
 //! a token that ends it. Tests start the same in-process, as many as they like.
 
 use crate::{
-    cluster::{Keepers, Patience},
+    cluster::{Standbys, Patience},
     config::{Impatient, Settings},
     engine::{
         apply::{Damage, Machine, Settings as TableSettings, Storage},
@@ -14,11 +14,11 @@ use crate::{
         ticks,
     },
     folder::{self, FolderError},
-    keepsake::Outgoing,
-    lease::{Leases, Moments, Seats},
+    standby::Outgoing,
+    lease::{Leases, Moments, SessionTable},
     metrics::Metrics,
     raft::{Group, GroupError, Opening},
-    repair::Desk,
+    repair::OrderQueue,
     service::{AdminService, ControlService, Counted, MasterService},
 };
 use dfs_host::{
@@ -186,7 +186,7 @@ pub async fn run(
 
 fn patience(settings: &Settings) -> Patience {
     Patience {
-        beat: settings.beat_every,
+        heartbeat: settings.beat_every,
         suspect: settings.suspect_after,
         dead: settings.dead_after,
         repair: settings.repair_after,
@@ -253,11 +253,11 @@ pub async fn lead(
         Arc::clone(&metrics),
         shutdown.clone(),
     );
-    let boot = begin(&group, &proposer, home.filesystem, home.made).await?;
+    let epoch = begin(&group, &proposer, home.filesystem, home.made).await?;
     if !home.made {
         folder::made(&*disk, home)?;
     }
-    let begun = (home.filesystem, boot, since);
+    let begun = (home.filesystem, epoch, since);
     let leader = assemble(settings, group, proposer, disk, clock, begun, metrics)?;
     leader.reserve_inodes().await?;
     Ok(leader)
@@ -296,13 +296,13 @@ async fn begin(
     }
     let log_end = group.recovered();
     // However long the replay of the log takes, which comes before.
-    let booted = proposer.submit(Act::Boot { log_end }).await?.outcome();
-    let booted = booted.await?;
-    let (_, Outcome::Booted(boot)) = booted else {
-        return Err(FsError::Damaged(format!("a start was answered with {:?}", booted.1)).into());
+    let epoch_begun = proposer.submit(Act::BeginEpoch { log_end }).await?.outcome();
+    let epoch_begun = epoch_begun.await?;
+    let (_, Outcome::EpochBegun(epoch)) = epoch_begun else {
+        return Err(FsError::Damaged(format!("a start was answered with {:?}", epoch_begun.1)).into());
     };
     match group.reader().filesystem()? {
-        Some(theirs) if theirs == filesystem => Ok(boot),
+        Some(theirs) if theirs == filesystem => Ok(epoch),
         Some(theirs) => Err(FsError::WrongFilesystem {
             ours: filesystem,
             theirs,
@@ -326,11 +326,11 @@ fn assemble(
     proposer: Proposer,
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
-    (filesystem, boot, since): (FilesystemId, u64, Duration),
+    (filesystem, epoch, since): (FilesystemId, u64, Duration),
     metrics: Arc<Metrics>,
 ) -> Result<Arc<Leader>, DaemonError> {
     let reader = group.reader();
-    let moments = Moments::of(reader.boots()?);
+    let moments = Moments::of(reader.epochs()?);
     let spared_for = settings.spare_unknown_for;
     let recovered = reader.recovered()?.map(|recovered| (recovered, spared_for));
     let now = clock.monotonic();
@@ -345,7 +345,7 @@ fn assemble(
         clock,
         group,
         proposer,
-        ids: Ids::of(boot, reader.reserved_inodes()?),
+        ids: Ids::of(epoch, reader.reserved_inodes()?),
         reader,
         moments,
         copies: (settings.copies, settings.copies_min),
@@ -354,24 +354,24 @@ fn assemble(
         metrics,
         since,
         roster: Default::default(),
-        seats: parking_lot::Mutex::new(Seats::of(boot)),
-        leases: parking_lot::Mutex::new(Leases::of(boot)),
+        session_table: parking_lot::Mutex::new(SessionTable::of(epoch)),
+        leases: parking_lot::Mutex::new(Leases::of(epoch)),
         eased: Default::default(),
-        turns: Default::default(),
-        lines: Default::default(),
-        desk: parking_lot::Mutex::new(Desk::of(boot)),
+        claim_queues: Default::default(),
+        wait_queues: Default::default(),
+        order_queue: parking_lot::Mutex::new(OrderQueue::of(epoch)),
         measures: Default::default(),
-        heals: Default::default(),
+        replications: Default::default(),
         grants: Default::default(),
         checks: Default::default(),
         survey: Default::default(),
         reserve: parking_lot::Mutex::new(reserve),
         damaged: Default::default(),
         punches: Default::default(),
-        rewrites: Default::default(),
+        compactions: Default::default(),
         ending: parking_lot::Mutex::default(),
-        keepers: parking_lot::Mutex::new(Keepers::of(now)),
-        outgoing: Outgoing::of(boot),
+        standbys: parking_lot::Mutex::new(Standbys::of(now)),
+        outgoing: Outgoing::of(epoch),
         told: Default::default(),
         outdated: tokio::sync::watch::Sender::new(None),
         recovered,
@@ -393,9 +393,9 @@ fn assemble(
         let Some((last, _)) = page.last() else { break };
         after = *last;
         for (session, _) in page.iter().filter(|(_, row)| !row.ended) {
-            let mut seats = leader.seats.lock();
-            seats.keep(*session, now);
-            seats.tell(*session, roster.clone());
+            let mut session_table = leader.session_table.lock();
+            session_table.keep(*session, now);
+            session_table.tell(*session, roster.clone());
         }
     }
     Ok(Arc::new(leader))

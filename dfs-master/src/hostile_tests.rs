@@ -204,9 +204,9 @@ fn changes_of_attributes(at: Timestamp) -> Vec<Change> {
 fn commands() -> Vec<u8> {
     let now = Timestamp::EPOCH;
     let session = SessionId(7);
-    let boot = Act::Boot { log_end: 3 };
+    let epoch = Act::BeginEpoch { log_end: 3 };
     let end = Act::EndSession { session };
-    let commands = [boot, end].map(|act| Command { now, act });
+    let commands = [epoch, end].map(|act| Command { now, act });
     postcard::to_stdvec(&commands.to_vec()).expect("serialises")
 }
 
@@ -262,7 +262,7 @@ fn hostile_rows() {
 #[test]
 fn hostile_snapshots() {
     let stream = stream();
-    let seeds = [0, 128].map(|mend| [&[mend][..], &stream].concat());
+    let seeds = [0, 128].map(|fix| [&[fix][..], &stream].concat());
     stand(
         "master_snapshot",
         hostile::snapshot,

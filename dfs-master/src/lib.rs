@@ -14,7 +14,7 @@ pub mod folder;
 pub mod hostile;
 #[cfg(test)]
 mod hostile_tests;
-pub mod keepsake;
+pub mod standby;
 pub mod lease;
 pub mod locks;
 pub mod metrics;

@@ -22,9 +22,9 @@ pub struct Metrics {
     /// Commands in them.
     pub commands: AtomicU64,
     /// Answers to keepers that had something new.
-    pub keepsake_answers: AtomicU64,
+    pub standby_answers: AtomicU64,
     /// Bytes of the log in them.
-    pub keepsake_log_bytes: AtomicU64,
+    pub standby_log_bytes: AtomicU64,
     /// What sessions asked.
     pub calls: Calls,
 }
@@ -56,10 +56,10 @@ impl Calls {
 
 impl Metrics {
     /// Counts an answer to a keeper.
-    pub fn note_keepsake(&self, answer: &Keeping) {
-        Metrics::add(&self.keepsake_answers, 1);
+    pub fn note_standby(&self, answer: &Keeping) {
+        Metrics::add(&self.standby_answers, 1);
         if let Keeping::Log { bytes, .. } = answer {
-            Metrics::add(&self.keepsake_log_bytes, bytes.0.len());
+            Metrics::add(&self.standby_log_bytes, bytes.0.len());
         }
     }
 

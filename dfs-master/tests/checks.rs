@@ -7,7 +7,7 @@ use dfs_master::{
     daemon::{self, Stores},
     engine::{
         apply::Storage,
-        audit::Mend,
+        audit::Fix,
         command::{Act, Outcome},
         leader::Leader,
         ticks::{Failed, Ticks},
@@ -24,7 +24,7 @@ use dfs_proto::{
     change::{Caller, Change, Changed, Logged, Make, Ticket},
     error::FsError,
     id::{BlockId, DiskId, InodeId, MinionId, SessionId},
-    minion::{Beat, BeatAnswer, DiskState, Order, Registered, Registration, Task},
+    minion::{DiskState, Heartbeat, HeartbeatAnswer, Order, Registered, Registration, Task},
     name::Name,
     service::{Admin as _, Control as _, Master as _, Standing, TablesCheck, TablesWish},
     session::{BadReplica, Event, SessionHello},
@@ -101,11 +101,11 @@ impl World {
 
     /// The orders that the minion gets.
     async fn orders(&self) -> Vec<Order> {
-        self.beat().await.orders
+        self.heartbeat().await.orders
     }
 
-    async fn beat(&self) -> BeatAnswer {
-        let beat = Beat {
+    async fn heartbeat(&self) -> HeartbeatAnswer {
+        let heartbeat = Heartbeat {
             minion: self.minion.minion,
             incarnation: self.minion.incarnation,
             disks: vec![disk()],
@@ -115,7 +115,11 @@ impl World {
             changed: Vec::new(),
             lost: Vec::new(),
         };
-        let answer = self.control.clone().beat(within(SOON), beat).await;
+        let answer = self
+            .control
+            .clone()
+            .heartbeat(within(SOON), heartbeat)
+            .await;
         answer.expect("heard")
     }
 
@@ -204,12 +208,12 @@ impl World {
             links: 5,
             ..self.row(inode)
         });
-        let wrong = Mend::Inode {
+        let wrong = Fix::Inode {
             inode,
             found,
             right,
         };
-        let done = self.leader.act(Act::Mend(vec![wrong])).await;
+        let done = self.leader.act(Act::Fix(vec![wrong])).await;
         assert_eq!(done, Ok(Outcome::Done));
     }
 
@@ -250,24 +254,24 @@ async fn tables_are_checked_in_the_background_and_put_right() {
     let world = World::new().await;
     world.block().await;
     let told = world.check(false).await;
-    assert_eq!((told.faults.len(), told.failure, told.mended), (0, None, 0));
+    assert_eq!((told.faults.len(), told.failure, told.fixed), (0, None, 0));
     assert!(told.rows > 0);
     // What a mend can put right it can put wrong.
-    let wrong = Mend::Totals {
+    let wrong = Fix::Totals {
         inodes: 5,
         stored: -1,
         blocks: 7,
         sessions: 0,
     };
-    let done = world.leader.act(Act::Mend(vec![wrong])).await;
+    let done = world.leader.act(Act::Fix(vec![wrong])).await;
     assert_eq!(done, Ok(Outcome::Done));
     let told = world.check(false).await;
-    assert_eq!((told.faults.len(), told.mended), (1, 0), "{told:?}");
-    assert!(told.faults[0].mendable && told.faults[0].what.contains("totals"));
+    assert_eq!((told.faults.len(), told.fixed), (1, 0), "{told:?}");
+    assert!(told.faults[0].fixable && told.faults[0].what.contains("totals"));
     let told = world.check(true).await;
-    assert_eq!((told.faults.len(), told.mended), (1, 1), "{told:?}");
+    assert_eq!((told.faults.len(), told.fixed), (1, 1), "{told:?}");
     let told = world.check(true).await;
-    assert_eq!((told.faults.len(), told.mended), (0, 0), "{told:?}");
+    assert_eq!((told.faults.len(), told.fixed), (0, 0), "{told:?}");
     let wish = TablesWish {
         run: Some(1),
         ..TablesWish::default()
@@ -321,7 +325,10 @@ async fn a_block_that_goes_does_not_wait_for_a_dead_minion() {
     }
     assert_eq!(ticks.tick(&world.leader).await, Failed::new());
     assert_eq!(told().await, Ok(Vec::new()));
-    assert!(world.beat().await.report, "it is told then what to drop");
+    assert!(
+        world.heartbeat().await.report,
+        "it is told then what to drop"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -358,12 +365,12 @@ async fn blocks_are_told_and_bad_replicas_looked_after() {
         why: "a test".to_owned(),
         damaged,
     };
-    let healed = world
+    let replicated = world
         .admin
         .clone()
         .heal(within(SOON), vec![bad(false)])
         .await;
-    healed.expect("heard");
+    replicated.expect("heard");
     let told = world
         .admin
         .clone()
@@ -374,12 +381,12 @@ async fn blocks_are_told_and_bad_replicas_looked_after() {
         [minion],
         "it is asked for it again"
     );
-    let healed = world
+    let replicated = world
         .admin
         .clone()
         .heal(within(SOON), vec![bad(true)])
         .await;
-    healed.expect("heard");
+    replicated.expect("heard");
     let status = world
         .admin
         .clone()
@@ -424,7 +431,7 @@ async fn who_keeps_what_is_put_right_forgets_it() {
     let listeners =
         [makes, keeps].map(|session| listen(world.service(), session, Arc::clone(&recalled)));
     let told = world.check(true).await;
-    assert_eq!((told.faults.len(), told.mended), (1, 1), "{told:?}");
+    assert_eq!((told.faults.len(), told.fixed), (1, 1), "{told:?}");
     assert_eq!(world.row(inode).links, 1);
     recalled.lock().sort_unstable();
     assert_eq!(*recalled.lock(), [(makes, inode), (keeps, inode)]);
@@ -445,7 +452,7 @@ async fn what_has_lost_its_names_is_found_again() {
     };
     world.change(session, 2, unlink).await;
     let told = world.check(true).await;
-    assert_eq!((told.faults.len(), told.mended), (1, 2), "{told:?}");
+    assert_eq!((told.faults.len(), told.fixed), (1, 2), "{told:?}");
     let told = world.check(true).await;
     assert_eq!((told.faults.len(), told.failure), (0, None));
     let place = world.lookup(session, InodeId::ROOT, "lost+found").await;

@@ -20,7 +20,7 @@ use dfs_proto::{
     change::{Caller, Change, CommitBytes, FileCommit, Make, Ticket},
     extent::Extent,
     id::{BlockId, DiskId, InodeId, MinionId, SessionId},
-    minion::{Beat, DiskState, Registered, Registration, Report},
+    minion::{DiskState, Heartbeat, Registered, Registration, Report},
     name::Name,
     service::Control as _,
     time::Timestamp,
@@ -110,7 +110,7 @@ fn commit() -> Change {
 }
 
 /// A block that was written to the first two of these, which have died since, and was copied to the others.
-async fn healed(leader: &Leader, minions: &[MinionId]) {
+async fn replicated(leader: &Leader, minions: &[MinionId]) {
     let session = SessionId(9);
     let act = async |act| leader.act(act).await.expect("is done");
     act(Act::OpenSession {
@@ -180,7 +180,7 @@ async fn healed(leader: &Leader, minions: &[MinionId]) {
 
 /// A minion beats, reports its replica if it is asked to, and is ordered nothing.
 async fn attend(control: &ControlService, who: &Registered) {
-    let beat = Beat {
+    let heartbeat = Heartbeat {
         minion: who.minion,
         incarnation: who.incarnation,
         disks: vec![disk(who.minion.0)],
@@ -190,7 +190,7 @@ async fn attend(control: &ControlService, who: &Registered) {
         changed: Vec::new(),
         lost: Vec::new(),
     };
-    let answer = control.clone().beat(within(SOON), beat).await;
+    let answer = control.clone().heartbeat(within(SOON), heartbeat).await;
     let answer = answer.expect("answered");
     assert_eq!(answer.orders, [], "of {}", who.minion);
     if answer.report {
@@ -227,7 +227,7 @@ async fn copies_of_the_living_stay_when_the_master_is_started_anew() {
         minions.push(register(&control, number).await);
     }
     let ids: Vec<MinionId> = minions.iter().map(|one| one.minion).collect();
-    healed(&control.leader, &ids).await;
+    replicated(&control.leader, &ids).await;
     let stopped = control.leader.group.stop().await;
     stopped.expect("stopped");
     drop(control);

@@ -7,7 +7,7 @@ use dfs_proto::{
     change::{Access, Caller, Change, Changed, Logged, Make, Ticket},
     error::FsError,
     id::{DiskId, InodeId, MinionId, SessionId},
-    minion::{Beat, DiskState, Registered, Registration},
+    minion::{DiskState, Heartbeat, Registered, Registration},
     name::Name,
     service::{AdminClient, ControlClient, MasterClient},
     session::{Event, SessionHello},
@@ -322,7 +322,7 @@ async fn minions_register_beat_and_get_blocks() {
     };
     assert_eq!(place.replicas.len(), 3);
 
-    let beat = |of: &Registered, incarnation| Beat {
+    let heartbeat = |of: &Registered, incarnation| Heartbeat {
         minion: of.minion,
         incarnation,
         disks: vec![disk(of.minion.0)],
@@ -332,13 +332,16 @@ async fn minions_register_beat_and_get_blocks() {
         changed: Vec::new(),
         lost: Vec::new(),
     };
-    let stale = beat(&minions[0], minions[0].incarnation + 1);
-    let refused = control.beat(within(SOON), stale).await.expect("called");
+    let stale = heartbeat(&minions[0], minions[0].incarnation + 1);
+    let refused = control
+        .heartbeat(within(SOON), stale)
+        .await
+        .expect("called");
     assert_eq!(refused, Err(FsError::UnknownMinion(MinionId(1))));
-    let live = beat(&minions[0], minions[0].incarnation);
+    let live = heartbeat(&minions[0], minions[0].incarnation);
     assert!(
         control
-            .beat(within(SOON), live)
+            .heartbeat(within(SOON), live)
             .await
             .expect("called")
             .expect("heard")

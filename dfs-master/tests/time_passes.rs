@@ -132,7 +132,7 @@ async fn a_session_that_does_not_renew_is_fenced_and_a_late_tick_forgives() {
         .expect("forgiven: nobody could be heard");
     for _ in 0..31 {
         world.clock.advance(Duration::from_secs(1));
-        assert!(leader.seats.lock().renew(lively, leader.now()));
+        assert!(leader.session_table.lock().renew(lively, leader.now()));
         assert_eq!(ticks.tick(&leader).await, Failed::new());
     }
     let fenced = change(&service, silent, 2, make("b")).await;
@@ -156,7 +156,7 @@ async fn a_session_that_nobody_watches_over_ends() {
         open.map(|(session, _)| session).collect::<Vec<_>>()
     };
     // As if its end had been begun, and its caller had hung up before it was logged.
-    leader.seats.lock().end(broken);
+    leader.session_table.lock().end(broken);
     let mut ticks = Ticks::default();
     for second in 0..=32 {
         assert_eq!(ticks.tick(&leader).await, Failed::new());
@@ -164,7 +164,7 @@ async fn a_session_that_nobody_watches_over_ends() {
         let ended = second > 30;
         assert_eq!(open_sessions().contains(&broken), !ended, "{second}");
         world.clock.advance(Duration::from_secs(1));
-        assert!(leader.seats.lock().renew(lively, leader.now()));
+        assert!(leader.session_table.lock().renew(lively, leader.now()));
     }
     assert_eq!(open_sessions(), [lively]);
 }
@@ -464,7 +464,7 @@ async fn what_a_silent_session_may_have_written_waits_for_it_under_a_new_leader(
     let names = asked.readdir(within(SOON), other, InodeId::ROOT, 0, 10, false);
     let names = tokio::time::timeout(SOON, names).await;
     names.expect("without sizes at once").expect("there");
-    let silent = service.leader.seats.lock().are_unconfirmed();
+    let silent = service.leader.session_table.lock().are_unconfirmed();
     service.leader.end_session(silent[0]).await.expect("ended");
     assert_eq!(asking.await, (0, true));
     assert!(listing.await.expect("there").leased);
@@ -503,7 +503,7 @@ const SILENT: Duration = Duration::from_millis(8500);
 const NEARLY: Duration = Duration::from_millis(200);
 
 fn is_open(service: &MasterService, session: SessionId) -> bool {
-    service.leader.seats.lock().is_open(session)
+    service.leader.session_table.lock().is_open(session)
 }
 
 #[tokio::test]
@@ -528,7 +528,7 @@ async fn a_writer_that_lives_has_a_minute_to_commit() {
     let world = World::new();
     let (service, [writer, other], file) = a_writer_and_another(&world).await;
     // It acknowledges one after the other, as it would, and is about to come to what it is asked.
-    let tell = |_| (service.leader.seats.lock()).tell(writer, Event::ForgetAll);
+    let tell = |_| (service.leader.session_table.lock()).tell(writer, Event::ForgetAll);
     let before: Vec<u64> = (0..9).filter_map(tell).collect();
     let mut asking = Box::pin(size(&service, other, file));
     for (second, number) in (0..).step_by(7).zip(&before) {
@@ -536,8 +536,8 @@ async fn a_writer_that_lives_has_a_minute_to_commit() {
         assert!(is_open(&service, writer), "after {second} s");
         world.clock.advance(Duration::from_secs(7));
         let now = service.leader.now();
-        assert!(service.leader.seats.lock().renew(writer, now));
-        service.leader.seats.lock().after(writer, *number);
+        assert!(service.leader.session_table.lock().renew(writer, now));
+        service.leader.session_table.lock().after(writer, *number);
     }
     assert_eq!(asking.await, (0, true));
     assert!(!is_open(&service, writer), "others do not wait for ever");
@@ -575,8 +575,10 @@ async fn who_reads_bytes_takes_turns_with_those_who_write_without_a_pause() {
     let part = FileRange { start: 0, end: 1 };
     // Events are numbered: so many were told so far.
     let told = |session| {
-        let mut seats = service.leader.seats.lock();
-        seats.tell(session, Event::ForgetAll).expect("it attends")
+        let mut session_table = service.leader.session_table.lock();
+        session_table
+            .tell(session, Event::ForgetAll)
+            .expect("it attends")
     };
     let before = told(writer) + told(other);
     let (reads, mut kept) = (50, 0);

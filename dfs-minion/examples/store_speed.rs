@@ -53,7 +53,7 @@ fn main() {
         let addresses = told.recv().expect("started");
         let kept = usize::from(!tcp);
         places.push((MinionId(n + 1), vec![addresses[kept].clone()]));
-        runtime.block_on(master.until("it beats", |known| known.beats.len() == places.len()));
+        runtime.block_on(master.until("it beats", |known| known.heartbeats.len() == places.len()));
     }
     let (streams, smalls) = (all || asked("stream"), all || asked("small"));
     runtime.block_on(measure(&places, streams, smalls));

@@ -2,14 +2,14 @@
 
 use crate::{
     append::{Appender, Fenced},
-    beat::{BeatError, Introduction, Talk},
-    keepsake::{Follower, Shelf},
+    heartbeat::{HeartbeatError, Introduction, Talk},
     marker::{self, MarkerError, Sighting},
     orders::Orders,
     pace::Pace,
     scrub::{Late, Scrubber},
     service::{Flights, Service, Who},
     settings::Settings,
+    standby::{Catalog, Follower},
     store::{BLOCKS, Drive, Store},
 };
 use dfs_host::{
@@ -65,7 +65,7 @@ pub enum DaemonError {
     Listen(#[from] ListenError),
     /// The talk with the master ended for good.
     #[error(transparent)]
-    Beat(#[from] BeatError),
+    Heartbeat(#[from] HeartbeatError),
 }
 
 impl DaemonError {
@@ -75,7 +75,7 @@ impl DaemonError {
             self,
             DaemonError::Setting(_)
                 | DaemonError::Address(_)
-                | DaemonError::Beat(BeatError::Cloned(_))
+                | DaemonError::Heartbeat(HeartbeatError::Cloned(_))
         )
     }
 }
@@ -174,7 +174,7 @@ async fn start_on(
     };
     let opened = threads::blocking(opening).await;
     let stopped = |error| machine("opening".into(), error);
-    let (store, shelf, owner) = opened.map_err(stopped)??;
+    let (store, catalog, owner) = opened.map_err(stopped)??;
     let store = Arc::new(store);
     let mut listeners = vec![Listener::bind(&settings.listen.parse()?).await?];
     let in_memory = matches!(listeners[0].address(), Address::Memory(_));
@@ -183,7 +183,7 @@ async fn start_on(
     }
     let bound: Vec<Address> = listeners.iter().map(Listener::address).collect();
     let addresses: Vec<String> = bound.iter().map(Address::to_string).collect();
-    let parts = Parts::new(&settings, store, shelf, owner, seed);
+    let parts = Parts::new(&settings, store, catalog, owner, seed);
     let (talk, follower) = parts.talk(&settings, &bound, seed)?;
     let stop = shutdown.child_token();
     let mut serving = JoinSet::new();
@@ -221,7 +221,7 @@ fn open(
     disks: Vec<DataDisk>,
     clock: Arc<dyn Clock>,
     seed: u64,
-) -> Result<(Store, Shelf, Owner), DaemonError> {
+) -> Result<(Store, Catalog, Owner), DaemonError> {
     let mut sightings: Vec<Sighting> = Vec::new();
     for DataDisk { path, disk } in &disks {
         let has_blocks = match disk.list(BLOCKS) {
@@ -252,9 +252,9 @@ fn open(
     let filesystem = owner.map(|(filesystem, _)| filesystem);
     let store = Store::open(drives, filesystem, clock);
     let store = store.map_err(|why| machine("cannot open the blocks".into(), why))?;
-    let shelf = Shelf::open(store.drives(), filesystem);
-    let shelf = shelf.map_err(|why| machine("cannot open the keepsake".into(), why))?;
-    Ok((store, shelf, owner))
+    let catalog = Catalog::open(store.drives(), filesystem);
+    let catalog = catalog.map_err(|why| machine("cannot open the keepsake".into(), why))?;
+    Ok((store, catalog, owner))
 }
 
 /// What the tasks of the daemon share.
@@ -263,14 +263,20 @@ struct Parts {
     appender: Arc<Appender>,
     fenced: Arc<Fenced>,
     who: Who,
-    shelf: Arc<Shelf>,
+    catalog: Arc<Catalog>,
     pace: Arc<Pace>,
     flights: Flights,
     pools: PoolSettings,
 }
 
 impl Parts {
-    fn new(settings: &Settings, store: Arc<Store>, shelf: Shelf, owner: Owner, seed: u64) -> Parts {
+    fn new(
+        settings: &Settings,
+        store: Arc<Store>,
+        catalog: Catalog,
+        owner: Owner,
+        seed: u64,
+    ) -> Parts {
         let who: Who = Arc::new(RwLock::new(Identity {
             filesystem: owner.map(|(filesystem, _)| filesystem),
             minion: owner.map(|(_, minion)| minion),
@@ -297,7 +303,7 @@ impl Parts {
             appender,
             fenced,
             who,
-            shelf: Arc::new(shelf),
+            catalog: Arc::new(catalog),
             pace: Arc::new(Pace::new(settings.background_rate)),
             flights,
             pools,
@@ -320,7 +326,7 @@ impl Parts {
         let period = settings.scrub_period;
         let part = u32::try_from(seed % 1000).expect("below a thousand");
         let follower = Follower {
-            shelf: Arc::clone(&self.shelf),
+            catalog: Arc::clone(&self.catalog),
             control: Pool::new(self.pools.clone()),
             pace: Arc::clone(&self.pace),
             // Who is started again and again reads it all the same, and not all minions at once.
@@ -365,7 +371,7 @@ impl Parts {
             store: Arc::clone(&self.store),
             appender: Arc::clone(&self.appender),
             who: Arc::clone(&self.who),
-            shelf: Arc::clone(&self.shelf),
+            catalog: Arc::clone(&self.catalog),
             pace: Arc::clone(&self.pace),
             flights: self.flights.clone(),
             reads: Arc::new(Semaphore::new(0)),

@@ -6,9 +6,9 @@ use crate::{
         BlockHeader, HEADER_BYTES, Holes, PIECE_HEADER_BYTES, PIECE_MAGIC, PieceHeader,
         TRAILER_BYTES, Trailer, decode_index, encode_index,
     },
-    keepsake,
     marker::Marker,
     settings::Settings,
+    standby,
     store::{BLOCKS, Drive, READ_BYTES_MAX, Store},
 };
 use dfs_host::{
@@ -36,8 +36,8 @@ pub const PARSERS: &[(&str, Parser)] = &[
     ("minion_block", block_file),
     ("minion_marker", marker),
     ("minion_settings", settings),
-    ("minion_manifest", keepsake::hostile::manifest),
-    ("minion_keepsake", keepsake::hostile::segment),
+    ("minion_manifest", standby::hostile::manifest),
+    ("minion_keepsake", standby::hostile::segment),
 ];
 
 /// The block that all bytes claim to be of.
@@ -58,9 +58,9 @@ pub fn settings(bytes: &[u8]) -> Verdict {
 
 /// The marker of a disk. In the first byte: whether its checksum is put right.
 pub fn marker(bytes: &[u8]) -> Verdict {
-    let (mend, text) = bytes.split_first().ok_or("nothing is there")?;
+    let (fix, text) = bytes.split_first().ok_or("nothing is there")?;
     let mut text = String::from_utf8_lossy(text).into_owned();
-    if *mend >= 128
+    if *fix >= 128
         && let Some((said, _)) = text.trim_end().rsplit_once('\n')
     {
         let said = format!("{said}\n");

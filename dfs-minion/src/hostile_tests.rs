@@ -3,8 +3,8 @@
 use crate::{
     format::{BlockHeader, Holes, PieceHeader, Trailer, encode_index},
     hostile::{self, BLOCK, FILESYSTEM, Verdict},
-    keepsake,
     marker::Marker,
+    standby,
 };
 use dfs_hostile::{Counting, Trial};
 use dfs_proto::{
@@ -156,17 +156,17 @@ fn hostile_markers() {
 fn hostile_manifests() {
     let text = "dfs keepsake, format 1\nfilesystem 000000000000000000000000000000ab\nepoch 5\n\
                 snapshot 1234\nsnapshot-bytes 5678\noldest 42\nchecksum 00000000\n";
-    let mended = [&[128], text.as_bytes()].concat();
-    let parser = keepsake::hostile::manifest;
-    stand("minion_manifest", parser, vec![mended], 20_000, 1 << 20);
+    let fixed = [&[128], text.as_bytes()].concat();
+    let parser = standby::hostile::manifest;
+    stand("minion_manifest", parser, vec![fixed], 20_000, 1 << 20);
 }
 
 #[test]
-fn hostile_keepsakes() {
-    let first = &keepsake::segments()[0];
+fn hostile_standby_copies() {
+    let first = &standby::segments()[0];
     let flags = [0, 1, 2, 3, 2 | 9 << 2, 3 | 20 << 2];
     let seeds = flags.map(|flags| [&[flags], &first[..]].concat()).to_vec();
-    let parser = keepsake::hostile::segment;
+    let parser = standby::hostile::segment;
     stand("minion_keepsake", parser, seeds, 20_000, 4 << 20);
 }
 

@@ -5,21 +5,21 @@
 //! out the master's orders. It never dials a client, and knows neither names nor files.
 
 mod append;
-mod beat;
 pub mod daemon;
 mod format;
+mod heartbeat;
 #[cfg(any(test, fuzzing))]
 pub mod hostile;
 #[cfg(test)]
 mod hostile_tests;
-mod keepsake;
 mod marker;
 mod orders;
 mod pace;
 mod scrub;
 mod service;
 pub mod settings;
+mod standby;
 mod store;
 
-pub use beat::BeatError;
+pub use heartbeat::HeartbeatError;
 pub use marker::MarkerError;

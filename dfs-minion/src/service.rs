@@ -5,8 +5,8 @@
 
 use crate::{
     append::Appender,
-    keepsake::Shelf,
     pace::{Pace, Urgency},
+    standby::Catalog,
     store::{READ_BYTES_MAX, Store},
 };
 use dfs_host::threads;
@@ -14,7 +14,7 @@ use dfs_proto::{
     block::{COPIES_MAX, Capability, ReplicaState},
     error::BlockError,
     id::{BlockId, MinionId},
-    log::{KEEPSAKE_PART_MAX, Keepsake, KeepsakeFile},
+    log::{STANDBY_PART_MAX, StandbyCopy, StandbyFile},
     payload::Payload,
     service::{Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked, Minion},
     wire::{Identity, probe},
@@ -36,7 +36,7 @@ pub(crate) struct Service {
     pub(crate) store: Arc<Store>,
     pub(crate) appender: Arc<Appender>,
     pub(crate) who: Who,
-    pub(crate) shelf: Arc<Shelf>,
+    pub(crate) catalog: Arc<Catalog>,
     /// Makes way for what is asked here.
     pub(crate) pace: Arc<Pace>,
     /// KiB of appends in flight, of all links.
@@ -222,21 +222,21 @@ impl Minion for Service {
         self.who.read().minion
     }
 
-    async fn keepsake(self, _: Context) -> Result<Option<Keepsake>, BlockError> {
-        let shelf = Arc::clone(&self.shelf);
-        let keepsake = threads::blocking(move || shelf.keepsake()).await;
-        keepsake.map_err(|error| BlockError::Unavailable(error.to_string()))
+    async fn standby(self, _: Context) -> Result<Option<StandbyCopy>, BlockError> {
+        let catalog = Arc::clone(&self.catalog);
+        let standby = threads::blocking(move || catalog.standby()).await;
+        standby.map_err(|error| BlockError::Unavailable(error.to_string()))
     }
 
-    async fn read_keepsake(
+    async fn read_standby(
         self,
         _: Context,
-        file: KeepsakeFile,
+        file: StandbyFile,
         offset: u64,
     ) -> Result<Payload, BlockError> {
-        let shelf = Arc::clone(&self.shelf);
-        self.within_budget((u64::from(KEEPSAKE_PART_MAX), 0), async move {
-            let read = threads::blocking(move || shelf.read(file, offset)).await;
+        let catalog = Arc::clone(&self.catalog);
+        self.within_budget((u64::from(STANDBY_PART_MAX), 0), async move {
+            let read = threads::blocking(move || catalog.read(file, offset)).await;
             let read = read.and_then(|read| read);
             let unable = |why| BlockError::Unavailable(format!("{file:?} of the keepsake: {why}"));
             read.map(|bytes| Payload(bytes.into())).map_err(unable)

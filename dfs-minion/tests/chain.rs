@@ -57,7 +57,7 @@ impl Cluster {
             cluster.stops.push(stop);
             cluster.running.push(running);
             let count = n + 1;
-            let registered = |known: &common::Known| known.beats.len() == count;
+            let registered = |known: &common::Known| known.heartbeats.len() == count;
             cluster.master.until("a minion beats", registered).await;
         }
         cluster
@@ -185,13 +185,13 @@ async fn what_is_alive_is_copied_down_a_chain_and_joined_by_file() {
         part(2_900_000, 3_000_000),
     ];
     let length: u32 = sources.iter().map(BlockRange::bytes).sum();
-    let rewrite = |sources: &[BlockRange]| Task::Rewrite {
+    let compaction = |sources: &[BlockRange]| Task::Compaction {
         session: SESSION,
         sources: sources.to_vec(),
         chain: cluster.chain(&[1]),
     };
     let new = BlockId(12);
-    let task = rewrite(&sources);
+    let task = compaction(&sources);
     let done = cluster.master.order(MinionId(1), 1, new, task).await;
     let there = done.outcome.expect("carried out").expect("there");
     assert_eq!(
@@ -231,7 +231,7 @@ async fn what_is_alive_is_copied_down_a_chain_and_joined_by_file() {
         assert!(pieces < length / (64 << 10) + 8, "{pieces} pieces");
     }
 
-    let task = rewrite(&[part(2_999_999, 3_000_001)]);
+    let task = compaction(&[part(2_999_999, 3_000_001)]);
     let other = BlockId(13);
     let failed = cluster.master.order(MinionId(1), 2, other, task).await;
     let why = failed.outcome.expect_err("there is not so much");
@@ -419,7 +419,7 @@ async fn a_failed_disk_is_told_and_a_forgotten_minion_registers_again() {
     assert_eq!(failed, Err(BlockError::DiskFailed(BLOCK)));
     let told = |known: &common::Known| known.lost == [BLOCK];
     cluster.master.until("the block is lost", told).await;
-    let why = |known: &common::Known| known.beats[&MinionId(1)].disks[0].failed.is_some();
+    let why = |known: &common::Known| known.heartbeats[&MinionId(1)].disks[0].failed.is_some();
     cluster.master.until("the disk failed", why).await;
     cluster.all.cancel();
 }
@@ -456,7 +456,7 @@ async fn a_minion_of_another_file_system_stops_and_says_so() {
     let clock = Arc::new(SystemClock);
     let running = start_on_disks(settings, vec![disk], clock, 1, stop.clone()).await;
     let ended = running.expect("starts").ended.await.expect("no panic");
-    assert!(matches!(ended, Err(DaemonError::Beat(_))), "{ended:?}");
+    assert!(matches!(ended, Err(DaemonError::Heartbeat(_))), "{ended:?}");
     stop.cancel();
     cluster.all.cancel();
 }

@@ -68,11 +68,11 @@ impl Bench {
         let mut settings = Settings::local(disks, vec![self.address.clone()]);
         settings.listen = format!("memory:{}", self.name);
         let stop = self.all.child_token();
-        self.master.known.lock().beats.clear();
+        self.master.known.lock().heartbeats.clear();
         let running = start(settings, Arc::new(SystemClock), stop.clone()).await;
         let running = running.expect("starts");
         self.master
-            .until("a beat", |known| known.beats.contains_key(&MINION))
+            .until("a beat", |known| known.heartbeats.contains_key(&MINION))
             .await;
         let client = connect(&running.addresses[0]).await;
         (running, stop, client)
@@ -104,8 +104,8 @@ async fn read(client: &MinionClient, block: BlockId) -> Result<(), BlockError> {
 }
 
 fn failed(known: &Known, path: &str) -> Option<String> {
-    let beat = known.beats.get(&MINION)?;
-    let mut disks = beat.disks.iter();
+    let heartbeat = known.heartbeats.get(&MINION)?;
+    let mut disks = heartbeat.disks.iter();
     disks.find(|disk| disk.path.ends_with(path))?.failed.clone()
 }
 

@@ -171,9 +171,9 @@ fn bytes_of(words: &impl Serialize) -> Vec<u8> {
 /// A record of the handshake, and what it says to those of our version. In the first byte: whether
 /// its checksum is put right.
 pub fn handshake(bytes: &[u8]) -> Verdict {
-    let (mend, record) = bytes.split_first().ok_or("nothing is said")?;
+    let (fix, record) = bytes.split_first().ok_or("nothing is said")?;
     let mut record = record.to_vec();
-    if *mend >= 128 && record.len() >= 16 {
+    if *fix >= 128 && record.len() >= 16 {
         let sum = Crc32c::of_parts([&record[..12], &record[16..]]).0;
         record[12..16].copy_from_slice(&sum.to_le_bytes());
     }

@@ -262,8 +262,8 @@ fn hostile_handshakes() {
         encode(PROTOCOL_VERSION, Kind::Refusal, &refusal),
         encode(PROTOCOL_VERSION, Kind::Refusal, &malformed),
     ];
-    let mended = |mend: u8| records.iter().map(move |r| [&[mend][..], r].concat());
-    let seeds = mended(0).chain(mended(128)).collect();
+    let fixed = |fix: u8| records.iter().map(move |r| [&[fix][..], r].concat());
+    let seeds = fixed(0).chain(fixed(128)).collect();
     stand("wire_handshake", hostile::handshake, seeds, 20_000);
 }
 

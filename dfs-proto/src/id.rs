@@ -12,7 +12,7 @@ use std::{fmt, str::FromStr};
 /// Bits of the counter in an id; the boot stands above them.
 pub const COUNTER_BITS: u32 = 40;
 
-macro_rules! booted_id {
+macro_rules! epoch_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -20,8 +20,8 @@ macro_rules! booted_id {
 
         impl $name {
             /// The id that the leader of `boot` gives out as its `counter`-th.
-            pub const fn of(boot: u64, counter: u64) -> Self {
-                $name(boot << COUNTER_BITS | counter)
+            pub const fn of(epoch: u64, counter: u64) -> Self {
+                $name(epoch << COUNTER_BITS | counter)
             }
         }
 
@@ -39,15 +39,15 @@ macro_rules! booted_id {
     };
 }
 
-booted_id! {
+epoch_id! {
     /// A file, directory or link without its name. Never reused.
     InodeId
 }
-booted_id! {
+epoch_id! {
     /// An append-only log of bytes on minions. Never reused.
     BlockId
 }
-booted_id! {
+epoch_id! {
     /// A mounted or linked client as the master knows it. Never reused.
     SessionId
 }

@@ -61,7 +61,7 @@ pub struct Registered {
     /// To be written on the minion's disks.
     pub minion: MinionId,
     /// Milliseconds between beats.
-    pub beat_interval_ms: u32,
+    pub heartbeat_interval_ms: u32,
     /// Beats and reports of this registration carry this; a later registration ends it.
     pub incarnation: u64,
 }
@@ -87,7 +87,7 @@ pub struct DiskState {
 
 /// I live.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Beat {
+pub struct Heartbeat {
     /// Who.
     pub minion: MinionId,
     /// Of which registration.
@@ -109,7 +109,7 @@ pub struct Beat {
 
 /// The master's answer to a beat.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct BeatAnswer {
+pub struct HeartbeatAnswer {
     /// What to do. Repeated until it is reported finished.
     pub orders: Vec<Order>,
     /// Sessions that are fenced: refuse their appends. Told for as long as their blocks are open.
@@ -189,7 +189,7 @@ pub enum Task {
     },
     /// Copy these bytes, one after the other, into the order's block, which is a new one, on a
     /// chain of minions that begins with this one, and say how far that goes.
-    Rewrite {
+    Compaction {
         /// Whose the new block is.
         session: SessionId,
         /// What goes into it; of sealed blocks that this minion has.
@@ -208,7 +208,7 @@ impl Task {
             Task::Drop { .. } => "drop",
             Task::Punch { .. } => "punch",
             Task::Copy { .. } => "copy",
-            Task::Rewrite { .. } => "rewrite",
+            Task::Compaction { .. } => "rewrite",
         }
     }
 }

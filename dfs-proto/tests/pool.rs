@@ -4,7 +4,7 @@ use dfs_proto::{
     block::{Capability, ReplicaState},
     error::BlockError,
     id::{BlockId, MinionId},
-    log::{Keepsake, KeepsakeFile},
+    log::{StandbyCopy, StandbyFile},
     service::{Append, Appended, BlockBytes, GivenUp, Look, Looked, Minion, MinionClient},
     wire::{
         Accepted, Address, DialError, Identity, Listener, Pool, PoolSettings, answer, channel,
@@ -104,14 +104,14 @@ impl Minion for Named {
         Ok(Vec::new())
     }
 
-    async fn keepsake(self, _: Context) -> Result<Option<Keepsake>, BlockError> {
+    async fn standby(self, _: Context) -> Result<Option<StandbyCopy>, BlockError> {
         Ok(None)
     }
 
-    async fn read_keepsake(
+    async fn read_standby(
         self,
         _: Context,
-        _: KeepsakeFile,
+        _: StandbyFile,
         _: u64,
     ) -> Result<dfs_proto::payload::Payload, BlockError> {
         Ok(Default::default())

@@ -36,13 +36,13 @@ pub(super) async fn check(
         more: first.more,
         failure: first.failure,
     };
-    let mut mended = first.mended;
+    let mut fixed = first.fixed;
     for _ in 1..RUNS {
-        if mended == 0 || tables.failure.is_some() {
+        if fixed == 0 || tables.failure.is_some() {
             break;
         }
         let next = run(asker, repair, hurry).await?;
-        mended = next.mended;
+        fixed = next.fixed;
         (tables.left, tables.failure) = (next.faults, next.failure);
         tables.more |= next.more;
     }

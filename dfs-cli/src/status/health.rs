@@ -78,7 +78,7 @@ fn well(status: &Status) -> String {
 }
 
 fn bytes(status: &Status, say: &mut dyn FnMut(Health, String)) {
-    for (left, blocks) in status.endangered.iter().enumerate() {
+    for (left, blocks) in status.under_replicated.iter().enumerate() {
         match (left, *blocks) {
             (_, 0) => {}
             (0, lost) => say(
@@ -176,7 +176,7 @@ pub(crate) mod tests {
     use super::*;
     use dfs_proto::{
         id::{DiskId, FilesystemId, MinionId, SessionId},
-        log::KeepsakeStatus,
+        log::StandbyStatus,
         minion::DiskState,
         service::{Alarm, SessionStatus},
         view::Space,
@@ -190,7 +190,7 @@ pub(crate) mod tests {
             addresses: vec![format!("10.0.0.{number}:7500"), "unix:/run/x".to_owned()],
             liveness,
             confirmed: true,
-            beat_age_ms: 400,
+            heartbeat_age_ms: 400,
             up_ms: 120_000,
             disks: vec![DiskState {
                 disk: DiskId(u64::from(number)),
@@ -234,13 +234,13 @@ pub(crate) mod tests {
                 calls: [("events".to_owned(), 12), ("lookup".to_owned(), 7)].into(),
             }],
             blocks: 640,
-            endangered: vec![0, 0, 0],
-            healing: Default::default(),
+            under_replicated: vec![0, 0, 0],
+            repairs: Default::default(),
             damaged_replicas: 0,
             surveyed: true,
             log: (90, 90, 88),
             alarms: Vec::new(),
-            keepsakes: vec![KeepsakeStatus {
+            standby_copies: vec![StandbyStatus {
                 minion: MinionId(2),
                 host: "host2".to_owned(),
                 whole: true,
@@ -280,7 +280,7 @@ pub(crate) mod tests {
     fn the_worst_comes_first() {
         let (health, sentence) = says(|s| {
             s.minions[1].liveness = Liveness::Dead;
-            s.endangered = vec![2, 30, 0];
+            s.under_replicated = vec![2, 30, 0];
         });
         assert_eq!(health, Health::Failing);
         assert_eq!(

@@ -3,7 +3,7 @@
 
 use super::{health::Health, people::state};
 use dfs_proto::{
-    log::KeepsakeStatus,
+    log::StandbyStatus,
     minion::DiskState,
     service::{MinionStatus, SessionStatus, Status},
 };
@@ -31,21 +31,21 @@ pub(crate) fn render(status: &Status, health: Health, sentence: &str) -> String 
         "minions": status.minions.iter().map(|one| minion(one, status)).collect::<Vec<_>>(),
         "sessions": status.sessions.iter().map(session).collect::<Vec<_>>(),
         "blocks": status.blocks,
-        "endangered": status.endangered,
+        "endangered": status.under_replicated,
         "healing": {
-            "wanting": status.healing.wanting,
-            "moving": status.healing.moving,
-            "under_way": status.healing.under_way,
-            "copies": status.healing.copies,
-            "bytes": status.healing.bytes,
-            "failures": status.healing.failures,
-            "bytes_per_s": status.healing.bytes_per_s,
-            "left_ms": status.healing.left_ms,
+            "wanting": status.repairs.wanting,
+            "moving": status.repairs.moving,
+            "under_way": status.repairs.under_way,
+            "copies": status.repairs.copies,
+            "bytes": status.repairs.bytes,
+            "failures": status.repairs.failures,
+            "bytes_per_s": status.repairs.bytes_per_s,
+            "left_ms": status.repairs.left_ms,
         },
         "damaged_replicas": status.damaged_replicas,
         "surveyed": status.surveyed,
         "log": { "last": last, "applied": applied, "synced": synced },
-        "keepsakes": status.keepsakes.iter().map(keepsake).collect::<Vec<_>>(),
+        "keepsakes": status.standby_copies.iter().map(standby).collect::<Vec<_>>(),
         "alarms": alarms.collect::<Vec<_>>(),
     });
     format!("{value:#}")
@@ -58,7 +58,7 @@ fn minion(minion: &MinionStatus, status: &Status) -> Value {
         "rack": minion.rack,
         "addresses": minion.addresses,
         "state": state(minion, status),
-        "beat_age_ms": minion.beat_age_ms,
+        "beat_age_ms": minion.heartbeat_age_ms,
         "up_ms": minion.up_ms,
         "disks": minion.disks.iter().map(disk).collect::<Vec<_>>(),
         "replicas": minion.replicas,
@@ -78,14 +78,14 @@ fn disk(disk: &DiskState) -> Value {
     })
 }
 
-fn keepsake(keepsake: &KeepsakeStatus) -> Value {
+fn standby(standby: &StandbyStatus) -> Value {
     json!({
-        "minion": keepsake.minion.0,
-        "host": keepsake.host,
-        "whole": keepsake.whole,
-        "behind": keepsake.behind,
-        "behind_ms": keepsake.behind_ms,
-        "bytes": keepsake.bytes,
+        "minion": standby.minion.0,
+        "host": standby.host,
+        "whole": standby.whole,
+        "behind": standby.behind,
+        "behind_ms": standby.behind_ms,
+        "bytes": standby.bytes,
     })
 }
 

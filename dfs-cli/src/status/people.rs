@@ -3,7 +3,7 @@
 use crate::text::{Table, count, span, thousands};
 use dfs_host::settings::show_bytes;
 use dfs_proto::{
-    log::KeepsakeStatus,
+    log::StandbyStatus,
     minion::Liveness,
     service::{MinionStatus, Status},
 };
@@ -21,9 +21,9 @@ pub(crate) fn render(status: &Status, address: &str, sentence: &str) -> String {
     section(format!("{sentence}\n\n{}", summary(status, address)));
     section(minions(status));
     section(failed_disks(status));
-    section(endangered(status));
-    section(healing(status));
-    section(keepsakes(status));
+    section(under_replicated(status));
+    section(repairs(status));
+    section(standby_copies(status));
     section(sessions(status));
     section(alarms(status));
     page
@@ -84,7 +84,7 @@ pub(crate) fn minions(status: &Status) -> String {
         table.line(vec![
             minion.minion.to_string(),
             state(minion, status).to_owned(),
-            span(minion.beat_age_ms),
+            span(minion.heartbeat_age_ms),
             sum(|disk| disk.bytes_free),
             sum(|disk| disk.bytes_total),
             thousands(minion.replicas),
@@ -145,10 +145,10 @@ pub(crate) fn failed_disks(status: &Status) -> String {
     text
 }
 
-fn endangered(status: &Status) -> String {
+fn under_replicated(status: &Status) -> String {
     let mut text = String::new();
     for (left, blocks) in status
-        .endangered
+        .under_replicated
         .iter()
         .enumerate()
         .filter(|(_, n)| **n > 0)
@@ -176,51 +176,51 @@ fn endangered(status: &Status) -> String {
     }
 }
 
-fn healing(status: &Status) -> String {
-    let healing = &status.healing;
-    if healing.wanting + healing.moving == 0 {
+fn repairs(status: &Status) -> String {
+    let repairs = &status.repairs;
+    if repairs.wanting + repairs.moving == 0 {
         return String::new();
     }
     let blocks = |number, what: &str| match number {
         0 => String::new(),
         number => format!("{} {what}, ", count(number, "block")),
     };
-    let pace = match healing.left_ms {
+    let pace = match repairs.left_ms {
         None => String::new(),
         Some(left) => format!(
             ", {}/s, about {} left",
-            show_bytes(healing.bytes_per_s),
+            show_bytes(repairs.bytes_per_s),
             span(left)
         ),
     };
     format!(
         "healing: {}{}{} under way{pace}; {} made since the master started ({})",
-        blocks(healing.wanting, "to be copied"),
-        blocks(healing.moving, "to be moved"),
-        thousands(healing.under_way),
-        thousands(healing.copies),
-        show_bytes(healing.bytes),
+        blocks(repairs.wanting, "to be copied"),
+        blocks(repairs.moving, "to be moved"),
+        thousands(repairs.under_way),
+        thousands(repairs.copies),
+        show_bytes(repairs.bytes),
     )
 }
 
-fn keepsakes(status: &Status) -> String {
-    let one = |keepsake: &KeepsakeStatus| {
-        let how = match (keepsake.whole, keepsake.behind) {
+fn standby_copies(status: &Status) -> String {
+    let one = |standby: &StandbyStatus| {
+        let how = match (standby.whole, standby.behind) {
             (false, _) => "not whole yet".to_owned(),
             (true, 0) => "up to date".to_owned(),
             (true, behind) => format!(
                 "{} behind, for {}",
                 count(behind, "record"),
-                span(keepsake.behind_ms)
+                span(standby.behind_ms)
             ),
         };
-        let (minion, host) = (keepsake.minion, &keepsake.host);
+        let (minion, host) = (standby.minion, &standby.host);
         format!(
             "  minion {minion} on {host}: {how}, {}",
-            show_bytes(keepsake.bytes)
+            show_bytes(standby.bytes)
         )
     };
-    let all: Vec<String> = status.keepsakes.iter().map(one).collect();
+    let all: Vec<String> = status.standby_copies.iter().map(one).collect();
     match all.is_empty() {
         true => "keepsakes of the master's log: none".to_owned(),
         false => format!("keepsakes of the master's log:\n{}", all.join("\n")),
@@ -290,15 +290,15 @@ mod tests {
         let mut status = cluster();
         status.minions[0].liveness = Liveness::Dead;
         status.minions[1].disks[0].failed = Some("input/output error".to_owned());
-        status.endangered = vec![1, 12, 600];
+        status.under_replicated = vec![1, 12, 600];
         status.damaged_replicas = 2;
         status.minions[2].drains = true;
-        status.healing.wanting = 1;
-        status.healing.under_way = 1;
-        status.healing.copies = 77;
-        status.healing.bytes = 3 << 30;
-        status.healing.bytes_per_s = 40 << 20;
-        status.healing.left_ms = Some(200_000);
+        status.repairs.wanting = 1;
+        status.repairs.under_way = 1;
+        status.repairs.copies = 77;
+        status.repairs.bytes = 3 << 30;
+        status.repairs.bytes_per_s = 40 << 20;
+        status.repairs.left_ms = Some(200_000);
         status.sessions.clear();
         status.alarms.push(Alarm {
             what: "The disk of the master is full.".to_owned(),

@@ -90,7 +90,11 @@ impl<'a> Facts<'a> {
     /// `3 (desk, silent for 40.0 s)`, joined by commas.
     fn named(&self, minions: &BTreeSet<MinionId>) -> String {
         let one = |id: &MinionId| match self.minion(*id) {
-            Some(one) => format!("{id} ({}, silent for {})", one.host, span(one.beat_age_ms)),
+            Some(one) => format!(
+                "{id} ({}, silent for {})",
+                one.host,
+                span(one.heartbeat_age_ms)
+            ),
             None => format!("{id} (removed)"),
         };
         let all: Vec<String> = minions.iter().map(one).collect();
@@ -134,21 +138,21 @@ impl<'a> Facts<'a> {
                 (copies, true) => format!(
                     "{bytes} of it have {} of {wanted}, and get more: {}",
                     count(*copies as u64, "good replica"),
-                    self.healing()
+                    self.repairs()
                 ),
                 (copies, false) => format!(
                     "{bytes} of it have {} of {wanted}; silent: {who}; {}",
                     count(*copies as u64, "good replica"),
-                    self.healing()
+                    self.repairs()
                 ),
             });
         }
         said
     }
 
-    fn healing(&self) -> String {
-        let healing = &self.status.healing;
-        match (healing.under_way, healing.wanting) {
+    fn repairs(&self) -> String {
+        let repairs = &self.status.repairs;
+        match (repairs.under_way, repairs.wanting) {
             (0, 0) => "nothing is copied yet: a dead minion is waited for (`--repair-after`), or no other \
                        has room"
                 .to_owned(),
@@ -158,7 +162,7 @@ impl<'a> Facts<'a> {
                     1 => "1 block is".to_owned(),
                     many => format!("{many} blocks are"),
                 },
-                match healing.left_ms {
+                match repairs.left_ms {
                     None => String::new(),
                     Some(left) => format!(", about {} left", span(left)),
                 }
@@ -204,7 +208,7 @@ mod tests {
     use super::*;
     use crate::status::tests::cluster;
     use dfs_proto::{
-        block::Capability, extent::Extent, id::InodeId, service::Healing, view::Limits,
+        block::Capability, extent::Extent, id::InodeId, service::RepairProgress, view::Limits,
     };
 
     fn layout(blocks: &[(u64, &[u32], bool)]) -> Layout {
@@ -251,7 +255,7 @@ mod tests {
     fn who_is_missing_is_named() {
         let mut status = cluster();
         status.minions[2].liveness = Liveness::Dead;
-        status.minions[2].beat_age_ms = 40_000;
+        status.minions[2].heartbeat_age_ms = 40_000;
         let text = said(&status, &[(1, &[1, 2, 3], true), (2, &[3], true)]);
         for part in [
             "1.00 MiB of it cannot be read now: only minions have them that do not answer; start one of \
@@ -261,10 +265,10 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part:?} in\n{text}");
         }
-        status.healing = Healing {
+        status.repairs = RepairProgress {
             wanting: 7,
             under_way: 2,
-            ..Healing::default()
+            ..RepairProgress::default()
         };
         let text = said(&status, &[(1, &[1, 2], true)]);
         assert!(

@@ -7,7 +7,7 @@
 
 use super::{accesses::Accesses, recalls::Recalls, wal::WalIndexes};
 use crate::{
-    audience::Audience,
+    cache_holder::CacheHolder,
     link::{Lease, Source},
 };
 use dfs_proto::{attr::Attr, id::InodeId, name::Name, session::Recall};
@@ -59,7 +59,7 @@ pub(crate) struct Reopened {
 pub(crate) struct Attrs {
     lease: Arc<Lease>,
     /// Who keeps what was told, and is told what is not remembered here any more.
-    audience: Arc<dyn Audience>,
+    cache_holder: Arc<dyn CacheHolder>,
     /// Of attributes, and of single names.
     recalls: Recalls,
     /// Of all names of a directory.
@@ -75,10 +75,10 @@ pub(crate) struct Attrs {
 
 impl Attrs {
     /// Answers are given while this lease holds.
-    pub(crate) fn new(lease: Arc<Lease>, audience: Arc<dyn Audience>) -> Attrs {
+    pub(crate) fn new(lease: Arc<Lease>, cache_holder: Arc<dyn CacheHolder>) -> Attrs {
         Attrs {
             lease,
-            audience,
+            cache_holder,
             recalls: Recalls::default(),
             whole: Recalls::default(),
             claims: Recalls::default(),
@@ -205,7 +205,7 @@ impl Attrs {
         let gone = inodes.push(attr.inode, known);
         drop(inodes);
         if let Some((gone, _)) = gone.filter(|(gone, _)| *gone != attr.inode) {
-            self.audience.forget_attributes(gone);
+            self.cache_holder.forget_attributes(gone);
         }
     }
 
@@ -235,7 +235,7 @@ impl Attrs {
                 .is_none_or(|(version, size, _)| (version, size) != (attr.data_version, attr.size)),
         };
         if !reopened.keep_pages {
-            self.audience.begins_anew(attr.inode);
+            self.cache_holder.begins_anew(attr.inode);
         }
         self.open_anew(attr, source, now);
         reopened
@@ -259,7 +259,7 @@ impl Attrs {
         let version = Some(known.attr.data_version);
         let keep_pages = known.pages == version;
         if !keep_pages {
-            self.audience.begins_anew(inode);
+            self.cache_holder.begins_anew(inode);
             known.pages = version;
         }
         let moved = false;
@@ -316,7 +316,7 @@ impl Attrs {
         drop(names);
         let gone = gone.filter(|((directory, gone), _)| (*directory, gone) != (parent, name));
         if let Some(((directory, gone), _)) = gone {
-            self.audience.forget_name(directory, &gone);
+            self.cache_holder.forget_name(directory, &gone);
         }
     }
 
@@ -446,7 +446,7 @@ pub(super) mod tests {
     fn leased() -> (Arc<Lease>, Attrs) {
         let lease = Arc::new(Lease::default());
         lease.renew(Duration::ZERO, SECOND * 8, Duration::ZERO);
-        let attrs = Attrs::new(lease.clone(), Arc::new(crate::audience::Nobody));
+        let attrs = Attrs::new(lease.clone(), Arc::new(crate::cache_holder::NoCache));
         (lease, attrs)
     }
 

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    link::{Source, Told},
+    link::{Reply, Source},
     write::{Owner, Sent},
 };
 use bytes::Bytes;
@@ -117,12 +117,12 @@ impl File {
                     if let FsError::BlockSealed { .. } | FsError::NotYourBlock(_) = &error {
                         moved = None;
                     }
-                    let mended = self.mend(error, &proposal, &mut synced_first).await;
-                    let mended = mended.and_then(|()| match Instant::now() < until {
+                    let fixed = self.fix(error, &proposal, &mut synced_first).await;
+                    let fixed = fixed.and_then(|()| match Instant::now() < until {
                         true => Ok(()),
                         false => Err(self.gave_up("a commit that the master accepts")),
                     });
-                    self.or_give_up(mended, Some(proposal.upto))?;
+                    self.or_give_up(fixed, Some(proposal.upto))?;
                 }
                 Err(error) => return self.or_give_up(Err(error), Some(proposal.upto)),
             }
@@ -148,7 +148,7 @@ impl File {
         };
         let session = self.session();
         let told = self.core.master.change(&session, change).await?;
-        let Told { source, answer, .. } = told;
+        let Reply { source, answer, .. } = told;
         let Changed::Committed(attrs) = answer else {
             return Err(Error::Unfitting("to Commit".to_owned()));
         };
@@ -206,14 +206,14 @@ impl File {
         drop(state);
         if (told.mtime, told.ctime, told.mode) != (attr.mtime, attr.ctime, attr.mode) {
             // The kernel was told what they would be, and that was not quite so.
-            self.core.audience.forget_attributes(self.inode);
+            self.core.cache_holder.forget_attributes(self.inode);
         }
         self.core.give_back(done.iter().map(|b| b.bytes).sum());
         self.progress.notify_waiters();
     }
 
     /// Does what a refusal asks for, so that the commit can be proposed again.
-    async fn mend(
+    async fn fix(
         self: &Arc<Self>,
         error: FsError,
         proposal: &Proposal,
@@ -286,13 +286,13 @@ impl File {
     /// others write it is so at that moment only.
     pub(super) async fn refresh_for(&self, part: FileRange) -> Result<bool, Error> {
         let told = self.core.master.view(self.inode, part).await?;
-        let Told { source, answer, .. } = told;
+        let Reply { source, answer, .. } = told;
         let now = self.core.now();
         self.core.attrs.learn(&answer.attr, source, now);
         self.learn(answer, source.index);
         if source.stamp.is_none() {
             // Nobody will say when it changes: it is asked for again at the next read.
-            self.core.audience.forget_content(self.inode);
+            self.core.cache_holder.forget_content(self.inode);
         }
         Ok(source.stamp.is_some())
     }

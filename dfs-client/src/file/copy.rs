@@ -1,7 +1,7 @@
 //! copy_file_range: a copy that moves no bytes where it can, and else as few as that takes.
 
 use super::{load::Use, quota::but_for_quotas, state::File};
-use crate::{error::Error, link::Told, write::OTHERS_SYNC};
+use crate::{error::Error, link::Reply, write::OTHERS_SYNC};
 use dfs_proto::{
     change::{Change, Changed},
     error::FsError,
@@ -94,7 +94,7 @@ impl File {
     }
 
     /// Takes in a clone, for who holds the lane.
-    fn cloned(&self, Told { source, answer, .. }: Told<Changed>) -> Result<u64, Error> {
+    fn cloned(&self, Reply { source, answer, .. }: Reply<Changed>) -> Result<u64, Error> {
         let Changed::Cloned {
             attr,
             bytes,

@@ -190,7 +190,7 @@ impl File {
         self.core.grants.recall();
         // Who keeps pages has bytes that nobody else will ever see.
         self.core.attrs.doubt_pages(self.inode);
-        self.core.audience.forget_attributes(self.inode);
-        self.core.audience.forget_content(self.inode);
+        self.core.cache_holder.forget_attributes(self.inode);
+        self.core.cache_holder.forget_content(self.inode);
     }
 }

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     cache::{Extents, Part},
     error::Error,
-    link::Told,
+    link::Reply,
     read::{Fetcher, Plan, Source, Span, UNIT_BYTES, Unread, gather, zeros},
 };
 use bytes::Bytes;
@@ -95,7 +95,7 @@ impl File {
         }
         if parts.len() > 1 && how == Use::Kept {
             // Others may have changed the first part while the last was read.
-            self.core.audience.forget_content(self.inode);
+            self.core.cache_holder.forget_content(self.inode);
         }
         Ok(gather(parts))
     }
@@ -157,7 +157,7 @@ impl File {
                     overtaken += 1;
                     if overtaken == OVERTAKEN_MAX {
                         // It was so when the read began.
-                        self.core.audience.forget_content(self.inode);
+                        self.core.cache_holder.forget_content(self.inode);
                         return Ok((gather(parts), range.end));
                     }
                     continue;
@@ -232,7 +232,7 @@ impl File {
         let locate = |client: MasterClient, context, session: SessionId| async move {
             client.locate(context, session, inode, from).await
         };
-        let Told { source, answer, .. } = self.core.master.ask("where bytes are", locate).await?;
+        let Reply { source, answer, .. } = self.core.master.ask("where bytes are", locate).await?;
         let mut state = self.state.lock();
         if source.index < state.index {
             // A change of our own overtook the answer: it would bring back what that replaced. Who

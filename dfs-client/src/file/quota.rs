@@ -84,8 +84,8 @@ impl File {
         tracing::debug!(inode = %self.inode, bytes, "written bytes are given up: {error}");
         self.core.give_back(bytes);
         // The kernel was told of a larger file, with these bytes in it.
-        self.core.audience.forget_attributes(self.inode);
-        self.core.audience.forget_content(self.inode);
+        self.core.cache_holder.forget_attributes(self.inode);
+        self.core.cache_holder.forget_content(self.inode);
         self.progress.notify_waiters();
     }
 }

@@ -4,7 +4,7 @@
 use super::state::{File, State};
 use crate::{
     error::Error,
-    link::{Source, Told},
+    link::{Reply, Source},
 };
 use dfs_proto::{
     attr::Attr,
@@ -33,7 +33,7 @@ impl File {
                 kill_privileges,
             };
             let told = self.core.master.change(&self.session(), change).await?;
-            let Told { source, answer, .. } = told;
+            let Reply { source, answer, .. } = told;
             let Changed::Ranged { attr, until } = answer else {
                 return Err(Error::Unfitting("to Fallocate".to_owned()));
             };

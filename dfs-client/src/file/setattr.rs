@@ -4,7 +4,7 @@
 use super::{quota::but_for_quotas, state::File};
 use crate::{
     error::Error,
-    link::{Source, Told},
+    link::{Reply, Source},
 };
 use dfs_proto::{
     attr::{Attr, SetAttr},
@@ -61,7 +61,7 @@ impl File {
             set,
         };
         let told = self.core.master.change(&self.session(), change).await?;
-        let Told { source, answer, .. } = told;
+        let Reply { source, answer, .. } = told;
         let Changed::Attr(attr) = answer else {
             return Err(Error::Unfitting("to SetAttr".to_owned()));
         };

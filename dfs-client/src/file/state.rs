@@ -93,7 +93,7 @@ pub(super) struct State {
     pub(super) durable: u64,
     /// Whether all that others have committed, and this client before it had the file open, is on
     /// disk.
-    pub(super) vouched: bool,
+    pub(super) foreign_synced: bool,
     /// The place in the log that the content was learned at: others may have changed it until then.
     pub(super) learned: u64,
     /// Committed bytes that are not known to be on disk, by block and end.
@@ -161,7 +161,7 @@ impl File {
         let state = State {
             session,
             index,
-            vouched: content.is_in_log(),
+            foreign_synced: content.is_in_log(),
             learned: index,
             content,
             moved: false,
@@ -309,7 +309,7 @@ impl File {
         }
         if view.attr.data_version != state.attr.data_version || state.moved {
             state.content = Content::of(view.content);
-            state.vouched = state.content.is_in_log();
+            state.foreign_synced = state.content.is_in_log();
             state.learned = index;
             state.moved = false;
             // While that is forgotten nobody says whether this is so.
@@ -411,7 +411,7 @@ impl File {
         drop(state);
         // Who keeps pages has those that nobody will ever send, too.
         self.core.attrs.doubt_pages(self.inode);
-        self.core.audience.forget_content(self.inode);
+        self.core.cache_holder.forget_content(self.inode);
         self.core.give_back(bytes);
         self.progress.notify_waiters();
     }
@@ -434,7 +434,7 @@ impl File {
         self.learn(view, index);
         // Nobody was told of what others wrote since the last session ended.
         self.core.attrs.doubt_pages(self.inode);
-        self.core.audience.forget_content(self.inode);
+        self.core.cache_holder.forget_content(self.inode);
         self.progress.notify_waiters();
     }
 

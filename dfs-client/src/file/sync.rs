@@ -101,7 +101,7 @@ impl File {
         }
         let known = {
             let state = self.state.lock();
-            if state.vouched {
+            if state.foreign_synced {
                 return Ok(());
             }
             state.learned
@@ -119,7 +119,7 @@ impl File {
             let asked = asked.await?;
             if asked.answer.is_empty() {
                 let mut state = self.state.lock();
-                state.vouched = state.learned == known;
+                state.foreign_synced = state.learned == known;
                 return Ok(());
             }
             if Instant::now() >= until {

@@ -1,6 +1,6 @@
 //! How well a minion answers, from the answers it gave: whether to ask it, and how long to wait.
 
-use super::{order::is_slow, quantiles::Quantiles, shun::Shun};
+use super::{ejection::Ejection, order::is_slow, quantiles::Quantiles};
 use std::time::Duration;
 
 /// How long a minion that did not answer counts as suspect.
@@ -47,7 +47,7 @@ pub(crate) struct Health {
     trial_at: Duration,
     syncs: Quantiles,
     /// Whether writers do without it.
-    pub(crate) shun: Shun,
+    pub(crate) ejection: Ejection,
 }
 
 #[derive(Debug, Default)]
@@ -114,7 +114,7 @@ impl Health {
 
     /// Whether writers do better without it.
     pub(crate) fn is_doubted(&self, now: Duration) -> bool {
-        self.is_suspect(now) || self.shun.is_shunned()
+        self.is_suspect(now) || self.ejection.is_ejected()
     }
 
     /// It synced a replica.

@@ -24,7 +24,7 @@ pub(crate) struct Source {
 
 /// An answer of the master.
 #[derive(Debug, Clone)]
-pub(crate) struct Told<T> {
+pub(crate) struct Reply<T> {
     pub(crate) source: Source,
     /// It came with the write lease of this number on the file.
     pub(crate) writes: Option<u64>,

@@ -5,7 +5,7 @@
 //! ended is never sent under another one.
 
 use super::{
-    lease::{Lease, Source, Told},
+    lease::{Lease, Reply, Source},
     tickets::Tickets,
     waits::{Wait, Waits},
 };
@@ -292,7 +292,7 @@ impl Master {
         &self,
         what: &'static str,
         ask: F,
-    ) -> Result<Told<T>, Error>
+    ) -> Result<Reply<T>, Error>
     where
         F: Fn(MasterClient, Context, SessionId) -> Answer,
         Answer: Future<Output = Result<Result<Logged<T>, FsError>, RpcError>>,
@@ -302,7 +302,7 @@ impl Master {
         answer.unwrap_or_else(|_| Err(self.timed_out(what, after, "sessions that do not last")))
     }
 
-    async fn ask_on<T, F, Answer>(&self, what: &'static str, ask: F) -> Result<Told<T>, Error>
+    async fn ask_on<T, F, Answer>(&self, what: &'static str, ask: F) -> Result<Reply<T>, Error>
     where
         F: Fn(MasterClient, Context, SessionId) -> Answer,
         Answer: Future<Output = Result<Result<Logged<T>, FsError>, RpcError>>,
@@ -324,7 +324,7 @@ impl Master {
     }
 
     /// What a file is, and where the bytes of `part` are.
-    pub(crate) async fn view(&self, inode: InodeId, part: FileRange) -> Result<Told<View>, Error> {
+    pub(crate) async fn view(&self, inode: InodeId, part: FileRange) -> Result<Reply<View>, Error> {
         let view = |client: MasterClient, context, session: SessionId| {
             let heard = self.heard.load(Ordering::Acquire);
             async move { client.view(context, session, inode, part, heard).await }
@@ -356,7 +356,7 @@ impl Master {
         &self,
         session: &Session,
         change: Change,
-    ) -> Result<Told<Changed>, Error> {
+    ) -> Result<Reply<Changed>, Error> {
         let stamp = self.lease.stamp();
         let wait = Instant::now() + self.settings.operation_timeout;
         let Ok(taken) = timeout_at(wait, session.tickets.take(gives_up(&change))).await else {
@@ -382,7 +382,7 @@ impl Master {
         }
     }
 
-    fn told<T>(&self, logged: Logged<T>, stamp: u64) -> Told<T> {
+    fn told<T>(&self, logged: Logged<T>, stamp: u64) -> Reply<T> {
         let Logged {
             index,
             leased,
@@ -397,7 +397,7 @@ impl Master {
             stamp,
             quota,
         };
-        Told {
+        Reply {
             source,
             writes,
             answer,

@@ -1,6 +1,7 @@
 //! The ways out: the session with the master, and the minions.
 
 mod budget;
+mod ejection;
 mod flow;
 mod health;
 mod lease;
@@ -8,12 +9,11 @@ mod master;
 mod minions;
 mod order;
 mod quantiles;
-mod shun;
 mod tickets;
 mod waits;
 
 pub(crate) use budget::{Counts, Tally};
-pub(crate) use lease::{Lease, Source, Told};
+pub(crate) use lease::{Lease, Reply, Source};
 pub(crate) use master::{Master, Session};
 pub(crate) use minions::{Failure, MinionFailure, Minions, Patience, UnderWay};
 pub(crate) use order::Order;

@@ -4,7 +4,7 @@
 //! A fetch is a race of replicas (see `race`): one that refuses, is late or brings damaged bytes is
 //! passed over for the next one, and the master is told.
 
-use super::race::{Range, race};
+use super::hedge::{Range, hedge};
 use crate::{
     cache::{Run, Runs},
     link::{Failure, MinionFailure, Minions},
@@ -185,7 +185,7 @@ impl Fetcher {
     async fn fetch(&self, place: &BlockPlace, start: u32, end: u32) -> Result<Run, Unread> {
         let range = Range { place, start, end };
         let report = |failure: &MinionFailure| self.report(place.block, failure);
-        let won = race(&self.minions, range, &self.runtime, report).await;
+        let won = hedge(&self.minions, range, &self.runtime, report).await;
         won.map_err(|failures| unread(place, &failures))
     }
 

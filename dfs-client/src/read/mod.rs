@@ -1,8 +1,8 @@
 //! The way of bytes that are read: planned, fetched from the best replica, verified, read ahead.
 
 mod fetch;
+mod hedge;
 mod plan;
-mod race;
 mod window;
 
 pub(crate) use fetch::{Fetcher, UNIT_BYTES, Unread};

@@ -5,7 +5,7 @@ use dfs_proto::{
     block::{Capability, Piece, ReplicaState},
     error::BlockError,
     id::{BlockId, MinionId},
-    log::{Keepsake, KeepsakeFile},
+    log::{StandbyCopy, StandbyFile},
     payload::{Gathered, Payload},
     service::{Append, Appended, BlockBytes, GivenUp, Look, Looked, Minion},
 };
@@ -239,16 +239,11 @@ impl Minion for Served {
         Ok(Vec::new())
     }
 
-    async fn keepsake(self, _: Context) -> Result<Option<Keepsake>, BlockError> {
+    async fn standby(self, _: Context) -> Result<Option<StandbyCopy>, BlockError> {
         Ok(None)
     }
 
-    async fn read_keepsake(
-        self,
-        _: Context,
-        _: KeepsakeFile,
-        _: u64,
-    ) -> Result<Payload, BlockError> {
+    async fn read_standby(self, _: Context, _: StandbyFile, _: u64) -> Result<Payload, BlockError> {
         Ok(Payload::default())
     }
 }

@@ -4,7 +4,7 @@ mod master;
 mod minion;
 mod world;
 
-use dfs_client::{Audience, Dfs, Settings};
+use dfs_client::{CacheHolder, Dfs, Settings};
 use dfs_host::clock::SystemClock;
 use dfs_proto::{
     change::Caller,
@@ -158,7 +158,7 @@ impl Cluster {
 #[derive(Debug)]
 struct Slow(Arc<Notify>);
 
-impl Audience for Slow {
+impl CacheHolder for Slow {
     fn forget(&self, _: Vec<Recall>, _: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()> {
         async {}.boxed()
     }

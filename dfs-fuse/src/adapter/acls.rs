@@ -54,22 +54,22 @@ impl Adapter {
         }
         let asked = asked("getxattr", inode);
         let inode = asked.inode;
-        let vouch = self.dfs.vouch();
-        if vouch.has_no_acl(inode, kind) {
+        let cache_grant = self.dfs.cache_grant();
+        if cache_grant.has_no_acl(inode, kind) {
             return reply.error(Errno::ENODATA);
         }
-        drop(vouch);
+        drop(cache_grant);
         let (dfs, root) = (self.dfs.clone(), self.root.clone());
         let work = async move { root.acl(&dfs, inode, kind).await };
         let (dfs, root) = (self.dfs.clone(), self.root.clone());
         let invalidator = self.invalidator.clone();
         self.answers.later(asked, reply, work, move |reply, found| {
-            let vouch = dfs.vouch();
+            let cache_grant = dfs.cache_grant();
             let kept = match &found {
-                Some(list) => vouch.keeps_acl(list),
-                None => vouch.has_no_acl(inode, kind),
+                Some(list) => cache_grant.keeps_acl(list),
+                None => cache_grant.has_no_acl(inode, kind),
             };
-            let _nothing_is_recalled = kept.then_some(vouch);
+            let _nothing_is_recalled = kept.then_some(cache_grant);
             // What the root is told in silence goes with its attributes, in less than a second.
             if !kept && !root.is_silent(inode) {
                 invalidator.attributes(inode);

@@ -16,7 +16,7 @@ use super::{
     kernel::Kernel,
     looks::{Asks, BufferedWrite, Looking, Looks},
 };
-use dfs_client::Audience;
+use dfs_client::CacheHolder;
 use dfs_proto::{extent::FileRange, id::InodeId, name::Name, session::Recall};
 use fuser::{INodeNo, Notifier};
 use futures::future::{BoxFuture, join_all};
@@ -305,7 +305,7 @@ impl Drop for Holds {
     }
 }
 
-impl Audience for Invalidator {
+impl CacheHolder for Invalidator {
     fn forget(&self, recalls: Vec<Recall>, places: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()> {
         let shared = self.shared.clone();
         Box::pin(async move {
@@ -492,7 +492,7 @@ impl Shared {
         }
     }
 
-    /// See [`Audience::forget_bytes`].
+    /// See [`CacheHolder::forget_bytes`].
     async fn forget_range(shared: Arc<Shared>, inode: InodeId, range: FileRange) -> bool {
         let thread = Arc::new(OnceLock::new());
         let late = Arc::new(AtomicBool::new(false));

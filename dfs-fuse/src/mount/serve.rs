@@ -208,8 +208,8 @@ async fn connect(
             true => settings.wait,
             false => until.saturating_duration_since(Instant::now()),
         };
-        let audience = Arc::new(invalidator.clone());
-        let connecting = Dfs::connect_for(client.clone(), clock.clone(), audience);
+        let cache_holder = Arc::new(invalidator.clone());
+        let connecting = Dfs::connect_for(client.clone(), clock.clone(), cache_holder);
         let connected = tokio::select! {
             connected = timeout(left, connecting) => connected,
             () = shutdown.cancelled() => return Ok(None),

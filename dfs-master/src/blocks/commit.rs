@@ -6,7 +6,7 @@
 //! the transaction is dropped.
 
 use crate::{
-    blocks::{extents, inline, reclaim},
+    blocks::{extents, inline, collect_garbage},
     quota::account::Growth,
     tables::{
         rows::{BlockRow, BlockState, Body, InodeRow, Wants},
@@ -127,7 +127,7 @@ pub fn commit(
         .iter()
         .map(|commit| file(txn, now, session, commit, &mut gone, growth))
         .collect::<Result<Vec<Attr>, FsError>>()?;
-    reclaim::note_unused(txn, now, gone)?;
+    collect_garbage::note_unused(txn, now, gone)?;
     Ok(attrs)
 }
 
@@ -178,7 +178,7 @@ fn own_blocks(
                 // what it has not committed of it once more.
                 Some(row)
                     if row.session == session
-                        && row.state != BlockState::Reclaiming
+                        && row.state != BlockState::Collecting
                         && row.punched == 0 =>
                 {
                     entry.insert(row);

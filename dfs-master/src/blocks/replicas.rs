@@ -1,7 +1,7 @@
 //! What minions say of their replicas, and what that means for the block.
 
 use crate::{
-    blocks::reclaim,
+    blocks::collect_garbage,
     tables::{
         rows::{BlockRow, BlockState, ReplicaHealth, WritingRow},
         txn::{Rows, Txn},
@@ -86,8 +86,8 @@ pub fn note(
             row.replicas.remove(at);
         }
     }
-    if row.state == BlockState::Reclaiming && row.replicas.is_empty() {
-        reclaim::forget(txn, block)?;
+    if row.state == BlockState::Collecting && row.replicas.is_empty() {
+        collect_garbage::forget(txn, block)?;
         return Ok(());
     }
     if row == before {
@@ -100,7 +100,7 @@ pub fn note(
     if row.is_settled() {
         row.synced = row.sealed().unwrap_or(row.synced);
         txn.delete::<WritingRow>((row.session, block));
-    } else if row.state != BlockState::Reclaiming {
+    } else if row.state != BlockState::Collecting {
         txn.put((row.session, block), &WritingRow);
     }
     txn.put(block, &row);
@@ -136,7 +136,7 @@ fn add(
 /// there. The order must not be older than the last time that the replicas were changed for the
 /// better.
 fn may_forget(row: &BlockRow, at: usize, placement: u32) -> bool {
-    let goes = row.state == BlockState::Reclaiming;
+    let goes = row.state == BlockState::Collecting;
     let surplus = row.replicas[at].1 == ReplicaHealth::Lost && row.replicas.len() > 1;
     placement <= row.placement && (goes || surplus)
 }

@@ -1,7 +1,7 @@
 //! Ends a block at a length for good: as its writer says, or as its replicas are measured.
 
 use crate::{
-    blocks::{cut, reclaim, space},
+    blocks::{cut, collect_garbage, space},
     tables::{
         key::{Key, all},
         rows::{BlockRow, BlockState, ReplicaHealth, WritingRow},
@@ -39,7 +39,7 @@ pub fn by_writer(
         return Err(FsError::NotYourBlock(block));
     };
     match row.state {
-        BlockState::Reclaiming => return Err(FsError::NotYourBlock(block)),
+        BlockState::Collecting => return Err(FsError::NotYourBlock(block)),
         BlockState::Sealed(at) if at == length => return Ok(()),
         BlockState::Sealed(length) => return Err(FsError::BlockSealed { block, length }),
         BlockState::Open => {}
@@ -74,7 +74,7 @@ pub fn by_measure(
         return Ok(None);
     };
     match row.state {
-        BlockState::Reclaiming => return Ok(None),
+        BlockState::Collecting => return Ok(None),
         BlockState::Sealed(length) if row.is_kept() => return Ok(Some(length)),
         BlockState::Open if !space::is_used(txn, block)? => {
             end_at(txn, now, block, row, 0)?;
@@ -116,7 +116,7 @@ pub fn by_measure(
     end_at(txn, now, block, row, length)?;
     if length < named {
         cut::above(txn, now, block, length)?;
-        reclaim::note_unused(txn, now, vec![block])?;
+        collect_garbage::note_unused(txn, now, vec![block])?;
     }
     Ok(Some(length))
 }
@@ -134,7 +134,7 @@ fn end_at(
         ..row
     };
     txn.put(block, &row);
-    reclaim::note_unused(txn, now, vec![block])?;
+    collect_garbage::note_unused(txn, now, vec![block])?;
     Ok(())
 }
 

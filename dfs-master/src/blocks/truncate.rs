@@ -2,10 +2,10 @@
 //!
 //! A file cut in very many extents is not trimmed in one go, because nothing else is applied
 //! meanwhile: it begins a new generation of extents with those that stay, and the old ones are
-//! removed in bounded steps ([`crate::blocks::reclaim`]).
+//! removed in bounded steps ([`crate::blocks::collect_garbage`]).
 
 use crate::{
-    blocks::{extents, inline, reclaim},
+    blocks::{extents, inline, collect_garbage},
     tables::{
         damage::Damage,
         rows::{Body, ExtentRow, InodeRow, TrimRow, UseId, UseRow, XattrRow},
@@ -74,7 +74,7 @@ pub fn trim(
                     end: u64::MAX,
                 };
                 let removed = extents::remove(txn, inode, row, above)?;
-                reclaim::note_unused(txn, now, extents::blocks_of(&removed))?;
+                collect_garbage::note_unused(txn, now, extents::blocks_of(&removed))?;
             }
             if extents::has_none(txn, inode, row)? {
                 row.body = Body::Empty;

@@ -7,7 +7,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Patience {
     /// So often minions say that they live.
-    pub beat: Duration,
+    pub heartbeat: Duration,
     /// After this much a minion gets no new blocks and readers prefer others.
     pub suspect: Duration,
     /// After this much its replicas count as lost.
@@ -19,7 +19,7 @@ pub struct Patience {
 impl Default for Patience {
     fn default() -> Patience {
         Patience {
-            beat: Duration::from_secs(1),
+            heartbeat: Duration::from_secs(1),
             suspect: Duration::from_secs(3),
             dead: Duration::from_secs(30),
             repair: Duration::from_secs(60),

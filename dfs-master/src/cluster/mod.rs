@@ -8,7 +8,7 @@ mod choose;
 mod grants;
 #[cfg(test)]
 mod grants_tests;
-mod keepers;
+mod standbys;
 mod liveness;
 mod room;
 mod roster;
@@ -17,6 +17,6 @@ pub use admission::{Admission, Rejection};
 pub use capacity::{LAST_BLOCK_BYTES, Tier, total_and_free, writable};
 pub use choose::{Candidate, Wish, choose, copies};
 pub use grants::{Claim, Demand, Grants, QuotaLeft};
-pub use keepers::{Aspirant, Keepers, wants_snapshot};
+pub use standbys::{StandbyCandidate, Standbys, wants_snapshot};
 pub use liveness::Patience;
 pub use roster::{Member, Roster};

@@ -132,7 +132,7 @@ impl Roster {
 
     /// A minion was heard of; `None` if this is not its present registration. Answers whether it
     /// has just come back.
-    pub fn beat(
+    pub fn heartbeat(
         &mut self,
         minion: MinionId,
         incarnation: u64,
@@ -279,10 +279,10 @@ mod tests {
             roster.judge(&patience, at(130)),
             [(MinionId(1), Liveness::Dead)]
         );
-        assert_eq!(roster.beat(MinionId(1), 3, Vec::new(), at(131)), None);
-        assert_eq!(roster.beat(MinionId(1), 4, Vec::new(), at(131)), Some(true));
+        assert_eq!(roster.heartbeat(MinionId(1), 3, Vec::new(), at(131)), None);
+        assert_eq!(roster.heartbeat(MinionId(1), 4, Vec::new(), at(131)), Some(true));
         assert_eq!(
-            roster.beat(MinionId(1), 4, Vec::new(), at(132)),
+            roster.heartbeat(MinionId(1), 4, Vec::new(), at(132)),
             Some(false)
         );
         roster.forgive(at(20), at(152));

@@ -9,10 +9,10 @@ pub use crate::tables::{
     txn::{MemoryTables, Settings, Storage},
 };
 use crate::{
-    blocks::{reclaim, replicas, seal, space, wear},
+    blocks::{collect_garbage, replicas, seal, space, fragmentation},
     engine::{
-        audit::mend,
-        command::{Act, Command, Outcome, Position, RewriteStep},
+        audit::fix,
+        command::{Act, Command, Outcome, Position, CompactionStep},
         operate::operate,
         reader::Reader,
         replies::{self, Admission},
@@ -22,7 +22,7 @@ use crate::{
     tables::{
         key::{Key, all},
         rows::{
-            BootsRow, FilesystemRow, InodeRow, MinionRow, NumbersRow, RecoveredRow,
+            EpochsRow, FilesystemRow, InodeRow, MinionRow, NumbersRow, RecoveredRow,
             ReservedInodesRow,
         },
         txn::{Direction, Rows, Tables, Txn},
@@ -213,13 +213,13 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             };
             format(txn, now, &row, (*uid, *gid), *mode)
         }
-        Act::Boot { log_end } => boot(txn, *log_end),
+        Act::BeginEpoch { log_end } => epoch(txn, *log_end),
         Act::ReserveInodes { until } => reserve_inodes(txn, *until),
         Act::Recover {
             log_end,
-            boots,
+            epochs,
             minions,
-        } => recover(txn, now, *log_end, (*boots, *minions)),
+        } => recover(txn, now, *log_end, (*epochs, *minions)),
         Act::OpenSession {
             session,
             host,
@@ -237,31 +237,31 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         Act::Replicas(news) => each(news, |(block, minion, news)| {
             replicas::note(txn, *block, *minion, *news)
         }),
-        Act::Reclaim {
+        Act::CollectGarbage {
             before,
             blocks_max,
             rows_max,
-        } => reclaim(txn, now, *before, (*blocks_max, *rows_max)),
+        } => collect_garbage(txn, now, *before, (*blocks_max, *rows_max)),
         Act::Quota { .. } | Act::Policy { .. } => rule(txn, act).map(|()| Outcome::Done),
         Act::Count { entries_max } => {
             let more = policy::step::step(txn, *entries_max)? == 0;
             Ok(Outcome::Counted { more })
         }
         Act::Punch { blocks } => {
-            wear::decide(txn, now, blocks)?;
+            fragmentation::decide(txn, now, blocks)?;
             Ok(Outcome::Done)
         }
         Act::Punched(done) => {
-            wear::carried_out(txn, now, done)?;
+            fragmentation::carried_out(txn, now, done)?;
             Ok(Outcome::Done)
         }
-        Act::Rewrite {
+        Act::Compaction {
             block,
             session,
             step,
-        } => rewrite(txn, now, (*session, *block), step),
+        } => compaction(txn, now, (*session, *block), step),
         Act::Overtaken(opens, mark) => each(opens, |one| open::set_overtaken(txn, *one, *mark)),
-        Act::Mend(mends) => each(mends, |one| mend(txn, now, one)),
+        Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),
         Act::Change { .. } => unreachable!("changes of sessions are carried out once, elsewhere"),
     }
 }
@@ -293,14 +293,14 @@ fn reserve_inodes(txn: &mut Txn<'_>, until: u64) -> Result<Outcome, FsError> {
     Ok(Outcome::Done)
 }
 
-fn boot(txn: &mut Txn<'_>, log_end: u64) -> Result<Outcome, FsError> {
+fn epoch(txn: &mut Txn<'_>, log_end: u64) -> Result<Outcome, FsError> {
     let mut numbers = txn.row::<NumbersRow>(())?.unwrap_or_default();
-    numbers.boot += 1;
+    numbers.epoch += 1;
     txn.put((), &numbers);
-    let mut boots = txn.row::<BootsRow>(())?.unwrap_or_default();
-    boots.begin(numbers.boot, log_end);
-    txn.put((), &boots);
-    Ok(Outcome::Booted(numbers.boot))
+    let mut epochs = txn.row::<EpochsRow>(())?.unwrap_or_default();
+    epochs.begin(numbers.epoch, log_end);
+    txn.put((), &epochs);
+    Ok(Outcome::EpochBegun(numbers.epoch))
 }
 
 /// A start after which nothing is given out that may have been given out before.
@@ -308,50 +308,50 @@ fn recover(
     txn: &mut Txn<'_>,
     now: Timestamp,
     log_end: u64,
-    (boots, minions): (u64, u32),
+    (epochs, minions): (u64, u32),
 ) -> Result<Outcome, FsError> {
     let mut numbers = txn.row::<NumbersRow>(())?.unwrap_or_default();
-    numbers.boot += boots;
+    numbers.epoch += epochs;
     numbers.minion = numbers.minion.saturating_add(minions);
     txn.put((), &numbers);
     let at = now;
-    let boot = numbers.boot + 1;
-    txn.put((), &RecoveredRow { at, boot });
-    self::boot(txn, log_end)
+    let epoch = numbers.epoch + 1;
+    txn.put((), &RecoveredRow { at, epoch });
+    self::epoch(txn, log_end)
 }
 
-fn reclaim(
+fn collect_garbage(
     txn: &mut Txn<'_>,
     now: Timestamp,
     before: Timestamp,
     (blocks_max, rows_max): (u32, u32),
 ) -> Result<Outcome, FsError> {
-    let left = reclaim::trim_step(txn, now, rows_max)?;
+    let left = collect_garbage::trim_step(txn, now, rows_max)?;
     let left = session::clear_step(txn, now, left)?;
-    let blocks = reclaim::decide(txn, (before, now), blocks_max)?;
+    let blocks = collect_garbage::decide(txn, (before, now), blocks_max)?;
     let full = blocks.len() >= usize::try_from(blocks_max).unwrap_or(usize::MAX);
-    Ok(Outcome::Reclaimed {
+    Ok(Outcome::Collected {
         blocks,
         more: left == 0 || full,
     })
 }
 
-fn rewrite(
+fn compaction(
     txn: &mut Txn<'_>,
     now: Timestamp,
     (session, block): (SessionId, BlockId),
-    step: &RewriteStep,
+    step: &CompactionStep,
 ) -> Result<Outcome, FsError> {
     let files = match step {
-        RewriteStep::Begin(replicas, wants) => {
-            wear::begin(txn, session, block, replicas, *wants)?;
+        CompactionStep::Begin(replicas, wants) => {
+            fragmentation::begin(txn, session, block, replicas, *wants)?;
             Vec::new()
         }
-        RewriteStep::End(length) => {
-            wear::end(txn, now, session, block, *length)?;
+        CompactionStep::End(length) => {
+            fragmentation::end(txn, now, session, block, *length)?;
             Vec::new()
         }
-        RewriteStep::Swap(moves) => wear::swap(txn, now, block, moves)?,
+        CompactionStep::Swap(moves) => fragmentation::swap(txn, now, block, moves)?,
     };
     Ok(Outcome::Swapped(files))
 }

@@ -11,7 +11,7 @@ use crate::tables::{
     rows::{
         BlockRow, BlockState, Body, DirentRow, ExtentRow, HolesRow, InlineRow, InodeRow,
         ListingRow, LockRow, LockedRow, OpenRow, SessionRow, TotalsRow, TrimRow, UnusedRow, UseRow,
-        WornRow, WritingRow, XattrRow,
+        FragmentedRow, WritingRow, XattrRow,
     },
     txn::{Direction, Rows},
 };
@@ -56,7 +56,7 @@ struct World {
     blocks: BTreeMap<BlockId, BlockRow>,
     writing: BTreeSet<(SessionId, BlockId)>,
     unused: BTreeMap<BlockId, UnusedRow>,
-    worn: BTreeMap<BlockId, WornRow>,
+    fragmented: BTreeMap<BlockId, FragmentedRow>,
     holes: BTreeMap<BlockId, HolesRow>,
     sessions: BTreeMap<SessionId, SessionRow>,
     opens: BTreeSet<(SessionId, InodeId)>,
@@ -159,9 +159,9 @@ fn load_holders(read: &impl Rows, world: &mut World) -> Result<(), Damage> {
             world.unused.insert(block, row);
         }
     })?;
-    each(read, all::worn(), |key, row| {
-        if let Key::Worn(block) = key {
-            world.worn.insert(block, row);
+    each(read, all::fragmented(), |key, row| {
+        if let Key::Fragmented(block) = key {
+            world.fragmented.insert(block, row);
         }
     })?;
     each(read, all::every_hole(), |key, row| {
@@ -434,7 +434,7 @@ fn maps(world: &World, found: &mut Vec<Violation>) {
             let within = block
                 .sealed()
                 .is_none_or(|length| extent.block_end() <= length);
-            within && block.state != BlockState::Reclaiming
+            within && block.state != BlockState::Collecting
         });
         say(found, fits, || {
             format!("inode {inode}: {extent:?} is not in its block")
@@ -462,7 +462,7 @@ fn blocks(world: &World, found: &mut Vec<Violation>) {
             .range((*id, 0, InodeId(0), 0, 0, 0)..)
             .next()
             .is_some_and(|(block, ..)| block == id);
-        let unsettled = row.state != BlockState::Reclaiming && !row.is_settled();
+        let unsettled = row.state != BlockState::Collecting && !row.is_settled();
         say(
             found,
             unsettled == world.writing.contains(&(row.session, *id)),
@@ -470,10 +470,10 @@ fn blocks(world: &World, found: &mut Vec<Violation>) {
         );
         let unused = world.unused.get(id);
         let right = match row.state {
-            BlockState::Open => unused.is_none_or(|unused| !unused.reclaiming),
-            BlockState::Sealed(_) if used => unused.is_none_or(|unused| !unused.reclaiming),
-            BlockState::Sealed(_) => unused.is_some_and(|unused| !unused.reclaiming),
-            BlockState::Reclaiming => !used && unused.is_some_and(|unused| unused.reclaiming),
+            BlockState::Open => unused.is_none_or(|unused| !unused.collecting),
+            BlockState::Sealed(_) if used => unused.is_none_or(|unused| !unused.collecting),
+            BlockState::Sealed(_) => unused.is_some_and(|unused| !unused.collecting),
+            BlockState::Collecting => !used && unused.is_some_and(|unused| unused.collecting),
         };
         say(found, right, || {
             format!("block {id} is noted wrongly as unused: {row:?}, {unused:?}")
@@ -509,11 +509,11 @@ fn holes(world: &World, found: &mut Vec<Violation>) {
             });
         }
     }
-    for (block, worn) in &world.worn {
+    for (block, fragmented) in &world.fragmented {
         let row = world.blocks.get(block);
         let sealed = row.is_some_and(|row| row.sealed().is_some());
         say(found, sealed, || {
-            format!("block {block} is noted as worn and is {row:?}: {worn:?}")
+            format!("block {block} is noted as worn and is {row:?}: {fragmented:?}")
         });
     }
     for block in world.holes.keys() {

@@ -5,8 +5,8 @@
 //! applied (N1). New variants go at the end: the log counts them.
 
 pub use crate::{
-    blocks::{replicas::ReplicaNews, seal::Measured, wear::Move},
-    engine::audit::Mend,
+    blocks::{replicas::ReplicaNews, seal::Measured, fragmentation::Move},
+    engine::audit::Fix,
     tables::rows::{PositionRow as Position, Wants},
 };
 use dfs_proto::{
@@ -68,8 +68,8 @@ pub enum Act {
         mode: u16,
     },
     /// Counts a start of a leader; the ids that it gives out begin with the count (N6). Answered
-    /// with `Booted`.
-    Boot {
+    /// with `EpochBegun`.
+    BeginEpoch {
         /// The last command that the log had when it was opened.
         log_end: u64,
     },
@@ -113,8 +113,8 @@ pub enum Act {
     /// What became of replicas. Unknown ones are passed over. Answered with `Done`.
     Replicas(Vec<(BlockId, MinionId, ReplicaNews)>),
     /// Takes back, in bounded steps, what nothing names: rows of removed files, and blocks that
-    /// have been unused since before a moment. Answered with `Reclaimed`.
-    Reclaim {
+    /// have been unused since before a moment. Answered with `Collected`.
+    CollectGarbage {
         /// Blocks that became unused after this moment are left alone, for readers that have just
         /// located them.
         before: Timestamp,
@@ -145,13 +145,13 @@ pub enum Act {
     /// Minions have given up what was decided, by the count of decisions. Answered with `Done`.
     Punched(Vec<(BlockId, u32)>),
     /// A step in moving what is alive of worn blocks to a new one. Answered with `Swapped`.
-    Rewrite {
+    Compaction {
         /// The new block.
         block: BlockId,
         /// The session that it is allocated to: an id that no client has.
         session: SessionId,
         /// Which step.
-        step: RewriteStep,
+        step: CompactionStep,
     },
     /// A minion is drained from now on, or no more. Answered with `Done`.
     DrainMinion {
@@ -167,14 +167,14 @@ pub enum Act {
     },
     /// Puts right what a check of the tables found; what is not so any more is passed over. Answered
     /// with `Done`.
-    Mend(Vec<Mend>),
+    Fix(Vec<Fix>),
     /// The first command after the log was recovered from a copy that may lack the end of it: what
-    /// was given out after that is not given out again. Answered with `Booted`.
+    /// was given out after that is not given out again. Answered with `EpochBegun`.
     Recover {
         /// The last command that the copy has.
         log_end: u64,
         /// Starts that are passed over: more than there can have been since.
-        boots: u64,
+        epochs: u64,
         /// Numbers of minions that are passed over.
         minions: u32,
     },
@@ -197,7 +197,7 @@ pub enum Act {
 
 /// A step of a rewrite.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum RewriteStep {
+pub enum CompactionStep {
     /// Makes the block on these minions, in write order, for bytes of which so many copies are wanted.
     Begin(Vec<MinionId>, Wants),
     /// All is copied: ends it at this length.
@@ -216,7 +216,7 @@ pub enum Outcome {
     /// Nothing to tell.
     Done,
     /// The number of this start: the upper part of the ids that its leader gives out.
-    Booted(u64),
+    EpochBegun(u64),
     /// The answer to a session's change.
     Changed {
         /// The log entry that made it true: of the first time, when the request was a repeat.
@@ -236,7 +236,7 @@ pub enum Outcome {
     /// The files whose bytes are elsewhere now.
     Swapped(Vec<InodeId>),
     /// What was taken back.
-    Reclaimed {
+    Collected {
         /// Blocks that are to be dropped by their minions now.
         blocks: Vec<BlockId>,
         /// Whether the bound was reached: there is more.
@@ -257,17 +257,17 @@ impl Command {
     pub fn must_sync(&self) -> bool {
         match &self.act {
             Act::Format { .. }
-            | Act::Boot { .. }
+            | Act::BeginEpoch { .. }
             | Act::ReserveInodes { .. }
             | Act::Recover { .. }
             | Act::RegisterMinion(_)
             | Act::DrainMinion { .. }
             | Act::RemoveMinion { .. }
             | Act::SealMeasured { .. }
-            | Act::Reclaim { .. }
+            | Act::CollectGarbage { .. }
             | Act::Quota { .. }
             | Act::Policy { .. }
-            | Act::Mend(_) => true,
+            | Act::Fix(_) => true,
             Act::Change { change, .. } => {
                 matches!(change, Change::Sync | Change::Commit { durable: true, .. })
             }
@@ -278,7 +278,7 @@ impl Command {
             | Act::Punch { .. }
             | Act::Punched(_)
             | Act::Overtaken(..)
-            | Act::Rewrite { .. } => false,
+            | Act::Compaction { .. } => false,
         }
     }
 }

@@ -18,7 +18,7 @@ const SMALL_END: u64 = 0xffff_ffff;
 /// New ids of one leader.
 #[derive(Debug)]
 pub struct Ids {
-    boot: u64,
+    epoch: u64,
     /// Small inode ids that are reserved and unused.
     small: Mutex<Range<u64>>,
     inodes: AtomicU64,
@@ -29,11 +29,11 @@ pub struct Ids {
 impl Ids {
     /// The ids of the leader of this boot. It must be logged, synced, before the first is given out
     /// (N6). `reserved` is the end of earlier reservations; if it is unknown, no small id is safe.
-    pub fn of(boot: u64, reserved: Option<u64>) -> Ids {
+    pub fn of(epoch: u64, reserved: Option<u64>) -> Ids {
         let next = reserved.map_or(SMALL_END, |until| until.max(BATCH));
         let first = || AtomicU64::new(1);
         Ids {
-            boot,
+            epoch,
             small: Mutex::new(next..next),
             inodes: first(),
             blocks: first(),
@@ -42,8 +42,8 @@ impl Ids {
     }
 
     /// The count of this leader's start.
-    pub fn boot(&self) -> u64 {
-        self.boot
+    pub fn epoch(&self) -> u64 {
+        self.epoch
     }
 
     /// A reserved 32-bit inode id, if one is left.
@@ -65,18 +65,18 @@ impl Ids {
 
     /// A new inode id: a small one if any is reserved.
     pub fn inode(&self) -> InodeId {
-        let large = || InodeId::of(self.boot, self.inodes.fetch_add(1, Ordering::Relaxed));
+        let large = || InodeId::of(self.epoch, self.inodes.fetch_add(1, Ordering::Relaxed));
         self.small_inode().unwrap_or_else(large)
     }
 
     /// A new block's.
     pub fn block(&self) -> BlockId {
-        BlockId::of(self.boot, self.blocks.fetch_add(1, Ordering::Relaxed))
+        BlockId::of(self.epoch, self.blocks.fetch_add(1, Ordering::Relaxed))
     }
 
     /// A new session's.
     pub fn session(&self) -> SessionId {
-        SessionId::of(self.boot, self.sessions.fetch_add(1, Ordering::Relaxed))
+        SessionId::of(self.epoch, self.sessions.fetch_add(1, Ordering::Relaxed))
     }
 }
 

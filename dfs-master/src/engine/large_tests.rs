@@ -184,23 +184,23 @@ impl Bench {
     }
 
     /// Reclaims in steps, each of which is bounded, until nothing is left to reclaim.
-    fn reclaim(&mut self) -> u32 {
+    fn collect_garbage(&mut self) -> u32 {
         let mut steps = 0;
         loop {
             let before = self.rows(all::every_extent());
-            let outcome = self.act(Act::Reclaim {
+            let outcome = self.act(Act::CollectGarbage {
                 before: Timestamp::from_nanos(1 << 60),
                 blocks_max: 10,
                 rows_max: 500,
             });
-            let Outcome::Reclaimed { more, .. } = outcome else {
+            let Outcome::Collected { more, .. } = outcome else {
                 panic!("{outcome:?}");
             };
             assert!(before - self.rows(all::every_extent()) <= 500);
             self.is_right();
             steps += 1;
             if !more {
-                assert_eq!(self.machine.reader().has_rows_to_reclaim(), Ok(false));
+                assert_eq!(self.machine.reader().has_garbage_rows(), Ok(false));
                 return steps;
             }
         }
@@ -229,7 +229,7 @@ fn a_large_file_is_emptied_at_once_and_taken_apart_in_steps() {
         .expect("it is there")
         .answer;
     assert_eq!(layout.extents.len(), 1);
-    assert!(bench.reclaim() >= 6);
+    assert!(bench.collect_garbage() >= 6);
     assert_eq!(bench.rows(all::every_extent()), 1);
     let layout = bench
         .machine
@@ -276,7 +276,7 @@ fn what_is_below_a_cut_stays() {
             .expect("it is there")
             .answer;
         assert_eq!(attr.stored, u64::from(kept));
-        bench.reclaim();
+        bench.collect_garbage();
         let rows = bench.rows(all::every_extent());
         assert_eq!(rows, usize::try_from(kept).expect("small"));
     }
@@ -379,13 +379,13 @@ fn a_large_file_is_cloned_in_bounded_steps_and_its_block_outlives_it() {
 
     // The writer's session has its block open still; then it ends it, and removes the source.
     bench.unlink();
-    bench.reclaim();
+    bench.collect_garbage();
     let seal = Change::Seal {
         block: BlockId(5),
         length: 1 << 20,
     };
     bench.change(seal, Grant::Nothing);
-    bench.reclaim();
+    bench.collect_garbage();
     let block = reader.block(BlockId(5)).expect("reads");
     assert_eq!(block.and_then(|row| row.sealed()), Some(1 << 20));
     assert_eq!(reader.live_bytes(BlockId(5)), Ok(EXTENTS));
@@ -411,7 +411,7 @@ fn a_large_file_that_is_removed_cannot_be_reached_while_it_is_taken_apart() {
             length: 1 << 20,
         };
         bench.change(seal, Grant::Nothing);
-        bench.reclaim();
+        bench.collect_garbage();
         assert_eq!(
             bench.rows(all::every_extent()) + bench.rows(all::every_use()),
             0
@@ -421,7 +421,7 @@ fn a_large_file_that_is_removed_cannot_be_reached_while_it_is_taken_apart() {
             .block(BlockId(5))
             .expect("reads")
             .expect("it is there");
-        assert_eq!(block.state, crate::engine::reader::BlockState::Reclaiming);
+        assert_eq!(block.state, crate::engine::reader::BlockState::Collecting);
         // Nothing can be committed to it any more (D5), and its minion's word ends it.
         bench.act(Act::Replicas(vec![(
             BlockId(5),

@@ -6,7 +6,7 @@
 //! never across an await.
 
 use crate::{
-    cluster::{Aspirant, Grants, Keepers, Patience, Roster, copies, total_and_free},
+    cluster::{StandbyCandidate, Grants, Standbys, Patience, Roster, copies, total_and_free},
     engine::{
         audit::Runs,
         command::{Act, Outcome},
@@ -16,12 +16,12 @@ use crate::{
         space::Reserve,
     },
     folder::Outdated,
-    keepsake::Outgoing,
-    lease::{Leases, Lend, Moments, Seats, Turns},
-    locks::Lines,
+    standby::Outgoing,
+    lease::{Leases, Lend, Moments, SessionTable, ClaimQueues},
+    locks::WaitQueues,
     metrics::Metrics,
     raft::Group,
-    repair::{Desk, Heals, Measures, Punches, Rewrites, Survey},
+    repair::{OrderQueue, Replications, Measures, Punches, Compactions, Survey},
 };
 use dfs_host::{clock::Clock, disk::Disk};
 use dfs_proto::{
@@ -78,27 +78,27 @@ pub struct Leader {
     /// The minions.
     pub roster: Mutex<Roster>,
     /// The sessions.
-    pub seats: Mutex<Seats>,
+    pub session_table: Mutex<SessionTable>,
     /// What they may keep.
     pub leases: Mutex<Leases>,
     /// A change has ended, and given back what it held of them.
     pub eased: Notify,
     /// Who claims write leases, and who reads what those write that take them from each other.
-    pub turns: Turns,
+    pub claim_queues: ClaimQueues,
     /// Who waits for locks. The tables are read while it is held, never the other way round.
-    pub lines: Mutex<Lines>,
+    pub wait_queues: Mutex<WaitQueues>,
     /// Space granted to sessions. Locked before the tables, the roster and the reserve.
     pub grants: Mutex<Grants>,
     /// The orders.
-    pub desk: Mutex<Desk>,
+    pub order_queue: Mutex<OrderQueue>,
     /// What replicas without a writer have.
     pub measures: Mutex<Measures>,
     /// Who has given up what it was to.
     pub punches: Mutex<Punches>,
     /// The rewrites under way.
-    pub rewrites: Mutex<Rewrites>,
+    pub compactions: Mutex<Compactions>,
     /// The blocks that want copies, and the copies under way.
-    pub heals: Mutex<Heals>,
+    pub replications: Mutex<Replications>,
     /// Checks of the tables.
     pub checks: Runs,
     /// The survey.
@@ -110,7 +110,7 @@ pub struct Leader {
     /// Open blocks that are to be ended soon, since the last tick.
     pub ending: Mutex<BTreeSet<BlockId>>,
     /// Who keeps a copy of this master.
-    pub keepers: Mutex<Keepers>,
+    pub standbys: Mutex<Standbys>,
     /// Snapshots on their way to them, and into backups.
     pub outgoing: Outgoing,
     /// A keeper has said what it has.
@@ -173,16 +173,16 @@ impl Leader {
 
     /// Ends a session for its client: it did not renew, or cannot be served any more.
     pub async fn end_session(&self, session: SessionId) -> Result<(), FsError> {
-        self.seats.lock().end(session);
+        self.session_table.lock().end(session);
         let ended = self.act(Act::EndSession { session }).await.map(drop);
-        self.lines.lock().end(session);
+        self.wait_queues.lock().end(session);
         ended
     }
 
     /// Tells all sessions who the minions are now.
     pub fn tell_roster(&self) {
         let entries = self.roster.lock().entries();
-        self.seats.lock().tell_all(&Event::Roster(entries));
+        self.session_table.lock().tell_all(&Event::Roster(entries));
     }
 
     /// Waits until everything applied so far is synced. Where it never will be, nothing is ordered any
@@ -198,7 +198,7 @@ impl Leader {
     /// would miss it.
     pub async fn kept(&self) -> bool {
         let applied = self.reader.applied();
-        let has = || self.keepers.lock().has(applied, self.now());
+        let has = || self.standbys.lock().has(applied, self.now());
         let waiting = async {
             loop {
                 let told = self.told.notified();
@@ -213,15 +213,15 @@ impl Leader {
     }
 
     /// The minions that could keep a copy of this master.
-    pub fn aspirants(&self) -> Vec<Aspirant> {
+    pub fn standby_candidates(&self) -> Vec<StandbyCandidate> {
         let roster = self.roster.lock();
         let stay = roster.iter().filter(|(_, member)| !member.drains);
-        let aspirant = stay.map(|(minion, member)| Aspirant {
+        let candidate = stay.map(|(minion, member)| StandbyCandidate {
             minion,
             host: member.registration.host.clone(),
             liveness: member.liveness,
         });
-        aspirant.collect()
+        candidate.collect()
     }
 
     /// Reserves the next batch of 32-bit inode ids; `false` if none are left.
@@ -254,12 +254,12 @@ impl Leader {
     pub fn may_be_lost(&self, block: BlockId) -> bool {
         let young = self.now() < self.since + YOUNG;
         // Ids begin with the boot of the master that gave them out.
-        let is_of_a_later_one = block.0 >> COUNTER_BITS > self.ids.boot();
+        let is_of_a_later_one = block.0 >> COUNTER_BITS > self.ids.epoch();
         young
             || is_of_a_later_one
             || self.recovered.is_some_and(|(recovered, spared)| {
                 let since = self.clock.wall().as_nanos() - recovered.at.as_nanos();
-                let is_of_before = block.0 >> COUNTER_BITS < recovered.boot;
+                let is_of_before = block.0 >> COUNTER_BITS < recovered.epoch;
                 is_of_before && since < i128::try_from(spared.as_nanos()).unwrap_or(i128::MAX)
             })
     }
@@ -271,7 +271,7 @@ impl Leader {
         let recalls = grants.take_recalls();
         drop(grants);
         for session in recalls {
-            self.seats.lock().tell(session, Event::ReturnSpace);
+            self.session_table.lock().tell(session, Event::ReturnSpace);
         }
         result
     }

@@ -9,15 +9,15 @@ pub use crate::tables::rows::{
 };
 pub use crate::{
     blocks::{
-        reclaim::is_due,
-        wear::{Cut, Holes, moves},
+        collect_garbage::is_due,
+        fragmentation::{Cut, Holes, moves},
     },
     tables::txn::{Snapshot, Stored},
 };
 use crate::{
     blocks::{
         space,
-        wear::{self, judge},
+        fragmentation::{self, judge},
     },
     engine::command::Position,
     locks::held,
@@ -27,8 +27,8 @@ use crate::{
         damage::Damage,
         key::{Key, KeyRange, all},
         rows::{
-            BootsRow, DirentRow, FilesystemRow, HolesRow, InodeRow, OpenRow, PolicyRow, ReplyRow,
-            TotalsRow, UnusedRow, UseRow, WornRow, WritingRow,
+            EpochsRow, DirentRow, FilesystemRow, HolesRow, InodeRow, OpenRow, PolicyRow, ReplyRow,
+            TotalsRow, UnusedRow, UseRow, FragmentedRow, WritingRow,
         },
         txn::{Direction, Rows, Tables, View as TablesView},
     },
@@ -295,12 +295,12 @@ impl Reader {
 
     /// What is alive of a block, in the order in which it is to stand in a new one.
     pub fn alive(&self, block: BlockId) -> Result<Vec<BlockRange>, FsError> {
-        Ok(wear::alive(&self.tables.view(), block)?)
+        Ok(fragmentation::alive(&self.tables.view(), block)?)
     }
 
     /// The stretch of a file that most extents of a block belong to, if it is cut into very many.
     pub fn cut(&self, block: BlockId) -> Result<Option<Cut>, FsError> {
-        Ok(wear::cut(&self.tables.view(), block)?)
+        Ok(fragmentation::cut(&self.tables.view(), block)?)
     }
 
     /// Whether so much of a sealed block is dead, here and there, that it is worth rewriting.
@@ -340,31 +340,31 @@ impl Reader {
             .tables
             .view()
             .page(range, limit, |key, row: UnusedRow| match key {
-                Key::Unused(block) => (block, row.since, row.reclaiming),
+                Key::Unused(block) => (block, row.since, row.collecting),
                 _ => unreachable!("the range is of unused blocks"),
             })?)
     }
 
     /// A page of the blocks of which some bytes may be dead: since when, and whether it is decided
     /// which of them go.
-    pub fn worn(
+    pub fn fragmented(
         &self,
         after: BlockId,
         limit: usize,
     ) -> Result<Vec<(BlockId, Timestamp, bool)>, FsError> {
-        let range = KeyRange::after(all::worn(), Key::Worn(after));
+        let range = KeyRange::after(all::fragmented(), Key::Fragmented(after));
         Ok(self
             .tables
             .view()
-            .page(range, limit, |key, row: WornRow| match key {
-                Key::Worn(block) => (block, row.since, row.decided),
+            .page(range, limit, |key, row: FragmentedRow| match key {
+                Key::Fragmented(block) => (block, row.since, row.decided),
                 _ => unreachable!("the range is of worn blocks"),
             })?)
     }
 
     /// Whether it is decided on dead bytes of a block and minions have not carried it out.
-    pub fn is_worn_by_decision(&self, block: BlockId) -> Result<bool, FsError> {
-        let row = self.tables.view().row::<WornRow>(block)?;
+    pub fn has_pending_punch(&self, block: BlockId) -> Result<bool, FsError> {
+        let row = self.tables.view().row::<FragmentedRow>(block)?;
         Ok(row.is_some_and(|row| row.decided))
     }
 
@@ -389,8 +389,8 @@ impl Reader {
         Ok((!ranges.iter().any(overlap)).then_some(Holes { count, ranges }))
     }
 
-    /// Whether `Reclaim` has rows to remove (large removed files, ended sessions).
-    pub fn has_rows_to_reclaim(&self) -> Result<bool, FsError> {
+    /// Whether `CollectGarbage` has rows to remove (large removed files, ended sessions).
+    pub fn has_garbage_rows(&self) -> Result<bool, FsError> {
         let view = self.tables.view();
         let mut ended = view.any(all::trims().prefix())?;
         if !ended {
@@ -479,9 +479,9 @@ impl Reader {
     }
 
     /// The last boots, with the last index that was left of the log when each began; ascending.
-    pub fn boots(&self) -> Result<Vec<(u64, u64)>, FsError> {
-        let row = self.tables.view().row::<BootsRow>(())?;
-        Ok(row.unwrap_or_default().boots)
+    pub fn epochs(&self) -> Result<Vec<(u64, u64)>, FsError> {
+        let row = self.tables.view().row::<EpochsRow>(())?;
+        Ok(row.unwrap_or_default().epochs)
     }
 
     /// A session's row.

@@ -4,10 +4,10 @@
 mod awaited;
 mod awake;
 mod count;
-mod heal;
-mod rewrite;
+mod replicate;
+mod compaction;
 mod space;
-mod wear;
+mod fragmentation;
 
 pub use self::count::count_at_once;
 
@@ -42,16 +42,16 @@ pub const TICK: Duration = Duration::from_millis(500);
 /// Between two checkpoints.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the bytes of a block that nothing names stay readable.
-const RECLAIM_GRACE: Duration = Duration::from_secs(10);
+const GARBAGE_GRACE: Duration = Duration::from_secs(10);
 /// An open block may have fewer copies than it should for so long, while there is a minion for one more: its
 /// writer may have left out one that was slow, and will try it again.
-const THIN_MAX: Duration = Duration::from_secs(20);
+const UNDER_REPLICATED_MAX: Duration = Duration::from_secs(20);
 /// Rows looked at in one step.
 const PAGE: usize = 1024;
 /// Steps of one kind in one tick.
 const STEPS_MAX: usize = 16;
-const RECLAIM_BLOCKS_MAX: u32 = 512;
-const RECLAIM_ROWS_MAX: u32 = 4096;
+const GARBAGE_BLOCKS_MAX: u32 = 512;
+const GARBAGE_ROWS_MAX: u32 = 4096;
 
 /// What ticks remember of each other.
 #[derive(Debug, Default)]
@@ -66,8 +66,8 @@ pub struct Ticks {
     /// Sessions that are open, and nobody watches over, and since when.
     unwatched: BTreeMap<SessionId, Duration>,
     /// Open blocks that could have more copies, and since when.
-    thin: BTreeMap<BlockId, Duration>,
-    wear: wear::Round,
+    under_replicated: BTreeMap<BlockId, Duration>,
+    fragmentation: fragmentation::Round,
 }
 
 /// How far the blocks that are not settled have been gone over, and what was found so far. Where there are
@@ -79,7 +79,7 @@ struct Round {
     ending: BTreeSet<BlockId>,
     found: Unsettled,
     soon: BTreeSet<(SessionId, BlockId)>,
-    thin: BTreeMap<BlockId, Duration>,
+    under_replicated: BTreeMap<BlockId, Duration>,
 }
 
 /// The parts of a tick that failed, and why.
@@ -119,7 +119,7 @@ impl Ticks {
         if !unseen.is_zero() {
             tracing::info!("the clock went on by {unseen:?} unseen: everyone gets a full term");
             leader.roster.lock().forgive(unseen, now);
-            leader.seats.lock().renew_all(now);
+            leader.session_table.lock().renew_all(now);
         }
         let mut failed = Failed::new();
         let mut note = |part, done: Result<(), FsError>| {
@@ -130,20 +130,20 @@ impl Ticks {
         note("the watch over its disk", space::watch_disk(leader));
         space::review_grants(leader, now);
         judge(leader, now);
-        note("the choice of keepers", keepers(leader, now));
+        note("the choice of keepers", standbys(leader, now));
         self.grace_ends(leader);
         note("the end of sessions", expire(leader, now).await);
         let unwatched = self.end_unwatched(leader, now).await;
         note("the end of sessions that nobody watches over", unwatched);
         sweep_leases(leader, now);
-        leader.lines.lock().lapse(now);
+        leader.wait_queues.lock().lapse(now);
         note("the end of blocks", self.settle(leader).await);
-        note("reclaiming", reclaim(leader).await);
+        note("reclaiming", collect_garbage(leader).await);
         note("counting", count(leader).await);
-        note("rewriting", rewrite::go_on(leader).await);
-        note("the search for worn blocks", self.wear.step(leader).await);
+        note("rewriting", compaction::go_on(leader).await);
+        note("the search for worn blocks", self.fragmentation.step(leader).await);
         note("the survey of blocks", survey(leader).await);
-        note("healing", heal::go_on(leader).await);
+        note("healing", replicate::go_on(leader).await);
         if now.saturating_sub(self.checkpointed) >= CHECKPOINT_INTERVAL {
             self.checkpointed = now;
             let done = leader.group.checkpoint().await;
@@ -186,13 +186,13 @@ impl Ticks {
                 let Some(row) = row.filter(|row| row.session == session) else {
                     continue;
                 };
-                let gone = !leader.seats.lock().is_open(session)
-                    && !leader.rewrites.lock().is_written(block);
+                let gone = !leader.session_table.lock().is_open(session)
+                    && !leader.compactions.lock().is_written(block);
                 if gone && row.state == BlockState::Open {
                     round.found.waiting.push(block);
                     round.found.fenced.push(session);
                 } else if row.state == BlockState::Open
-                    && (self.is_thin(leader, block, &row, &mut round.thin)
+                    && (self.is_under_replicated(leader, block, &row, &mut round.under_replicated)
                         || round.ending.contains(&block)
                         || space::needs_seal(leader, &row)
                         || is_better_ended(leader, block, &row))
@@ -240,15 +240,15 @@ impl Ticks {
             ending,
             mut found,
             soon,
-            thin,
+            under_replicated,
             ..
         } = round;
         for (session, block) in &soon {
             if !self.told_to_seal.contains(block) {
-                leader.seats.lock().tell(*session, Event::SealSoon(*block));
+                leader.session_table.lock().tell(*session, Event::SealSoon(*block));
             }
         }
-        self.thin = thin;
+        self.under_replicated = under_replicated;
         leader.ending.lock().retain(|block| !ending.contains(block));
         self.told_to_seal = soon.into_iter().map(|(_, block)| block).collect();
         found.fenced.dedup();
@@ -261,7 +261,7 @@ impl Ticks {
     async fn end_unwatched(&mut self, leader: &Leader, now: Duration) -> Result<(), FsError> {
         let before = std::mem::take(&mut self.unwatched);
         let open = leader.reader.totals()?.sessions;
-        if usize::try_from(open).is_ok_and(|open| open <= leader.seats.lock().len()) {
+        if usize::try_from(open).is_ok_and(|open| open <= leader.session_table.lock().len()) {
             return Ok(());
         }
         let mut after = SessionId(0);
@@ -270,8 +270,8 @@ impl Ticks {
             let Some((last, _)) = page.last() else { break };
             after = *last;
             let open = page.iter().filter(|(_, row)| !row.ended);
-            let seats = leader.seats.lock();
-            let unwatched = open.filter(|(session, _)| !seats.is_open(*session));
+            let session_table = leader.session_table.lock();
+            let unwatched = open.filter(|(session, _)| !session_table.is_open(*session));
             let since = |session| before.get(session).copied().unwrap_or(now);
             self.unwatched
                 .extend(unwatched.map(|(session, _)| (*session, since(session))));
@@ -286,20 +286,20 @@ impl Ticks {
     }
 
     /// Whether an open block has had fewer copies than it could for too long; notes since when.
-    fn is_thin(
+    fn is_under_replicated(
         &self,
         leader: &Leader,
         block: BlockId,
         row: &BlockRow,
-        thin: &mut BTreeMap<BlockId, Duration>,
+        under_replicated: &mut BTreeMap<BlockId, Duration>,
     ) -> bool {
         if !lacks_copies(leader, row) {
             return false;
         }
         let now = leader.now();
-        let since = self.thin.get(&block).copied().unwrap_or(now);
-        thin.insert(block, since);
-        now.saturating_sub(since) >= THIN_MAX
+        let since = self.under_replicated.get(&block).copied().unwrap_or(now);
+        under_replicated.insert(block, since);
+        now.saturating_sub(since) >= UNDER_REPLICATED_MAX
     }
 }
 
@@ -351,9 +351,9 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
     match step {
         Settling::Wait => {}
         Settling::Order(minions, task) => {
-            let mut desk = leader.desk.lock();
+            let mut order_queue = leader.order_queue.lock();
             for minion in minions {
-                desk.issue(minion, block, task.clone());
+                order_queue.issue(minion, block, task.clone());
             }
         }
         Settling::Seal { measured, .. } if awaited::may_be_longer(leader, block, &measured)? => {}
@@ -368,7 +368,7 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
             if let Outcome::Sealed(Some(length)) = outcome {
                 tracing::info!(%block, length, "ended a block whose writer is gone");
                 // Files may have become shorter: who keeps their sizes is not known.
-                leader.seats.lock().tell_all(&Event::ForgetAll);
+                leader.session_table.lock().tell_all(&Event::ForgetAll);
                 leader.measures.lock().forget_from(block, length);
             }
         }
@@ -377,14 +377,14 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
 }
 
 /// Sees to it that somebody keeps a copy of this master.
-fn keepers(leader: &Leader, now: Duration) -> Result<(), FsError> {
-    let all = leader.aspirants();
+fn standbys(leader: &Leader, now: Duration) -> Result<(), FsError> {
+    let all = leader.standby_candidates();
     let synced = leader.group.progress().2;
     let hold = {
-        let mut keepers = leader.keepers.lock();
-        keepers.note_synced(synced, now);
-        keepers.choose(&all, now);
-        keepers.hold(now)
+        let mut standbys = leader.standbys.lock();
+        standbys.note_synced(synced, now);
+        standbys.choose(&all, now);
+        standbys.hold(now)
     };
     let full = leader.reserve.lock().read_only();
     let held = leader.group.hold(if full { u32::MAX } else { hold });
@@ -406,7 +406,7 @@ fn judge(leader: &Leader, now: Duration) {
             }
             Liveness::Dead => {
                 tracing::warn!(%minion, "minion is dead: silent for {:?}", patience.dead);
-                leader.desk.lock().spare(*minion);
+                leader.order_queue.lock().spare(*minion);
             }
         }
     }
@@ -423,7 +423,7 @@ fn judge(leader: &Leader, now: Duration) {
 fn sweep_leases(leader: &Leader, now: Duration) {
     // The holders first: who opens and is leased something meanwhile is not among them.
     let mut gone = leader.leases.lock().holders_to_sweep();
-    gone.retain(|session| !leader.seats.lock().is_open(*session));
+    gone.retain(|session| !leader.session_table.lock().is_open(*session));
     leader
         .leases
         .lock()
@@ -431,7 +431,7 @@ fn sweep_leases(leader: &Leader, now: Duration) {
 }
 
 async fn expire(leader: &Leader, now: Duration) -> Result<(), FsError> {
-    let expired = leader.seats.lock().expired(now);
+    let expired = leader.session_table.lock().expired(now);
     for session in expired {
         tracing::info!(%session, "session did not renew: fenced");
         leader.end_session(session).await?;
@@ -443,30 +443,30 @@ async fn expire(leader: &Leader, now: Duration) -> Result<(), FsError> {
 /// nothing is certain to have been so for as long: what an earlier leader noted by a clock that was set
 /// back since lies in the future.
 fn grace_ago(leader: &Leader) -> Option<(Timestamp, Timestamp)> {
-    if leader.now() < leader.since + RECLAIM_GRACE {
+    if leader.now() < leader.since + GARBAGE_GRACE {
         return None;
     }
     let now = leader.proposer.now();
-    let grace = i128::try_from(RECLAIM_GRACE.as_nanos()).unwrap_or(0);
+    let grace = i128::try_from(GARBAGE_GRACE.as_nanos()).unwrap_or(0);
     Some((Timestamp::from_nanos(now.as_nanos() - grace), now))
 }
 
-async fn reclaim(leader: &Leader) -> Result<(), FsError> {
+async fn collect_garbage(leader: &Leader) -> Result<(), FsError> {
     let Some((before, now)) = grace_ago(leader) else {
         return drop_decided(leader).await;
     };
     for _ in 0..STEPS_MAX {
-        if !has_due(leader, (before, now))? && !leader.reader.has_rows_to_reclaim()? {
+        if !has_due(leader, (before, now))? && !leader.reader.has_garbage_rows()? {
             break;
         }
-        let blocks_max = RECLAIM_BLOCKS_MAX;
-        let act = Act::Reclaim {
+        let blocks_max = GARBAGE_BLOCKS_MAX;
+        let act = Act::CollectGarbage {
             before,
             blocks_max,
-            rows_max: RECLAIM_ROWS_MAX,
+            rows_max: GARBAGE_ROWS_MAX,
         };
         match leader.act(act).await? {
-            Outcome::Reclaimed { more: true, .. } => {}
+            Outcome::Collected { more: true, .. } => {}
             _ => break,
         }
     }
@@ -513,14 +513,14 @@ async fn drop_decided(leader: &Leader) -> Result<(), FsError> {
             }
             // Whatever is noted: only what says so itself goes, and nothing that a file names.
             let row = leader.reader.block(*block)?;
-            let Some(row) = row.filter(|row| row.state == BlockState::Reclaiming) else {
+            let Some(row) = row.filter(|row| row.state == BlockState::Collecting) else {
                 continue;
             };
             if leader.reader.is_used(*block)? {
                 continue;
             }
             let roster = leader.roster.lock();
-            let mut desk = leader.desk.lock();
+            let mut order_queue = leader.order_queue.lock();
             let placement = row.placement;
             for (minion, health) in &row.replicas {
                 // What a recovered master does not know it spares, though it be told of it.
@@ -529,7 +529,7 @@ async fn drop_decided(leader: &Leader) -> Result<(), FsError> {
                 if is_gone || *health == ReplicaHealth::Lost && !roster.is_alive(*minion) {
                     given_up.push((*block, *minion, ReplicaNews::Dropped { placement }));
                 } else {
-                    desk.issue(*minion, *block, Task::Drop { placement });
+                    order_queue.issue(*minion, *block, Task::Drop { placement });
                 }
             }
         }
@@ -541,10 +541,10 @@ async fn drop_decided(leader: &Leader) -> Result<(), FsError> {
 }
 
 async fn survey(leader: &Leader) -> Result<(), FsError> {
-    let carers = heal::carers(leader);
+    let repair_minions = replicate::repair_minions(leader);
     let stay = leader.roster.lock().staying();
-    let copies = (carers.1.copies, stay);
-    let mut found = heal::Found::default();
+    let copies = (repair_minions.1.copies, stay);
+    let mut found = replicate::Found::default();
     for _ in 0..STEPS_MAX {
         let after = leader.survey.lock().after.unwrap_or(BlockId(0));
         let page = leader.reader.blocks(after, PAGE)?;
@@ -560,7 +560,7 @@ async fn survey(leader: &Leader) -> Result<(), FsError> {
             alive && !leader.damaged.lock().contains(&(block, minion))
         };
         leader.survey.lock().page(&page, copies, there);
-        found.look(leader, &page, &carers);
+        found.look(leader, &page, &repair_minions);
         if page.is_empty() {
             break;
         }

@@ -14,10 +14,10 @@ use crate::{
         key::{Counter, Key},
         row::{self, Row},
         rows::{
-            AmpleRow, BlockRow, BootsRow, DirentRow, ExtentRow, FilesystemRow, HolesRow, InlineRow,
+            AmpleRow, BlockRow, EpochsRow, DirentRow, ExtentRow, FilesystemRow, HolesRow, InlineRow,
             InodeRow, ListingRow, LockRow, LockedRow, MinionRow, NumbersRow, OpenRow, PolicyRow,
             PositionRow, ProgressRow, QuotaRow, RecoveredRow, ReplyRow, ReservedInodesRow,
-            SessionRow, TotalsRow, TrimRow, UncountedRow, UnusedRow, UseRow, WornRow, WritingRow,
+            SessionRow, TotalsRow, TrimRow, UncountedRow, UnusedRow, UseRow, FragmentedRow, WritingRow,
             XattrRow,
         },
     },
@@ -48,7 +48,7 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Use { .. } => row::<UseRow>(key, value),
         Key::Writing { .. } => row::<WritingRow>(key, value),
         Key::Unused(_) => row::<UnusedRow>(key, value),
-        Key::Worn(_) => row::<WornRow>(key, value),
+        Key::Fragmented(_) => row::<FragmentedRow>(key, value),
         Key::Holes(_) => row::<HolesRow>(key, value),
         Key::Session(_) => row::<SessionRow>(key, value),
         Key::Open { .. } => row::<OpenRow>(key, value),
@@ -64,7 +64,7 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Ample(_) => row::<AmpleRow>(key, value),
         Key::Counter(Counter::Filesystem) => row::<FilesystemRow>(key, value),
         Key::Counter(Counter::Numbers) => row::<NumbersRow>(key, value),
-        Key::Counter(Counter::Boots) => row::<BootsRow>(key, value),
+        Key::Counter(Counter::Epochs) => row::<EpochsRow>(key, value),
         Key::Counter(Counter::Totals) => row::<TotalsRow>(key, value),
         Key::Counter(Counter::Position) => row::<PositionRow>(key, value),
         Key::Counter(Counter::Recovered) => row::<RecoveredRow>(key, value),
@@ -82,9 +82,9 @@ fn row<R: Row>(key: &[u8], value: &[u8]) -> Verdict {
 
 /// All rows as a stream. In the first byte: whether its end is put right.
 pub fn snapshot(bytes: &[u8]) -> Verdict {
-    let (mend, stream) = bytes.split_first().ok_or("nothing is there")?;
+    let (fix, stream) = bytes.split_first().ok_or("nothing is there")?;
     let mut stream = stream.to_vec();
-    if *mend >= 128 {
+    if *fix >= 128 {
         with_end(&mut stream);
     }
     let mut machine = machine();

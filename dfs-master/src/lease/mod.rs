@@ -3,11 +3,11 @@
 //! state: a new leader starts it afresh.
 
 mod moments;
-mod seats;
+mod session_table;
 mod table;
-mod turns;
+mod claim_queues;
 
 pub use moments::Moments;
-pub use seats::{Heard, LEASE_TERM, Seats, TERM, Told, Yet};
+pub use session_table::{Heard, LEASE_TERM, SessionTable, TERM, Told, Yet};
 pub use table::{Begun, LEASE_AGE, Leases, Lend, NOBODY, Touched, Writer};
-pub use turns::{Turn, Turns};
+pub use claim_queues::{Turn, ClaimQueues};

@@ -13,21 +13,21 @@ use dfs_proto::id::COUNTER_BITS;
 pub struct Moments {
     /// Boots, with the last index that was left of the log when each began; ascending, this
     /// leader's own last.
-    boots: Vec<(u64, u64)>,
+    epochs: Vec<(u64, u64)>,
 }
 
 impl Moments {
     /// Of the leader whose boot is the last of these.
-    pub fn of(boots: Vec<(u64, u64)>) -> Moments {
-        Moments { boots }
+    pub fn of(epochs: Vec<(u64, u64)>) -> Moments {
+        Moments { epochs }
     }
 
     /// What a session is told in place of `index`, which is of an earlier leader where a change is
     /// answered again.
     pub fn tell(&self, index: u64) -> u64 {
-        let mut before = self.boots.iter().rev();
+        let mut before = self.epochs.iter().rev();
         let by = before.find(|(_, base)| *base < index);
-        by.map_or(0, |(boot, base)| boot << COUNTER_BITS | (index - base))
+        by.map_or(0, |(epoch, base)| epoch << COUNTER_BITS | (index - base))
     }
 
     /// Whether a log that ends at index `last` has all that a session saw up to `told`.
@@ -35,9 +35,9 @@ impl Moments {
         if told == 0 {
             return true;
         }
-        let (boot, count) = (told >> COUNTER_BITS, told & ((1 << COUNTER_BITS) - 1));
-        let mut known = self.boots.iter();
-        let Some((_, base)) = known.find(|(one, _)| *one == boot) else {
+        let (epoch, count) = (told >> COUNTER_BITS, told & ((1 << COUNTER_BITS) - 1));
+        let mut known = self.epochs.iter();
+        let Some((_, base)) = known.find(|(one, _)| *one == epoch) else {
             // Longer ago than is remembered, or not yet.
             return false;
         };
@@ -78,23 +78,23 @@ mod tests {
             leaders in prop::collection::vec((1u64..20, 0u64..25), 1..6),
         ) {
             let mut log: Vec<(u64, u64)> = Vec::new();
-            let mut boots: Vec<(u64, u64)> = Vec::new();
+            let mut epochs: Vec<(u64, u64)> = Vec::new();
             let mut seen: Vec<(u64, (u64, u64))> = Vec::new();
             for (number, (logged, lost)) in (1u64..).zip(leaders) {
-                boots.push((number, log.len() as u64));
+                epochs.push((number, log.len() as u64));
                 // Its boot is synced: a cut takes nothing of what was before.
                 log.push((number, 0));
                 let synced = log.len();
-                let now = Moments::of(boots.clone());
+                let now = Moments::of(epochs.clone());
                 for entry in 1..=logged {
                     log.push((number, entry));
                     seen.push((now.tell(log.len() as u64), (number, entry)));
                 }
                 log.truncate(synced.max(log.len().saturating_sub(usize::try_from(lost).unwrap())));
             }
-            boots.push((boots.len() as u64 + 1, log.len() as u64));
-            log.push((boots.len() as u64, 0));
-            let last = Moments::of(boots);
+            epochs.push((epochs.len() as u64 + 1, log.len() as u64));
+            log.push((epochs.len() as u64, 0));
+            let last = Moments::of(epochs);
             for (told, entry) in seen {
                 prop_assert_eq!(last.has(told, log.len() as u64), log.contains(&entry));
             }

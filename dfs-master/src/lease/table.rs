@@ -133,13 +133,13 @@ pub struct Leases {
 
 impl Leases {
     /// None yet, for the leader of this boot: write leases are numbered from it on.
-    pub fn of(boot: u64) -> Leases {
+    pub fn of(epoch: u64) -> Leases {
         Leases {
             shards: (0..SHARDS).map(|_| HashMap::new()).collect(),
             swept: 0,
             shares: HashMap::new(),
             names: BTreeSet::new(),
-            claimed: boot << COUNTER_BITS,
+            claimed: epoch << COUNTER_BITS,
         }
     }
 }

@@ -5,8 +5,8 @@
 //! the last close, and at the end of the session. Nothing here forces anybody to lock.
 
 pub mod held;
-mod line;
-mod ring;
+mod wait_queue;
+mod deadlock;
 
-pub use line::{Lines, Place};
-pub use ring::{Held, Verdict, judge};
+pub use wait_queue::{WaitQueues, Place};
+pub use deadlock::{Held, Verdict, judge};

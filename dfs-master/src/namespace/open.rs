@@ -2,7 +2,7 @@
 //! locked.
 
 use crate::{
-    blocks::{reclaim, truncate},
+    blocks::{collect_garbage, truncate},
     locks::held,
     namespace::{directory, lookup},
     tables::{
@@ -86,7 +86,7 @@ pub fn close(
         };
         row.opens = row.opens.saturating_sub(1);
         if row.links == 0 && row.opens == 0 {
-            reclaim::drop_inode(txn, now, inode, row)?;
+            collect_garbage::drop_inode(txn, now, inode, row)?;
         } else {
             txn.put(inode, &row);
         }

@@ -9,7 +9,7 @@ use crate::{
         border,
     },
     tables::{
-        climb::climb,
+        ancestors::ancestors,
         rows::{DirentRow, InodeRow},
         txn::Txn,
     },
@@ -294,7 +294,7 @@ fn may_replace(txn: &Txn<'_>, moved: &InodeRow, target: &Found) -> Result<(), Fs
 
 /// Refuses to put directory `inode` into `place` when that is itself or below it.
 fn not_above(txn: &Txn<'_>, inode: InodeId, place: InodeId) -> Result<(), FsError> {
-    let met = climb(txn, place, |at| match at == inode {
+    let met = ancestors(txn, place, |at| match at == inode {
         true => Ok(ControlFlow::Break(())),
         false => Ok(ControlFlow::Continue(())),
     });

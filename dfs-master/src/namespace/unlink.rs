@@ -1,7 +1,7 @@
 //! unlink, rmdir: a name goes, and with the last one, unless it is open, what it named (N5).
 
 use crate::{
-    blocks::reclaim,
+    blocks::collect_garbage,
     namespace::directory,
     tables::{rows::InodeRow, txn::Txn},
 };
@@ -87,7 +87,7 @@ fn put_or_drop(
 ) -> Result<Attr, FsError> {
     let attr = row.attr(inode);
     if row.links == 0 && row.opens == 0 {
-        reclaim::drop_inode(txn, now, inode, row)?;
+        collect_garbage::drop_inode(txn, now, inode, row)?;
     } else {
         txn.put(inode, &row);
     }

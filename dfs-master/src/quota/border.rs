@@ -6,7 +6,7 @@
 
 use super::{account::Shift, count, set::check_depth};
 use crate::tables::{
-    climb::climb,
+    ancestors::ancestors,
     damage::Damage,
     rows::{InodeRow, QuotaRow},
     txn::{Rows, Txn},
@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 /// The directory whose quota what is in `directory` should be counted in: the nearest that has one,
 /// from itself upwards. What it is counted in may be another while that is being counted.
 fn home(read: &impl Rows, directory: InodeId) -> Result<Option<InodeId>, Damage> {
-    climb(read, directory, |at| {
+    ancestors(read, directory, |at| {
         let quota = read.row::<QuotaRow>(at)?;
         Ok(match quota.is_some_and(|quota| !quota.removed) {
             true => ControlFlow::Break(at),

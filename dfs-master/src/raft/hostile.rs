@@ -195,8 +195,8 @@ pub(crate) fn seeds(commands: &[u8]) -> Vec<Vec<u8>> {
     log.sync_all().expect("room");
     kept.push(files(&disk));
     let as_they_are = kept.iter().map(|files| [&[0][..], files].concat());
-    let mended = kept.iter().map(|files| [&[1][..], files].concat());
-    as_they_are.chain(mended).collect()
+    let fixed = kept.iter().map(|files| [&[1][..], files].concat());
+    as_they_are.chain(fixed).collect()
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use std::{io::BufReader, io::Read, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
 
 /// Starts of a master that are passed over: there were not so many after what was kept last.
-const BOOTS_PASSED: u64 = 4096;
+const EPOCHS_SKIPPED: u64 = 4096;
 /// Numbers of minions that are passed over.
 const MINIONS_PASSED: u32 = 100;
 /// A snapshot until the tables are made of it.
@@ -30,7 +30,7 @@ const SEGMENT_BYTES: u32 = 16 << 20;
 /// What a folder is made of.
 pub enum Source<'a> {
     /// What a minion keeps.
-    Keepsake(&'a Offer),
+    StandbyCopy(&'a Offer),
     /// A backup.
     Backup(&'a Path),
 }
@@ -38,7 +38,7 @@ pub enum Source<'a> {
 impl Source<'_> {
     fn at(&self) -> String {
         match self {
-            Source::Keepsake(offer) => offer.at.clone(),
+            Source::StandbyCopy(offer) => offer.at.clone(),
             Source::Backup(file) => file.display().to_string(),
         }
     }
@@ -54,7 +54,7 @@ pub struct Made {
     /// The last entry of the old log.
     pub last: u64,
     /// The boot that everything new begins after.
-    pub boot: u64,
+    pub epoch: u64,
 }
 
 /// Makes a master's data of a copy, in stores that are empty. `random` is any number: two masters
@@ -69,12 +69,12 @@ pub async fn build(
     let Stores { disk, tables } = stores;
     let at = source.at();
     let (machine, copied) = match source {
-        Source::Keepsake(offer) => {
+        Source::StandbyCopy(offer) => {
             let copied = offer.segments(&*disk).await?;
             let file = disk.create(SNAPSHOT)?;
             offer.snapshot(&*file).await?;
             let rows = BufReader::with_capacity(1 << 20, Reading { file, offset: 0 });
-            let name = format!("keepsake/snapshot-{:016x}", offer.keepsake.kept.snapshot);
+            let name = format!("keepsake/snapshot-{:016x}", offer.standby.kept.snapshot);
             let machine = install(&tables, rows, &at, &name)?;
             disk.remove(SNAPSHOT)?;
             (machine, copied)
@@ -92,7 +92,7 @@ pub async fn build(
         return Err(RecoverError::Foreign { at, ours, theirs });
     }
     let last = log_of(&disk, filesystem, &position, copied, &at)?;
-    let boot = begin(&disk, machine, filesystem, random, clock).await?;
+    let epoch = begin(&disk, machine, filesystem, random, clock).await?;
     folder::made(
         &*disk,
         Home {
@@ -104,7 +104,7 @@ pub async fn build(
         filesystem,
         snapshot,
         last,
-        boot,
+        epoch,
     })
 }
 
@@ -180,14 +180,14 @@ async fn begin(
     let proposer = Proposer::start(Arc::clone(&group), clock, metrics, ended.clone());
     let first = Act::Recover {
         log_end: group.recovered(),
-        boots: BOOTS_PASSED + random % BOOTS_PASSED,
+        epochs: EPOCHS_SKIPPED + random % EPOCHS_SKIPPED,
         minions: MINIONS_PASSED,
     };
     let begun = proposer.propose(first).await;
     ended.cancel();
     group.stop().await?;
     match begun? {
-        (_, Outcome::Booted(boot)) => Ok(boot),
+        (_, Outcome::EpochBegun(epoch)) => Ok(epoch),
         (_, other) => Err(RecoverError::Begin(crate::engine::leader::unexpected(
             &other,
         ))),

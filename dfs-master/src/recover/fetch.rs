@@ -5,7 +5,7 @@ use crate::raft::{Copied, place_segment};
 use dfs_host::disk::{Disk, DiskFile};
 use dfs_proto::{
     error::BlockError,
-    log::{Keepsake, KeepsakeFile, record::SEGMENT_HEADER_BYTES},
+    log::{StandbyCopy, StandbyFile, record::SEGMENT_HEADER_BYTES},
     service::MinionClient,
     wire::{Address, Client, Greeting, ServiceKind, dial, within},
 };
@@ -20,7 +20,7 @@ pub struct Offer {
     /// Where.
     pub at: String,
     /// What it is.
-    pub keepsake: Keepsake,
+    pub standby: StandbyCopy,
     client: MinionClient,
 }
 
@@ -39,17 +39,17 @@ impl Offer {
         let dialed = dial(address, &greeting, TIMEOUT).await;
         let dialed = dialed.map_err(|error| silent(error.to_string()))?;
         let client = MinionClient::over(dialed.link);
-        let there = client.keepsake(within(TIMEOUT)).await;
+        let there = client.standby(within(TIMEOUT)).await;
         let there = answered(there).map_err(silent)?;
         match there {
             None => Err(RecoverError::Nothing { at }),
-            Some(Keepsake {
+            Some(StandbyCopy {
                 damage: Some(what), ..
             }) => Err(RecoverError::Damaged { at, what }),
-            Some(keepsake) if keepsake.kept.snapshot == 0 => Err(RecoverError::Nothing { at }),
-            Some(keepsake) => Ok(Offer {
+            Some(standby) if standby.kept.snapshot == 0 => Err(RecoverError::Nothing { at }),
+            Some(standby) => Ok(Offer {
                 at,
-                keepsake,
+                standby,
                 client,
             }),
         }
@@ -57,7 +57,7 @@ impl Offer {
 
     /// What goes before what where there are several: the later master's, then the longer one.
     pub fn reach(&self) -> (u64, u64) {
-        (self.keepsake.kept.epoch, self.keepsake.kept.index)
+        (self.standby.kept.epoch, self.standby.kept.index)
     }
 
     fn damaged(&self, what: String) -> RecoverError {
@@ -67,8 +67,8 @@ impl Offer {
         }
     }
 
-    async fn read(&self, file: KeepsakeFile, offset: u64) -> Result<bytes::Bytes, RecoverError> {
-        let part = self.client.read_keepsake(within(TIMEOUT), file, offset);
+    async fn read(&self, file: StandbyFile, offset: u64) -> Result<bytes::Bytes, RecoverError> {
+        let part = self.client.read_standby(within(TIMEOUT), file, offset);
         let part = answered(part.await).map_err(|why| RecoverError::Silent {
             at: self.at.clone(),
             why,
@@ -79,7 +79,7 @@ impl Offer {
     /// Copies what is left of a file to another.
     async fn copy(
         &self,
-        from: KeepsakeFile,
+        from: StandbyFile,
         to: &dyn DiskFile,
         mut offset: u64,
     ) -> Result<u64, RecoverError> {
@@ -95,13 +95,13 @@ impl Offer {
 
     /// Copies the snapshot to a new file.
     pub(super) async fn snapshot(&self, to: &dyn DiskFile) -> Result<(), RecoverError> {
-        let came = self.copy(KeepsakeFile::Snapshot, to, 0).await?;
-        let expected = self.keepsake.kept.snapshot_bytes;
+        let came = self.copy(StandbyFile::Snapshot, to, 0).await?;
+        let expected = self.standby.kept.snapshot_bytes;
         match came == expected {
             true => Ok(()),
             false => Err(self.damaged(format!(
                 "keepsake/snapshot-{:016x} has {came} bytes instead of {expected}",
-                self.keepsake.kept.snapshot
+                self.standby.kept.snapshot
             ))),
         }
     }
@@ -109,12 +109,12 @@ impl Offer {
     /// Copies the segments of the log to their place; `None` where the snapshot has all that is in
     /// them.
     pub(super) async fn segments(&self, disk: &dyn Disk) -> Result<Option<Copied>, RecoverError> {
-        let kept = &self.keepsake.kept;
+        let kept = &self.standby.kept;
         if kept.index <= kept.snapshot {
             return Ok(None);
         }
         for sequence in kept.oldest..=kept.end.segment {
-            let from = KeepsakeFile::Segment(sequence);
+            let from = StandbyFile::Segment(sequence);
             let first = self.read(from, 0).await?;
             let placed = place_segment(disk, sequence, &first)?;
             let name = format!("keepsake/{sequence:08x}.seg");

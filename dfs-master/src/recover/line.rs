@@ -133,7 +133,7 @@ async fn recover(
     }
     // One of them is meant: which, nobody can know.
     if let [first, .., last] = offers.as_slice()
-        && let (ours, theirs) = (first.keepsake.filesystem, last.keepsake.filesystem)
+        && let (ours, theirs) = (first.standby.filesystem, last.standby.filesystem)
         && ours != theirs
         && filesystem.is_none()
     {
@@ -142,7 +142,7 @@ async fn recover(
     }
     offers.sort_by_key(|offer| std::cmp::Reverse(offer.reach()));
     for offer in &offers {
-        let made = make(data, Source::Keepsake(offer), filesystem).await;
+        let made = make(data, Source::StandbyCopy(offer), filesystem).await;
         match made {
             Ok(made) => {
                 for error in refused {
@@ -151,7 +151,7 @@ async fn recover(
                 let heard = format!(
                     "\nThe minion heard of the master last {} s ago; what was acknowledged after \
                      entry {} is lost.",
-                    offer.keepsake.age_ms / 1000,
+                    offer.standby.age_ms / 1000,
                     made.last
                 );
                 return Ok(told(&made, data, &offer.at, &heard));

@@ -46,7 +46,7 @@ pub fn remedy(minion: MinionId, held: &ReplicaState, row: Option<&BlockRow>) -> 
         };
     };
     match row.state {
-        BlockState::Reclaiming => Remedy::Order(Task::Drop {
+        BlockState::Collecting => Remedy::Order(Task::Drop {
             placement: row.placement,
         }),
         // It has lost what it had on its disk, or was asked before the last sync.
@@ -103,7 +103,7 @@ pub fn missing(minion: MinionId, row: &BlockRow) -> Remedy {
     match (row.state, health) {
         (_, None | Some(ReplicaHealth::Lost)) => Remedy::Nothing,
         (BlockState::Open, _) => Remedy::Nothing,
-        (BlockState::Reclaiming, _) => Remedy::Tell(ReplicaNews::Dropped {
+        (BlockState::Collecting, _) => Remedy::Tell(ReplicaNews::Dropped {
             placement: row.placement,
         }),
         (BlockState::Sealed(_), Some(ReplicaHealth::Whole)) => Remedy::Tell(ReplicaNews::Lost),
@@ -173,7 +173,7 @@ mod tests {
             ),
             (
                 held(5, true),
-                Some(row(BlockState::Reclaiming, Whole)),
+                Some(row(BlockState::Collecting, Whole)),
                 drop(3),
             ),
             (held(100, true), Some(sealed(Whole)), Remedy::Nothing),
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(stranger(&held(5, true), sealed(Whole)), drop(3));
         assert_eq!(stranger(&held(100, true), sealed(Whole)), verified);
         assert_eq!(stranger(&held(100, false), sealed(Whole)), drop(3));
-        let goes = row(BlockState::Reclaiming, Whole);
+        let goes = row(BlockState::Collecting, Whole);
         assert_eq!(stranger(&held(100, true), goes), drop(3));
         let damaged = ReplicaState {
             damaged: true,
@@ -279,6 +279,6 @@ mod tests {
             Remedy::Nothing
         );
         let dropped = Remedy::Tell(ReplicaNews::Dropped { placement: 3 });
-        assert_eq!(missing(US, &row(BlockState::Reclaiming, Whole)), dropped);
+        assert_eq!(missing(US, &row(BlockState::Collecting, Whole)), dropped);
     }
 }

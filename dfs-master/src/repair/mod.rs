@@ -1,21 +1,21 @@
 //! Keeping blocks as they should be: what minions hold against what the rows say, orders until they
 //! are carried out, blocks of dead writers, and the survey of what is endangered.
 
-mod care;
+mod replica_plan;
 mod compare;
-mod heals;
+mod replications;
 mod orders;
 mod punches;
 mod rate;
-mod rewrites;
+mod compactions;
 mod settle;
 mod survey;
 
-pub use care::{Care, Carer, MOVED, Wanted, care};
+pub use replica_plan::{ReplicaPlan, RepairMinion, MOVED, Wanted, replica_plan};
 pub use compare::{Remedy, missing, remedy};
-pub use heals::{Healed, Heals};
-pub use orders::Desk;
+pub use replications::{Replicated, Replications};
+pub use orders::OrderQueue;
 pub use punches::Punches;
-pub use rewrites::{Rewrite, Rewrites, Stage};
+pub use compactions::{Compaction, Compactions, Stage};
 pub use settle::{Measures, Settling, next};
 pub use survey::{Survey, Tally};

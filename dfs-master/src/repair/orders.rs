@@ -18,7 +18,7 @@ const RANGES_MAX: usize = 64 << 10;
 
 /// Orders that are not finished.
 #[derive(Debug, Default)]
-pub struct Desk {
+pub struct OrderQueue {
     term: u64,
     number: u64,
     waiting: BTreeMap<MinionId, BTreeMap<BlockId, Order>>,
@@ -26,12 +26,12 @@ pub struct Desk {
     crowded: BTreeSet<MinionId>,
 }
 
-impl Desk {
+impl OrderQueue {
     /// The desk of a leader of this term, which must be higher than that of every leader before.
-    pub fn of(term: u64) -> Desk {
-        Desk {
+    pub fn of(term: u64) -> OrderQueue {
+        OrderQueue {
             term,
-            ..Desk::default()
+            ..OrderQueue::default()
         }
     }
 
@@ -65,7 +65,7 @@ impl Desk {
         true
     }
 
-    /// As [`Desk::issue`]; if there is no room the minion reports again, by which the order is found anew.
+    /// As [`OrderQueue::issue`]; if there is no room the minion reports again, by which the order is found anew.
     pub fn issue_or_have_reported(&mut self, minion: MinionId, block: BlockId, task: Task) {
         if !self.issue(minion, block, task) {
             self.crowded.insert(minion);
@@ -168,58 +168,58 @@ mod tests {
     #[test]
     fn orders_are_repeated_until_finished_and_replaced_by_newer_ones() {
         let (minion, block) = (MinionId(1), BlockId(9));
-        let mut desk = Desk::of(7);
-        desk.issue(minion, block, Task::Measure);
-        desk.issue(minion, block, Task::Measure);
-        let orders = desk.for_minion(minion);
+        let mut order_queue = OrderQueue::of(7);
+        order_queue.issue(minion, block, Task::Measure);
+        order_queue.issue(minion, block, Task::Measure);
+        let orders = order_queue.for_minion(minion);
         assert_eq!(orders.len(), 1);
-        assert_eq!(desk.for_minion(minion), orders, "repeated");
-        desk.issue(minion, block, Task::Seal { length: 5 });
+        assert_eq!(order_queue.for_minion(minion), orders, "repeated");
+        order_queue.issue(minion, block, Task::Seal { length: 5 });
         let done = |order: &Order| Finished {
             term: order.term,
             number: order.number,
             block: order.block,
             outcome: Ok(None),
         };
-        assert_eq!(desk.finish(minion, &done(&orders[0])), None, "an older one");
-        let newer = desk.for_minion(minion);
+        assert_eq!(order_queue.finish(minion, &done(&orders[0])), None, "an older one");
+        let newer = order_queue.for_minion(minion);
         assert!(newer[0].number > orders[0].number && newer[0].term == 7);
-        assert_eq!(desk.minions_of(block), [minion]);
-        assert!(desk.waits(minion, block) && !desk.copies(minion, block));
-        assert_eq!(desk.minions_of(BlockId(8)), []);
+        assert_eq!(order_queue.minions_of(block), [minion]);
+        assert!(order_queue.waits(minion, block) && !order_queue.copies(minion, block));
+        assert_eq!(order_queue.minions_of(BlockId(8)), []);
         assert_eq!(
-            desk.finish(MinionId(2), &done(&newer[0])),
+            order_queue.finish(MinionId(2), &done(&newer[0])),
             None,
             "of another minion"
         );
         assert_eq!(
-            desk.finish(minion, &done(&newer[0])),
+            order_queue.finish(minion, &done(&newer[0])),
             Some(newer[0].clone())
         );
-        assert!(desk.is_empty() && !desk.waits(minion, block));
+        assert!(order_queue.is_empty() && !order_queue.waits(minion, block));
     }
 
     #[test]
     fn an_answer_has_no_more_ranges_than_fit() {
         let minion = MinionId(1);
-        let mut desk = Desk::of(7);
+        let mut order_queue = OrderQueue::of(7);
         for block in 0..100 {
             let ranges = vec![(0, 1); 2048];
-            desk.issue(minion, BlockId(block), Task::Punch { count: 1, ranges });
+            order_queue.issue(minion, BlockId(block), Task::Punch { count: 1, ranges });
         }
-        desk.issue(minion, BlockId(100), Task::Measure);
-        let orders = desk.for_minion(minion);
+        order_queue.issue(minion, BlockId(100), Task::Measure);
+        let orders = order_queue.for_minion(minion);
         assert_eq!((orders.len(), &orders[0].task), (33, &Task::Measure));
     }
 
     #[test]
     fn who_was_away_is_not_told_to_drop_what_it_has() {
         let minion = MinionId(1);
-        let mut desk = Desk::of(7);
-        desk.issue(minion, BlockId(1), Task::Drop { placement: 3 });
-        desk.issue(minion, BlockId(2), Task::Measure);
-        desk.spare(minion);
-        let left = desk.for_minion(minion);
+        let mut order_queue = OrderQueue::of(7);
+        order_queue.issue(minion, BlockId(1), Task::Drop { placement: 3 });
+        order_queue.issue(minion, BlockId(2), Task::Measure);
+        order_queue.spare(minion);
+        let left = order_queue.for_minion(minion);
         assert_eq!(left.len(), 1);
         assert_eq!(left[0].task, Task::Measure);
     }

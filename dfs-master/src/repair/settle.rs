@@ -73,7 +73,7 @@ pub fn next(
             .filter(|(_, health)| *health != ReplicaHealth::Lost)
     };
     match row.state {
-        BlockState::Reclaiming => Settling::Wait,
+        BlockState::Collecting => Settling::Wait,
         BlockState::Open if !writer_gone => Settling::Wait,
         BlockState::Sealed(length) => {
             let is_kept = row.is_kept();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Tally {
     /// Blocks with fewer good copies than there should be, by how many are left.
-    pub endangered: Vec<u64>,
+    pub under_replicated: Vec<u64>,
     /// Replicas that each minion should have.
     pub replicas: BTreeMap<MinionId, u64>,
     /// Blocks.
@@ -24,7 +24,7 @@ impl Tally {
         (usual, minions): (usize, usize),
         there: impl Fn(BlockId, MinionId) -> bool,
     ) {
-        if row.state == BlockState::Reclaiming {
+        if row.state == BlockState::Collecting {
             return;
         }
         self.blocks += 1;
@@ -37,10 +37,10 @@ impl Tally {
             good += usize::from(there(*block, *minion));
         }
         if good < row.wants.copies(usual, minions) {
-            if self.endangered.len() <= good {
-                self.endangered.resize(good + 1, 0);
+            if self.under_replicated.len() <= good {
+                self.under_replicated.resize(good + 1, 0);
             }
-            self.endangered[good] += 1;
+            self.under_replicated[good] += 1;
         }
     }
 }
@@ -133,12 +133,12 @@ mod tests {
         assert_eq!((survey.last(), survey.after), (None, Some(BlockId(3))));
         survey.page(&[], (3, 3), dead);
         let tally = survey.last().expect("a round");
-        assert_eq!(tally.endangered, [1, 1, 1]);
+        assert_eq!(tally.under_replicated, [1, 1, 1]);
         assert_eq!((tally.blocks, tally.replicas[&MinionId(3)]), (3, 3));
         survey.restart();
         survey.page(&page[..2], (2, 3), |_, _| true);
         survey.page(&[], (2, 3), |_, _| true);
-        assert_eq!(survey.last().expect("a round").endangered, [0u64; 0]);
+        assert_eq!(survey.last().expect("a round").under_replicated, [0u64; 0]);
         // Begun anew behind the second block, it comes round to there.
         survey.page(&page[..2], (3, 3), dead);
         survey.restart();
@@ -148,6 +148,6 @@ mod tests {
         survey.page(&page[..2], (3, 3), dead);
         survey.page(&page[2..], (3, 3), dead);
         let tally = survey.last().expect("a round");
-        assert_eq!((tally.blocks, &tally.endangered[..]), (3, &[1, 1, 1][..]));
+        assert_eq!((tally.blocks, &tally.under_replicated[..]), (3, &[1, 1, 1][..]));
     }
 }

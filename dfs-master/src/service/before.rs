@@ -85,9 +85,9 @@ impl Before {
     /// Who are left of them that have not even committed what they wrote: for whom others may wait to be
     /// answered, because forgetting can wait for an answer.
     pub(super) fn uncommitted(mut self, leader: &Leader) -> Before {
-        let seats = leader.seats.lock();
-        self.sessions.retain(|one| seats.is_uncommitted(*one));
-        drop(seats);
+        let session_table = leader.session_table.lock();
+        self.sessions.retain(|one| session_table.is_uncommitted(*one));
+        drop(session_table);
         self
     }
 
@@ -119,13 +119,13 @@ impl Leader {
     /// have written to it first, however long ago a lease of an earlier leader ended; who is silent is not
     /// waited for, and must not commit it later: it would go over what is newer.
     pub(super) async fn overtake(&self, session: SessionId, inode: InodeId) -> Result<(), FsError> {
-        if !self.seats.lock().is_uncommitted(session) {
+        if !self.session_table.lock().is_uncommitted(session) {
             // The session's next writes are the newest, so its own mark is obsolete.
             self.log_overtaken([(session, inode)], false).await?;
         }
         let until = self.now() + COMMIT_MAX;
         loop {
-            let mut waits = self.seats.lock().yet();
+            let mut waits = self.session_table.lock().yet();
             if waits.borrow_and_update().commit == 0 {
                 return Ok(());
             }
@@ -133,7 +133,7 @@ impl Leader {
             if self.now() >= until || !self.any_lives(&others) {
                 // The mark in memory takes effect while the log entry is in flight.
                 for other in &others {
-                    self.seats.lock().overtake(*other, inode);
+                    self.session_table.lock().overtake(*other, inode);
                 }
                 let opens = others.into_iter().map(|other| (other, inode));
                 return self.log_overtaken(opens, true).await;
@@ -182,7 +182,7 @@ impl Leader {
 
     /// Sessions from before that have a file open, and have yet to commit what they wrote.
     fn may_commit(&self, session: SessionId, inode: InodeId) -> Result<Vec<SessionId>, FsError> {
-        let late = self.seats.lock().are_uncommitted();
+        let late = self.session_table.lock().are_uncommitted();
         let view = self.reader.view_tables();
         let mut others = Vec::new();
         for other in late.into_iter().filter(|other| *other != session) {
@@ -194,8 +194,8 @@ impl Leader {
     }
 
     fn any_lives(&self, sessions: &[SessionId]) -> bool {
-        let (now, seats) = (self.now(), self.seats.lock());
-        let silences = sessions.iter().filter_map(|one| seats.silence(*one, now));
+        let (now, session_table) = (self.now(), self.session_table.lock());
+        let silences = sessions.iter().filter_map(|one| session_table.silence(*one, now));
         silences.min().is_some_and(|silence| silence < LEASE_TERM)
     }
 
@@ -205,12 +205,12 @@ impl Leader {
         session: SessionId,
         files: &[FileCommit],
     ) -> Result<(), FsError> {
-        if !self.seats.lock().is_uncommitted(session) {
+        if !self.session_table.lock().is_uncommitted(session) {
             return Ok(());
         }
         let mut late = false;
         for file in files {
-            late |= self.seats.lock().is_overtaken(session, file.inode);
+            late |= self.session_table.lock().is_overtaken(session, file.inode);
             late |= self.is_marked((session, file.inode))?;
         }
         if late {
@@ -235,13 +235,13 @@ impl Leader {
 
     /// Who is left of them now.
     pub(super) fn before(&self) -> Before {
-        let seats = self.seats.lock();
-        let waits = seats.yet();
+        let session_table = self.session_table.lock();
+        let waits = session_table.yet();
         let count = *waits.borrow();
         let left = (self.since + LEASE_TERM + SLACK).saturating_sub(self.now());
         let sessions = match left.is_zero() || count.confirm == 0 {
             true => Vec::new(),
-            false => seats.are_unconfirmed(),
+            false => session_table.are_unconfirmed(),
         };
         Before {
             count,

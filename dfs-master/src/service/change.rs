@@ -60,7 +60,7 @@ impl Leader {
         let known = self.outcome(&mut touch, on_its_way, &gone).await;
         let (entry, outcome) = known.inspect_err(|_| self.abandon(&touch))?;
         if ends {
-            self.seats.lock().end(session);
+            self.session_table.lock().end(session);
         }
         let Outcome::Changed { index, answer } = outcome else {
             self.touched(&touch, false);
@@ -69,7 +69,7 @@ impl Leader {
                 other => unexpected(&other),
             });
         };
-        unlocking.tell(&mut self.lines.lock(), answer.as_ref().err());
+        unlocking.tell(&mut self.wait_queues.lock(), answer.as_ref().err());
         // An answer that was given before is of then, and may have changed since.
         let fresh = answer.is_ok() && index == entry && !touch.is_disowned;
         let kept = self.touched(&touch, fresh) || opens;

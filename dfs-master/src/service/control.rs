@@ -8,14 +8,14 @@ use crate::{
         reader::{BlockRow, BlockState, Holes, ReplicaHealth},
     },
     repair::{Remedy, missing, remedy},
-    service::keepsake,
+    service::standby,
 };
 use dfs_proto::{
     block::ReplicaState,
     error::FsError,
     id::{BlockId, MinionId},
     log::{Keep, Keeping},
-    minion::{Beat, BeatAnswer, Finished, Registered, Registration, Report, Task},
+    minion::{Heartbeat, HeartbeatAnswer, Finished, Registered, Registration, Report, Task},
     service::Control,
 };
 use parking_lot::Mutex;
@@ -87,16 +87,16 @@ impl ControlService {
     /// Takes in what became of an order; a failure is logged, and the order given anew when the
     /// block comes round again.
     fn finish(&self, minion: MinionId, finished: &Finished, news: &mut News) {
-        let Some(order) = self.leader.desk.lock().finish(minion, finished) else {
+        let Some(order) = self.leader.order_queue.lock().finish(minion, finished) else {
             return;
         };
         let block = order.block;
         let state = match &finished.outcome {
             Ok(state) => state,
             Err(why) => {
-                self.leader.rewrites.lock().fail(block);
+                self.leader.compactions.lock().fail(block);
                 let now = self.leader.now();
-                self.leader.heals.lock().fail(block, minion, now);
+                self.leader.replications.lock().fail(block, minion, now);
                 tracing::warn!(%block, %minion, task = order.task.name(), "order not carried out: {why}");
                 if matches!(order.task, Task::Seal { .. }) && self.is_stuck(block, minion) {
                     news.push((block, minion, ReplicaNews::Worthless));
@@ -127,12 +127,12 @@ impl ControlService {
                 let placement = *placement;
                 self.leader.damaged.lock().remove(&(block, minion));
                 self.leader.punches.lock().forget(block);
-                self.leader.heals.lock().dropped(block, minion);
+                self.leader.replications.lock().dropped(block, minion);
                 news.push((block, minion, ReplicaNews::Dropped { placement }));
             }
-            (Task::Rewrite { .. }, state) => {
+            (Task::Compaction { .. }, state) => {
                 let length = state.as_ref().map_or(0, |state| state.length);
-                self.leader.rewrites.lock().copied(block, length);
+                self.leader.compactions.lock().copied(block, length);
             }
             (Task::Copy { length, .. }, Some(state))
                 if state.sealed && state.length == *length && !state.damaged =>
@@ -140,12 +140,12 @@ impl ControlService {
                 let length = *length;
                 self.leader.damaged.lock().remove(&(block, minion));
                 let now = self.leader.now();
-                self.leader.heals.lock().end(block, minion, length, now);
+                self.leader.replications.lock().end(block, minion, length, now);
                 news.push((block, minion, ReplicaNews::Copied { length }));
             }
             (Task::Copy { .. }, _) => {
                 let now = self.leader.now();
-                self.leader.heals.lock().fail(block, minion, now);
+                self.leader.replications.lock().fail(block, minion, now);
             }
             (Task::Punch { count, .. }, _) => {
                 let mut punches = self.leader.punches.lock();
@@ -197,12 +197,12 @@ impl ControlService {
             Remedy::Spare => self.leader.spare(block, minion),
             Remedy::Tell(what) => news.push((block, minion, what)),
             Remedy::Order(task) => {
-                let mut desk = self.leader.desk.lock();
+                let mut order_queue = self.leader.order_queue.lock();
                 // What a copy leaves unfinished its minion removes, and what is finished is compared then.
-                let is_copied = desk.copies(minion, block);
+                let is_copied = order_queue.copies(minion, block);
                 let goes = !is_copied || !matches!(task, Task::Drop { .. });
                 if goes {
-                    desk.issue_or_have_reported(minion, block, task);
+                    order_queue.issue_or_have_reported(minion, block, task);
                 }
             }
             Remedy::End => {
@@ -211,12 +211,12 @@ impl ControlService {
             Remedy::Punch => {
                 // What is decided and has not waited for readers yet is ordered in its time.
                 let holes = self.leader.reader.holes(block)?;
-                let due = !self.leader.reader.is_worn_by_decision(block)?;
-                let mut desk = self.leader.desk.lock();
+                let due = !self.leader.reader.has_pending_punch(block)?;
+                let mut order_queue = self.leader.order_queue.lock();
                 // A copy that is under way is compared when it is there.
-                let due = due && !desk.copies(minion, block);
+                let due = due && !order_queue.copies(minion, block);
                 if let Some(Holes { count, ranges }) = holes.filter(|_| due) {
-                    desk.issue_or_have_reported(minion, block, Task::Punch { count, ranges });
+                    order_queue.issue_or_have_reported(minion, block, Task::Punch { count, ranges });
                 }
             }
         }
@@ -236,7 +236,7 @@ impl ControlService {
             }
             let goes = row
                 .as_ref()
-                .is_none_or(|row| row.state == BlockState::Reclaiming);
+                .is_none_or(|row| row.state == BlockState::Collecting);
             let may_be_lost = row.is_none() && self.leader.may_be_lost(held.block);
             // What a file names is not dropped, whatever is said of its block.
             if may_be_lost || goes && self.leader.reader.is_used(held.block)? {
@@ -290,7 +290,7 @@ impl ControlService {
                         .is_err()
             };
             for (block, row) in page.iter().filter(unnamed) {
-                if row.state == BlockState::Reclaiming && self.leader.reader.is_used(*block)? {
+                if row.state == BlockState::Collecting && self.leader.reader.is_used(*block)? {
                     continue;
                 }
                 self.act_on(minion, *block, missing(minion, row), news)?;
@@ -338,7 +338,7 @@ impl Control for ControlService {
                 member.link = Some(self.admission.lock().link());
             }
         }
-        leader.desk.lock().spare(minion);
+        leader.order_queue.lock().spare(minion);
         self.reports.lock().remove(&minion);
         tracing::info!(%minion, host, incarnation, "minion registered");
         leader.survey.lock().restart();
@@ -347,14 +347,14 @@ impl Control for ControlService {
         Ok(Registered {
             filesystem,
             minion,
-            beat_interval_ms: u32::try_from(leader.patience.beat.as_millis()).unwrap_or(u32::MAX),
+            heartbeat_interval_ms: u32::try_from(leader.patience.heartbeat.as_millis()).unwrap_or(u32::MAX),
             incarnation,
         })
     }
 
-    async fn beat(self, _: Context, beat: Beat) -> Result<BeatAnswer, FsError> {
+    async fn heartbeat(self, _: Context, heartbeat: Heartbeat) -> Result<HeartbeatAnswer, FsError> {
         let leader = &self.leader;
-        let Beat {
+        let Heartbeat {
             minion,
             incarnation,
             mut disks,
@@ -363,7 +363,7 @@ impl Control for ControlService {
             finished,
             changed,
             lost,
-        } = beat;
+        } = heartbeat;
         let volumes = volumes.into_iter().collect();
         leader.withhold_own_space(&mut disks, &volumes);
         let heard = {
@@ -372,7 +372,7 @@ impl Control for ControlService {
                 member.scrub_late_ms = scrub_late_ms;
                 member.volumes = volumes;
             }
-            roster.beat(minion, incarnation, disks, leader.now())
+            roster.heartbeat(minion, incarnation, disks, leader.now())
         };
         if heard.ok_or(FsError::UnknownMinion(minion))? {
             tracing::info!(%minion, "minion is back");
@@ -389,15 +389,15 @@ impl Control for ControlService {
         );
         self.tell(news).await?;
         self.compare_copied(minion, &finished).await?;
-        let orders = leader.desk.lock().for_minion(minion);
+        let orders = leader.order_queue.lock().for_minion(minion);
         let fenced = leader.unsettled.lock().fenced.clone();
         let report = leader
             .roster
             .lock()
             .get(minion)
             .is_some_and(|m| m.report_wanted);
-        let report = report || leader.desk.lock().wants_report(minion);
-        Ok(BeatAnswer {
+        let report = report || leader.order_queue.lock().wants_report(minion);
+        Ok(HeartbeatAnswer {
             orders,
             fenced,
             report,
@@ -405,7 +405,7 @@ impl Control for ControlService {
     }
 
     async fn keep(self, _: Context, keep: Keep) -> Result<Keeping, FsError> {
-        keepsake::keep(&self.leader, keep).await
+        standby::keep(&self.leader, keep).await
     }
 
     async fn report(self, _: Context, report: Report) -> Result<(), FsError> {
@@ -422,7 +422,7 @@ impl Control for ControlService {
             return Err(FsError::UnknownMinion(minion));
         }
         if page == 0 {
-            leader.desk.lock().is_reporting(minion);
+            leader.order_queue.lock().is_reporting(minion);
         }
         replicas.sort_unstable_by_key(|held| held.block);
         let from = match page {

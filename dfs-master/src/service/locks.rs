@@ -6,7 +6,7 @@
 use crate::{
     engine::leader::Leader,
     lease::Heard,
-    locks::{Lines, Place, Verdict, held, judge},
+    locks::{WaitQueues, Place, Verdict, held, judge},
 };
 use dfs_proto::{
     change::{Change, Logged},
@@ -35,14 +35,14 @@ impl Standing<'_> {
     fn keep(mut self) {
         self.kept = true;
         let now = self.leader.now();
-        self.leader.lines.lock().keep(self.place, now);
+        self.leader.wait_queues.lock().keep(self.place, now);
     }
 }
 
 impl Drop for Standing<'_> {
     fn drop(&mut self) {
         if !self.kept {
-            self.leader.lines.lock().leave(self.place);
+            self.leader.wait_queues.lock().leave(self.place);
         }
     }
 }
@@ -61,8 +61,8 @@ pub(super) async fn wait(
     };
     let until = Instant::now() + HANG;
     let (place, mut news) = {
-        let mut lines = leader.lines.lock();
-        (lines.join(inode, owner, wish)?, lines.news(inode))
+        let mut wait_queues = leader.wait_queues.lock();
+        (wait_queues.join(inode, owner, wish)?, wait_queues.news(inode))
     };
     let standing = Standing {
         leader,
@@ -72,7 +72,7 @@ pub(super) async fn wait(
     // As long as somebody waits nobody keeps them.
     leader.collect_locks(session, inode).await?;
     loop {
-        if !leader.seats.lock().is_open(session) {
+        if !leader.session_table.lock().is_open(session) {
             return Err(FsError::SessionEnded(session));
         }
         news.borrow_and_update();
@@ -109,7 +109,7 @@ pub(super) struct Attempt<'a> {
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        self.leader.lines.lock().tried(self.inode);
+        self.leader.wait_queues.lock().tried(self.inode);
     }
 }
 
@@ -118,8 +118,8 @@ impl Attempt<'_> {
     /// from now on, if nobody else has or wants any, or keeps anything else of it.
     pub(super) fn keeps_locks(&self) -> Result<Option<u64>, FsError> {
         // Who tries or waits after this has them collected before it is judged.
-        let lines = self.leader.lines.lock();
-        if !lines.are_quiet(self.inode)
+        let wait_queues = self.leader.wait_queues.lock();
+        if !wait_queues.are_quiet(self.inode)
             || self.leader.are_locked_by_others(self.session, self.inode)?
         {
             return Ok(None);
@@ -169,11 +169,11 @@ impl Leader {
     /// Sends [`Event::LockContended`] and waits for the acknowledgement. Skips a holder whose lease
     /// has expired. The caller sets the deadline.
     async fn report_contention(&self, holder: SessionId, inode: InodeId) {
-        let next = self.seats.lock().heard(holder, u64::MAX, self.now());
+        let next = self.session_table.lock().heard(holder, u64::MAX, self.now());
         let Heard::NotYet(mut acknowledged, _) = next else {
             return;
         };
-        let number = self.seats.lock().tell(holder, Event::LockContended(inode));
+        let number = self.session_table.lock().tell(holder, Event::LockContended(inode));
         if let Some(number) = number {
             // An error means that the session has ended.
             let _ = acknowledged.wait_for(|last| *last >= number).await;
@@ -187,9 +187,9 @@ impl Leader {
         wish: &LockWish,
         place: Option<Place>,
     ) -> Result<Verdict, FsError> {
-        let lines = self.lines.lock();
+        let wait_queues = self.wait_queues.lock();
         let held = |inode| self.reader.locks(inode);
-        judge(&lines, &held, inode, owner, wish, place)
+        judge(&wait_queues, &held, inode, owner, wish, place)
     }
 
     /// Begins an attempt, if a change is one to lock: refuses a lock for which others have waited
@@ -202,7 +202,7 @@ impl Leader {
         let &Change::Lock { inode, wish, .. } = change else {
             return Ok(None);
         };
-        self.lines.lock().tries(inode);
+        self.wait_queues.lock().tries(inode);
         let attempt = Attempt {
             leader: self,
             session,
@@ -228,9 +228,9 @@ impl Leader {
         }
         // Those of an earlier leader who have not said so within the time that a lease lasts: as every
         // writer, who does not answer ends.
-        let silent = self.seats.lock().are_unconfirmed();
+        let silent = self.session_table.lock().are_unconfirmed();
         for other in self.who_locked(&silent, session, inode)? {
-            let told = self.seats.lock().first();
+            let told = self.session_table.lock().first();
             self.wait_until_shared(other, told).await;
         }
         if self.are_locked_by_others(session, inode)? {
@@ -272,7 +272,7 @@ impl Leader {
             session,
             number: wish.owner,
         };
-        let place = self.lines.lock().place_of(inode, owner, wish);
+        let place = self.wait_queues.lock().place_of(inode, owner, wish);
         match self.judge_lock((inode, owner), wish, place)? {
             Verdict::Free => Ok(()),
             Verdict::Blocked | Verdict::Deadlock => Err(FsError::Locked),
@@ -305,17 +305,17 @@ impl Unlocking {
         }
     }
 
-    pub(super) fn tell(self, lines: &mut Lines, refused: Option<&FsError>) {
+    pub(super) fn tell(self, wait_queues: &mut WaitQueues, refused: Option<&FsError>) {
         match self {
             // It lost a race, and goes on waiting.
             Unlocking::Served(..) if refused == Some(&FsError::Locked) => {}
             Unlocking::Served(inode, owner, wish) => {
-                lines.served(inode, owner, &wish);
+                wait_queues.served(inode, owner, &wish);
                 // What it had locked before may be locked less now.
-                lines.wake(inode);
+                wait_queues.wake(inode);
             }
-            Unlocking::Inodes(inodes) => inodes.into_iter().for_each(|inode| lines.wake(inode)),
-            Unlocking::Session(session) => lines.end(session),
+            Unlocking::Inodes(inodes) => inodes.into_iter().for_each(|inode| wait_queues.wake(inode)),
+            Unlocking::Session(session) => wait_queues.end(session),
             Unlocking::Nobody => {}
         }
     }

@@ -66,7 +66,7 @@ impl MasterService {
     /// A session that has told what it saw is served; one that has yet to is waited for.
     async fn check(&self, session: SessionId) -> Result<(), FsError> {
         let ended = || FsError::SessionEnded(session);
-        let acquaintance = self.leader.seats.lock().acquaintance(session);
+        let acquaintance = self.leader.session_table.lock().acquaintance(session);
         let mut acquaintance = acquaintance.ok_or_else(ended)?;
         if *acquaintance.borrow() {
             return Ok(());
@@ -103,7 +103,7 @@ impl Master for MasterService {
                 purpose,
             })
             .await?;
-        leader.seats.lock().open(session, leader.now());
+        leader.session_table.lock().open(session, leader.now());
         let roster = leader.roster.lock().entries();
         Ok(SessionGrant {
             session,
@@ -124,7 +124,7 @@ impl Master for MasterService {
     ) -> Result<Events, FsError> {
         let leader = &self.leader;
         let ended = || FsError::SessionEnded(session);
-        if !leader.seats.lock().renew(session, leader.now()) {
+        if !leader.session_table.lock().renew(session, leader.now()) {
             return Err(ended());
         }
         // A log that has stopped ends this master, and no session.
@@ -136,13 +136,13 @@ impl Master for MasterService {
             return Err(ended());
         }
         let (confirms, mut news) = {
-            let mut seats = leader.seats.lock();
-            seats.note_known(session);
-            let before = seats.is_confirmed(session);
+            let mut session_table = leader.session_table.lock();
+            session_table.note_known(session);
+            let before = session_table.is_confirmed(session);
             // Forgets what was acknowledged.
-            seats.after(session, after).ok_or_else(ended)?;
-            let confirms = before != seats.is_confirmed(session);
-            (confirms, seats.watch(session).ok_or_else(ended)?)
+            session_table.after(session, after).ok_or_else(ended)?;
+            let confirms = before != session_table.is_confirmed(session);
+            (confirms, session_table.watch(session).ok_or_else(ended)?)
         };
         if confirms {
             leader.clear_overtaken(session).await?;
@@ -152,9 +152,9 @@ impl Master for MasterService {
         let hang = if confirms { Duration::ZERO } else { HANG };
         let _ = tokio::time::timeout(hang, news.wait_for(|last| *last > after)).await;
         let told = {
-            let mut seats = leader.seats.lock();
-            seats.renew(session, leader.now());
-            seats.after(session, after).ok_or_else(ended)?
+            let mut session_table = leader.session_table.lock();
+            session_table.renew(session, leader.now());
+            session_table.after(session, after).ok_or_else(ended)?
         };
         Ok(Events {
             last: told.last,
@@ -165,7 +165,7 @@ impl Master for MasterService {
     }
 
     async fn committed(self, _: Context, session: SessionId, number: u64) -> Result<(), FsError> {
-        self.leader.seats.lock().committed(session, number);
+        self.leader.session_table.lock().committed(session, number);
         Ok(())
     }
 

@@ -5,7 +5,7 @@ mod before;
 mod change;
 mod control;
 mod counted;
-mod keepsake;
+mod standby;
 mod locks;
 mod master;
 mod share;

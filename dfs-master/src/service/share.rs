@@ -150,7 +150,7 @@ impl Leader {
         let [inode] = written else {
             return None;
         };
-        let mut turn = pin!(self.turns.next(*inode));
+        let mut turn = pin!(self.claim_queues.next(*inode));
         loop {
             let mut eased = pin!(self.eased.notified());
             eased.as_mut().enable();
@@ -183,7 +183,7 @@ impl Leader {
             let number = match asked {
                 Some(number) => Some(number),
                 None => {
-                    let number = self.seats.lock().tell(writer, Event::Share(*inode, claim));
+                    let number = self.session_table.lock().tell(writer, Event::Share(*inode, claim));
                     if let Some(number) = number {
                         self.leases.lock().asked(*inode, claim, number);
                     }
@@ -209,7 +209,7 @@ impl Leader {
         let (soon, late) = (self.now() + NOTICE, self.now() + SHARE_MAX);
         loop {
             let now = self.now();
-            let heard = self.seats.lock().heard(writer, number, now);
+            let heard = self.session_table.lock().heard(writer, number, now);
             match heard {
                 Heard::Yes => return,
                 Heard::NotYet(mut change, until) if now < late => {
@@ -237,7 +237,7 @@ impl Leader {
         session: SessionId,
         inode: InodeId,
     ) -> Result<Logged<View>, FsError> {
-        match timeout(CLAIMS_WAIT, self.turns.next(inode)).await {
+        match timeout(CLAIMS_WAIT, self.claim_queues.next(inode)).await {
             Ok(_turn) => self.claim_next(session, inode).await,
             Err(_) => Err(FsError::Unavailable(
                 "earlier writers of the file".to_owned(),

@@ -241,7 +241,7 @@ impl Leader {
             let copies = u64::from(self.copies(self.reader.policy(inode)?).wanted);
             let bytes: u64 = extents.iter().map(|extent| u64::from(extent.len)).sum();
             // A heartbeat carries the measurement that the one before it started.
-            let reported = self.now() + self.patience.beat * 2;
+            let reported = self.now() + self.patience.heartbeat * 2;
             self.grants.lock().committed(bytes * copies, reported);
         }
         Ok(())
@@ -287,7 +287,7 @@ impl Leader {
     pub(super) async fn recall_all_space(&self) {
         let until = Instant::now() + RETURN_WAIT;
         let mut holders = self.grants.lock().sessions();
-        self.seats.lock().tell_all(&Event::ReturnSpace);
+        self.session_table.lock().tell_all(&Event::ReturnSpace);
         while !holders.is_empty() && Instant::now() < until {
             sleep(RETURN_POLL).await;
             self.with_grants(|grants| {

@@ -10,7 +10,7 @@
 
 use crate::{
     engine::{
-        audit::Mend,
+        audit::Fix,
         leader::Leader,
         proposer::{OnItsWay, Proposed},
     },
@@ -72,12 +72,12 @@ impl Leader {
     }
 
     /// Begins what a check puts right, which is the change of no session: nobody keeps anything of it.
-    pub(super) async fn touch_mends(&self, mends: &[Mend]) -> Result<Touch, FsError> {
+    pub(super) async fn recall_for_fixes(&self, fixes: &[Fix]) -> Result<Touch, FsError> {
         let changed = || -> Result<Vec<_>, FsError> {
             let view = self.reader.view_tables();
             let mut changed = Vec::new();
-            for mend in mends {
-                changed.extend(mend.touches(&view)?);
+            for fix in fixes {
+                changed.extend(fix.touches(&view)?);
             }
             Ok(changed)
         };
@@ -140,7 +140,7 @@ impl Leader {
         let mut told = Vec::with_capacity(recalls.len());
         for (other, recall) in recalls {
             let event = Event::Recall(recall.clone());
-            let number = self.seats.lock().tell(*other, event);
+            let number = self.session_table.lock().tell(*other, event);
             if let Some(number) = number {
                 self.leases.lock().told(recall.inode, *other, number);
                 told.push((*other, number));
@@ -186,7 +186,7 @@ impl Leader {
 
     /// Whether a session keeps nothing from before this leader.
     pub(super) fn keeps_nothing(&self, session: SessionId) -> bool {
-        self.seats.lock().is_confirmed(session) != Some(false)
+        self.session_table.lock().is_confirmed(session) != Some(false)
     }
 
     /// This leader will never know what became of a change, because it leads no more: its marks stay
@@ -199,7 +199,7 @@ impl Leader {
     async fn wait_until_heard(&self, session: SessionId, number: u64) {
         loop {
             let now = self.now();
-            let heard = self.seats.lock().heard(session, number, now);
+            let heard = self.session_table.lock().heard(session, number, now);
             // Who is silent does not use what it keeps.
             let Heard::NotYet(mut change, until) = heard else {
                 return;

@@ -80,7 +80,7 @@ pub enum Key<'a> {
     /// `G block`: a sealed block that nothing names.
     Unused(BlockId),
     /// `Y block`: a sealed block of which some bytes may be dead.
-    Worn(BlockId),
+    Fragmented(BlockId),
     /// `H block`: which bytes of a block were given up.
     Holes(BlockId),
     /// `S session`: a session.
@@ -141,7 +141,7 @@ pub enum Counter {
     /// `C n`: the numbers that were given out last.
     Numbers,
     /// `C b`: where the log ended when the last leaders began.
-    Boots,
+    Epochs,
     /// `C t`: what it all comes to.
     Totals,
     /// `C p`: the log entry that a checkpoint is as of.
@@ -294,7 +294,7 @@ impl Key<'_> {
                 .u64(file_offset),
             Key::Writing { session, block } => of(b'W').u64(session.0).u64(block.0),
             Key::Unused(block) => of(b'G').u64(block.0),
-            Key::Worn(block) => of(b'Y').u64(block.0),
+            Key::Fragmented(block) => of(b'Y').u64(block.0),
             Key::Holes(block) => of(b'H').u64(block.0),
             Key::Session(session) => of(b'S').u64(session.0),
             Key::Open { session, inode } => of(b'O').u64(session.0).u64(inode.0),
@@ -314,7 +314,7 @@ impl Key<'_> {
             Key::Counter(counter) => of(b'C').then(&[match counter {
                 Counter::Filesystem => b'f',
                 Counter::Numbers => b'n',
-                Counter::Boots => b'b',
+                Counter::Epochs => b'b',
                 Counter::Totals => b't',
                 Counter::Position => b'p',
                 Counter::Recovered => b'r',
@@ -356,7 +356,7 @@ impl Key<'_> {
                 block: BlockId(block),
             }),
             b'G' => parts.u64().map(|block| Key::Unused(BlockId(block))),
-            b'Y' => parts.u64().map(|block| Key::Worn(BlockId(block))),
+            b'Y' => parts.u64().map(|block| Key::Fragmented(BlockId(block))),
             b'H' => parts.u64().map(|block| Key::Holes(BlockId(block))),
             b'S' => parts.u64().map(|session| Key::Session(SessionId(session))),
             b'O' => parts.pair().map(|(session, inode)| Key::Open {
@@ -447,7 +447,7 @@ impl<'a> Parts<'a> {
         Some(Key::Counter(match self.letter()? {
             b'f' => Counter::Filesystem,
             b'n' => Counter::Numbers,
-            b'b' => Counter::Boots,
+            b'b' => Counter::Epochs,
             b't' => Counter::Totals,
             b'p' => Counter::Position,
             b'r' => Counter::Recovered,

@@ -36,22 +36,22 @@ impl Plain {
         let Some(block) = self.blocks.get_mut(&id) else {
             return;
         };
-        let reclaiming = self.reclaiming.contains(&id);
+        let collecting = self.collecting.contains(&id);
         let Some(health) = block.replicas.get_mut(&minion) else {
             return;
         };
         match news {
-            ReplicaNews::Sealed { length } if !reclaiming => match block.sealed {
+            ReplicaNews::Sealed { length } if !collecting => match block.sealed {
                 Some(sealed) if sealed == length => *health = Health::Whole,
                 Some(sealed) if sealed > length => *health = Health::Lost,
                 _ => {}
             },
             ReplicaNews::Lost => *health = Health::Lost,
-            ReplicaNews::Dropped { .. } if reclaiming => {
+            ReplicaNews::Dropped { .. } if collecting => {
                 block.replicas.remove(&minion);
                 if block.replicas.is_empty() {
                     self.blocks.remove(&id);
-                    self.reclaiming.remove(&id);
+                    self.collecting.remove(&id);
                     return;
                 }
             }
@@ -64,7 +64,7 @@ impl Plain {
                 .filter(|health| **health != Health::Lost)
         };
         if let Some(sealed) = block.sealed
-            && !reclaiming
+            && !collecting
             && counting().count() > 0
             && counting().all(|health| *health == Health::Whole)
         {
@@ -78,7 +78,7 @@ impl Plain {
         let Some(block) = self.blocks.get_mut(&id) else {
             return;
         };
-        if self.reclaiming.contains(&id)
+        if self.collecting.contains(&id)
             || block
                 .replicas
                 .values()
@@ -136,9 +136,9 @@ impl Plain {
 
     pub(crate) fn seal(&mut self, session: SessionId, id: BlockId, length: u32) -> Answer {
         let named = self.named_end(id);
-        let reclaiming = self.reclaiming.contains(&id);
+        let collecting = self.collecting.contains(&id);
         let block = self.blocks.get_mut(&id);
-        let block = block.filter(|block| block.session == session && !reclaiming);
+        let block = block.filter(|block| block.session == session && !collecting);
         let block = block.ok_or("NotYourBlock")?;
         match block.sealed {
             Some(at) if at == length => Ok(()),
@@ -236,7 +236,7 @@ impl Plain {
         for extent in extents {
             let block = self.blocks.get(&extent.block);
             let block = block.filter(|block| {
-                block.session == session && !self.reclaiming.contains(&extent.block)
+                block.session == session && !self.collecting.contains(&extent.block)
             });
             let sealed = block.ok_or("NotYourBlock")?.sealed;
             if sealed.is_some_and(|length| extent.block_end() > length) {

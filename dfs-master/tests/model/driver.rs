@@ -121,7 +121,7 @@ impl Driver {
                 return Act::EndSession { session };
             }
             1..4 => {
-                return Act::Reclaim {
+                return Act::CollectGarbage {
                     // The clock may have been set back since.
                     before: Timestamp::from_nanos(1 << 60),
                     blocks_max: 1000,
@@ -155,13 +155,13 @@ impl Driver {
         let mut all = Vec::new();
         for (id, block) in &plain.blocks {
             for minion in block.replicas.keys() {
-                let news = match (plain.reclaiming.contains(id), block.sealed) {
+                let news = match (plain.collecting.contains(id), block.sealed) {
                     (true, _) => ReplicaNews::Dropped { placement: 0 },
                     (false, Some(length)) => ReplicaNews::Sealed { length },
                     (false, None) => continue,
                 };
                 match self.up_to(100) {
-                    0 if !plain.reclaiming.contains(id) => {
+                    0 if !plain.collecting.contains(id) => {
                         all.push((*id, *minion, ReplicaNews::Lost));
                     }
                     1 => all.push((*id, *minion, ReplicaNews::Sealed { length: 1 })),

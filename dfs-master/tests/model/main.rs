@@ -129,10 +129,10 @@ impl Pair {
                 self.note("Policy", came.err().map(kind));
                 self.plain.policy(*directory, *copies, came);
             }
-            Act::Reclaim { .. } => {
+            Act::CollectGarbage { .. } => {
                 let unused = self.plain.unused();
                 let outcome = self.apply(vec![command]).remove(0);
-                let Outcome::Reclaimed { blocks, .. } = outcome else {
+                let Outcome::Collected { blocks, .. } = outcome else {
                     panic!("{outcome:?}");
                 };
                 assert_eq!(
@@ -306,7 +306,7 @@ impl Pair {
                 .expect("it is there");
             let sealed = row
                 .sealed()
-                .or(block.sealed.filter(|_| self.plain.reclaiming.contains(id)));
+                .or(block.sealed.filter(|_| self.plain.collecting.contains(id)));
             assert_eq!(
                 (sealed, row.synced),
                 (block.sealed, block.synced),

@@ -71,7 +71,7 @@ pub(crate) struct Plain {
     pub(crate) sessions: BTreeSet<SessionId>,
     pub(crate) opens: BTreeSet<(SessionId, InodeId)>,
     pub(crate) locks: crate::locks::Bytes,
-    pub(crate) reclaiming: BTreeSet<BlockId>,
+    pub(crate) collecting: BTreeSet<BlockId>,
     pub(crate) quotas: crate::quotas::Quotas,
     pub(crate) policies: crate::policies::Policies,
 }
@@ -232,9 +232,9 @@ impl Plain {
             Act::SealMeasured {
                 block, measured, ..
             } => self.measured(now, *block, measured),
-            Act::Reclaim { .. } => {
+            Act::CollectGarbage { .. } => {
                 for block in self.unused() {
-                    self.reclaiming.insert(block);
+                    self.collecting.insert(block);
                 }
             }
             _ => {}
@@ -248,7 +248,7 @@ impl Plain {
             .iter()
             .filter(|(_, block)| block.sealed.is_some());
         let mut unused: BTreeSet<BlockId> = sealed.map(|(id, _)| *id).collect();
-        unused.retain(|id| !self.reclaiming.contains(id));
+        unused.retain(|id| !self.collecting.contains(id));
         for inode in self.inodes.values() {
             if let Bytes::Cells(cells) = &inode.bytes {
                 for (block, _) in cells.values() {

@@ -3,8 +3,8 @@
 //! The master repeats an order until it is told how it ended. What is being carried out is not begun
 //! again; what ended is carried out again, which changes nothing.
 
+mod compaction;
 mod copy;
-mod rewrite;
 
 use crate::{
     append::Appender,
@@ -52,7 +52,7 @@ pub(crate) struct Orders {
     appender: Arc<Appender>,
     pace: Arc<Pace>,
     /// Held by the one rewrite that is under way: it is to leave the disks to others.
-    rewriting: tokio::sync::Mutex<()>,
+    compacting: tokio::sync::Mutex<()>,
     /// Held by the punch that waits for its turn: however many there are, a copy waits for one.
     punching: tokio::sync::Mutex<()>,
     /// Copies at the same time.
@@ -75,7 +75,7 @@ impl Orders {
             store,
             appender,
             pace,
-            rewriting: tokio::sync::Mutex::default(),
+            compacting: tokio::sync::Mutex::default(),
             punching: tokio::sync::Mutex::default(),
             copying: Semaphore::new(COPIES_AT_ONCE),
             looking: Semaphore::new(1),
@@ -109,9 +109,9 @@ impl Orders {
             }
             match order.task {
                 Task::Drop { .. } => drops.push(order),
-                Task::Rewrite { .. } => {
+                Task::Compaction { .. } => {
                     let orders = Arc::clone(self);
-                    tokio::spawn(async move { orders.rewrite(order).await });
+                    tokio::spawn(async move { orders.compaction(order).await });
                 }
                 Task::Copy { .. } => {
                     let orders = Arc::clone(self);
@@ -144,7 +144,7 @@ impl Orders {
                 Task::Punch { count, ranges } => {
                     self.punch(order.block, *count, ranges.clone()).await
                 }
-                Task::Drop { .. } | Task::Rewrite { .. } | Task::Copy { .. } => {
+                Task::Drop { .. } | Task::Compaction { .. } | Task::Copy { .. } => {
                     unreachable!("it has a turn of its own")
                 }
             }
@@ -175,9 +175,9 @@ impl Orders {
     }
 
     /// Takes its time, and none of the turns of other orders.
-    async fn rewrite(&self, order: Order) {
-        let _alone = self.rewriting.lock().await;
-        let Task::Rewrite {
+    async fn compaction(&self, order: Order) {
+        let _alone = self.compacting.lock().await;
+        let Task::Compaction {
             session,
             sources,
             chain,
@@ -185,13 +185,14 @@ impl Orders {
         else {
             return;
         };
-        let target = rewrite::Target {
+        let target = compaction::Target {
             block: order.block,
             session: *session,
             chain,
         };
-        let written = rewrite::rewrite(&self.store, &self.appender, &self.pace, &target, sources);
-        let outcome = timeout(rewrite::TIMEOUT, written).await;
+        let written =
+            compaction::compaction(&self.store, &self.appender, &self.pace, &target, sources);
+        let outcome = timeout(compaction::TIMEOUT, written).await;
         let outcome = outcome.map_err(|_| "it took too long".to_owned());
         let outcome = outcome.and_then(|done| done.map_err(|error| error.to_string()));
         let there = outcome.map(|()| self.store.replica(order.block));

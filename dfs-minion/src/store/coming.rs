@@ -6,9 +6,9 @@
 
 use super::{
     block::{Block, Phase, Turn, file_name},
+    catalog::{Store, on_drive},
     drive::{BLOCKS, is_full},
     holes,
-    shelf::{Store, on_drive},
     write::Accepted,
 };
 use bytes::Bytes;

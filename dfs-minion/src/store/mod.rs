@@ -3,6 +3,7 @@
 //! [`Store`] is the door. It knows which block is on which drive; a block knows its own state.
 
 mod block;
+mod catalog;
 mod coming;
 mod drive;
 mod holes;
@@ -13,14 +14,13 @@ mod opened;
 mod read;
 mod recover;
 mod seal;
-mod shelf;
 mod threads;
 mod write;
 
 pub(crate) use block::{Block, Pending};
+pub(crate) use catalog::Store;
 pub(crate) use drive::{BLOCKS, Drive, is_full};
 pub(crate) use read::READ_BYTES_MAX;
-pub(crate) use shelf::Store;
 pub(crate) use write::Accepted;
 
 #[cfg(test)]

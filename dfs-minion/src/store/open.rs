@@ -5,10 +5,10 @@
 
 use super::{
     block::{Block, Phase, Tail, block_of, file_name, is_left_of_copy},
+    catalog::Store,
     drive::{BLOCKS, Drive, is_full},
     holes::{self, Beside},
     recover::{self, Found},
-    shelf::Store,
 };
 use dfs_host::{
     clock::Clock,

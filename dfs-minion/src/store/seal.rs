@@ -2,11 +2,11 @@
 
 use super::{
     block::{Block, Phase, State},
+    catalog::{Store, on_drive},
     drive::{BLOCKS, Drive, is_full},
     holes,
     index::Index,
     opened::Opened,
-    shelf::{Store, on_drive},
     write::answer_with,
 };
 use crate::format::{Trailer, encode_index};

@@ -2,7 +2,7 @@
 
 use super::{
     block::file_name,
-    shelf::Store,
+    catalog::Store,
     world::{Expected, SESSION, World, content, open_store, pieces_of},
     write::Accepted,
 };

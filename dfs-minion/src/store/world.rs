@@ -5,8 +5,8 @@
 
 use super::{
     block::{Pending, Reach},
+    catalog::Store,
     drive::Drive,
-    shelf::Store,
     write::Accepted,
 };
 use bytes::Bytes;

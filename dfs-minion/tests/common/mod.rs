@@ -7,7 +7,7 @@ use dfs_proto::{
     error::{BlockError, FsError},
     id::{BlockId, FilesystemId, InodeId, MinionId, SessionId},
     log::{Keep, Keeping},
-    minion::{Beat, BeatAnswer, Finished, Order, Registered, Registration, Report, Task},
+    minion::{Finished, Heartbeat, HeartbeatAnswer, Order, Registered, Registration, Report, Task},
     payload::Payload,
     service::{Append, Appended, Control, MinionClient},
     wire::{
@@ -28,7 +28,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub struct Known {
     pub registered: BTreeMap<MinionId, Registration>,
-    pub beats: BTreeMap<MinionId, Beat>,
+    pub heartbeats: BTreeMap<MinionId, Heartbeat>,
     pub lost: Vec<BlockId>,
     pub changed: Vec<ReplicaState>,
     pub finished: Vec<Finished>,
@@ -62,28 +62,28 @@ impl Control for Master {
         Ok(Registered {
             filesystem: FILESYSTEM,
             minion,
-            beat_interval_ms: 20,
+            heartbeat_interval_ms: 20,
             incarnation: 1,
         })
     }
 
-    async fn beat(self, _: Context, beat: Beat) -> Result<BeatAnswer, FsError> {
+    async fn heartbeat(self, _: Context, heartbeat: Heartbeat) -> Result<HeartbeatAnswer, FsError> {
         let mut known = self.known.lock();
         if std::mem::take(&mut known.forget) {
-            return Err(FsError::UnknownMinion(beat.minion));
+            return Err(FsError::UnknownMinion(heartbeat.minion));
         }
-        known.lost.extend(&beat.lost);
-        known.changed.extend(&beat.changed);
-        for finished in &beat.finished {
+        known.lost.extend(&heartbeat.lost);
+        known.changed.extend(&heartbeat.changed);
+        for finished in &heartbeat.finished {
             known
                 .orders
                 .retain(|(_, order)| order.number != finished.number);
             known.finished.push(finished.clone());
         }
-        let minion = beat.minion;
-        known.beats.insert(minion, beat);
+        let minion = heartbeat.minion;
+        known.heartbeats.insert(minion, heartbeat);
         let orders = known.orders.iter().filter(|(whom, _)| *whom == minion);
-        Ok(BeatAnswer {
+        Ok(HeartbeatAnswer {
             orders: orders.map(|(_, order)| order.clone()).collect(),
             fenced: known.fenced.clone(),
             report: known.want_report,

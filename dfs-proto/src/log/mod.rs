@@ -1,10 +1,10 @@
 //! The master's log as others than the master know it: its records, as they stand in its segments,
 //! and what is said of the keepsakes that minions have of it.
 
-mod keepsake;
 pub mod record;
+mod standby;
 
-pub use keepsake::{
-    BackupPart, KEEPSAKE_PART_MAX, Keep, Keeping, Keepsake, KeepsakeFile, KeepsakeStatus, Kept,
-    SnapshotPart, StreamSpot,
+pub use standby::{
+    BackupPart, Keep, Keeping, Kept, STANDBY_PART_MAX, SnapshotPart, StandbyCopy, StandbyFile,
+    StandbyStatus, StreamSpot,
 };

@@ -5,7 +5,7 @@ use crate::{
     block::{Copies, ReplicaState},
     error::FsError,
     id::{BlockId, FilesystemId, InodeId, MinionId, SessionId},
-    log::{BackupPart, KeepsakeStatus, StreamSpot},
+    log::{BackupPart, StandbyStatus, StreamSpot},
     minion::{DiskState, Liveness},
     service::check::{BlockRecord, TablesCheck, TablesWish},
     session::BadReplica,
@@ -40,7 +40,7 @@ pub struct MinionStatus {
     /// Whether a heartbeat has arrived. A restarted master presumes its minions alive before that.
     pub confirmed: bool,
     /// Milliseconds since its last beat.
-    pub beat_age_ms: u64,
+    pub heartbeat_age_ms: u64,
     /// Milliseconds since it registered.
     pub up_ms: u64,
     /// Its disks.
@@ -74,7 +74,7 @@ pub struct SessionStatus {
 
 /// The making of copies that are missing, since the master started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Healing {
+pub struct RepairProgress {
     /// Blocks that want a copy which can be made.
     pub wanting: u64,
     /// Blocks that have all copies, and are to be in a better place.
@@ -117,9 +117,9 @@ pub struct Status {
     pub blocks: u64,
     /// Blocks with fewer good copies than they should have, by how many are left: `[0]` counts
     /// those with none, `[1]` those with one, and so on.
-    pub endangered: Vec<u64>,
+    pub under_replicated: Vec<u64>,
     /// What is done about them.
-    pub healing: Healing,
+    pub repairs: RepairProgress,
     /// Replicas known to be damaged.
     pub damaged_replicas: u64,
     /// Whether the survey behind `endangered` has gone over all blocks since the master started.
@@ -129,7 +129,7 @@ pub struct Status {
     /// What a person should know about.
     pub alarms: Vec<Alarm>,
     /// Where copies of the log are kept, in the order of the minions.
-    pub keepsakes: Vec<KeepsakeStatus>,
+    pub standby_copies: Vec<StandbyStatus>,
 }
 
 /// A quota, for people.

@@ -68,7 +68,7 @@ pub struct TableFault {
     /// What, in one sentence.
     pub what: String,
     /// It can be put right.
-    pub mendable: bool,
+    pub fixable: bool,
 }
 
 /// How far a check of the tables is.
@@ -87,7 +87,7 @@ pub struct TablesCheck {
     /// More was found than is told.
     pub more: bool,
     /// How many of the faults were put right; another run says whether they were.
-    pub mended: u64,
+    pub fixed: u64,
     /// Why it could not be carried out, if so.
     pub failure: Option<String>,
 }

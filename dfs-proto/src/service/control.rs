@@ -3,7 +3,7 @@
 use crate::{
     error::FsError,
     log::{Keep, Keeping},
-    minion::{Beat, BeatAnswer, Registered, Registration, Report},
+    minion::{Heartbeat, HeartbeatAnswer, Registered, Registration, Report},
 };
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ pub trait Control {
 
     /// I live. Refused with `UnknownMinion` when the registration is not (or no more) the current
     /// one: register again.
-    async fn beat(beat: Beat) -> Result<BeatAnswer, FsError>;
+    async fn heartbeat(heartbeat: Heartbeat) -> Result<HeartbeatAnswer, FsError>;
 
     /// A page of what I hold.
     async fn report(report: Report) -> Result<(), FsError>;

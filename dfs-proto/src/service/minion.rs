@@ -5,7 +5,7 @@ use crate::{
     checksum::Crc32c,
     error::BlockError,
     id::{BlockId, MinionId, SessionId},
-    log::{Keepsake, KeepsakeFile},
+    log::{StandbyCopy, StandbyFile},
     payload::{Gathered, Payload},
 };
 use serde::{Deserialize, Serialize};
@@ -126,10 +126,10 @@ pub trait Minion {
     ) -> Result<Vec<ReplicaState>, BlockError>;
 
     /// The keepsake of the master's log that is here; `None` if there is none.
-    async fn keepsake() -> Result<Option<Keepsake>, BlockError>;
+    async fn standby() -> Result<Option<StandbyCopy>, BlockError>;
 
     /// Bytes of a file of it from `offset` on, 256 KiB at the most; none where it ends.
-    async fn read_keepsake(file: KeepsakeFile, offset: u64) -> Result<Payload, BlockError>;
+    async fn read_standby(file: StandbyFile, offset: u64) -> Result<Payload, BlockError>;
 
     /// Opens a new link to another minion, as a write chain would. The error describes the failure.
     async fn probe(minion: MinionId, addresses: Vec<String>) -> Result<(), String>;

@@ -8,7 +8,7 @@ use dfs_proto::{
     block::{Capability, ReplicaState},
     error::BlockError,
     id::{BlockId, MinionId, SessionId},
-    log::{Keepsake, KeepsakeFile},
+    log::{StandbyCopy, StandbyFile},
     payload::{Gathered, Payload},
     service::{
         AdminRequest, AdminResponse, Append, Appended, BlockBytes, ControlRequest, ControlResponse,
@@ -123,14 +123,14 @@ impl Minion for Deaf {
         Ok(Vec::new())
     }
 
-    async fn keepsake(self, _: tarpc::context::Context) -> Result<Option<Keepsake>, BlockError> {
+    async fn standby(self, _: tarpc::context::Context) -> Result<Option<StandbyCopy>, BlockError> {
         Ok(None)
     }
 
-    async fn read_keepsake(
+    async fn read_standby(
         self,
         _: tarpc::context::Context,
-        _: KeepsakeFile,
+        _: StandbyFile,
         _: u64,
     ) -> Result<Payload, BlockError> {
         Ok(Payload::default())

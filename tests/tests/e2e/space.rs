@@ -70,7 +70,7 @@ fn one_full_minion_is_passed_over() {
     fs::remove_file(ballast).expect("is there");
     wait::until(Duration::from_secs(60), "all copies", || {
         let status = cluster.status();
-        let whole = status.endangered.iter().all(|blocks| *blocks == 0);
+        let whole = status.under_replicated.iter().all(|blocks| *blocks == 0);
         whole
             && status
                 .minions

@@ -1,5 +1,7 @@
 //! The released API of dfs-client. The compiler is the check: an incompatible change fails this file.
 
+#![expect(deprecated, reason = "the released names must keep compiling")]
+
 use bytes::Bytes;
 use dfs_client::{
     Audience, Dfs, Error, FoundAcl, Kept, Locked, OpenFile, OpenHow, Opened, Seek, Settings, Vouch,

@@ -3,7 +3,7 @@
 use crate::{
     error::Error,
     file::{File, state::State},
-    link::{Source, Told},
+    link::{Reply, Source},
 };
 use dfs_proto::{id::SessionId, service::MasterClient, session::space::Scope};
 use std::{sync::Arc, time::Duration};
@@ -119,7 +119,7 @@ impl File {
         };
         let asked = self.core.master.ask("the write lease", claim);
         let told = timeout_at(until, asked).await.map_err(|_| gave_up())?;
-        let Told {
+        let Reply {
             source,
             writes,
             answer,

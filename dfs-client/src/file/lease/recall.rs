@@ -83,7 +83,7 @@ impl File {
         if self.state.lock().forgetting.is_none() {
             return;
         }
-        self.core.audience.settle(self.inode).await;
+        self.core.cache_holder.settle(self.inode).await;
         self.state.lock().part_waiting();
         let since = Instant::now();
         loop {
@@ -93,7 +93,7 @@ impl File {
             };
             // Who waits and holds some of this is answered now.
             self.progress.notify_waiters();
-            while !self.core.audience.forget_bytes(self.inode, range).await {
+            while !self.core.cache_holder.forget_bytes(self.inode, range).await {
                 if self.state.lock().skip_waiting() {
                     break;
                 }

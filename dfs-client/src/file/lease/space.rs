@@ -67,7 +67,7 @@ impl File {
             Ok(Err(refused @ Error::Refused(_))) => {
                 self.state.lock().failed(refused.clone());
                 self.core.attrs.doubt_pages(self.inode);
-                self.core.audience.forget_content(self.inode);
+                self.core.cache_holder.forget_content(self.inode);
                 Err(refused)
             }
             _ => Ok(None),

@@ -5,7 +5,7 @@ use super::book::{Begun, Outcome};
 use crate::{
     error::Error,
     file::state::File,
-    link::{Source, Told},
+    link::{Reply, Source},
 };
 use dfs_proto::{
     attr::Attr,
@@ -70,7 +70,7 @@ impl File {
                         self.locks.left(owner);
                     }
                 }
-                Ok(Told {
+                Ok(Reply {
                     source,
                     writes,
                     answer,
@@ -197,7 +197,7 @@ impl File {
     /// Waits, for a bounded time, until closed handles of this client hold no locks.
     pub(crate) async fn finish_releases(&self) {
         if self.locks.book.lock().any_maybe_closed() {
-            self.core.audience.deliver_releases().await;
+            self.core.cache_holder.deliver_releases().await;
         }
         let until = Instant::now() + UNLOCKS_WAIT;
         while self.locks.leaving() && Instant::now() < until {

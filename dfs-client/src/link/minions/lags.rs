@@ -41,7 +41,7 @@ impl Minions {
             let stands = took >= PING_MAX && one_answered;
             let peers = self.peers.read();
             let others = minions.iter().filter(|m| **m != minion);
-            let others = others.filter_map(|m| peers.get(m)?.health.lock().shun.lately(now));
+            let others = others.filter_map(|m| peers.get(m)?.health.lock().ejection.lately(now));
             let others: Vec<Duration> = others.collect();
             let spared = !known.contains(&minion) && can_spare(&peers, minion, least, now);
             let Some(peer) = peers.get(&minion).filter(|_| spared) else {
@@ -51,16 +51,16 @@ impl Minions {
             if stands {
                 health.failed(now);
             }
-            if stands || health.shun.lags(now, others) {
-                self.shun(minion, &mut health, now);
+            if stands || health.ejection.lags(now, others) {
+                self.ejection(minion, &mut health, now);
                 return Some(minion);
             }
         }
         None
     }
 
-    fn shun(&self, minion: MinionId, health: &mut Health, now: Duration) {
-        if health.shun.begin(now) {
+    fn ejection(&self, minion: MinionId, health: &mut Health, now: Duration) {
+        if health.ejection.begin(now) {
             tracing::info!(%minion, "is far slower than the others: writers go on without it");
         }
     }
@@ -88,26 +88,26 @@ impl Minions {
         if took < PING_MAX {
             health.heard(now);
         }
-        health.shun.ping(now, took);
+        health.ejection.ping(now, took);
         (minion, Some(took))
     }
 
     /// Asks those that writers do without whether they are well again. Called every so often.
     pub(crate) async fn visit(&self) {
-        let shunned: Vec<MinionId> = {
+        let ejected: Vec<MinionId> = {
             let peers = self.peers.read();
-            let shunned = peers
+            let ejected = peers
                 .iter()
-                .filter(|(_, p)| p.health.lock().shun.is_shunned());
-            shunned.map(|(minion, _)| *minion).collect()
+                .filter(|(_, p)| p.health.lock().ejection.is_ejected());
+            ejected.map(|(minion, _)| *minion).collect()
         };
-        join_all(shunned.iter().map(|m| self.ping(*m))).await;
+        join_all(ejected.iter().map(|m| self.ping(*m))).await;
         let now = self.clock.monotonic();
-        for minion in shunned {
+        for minion in ejected {
             let peers = self.peers.read();
             let back = peers
                 .get(&minion)
-                .is_some_and(|p| p.health.lock().shun.end(now));
+                .is_some_and(|p| p.health.lock().ejection.end(now));
             if back {
                 tracing::info!(%minion, "is as fast as it was: writers take it in again");
             }
@@ -125,7 +125,7 @@ impl Minions {
             let slow = syncs_slowly(lately(minion), others.filter_map(lately));
             let spared = slow && can_spare(&peers, *minion, least, now);
             if let Some(peer) = peers.get(minion).filter(|_| spared) {
-                self.shun(*minion, &mut peer.health.lock(), now);
+                self.ejection(*minion, &mut peer.health.lock(), now);
             }
         }
     }

@@ -38,7 +38,7 @@ impl Minions {
                 minion: *minion,
                 suspect: health.is_none_or(|h| h.is_suspect(now)),
                 late: peer.is_none_or(|p| p.entry.liveness != Liveness::Alive),
-                silent: health.is_some_and(|h| h.is_silent() || h.shun.is_shunned()),
+                silent: health.is_some_and(|h| h.is_silent() || h.ejection.is_ejected()),
                 near,
                 lately: health.and_then(|h| h.lately(now, class)),
                 was_slow: health.is_some_and(|h| h.was_slow(class)),

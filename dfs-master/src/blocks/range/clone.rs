@@ -13,7 +13,7 @@ use crate::{
     blocks::{
         commit,
         extents::{self, Map},
-        inline, reclaim, truncate,
+        inline, collect_garbage, truncate,
     },
     policy::blocks::want,
     tables::{
@@ -168,7 +168,7 @@ fn share(
         row.unsynced = commit::ends_of(&unsynced, &waiting);
     }
     // Only now: what is cloned may be what was there.
-    reclaim::note_unused(txn, now, extents::blocks_of(&removed))?;
+    collect_garbage::note_unused(txn, now, extents::blocks_of(&removed))?;
     Ok((len, commit::ends_of(&unsynced, &[])))
 }
 

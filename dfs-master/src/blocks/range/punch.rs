@@ -9,7 +9,7 @@
 
 use super::reach;
 use crate::{
-    blocks::{commit, extents, inline, reclaim, truncate},
+    blocks::{commit, extents, inline, collect_garbage, truncate},
     tables::{
         rows::{Body, InodeRow},
         txn::Txn,
@@ -79,7 +79,7 @@ fn punch(
             let end = reach(txn, extents::Map::of(inode, row), range)?;
             let part = FileRange { end, ..range };
             let removed = extents::remove(txn, inode, row, part)?;
-            reclaim::note_unused(txn, now, extents::blocks_of(&removed))?;
+            collect_garbage::note_unused(txn, now, extents::blocks_of(&removed))?;
             if extents::has_none(txn, inode, row)? {
                 row.body = Body::Empty;
                 row.unsynced.clear();

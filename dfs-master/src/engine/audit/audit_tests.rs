@@ -5,14 +5,14 @@
 mod contradiction_tests;
 #[path = "damages.rs"]
 mod damages;
-#[path = "mend_tests.rs"]
-mod mend_tests;
+#[path = "fix_tests.rs"]
+mod fix_tests;
 
 use super::{Ended, audit};
 use crate::{
     engine::{
         apply::{Machine, Settings, Storage},
-        audit::{Faults, Mend, with_place},
+        audit::{Faults, Fix, with_place},
         check::check,
         command::{Act, Command, Grant, Outcome, Position},
     },
@@ -22,7 +22,7 @@ use crate::{
         rows::{
             BlockRow, BlockState, Body, DirentRow, ExtentId, ExtentRow, HolesRow, InlineRow,
             InodeRow, ListingRow, OpenRow, QuotaRow, TotalsRow, TrimRow, UncountedRow, UnusedRow,
-            UseId, UseRow, Wants, WornRow, WritingRow, XattrRow,
+            UseId, UseRow, Wants, FragmentedRow, WritingRow, XattrRow,
         },
         txn::{Direction, Read, Rows, Txn},
     },
@@ -270,19 +270,19 @@ impl Bench {
     }
 
     /// What can be put right.
-    fn mends(&mut self) -> Vec<Mend> {
-        let mends = self.audit().told.into_iter().filter_map(|one| one.mend);
-        with_place(mends.collect(), || InodeId(1000 + self.index))
+    fn fixes(&mut self) -> Vec<Fix> {
+        let fixes = self.audit().told.into_iter().filter_map(|one| one.fix);
+        with_place(fixes.collect(), || InodeId(1000 + self.index))
     }
 
     /// Puts right what can be, as often as that finds something; what is left.
-    fn mended(&mut self) -> Faults {
+    fn fixed(&mut self) -> Faults {
         for _ in 0..5 {
-            let mends = self.mends();
-            if mends.is_empty() {
+            let fixes = self.fixes();
+            if fixes.is_empty() {
                 break;
             }
-            assert_eq!(self.act(Act::Mend(mends)), Outcome::Done);
+            assert_eq!(self.act(Act::Fix(fixes)), Outcome::Done);
             self.count();
         }
         self.audit()
@@ -345,16 +345,16 @@ fn each_damage_is_found_and_named_and_put_right_if_it_can_be() {
         let named = found.told.iter().find(|fault| fault.what.contains(what));
         let named = named.unwrap_or_else(|| panic!("\"{what}\" is not in {found:#?}"));
         // Of what cannot be put right altogether, something may be.
-        let mendable = named.mend.is_some();
-        let expected = *fate == Fate::Mended;
-        assert!(mendable == expected || *fate == Fate::Told, "{named:#?}");
+        let fixable = named.fix.is_some();
+        let expected = *fate == Fate::Fixed;
+        assert!(fixable == expected || *fate == Fate::Told, "{named:#?}");
         let oracle = check(&bench.machine.tables().view()).expect("reads");
         assert_ne!(oracle, [], "the oracle overlooks \"{what}\"");
-        let left = bench.mended();
+        let left = bench.fixed();
         let oracle = check(&bench.machine.tables().view()).expect("reads");
         match fate {
             Fate::Told => assert!(!left.told.is_empty() && !oracle.is_empty(), "{what}"),
-            Fate::Mended | Fate::Follows => {
+            Fate::Fixed | Fate::Follows => {
                 assert_eq!((left, oracle), (Faults::default(), Vec::new()), "{what}");
             }
         }
@@ -366,13 +366,13 @@ fn each_damage_is_found_and_named_and_put_right_if_it_can_be() {
 fn what_has_changed_since_is_left_alone() {
     let mut bench = Bench::new();
     bench.damage(|txn| inode(txn, SMALL, |row| row.links = 5));
-    let mends = bench.mends();
+    let fixes = bench.fixes();
     let unlink = Change::Unlink {
         parent: FOLDER,
         name: name("second"),
     };
     bench.change(unlink, Grant::Nothing);
-    bench.act(Act::Mend(mends));
+    bench.act(Act::Fix(fixes));
     let links = bench
         .machine
         .reader()
@@ -381,7 +381,7 @@ fn what_has_changed_since_is_left_alone() {
         .answer
         .links;
     assert_eq!(links, 4, "the damage is as it was, and one name less");
-    assert_eq!(bench.mended(), Faults::default());
+    assert_eq!(bench.fixed(), Faults::default());
     let links = bench
         .machine
         .reader()

@@ -3,7 +3,7 @@
 
 use super::{
     holders::Seen,
-    mend::Mend,
+    fix::Fix,
     pass::{Ended, Pass},
 };
 use crate::policy;
@@ -12,7 +12,7 @@ use crate::tables::{
     key::{Key, all},
     rows::{
         BlockRow, BlockState, ExtentId, ExtentRow, HolesRow, InodeRow, UnusedRow, UseRow, Wants,
-        WornRow, WritingRow,
+        FragmentedRow, WritingRow,
     },
     txn::{Direction, Rows},
 };
@@ -36,7 +36,7 @@ pub(super) fn check<R: Rows>(pass: &mut Pass<'_, R>, seen: &mut Seen) -> Result<
         let (used, wants) = uses(pass, block, &holes.unwrap_or_default())?;
         if all_told && row.wants.and(wants) != row.wants {
             let what = policy::audit::too_few(block, row.wants, wants);
-            pass.faults.add(what, Some(Mend::Wants(block, wants)));
+            pass.faults.add(what, Some(Fix::Wants(block, wants)));
         }
         notes(pass, block, &row, used)
     })?;
@@ -50,38 +50,38 @@ fn notes<R: Rows>(
     row: &BlockRow,
     used: bool,
 ) -> Result<(), Damage> {
-    let unsettled = row.state != BlockState::Reclaiming && !row.is_settled();
+    let unsettled = row.state != BlockState::Collecting && !row.is_settled();
     let noted = pass.read.has::<WritingRow>((row.session, block))?;
     if unsettled != noted {
         let what = format!("block {block} is noted wrongly as unsettled, or not");
-        pass.faults.add(what, Some(Mend::Block(block)));
+        pass.faults.add(what, Some(Fix::Block(block)));
     }
     let unused = pass.read.row::<UnusedRow>(block)?;
-    let reclaiming = unused.as_ref().map(|unused| unused.reclaiming);
+    let collecting = unused.as_ref().map(|unused| unused.collecting);
     match (row.state, used) {
-        (BlockState::Sealed(_), false) if reclaiming.is_none() => {
+        (BlockState::Sealed(_), false) if collecting.is_none() => {
             let what = format!("block {block} is unused, and not noted as that");
-            pass.faults.add(what, Some(Mend::Block(block)));
+            pass.faults.add(what, Some(Fix::Block(block)));
         }
-        (BlockState::Sealed(_), false) | (BlockState::Reclaiming, _) => {
-            let goes = row.state == BlockState::Reclaiming;
+        (BlockState::Sealed(_), false) | (BlockState::Collecting, _) => {
+            let goes = row.state == BlockState::Collecting;
             let lost = goes && used;
-            if reclaiming != Some(goes) || lost {
+            if collecting != Some(goes) || lost {
                 let what = format!(
                     "block {block} is noted wrongly as unused: {:?}, {unused:?}",
                     row.state
                 );
                 // Whether minions have dropped one that goes is not known.
-                pass.faults.add(what, (!lost).then_some(Mend::Block(block)));
+                pass.faults.add(what, (!lost).then_some(Fix::Block(block)));
             }
         }
         (BlockState::Sealed(_), true) | (BlockState::Open, _) => {
-            if reclaiming == Some(true) {
+            if collecting == Some(true) {
                 let what = format!(
                     "block {block} is noted as one that goes, and is {:?}",
                     row.state
                 );
-                pass.faults.add(what, Some(Mend::Block(block)));
+                pass.faults.add(what, Some(Fix::Block(block)));
             }
         }
     }
@@ -154,7 +154,7 @@ fn one_use<R: Rows>(
         );
         pass.faults.add(
             what,
-            Some(Mend::Use {
+            Some(Fix::Use {
                 inode,
                 generation,
                 extent,
@@ -172,19 +172,19 @@ fn one_use<R: Rows>(
 
 /// What is noted of blocks that are not there.
 fn strays<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
-    let there = |pass: &mut Pass<'_, R>, block: BlockId, what: &str, mend: Option<Mend>| {
+    let there = |pass: &mut Pass<'_, R>, block: BlockId, what: &str, fix: Option<Fix>| {
         let row = pass.read.row::<BlockRow>(block)?;
         if row.is_none() {
             let what = format!("block {block} is {what} and is not there");
-            pass.faults.add(what, mend);
+            pass.faults.add(what, fix);
         }
         Ok::<Option<BlockRow>, Damage>(row)
     };
-    let noted = |block| Some(Mend::Block(block));
+    let noted = |block| Some(Fix::Block(block));
     pass.each(all::unsettled(), |pass, key, _: WritingRow| match key {
         Key::Writing { session, block } => {
-            let mend = Some(Mend::Unsettled { session, block });
-            there(pass, block, "noted as unsettled", mend).map(drop)
+            let fix = Some(Fix::Unsettled { session, block });
+            there(pass, block, "noted as unsettled", fix).map(drop)
         }
         _ => Ok(()),
     })?;
@@ -192,8 +192,8 @@ fn strays<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
         Key::Unused(block) => there(pass, block, "noted as unused", noted(block)).map(drop),
         _ => Ok(()),
     })?;
-    pass.each(all::worn(), |pass, key, _: WornRow| {
-        if let Key::Worn(block) = key
+    pass.each(all::fragmented(), |pass, key, _: FragmentedRow| {
+        if let Key::Fragmented(block) = key
             && let Some(row) = there(pass, block, "noted as worn", noted(block))?
             && row.sealed().is_none()
         {

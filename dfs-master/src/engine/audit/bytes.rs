@@ -3,7 +3,7 @@
 
 use super::{
     holders::Seen,
-    mend::Mend,
+    fix::Fix,
     names::Named,
     pass::{Ended, Pass},
 };
@@ -57,8 +57,8 @@ pub(super) fn check<R: Rows>(
             if !goes {
                 let what = format!("inode {inode} has no name, is not open, and is not to go");
                 let nameless = named.of(inode, &row) == 0;
-                let mend = gone(pass, inode, row, nameless, seen.opens(inode))?;
-                pass.faults.add(what, mend);
+                let fix = gone(pass, inode, row, nameless, seen.opens(inode))?;
+                pass.faults.add(what, fix);
             }
             return Ok(());
         }
@@ -78,17 +78,17 @@ fn gone<R: Rows>(
     row: InodeRow,
     nameless: bool,
     opens: u32,
-) -> Result<Option<Mend>, Damage> {
+) -> Result<Option<Fix>, Damage> {
     if opens > 0 {
         let right = InodeRow {
             opens,
             ..row.clone()
         };
-        return Ok(Some(Mend::inode(inode, row, right)));
+        return Ok(Some(Fix::inode(inode, row, right)));
     }
     let empty = !row.is_directory() || !pass.read.any(all::entries(inode).prefix())?;
     let found = Box::new(row);
-    Ok((nameless && empty).then_some(Mend::Gone { inode, found }))
+    Ok((nameless && empty).then_some(Fix::Gone { inode, found }))
 }
 
 /// Notes that a row does not hold, and goes on with what it becomes: who puts several things of it right
@@ -100,8 +100,8 @@ fn becomes<R>(
     what: String,
     right: Option<InodeRow>,
 ) {
-    let mend = right.map(|right| Mend::inode(inode, std::mem::replace(row, right.clone()), right));
-    pass.faults.add(what, mend);
+    let fix = right.map(|right| Fix::inode(inode, std::mem::replace(row, right.clone()), right));
+    pass.faults.add(what, fix);
 }
 
 fn compare<R>(pass: &mut Pass<'_, R>, inode: InodeId, mut row: InodeRow, opens: u32, has: &Has) {
@@ -223,7 +223,7 @@ fn one_extent<R: Rows>(
     let fits = block.as_ref().is_some_and(|block| {
         let length = block.sealed();
         let within = length.is_none_or(|length| extent.block_end() <= length);
-        within && block.state != BlockState::Reclaiming
+        within && block.state != BlockState::Collecting
     });
     pass.faults.unless(fits, || {
         let (at, of) = (extent.file_offset, extent.block);
@@ -254,7 +254,7 @@ fn one_extent<R: Rows>(
         let extent = *extent;
         pass.faults.add(
             what,
-            Some(Mend::Use {
+            Some(Fix::Use {
                 inode,
                 generation,
                 extent,

@@ -237,17 +237,17 @@ impl Bench {
         }
         let ended = self.act(Act::EndSession { session: SESSION });
         assert_eq!(ended, Outcome::Done, "a session can end");
-        let reclaim = Act::Reclaim {
+        let collect_garbage = Act::CollectGarbage {
             before: Timestamp::from_nanos(i128::MAX >> 64),
             blocks_max: 100,
             rows_max: 1000,
         };
         for round in 0.. {
             assert!(round < 100, "it reclaims in a circle");
-            let reclaimed = self.act(reclaim.clone());
-            match reclaimed {
-                Outcome::Reclaimed { more: true, .. } => {}
-                Outcome::Reclaimed { more: false, .. } => break,
+            let collected = self.act(collect_garbage.clone());
+            match collected {
+                Outcome::Collected { more: true, .. } => {}
+                Outcome::Collected { more: false, .. } => break,
                 other => panic!("it does not reclaim: {other:?}"),
             }
         }
@@ -267,7 +267,7 @@ impl Bench {
                 assert!(!matches!(error, FsError::Damaged(_)), "{error}");
             }
         }
-        self.mended();
+        self.fixed();
     }
 }
 
@@ -348,5 +348,5 @@ fn a_file_that_says_it_has_no_bytes_keeps_those_it_has() {
     let lens: Vec<u32> = extents.iter().map(|extent| extent.len).collect();
     assert_eq!(lens, [100, 100, 800]);
     assert_eq!(extents[1], extent);
-    assert_eq!(bench.mended(), Faults::default());
+    assert_eq!(bench.fixed(), Faults::default());
 }

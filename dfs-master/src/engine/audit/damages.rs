@@ -49,59 +49,59 @@ pub(super) type Damaging = fn(&mut Txn<'_>);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fate {
     /// It is put right.
-    Mended,
+    Fixed,
     /// Putting something else right that is told of puts it right.
     Follows,
     /// It is only told.
     Told,
 }
 
-use Fate::{Follows, Mended, Told};
+use Fate::{Follows, Fixed, Told};
 
 /// Damage, what is said of it, and what becomes of it.
 pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     (
         "directory 20 has 3 entries and 3 links, and says 4 and 3",
-        Mended,
+        Fixed,
         |txn| {
             inode(txn, FOLDER, |row| row.size = 4);
         },
     ),
     (
         "directory 21 has 2 entries and 2 links, and says 2 and 3",
-        Mended,
+        Fixed,
         |txn| {
             inode(txn, INNER, |row| row.links = 3);
         },
     ),
-    ("inode 23 has 2 names and says 5", Mended, |txn| {
+    ("inode 23 has 2 names and says 5", Fixed, |txn| {
         inode(txn, SMALL, |row| row.links = 5);
     }),
     (
         "inode 22 has 1000 bytes, 1 extents, 0 attributes, 1 handles, and says 999 bytes",
-        Mended,
+        Fixed,
         |txn| {
             inode(txn, LARGE, |row| row.stored = 999);
         },
     ),
     (
         "inode 22 has 1000 bytes, 1 extents, 0 attributes, 1 handles, and says 1000 bytes, 4 extents",
-        Mended,
+        Fixed,
         |txn| {
             inode(txn, LARGE, |row| row.extents = 4);
         },
     ),
-    ("0 attributes, 2 handles", Mended, |txn| {
+    ("0 attributes, 2 handles", Fixed, |txn| {
         inode(txn, LARGE, |row| row.opens = 2)
     }),
     (
         "1 attributes, 0 handles, and says 0 bytes, 0 extents, 3 attributes",
-        Mended,
+        Fixed,
         |txn| {
             inode(txn, SMALL, |row| row.xattrs = 3);
         },
     ),
-    ("the totals are", Mended, |txn| {
+    ("the totals are", Fixed, |txn| {
         let totals = TotalsRow {
             inodes: 1,
             stored: 1,
@@ -112,25 +112,25 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     }),
     (
         "the quota of directory 20 counts 99 inodes",
-        Mended,
+        Fixed,
         |txn| {
             let mut row = txn.row::<QuotaRow>(FOLDER).expect("reads").expect("there");
             (row.counted.inodes, row.counted.bytes) = (99, 7);
             txn.put(FOLDER, &row);
         },
     ),
-    ("block 5 does not know of its bytes at 0", Mended, |txn| {
+    ("block 5 does not know of its bytes at 0", Fixed, |txn| {
         txn.delete::<UseRow>(use_id())
     }),
     (
         "block 5 says that inode 23 has 77 of its bytes at 0, which it has not",
-        Mended,
+        Fixed,
         |txn| claim(txn, SMALL, 0, 100),
     ),
-    ("block 5 is noted wrongly as unsettled", Mended, |txn| {
+    ("block 5 is noted wrongly as unsettled", Fixed, |txn| {
         txn.delete::<WritingRow>((SESSION, BLOCK));
     }),
-    ("block 6 is unused, and not noted", Mended, |txn| {
+    ("block 6 is unused, and not noted", Fixed, |txn| {
         let mut row = txn
             .row::<BlockRow>(EMPTY_BLOCK)
             .expect("reads")
@@ -138,7 +138,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         row.state = BlockState::Sealed(0);
         txn.put(EMPTY_BLOCK, &row);
     }),
-    ("block 6 is noted wrongly as unused", Mended, |txn| {
+    ("block 6 is noted wrongly as unused", Fixed, |txn| {
         let mut row = txn
             .row::<BlockRow>(EMPTY_BLOCK)
             .expect("reads")
@@ -149,27 +149,27 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
             EMPTY_BLOCK,
             &UnusedRow {
                 since: Timestamp::EPOCH,
-                reclaiming: true,
+                collecting: true,
             },
         );
     }),
     (
         "block 9 is noted as unused and is not there",
-        Mended,
+        Fixed,
         |txn| {
             txn.put(
                 BlockId(9),
                 &UnusedRow {
                     since: Timestamp::EPOCH,
-                    reclaiming: false,
+                    collecting: false,
                 },
             );
         },
     ),
-    ("block 5 is noted as worn and is Open", Mended, |txn| {
+    ("block 5 is noted as worn and is Open", Fixed, |txn| {
         txn.put(
             BLOCK,
-            &WornRow {
+            &FragmentedRow {
                 since: Timestamp::EPOCH,
                 decided: false,
             },
@@ -248,7 +248,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
             txn.delete::<InodeRow>(LARGE);
         },
     ),
-    ("inode 24 has 0 names and says 1", Mended, |txn| {
+    ("inode 24 has 0 names and says 1", Fixed, |txn| {
         let row = txn
             .row::<DirentRow>((FOLDER, &name("link")))
             .expect("reads")
@@ -258,14 +258,14 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     }),
     (
         "directory 20 lists \"link\", which is no entry of it",
-        Mended,
+        Fixed,
         |txn| {
             txn.delete::<DirentRow>((FOLDER, &name("link")));
         },
     ),
     (
         "entry \"small\" of directory 21 is not listed as what it is",
-        Mended,
+        Fixed,
         |txn| {
             let row = txn
                 .row::<DirentRow>((INNER, &name("small")))
@@ -281,7 +281,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     ),
     (
         "directory 21 is in directory 20, and says that it is in 1",
-        Mended,
+        Fixed,
         |txn| {
             inode(txn, INNER, |row| row.parent = InodeId::ROOT);
         },
@@ -291,7 +291,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     }),
     (
         "there are entries of directory 98, which is not there",
-        Mended,
+        Fixed,
         |txn| {
             let row = DirentRow {
                 inode: SMALL,
@@ -312,17 +312,17 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     ),
     (
         "inode 22 ends at 10 and has bytes up to 1000",
-        Mended,
+        Fixed,
         |txn| {
             inode(txn, LARGE, |row| row.size = 10);
         },
     ),
-    ("inode 97 is open and not there", Mended, |txn| {
+    ("inode 97 is open and not there", Fixed, |txn| {
         txn.put((SESSION, InodeId(97)), &OpenRow::default())
     }),
     (
         "inode 96 has no name, is not open, and is not to go",
-        Mended,
+        Fixed,
         |txn| {
             let row = InodeRow::new(FileKind::File, 0, (0, 0), Timestamp::EPOCH);
             txn.put(InodeId(96), &row);
@@ -330,28 +330,28 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     ),
     (
         "directory 21 is counted in None, and 20 above it in Some(",
-        Mended,
+        Fixed,
         |txn| {
             inode(txn, INNER, |row| row.quota = None);
         },
     ),
     (
         "directory 20 has a policy and is under Some(None)",
-        Mended,
+        Fixed,
         |txn| {
             inode(txn, FOLDER, |row| row.policy = None);
         },
     ),
     (
         "directory 21 is not under the policy of directory 20 above it",
-        Mended,
+        Fixed,
         |txn| {
             inode(txn, INNER, |row| row.policy = None);
         },
     ),
     (
         "block 5 wants Wants { usual: true, most: 1 }",
-        Mended,
+        Fixed,
         |txn| {
             let row = txn.row::<BlockRow>(BLOCK).expect("reads").expect("there");
             let wants = Wants {
@@ -363,7 +363,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     ),
     (
         "entry \"ghost\" of directory 20 names inode 95, which is not there",
-        Mended,
+        Fixed,
         |txn| {
             let row = DirentRow {
                 inode: InodeId(95),
@@ -374,7 +374,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     ),
     (
         "entry \"second\" of directory 20 is not listed as what it is",
-        Mended,
+        Fixed,
         |txn| {
             let row = txn.row::<DirentRow>((FOLDER, &name("second")));
             let row = row.expect("reads").expect("there");
@@ -383,7 +383,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     ),
     (
         "entry \"small\" of directory 21 is not listed as what it is",
-        Mended,
+        Fixed,
         |txn| {
             // The place in the listing is another entry's.
             let large = txn.row::<DirentRow>((INNER, &name("large")));
@@ -397,42 +397,42 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     ),
     (
         "directory 21 has a listing 2 and would give 1 to the next",
-        Mended,
+        Fixed,
         |txn| {
             inode(txn, INNER, |row| row.next_cookie = 1);
         },
     ),
     (
         "directory 20 lists \"old\", which is no entry of it",
-        Mended,
+        Fixed,
         |txn| list(txn, (FOLDER, 60), "old", SMALL, FileKind::File),
     ),
     (
         "directory 20 lists \"nothing\", which is no entry of it",
-        Mended,
+        Fixed,
         |txn| list(txn, (FOLDER, 60), "nothing", InodeId(95), FileKind::File),
     ),
     (
         "directory 93 lists \"small\", which is no entry of it",
-        Mended,
+        Fixed,
         |txn| list(txn, (InodeId(93), 1), "small", SMALL, FileKind::File),
     ),
-    ("directory 20 has 0 names", Mended, |txn| {
+    ("directory 20 has 0 names", Fixed, |txn| {
         lose(txn, InodeId::ROOT, "folder");
     }),
     (
         "there are entries of directory 21, which is not there",
-        Mended,
+        Fixed,
         |txn| txn.delete::<InodeRow>(INNER),
     ),
     (
         "there are entries of directory 20, which is not there",
-        Mended,
+        Fixed,
         |txn| txn.delete::<InodeRow>(FOLDER),
     ),
     (
         "there are entries of directory 21, which is not there",
-        Mended,
+        Fixed,
         |txn| inode(txn, INNER, |row| row.links = 0),
     ),
     ("directory 21 has 2 names", Told, |txn| {
@@ -449,17 +449,17 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
             FileKind::Directory,
         );
     }),
-    ("inode 23 has 2 names and says 0", Mended, |txn| {
+    ("inode 23 has 2 names and says 0", Fixed, |txn| {
         inode(txn, SMALL, |row| row.links = 0);
     }),
     (
         "inode 22 has None inline bytes and 1 extents, and says Empty",
-        Mended,
+        Fixed,
         |txn| inode(txn, LARGE, |row| row.body = Body::Empty),
     ),
     (
         "inode 24 has Some(5) inline bytes and 0 extents, and says Extents",
-        Mended,
+        Fixed,
         |txn| inode(txn, LINK, |row| row.body = Body::Extents),
     ),
     (
@@ -467,12 +467,12 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         Told,
         |txn| txn.put(LARGE, &InlineRow(Bytes::from("x"))),
     ),
-    ("link 24 has lost its target", Mended, |txn| {
+    ("link 24 has lost its target", Fixed, |txn| {
         inode(txn, LINK, |row| row.size = 3);
     }),
     (
         "session 50 holds inode 23 and is not there",
-        Mended,
+        Fixed,
         |txn| {
             txn.put((SessionId(50), SMALL), &OpenRow::default());
             inode(txn, SMALL, |row| row.opens += 1);
@@ -480,41 +480,41 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     ),
     (
         "block 9 is noted as unsettled and is not there",
-        Mended,
+        Fixed,
         |txn| txn.put((SESSION, BlockId(9)), &WritingRow),
     ),
     (
         "block 9 is noted as having holes and is not there",
-        Mended,
+        Fixed,
         |txn| {
             let ranges = vec![(0, 4096)];
             txn.put(BlockId(9), &HolesRow { ranges });
         },
     ),
-    ("block 9 is noted as worn and is not there", Mended, |txn| {
+    ("block 9 is noted as worn and is not there", Fixed, |txn| {
         let since = Timestamp::EPOCH;
         let decided = false;
-        txn.put(BlockId(9), &WornRow { since, decided });
+        txn.put(BlockId(9), &FragmentedRow { since, decided });
     }),
-    ("block 6 is noted wrongly as unused", Mended, |txn| {
+    ("block 6 is noted wrongly as unused", Fixed, |txn| {
         let row = txn.row::<BlockRow>(EMPTY_BLOCK);
         let mut row = row.expect("reads").expect("there");
-        row.state = BlockState::Reclaiming;
+        row.state = BlockState::Collecting;
         txn.put(EMPTY_BLOCK, &row);
     }),
     ("block 5 is noted wrongly as unused", Told, |txn| {
         let mut row = txn.row::<BlockRow>(BLOCK).expect("reads").expect("there");
-        row.state = BlockState::Reclaiming;
+        row.state = BlockState::Collecting;
         txn.put(BLOCK, &row);
     }),
     (
         "directory 94 is to be counted and not there",
-        Mended,
+        Fixed,
         |txn| txn.put(InodeId(94), &UncountedRow::default()),
     ),
     (
         "directory 20 has a quota and is counted in None",
-        Mended,
+        Fixed,
         |txn| inode(txn, FOLDER, |row| row.quota = None),
     ),
     (
@@ -531,35 +531,35 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
             txn.put(FOLDER, &row);
         },
     ),
-    ("inode 25 has 40 bytes", Mended, |txn| {
+    ("inode 25 has 40 bytes", Fixed, |txn| {
         txn.put(NOTE, &InlineRow(Bytes::from(vec![7; 40])));
     }),
     (
         "block 5 says that inode 25 has 77 of its bytes at 0, which it has not",
-        Mended,
+        Fixed,
         |txn| claim(txn, NOTE, 0, 900),
     ),
     (
         "block 5 is noted as one that goes, and is Open",
-        Mended,
+        Fixed,
         |txn| {
-            let (since, reclaiming) = (Timestamp::EPOCH, true);
-            txn.put(BLOCK, &UnusedRow { since, reclaiming });
+            let (since, collecting) = (Timestamp::EPOCH, true);
+            txn.put(BLOCK, &UnusedRow { since, collecting });
         },
     ),
     (
         "inode 22 has 1000 bytes, 1 extents, 0 attributes, 1 handles, and says 1000 bytes, 0 extents",
-        Mended,
+        Fixed,
         |txn| inode(txn, LARGE, |row| row.extents = 0),
     ),
     (
         "directory 21 has 2 entries and 2 links, and says 0 and 2",
-        Mended,
+        Fixed,
         |txn| inode(txn, INNER, |row| row.size = 0),
     ),
     (
         "block 5 says that inode 22 has 77 of its bytes at 10, which it has not",
-        Mended,
+        Fixed,
         |txn| claim(txn, LARGE, 10, 2000),
     ),
     (

@@ -1,6 +1,6 @@
 //! What was found, with a limit: tables that fit nowhere are not told of row by row.
 
-use super::mend::Mend;
+use super::fix::Fix;
 
 /// Faults that are told of, at the most.
 const FAULTS_MAX: usize = 1000;
@@ -11,7 +11,7 @@ pub struct Fault {
     /// What, in one sentence.
     pub what: String,
     /// How it is put right, if it can be.
-    pub mend: Option<Mend>,
+    pub fix: Option<Fix>,
 }
 
 /// What was found.
@@ -32,17 +32,17 @@ impl Faults {
     }
 
     /// Notes a fault; its number, if it is told of.
-    pub(super) fn add(&mut self, what: String, mend: Option<Mend>) -> Option<usize> {
+    pub(super) fn add(&mut self, what: String, fix: Option<Fix>) -> Option<usize> {
         if self.told.len() == FAULTS_MAX {
             self.more = true;
             return None;
         }
-        self.told.push(Fault { what, mend });
+        self.told.push(Fault { what, fix });
         Some(self.told.len() - 1)
     }
 
     /// How a fault is put right that was told of before that was known.
-    pub(super) fn decide(&mut self, number: usize, mend: Mend) {
-        self.told[number].mend = Some(mend);
+    pub(super) fn decide(&mut self, number: usize, fix: Fix) {
+        self.told[number].fix = Some(fix);
     }
 }

@@ -1,7 +1,7 @@
 //! Who holds what, and what it all comes to: handles, totals, quotas.
 
 use super::{
-    mend::{Mend, off},
+    fix::{Fix, off},
     pass::{Ended, Pass},
 };
 use crate::{
@@ -35,7 +35,7 @@ impl Seen {
         pass.each(all::every_open(), |pass, key, _: OpenRow| {
             if let Key::Open { session, inode } = key {
                 *seen.opens.entry(inode).or_default() += 1;
-                let goes = Mend::Open { session, inode };
+                let goes = Fix::Open { session, inode };
                 if !pass.read.has::<InodeRow>(inode)? {
                     let what = format!("inode {inode} is open and not there");
                     pass.faults.add(what, Some(goes.clone()));
@@ -96,13 +96,13 @@ pub(super) fn check<R: Rows>(pass: &mut Pass<'_, R>, seen: &Seen) -> Result<(), 
     let found = pass.read.row::<TotalsRow>(())?.unwrap_or_default();
     if found != right {
         let what = format!("the totals are {found:?} and should be {right:?}");
-        let mend = Mend::Totals {
+        let fix = Fix::Totals {
             inodes: off(found.inodes, right.inodes),
             stored: off(found.stored, right.stored),
             blocks: off(found.blocks, right.blocks),
             sessions: off(found.sessions, right.sessions),
         };
-        pass.faults.add(what, Some(mend));
+        pass.faults.add(what, Some(fix));
     }
     quotas(pass, seen)?;
     policies(pass)
@@ -158,13 +158,13 @@ fn quotas<R: Rows>(pass: &mut Pass<'_, R>, seen: &Seen) -> Result<(), Ended> {
                 "the quota of directory {directory} counts {} inodes and {} bytes, and {} and {} are there",
                 found.inodes, found.bytes, right.inodes, right.bytes
             );
-            let mend = Mend::Quota {
+            let fix = Fix::Quota {
                 directory,
                 inodes: off(found.inodes, right.inodes),
                 bytes: off(found.bytes, right.bytes),
                 uncounted: off(found.uncounted, right.uncounted),
             };
-            pass.faults.add(what, Some(mend));
+            pass.faults.add(what, Some(fix));
         }
         pass.faults.unless(!row.removed || right != Counted::default(), || {
             format!("the quota of directory {directory} was taken away and is still there")
@@ -183,7 +183,7 @@ fn quotas<R: Rows>(pass: &mut Pass<'_, R>, seen: &Seen) -> Result<(), Ended> {
         if !there {
             pass.leads_nowhere = true;
             let what = format!("directory {directory} is to be counted and not there");
-            pass.faults.add(what, Some(Mend::Uncounted(*directory)));
+            pass.faults.add(what, Some(Fix::Uncounted(*directory)));
         }
     }
     Ok(())

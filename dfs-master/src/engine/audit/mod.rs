@@ -8,14 +8,14 @@ mod blocks;
 mod bytes;
 mod faults;
 mod holders;
-mod mend;
+mod fix;
 mod names;
 mod pass;
 mod rules;
 mod runs;
 
 pub use faults::{Fault, Faults};
-pub use mend::{Mend, mend, with_place};
+pub use fix::{Fix, fix, with_place};
 pub use pass::Ended;
 pub use rules::audit;
 pub use runs::{Run, Runs};

@@ -1,6 +1,6 @@
 //! Going over rows, of one kind after the other, until all were seen or nobody waits for it any more.
 
-use super::{faults::Faults, mend::Mend};
+use super::{faults::Faults, fix::Fix};
 use crate::tables::{
     damage::Damage,
     key::{Key, KeyBytes, KeyRange},
@@ -119,7 +119,7 @@ impl<'a, R: Rows> Pass<'a, R> {
         (self.goes_on)(self.rows);
         // What is in such a directory follows it in steps, which must find what they are led to.
         for (number, directory) in self.unruled.into_iter().filter(|_| !self.leads_nowhere) {
-            self.faults.decide(number, Mend::Rules(directory));
+            self.faults.decide(number, Fix::Rules(directory));
         }
         self.faults
     }

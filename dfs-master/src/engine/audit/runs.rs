@@ -1,7 +1,7 @@
 //! Checks of the tables in the background: at most one at a time, on a thread of its own, which makes way
 //! for others, and ends when nobody asks for it any more.
 
-use super::{faults::Fault, mend::Mend, pass::Ended, rules::audit};
+use super::{faults::Fault, fix::Fix, pass::Ended, rules::audit};
 use crate::engine::reader::Reader;
 use dfs_host::clock::Clock;
 use dfs_proto::service::{TableFault, TablesCheck};
@@ -105,7 +105,7 @@ impl Run {
 
     /// Carries it out on the tables as of their last checkpoint, and gives what can be put right. Blocks
     /// for as long as it takes.
-    pub fn carry_out(&self, reader: &Reader, hurry: bool) -> Vec<Mend> {
+    pub fn carry_out(&self, reader: &Reader, hurry: bool) -> Vec<Fix> {
         let mut since = self.clock.monotonic();
         let mut goes_on = |rows| {
             let now = self.clock.monotonic();
@@ -126,12 +126,12 @@ impl Run {
             Ok(faults) => {
                 let tell = |fault: &Fault| TableFault {
                     what: fault.what.clone(),
-                    mendable: fault.mend.is_some(),
+                    fixable: fault.fix.is_some(),
                 };
                 state.told.faults = faults.told.iter().map(tell).collect();
                 state.told.more = faults.more;
-                let mends = faults.told.into_iter().filter_map(|fault| fault.mend);
-                mends.collect()
+                let fixes = faults.told.into_iter().filter_map(|fault| fault.fix);
+                fixes.collect()
             }
             Err(error) => {
                 state.told.failure = Some(error.to_string());
@@ -141,10 +141,10 @@ impl Run {
     }
 
     /// It is over: so much was put right, or could not be.
-    pub fn end(&self, mended: Result<u64, String>) {
+    pub fn end(&self, fixed: Result<u64, String>) {
         let mut state = self.state.lock();
-        match mended {
-            Ok(mended) => state.told.mended = mended,
+        match fixed {
+            Ok(fixed) => state.told.fixed = fixed,
             Err(why) => state.told.failure = Some(why),
         }
         state.told.ended = true;
@@ -186,7 +186,7 @@ mod tests {
         first.end(Ok(3));
         let told = first.ask(Duration::ZERO);
         assert_eq!(
-            (told.run, told.of, told.ended, told.mended),
+            (told.run, told.of, told.ended, told.fixed),
             (1, 7, true, 3)
         );
         let (second, fresh) = runs.begin(7, &clock, false);

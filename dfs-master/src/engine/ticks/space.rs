@@ -28,7 +28,7 @@ pub(super) fn watch_disk(leader: &Leader) -> Result<(), FsError> {
 /// Drops the grants of ended sessions, and recalls grants that the disks no longer cover.
 pub(super) fn review_grants(leader: &Leader, now: Duration) {
     let mut ended = leader.grants.lock().sessions();
-    ended.retain(|session| !leader.seats.lock().is_open(*session));
+    ended.retain(|session| !leader.session_table.lock().is_open(*session));
     let copies = leader.copies(None);
     let read_only = leader.reserve.lock().read_only();
     let free = match read_only {

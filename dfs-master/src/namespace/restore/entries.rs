@@ -7,7 +7,7 @@
 use crate::{
     namespace::directory,
     tables::{
-        climb::climb,
+        ancestors::ancestors,
         damage::Damage,
         key::{Key, all},
         rows::{DirentRow, InodeRow, ListingRow},
@@ -173,7 +173,7 @@ pub fn parent(
 
 /// Whether a directory is `above` or below it, or below nothing that is there.
 fn is_below(read: &impl Rows, directory: InodeId, above: InodeId) -> Result<bool, Damage> {
-    let met = climb(read, directory, |at| match at == above {
+    let met = ancestors(read, directory, |at| match at == above {
         true => Ok(ControlFlow::Break(())),
         false => Ok(ControlFlow::Continue(())),
     });

@@ -189,7 +189,7 @@ mod tests {
 
     /// A copy: its segments, and where it ends.
     #[derive(Default)]
-    struct Keeper {
+    struct StandbyMinion {
         segments: Vec<(u32, Vec<u8>)>,
         end: Spot,
         chain: u32,
@@ -197,7 +197,7 @@ mod tests {
         index: u64,
     }
 
-    impl Keeper {
+    impl StandbyMinion {
         fn kinship(&self, log: &Log) -> Kinship {
             let kinship = log.kinship(self.end, self.chain, self.index);
             kinship.expect("reads")
@@ -242,23 +242,23 @@ mod tests {
     #[test]
     fn a_copy_of_what_is_synced_becomes_the_same_log() {
         let (_, mut log) = log();
-        let mut keeper = Keeper {
+        let mut standby_minion = StandbyMinion {
             end: Spot {
                 segment: 1,
                 offset: 0,
             },
-            ..Keeper::default()
+            ..StandbyMinion::default()
         };
         for index in 1..=60 {
             log.append(&[entry(index)]).expect("room");
             if index % 7 == 0 {
                 log.sync().expect("syncs");
-                keeper.follow(&log);
+                standby_minion.follow(&log);
             }
         }
-        assert!(keeper.segments.len() > 2, "several segments");
+        assert!(standby_minion.segments.len() > 2, "several segments");
         let disk = SimulatedDisk::new(1, 4 << 20);
-        for (sequence, bytes) in &keeper.segments {
+        for (sequence, bytes) in &standby_minion.segments {
             let placed = place_segment(&*disk, *sequence, &bytes[..100]).expect("room");
             let rest = placed.expect("a header").write_at(&[&bytes[100..]], 100);
             rest.expect("room");
@@ -266,7 +266,7 @@ mod tests {
         let before = position(place(4), None).expect("encodes");
         let copied = Copied {
             oldest: 1,
-            end: keeper.end,
+            end: standby_minion.end,
         };
         let there = Arc::clone(&disk) as Arc<dyn Disk>;
         let last = rebuild(there, FILESYSTEM, &before, Some(copied), 4096).expect("whole");
@@ -280,38 +280,38 @@ mod tests {
         // The new master goes on, and who has followed the old one to the same end goes on with it.
         again.append(&[entry(57)]).expect("room");
         again.sync().expect("syncs");
-        assert_eq!(keeper.kinship(&again), Kinship::GoesOn);
+        assert_eq!(standby_minion.kinship(&again), Kinship::GoesOn);
         log.sync().expect("syncs");
-        keeper.follow(&log);
-        assert_eq!(keeper.kinship(&again), Kinship::Stranger);
+        standby_minion.follow(&log);
+        assert_eq!(standby_minion.kinship(&again), Kinship::Stranger);
     }
 
     #[test]
     fn a_log_that_has_forgotten_is_known_by_what_was_copied_of_it() {
         let (disk, mut log) = log();
-        let mut keeper = Keeper {
+        let mut standby_minion = StandbyMinion {
             end: Spot {
                 segment: 1,
                 offset: 0,
             },
-            ..Keeper::default()
+            ..StandbyMinion::default()
         };
         log.append(&[entry(1)]).expect("room");
         log.sync().expect("syncs");
-        keeper.follow(&log);
-        let early = (keeper.end, keeper.chain, keeper.index);
+        standby_minion.follow(&log);
+        let early = (standby_minion.end, standby_minion.chain, standby_minion.index);
         let before = disk.open(&segment_name(1)).expect("there");
         let mut bytes = vec![0; 4096];
         before.read_at(&mut bytes, 0).expect("reads");
         log.append(&[entry(2)]).expect("room");
         log.sync().expect("syncs");
-        keeper.follow(&log);
+        standby_minion.follow(&log);
         drop(log);
         // Its file as it was before, as after a snapshot of the machine was brought back.
         before.write_at(&[&bytes], 0).expect("writes");
         let there = Arc::clone(&disk) as Arc<dyn Disk>;
         let mut log = Log::open(there, FILESYSTEM, 4096).expect("whole, as far as it knows");
-        assert_eq!(keeper.kinship(&log), Kinship::Stranger);
+        assert_eq!(standby_minion.kinship(&log), Kinship::Stranger);
         // Also when it has grown since.
         let other = Stored {
             payload: vec![b'q'; entry(2).payload.len()],
@@ -319,7 +319,7 @@ mod tests {
         };
         log.append(&[other, entry(3)]).expect("room");
         log.sync().expect("syncs");
-        assert_eq!(keeper.kinship(&log), Kinship::Stranger);
+        assert_eq!(standby_minion.kinship(&log), Kinship::Stranger);
         assert_eq!(
             log.kinship(early.0, early.1, early.2).expect("reads"),
             Kinship::GoesOn

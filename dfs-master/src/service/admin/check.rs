@@ -3,7 +3,7 @@
 
 use crate::{
     engine::{
-        audit::{Mend, Run, with_place},
+        audit::{Fix, Run, with_place},
         command::{Act, Outcome},
         leader::Leader,
         reader::{BlockRow, BlockState, ReplicaHealth},
@@ -29,7 +29,7 @@ const INODES: usize = 4;
 /// Blocks between two pauses for others.
 const AT_ONCE: usize = 16;
 /// What one command puts right.
-const MENDS: usize = 256;
+const FIXES: usize = 256;
 /// An answer comes after so long, whether there is news or not.
 const HANG: Duration = Duration::from_secs(1);
 
@@ -78,7 +78,7 @@ pub(super) async fn blocks_of(
 fn record(leader: &Leader, block: BlockId, row: &BlockRow) -> Result<BlockRecord, FsError> {
     let named_end = match row.state {
         BlockState::Open => leader.reader.named_end(block)?,
-        BlockState::Sealed(_) | BlockState::Reclaiming => 0,
+        BlockState::Sealed(_) | BlockState::Collecting => 0,
     };
     // What was there went with a minion that was removed.
     let replicas = row.replicas.iter();
@@ -99,13 +99,13 @@ fn record(leader: &Leader, block: BlockId, row: &BlockRow) -> Result<BlockRecord
     Ok(BlockRecord {
         block,
         sealed: row.sealed(),
-        goes: row.state == BlockState::Reclaiming,
+        goes: row.state == BlockState::Collecting,
         named_end,
         punched: row.punched,
         placement: row.placement,
         copies: u32::try_from(copies).unwrap_or(u32::MAX),
         replicas,
-        ordered: leader.desk.lock().minions_of(block),
+        ordered: leader.order_queue.lock().minions_of(block),
         inodes: leader.reader.users(block, INODES)?,
     })
 }
@@ -133,12 +133,12 @@ pub(super) async fn heal(leader: &Arc<Leader>, bad: Vec<BadReplica>) -> Result<(
             leader.note_damaged(block, minion);
         } else if row.state == BlockState::Open {
             leader.ending.lock().insert(block);
-        } else if !leader.desk.lock().waits(minion, block) {
+        } else if !leader.order_queue.lock().waits(minion, block) {
             tracing::warn!(%block, %minion, "a check missed a replica: {why}");
             control.act_on(minion, block, missing(minion, &row), &mut news)?;
         }
         let left = row.counting().count().saturating_sub(1);
-        leader.heals.lock().want(block, left);
+        leader.replications.lock().want(block, left);
     }
     control.tell(news).await
 }
@@ -156,7 +156,7 @@ pub(super) async fn compare(
         return Err(FsError::UnknownMinion(minion));
     }
     leader.settled().await?;
-    held.retain(|replica| !leader.desk.lock().waits(minion, replica.block));
+    held.retain(|replica| !leader.order_queue.lock().waits(minion, replica.block));
     let control = ControlService::of(Arc::clone(leader));
     let mut news = Vec::new();
     control.compare(minion, &held, &mut news)?;
@@ -184,11 +184,11 @@ pub(super) async fn tables(leader: &Arc<Leader>, wish: TablesWish) -> Result<Tab
 }
 
 async fn carry_out(leader: Arc<Leader>, run: Arc<Run>, wish: TablesWish) {
-    let mended = check_and_mend(&leader, &run, wish).await;
-    run.end(mended.map_err(|error| error.to_string()));
+    let fixed = check_and_fix(&leader, &run, wish).await;
+    run.end(fixed.map_err(|error| error.to_string()));
 }
 
-async fn check_and_mend(
+async fn check_and_fix(
     leader: &Arc<Leader>,
     run: &Arc<Run>,
     wish: TablesWish,
@@ -203,25 +203,25 @@ async fn check_and_mend(
     }
     let (reader, carried) = (leader.reader.clone(), Arc::clone(run));
     let looking = threads::blocking(move || carried.carry_out(&reader, wish.hurry));
-    let mends: Vec<Mend> = looking
+    let fixes: Vec<Fix> = looking
         .await
         .map_err(|error| FsError::Unavailable(error.to_string()))?;
     if !run.decide_repair() {
         return Ok(0);
     }
-    let mends = with_place(mends, || leader.ids.inode());
-    let mut mended = 0;
-    for part in mends.chunks(MENDS) {
-        mend(leader, part).await?;
-        mended += part.len() as u64;
+    let fixes = with_place(fixes, || leader.ids.inode());
+    let mut fixed = 0;
+    for part in fixes.chunks(FIXES) {
+        fix(leader, part).await?;
+        fixed += part.len() as u64;
     }
-    Ok(mended)
+    Ok(fixed)
 }
 
 /// Puts right what is so still; whoever keeps anything of it has forgotten it before.
-async fn mend(leader: &Leader, part: &[Mend]) -> Result<(), FsError> {
-    let touch = leader.touch_mends(part).await?;
-    let submitted = leader.proposer.submit(Act::Mend(part.to_vec())).await;
+async fn fix(leader: &Leader, part: &[Fix]) -> Result<(), FsError> {
+    let touch = leader.recall_for_fixes(part).await?;
+    let submitted = leader.proposer.submit(Act::Fix(part.to_vec())).await;
     let on_its_way = submitted.inspect_err(|_| {
         leader.touched(&touch, false);
     })?;

@@ -15,7 +15,7 @@ pub(super) struct Health<'a> {
     /// Replicas known to be damaged.
     pub(super) damaged_replicas: u64,
     /// Blocks with too few copies, by how many are left.
-    pub(super) endangered: &'a [u64],
+    pub(super) under_replicated: &'a [u64],
     /// Blocks without a writer that wait for minions.
     pub(super) waiting: usize,
     /// The master's disk is full.
@@ -23,7 +23,7 @@ pub(super) struct Health<'a> {
     /// Bytes held in reserve, and bytes that should be.
     pub(super) reserve: (u64, u64),
     /// Minions that should have a copy of this master and have none.
-    pub(super) unkept: usize,
+    pub(super) missing_standbys: usize,
     /// Directories whose policy demands more copies than there are minions for.
     pub(super) unwritable: usize,
     /// Replicas of blocks of which nothing is known since this master was recovered.
@@ -62,11 +62,11 @@ fn of_master(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
             "Make space on the disk with the master's data.",
         ));
     }
-    if health.unkept > 0 {
+    if health.missing_standbys > 0 {
         let what = format!(
             "{} of the minions that should keep a copy of the master's log {}.",
-            health.unkept,
-            if health.unkept == 1 {
+            health.missing_standbys,
+            if health.missing_standbys == 1 {
                 "has none"
             } else {
                 "have none"
@@ -181,7 +181,7 @@ fn of_blocks(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
             "Look after the disks of the minions that reported them.",
         ));
     }
-    if let Some(lost) = health.endangered.first().filter(|lost| **lost > 0) {
+    if let Some(lost) = health.under_replicated.first().filter(|lost| **lost > 0) {
         let what = format!("{lost} blocks have no copy on a live minion.");
         alarms.push(alarm(what, "Start the minions that have them."));
     }
@@ -224,11 +224,11 @@ mod tests {
             ),
             minions: &[],
             damaged_replicas: 2,
-            endangered: &[1, 4],
+            under_replicated: &[1, 4],
             waiting: 1,
             read_only: true,
             reserve: (0, 10),
-            unkept: 2,
+            missing_standbys: 2,
             unwritable: 1,
             spared: 3,
             checkpoint_failure: Some("no".to_owned()),

@@ -81,7 +81,7 @@ fn may_remove(
         Liveness::Suspect => {
             refuse("it is not known to be dead yet: wait, or start it and drain it")
         }
-        Liveness::Dead => match tally.endangered.first() {
+        Liveness::Dead => match tally.under_replicated.first() {
             Some(blocks) if *blocks > 0 => refuse(&format!(
                 "{blocks} blocks have no copy on the other minions: start it again, or give them up with \
                  --lose-blocks"
@@ -178,7 +178,7 @@ mod tests {
 
         let patience = Patience::default();
         for minion in [2, 3] {
-            roster.beat(MinionId(minion), 1, Vec::new(), at(28));
+            roster.heartbeat(MinionId(minion), 1, Vec::new(), at(28));
         }
         roster.judge(&patience, at(29));
         let said = refusal(remove(&roster, &full, false));

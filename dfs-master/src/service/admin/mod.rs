@@ -7,7 +7,7 @@ mod paths;
 mod policy;
 mod quota;
 
-use crate::{engine::leader::Leader, repair::Healed, service::keepsake};
+use crate::{engine::leader::Leader, repair::Replicated, service::standby};
 use bytes::Bytes;
 use dfs_proto::{
     attr::Attr,
@@ -17,7 +17,7 @@ use dfs_proto::{
     log::{BackupPart, StreamSpot},
     name::Name,
     service::{
-        Admin, BlockRecord, Healing, MinionStatus, PolicyStatus, QuotaStatus, SessionStatus,
+        Admin, BlockRecord, RepairProgress, MinionStatus, PolicyStatus, QuotaStatus, SessionStatus,
         Status, TablesCheck, TablesWish,
     },
     session::BadReplica,
@@ -39,24 +39,24 @@ pub struct AdminService {
     pub leader: Arc<Leader>,
 }
 
-fn healing(leader: &Leader) -> Healing {
+fn repairs(leader: &Leader) -> RepairProgress {
     let now = leader.now();
-    let heals = leader.heals.lock();
-    let (wanting, moving, under_way) = heals.counts();
-    let Healed {
+    let replications = leader.replications.lock();
+    let (wanting, moving, under_way) = replications.counts();
+    let Replicated {
         copies,
         bytes,
         failures,
-    } = heals.healed;
-    Healing {
+    } = replications.replicated;
+    RepairProgress {
         wanting: wanting as u64,
         moving: moving as u64,
         under_way: under_way as u64,
         copies,
         bytes,
         failures,
-        bytes_per_s: heals.rate.bytes(now),
-        left_ms: heals.rate.left((wanting + moving) as u64, now).map(millis),
+        bytes_per_s: replications.rate.bytes(now),
+        left_ms: replications.rate.left((wanting + moving) as u64, now).map(millis),
     }
 }
 
@@ -81,7 +81,7 @@ impl AdminService {
             addresses: member.registration.addresses.clone(),
             liveness: member.liveness,
             confirmed: member.heartbeats > 0,
-            beat_age_ms: millis(now.saturating_sub(member.heard)),
+            heartbeat_age_ms: millis(now.saturating_sub(member.heard)),
             up_ms: millis(now.saturating_sub(member.since)),
             disks: member.disks.clone(),
             scrub_late_ms: member.scrub_late_ms,
@@ -96,7 +96,7 @@ impl AdminService {
         let rows = self.leader.reader.sessions(SessionId(0), SESSIONS_MAX)?;
         let mut sessions = Vec::with_capacity(rows.len());
         for (session, row) in rows.into_iter().filter(|(_, row)| !row.ended) {
-            let silence = self.leader.seats.lock().silence(session, now);
+            let silence = self.leader.session_table.lock().silence(session, now);
             let opens = self
                 .leader
                 .reader
@@ -120,22 +120,22 @@ impl Admin for AdminService {
         let leader = &self.leader;
         let now = leader.now();
         let copies = leader.copies(None);
-        let (endangered, surveyed) = {
+        let (under_replicated, surveyed) = {
             let survey = leader.survey.lock();
             let last = survey.last();
             (
-                last.map(|tally| tally.endangered.clone())
+                last.map(|tally| tally.under_replicated.clone())
                     .unwrap_or_default(),
                 last.is_some(),
             )
         };
         let minions = self.minions(now);
         let log = leader.group.progress();
-        let (keepsakes, unkept) = {
-            let all = leader.aspirants();
-            let keepers = leader.keepers.lock();
-            let missing = keepers.missing(all.len(), now);
-            (keepers.status(&all, log.2, now), missing)
+        let (standby_copies, missing_standbys) = {
+            let all = leader.standby_candidates();
+            let standbys = leader.standbys.lock();
+            let missing = standbys.missing(all.len(), now);
+            (standbys.status(&all, log.2, now), missing)
         };
         let damaged_replicas = leader.damaged.lock().len() as u64;
         let unwritable = policy::unwritable(leader)?;
@@ -144,11 +144,11 @@ impl Admin for AdminService {
             copies: (leader.copies.0.unwrap_or(3), copies),
             minions: &minions,
             damaged_replicas,
-            endangered: &endangered,
+            under_replicated: &under_replicated,
             waiting: leader.unsettled.lock().waiting.len(),
             read_only: reserve.read_only(),
             reserve: reserve.held(),
-            unkept,
+            missing_standbys,
             unwritable,
             spared: leader.spared.lock().len() as u64,
             checkpoint_failure: leader
@@ -167,14 +167,14 @@ impl Admin for AdminService {
             copies_min: copies.least,
             sessions: self.sessions(now)?,
             blocks: leader.reader.totals()?.blocks,
-            endangered,
-            healing: healing(leader),
+            under_replicated,
+            repairs: repairs(leader),
             damaged_replicas,
             surveyed,
             log,
             alarms,
             minions,
-            keepsakes,
+            standby_copies,
         })
     }
 
@@ -330,6 +330,6 @@ impl Admin for AdminService {
     }
 
     async fn backup(self, _: Context, at: Option<StreamSpot>) -> Result<BackupPart, FsError> {
-        keepsake::backup(&self.leader, at).await
+        standby::backup(&self.leader, at).await
     }
 }

@@ -76,7 +76,7 @@ pub fn unused() -> KeyBytes {
     KeyBytes::of(b'G')
 }
 /// All blocks of which some bytes may be dead.
-pub fn worn() -> KeyBytes {
+pub fn fragmented() -> KeyBytes {
     KeyBytes::of(b'Y')
 }
 /// What was given up of all blocks.

@@ -27,7 +27,7 @@ pub enum BlockState {
     /// Ended at this length.
     Sealed(u32),
     /// Nothing names it: its minions are to drop it, then it is forgotten.
-    Reclaiming,
+    Collecting,
 }
 
 /// What is known of one replica.
@@ -126,7 +126,7 @@ impl BlockRow {
     pub fn sealed(&self) -> Option<u32> {
         match self.state {
             BlockState::Sealed(length) => Some(length),
-            BlockState::Open | BlockState::Reclaiming => None,
+            BlockState::Open | BlockState::Collecting => None,
         }
     }
 
@@ -226,7 +226,7 @@ pub struct UnusedRow {
     /// Since when.
     pub since: Timestamp,
     /// Whether it is decided that it goes.
-    pub reclaiming: bool,
+    pub collecting: bool,
 }
 
 impl Row for UnusedRow {
@@ -240,19 +240,19 @@ impl Row for UnusedRow {
 
 /// That a sealed block has bytes that nothing names, perhaps, and others that something does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct WornRow {
+pub struct FragmentedRow {
     /// Since when, or when it was decided.
     pub since: Timestamp,
     /// Whether it is decided to give up more of them, and minions are to carry that out.
     pub decided: bool,
 }
 
-impl Row for WornRow {
+impl Row for FragmentedRow {
     type Id<'a> = BlockId;
     const WHAT: &'static str = "worn block";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
-        Key::Worn(id)
+        Key::Fragmented(id)
     }
 }
 
@@ -322,10 +322,10 @@ mod tests {
         golden::check(id, &WritingRow, "5700000000000000050000000000000009", "01");
         let row = UnusedRow {
             since: Timestamp::EPOCH,
-            reclaiming: true,
+            collecting: true,
         };
         golden::check(BlockId(9), &row, "470000000000000009", "01000001");
-        let row = WornRow {
+        let row = FragmentedRow {
             since: Timestamp::EPOCH,
             decided: true,
         };

@@ -21,27 +21,27 @@ pub struct FilesystemRow {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NumbersRow {
     /// Starts of leaders.
-    pub boot: u64,
+    pub epoch: u64,
     /// Minions.
     pub minion: u32,
 }
 
 /// Boots that are remembered, at the most: a session from before those is not believed.
-const BOOTS_MAX: usize = 256;
+const EPOCHS_MAX: usize = 256;
 
 /// Where the log ended when the last leaders began.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct BootsRow {
+pub struct EpochsRow {
     /// Boots with the last index that was left of the log, ascending.
-    pub boots: Vec<(u64, u64)>,
+    pub epochs: Vec<(u64, u64)>,
 }
 
-impl BootsRow {
+impl EpochsRow {
     /// Another leader begins.
-    pub fn begin(&mut self, boot: u64, log_end: u64) {
-        let spare = (self.boots.len() + 1).saturating_sub(BOOTS_MAX);
-        self.boots.drain(..spare);
-        self.boots.push((boot, log_end));
+    pub fn begin(&mut self, epoch: u64, log_end: u64) {
+        let spare = (self.epochs.len() + 1).saturating_sub(EPOCHS_MAX);
+        self.epochs.drain(..spare);
+        self.epochs.push((epoch, log_end));
     }
 }
 
@@ -81,7 +81,7 @@ pub struct RecoveredRow {
     /// When.
     pub at: Timestamp,
     /// The first boot after it: ids of earlier ones may be of what is lacking.
-    pub boot: u64,
+    pub epoch: u64,
 }
 
 macro_rules! counter {
@@ -99,7 +99,7 @@ macro_rules! counter {
 
 counter!(FilesystemRow, Filesystem, "file system");
 counter!(NumbersRow, Numbers, "numbers");
-counter!(BootsRow, Boots, "boots");
+counter!(EpochsRow, Epochs, "boots");
 counter!(TotalsRow, Totals, "totals");
 counter!(PositionRow, Position, "position");
 counter!(RecoveredRow, Recovered, "recovery");
@@ -118,12 +118,12 @@ mod tests {
         };
         golden::check((), &row, "4366", "011f0000");
         let row = NumbersRow {
-            boot: 300,
+            epoch: 300,
             minion: 3,
         };
         golden::check((), &row, "436e", "01ac0203");
-        let row = BootsRow {
-            boots: vec![(1, 0), (2, 300)],
+        let row = EpochsRow {
+            epochs: vec![(1, 0), (2, 300)],
         };
         golden::check((), &row, "4362", "0102010002ac02");
         let row = TotalsRow {
@@ -140,7 +140,7 @@ mod tests {
         golden::check((), &row, "4370", "01ac02016d");
         let row = RecoveredRow {
             at: Timestamp::EPOCH,
-            boot: 300,
+            epoch: 300,
         };
         golden::check((), &row, "4372", "010000ac02");
         golden::check((), &ReservedInodesRow { until: 300 }, "4369", "01ac02");

@@ -14,10 +14,10 @@ mod session;
 mod xattr;
 
 pub use block::{
-    AmpleRow, BlockRow, BlockState, HolesRow, ReplicaHealth, UnusedRow, Wants, WornRow, WritingRow,
+    AmpleRow, BlockRow, BlockState, HolesRow, ReplicaHealth, UnusedRow, Wants, FragmentedRow, WritingRow,
 };
 pub use counter::{
-    BootsRow, FilesystemRow, NumbersRow, PositionRow, RecoveredRow, ReservedInodesRow, TotalsRow,
+    EpochsRow, FilesystemRow, NumbersRow, PositionRow, RecoveredRow, ReservedInodesRow, TotalsRow,
 };
 pub use dirent::{DirentRow, ListingRow};
 pub use extent::{ExtentId, ExtentRow, TrimRow, UseId, UseRow};

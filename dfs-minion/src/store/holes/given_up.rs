@@ -1,6 +1,6 @@
 //! What was given up of a block, for whoever copies it.
 
-use crate::store::{block::Phase, shelf::Store};
+use crate::store::{block::Phase, catalog::Store};
 use dfs_proto::{error::BlockError, id::BlockId, service::GivenUp};
 
 impl Store {

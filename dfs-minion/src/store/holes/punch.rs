@@ -5,10 +5,10 @@ use crate::{
     format::Holes,
     store::{
         block::{Block, Turn},
+        catalog::{Store, on_drive},
         drive::{Drive, is_full},
         index::Index,
         read::Unread,
-        shelf::{Store, on_drive},
     },
 };
 use dfs_host::disk::{DiskFile, is_scarce};

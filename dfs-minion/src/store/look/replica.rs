@@ -5,10 +5,10 @@ use crate::{
     format::Holes,
     store::{
         block::{Block, Phase, State},
+        catalog::{Store, on_drive},
         index::Index,
         opened::Opened,
         recover,
-        shelf::{Store, on_drive},
     },
 };
 use dfs_host::disk::{DiskFile, is_scarce};

@@ -7,10 +7,10 @@ use super::buffers::Room;
 use crate::format::{PIECE_HEADER_BYTES, PieceHeader};
 use crate::store::{
     block::{Block, Phase},
+    catalog::Store,
     index::Span,
     opened::Opened,
     recover,
-    shelf::Store,
 };
 use bytes::Bytes;
 use dfs_host::disk::{DiskFile, is_broken, is_scarce};

@@ -91,7 +91,7 @@ fn a_lost_master_is_recovered_from_a_minion_under_load() {
     });
     cluster.announce(&[""]);
     let files = fill(cluster.path(), "before");
-    let keepers = wait_kept(&cluster);
+    let standbys = wait_kept(&cluster);
     let load = Load {
         folder: cluster.path().to_path_buf(),
         watch: wait::Stopwatch::start(),
@@ -107,18 +107,18 @@ fn a_lost_master_is_recovered_from_a_minion_under_load() {
         });
         cluster.master.kill();
         let killed = load.watch.elapsed();
-        let full = recover(&cluster, &keepers, "", &data);
+        let full = recover(&cluster, &standbys, "", &data);
         refused(&full, "is not empty");
         fs::rename(&data, &lost).expect("renames");
-        let name = damage(&cluster.minion_data(keepers[0]));
-        let damaged = recover(&cluster, &keepers[..1], "", &data);
+        let name = damage(&cluster.minion_data(standbys[0]));
+        let damaged = recover(&cluster, &standbys[..1], "", &data);
         refused(&damaged, &format!("keepsake/{name} at byte 64"));
         let foreign = format!("--filesystem {:032x}", 5);
         refused(
-            &recover(&cluster, &keepers, &foreign, &data),
+            &recover(&cluster, &standbys, &foreign, &data),
             "is of file system",
         );
-        let recovered = recover(&cluster, &keepers, "", &data);
+        let recovered = recover(&cluster, &standbys, "", &data);
         assert!(recovered.status.success(), "{}", recovered.output);
         println!("{}", recovered.output);
         cluster.start_master();

@@ -28,20 +28,20 @@ const KEPT: Duration = Duration::from_secs(40);
 fn wait_kept(cluster: &Cluster) -> Vec<usize> {
     let all_kept = |status: &Status| {
         let whole = status
-            .keepsakes
+            .standby_copies
             .iter()
             .filter(|one| one.whole && one.behind == 0);
         whole.count() == 2
     };
-    let mut keepers = Vec::new();
+    let mut standbys = Vec::new();
     wait::until(KEPT, "two keepsakes that are up to date", || {
         let status = cluster.status();
         let number = |minion: u32| usize::try_from(minion).expect("small") - 1;
-        let all = status.keepsakes.iter();
-        keepers = all.map(|one| number(one.minion.0)).collect();
+        let all = status.standby_copies.iter();
+        standbys = all.map(|one| number(one.minion.0)).collect();
         all_kept(&status)
     });
-    keepers
+    standbys
 }
 
 /// Where a minion listens.

@@ -35,17 +35,19 @@ fn keepers_without_room_hold_nobody_up_and_catch_up() {
     };
     (0..1000).for_each(write);
     wait::until(KEPT, "people to be told", || {
-        let keepsakes = cluster.status().keepsakes;
-        keepsakes.iter().all(|one| !one.whole || one.behind > 0)
+        let standby_copies = cluster.status().standby_copies;
+        standby_copies
+            .iter()
+            .all(|one| !one.whole || one.behind > 0)
     });
     for ballast in full {
         fs::remove_file(ballast).expect("is there");
     }
-    let keepers = wait_kept(&cluster);
+    let standbys = wait_kept(&cluster);
     let (data, lost) = (cluster.master_data(), cluster.folder().join("lost"));
     cluster.master.kill();
     fs::rename(&data, &lost).expect("renames");
-    let recovered = recover(&cluster, &keepers, "", &data);
+    let recovered = recover(&cluster, &standbys, "", &data);
     assert!(recovered.status.success(), "{}", recovered.output);
     cluster.start_master();
     cluster.mounts[0].restart();

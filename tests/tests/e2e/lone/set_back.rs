@@ -16,7 +16,7 @@ fn a_master_that_was_set_back_stops_and_is_recovered() {
     shell::ok(&format!("cp -a {} {}", data.display(), copy.display()));
     cluster.start_master();
     let after = fill(cluster.path(), "after");
-    let keepers = wait_kept(&cluster);
+    let standbys = wait_kept(&cluster);
 
     cluster.master.kill();
     fs::remove_dir_all(&data).expect("is removed");
@@ -29,7 +29,7 @@ fn a_master_that_was_set_back_stops_and_is_recovered() {
     assert!(said.contains("set back"), "{said}");
 
     fs::rename(&data, &copy).expect("renames");
-    let recovered = recover(&cluster, &keepers, "", &data);
+    let recovered = recover(&cluster, &standbys, "", &data);
     assert!(recovered.status.success(), "{}", recovered.output);
     cluster.start_master();
     cluster.wait_alive();

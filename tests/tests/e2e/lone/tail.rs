@@ -49,9 +49,9 @@ fn a_tail_that_nobody_kept_does_no_harm() {
     let mut open = File::create(cluster.path().join("open")).expect("made");
     open.write_all(&[1; 100_000]).expect("written");
     open.sync_all().expect("synced");
-    let keepers = wait_kept(&cluster);
-    let others: Vec<usize> = (0..4).filter(|one| !keepers.contains(one)).collect();
-    keepers
+    let standbys = wait_kept(&cluster);
+    let others: Vec<usize> = (0..4).filter(|one| !standbys.contains(one)).collect();
+    standbys
         .iter()
         .for_each(|one| cluster.minions[*one].freeze());
     wait::until(KEPT, "the keepers to be suspect", || {
@@ -70,9 +70,9 @@ fn a_tail_that_nobody_kept_does_no_harm() {
     let lost = fs::metadata(&big).expect("there").ino();
     let holds: Vec<_> = others.iter().map(|one| blocks(&cluster, *one)).collect();
     cluster.master.kill();
-    keepers.iter().for_each(|one| cluster.minions[*one].thaw());
+    standbys.iter().for_each(|one| cluster.minions[*one].thaw());
     fs::remove_dir_all(cluster.master_data()).expect("removes");
-    let recovered = recover(&cluster, &keepers, "", &cluster.master_data());
+    let recovered = recover(&cluster, &standbys, "", &cluster.master_data());
     assert!(recovered.status.success(), "{}", recovered.output);
     cluster.start_master();
     cluster.wait_alive();

@@ -168,8 +168,8 @@ impl Matrix {
         folder.sync_all().expect("is synced");
         wait::until(HEALED, "keepers have what is synced", || {
             let status = self.cluster.status();
-            let whole = |one: &&dfs_proto::log::KeepsakeStatus| one.whole && one.behind == 0;
-            status.keepsakes.iter().filter(whole).count() == 2
+            let whole = |one: &&dfs_proto::log::StandbyStatus| one.whole && one.behind == 0;
+            status.standby_copies.iter().filter(whole).count() == 2
         });
     }
 
@@ -287,14 +287,14 @@ fn damage_minion(
     how: Damage,
     sealed: &BTreeSet<String>,
 ) -> Outcome {
-    let keepers: Vec<u32> = matrix
+    let standbys: Vec<u32> = matrix
         .cluster
         .status()
-        .keepsakes
+        .standby_copies
         .iter()
         .map(|one| one.minion.0)
         .collect();
-    let minion = keepers.first().map_or(0, |one| *one as usize - 1);
+    let minion = standbys.first().map_or(0, |one| *one as usize - 1);
     let data = matrix.cluster.minion_data(minion);
     let other = matrix.cluster.minion_data((minion + 1) % 3);
     matrix.cluster.minions[minion].kill();
@@ -405,7 +405,8 @@ fn damage_master(matrix: &mut Matrix, kind: &Kind, how: Damage) -> Outcome {
             let runs = matrix.cluster.master.runs();
             let status = dfs_tests::admin::status(matrix.cluster.address());
             let whole = |status: &dfs_proto::service::Status| {
-                status.keepsakes.len() == 2 && status.keepsakes.iter().all(|one| one.whole)
+                status.standby_copies.len() == 2
+                    && status.standby_copies.iter().all(|one| one.whole)
             };
             (!runs || status.is_ok_and(|status| whole(&status))).then_some(runs)
         }) == Some(true);

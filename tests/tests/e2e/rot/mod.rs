@@ -81,7 +81,7 @@ fn a_flipped_byte_is_never_returned() {
     wait::until(Duration::from_secs(10), "the damage to be reported", || {
         let status = cluster.status();
         // What was reported may be mended by now.
-        status.damaged_replicas > 0 || status.healing.copies > 0
+        status.damaged_replicas > 0 || status.repairs.copies > 0
     });
     cluster.end();
 }

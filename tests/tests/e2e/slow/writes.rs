@@ -66,7 +66,11 @@ fn writers_go_on_without_a_slow_minion_at_the_pace_of_the_others() {
         );
         // The process that is stopped and started takes turns from the others, too.
         wait::until(Duration::from_secs(20), "blocks with a copy less", || {
-            cluster.status().endangered.get(2).is_some_and(|n| *n > 0)
+            cluster
+                .status()
+                .under_replicated
+                .get(2)
+                .is_some_and(|n| *n > 0)
         });
         drop(duty);
         assert!(without * 3.0 > usual, "at the pace of the slow one");
@@ -124,7 +128,7 @@ fn of_two_minions_the_slow_one_is_left_out_where_one_copy_is_enough() {
     assert!(without * 3.0 > usual, "at the pace of the slow one");
     wait::until(Duration::from_secs(60), "both copies", || {
         let status = cluster.status();
-        status.endangered.iter().all(|blocks| *blocks == 0)
+        status.under_replicated.iter().all(|blocks| *blocks == 0)
     });
     cluster.end();
 }

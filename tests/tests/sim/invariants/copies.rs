@@ -40,18 +40,18 @@ pub(crate) fn wants(status: &Status, minions: usize) -> String {
     let alive = alive
         .filter(|minion| minion.liveness == Liveness::Alive)
         .count();
-    let endangered: u64 = status.endangered.iter().sum();
-    let healed = status.surveyed && endangered == 0 && status.damaged_replicas == 0;
+    let under_replicated: u64 = status.under_replicated.iter().sum();
+    let healed = status.surveyed && under_replicated == 0 && status.damaged_replicas == 0;
     // What those that died have written is settled when their sessions end.
     match alive == minions && healed && status.sessions.is_empty() {
         true => String::new(),
         false => format!(
             "{alive} of {minions} minions alive, surveyed {}, endangered {:?}, damaged {}, {} sessions, {:?}",
             status.surveyed,
-            status.endangered,
+            status.under_replicated,
             status.damaged_replicas,
             status.sessions.len(),
-            status.healing
+            status.repairs
         ),
     }
 }

@@ -29,7 +29,7 @@ pub(crate) async fn look(world: &World, minions: usize) -> Result<String, String
         }
     }
     let leader = world.leader.borrow().clone().ok_or("no leader")?;
-    let rows = leader.reader.has_rows_to_reclaim();
+    let rows = leader.reader.has_garbage_rows();
     match rows.map_err(|error| error.to_string())? {
         true => Ok("rows of what has ended".to_owned()),
         false => Ok(String::new()),

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     engine::audit::{
-        mend::Mend,
+        fix::Fix,
         pass::{Ended, Pass},
     },
     policy,
@@ -163,14 +163,14 @@ fn listed<R: Rows>(
         Some(_) => format!("entry \"{text}\" of directory {parent} is not listed as what it is"),
     };
     pass.leads_nowhere |= inode.is_none();
-    let mendable = inode.is_some() || names_nothing(pass, row)?;
-    let name = Name::new(name).ok().filter(|_| mendable);
-    let mend = name.map(|name| Mend::Entry {
+    let fixable = inode.is_some() || names_nothing(pass, row)?;
+    let name = Name::new(name).ok().filter(|_| fixable);
+    let fix = name.map(|name| Fix::Entry {
         parent,
         name,
         found: row,
     });
-    pass.faults.add(what, mend);
+    pass.faults.add(what, fix);
     Ok(())
 }
 
@@ -186,15 +186,15 @@ fn end_directory<R: Rows>(
     let gone = || format!("there are entries of directory {directory}, which is not there");
     match row {
         None => {
-            pass.faults.add(gone(), Some(Mend::Directory(directory)));
+            pass.faults.add(gone(), Some(Fix::Directory(directory)));
         }
         Some(row) if !row.is_directory() => {
             pass.faults.add(gone(), None);
         }
         Some(row) if row.links == 0 => {
             let right = counted(&row, &entries);
-            let mend = Mend::inode(directory, row, right);
-            pass.faults.add(gone(), Some(mend));
+            let fix = Fix::inode(directory, row, right);
+            pass.faults.add(gone(), Some(fix));
         }
         Some(row) => counts(pass, directory, row, &entries),
     }
@@ -217,7 +217,7 @@ fn counts<R>(pass: &mut Pass<'_, R>, directory: InodeId, row: InodeRow, is: &Ent
             right.size, right.links, row.size, row.links
         );
         pass.faults
-            .add(what, Some(Mend::inode(directory, row, right)));
+            .add(what, Some(Fix::inode(directory, row, right)));
     }
 }
 
@@ -265,13 +265,13 @@ fn listings<R: Rows>(pass: &mut Pass<'_, R>, undecided: &mut Undecided) -> Resul
                 "directory {parent} has a listing {cookie} and would give {next} to the next"
             );
             // With its entry, the cookie of one that has none is above it, too.
-            let mend = right.then_some(Mend::Listing {
+            let fix = right.then_some(Fix::Listing {
                 parent,
                 cookie,
                 found: row,
                 links: None,
             });
-            pass.faults.add(what, mend);
+            pass.faults.add(what, fix);
         }
         Ok(())
     })

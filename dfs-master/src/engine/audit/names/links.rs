@@ -4,7 +4,7 @@
 use super::balance::Suspects;
 use crate::{
     engine::audit::{
-        mend::Mend,
+        fix::Fix,
         pass::{Ended, Pass},
     },
     tables::{
@@ -89,25 +89,25 @@ pub(super) fn check<R: Rows>(
         let row = pass.read.row::<InodeRow>(directory)?;
         // Of two names nobody knows which is right.
         if let Some(row) = row.filter(|row| named.of(directory, row) == 1) {
-            let mend = Mend::Parent {
+            let fix = Fix::Parent {
                 directory,
                 found: row.parent,
                 parent,
                 name,
             };
-            pass.faults.decide(number, mend);
+            pass.faults.decide(number, fix);
         }
     }
     let mut back = BTreeMap::new();
     for (number, parent, cookie, found) in undecided.listings {
         let links = put_back(pass, named, &mut back, parent, &found)?;
-        let mend = Mend::Listing {
+        let fix = Fix::Listing {
             parent,
             cookie,
             found,
             links,
         };
-        pass.faults.decide(number, mend);
+        pass.faults.decide(number, fix);
     }
     match named.suspects {
         Some(_) => links(pass, named, &back),
@@ -165,20 +165,20 @@ fn links<R: Rows>(
         };
         let going = says == 0 && pass.read.has::<TrimRow>(inode)?;
         let names = has + back.get(&inode).copied().unwrap_or(0);
-        let mend = match going {
+        let fix = match going {
             true => None,
             false => with_names(inode, row, names),
         };
-        pass.faults.add(what, mend);
+        pass.faults.add(what, fix);
         Ok(())
     })
 }
 
 /// What makes the links of an inode right that comes to have so many names.
-fn with_names(inode: InodeId, row: InodeRow, names: u32) -> Option<Mend> {
+fn with_names(inode: InodeId, row: InodeRow, names: u32) -> Option<Fix> {
     let links = match (row.is_directory(), row.links, names) {
         // To take its last link would be to remove it.
-        (_, links, 0) => return Some(Mend::Name { inode, links }),
+        (_, links, 0) => return Some(Fix::Name { inode, links }),
         (true, 0, 1) => 2,
         (true, ..) => return None,
         (false, _, names) => names,
@@ -187,5 +187,5 @@ fn with_names(inode: InodeId, row: InodeRow, names: u32) -> Option<Mend> {
         links,
         ..row.clone()
     };
-    (right != row).then(|| Mend::inode(inode, row, right))
+    (right != row).then(|| Fix::inode(inode, row, right))
 }

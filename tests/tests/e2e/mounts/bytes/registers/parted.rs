@@ -99,7 +99,7 @@ fn files_stay_registers_on_a_network_that_is_cut() {
     assert!(longest < DEADLINE, "something took {longest:?}");
     wait::until(HEALED, "all copies", || {
         let status = cluster.status();
-        status.surveyed && status.endangered.iter().all(|blocks| *blocks == 0)
+        status.surveyed && status.under_replicated.iter().all(|blocks| *blocks == 0)
     });
     let dfs = binary("dfs");
     let check = format!("{} check --master {}", dfs.display(), cluster.address());

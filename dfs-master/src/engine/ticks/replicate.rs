@@ -1,0 +1,217 @@
+//! Healing: blocks with too few good copies get more, and those with too many fewer.
+
+use crate::{
+    engine::{
+        command::{Act, ReplicaNews},
+        leader::Leader,
+        reader::BlockRow,
+    },
+    repair::{ReplicaPlan, RepairMinion, Wanted, replica_plan},
+};
+use dfs_proto::{
+    error::FsError,
+    extent::BLOCK_BYTES_MAX,
+    id::{BlockId, MinionId},
+    minion::{Liveness, Task},
+};
+
+/// Blocks of the queue that are looked at in one tick.
+const LOOKED_AT: usize = 256;
+/// Copies that are given up in one tick.
+const GIVEN_UP: usize = 256;
+
+/// What the survey's look at some blocks means for them.
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    /// Copies to give up.
+    give_up: Vec<(BlockId, MinionId, u32)>,
+    /// Remains to remove.
+    remove: Vec<(BlockId, Vec<MinionId>, u32)>,
+}
+
+/// The minions as the care for blocks sees them, and what is wished.
+pub(super) fn repair_minions(leader: &Leader) -> (Vec<RepairMinion>, Wanted) {
+    let copies = leader.copies(None);
+    let count = |copies: u32| usize::try_from(copies).unwrap_or(usize::MAX);
+    let now = leader.now();
+    let roster = leader.roster.lock();
+    let repair_minion = |(minion, member): (MinionId, &crate::cluster::Member)| RepairMinion {
+        minion,
+        host: member.registration.host.clone(),
+        rack: member.registration.rack.clone(),
+        liveness: match member.liveness {
+            // It has yet to say that it has what the tables say, to this master or since it was dead: nothing
+            // is given up for that.
+            Liveness::Alive if member.report_wanted => Liveness::Suspect,
+            liveness => liveness,
+        },
+        silence: now.saturating_sub(member.heard),
+        has_disk: member.disks.iter().any(|disk| disk.failed.is_none()),
+        free: member.largest_free(),
+        fill: member.thousandths(member.room() - member.free()),
+        share: member.thousandths(u64::from(BLOCK_BYTES_MAX)),
+        leaves: member.drains,
+    };
+    let wanted = Wanted {
+        copies: count(copies.wanted),
+        least: count(copies.least),
+        patience: leader.patience.repair,
+        room: u64::from(BLOCK_BYTES_MAX),
+    };
+    (roster.iter().map(repair_minion).collect(), wanted)
+}
+
+impl Found {
+    /// Looks at blocks.
+    pub(super) fn look(
+        &mut self,
+        leader: &Leader,
+        page: &[(BlockId, BlockRow)],
+        (repair_minions, wanted): &(Vec<RepairMinion>, Wanted),
+    ) {
+        for (block, row) in page {
+            let damaged = |minion| leader.damaged.lock().contains(&(*block, minion));
+            let replica_plan = replica_plan(row, *wanted, repair_minions, damaged);
+            let mut replications = leader.replications.lock();
+            match replica_plan {
+                ReplicaPlan::Copy { left, .. } => replications.want(*block, left),
+                ReplicaPlan::Nothing => replications.unwant(*block),
+                ReplicaPlan::GiveUp(minion) => {
+                    replications.unwant(*block);
+                    if self.give_up.len() < GIVEN_UP {
+                        self.give_up.push((*block, minion, row.placement));
+                    }
+                }
+                ReplicaPlan::Remove(minions) => {
+                    replications.unwant(*block);
+                    if self.remove.len() < GIVEN_UP {
+                        self.remove.push((*block, minions, row.placement));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Gives up what is to be given up.
+    pub(super) async fn act(self, leader: &Leader) -> Result<(), FsError> {
+        let Found { give_up, remove } = self;
+        if !give_up.is_empty() {
+            let news = give_up.into_iter().map(|(block, minion, placement)| {
+                tracing::debug!(%block, %minion, "a copy is given up");
+                (block, minion, ReplicaNews::Surplus { placement })
+            });
+            leader.act(Act::Replicas(news.collect())).await?;
+        }
+        if !remove.is_empty() {
+            leader.settled().await?;
+            let gone = order_removal(leader, remove)?;
+            if !gone.is_empty() {
+                leader.act(Act::Replicas(gone)).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Orders remains to be removed; answers those whose minion was removed, which are gone. What counts
+/// again meanwhile stays, and what is just looked at.
+fn order_removal(
+    leader: &Leader,
+    remove: Vec<(BlockId, Vec<MinionId>, u32)>,
+) -> Result<Vec<(BlockId, MinionId, ReplicaNews)>, FsError> {
+    let mut gone = Vec::new();
+    for (block, minions, placement) in remove {
+        let row = leader.reader.block(block)?;
+        if row.is_none_or(|row| row.placement != placement) {
+            continue;
+        }
+        let roster = leader.roster.lock();
+        let mut order_queue = leader.order_queue.lock();
+        for minion in minions {
+            match roster.get(minion) {
+                Some(_) if order_queue.copies(minion, block) => {}
+                Some(_) => drop(order_queue.issue(minion, block, Task::Drop { placement })),
+                None => gone.push((block, minion, ReplicaNews::Dropped { placement })),
+            }
+        }
+    }
+    Ok(gone)
+}
+
+/// Orders copies of the most endangered blocks from minions that have time.
+pub(super) async fn go_on(leader: &Leader) -> Result<(), FsError> {
+    let now = leader.now();
+    let given_up = {
+        let roster = leader.roster.lock();
+        let mut replications = leader.replications.lock();
+        replications.give_up(now, |minion| !roster.is_alive(minion))
+    };
+    for (block, minion) in given_up {
+        tracing::info!(%block, %minion, "a copy was not made in time");
+        leader.order_queue.lock().withdraw(minion, block);
+    }
+    let next: Vec<BlockId> = leader.replications.lock().next(now).take(LOOKED_AT).collect();
+    if next.is_empty() {
+        return Ok(());
+    }
+    let (repair_minions, wanted) = repair_minions(leader);
+    let mut settled = false;
+    for block in next {
+        let row = leader.reader.block(block)?;
+        let damaged = |minion| leader.damaged.lock().contains(&(block, minion));
+        let found = row.as_ref().map(|row| replica_plan(row, wanted, &repair_minions, damaged));
+        let (Some(row), Some(ReplicaPlan::Copy { left, to, from })) = (&row, found) else {
+            leader.replications.lock().unwant(block);
+            continue;
+        };
+        let to = {
+            let (replications, order_queue) = (leader.replications.lock(), leader.order_queue.lock());
+            // An order to drop what is there may be on its way, and would find the copy.
+            let free =
+                |minion: &&MinionId| !replications.is_busy(**minion) && !order_queue.waits(**minion, block);
+            let free = to.iter().filter(free);
+            free.min_by_key(|minion| replications.failures(block, **minion))
+                .copied()
+        };
+        let Some(to) = to else {
+            continue;
+        };
+        if !settled {
+            // Orders follow only what a power cut cannot take back.
+            leader.settled().await?;
+            settled = true;
+        }
+        order(leader, (block, row), left, to, &from);
+    }
+    Ok(())
+}
+
+fn order(
+    leader: &Leader,
+    (block, row): (BlockId, &BlockRow),
+    left: usize,
+    to: MinionId,
+    from: &[MinionId],
+) {
+    let Some(length) = row.sealed() else { return };
+    let sources = {
+        let roster = leader.roster.lock();
+        let addresses = |minion: &MinionId| {
+            let member = roster.get(*minion);
+            member.map_or_else(Vec::new, |m| m.registration.addresses.clone())
+        };
+        from.iter()
+            .map(|minion| (*minion, addresses(minion)))
+            .collect()
+    };
+    tracing::debug!(%block, %to, ?from, "a copy is to be made");
+    let task = Task::Copy {
+        session: row.session,
+        length,
+        urgent: left <= 1,
+        sources,
+    };
+    if leader.order_queue.lock().issue(to, block, task) {
+        leader.replications.lock().begin(block, to, leader.now());
+    }
+}

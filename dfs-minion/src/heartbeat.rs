@@ -1,0 +1,432 @@
+//! The talk with the master: register, beat, report what is held, take orders home.
+//!
+//! One task, which tries for ever: the minion serves whether or not a master answers. What the
+//! master was not told, because a beat got no answer, is told with the next one.
+
+use crate::{
+    append::Fenced,
+    marker::Marker,
+    orders::Orders,
+    scrub::Late,
+    service::Who,
+    standby::Master,
+    store::{Drive, Store},
+};
+use dfs_host::threads;
+use dfs_proto::{
+    error::FsError,
+    id::{BlockId, DiskId},
+    minion::{
+        DiskState, Heartbeat, HeartbeatAnswer, REPORT_PAGE_MAX, Registered, Registration, Report,
+    },
+    service::ControlClient,
+    wire::{Address, DialError, Pool, within},
+};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
+use tarpc::client::RpcError;
+use tokio::{
+    sync::watch,
+    time::{MissedTickBehavior, sleep},
+};
+
+/// The longest that a call to the master takes.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Between attempts to reach a master.
+const RETRY_MIN: Duration = Duration::from_millis(100);
+const RETRY_MAX: Duration = Duration::from_secs(2);
+
+/// Why the talk cannot go on, ever.
+#[derive(Debug, thiserror::Error)]
+pub enum HeartbeatError {
+    /// The master refuses this minion for good.
+    #[error(
+        "the master at {master} refuses this minion: {why}. If the minion is to join that file \
+         system, start it with empty data directories"
+    )]
+    Refused {
+        /// Which master.
+        master: Address,
+        /// Why.
+        why: String,
+    },
+    /// Another process runs as this minion. The text is the master's.
+    #[error("{0}")]
+    Cloned(String),
+    /// An empty data directory was a disk of a known minion. The text is the master's.
+    #[error("{0}")]
+    Unmounted(String),
+    /// The markers cannot be written.
+    #[error("the marker of {path} cannot be written: {why}")]
+    Marker {
+        /// The data directory.
+        path: String,
+        /// Why.
+        #[source]
+        why: io::Error,
+    },
+}
+
+/// How this minion introduces itself; what changes is filled in each time.
+pub(crate) struct Introduction {
+    pub(crate) addresses: Vec<String>,
+    pub(crate) host: String,
+    pub(crate) rack: String,
+    pub(crate) build: String,
+    pub(crate) accept_new_disks: bool,
+}
+
+/// The talk with the master.
+pub(crate) struct Talk {
+    pub(crate) masters: Vec<Address>,
+    pub(crate) control: Pool<ControlClient>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) scrub: Arc<Late>,
+    pub(crate) orders: Arc<Orders>,
+    pub(crate) fenced: Arc<Fenced>,
+    pub(crate) who: Who,
+    pub(crate) introduction: Introduction,
+    /// Told who registered this minion.
+    pub(crate) registered: watch::Sender<Option<Master>>,
+    /// Blocks of drives that failed, which the master was not told of yet.
+    pub(crate) lost: Vec<BlockId>,
+    /// Drives whose failure was noted, by their place in the store.
+    pub(crate) failed: Vec<bool>,
+}
+
+/// Why one conversation ended.
+enum Ended {
+    /// Nobody there, no answer, not the leader: try again, elsewhere perhaps.
+    Lost(String),
+    /// The registration is not the current one.
+    Forgotten,
+    /// For good.
+    For(HeartbeatError),
+}
+
+/// Distinct failures that one outage logs at most.
+const LOGGED_MAX: usize = 64;
+
+/// The retry state since the last registration.
+struct Outage {
+    wait: Duration,
+    logged: BTreeSet<(Address, String)>,
+}
+
+impl Outage {
+    fn new() -> Outage {
+        Outage {
+            wait: RETRY_MIN,
+            logged: BTreeSet::new(),
+        }
+    }
+
+    /// Whether a failure is new in this outage. Digits are ignored, because timeouts vary.
+    fn is_new(&mut self, master: &Address, why: &str) -> bool {
+        let kind = why.replace(|letter: char| letter.is_ascii_digit(), "");
+        self.logged.len() < LOGGED_MAX && self.logged.insert((master.clone(), kind))
+    }
+}
+
+impl Talk {
+    /// Talks until something happens that no waiting mends.
+    pub(crate) async fn run(mut self) -> HeartbeatError {
+        let mut outage = Outage::new();
+        for turn in 0.. {
+            let master = self.masters[turn % self.masters.len()].clone();
+            match self.converse(&master, &mut outage).await {
+                Ended::For(error) => return error,
+                Ended::Forgotten => {
+                    tracing::info!(%master, "the master does not know this minion any more");
+                }
+                Ended::Lost(why) => {
+                    if outage.is_new(&master, &why) {
+                        tracing::warn!(%master, "no master: {why}; trying on");
+                    }
+                }
+            }
+            sleep(outage.wait).await;
+            outage.wait = (outage.wait * 2).min(RETRY_MAX);
+        }
+        unreachable!("the turns do not end")
+    }
+
+    async fn converse(&mut self, master: &Address, outage: &mut Outage) -> Ended {
+        match self.try_converse(master, outage).await {
+            Ok(never) => match never {},
+            Err(ended) => ended,
+        }
+    }
+
+    async fn try_converse(
+        &mut self,
+        master: &Address,
+        outage: &mut Outage,
+    ) -> Result<std::convert::Infallible, Ended> {
+        let peer = [master.clone()];
+        let client = self.control.control(&peer).await;
+        let client = client.map_err(|error| match error {
+            DialError::WrongFilesystem { .. } => refused(master, &error),
+            DialError::BackingOff { last, .. } => Ended::Lost(last.to_string()),
+            error => Ended::Lost(error.to_string()),
+        })?;
+        let registered = self.register(master, &client).await?;
+        // Who asks for a registration may not know what was lost before it.
+        self.failed.fill(false);
+        self.lost.clear();
+        self.join(&registered).await?;
+        let minion = registered.minion;
+        tracing::info!(%master, %minion, filesystem = %registered.filesystem, "registered");
+        *outage = Outage::new();
+        self.registered.send_replace(Some(Master {
+            address: master.clone(),
+            filesystem: registered.filesystem,
+            minion,
+            incarnation: registered.incarnation,
+        }));
+        let interval = Duration::from_millis(u64::from(registered.heartbeat_interval_ms.max(10)));
+        let mut ticks = tokio::time::interval(interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {}
+                () = self.orders.ended.notified() => {}
+            }
+            let answer = self.heartbeat(master, &client, &registered).await?;
+            self.fenced.set(&answer.fenced);
+            self.orders.carry_out(answer.orders);
+            if answer.report {
+                self.report(master, &client, &registered).await?;
+            }
+        }
+    }
+
+    async fn register(
+        &self,
+        master: &Address,
+        client: &ControlClient,
+    ) -> Result<Registered, Ended> {
+        let registration = self.registration();
+        let is_new = registration.minion.is_none();
+        let accept = self.introduction.accept_new_disks;
+        match client.register(within(TIMEOUT), registration, accept).await {
+            Ok(Err(FsError::Invalid(why))) if is_new => {
+                Err(Ended::For(HeartbeatError::Unmounted(why)))
+            }
+            Ok(Err(FsError::Invalid(why))) => Err(Ended::For(HeartbeatError::Cloned(why))),
+            answer => self.answered(master, answer),
+        }
+    }
+
+    fn registration(&self) -> Registration {
+        let who = self.who.read();
+        Registration {
+            filesystem: who.filesystem,
+            minion: who.minion,
+            addresses: self.introduction.addresses.clone(),
+            host: self.introduction.host.clone(),
+            rack: self.introduction.rack.clone(),
+            build: self.introduction.build.clone(),
+            disks: disks(&self.store),
+        }
+    }
+
+    /// Becomes who the master says that it is: on the disks first, then in what it says of itself.
+    async fn join(&self, registered: &Registered) -> Result<(), Ended> {
+        let (filesystem, minion) = (registered.filesystem, registered.minion);
+        let known = {
+            let who = self.who.read();
+            (who.filesystem, who.minion)
+        };
+        if known == (Some(filesystem), Some(minion)) && !self.unmarked() {
+            return Ok(());
+        }
+        let store = Arc::clone(&self.store);
+        let marking = threads::blocking(move || {
+            let mark = |drive: &Arc<Drive>, disks: BTreeSet<DiskId>| {
+                let marker = Marker {
+                    filesystem,
+                    minion,
+                    disk: drive.id,
+                    disks,
+                };
+                marker
+                    .write(&*drive.disk)
+                    .map_err(|why| HeartbeatError::Marker {
+                        path: drive.path.clone(),
+                        why,
+                    })
+            };
+            // Each by itself first: if this is cut off, none names another that does not know of it.
+            for drive in store.drives().iter().filter(|drive| !drive.is_marked()) {
+                mark(drive, BTreeSet::from([drive.id]))?;
+            }
+            let disks: BTreeSet<DiskId> = store.drives().iter().map(|drive| drive.id).collect();
+            for drive in store.drives() {
+                mark(drive, disks.clone())?;
+                drive.set_marked();
+            }
+            Ok(())
+        });
+        match marking.await {
+            Ok(marked) => marked.map_err(Ended::For)?,
+            Err(panicked) => return Err(Ended::Lost(panicked.to_string())),
+        }
+        self.store.join(filesystem);
+        let mut who = self.who.write();
+        who.filesystem = Some(filesystem);
+        who.minion = Some(minion);
+        Ok(())
+    }
+
+    fn unmarked(&self) -> bool {
+        self.store.drives().iter().any(|drive| !drive.is_marked())
+    }
+
+    async fn heartbeat(
+        &mut self,
+        master: &Address,
+        client: &ControlClient,
+        registered: &Registered,
+    ) -> Result<HeartbeatAnswer, Ended> {
+        self.note_failures();
+        measure(&self.store);
+        let finished = self.orders.finished();
+        let told = finished.len();
+        let changed = self.store.take_changed(REPORT_PAGE_MAX);
+        let lost = self.lost.len().min(REPORT_PAGE_MAX);
+        let heartbeat = Heartbeat {
+            minion: registered.minion,
+            incarnation: registered.incarnation,
+            disks: disks(&self.store),
+            scrub_late_ms: self.scrub.millis(),
+            volumes: volumes(&self.store),
+            finished,
+            changed: changed
+                .iter()
+                .filter_map(|block| self.store.replica(*block))
+                .collect(),
+            lost: self.lost[..lost].to_vec(),
+        };
+        let answer = client.heartbeat(within(TIMEOUT), heartbeat).await;
+        match self.answered(master, answer) {
+            Ok(answer) => {
+                self.orders.told(told);
+                self.lost.drain(..lost);
+                Ok(answer)
+            }
+            Err(ended) => {
+                self.store.keep_changed(changed);
+                Err(ended)
+            }
+        }
+    }
+
+    fn note_failures(&mut self) {
+        let drives: Vec<Arc<Drive>> = self.store.drives().to_vec();
+        for (drive, noted) in drives.iter().zip(&mut self.failed) {
+            if drive.failed().is_some() && !std::mem::replace(noted, true) {
+                self.lost.extend(self.store.blocks_on(drive));
+            }
+        }
+    }
+
+    async fn report(
+        &self,
+        master: &Address,
+        client: &ControlClient,
+        registered: &Registered,
+    ) -> Result<(), Ended> {
+        let replicas = self.store.replicas();
+        let mut pages: Vec<_> = replicas.chunks(REPORT_PAGE_MAX).collect();
+        if pages.is_empty() {
+            pages.push(&[]);
+        }
+        let last = pages.len() - 1;
+        for (page, replicas) in pages.into_iter().enumerate() {
+            let report = Report {
+                minion: registered.minion,
+                incarnation: registered.incarnation,
+                page: u32::try_from(page).unwrap_or(u32::MAX),
+                last: page == last,
+                replicas: replicas.to_vec(),
+            };
+            let answer = client.report(within(TIMEOUT), report).await;
+            self.answered(master, answer)?;
+        }
+        Ok(())
+    }
+
+    fn answered<T>(
+        &self,
+        master: &Address,
+        answer: Result<Result<T, FsError>, RpcError>,
+    ) -> Result<T, Ended> {
+        match answer {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(FsError::UnknownMinion(_))) => Err(Ended::Forgotten),
+            Ok(Err(error @ FsError::WrongFilesystem { .. })) => Err(refused(master, &error)),
+            Ok(Err(error)) => Err(Ended::Lost(error.to_string())),
+            Err(error) => {
+                self.control.drop_link(std::slice::from_ref(master));
+                Err(Ended::Lost(error.to_string()))
+            }
+        }
+    }
+}
+
+fn refused(master: &Address, why: &dyn std::error::Error) -> Ended {
+    Ended::For(HeartbeatError::Refused {
+        master: master.clone(),
+        why: why.to_string(),
+    })
+}
+
+fn volumes(store: &Store) -> Vec<(DiskId, u64)> {
+    let drives = store.drives().iter();
+    drives
+        .filter_map(|drive| Some((drive.id, drive.disk.volume()?)))
+        .collect()
+}
+
+fn disks(store: &Store) -> Vec<DiskState> {
+    let state = |drive: &Arc<Drive>| {
+        let (bytes_total, bytes_free) = drive.room();
+        let (bytes_used, blocks) = drive.held();
+        DiskState {
+            disk: drive.id,
+            path: drive.path.clone(),
+            bytes_total,
+            bytes_free,
+            bytes_used,
+            blocks,
+            failed: drive.failed().map(str::to_owned),
+        }
+    };
+    store.drives().iter().map(state).collect()
+}
+
+/// Has each drive look how much room it has, before the next beat.
+fn measure(store: &Store) {
+    for drive in store.drives() {
+        drive.watch();
+        let measured = Arc::clone(drive);
+        // A queue without room says enough: the figures of before will do.
+        let _ = drive.threads.submit(move || measured.measure());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_logs_each_failure_once_per_master() {
+        let masters = ["a", "b"].map(|name| Address::Memory(name.into()));
+        let mut outage = Outage::new();
+        let logged = (0..100)
+            .filter(|turn| outage.is_new(&masters[turn % 2], &format!("no answer in {turn} ms")));
+        assert_eq!(logged.count(), 2);
+        assert!(outage.is_new(&masters[0], "connection refused"));
+    }
+}
