@@ -1,27 +1,27 @@
-//! The master, as a check asks it: one that is started anew meanwhile is waited for.
+//! Master connection for `dfs check` that reconnects and retries across a master restart.
 
 use crate::{admin::Admin, args, failure::Failure, place};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Attempts to reach a master that answered before.
+/// Maximum attempts to reconnect to the master.
 const ATTEMPTS: usize = 40;
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The master.
+/// A master connection that reconnects.
 pub(super) struct Asker<'a> {
     master: &'a args::Master,
     admin: Admin,
 }
 
 impl Asker<'_> {
-    /// Reaches one.
+    /// Connects to a master.
     pub(super) async fn reach(master: &args::Master) -> Result<Asker<'_>, Failure> {
         let admin = Admin::reach(place::masters(master)?, master.timeout).await?;
         Ok(Asker { master, admin })
     }
 
-    /// Asks it; once more if it has gone and is back.
+    /// Runs `call`, reconnecting and retrying while the master is unreachable.
     pub(super) async fn ask<T>(
         &mut self,
         mut call: impl AsyncFnMut(&Admin) -> Result<T, Failure>,
@@ -31,7 +31,7 @@ impl Asker<'_> {
                 Err(Failure::Unreachable { .. }) => {}
                 answer => return answer,
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(RETRY_DELAY).await;
             let masters = place::masters(self.master)?;
             if let Ok(admin) = Admin::reach(masters, self.master.timeout).await {
                 self.admin = admin;
@@ -40,7 +40,7 @@ impl Asker<'_> {
         call(&self.admin).await
     }
 
-    /// Asks it, once.
+    /// Runs `call` without retrying.
     pub(super) async fn ask_once<T>(
         &self,
         call: impl AsyncFnOnce(&Admin) -> Result<T, Failure>,

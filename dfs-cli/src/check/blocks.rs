@@ -1,5 +1,5 @@
-//! Over all blocks, and over all that minions hold. What seems wrong is looked at again a few times: a
-//! fault is what stays one while nothing else happens to it.
+//! Checks the replicas of every block, and scans the minions for stray replicas. Suspected faults
+//! are rechecked, because concurrent activity causes transient ones.
 
 use super::{
     asker::Asker,
@@ -20,19 +20,19 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// What seems wrong is so when it was, so many times in a row.
+/// Consecutive observations that confirm a fault.
 const LOOKS: usize = 4;
-/// Between two looks: two beats of a minion, in which it is told what to do.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
-/// Replicas that are looked at at the same time, at the most.
+/// Delay between rechecks: two heartbeats, so that a minion can receive its orders.
+const RECHECK_DELAY: Duration = Duration::from_secs(2);
+/// Maximum number of replicas inspected concurrently.
 const AT_ONCE: usize = 64;
 
-/// What was looked at.
+/// Totals of a block check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Tally {
     pub(super) blocks: u64,
     pub(super) replicas: u64,
-    /// Of them, those that nobody could look at.
+    /// Replicas that could not be inspected.
     pub(super) unseen: u64,
     /// Payload bytes that were read.
     pub(super) bytes: u64,
@@ -41,16 +41,16 @@ pub(super) struct Tally {
 /// A check of blocks.
 pub(super) struct Blocks<'a> {
     pub(super) minions: &'a Minions,
-    /// Whether bytes are read.
+    /// Whether replica data is read and verified.
     pub(super) read: bool,
     pub(super) tally: Tally,
 }
 
-/// Blocks that are looked at again, and whether for that their bytes are read: damage is known once it is
-/// found.
+/// Blocks to recheck, each with whether its data must be read again. Damage needs no second read,
+/// because the minion remembers it.
 pub(super) type Suspects = BTreeMap<BlockId, bool>;
 
-/// One that is to be looked at again.
+/// Marks the fault's block for a recheck.
 pub(super) fn suspect(suspects: &mut Suspects, fault: &Fault) {
     let reads = suspects.entry(fault.block).or_default();
     *reads |= fault.wrong == judge::Wrong::Differs;
@@ -59,7 +59,7 @@ pub(super) fn suspect(suspects: &mut Suspects, fault: &Fault) {
 type Key = (BlockId, Option<MinionId>, judge::Wrong);
 
 impl Blocks<'_> {
-    /// Everything that is wrong.
+    /// Checks all blocks and returns the confirmed faults.
     pub(super) async fn check(
         &mut self,
         asker: &mut Asker<'_>,
@@ -85,13 +85,13 @@ impl Blocks<'_> {
             }
         }
         drop(progress);
-        let strangers = self.strangers(asker).await?;
-        let again = self.again(asker, &suspects, &strangers).await?;
-        faults.extend(again.into_iter().map(|fault| (fault.key(), fault)));
+        let strays = self.strays(asker).await?;
+        let confirm = self.confirm(asker, &suspects, &strays).await?;
+        faults.extend(confirm.into_iter().map(|fault| (fault.key(), fault)));
         Ok(faults.into_values().collect())
     }
 
-    /// Looks at the replicas of these blocks.
+    /// Inspects the replicas of these blocks.
     async fn look(
         &self,
         records: &[BlockRecord],
@@ -139,12 +139,12 @@ impl Blocks<'_> {
         }
     }
 
-    /// What minions hold and the master does not count, perhaps.
-    async fn strangers(
+    /// Returns suspected strays: replicas that minions hold but the master does not count.
+    async fn strays(
         &self,
         asker: &mut Asker<'_>,
     ) -> Result<BTreeSet<(MinionId, BlockId)>, Failure> {
-        let mut strangers = BTreeSet::new();
+        let mut strays = BTreeSet::new();
         for minion in self.minions.numbers() {
             let mut after = BlockId(0);
             while let Some(held) = self.minions.held(minion, after).await {
@@ -152,29 +152,29 @@ impl Blocks<'_> {
                 after = last.block;
                 for part in held.chunks(BLOCKS_PER_ANSWER_MAX as usize) {
                     let faults = compare(asker, minion, part).await?;
-                    strangers.extend(faults.iter().map(|fault| (minion, fault.block)));
+                    strays.extend(faults.iter().map(|fault| (minion, fault.block)));
                 }
             }
         }
-        Ok(strangers)
+        Ok(strays)
     }
 
-    /// Looks at what seems wrong until it is what it is.
-    async fn again(
+    /// Rechecks suspects and strays repeatedly, and returns the faults that persist.
+    async fn confirm(
         &self,
         asker: &mut Asker<'_>,
         suspects: &Suspects,
-        strangers: &BTreeSet<(MinionId, BlockId)>,
+        strays: &BTreeSet<(MinionId, BlockId)>,
     ) -> Result<Vec<Fault>, Failure> {
         let mut last: Option<BTreeMap<Key, Fault>> = None;
         for _ in 1..LOOKS {
             if last.as_ref().is_some_and(BTreeMap::is_empty)
-                || (suspects.is_empty() && strangers.is_empty())
+                || (suspects.is_empty() && strays.is_empty())
             {
                 return Ok(Vec::new());
             }
-            sleep(LOOK_AGAIN).await;
-            let now = self.once_more(asker, suspects, strangers).await?;
+            sleep(RECHECK_DELAY).await;
+            let now = self.once_more(asker, suspects, strays).await?;
             let now: BTreeMap<Key, Fault> =
                 now.into_iter().map(|fault| (fault.key(), fault)).collect();
             last = Some(match last {
@@ -188,12 +188,12 @@ impl Blocks<'_> {
         Ok(last.unwrap_or_default().into_values().collect())
     }
 
-    /// Looks once more at these blocks, and at what these minions hold of others.
+    /// Rechecks the given blocks and stray replicas once.
     pub(super) async fn once_more(
         &self,
         asker: &mut Asker<'_>,
         blocks: &Suspects,
-        strangers: &BTreeSet<(MinionId, BlockId)>,
+        strays: &BTreeSet<(MinionId, BlockId)>,
     ) -> Result<Vec<Fault>, Failure> {
         let mut faults = Vec::new();
         let all: Vec<BlockId> = blocks.keys().copied().collect();
@@ -204,7 +204,7 @@ impl Blocks<'_> {
                 faults.extend(judge::judge(&record, &seen));
             }
         }
-        for (minion, block) in strangers {
+        for (minion, block) in strays {
             if let Some(held) = self.minions.measure(*minion, *block).await {
                 faults.extend(compare(asker, *minion, &[held]).await?);
             }
@@ -213,14 +213,14 @@ impl Blocks<'_> {
     }
 }
 
-/// The minions whose replicas of a block count.
+/// Returns the minions whose replica of the block is not marked lost.
 fn counting(record: &BlockRecord) -> impl Iterator<Item = MinionId> {
     let replicas = record.replicas.iter();
     let counting = replicas.filter(|of| of.standing != Standing::Lost);
     counting.map(|of| of.minion)
 }
 
-/// What of these replicas a minion should not have.
+/// Returns a fault for each of these replicas that the minion should not hold.
 async fn compare(
     asker: &mut Asker<'_>,
     minion: MinionId,

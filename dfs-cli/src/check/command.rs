@@ -1,4 +1,4 @@
-//! The command itself: the tables, the blocks, repairs, and what it all comes to.
+//! Runs the phases of `dfs check`: tables, blocks, repair and report.
 
 use super::{
     asker::Asker,
@@ -16,7 +16,7 @@ use crate::{
 use dfs_proto::{id::InodeId, service::INODES_PER_QUESTION_MAX};
 use std::{collections::BTreeSet, io::Write};
 
-/// Files of which the paths are looked for, at the most: each question goes over all names.
+/// Maximum number of files whose paths are resolved. Each request scans the whole namespace.
 const PATHS_MAX: usize = 4096;
 
 /// Runs `dfs check`.
@@ -53,7 +53,7 @@ async fn check(args: &args::Check) -> Result<Report, Failure> {
         true => repair::repair(&blocks, &mut asker, &found).await?,
         false => found.clone(),
     };
-    // What was found is told all the same.
+    // Faults are reported even if their paths cannot be resolved.
     let paths = paths(&asker, found.iter().chain(&left)).await;
     Ok(Report {
         tables,
@@ -66,7 +66,7 @@ async fn check(args: &args::Check) -> Result<Report, Failure> {
     })
 }
 
-/// Where the files are that faults are about.
+/// Resolves the paths of the affected files.
 async fn paths(asker: &Asker<'_>, faults: impl Iterator<Item = &Fault>) -> Paths {
     let inodes: BTreeSet<InodeId> = faults.flat_map(|fault| fault.inodes.clone()).collect();
     let inodes: Vec<InodeId> = inodes.into_iter().take(PATHS_MAX).collect();

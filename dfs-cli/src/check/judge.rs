@@ -1,5 +1,4 @@
-//! What is wrong with a block, from what the master says of it and what its replicas turned out to be.
-//! Pure.
+//! Classifies a block's faults by comparing the master's record with the inspected replicas. Pure.
 
 use dfs_proto::{
     block::ReplicaState,
@@ -9,72 +8,72 @@ use dfs_proto::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where files are, for people.
+/// Printable paths by inode.
 pub(super) type Paths = BTreeMap<InodeId, String>;
 
-/// What a look at a replica came to.
+/// The result of inspecting a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Seen {
-    /// It is there.
+    /// The replica exists.
     There(Looked),
-    /// The minion does not have it.
+    /// The minion does not have the replica.
     NotHere,
-    /// The disk that has it is out of service.
+    /// The replica's disk is out of service.
     DiskFailed,
-    /// Nobody could look.
+    /// The replica could not be inspected.
     Unseen,
 }
 
-/// What can be wrong.
+/// Kinds of fault. The lowercased variant names appear in `--json` output.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Wrong {
-    /// Bytes of a replica are not what was written.
+    /// The replica's data is corrupt.
     Damaged,
-    /// A replica is not there.
+    /// The replica is missing.
     Missing,
-    /// It is shorter than it should be, or not sealed.
+    /// The replica is too short or not sealed.
     Short,
-    /// Its bytes are others than those of the other replicas.
+    /// The replica's data differs from that of the other replicas.
     Differs,
-    /// Its disk is out of service.
+    /// The replica's disk is out of service.
     OutOfService,
-    /// The block has fewer copies than it should.
+    /// The block is under-replicated.
     Thin,
-    /// It has none.
+    /// The block has no good replica.
     Gone,
-    /// A minion has a replica of a block that is not known.
+    /// A minion holds a replica of a block that the master does not know.
     Unknown,
-    /// A minion has a replica that it should not.
+    /// A minion holds a replica that the master does not count.
     Unwanted,
 }
 
-/// Something that is wrong.
+/// A fault of a block or replica.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Fault {
-    /// With which block.
+    /// The block.
     pub(super) block: BlockId,
-    /// On which minion, if on one.
+    /// The minion, if the fault concerns one replica.
     pub(super) minion: Option<MinionId>,
-    /// What.
+    /// The kind of fault.
     pub(super) wrong: Wrong,
-    /// Copies that are left of a block with too few.
+    /// Good copies left of an under-replicated block.
     pub(super) left: usize,
-    /// Some of the files that it is about.
+    /// Some of the affected files.
     pub(super) inodes: Vec<InodeId>,
 }
 
 impl Fault {
-    /// What it is about, and what is wrong with that: as long as this is the same, it is the same fault.
+    /// Identifies the fault across rechecks.
     pub(super) fn key(&self) -> (BlockId, Option<MinionId>, Wrong) {
         (self.block, self.minion, self.wrong)
     }
 
-    /// Damage does not come and go with what is done meanwhile; all else may.
+    /// Whether the fault needs no recheck. Concurrent activity can mimic every fault except damage.
     pub(super) fn is_certain(&self) -> bool {
         self.wrong == Wrong::Damaged
     }
 
-    /// What is wrong, in one sentence, where some files have these paths.
+    /// Describes the fault in one sentence, naming files by path where possible.
     pub(super) fn says(&self, paths: &Paths) -> String {
         let on = match self.minion {
             Some(minion) => format!("block {} on minion {minion}", self.block),
@@ -83,13 +82,13 @@ impl Fault {
         let what = match self.wrong {
             Wrong::Damaged => "is damaged".to_owned(),
             Wrong::Missing => "is missing".to_owned(),
-            Wrong::Short => "is shorter than it should be, or not ended".to_owned(),
-            Wrong::Differs => "has other bytes than the other copies".to_owned(),
+            Wrong::Short => "is too short or not sealed".to_owned(),
+            Wrong::Differs => "differs from the other copies".to_owned(),
             Wrong::OutOfService => "is on a disk that is out of service".to_owned(),
-            Wrong::Thin => format!("has {} good, too few", copies(self.left)),
+            Wrong::Thin => format!("is under-replicated: {} left", copies(self.left)),
             Wrong::Gone => "has no good copy on any minion that answers".to_owned(),
-            Wrong::Unknown => "belongs to nothing".to_owned(),
-            Wrong::Unwanted => "is not wanted there".to_owned(),
+            Wrong::Unknown => "is unknown to the master".to_owned(),
+            Wrong::Unwanted => "is a stray replica".to_owned(),
         };
         let file = |inode: &InodeId| match paths.get(inode) {
             Some(path) => path.clone(),
@@ -105,27 +104,27 @@ impl Fault {
 
 fn copies(left: usize) -> String {
     match left {
-        1 => "1 copy that is".to_owned(),
-        many => format!("{many} copies that are"),
+        1 => "1 good copy".to_owned(),
+        many => format!("{many} good copies"),
     }
 }
 
-/// Everything that is wrong with a block.
+/// Returns all faults of a block.
 pub(super) fn judge(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> Vec<Fault> {
-    // What nothing names goes by itself.
+    // Garbage collection removes unreferenced blocks.
     if record.goes || (record.inodes.is_empty() && record.sealed.is_some()) {
         return Vec::new();
     }
     let mut faults = Vec::new();
     let (mut good, mut unseen) = (0, 0);
-    let odd = odd_ones(record, seen);
+    let odd = outliers(record, seen);
     for replica in record
         .replicas
         .iter()
         .filter(|of| of.standing != Standing::Lost)
     {
         let minion = replica.minion;
-        // Being told to end it, or to copy it, it is not what it will be.
+        // A replica that is being sealed or copied has not reached its final state.
         let changes = record.ordered.contains(&minion) || replica.standing == Standing::Writing;
         let wrong = match seen.get(&minion) {
             None | Some(Seen::Unseen) => {
@@ -146,10 +145,10 @@ pub(super) fn judge(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> Ve
         }
     }
     let is_gone = good + unseen == 0;
-    // What is wrong with a replica says as well that a copy is missing.
+    // A replica fault already implies a missing copy, so do not report that copy twice.
     let wanted = usize::try_from(record.copies).unwrap_or(usize::MAX);
-    let is_thin = good + unseen + faults.len() < wanted;
-    if (is_gone || is_thin) && !record.inodes.is_empty() {
+    let is_under_replicated = good + unseen + faults.len() < wanted;
+    if (is_gone || is_under_replicated) && !record.inodes.is_empty() {
         let wrong = if is_gone { Wrong::Gone } else { Wrong::Thin };
         faults.push(fault(record, None, wrong, good));
     }
@@ -166,7 +165,7 @@ fn fault(record: &BlockRecord, minion: Option<MinionId>, wrong: Wrong, left: usi
     }
 }
 
-/// A block that nothing was written to is not there.
+/// Decides whether an absent replica is a fault. An empty block has no replica files.
 fn missing(record: &BlockRecord, changes: bool) -> Option<Wrong> {
     let due = match record.sealed {
         Some(length) => length > 0 && !changes,
@@ -183,8 +182,8 @@ fn short(record: &BlockRecord, there: &ReplicaState, changes: bool) -> Option<Wr
     is_short.then_some(Wrong::Short)
 }
 
-/// The replicas whose bytes are others than those of most.
-fn odd_ones(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> BTreeSet<MinionId> {
+/// Returns the replicas whose checksum differs from the majority's.
+fn outliers(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> BTreeSet<MinionId> {
     let mut by_payload: BTreeMap<(u32, u32, u32), Vec<MinionId>> = BTreeMap::new();
     for (minion, seen) in seen {
         if let Seen::There(Looked {
@@ -198,7 +197,7 @@ fn odd_ones(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> BTreeSet<M
             alike.or_default().push(*minion);
         }
     }
-    // What has given up other bytes cannot be compared.
+    // Replicas with different punched ranges cannot be compared.
     let mut sums: BTreeMap<(u32, u32), Vec<Vec<MinionId>>> = BTreeMap::new();
     for ((length, punched, _), minions) in by_payload {
         sums.entry((length, punched)).or_default().push(minions);
@@ -207,7 +206,7 @@ fn odd_ones(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> BTreeSet<M
     for mut groups in sums.into_values().filter(|groups| groups.len() > 1) {
         groups.sort_by_key(Vec::len);
         let most = groups.last().map_or(0, Vec::len);
-        // Where there is no majority, none is above suspicion.
+        // Without a majority, every replica is suspect.
         let clear = groups.iter().filter(|group| group.len() == most).count() == 1;
         let keep = groups.len() - usize::from(clear);
         odd.extend(groups.into_iter().take(keep).flatten());
@@ -215,7 +214,7 @@ fn odd_ones(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> BTreeSet<M
     odd
 }
 
-/// What is wrong with a replica that a minion holds, by what the master says of its block.
+/// Returns a fault if the master's record does not account for a replica that a minion holds.
 pub(super) fn held(
     minion: MinionId,
     replica: &ReplicaState,

@@ -1,4 +1,4 @@
-//! What is wrong with a block, case by case.
+//! Tests of block fault classification.
 
 use super::*;
 use dfs_proto::service::ReplicaRecord;
@@ -55,7 +55,7 @@ fn seen(all: [Seen; 3]) -> BTreeMap<MinionId, Seen> {
     (1..).map(MinionId).zip(all).collect()
 }
 
-/// Minion (0: the block) and what is wrong.
+/// Returns each fault's minion (0 for the block as a whole) and kind.
 fn wrong(record: &BlockRecord, all: [Seen; 3]) -> Vec<(u32, Wrong)> {
     let faults = judge(record, &seen(all));
     let brief = |fault: &Fault| (fault.minion.map_or(0, |minion| minion.0), fault.wrong);
@@ -63,7 +63,7 @@ fn wrong(record: &BlockRecord, all: [Seen; 3]) -> Vec<(u32, Wrong)> {
 }
 
 #[test]
-fn a_block_that_is_well_is_well() {
+fn a_healthy_block_has_no_faults() {
     let whole = || there(100, true, 7);
     assert_eq!(wrong(&record(Some(100)), [whole(), whole(), whole()]), []);
     let open = || there(90, false, 7);
@@ -80,7 +80,7 @@ fn a_block_that_is_well_is_well() {
 }
 
 #[test]
-fn each_replica_that_is_not_what_it_should_be_is_told() {
+fn each_faulty_replica_is_reported() {
     let whole = || there(100, true, 7);
     let cases = [
         (damaged(), Wrong::Damaged),
@@ -100,7 +100,7 @@ fn each_replica_that_is_not_what_it_should_be_is_told() {
 }
 
 #[test]
-fn an_open_block_has_all_that_files_consist_of() {
+fn an_open_block_must_hold_all_committed_bytes() {
     let open = || there(90, false, 7);
     let found = wrong(&record(None), [open(), there(79, false, 7), open()]);
     assert_eq!(found, [(2, Wrong::Short)]);
@@ -118,7 +118,7 @@ fn an_open_block_has_all_that_files_consist_of() {
 }
 
 #[test]
-fn what_is_being_done_is_not_wrong() {
+fn work_in_progress_is_not_a_fault() {
     let whole = || there(100, true, 7);
     let mut ending = record(Some(100));
     ending.replicas[1].standing = Standing::Writing;
@@ -141,7 +141,7 @@ fn what_is_being_done_is_not_wrong() {
 }
 
 #[test]
-fn without_a_majority_none_is_above_suspicion() {
+fn without_a_majority_every_replica_is_suspect() {
     let record = record(Some(100));
     let three = [
         there(100, true, 1),
@@ -163,7 +163,7 @@ fn without_a_majority_none_is_above_suspicion() {
 }
 
 #[test]
-fn what_minions_hold_is_theirs_to_hold() {
+fn stray_replicas_are_reported() {
     let Seen::There(Looked { replica, .. }) = there(100, true, 7) else {
         unreachable!("it is there");
     };

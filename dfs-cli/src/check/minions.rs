@@ -1,5 +1,5 @@
-//! The minions, as a check asks them: a few questions at a time to each, and none to one that does not
-//! answer.
+//! Minion RPCs for `dfs check`, with a concurrency limit per minion and backoff from unresponsive
+//! minions.
 
 use super::judge::Seen;
 use dfs_proto::{
@@ -19,33 +19,33 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// A look waits for its turn among everything that a minion does in the background.
+/// Long, because an inspection queues behind the minion's other background work.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(550);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two questions whether a minion that looks is alive.
+/// Interval of liveness probes during an inspection.
 const ALIVE_EVERY: Duration = Duration::from_secs(5);
-/// Who did not answer is asked again after so long.
+/// Backoff before an unresponsive minion is retried.
 const ASK_AGAIN: Duration = Duration::from_secs(60);
-/// Looks at a time at each minion.
+/// Concurrent inspections per minion.
 const AT_ONCE: usize = 2;
 const AT_ONCE_IN_A_HURRY: usize = 8;
 
-struct One {
+struct Endpoint {
     addresses: Vec<Address>,
-    turns: Semaphore,
+    permits: Semaphore,
 }
 
 /// The minions of a cluster.
 pub(super) struct Minions {
     pool: Pool<MinionClient>,
-    all: BTreeMap<MinionId, One>,
-    /// Those that did not answer, with what was said, and when.
+    all: BTreeMap<MinionId, Endpoint>,
+    /// Unresponsive minions, with the last error and its time.
     silent: Mutex<BTreeMap<MinionId, (String, Instant)>>,
     hurry: bool,
 }
 
 impl Minions {
-    /// The minions that a master knows.
+    /// Builds the set from the master's status.
     pub(super) fn of(status: &Status, hurry: bool) -> Minions {
         let filesystem = status.filesystem;
         let settings = PoolSettings {
@@ -55,9 +55,9 @@ impl Minions {
         let at_once = if hurry { AT_ONCE_IN_A_HURRY } else { AT_ONCE };
         let all = status.minions.iter().map(|minion| {
             let addresses = minion.addresses.iter();
-            let one = One {
+            let one = Endpoint {
                 addresses: addresses.filter_map(|text| text.parse().ok()).collect(),
-                turns: Semaphore::new(at_once),
+                permits: Semaphore::new(at_once),
             };
             (minion.minion, one)
         });
@@ -69,12 +69,12 @@ impl Minions {
         }
     }
 
-    /// Their numbers.
+    /// Returns the minions' ids.
     pub(super) fn numbers(&self) -> BTreeSet<MinionId> {
         self.all.keys().copied().collect()
     }
 
-    /// Those that did not answer, with what was said.
+    /// Returns the unresponsive minions, each with its last error.
     pub(super) fn silent(&self) -> BTreeMap<MinionId, String> {
         let silent = self.silent.lock();
         let silent = silent.unwrap_or_else(PoisonError::into_inner);
@@ -84,7 +84,7 @@ impl Minions {
         said.collect()
     }
 
-    /// Whether a minion did not answer just now: not to be asked again at once.
+    /// Whether the minion failed recently and is still in backoff.
     fn is_silent(&self, minion: MinionId) -> bool {
         let silent = self.silent.lock();
         let silent = silent.unwrap_or_else(PoisonError::into_inner);
@@ -109,13 +109,13 @@ impl Minions {
         }
     }
 
-    /// Looks at a replica.
+    /// Inspects a replica.
     pub(super) async fn look(&self, minion: MinionId, block: BlockId, read: bool) -> Seen {
         let Some(one) = self.all.get(&minion) else {
-            // It is new.
+            // The minion joined after the check began.
             return Seen::Unseen;
         };
-        let Ok(_turn) = one.turns.acquire().await else {
+        let Ok(_permit) = one.permits.acquire().await else {
             return Seen::Unseen;
         };
         let Some(client) = self.client(minion, block.0).await else {
@@ -145,8 +145,8 @@ impl Minions {
         }
     }
 
-    /// Ends when a minion does not say any more who it is: a look takes its time, and one that is frozen
-    /// would be waited for as long.
+    /// Completes when the minion fails a liveness probe. A frozen minion would otherwise stall the
+    /// check for the whole inspection timeout.
     async fn falls_silent(&self, minion: MinionId) {
         loop {
             sleep(ALIVE_EVERY).await;
@@ -159,7 +159,7 @@ impl Minions {
         }
     }
 
-    /// A part of what a minion holds; `None` if it does not answer.
+    /// Returns one page of a minion's replicas, or `None` if it does not respond.
     pub(super) async fn held(&self, minion: MinionId, after: BlockId) -> Option<Vec<ReplicaState>> {
         let client = self.client(minion, 0).await?;
         let most = HELD_PER_ANSWER_MAX;
@@ -177,7 +177,7 @@ impl Minions {
         }
     }
 
-    /// How far a replica goes; `None` if it is not there, or nobody says.
+    /// Returns a replica's state, or `None` if it is absent or the minion does not respond.
     pub(super) async fn measure(&self, minion: MinionId, block: BlockId) -> Option<ReplicaState> {
         let client = self.client(minion, 0).await?;
         let asked = client.measure(within(CALL_TIMEOUT), Capability::default(), block);

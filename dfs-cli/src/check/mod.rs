@@ -1,5 +1,5 @@
-//! `dfs check`: whether every byte is there and right, on every minion that should have it, nothing is
-//! there that should not, and the master's tables fit together; and repair.
+//! `dfs check`: an online fsck that verifies the master's tables and every replica, finds stray
+//! replicas, and repairs faults.
 
 mod asker;
 mod blocks;

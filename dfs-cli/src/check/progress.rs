@@ -1,29 +1,29 @@
-//! How far a check is: a bar on a terminal, a line now and then elsewhere. On stderr.
+//! Progress of `dfs check` on stderr: a bar on a terminal, periodic lines otherwise.
 
 use crate::text::thousands;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::{io::IsTerminal, time::Duration};
 use tokio::time::Instant;
 
-/// Between two lines.
+/// Interval between progress lines.
 const LINES: Duration = Duration::from_secs(10);
 
-/// How far one part of a check is.
+/// Progress of one phase of a check.
 pub(super) struct Progress {
     what: &'static str,
     bar: Option<ProgressBar>,
     done: u64,
     of: u64,
-    said: Instant,
+    printed_at: Instant,
 }
 
 impl Progress {
-    /// A part begins.
+    /// Starts a phase.
     pub(super) fn begin(what: &'static str, of: u64) -> Progress {
         Progress::of(what, of, " (left: {eta})")
     }
 
-    /// A part begins of which nobody can say how long it takes.
+    /// Starts a phase without a time estimate.
     pub(super) fn begin_waiting(what: &'static str, of: u64) -> Progress {
         Progress::of(what, of, "")
     }
@@ -36,30 +36,30 @@ impl Progress {
             ProgressBar::new(of).with_style(style).with_message(what)
         });
         if bar.is_none() {
-            eprintln!("{what}: {} to look at", thousands(of));
+            eprintln!("{what}: {} to check", thousands(of));
         }
-        let said = Instant::now();
+        let printed_at = Instant::now();
         Progress {
             what,
             bar,
             done: 0,
             of,
-            said,
+            printed_at,
         }
     }
 
-    /// So much is done.
+    /// Sets the number of completed items.
     pub(super) fn at(&mut self, done: u64) {
         self.done = done;
-        // What is new since the beginning is looked at as well.
+        // Items created since the start are checked too.
         self.of = self.of.max(done);
         match &self.bar {
             Some(bar) => {
                 bar.set_length(self.of);
                 bar.set_position(done);
             }
-            None if self.said.elapsed() >= LINES => {
-                self.said = Instant::now();
+            None if self.printed_at.elapsed() >= LINES => {
+                self.printed_at = Instant::now();
                 let (what, done, of) = (self.what, thousands(done), thousands(self.of));
                 eprintln!("{what}: {done} of {of}");
             }
@@ -67,7 +67,7 @@ impl Progress {
         }
     }
 
-    /// So much more is done.
+    /// Adds to the number of completed items.
     pub(super) fn more(&mut self, by: u64) {
         self.at(self.done + by);
     }

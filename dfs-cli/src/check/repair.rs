@@ -1,4 +1,4 @@
-//! Has what is wrong repaired, and waits until it is.
+//! Asks the master to repair block faults, and waits for the repairs.
 
 use super::{
     asker::Asker,
@@ -15,32 +15,32 @@ use dfs_proto::{
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// As long as something is repaired now and then, the rest is waited for.
-const PATIENCE: Duration = Duration::from_secs(120);
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+/// The wait ends after this long without progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+const RECHECK_DELAY: Duration = Duration::from_secs(2);
 
-/// Repairs what can be; what is left.
+/// Requests repairs and returns the faults that remain.
 pub(super) async fn repair(
     blocks: &Blocks<'_>,
     asker: &mut Asker<'_>,
     found: &[Fault],
 ) -> Result<Vec<Fault>, Failure> {
-    let (strangers, others): (Vec<&Fault>, Vec<&Fault>) = found
+    let (strays, others): (Vec<&Fault>, Vec<&Fault>) = found
         .iter()
         .partition(|fault| matches!(fault.wrong, Wrong::Unknown | Wrong::Unwanted));
-    tell(asker, &others).await?;
-    drop_strangers(blocks, asker, &strangers).await?;
+    report_bad(asker, &others).await?;
+    drop_strays(blocks, asker, &strays).await?;
     let mut faulty = Suspects::new();
     for fault in &others {
         suspect(&mut faulty, fault);
     }
     let pair = |fault: &&Fault| Some((fault.minion?, fault.block));
-    let strangers: BTreeSet<(MinionId, BlockId)> = strangers.iter().filter_map(pair).collect();
-    wait(blocks, asker, faulty, strangers).await
+    let strays: BTreeSet<(MinionId, BlockId)> = strays.iter().filter_map(pair).collect();
+    wait(blocks, asker, faulty, strays).await
 }
 
-/// Tells the master of bad replicas: it has them made anew.
-async fn tell(asker: &mut Asker<'_>, faults: &[&Fault]) -> Result<(), Failure> {
+/// Reports bad replicas to the master, which replaces them.
+async fn report_bad(asker: &mut Asker<'_>, faults: &[&Fault]) -> Result<(), Failure> {
     let bad: Vec<BadReplica> = faults
         .iter()
         .filter_map(|fault| {
@@ -58,13 +58,13 @@ async fn tell(asker: &mut Asker<'_>, faults: &[&Fault]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Has the master decide on what minions hold and should not, by its usual rules.
-async fn drop_strangers(
+/// Reports stray replicas to the master, which handles them by its usual rules.
+async fn drop_strays(
     blocks: &Blocks<'_>,
     asker: &mut Asker<'_>,
-    strangers: &[&Fault],
+    strays: &[&Fault],
 ) -> Result<(), Failure> {
-    for fault in strangers {
+    for fault in strays {
         let Some(minion) = fault.minion else { continue };
         if let Some(held) = blocks.minions.measure(minion, fault.block).await {
             let held = [held];
@@ -76,32 +76,32 @@ async fn drop_strangers(
     Ok(())
 }
 
-/// Waits until nothing is wrong with these any more, or nothing gets better.
+/// Waits until all faults are repaired or progress stalls.
 async fn wait(
     blocks: &Blocks<'_>,
     asker: &mut Asker<'_>,
     mut faulty: Suspects,
-    mut strangers: BTreeSet<(MinionId, BlockId)>,
+    mut strays: BTreeSet<(MinionId, BlockId)>,
 ) -> Result<Vec<Fault>, Failure> {
-    let all = faulty.len() + strangers.len();
+    let all = faulty.len() + strays.len();
     if all == 0 {
         return Ok(Vec::new());
     }
     let mut progress = Progress::begin_waiting("repairs", all as u64);
     let mut better = Instant::now();
     loop {
-        sleep(LOOK_AGAIN).await;
-        let left = blocks.once_more(asker, &faulty, &strangers).await?;
+        sleep(RECHECK_DELAY).await;
+        let left = blocks.once_more(asker, &faulty, &strays).await?;
         let wrong: BTreeSet<BlockId> = left.iter().map(|fault| fault.block).collect();
-        let before = faulty.len() + strangers.len();
+        let before = faulty.len() + strays.len();
         faulty.retain(|block, _| wrong.contains(block));
-        strangers.retain(|(_, block)| wrong.contains(block));
-        let after = faulty.len() + strangers.len();
+        strays.retain(|(_, block)| wrong.contains(block));
+        let after = faulty.len() + strays.len();
         if after < before {
             better = Instant::now();
         }
         progress.at((all - after) as u64);
-        if after == 0 || better.elapsed() > PATIENCE {
+        if after == 0 || better.elapsed() > STALL_TIMEOUT {
             return Ok(left);
         }
     }

@@ -1,4 +1,4 @@
-//! What a check comes to: for people, for programs, and as an exit code. Pure.
+//! Renders the result of `dfs check` as text, JSON and an exit code. Pure.
 
 use super::{
     blocks::Tally,
@@ -11,29 +11,29 @@ use dfs_proto::id::MinionId;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fmt::Write};
 
-/// Faults that are printed for people, at the most.
+/// Maximum number of faults in text output.
 const SHOWN: usize = 200;
 
-/// Something was repaired.
+/// Exit bit: faults were repaired.
 const REPAIRED: u8 = 1;
-/// Something is wrong, and left as it is.
+/// Exit bit: faults remain.
 const LEFT: u8 = 4;
-/// Something could not be looked at.
+/// Exit bit: the check is incomplete.
 const UNSEEN: u8 = 8;
 
-/// What a check came to.
+/// The result of a check.
 pub(super) struct Report {
     pub(super) tables: Tables,
     pub(super) tally: Tally,
-    /// What was wrong with blocks.
+    /// Block faults found.
     pub(super) found: Vec<Fault>,
-    /// What is wrong still.
+    /// Block faults that remain.
     pub(super) left: Vec<Fault>,
-    /// Where the files are that it is about, as far as they have names.
+    /// Paths of the affected files that have one.
     pub(super) paths: Paths,
-    /// Minions that did not answer, with what was said.
+    /// Unresponsive minions, each with its last error.
     pub(super) silent: BTreeMap<MinionId, String>,
-    /// Whether bytes were read.
+    /// Whether replica data was read.
     pub(super) read: bool,
 }
 
@@ -46,7 +46,7 @@ impl Report {
         self.left.len() + self.tables.left.len()
     }
 
-    /// The exit code: as those of fsck(8), added up.
+    /// Returns the exit code, a sum of bits as in fsck(8).
     pub(super) fn code(&self) -> u8 {
         let unseen =
             self.tally.unseen > 0 || !self.silent.is_empty() || self.tables.failure.is_some();
@@ -63,7 +63,7 @@ impl Report {
         code
     }
 
-    /// One sentence.
+    /// Returns a one-sentence summary.
     pub(super) fn sentence(&self) -> String {
         let code = self.code();
         let mut said: Vec<String> = Vec::new();
@@ -75,7 +75,7 @@ impl Report {
             said.push(format!("{} left", count(self.left() as u64, "fault")));
         }
         if code & UNSEEN != 0 {
-            said.push("not all could be looked at".to_owned());
+            said.push("check incomplete".to_owned());
         }
         match said.is_empty() {
             true => "all is well".to_owned(),
@@ -83,10 +83,10 @@ impl Report {
         }
     }
 
-    /// For people.
+    /// Renders the report as text.
     pub(super) fn text(&self) -> String {
         let mut text = String::new();
-        let mut line = |what: &str| writeln!(text, "{what}").expect("a string takes everything");
+        let mut line = |what: &str| writeln!(text, "{what}").expect("writes to a String succeed");
         let read = match self.read {
             true => format!("{} read", show_bytes(self.tally.bytes)),
             false => "none of their bytes read".to_owned(),
@@ -120,7 +120,7 @@ impl Report {
             }
         }
         if self.tables.more {
-            line("more is wrong with the tables than is told");
+            line("the tables have more faults than are listed");
         }
         if let Some(why) = &self.tables.failure {
             line(&format!("the tables could not be checked: {why}"));
@@ -132,7 +132,7 @@ impl Report {
         }
         if self.tally.unseen > 0 {
             line(&format!(
-                "{} could not be looked at",
+                "{} could not be checked",
                 count(self.tally.unseen, "replica")
             ));
         }
@@ -140,7 +140,7 @@ impl Report {
         text
     }
 
-    /// For programs: keys are never renamed.
+    /// Renders the report as JSON. Keys are never renamed.
     pub(super) fn json(&self) -> String {
         let fault = |fault: &Fault| {
             json!({
@@ -227,14 +227,11 @@ mod tests {
         let mut unseen = report(&[1], &[1]);
         unseen.silent.insert(MinionId(2), "refused".to_owned());
         assert_eq!(unseen.code(), 12);
-        assert_eq!(
-            unseen.sentence(),
-            "1 fault left, not all could be looked at"
-        );
+        assert_eq!(unseen.sentence(), "1 fault left, check incomplete");
     }
 
     #[test]
-    fn people_are_told_what_and_what_became_of_it() {
+    fn text_lists_each_fault_and_its_outcome() {
         assert_eq!(
             report(&[], &[]).text(),
             "1,200 rows of the tables, 2 blocks, 6 replicas, 1.00 MiB read\nall is well\n"
@@ -257,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_can_read_it() {
+    fn json_has_the_code_and_the_faults() {
         let text = report(&[7], &[]).json();
         let value: Value = serde_json::from_str(&text).expect("is JSON");
         assert_eq!(value["code"], 1);

@@ -1,28 +1,28 @@
-//! The master's tables: the master checks them itself, and is asked how far it is.
+//! Starts the master's audit of its tables and polls it to completion.
 
 use super::{asker::Asker, progress::Progress};
 use crate::failure::Failure;
 use dfs_proto::service::{TableFault, TablesCheck, TablesWish};
 
-/// Runs that put something right, at the most: what changed meanwhile is looked at again.
+/// Maximum number of audit runs. A run that fixes rows is followed by another to recheck them.
 const RUNS: usize = 5;
 
-/// What became of the tables.
+/// The result of the table check.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Tables {
-    /// Rows looked at.
+    /// Rows checked.
     pub(super) rows: u64,
-    /// What was wrong.
+    /// Faults found.
     pub(super) found: Vec<TableFault>,
-    /// What is wrong still.
+    /// Faults that remain.
     pub(super) left: Vec<TableFault>,
-    /// There was more than is told.
+    /// Whether the list of faults is truncated.
     pub(super) more: bool,
-    /// Why they could not be checked.
+    /// Why the tables could not be checked.
     pub(super) failure: Option<String>,
 }
 
-/// Checks the tables, and puts right what can be.
+/// Checks the tables and, with `repair`, applies the possible fixes.
 pub(super) async fn check(
     asker: &mut Asker<'_>,
     repair: bool,
@@ -58,23 +58,23 @@ async fn run(asker: &mut Asker<'_>, repair: bool, hurry: bool) -> Result<TablesC
     let mut progress: Option<Progress> = None;
     let mut begun = 1;
     loop {
-        let told = asker
+        let reply = asker
             .ask(async |admin| admin.check_tables(wish).await)
             .await;
-        let told = match told {
-            // The master was started anew, or somebody else began one.
+        let reply = match reply {
+            // The master restarted, or another client started a run.
             Err(Failure::Refused { .. }) if wish.run.is_some() && begun < RUNS => {
                 (wish.run, begun) = (None, begun + 1);
                 continue;
             }
-            told => told?,
+            reply => reply?,
         };
         let progress =
-            progress.get_or_insert_with(|| Progress::begin("rows of the tables", told.of));
-        progress.at(told.rows);
-        if told.ended {
-            return Ok(told);
+            progress.get_or_insert_with(|| Progress::begin("rows of the tables", reply.of));
+        progress.at(reply.rows);
+        if reply.ended {
+            return Ok(reply);
         }
-        wish.run = Some(told.run);
+        wish.run = Some(reply.run);
     }
 }
