@@ -1,4 +1,4 @@
-//! The command itself: ask, print, decide the exit code.
+//! Runs `dfs status`: fetches the status, probes the minions, prints, and sets the exit code.
 
 use super::{
     health::{Health, health},

@@ -1,4 +1,4 @@
-//! The health of a cluster in one sentence: the worst first, and what it means.
+//! Summarizes cluster health as a level and one sentence, with the worst problem first.
 
 use super::reach::Reach;
 use crate::text::count;
@@ -11,19 +11,19 @@ use std::collections::BTreeMap;
 /// The state of a minion that can still be the first of a write chain.
 const PARTITIONED: &str = "unreachable from another minion";
 
-/// How it is.
+/// The health level of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Health {
-    /// Nothing to do.
+    /// No action is needed.
     Well,
-    /// It works, with less than it should have.
+    /// The cluster works but is degraded.
     Weakened,
-    /// Something cannot be read or written now.
+    /// Some reads or writes are impossible now.
     Failing,
 }
 
 impl Health {
-    /// One word for it.
+    /// Returns the level's name in text and JSON output.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Health::Well => "healthy",
@@ -33,13 +33,13 @@ impl Health {
     }
 }
 
-/// How the cluster is, and the sentence that says so.
+/// Returns the health level and its summary sentence.
 pub(crate) fn health(status: &Status, reach: &Reach) -> (Health, String) {
     let mut found = Vec::new();
     let mut say = |health: Health, what: String| found.push((health, what));
     bytes(status, &mut say);
     minions(status, reach, &mut say);
-    // Most alarms are about the same things; they are printed below in any case.
+    // Most alarms repeat the findings above, and all are printed separately anyway.
     if let (true, [first, rest @ ..]) = (found.is_empty(), status.alarms.as_slice()) {
         let what = first.what.trim_end_matches('.');
         let more = match rest.len() as u64 {
@@ -208,7 +208,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// Three minions, all well.
+    /// A healthy cluster of three minions.
     pub(crate) fn cluster() -> Status {
         Status {
             filesystem: FilesystemId(0xabc),
@@ -291,7 +291,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_weakens_it_is_named() {
+    fn each_cause_of_degradation_is_named() {
         type Change = fn(&mut Status);
         let cases: [(Change, Health, &str); 7] = [
             (

@@ -1,5 +1,5 @@
-//! The status as programs read it. Keys are never renamed; ids are decimal text where they may be
-//! above what every JSON reader counts to (2^53).
+//! Renders the cluster status as JSON. Keys are never renamed. Ids that may exceed 2^53 are
+//! strings, because some JSON parsers round larger numbers.
 
 use super::{health::Health, people::state};
 use dfs_proto::{
@@ -108,7 +108,7 @@ mod tests {
     };
 
     #[test]
-    fn programs_can_read_it() {
+    fn json_has_the_stable_keys() {
         let status = cluster();
         let (health, sentence) = health(&status, &Default::default());
         let text = render(&status, health, &sentence);

@@ -1,4 +1,4 @@
-//! `dfs status`: how the cluster is, for people and for programs.
+//! `dfs status`: reports the cluster's state as text or JSON.
 
 mod command;
 mod health;

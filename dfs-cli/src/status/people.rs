@@ -1,4 +1,4 @@
-//! The status as people read it.
+//! Renders the cluster status as text.
 
 use crate::text::{Table, count, span, thousands};
 use dfs_host::settings::show_bytes;
@@ -37,7 +37,7 @@ fn summary(status: &Status, address: &str) -> String {
         "space     {} used, {} free of {} (as files; every byte is kept {})\n\
          files     {}\n\
          copies    {} of each new block, at least {}; names, and files up to 4 KiB, are in the \
-         log of the one master, and in keepsakes\n\
+         log of the one master, and in its standby copies\n\
          master    {address}, up {}, build {}, log {last} (applied {applied}, synced {synced})\n\
          system    {}",
         show_bytes(used),
@@ -66,7 +66,7 @@ pub(crate) fn minions(status: &Status) -> String {
     let mut table = Table::new(&[
         "MINION",
         "STATE",
-        "LAST BEAT",
+        "HEARTBEAT",
         "FREE",
         "OF",
         "REPLICAS",
@@ -100,7 +100,7 @@ pub(crate) fn minions(status: &Status) -> String {
     }
 }
 
-/// How many disks serve, of how many.
+/// Formats the number of working disks, with the total if any have failed.
 fn disks(minion: &MinionStatus) -> String {
     let all = minion.disks.len();
     let serve = minion.disks.iter().filter(|disk| disk.failed.is_none());
@@ -110,12 +110,12 @@ fn disks(minion: &MinionStatus) -> String {
     }
 }
 
-/// Whether nothing is left on a minion that is being drained.
+/// Whether a draining minion has no replicas left.
 pub(crate) fn is_drained(minion: &MinionStatus, status: &Status) -> bool {
     minion.drains && status.surveyed && minion.replicas == 0
 }
 
-/// One word for a minion.
+/// Returns the minion's state in one word.
 pub(crate) fn state(minion: &MinionStatus, status: &Status) -> &'static str {
     match minion.liveness {
         Liveness::Alive if is_drained(minion, status) => "drained",
@@ -126,7 +126,7 @@ pub(crate) fn state(minion: &MinionStatus, status: &Status) -> &'static str {
     }
 }
 
-/// A line for each disk that is out of service, with what to do.
+/// Returns a line with a remedy for each failed disk.
 pub(crate) fn failed_disks(status: &Status) -> String {
     let mut text = String::new();
     for minion in &status.minions {
@@ -135,10 +135,10 @@ pub(crate) fn failed_disks(status: &Status) -> String {
                 let (minion, path) = (minion.minion, &disk.path);
                 writeln!(
                     text,
-                    "disk {path} of minion {minion} is out of service: {why}; mend it, or put an \
-                     empty one in its place, and restart the minion"
+                    "disk {path} of minion {minion} is out of service: {why}; repair it or \
+                     replace it with an empty disk, then restart the minion"
                 )
-                .expect("a string takes everything");
+                .expect("writes to a String succeed");
             }
         }
     }
@@ -159,20 +159,23 @@ fn under_replicated(status: &Status) -> String {
             left => format!("{left} good copies left"),
         };
         writeln!(text, "  {} with {left}", count(*blocks, "block"))
-            .expect("a string takes everything");
+            .expect("writes to a String succeed");
     }
     if status.damaged_replicas > 0 {
         let damaged = count(status.damaged_replicas, "damaged replica");
-        writeln!(text, "  {damaged}").expect("a string takes everything");
+        writeln!(text, "  {damaged}").expect("writes to a String succeed");
     }
     match (text.is_empty(), status.surveyed) {
-        (true, true) => format!("endangered blocks: none of {}", thousands(status.blocks)),
-        (true, false) => "endangered blocks: none so far; still counting".to_owned(),
-        (false, true) => format!(
-            "endangered, of {} blocks:\n{text}",
+        (true, true) => format!(
+            "under-replicated blocks: none of {}",
             thousands(status.blocks)
         ),
-        (false, false) => format!("endangered, so far (still counting):\n{text}"),
+        (true, false) => "under-replicated blocks: none so far; still counting".to_owned(),
+        (false, true) => format!(
+            "under-replicated, of {} blocks:\n{text}",
+            thousands(status.blocks)
+        ),
+        (false, false) => format!("under-replicated, so far (still counting):\n{text}"),
     }
 }
 
@@ -194,7 +197,7 @@ fn repairs(status: &Status) -> String {
         ),
     };
     format!(
-        "healing: {}{}{} under way{pace}; {} made since the master started ({})",
+        "repair: {}{}{} under way{pace}; {} made since the master started ({})",
         blocks(repairs.wanting, "to be copied"),
         blocks(repairs.moving, "to be moved"),
         thousands(repairs.under_way),
@@ -206,7 +209,7 @@ fn repairs(status: &Status) -> String {
 fn standby_copies(status: &Status) -> String {
     let one = |standby: &StandbyStatus| {
         let how = match (standby.whole, standby.behind) {
-            (false, _) => "not whole yet".to_owned(),
+            (false, _) => "not complete yet".to_owned(),
             (true, 0) => "up to date".to_owned(),
             (true, behind) => format!(
                 "{} behind, for {}",
@@ -222,8 +225,8 @@ fn standby_copies(status: &Status) -> String {
     };
     let all: Vec<String> = status.standby_copies.iter().map(one).collect();
     match all.is_empty() {
-        true => "keepsakes of the master's log: none".to_owned(),
-        false => format!("keepsakes of the master's log:\n{}", all.join("\n")),
+        true => "standby copies of the master's log: none".to_owned(),
+        false => format!("standby copies of the master's log:\n{}", all.join("\n")),
     }
 }
 
@@ -248,7 +251,7 @@ fn alarms(status: &Status) -> String {
     let mut text = String::new();
     for alarm in &status.alarms {
         writeln!(text, "ALARM  {}\n       {}", alarm.what, alarm.remedy)
-            .expect("a string takes everything");
+            .expect("writes to a String succeed");
     }
     text
 }
@@ -262,7 +265,7 @@ mod tests {
     use dfs_proto::service::Alarm;
 
     #[test]
-    fn a_healthy_cluster_reads_well() {
+    fn a_healthy_cluster_is_rendered() {
         let status = cluster();
         let page = render(
             &status,
@@ -278,7 +281,7 @@ mod tests {
             "10.0.0.9:7400, up 2 h 5 min",
             "     1  alive     400 ms  60.0 GiB  100 GiB       640",
             "host3  10.0.0.3:7500",
-            "endangered blocks: none of 640",
+            "under-replicated blocks: none of 640",
             "     12    2.1 s     3  desk  mount of /home/ann/dfs",
         ] {
             assert!(page.contains(part), "{part:?} in\n{page}");
@@ -310,8 +313,8 @@ mod tests {
             "disk /data of minion 2 is out of service: input/output error",
             "  1 block with no good copy\n  12 blocks with 1 good copy left\n  600 blocks with 2 good copies left\n  2 damaged replicas",
             "3  draining",
-            "healing: 1 block to be copied, 1 under way, 40.0 MiB/s, about 3 min left; 77 made since the \
-             master started (3.00 GiB)",
+            "repair: 1 block to be copied, 1 under way, 40.0 MiB/s, about 3 min left; 77 made \
+             since the master started (3.00 GiB)",
             "no sessions",
             "ALARM  The disk of the master is full.\n       Delete files",
         ] {

@@ -1,4 +1,5 @@
-//! What is known of a file and of the cluster, and the sentences that follow from it. Pure.
+//! Diagnoses blocked reads and writes of a file from its layout, its quotas and the cluster status.
+//! Pure.
 
 use crate::{
     quota::reached,
@@ -16,22 +17,23 @@ use dfs_proto::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes that a minion must have free for a new block.
-const ROOM: u64 = BLOCK_BYTES_MAX as u64;
+const FREE_MIN: u64 = BLOCK_BYTES_MAX as u64;
 
-/// What is known.
+/// The inputs of a diagnosis.
 pub(super) struct Facts<'a> {
     status: &'a Status,
-    /// The copies that there are to be of it.
+    /// The file's effective replication target.
     copies: Copies,
-    /// Bytes of the file by how many copies are on minions that are alive; and who else has them.
+    /// By number of live replicas: the file's bytes, and the unresponsive minions that hold them
+    /// too.
     by_copies: BTreeMap<usize, (u64, BTreeSet<MinionId>)>,
-    /// Bytes in blocks that are still written to.
+    /// Bytes in unsealed blocks.
     open: u64,
     full: Vec<String>,
 }
 
 impl<'a> Facts<'a> {
-    /// Of what is under this policy.
+    /// Starts a diagnosis of a file under `policy`.
     pub(super) fn of(status: &'a Status, policy: Option<Copies>) -> Facts<'a> {
         let stay = status.minions.iter().filter(|one| !one.drains).count();
         let usual = Copies {
@@ -47,7 +49,7 @@ impl<'a> Facts<'a> {
         }
     }
 
-    /// Adds a quota that the file is counted in.
+    /// Adds a quota that the file counts against.
     pub(super) fn quota(&mut self, quota: &QuotaStatus) {
         let path = printable(&quota.path);
         if reached(quota.limits.bytes, quota.bytes) {
@@ -58,7 +60,7 @@ impl<'a> Facts<'a> {
         }
     }
 
-    /// Adds a part of the file.
+    /// Adds one page of the file's layout.
     pub(super) fn layout(&mut self, layout: &Layout) {
         let blocks = layout.blocks.iter().map(|place| (place.block, place));
         let blocks: BTreeMap<BlockId, &BlockPlace> = blocks.collect();
@@ -101,7 +103,7 @@ impl<'a> Facts<'a> {
         all.join(", ")
     }
 
-    /// What follows; whether nothing else is known to wait.
+    /// Returns the findings. `nothing_waits` means that the mount reported no pending request.
     pub(super) fn sentences(&self, nothing_waits: bool) -> Vec<String> {
         let mut said = self.reads();
         said.extend(self.writes());
@@ -112,7 +114,7 @@ impl<'a> Facts<'a> {
                 .map(|alarm| format!("alarm: {} {}", alarm.what, alarm.remedy)),
         );
         if said.is_empty() && nothing_waits {
-            said.push("nothing is waited for: it can be read and written".to_owned());
+            said.push("nothing is blocked: it can be read and written".to_owned());
         }
         if self.open > 0 {
             said.push(format!(
@@ -128,20 +130,20 @@ impl<'a> Facts<'a> {
         let mut said = Vec::new();
         for (copies, (bytes, others)) in self.by_copies.range(..wanted) {
             let bytes = show_bytes(*bytes);
-            let who = self.named(others);
+            let silent = self.named(others);
             said.push(match (copies, others.is_empty()) {
                 (0, true) => format!("{bytes} of it cannot be read: no minion has them any more"),
                 (0, false) => format!(
-                    "{bytes} of it cannot be read now: only minions have them that do not answer; start \
-                     one of these again: {who}"
+                    "{bytes} of it cannot be read now: all replicas are on unresponsive minions; start \
+                     one of these again: {silent}"
                 ),
                 (copies, true) => format!(
-                    "{bytes} of it have {} of {wanted}, and get more: {}",
+                    "{bytes} of it have {} of {wanted}; repair is due: {}",
                     count(*copies as u64, "good replica"),
                     self.repairs()
                 ),
                 (copies, false) => format!(
-                    "{bytes} of it have {} of {wanted}; silent: {who}; {}",
+                    "{bytes} of it have {} of {wanted}; silent: {silent}; {}",
                     count(*copies as u64, "good replica"),
                     self.repairs()
                 ),
@@ -153,9 +155,11 @@ impl<'a> Facts<'a> {
     fn repairs(&self) -> String {
         let repairs = &self.status.repairs;
         match (repairs.under_way, repairs.wanting) {
-            (0, 0) => "nothing is copied yet: a dead minion is waited for (`--repair-after`), or no other \
-                       has room"
-                .to_owned(),
+            (0, 0) => {
+                "nothing is copied yet: repair waits for a dead minion (`--repair-after`), or no \
+             other minion has free space"
+                    .to_owned()
+            }
             (under_way, wanting) => format!(
                 "in the whole file system {} to be copied, {under_way} under way{}",
                 match wanting {
@@ -173,30 +177,30 @@ impl<'a> Facts<'a> {
     fn writes(&self) -> Vec<String> {
         let stay = || self.status.minions.iter().filter(|one| !one.drains);
         let alive = || stay().filter(|one| one.liveness == Liveness::Alive);
-        let has_room = |one: &&MinionStatus| {
+        let has_space = |one: &&MinionStatus| {
             let mut disks = one.disks.iter().filter(|disk| disk.failed.is_none());
-            disks.any(|disk| disk.bytes_free >= ROOM)
+            disks.any(|disk| disk.bytes_free >= FREE_MIN)
         };
         let least = usize::try_from(self.copies.least).unwrap_or(usize::MAX);
         let mut said = Vec::new();
         if alive().count() < least {
             said.push(format!(
-                "new bytes wait: a new block needs {least} minions, and {} of {} are alive; start more",
+                "writes wait: a new block needs {least} minions, and {} of {} are alive; start more",
                 alive().count(),
                 stay().count()
             ));
-        } else if alive().filter(has_room).count() < least {
+        } else if alive().filter(has_space).count() < least {
             said.push(format!(
-                "new bytes are refused (ENOSPC): a new block needs {least} minions with {} free, and {} \
+                "writes are refused (ENOSPC): a new block needs {least} minions with {} free, and {} \
                  have that; delete something, or add minions",
-                show_bytes(ROOM),
-                alive().filter(has_room).count()
+                show_bytes(FREE_MIN),
+                alive().filter(has_space).count()
             ));
         }
         if !self.full.is_empty() {
             let which = self.full.join(", ");
             said.push(format!(
-                "what would grow it is refused (EDQUOT): full are {which}"
+                "it cannot grow (EDQUOT): quota reached for {which}"
             ));
         }
         said
@@ -240,9 +244,9 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_well_waits_for_nothing() {
+    fn a_healthy_file_is_not_blocked() {
         let status = cluster();
-        let well = "nothing is waited for: it can be read and written";
+        let well = "nothing is blocked: it can be read and written";
         assert_eq!(said(&status, &[(1, &[1, 2, 3], true)]), well);
         let open = said(&status, &[(1, &[1, 2, 3], true), (2, &[1, 2, 3], false)]);
         assert_eq!(
@@ -252,14 +256,14 @@ mod tests {
     }
 
     #[test]
-    fn who_is_missing_is_named() {
+    fn unresponsive_minions_are_named() {
         let mut status = cluster();
         status.minions[2].liveness = Liveness::Dead;
         status.minions[2].heartbeat_age_ms = 40_000;
         let text = said(&status, &[(1, &[1, 2, 3], true), (2, &[3], true)]);
         for part in [
-            "1.00 MiB of it cannot be read now: only minions have them that do not answer; start one of \
-             these again: 3 (host3, silent for 40.0 s)",
+            "1.00 MiB of it cannot be read now: all replicas are on unresponsive minions; \
+             start one of these again: 3 (host3, silent for 40.0 s)",
             "1.00 MiB of it have 2 good replicas of 3; silent: 3 (host3, silent for 40.0 s); nothing is \
              copied yet",
         ] {
@@ -271,15 +275,13 @@ mod tests {
             ..RepairProgress::default()
         };
         let text = said(&status, &[(1, &[1, 2], true)]);
-        assert!(
-            text.contains(
-                "get more: in the whole file system 7 blocks are to be copied, 2 under way"
-            )
-        );
+        assert!(text.contains(
+            "repair is due: in the whole file system 7 blocks are to be copied, 2 under way"
+        ));
     }
 
     #[test]
-    fn what_keeps_writers_waiting_is_said() {
+    fn blocked_writes_are_explained() {
         let mut status = cluster();
         status.minions[1].drains = true;
         status.minions[2].liveness = Liveness::Suspect;
@@ -316,7 +318,7 @@ mod tests {
         });
         assert_eq!(
             facts.sentences(true),
-            ["what would grow it is refused (EDQUOT): full are bytes of /home/ann"]
+            ["it cannot grow (EDQUOT): quota reached for bytes of /home/ann"]
         );
     }
 }

@@ -1,4 +1,4 @@
-//! `dfs why`: what a file waits for, in plain words, and what can be done about it.
+//! `dfs why`: explains why access to a file is blocked, and suggests a remedy.
 
 mod facts;
 
@@ -19,9 +19,9 @@ use std::{io::Write, time::Duration};
 pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
     let place = place::place(&args.master, &args.path)?;
     let mounted = place.mounted.as_deref();
-    let (sentences, failed) = match known(&place, args.master.timeout).await {
+    let (sentences, failed) = match diagnose(&place, args.master.timeout).await {
         Ok(sentences) => (sentences, Ok(())),
-        // Its mount knows what it waits for still.
+        // The mount can report its pending requests without a master.
         Err(failure @ Failure::Unreachable { .. }) => {
             (mounts::waiting(mounted, None).await, Err(failure))
         }
@@ -36,8 +36,8 @@ pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), F
     failed
 }
 
-/// What there is to say of a path where a master answers.
-async fn known(place: &Place, within: Duration) -> Result<Vec<String>, Failure> {
+/// Diagnoses a path. Requires a reachable master.
+async fn diagnose(place: &Place, within: Duration) -> Result<Vec<String>, Failure> {
     let admin = Admin::reach(place.masters.clone(), within).await?;
     let mut status = admin.status().await?;
     Reach::check(&mut status).await;
