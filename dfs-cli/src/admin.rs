@@ -1,4 +1,4 @@
-//! Talking to a master: reach it in time, ask it, and follow paths in its file system.
+//! Client of the master's admin service: connects with a deadline, wraps each RPC, resolves paths.
 
 use crate::{
     args,
@@ -24,35 +24,35 @@ use std::{path::Path, time::Duration};
 use tarpc::client::RpcError;
 use tokio::time::Instant;
 
-/// How long one page of a listing may take, once the master has answered at all.
+/// Timeout for one page of a listing, once the master has responded.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long it may take to go over all names.
+/// Timeout for a path search, which scans the whole namespace.
 const PATHS_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How long one part of a backup may take.
+/// Timeout for one part of a backup.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Symbolic links that one path may lead over.
+/// Maximum number of symbolic links followed in one path.
 const LINKS_MAX: u32 = 40;
 
-/// A master that answered.
+/// A connection to a master.
 pub(crate) struct Admin {
     client: AdminClient,
     masters: Masters,
-    /// Which of them it is.
+    /// Address of the connected master.
     pub(crate) address: Address,
-    /// Until when the first answer must be there.
+    /// Deadline for the first reply.
     first: Instant,
 }
 
 impl Admin {
-    /// A master of those that are named, by these arguments or else.
+    /// Connects to a master selected by the arguments or their defaults.
     pub(crate) async fn of(named: &args::Master) -> Result<Admin, Failure> {
         Admin::reach(place::masters(named)?, named.timeout).await
     }
 
-    /// A master of the file system that a path is in, and where it is there.
+    /// Connects to the master that serves `path`, and locates the path in its file system.
     pub(crate) async fn of_path(
         named: &args::Master,
         path: &Path,
@@ -62,17 +62,17 @@ impl Admin {
         Ok((admin, place))
     }
 
-    /// The first of the masters that answers, if one does within `timeout`.
+    /// Connects to the first master that responds within `timeout`.
     pub(crate) async fn reach(masters: Masters, timeout: Duration) -> Result<Admin, Failure> {
         let first = Instant::now() + timeout;
         let greeting = Greeting {
             service: ServiceKind::Admin,
             filesystem: None,
         };
-        let mut said = Vec::new();
+        let mut errors = Vec::new();
         let mut left = u32::try_from(masters.addresses.len()).unwrap_or(u32::MAX);
         for address in &masters.addresses {
-            // Each of those left gets an equal part of what is left of the time.
+            // Split the remaining time evenly among the remaining addresses.
             let part = first.duration_since(Instant::now()) / left.max(1);
             left -= 1;
             match dial(address, &greeting, part).await {
@@ -84,11 +84,11 @@ impl Admin {
                         first,
                     });
                 }
-                Err(error) => said.push(error.to_string()),
+                Err(error) => errors.push(error.to_string()),
             }
         }
         Err(Failure::Unreachable {
-            why: said.join("; "),
+            why: errors.join("; "),
             asked: masters.because,
         })
     }
@@ -100,7 +100,7 @@ impl Admin {
         self.answer("status", answer)
     }
 
-    /// A part of a directory.
+    /// Returns one page of a directory.
     pub(crate) async fn list(
         &self,
         inode: InodeId,
@@ -111,7 +111,7 @@ impl Admin {
         self.answer("the directory", answer.await)
     }
 
-    /// Where the bytes of a file are; `None` if they are inline.
+    /// Returns a file's layout, or `None` if its data is inline.
     pub(crate) async fn layout(
         &self,
         inode: InodeId,
@@ -121,14 +121,14 @@ impl Admin {
         self.answer("the layout", answer.await)
     }
 
-    /// Where a symbolic link leads.
+    /// Returns the target of a symbolic link.
     pub(crate) async fn target(&self, inode: InodeId) -> Result<Vec<u8>, Failure> {
         let answer = self.client.target(within(PAGE_TIMEOUT), inode).await;
         self.answer("the link", answer)
             .map(|target| target.to_vec())
     }
 
-    /// Gives a directory a quota.
+    /// Sets a directory's quota.
     pub(crate) async fn set_quota(
         &self,
         what: &str,
@@ -141,13 +141,13 @@ impl Admin {
         self.answer(what, set.await)
     }
 
-    /// Takes the quota of a directory away.
+    /// Removes a directory's quota.
     pub(crate) async fn remove_quota(&self, what: &str, directory: InodeId) -> Result<(), Failure> {
         let removed = self.client.remove_quota(within(PAGE_TIMEOUT), directory);
         self.answer(what, removed.await)
     }
 
-    /// Gives a directory a policy, or takes its own away.
+    /// Sets or removes a directory's own policy.
     pub(crate) async fn set_policy(
         &self,
         what: &str,
@@ -160,7 +160,7 @@ impl Admin {
         self.answer(what, set.await)
     }
 
-    /// All policies, in the order of their paths.
+    /// Returns all policies, sorted by path.
     pub(crate) async fn policies(&self) -> Result<Vec<PolicyStatus>, Failure> {
         let mut policies: Vec<PolicyStatus> = Vec::new();
         loop {
@@ -179,26 +179,26 @@ impl Admin {
         }
     }
 
-    /// The quotas that an inode is counted in, the nearest first.
+    /// Returns the quotas that an inode counts against, nearest first.
     pub(crate) async fn quotas_of(&self, inode: InodeId) -> Result<Vec<QuotaStatus>, Failure> {
         let quotas = self.client.quotas_of(within(PAGE_TIMEOUT), inode).await;
         self.answer("quotas", quotas)
     }
 
-    /// A part of all quotas.
+    /// Returns one page of quotas.
     pub(crate) async fn quotas(&self, after: InodeId) -> Result<Vec<QuotaStatus>, Failure> {
         let most = QUOTAS_PER_ANSWER_MAX;
         let quotas = self.client.quotas(within(PAGE_TIMEOUT), after, most).await;
         self.answer("quotas", quotas)
     }
 
-    /// Drains a minion, or does so no more.
+    /// Starts or stops draining a minion.
     pub(crate) async fn drain(&self, minion: MinionId, drains: bool) -> Result<(), Failure> {
         let done = self.client.drain(within(PAGE_TIMEOUT), minion, drains);
         self.answer(&format!("minion {minion}"), done.await)
     }
 
-    /// Forgets a minion.
+    /// Removes a minion from the roster.
     pub(crate) async fn remove_minion(&self, minion: MinionId, lose: bool) -> Result<(), Failure> {
         let done = self
             .client
@@ -206,44 +206,44 @@ impl Admin {
         self.answer(&format!("minion {minion}"), done.await)
     }
 
-    /// A part of all blocks.
+    /// Returns one page of block records.
     pub(crate) async fn blocks(&self, after: BlockId) -> Result<Vec<BlockRecord>, Failure> {
         let most = BLOCKS_PER_ANSWER_MAX;
         let blocks = self.client.blocks(within(PAGE_TIMEOUT), after, most).await;
         self.answer("blocks", blocks)
     }
 
-    /// These blocks, as far as they are known.
+    /// Returns the records of the given blocks, omitting unknown blocks.
     pub(crate) async fn blocks_of(&self, blocks: &[BlockId]) -> Result<Vec<BlockRecord>, Failure> {
         let blocks = blocks.to_vec();
         let found = self.client.blocks_of(within(PAGE_TIMEOUT), blocks).await;
         self.answer("blocks", found)
     }
 
-    /// Has bad replicas looked after.
+    /// Reports bad replicas for repair.
     pub(crate) async fn heal(&self, bad: &[BadReplica]) -> Result<(), Failure> {
-        let heard = self.client.heal(within(PAGE_TIMEOUT), bad.to_vec()).await;
-        self.answer("bad replicas", heard)
+        let reply = self.client.heal(within(PAGE_TIMEOUT), bad.to_vec()).await;
+        self.answer("bad replicas", reply)
     }
 
-    /// Has the master compare what a minion holds.
+    /// Asks the master to reconcile a minion's replicas with its records.
     pub(crate) async fn compare(
         &self,
         minion: MinionId,
         held: &[ReplicaState],
     ) -> Result<(), Failure> {
         let held = held.to_vec();
-        let heard = self.client.compare(within(PAGE_TIMEOUT), minion, held);
-        self.answer(&format!("minion {minion}"), heard.await)
+        let reply = self.client.compare(within(PAGE_TIMEOUT), minion, held);
+        self.answer(&format!("minion {minion}"), reply.await)
     }
 
-    /// Begins a check of the tables, or asks how far it is.
+    /// Starts a table check, or polls its progress.
     pub(crate) async fn check_tables(&self, wish: TablesWish) -> Result<TablesCheck, Failure> {
-        let told = self.client.check_tables(within(PAGE_TIMEOUT), wish).await;
-        self.answer("the check of the tables", told)
+        let progress = self.client.check_tables(within(PAGE_TIMEOUT), wish).await;
+        self.answer("the check of the tables", progress)
     }
 
-    /// A path, for people, of each of these inodes that has one.
+    /// Returns a printable path for each of these inodes that has one.
     pub(crate) async fn paths_of(
         &self,
         inodes: &[InodeId],
@@ -256,13 +256,13 @@ impl Admin {
             .collect())
     }
 
-    /// A part of a backup; the first waits for a checkpoint.
+    /// Returns one part of a backup. The first part waits for a checkpoint.
     pub(crate) async fn backup(&self, at: Option<StreamSpot>) -> Result<BackupPart, Failure> {
         let part = self.client.backup(within(BACKUP_TIMEOUT), at).await;
         self.answer("the backup", part)
     }
 
-    /// What a path names, over symbolic links on the way (and at its end, if `follow`).
+    /// Resolves a path through symbolic links. A final link is followed only if `follow` is set.
     pub(crate) async fn find(&self, place: &Place, follow: bool) -> Result<Attr, Failure> {
         let mut path = place.path.clone();
         for _ in 0..=LINKS_MAX {
@@ -270,7 +270,7 @@ impl Admin {
             let (at, found) = match self.find_exact(&path).await {
                 Ok(attr) if attr.kind == FileKind::Symlink && follow => (end, attr),
                 Ok(attr) => return Ok(attr),
-                // Something on the way is no directory: a link, perhaps.
+                // An intermediate component may be a symbolic link.
                 Err(refused) => match self.first_link(&path).await? {
                     Some(link) => link,
                     None => return Err(refused),
@@ -289,7 +289,7 @@ impl Admin {
         self.answer(&printable(path), answer)
     }
 
-    /// The first symbolic link that a path goes through, and how much of the path names it.
+    /// Returns the first symbolic link in a path, with the length of the prefix that names it.
     async fn first_link(&self, path: &[u8]) -> Result<Option<(usize, Attr)>, Failure> {
         let slashes = path.iter().enumerate().filter(|(_, b)| **b == b'/');
         for (end, _) in slashes.skip(1) {
@@ -303,7 +303,7 @@ impl Admin {
         Ok(None)
     }
 
-    /// The path after the link that its first `end` bytes name has been followed.
+    /// Replaces the link named by the first `end` bytes of `path` with its target.
     fn joined(
         &self,
         place: &Place,
@@ -349,7 +349,7 @@ impl Admin {
     }
 }
 
-/// What of an absolute path lies below a mount, with a `/` in front.
+/// Strips the mount point from an absolute path, leaving a leading `/`.
 fn below<'a>(path: &'a [u8], point: &Path) -> Option<&'a [u8]> {
     use std::os::unix::ffi::OsStrExt;
     let rest = path.strip_prefix(point.as_os_str().as_bytes())?;
@@ -360,7 +360,7 @@ fn below<'a>(path: &'a [u8], point: &Path) -> Option<&'a [u8]> {
     }
 }
 
-/// A path without `.`, `..` and empty names; `None` if it climbs above its root.
+/// Removes `.`, `..` and empty components. Returns `None` if the path escapes its root.
 fn normal(path: &[u8]) -> Option<Vec<u8>> {
     let mut names: Vec<&[u8]> = Vec::new();
     for name in path.split(|b| *b == b'/') {
@@ -380,7 +380,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_made_plain() {
+    fn paths_are_normalized() {
         assert_eq!(normal(b"/a/./b/../c//d").as_deref(), Some(&b"/a/c/d"[..]));
         assert_eq!(normal(b"/").as_deref(), Some(&b"/"[..]));
         assert_eq!(normal(b"/a/../.."), None);

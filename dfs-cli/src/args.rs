@@ -12,13 +12,13 @@ Exit codes:
   2  the command line is wrong
   3  no master answered in time
   4  `status --check`: the cluster needs attention
-`check` has its own, added up as those of fsck(8) are:
+`check` has its own codes, which add up as in fsck(8):
   0  all is well
-  1  something was not, and all or some of it was repaired
-  4  something is not, and is left as it is
-  8  something could not be looked at, or no master answered";
+  1  faults were repaired
+  4  faults remain
+  8  the check is incomplete, or no master answered";
 
-/// Look at and mount a dfs file system.
+/// Inspect, administer and mount a dfs file system.
 #[derive(Debug, Parser)]
 #[command(name = "dfs", version = dfs_host::version::get(), after_help = EXIT_CODES)]
 pub(crate) struct Line {
@@ -26,52 +26,52 @@ pub(crate) struct Line {
     pub(crate) command: Command,
 }
 
-/// What to do.
+/// The subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Say how the cluster is: health, minions, endangered blocks, sessions, alarms
+    /// Show cluster health: minions, under-replicated blocks, sessions, alarms
     Status(Status),
     /// List a directory
     Ls(Ls),
-    /// Show what is known of a file or directory
+    /// Show the attributes of a file or directory
     Stat(Named),
-    /// Show where the bytes of a file are: extents, blocks, replicas by minion
+    /// Show the layout of a file: extents, blocks, replicas by minion
     Locate(Named),
-    /// Say what a file waits for, and what can be done about it
+    /// Explain why access to a file is blocked, and suggest a remedy
     Why(Named),
-    /// Look whether everything is there, is right and fits together; repair what is not
+    /// Verify metadata and replicas, and optionally repair faults
     Check(Check),
-    /// Limit what may be stored in and below a directory
+    /// Limit the bytes and inodes in a directory tree
     #[command(subcommand)]
     Quota(Quota),
-    /// Say how many copies there are to be of what is in and below a directory
+    /// Set the number of copies for a directory tree
     #[command(subcommand)]
     Policy(Policy),
-    /// List minions, and take one out: drain it, stop it, remove it
+    /// List minions, or decommission one: drain it, stop it, remove it
     #[command(subcommand)]
     Minion(Minion),
-    /// Write all that the master knows to a file, as of now: names, not the bytes of blocks
+    /// Write a snapshot of the master's metadata to a file; block data is not included
     Backup(Backup),
-    /// Make a data folder for a master from a backup
+    /// Create a master's data folder from a backup
     Restore(Restore),
     /// Mount the file system on a directory
     Mount(Mount),
-    /// Detach a mount; also one whose daemon is dead or busy
+    /// Detach a mount, even if its daemon is dead or busy
     Umount(Umount),
-    /// List the mounts of this machine, and what each waits for
+    /// List the mounts on this machine and their blocked operations
     Mounts(Mounts),
 }
 
-/// Which master to ask.
+/// Options that select the master.
 #[derive(Debug, Args)]
 pub(crate) struct Master {
-    /// Addresses of the masters, separated by commas [default: that of the mount that the path is
-    /// in, else DFS_MASTER in the environment, else that of the mount that the current directory is
-    /// in, else 127.0.0.1:7400 if a master listens there, else the only cluster of this machine]
+    /// Master addresses, separated by commas [default, in order: the path's mount, DFS_MASTER, the
+    /// current directory's mount, 127.0.0.1:7400 if a master listens there, the only cluster on
+    /// this machine]
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     pub(crate) master: Vec<String>,
 
-    /// How long an answer may take
+    /// Time to wait for a reply
     #[arg(long, default_value = "900ms", value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
 }
@@ -81,11 +81,11 @@ pub(crate) struct Status {
     #[command(flatten)]
     pub(crate) master: Master,
 
-    /// Print it as JSON
+    /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
 
-    /// Exit with 4 unless everything is well
+    /// Exit with 4 unless the cluster is healthy
     #[arg(long)]
     pub(crate) check: bool,
 }
@@ -99,7 +99,7 @@ pub(crate) struct Ls {
     #[arg(default_value = ".")]
     pub(crate) path: PathBuf,
 
-    /// Print in the order of the directory as it arrives: no waiting, no memory
+    /// Print entries in directory order as they arrive, without buffering
     #[arg(short = 'U', long)]
     pub(crate) unsorted: bool,
 }
@@ -118,34 +118,34 @@ pub(crate) struct Check {
     #[command(flatten)]
     pub(crate) master: Master,
 
-    /// Repair what can be, and wait until it is; without it, damaged replicas are made anew as well, but
-    /// not waited for
+    /// Repair faults and wait for completion; without this, damaged replicas are still replaced in
+    /// the background
     #[arg(long)]
     pub(crate) repair: bool,
 
-    /// Read no bytes: only look whether every replica is there and as long as it should be
+    /// Check only the presence and length of replicas; read no data
     #[arg(long)]
     pub(crate) quick: bool,
 
-    /// Make no way for others
+    /// Run at full speed; do not yield to other I/O
     #[arg(long)]
     pub(crate) hurry: bool,
 
-    /// Print what was found as JSON
+    /// Print the findings as JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
 
-/// What to do with quotas.
+/// Subcommands of `dfs quota`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quota {
-    /// Give a directory a quota, or other limits; a limit that is not named stays
+    /// Set or change a directory's quota; omitted limits stay unchanged
     Set(QuotaSet),
-    /// Show the quotas that a path is counted in, the nearest first
+    /// Show the quotas that a path counts against, nearest first
     Show(Named),
     /// List all quotas
     List(QuotaList),
-    /// Take the quota of a directory away
+    /// Remove a directory's quota
     Remove(Named),
 }
 
@@ -154,11 +154,11 @@ pub(crate) struct QuotaSet {
     #[command(flatten)]
     pub(crate) named: Named,
 
-    /// Bytes that may be stored in and below it, in one copy, like 10GiB; `none` for no limit
+    /// Maximum bytes in the tree, before replication, like 10GiB; `none` for no limit
     #[arg(long, value_name = "SIZE", value_parser = parse_limit, required_unless_present = "inodes")]
     pub(crate) bytes: Option<Limit>,
 
-    /// Files, directories and links that may be in and below it, itself included; `none` for no limit
+    /// Maximum files, directories and links in the tree, including its root; `none` for no limit
     #[arg(long, value_name = "NUMBER", value_parser = parse_count)]
     pub(crate) inodes: Option<Limit>,
 }
@@ -169,16 +169,16 @@ pub(crate) struct QuotaList {
     pub(crate) master: Master,
 }
 
-/// What to do with policies.
+/// Subcommands of `dfs policy`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Policy {
-    /// Give a directory a policy: what is in and below it gets so many copies, new and old
+    /// Set the number of copies for new and existing files in a directory tree
     Set(PolicySet),
-    /// Show under which policy a path is
+    /// Show the policy that applies to a path
     Show(Named),
     /// List all policies
     List(PolicyList),
-    /// Take the policy of a directory away: that of the one above counts again
+    /// Remove a directory's policy, so that it inherits its parent's
     Remove(Named),
 }
 
@@ -187,11 +187,11 @@ pub(crate) struct PolicySet {
     #[command(flatten)]
     pub(crate) named: Named,
 
-    /// Copies of each block, or as many as there are minions
+    /// Copies of each block, capped at the number of minions
     #[arg(long, value_name = "NUMBER")]
     pub(crate) copies: u32,
 
-    /// Copies without which nothing is written [default: 2, or as many as there are copies]
+    /// Minimum copies required for a write [default: 2, capped at --copies]
     #[arg(long, value_name = "NUMBER")]
     pub(crate) copies_min: Option<u32>,
 }
@@ -202,16 +202,16 @@ pub(crate) struct PolicyList {
     pub(crate) master: Master,
 }
 
-/// What to do with minions.
+/// Subcommands of `dfs minion`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Minion {
-    /// List them, as `dfs status` does
+    /// List the minions, as `dfs status` does
     List(MinionList),
-    /// Give one no more blocks, and copy what it has to others
+    /// Stop placing blocks on a minion, and copy its blocks to other minions
     Drain(MinionDrain),
-    /// Let one be as others again
+    /// Return a draining or drained minion to service
     Undrain(MinionNamed),
-    /// Forget one that was drained and stopped, or is dead for good
+    /// Remove a minion that is drained and stopped, or permanently dead
     Remove(MinionRemove),
 }
 
@@ -226,7 +226,7 @@ pub(crate) struct MinionNamed {
     #[command(flatten)]
     pub(crate) master: Master,
 
-    /// Its number, as `dfs minion list` shows it
+    /// The minion's number, as `dfs minion list` shows it
     pub(crate) minion: u32,
 }
 
@@ -235,7 +235,7 @@ pub(crate) struct MinionDrain {
     #[command(flatten)]
     pub(crate) one: MinionNamed,
 
-    /// Wait until it is drained, and say how far it is
+    /// Wait until the minion is drained, and show progress
     #[arg(long)]
     pub(crate) wait: bool,
 }
@@ -245,7 +245,7 @@ pub(crate) struct MinionRemove {
     #[command(flatten)]
     pub(crate) one: MinionNamed,
 
-    /// Also if blocks have no copy on others: they are lost then, unless the minion comes back
+    /// Remove even if blocks have no other copy; they are lost unless the minion returns
     #[arg(long)]
     pub(crate) lose_blocks: bool,
 }
@@ -273,20 +273,20 @@ pub(crate) struct Backup {
     #[command(flatten)]
     pub(crate) master: Master,
 
-    /// The file; there must be none yet
+    /// The backup file to create; must not exist
     pub(crate) file: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// The backup
+    /// The backup file
     pub(crate) file: PathBuf,
 
-    /// Folder to make: an empty one, or none yet
+    /// Data folder to create; must be empty or absent
     #[arg(long)]
     pub(crate) data: PathBuf,
 
-    /// The file system that is meant, as `dfs status` shows it; any other is refused
+    /// Expected file system id, as `dfs status` shows it; any other is refused
     #[arg(long, value_name = "ID")]
     pub(crate) filesystem: Option<FilesystemId>,
 }
@@ -309,7 +309,7 @@ pub(crate) struct Mount {
     #[arg(short, value_name = "OPTIONS")]
     pub(crate) options: Vec<String>,
 
-    /// How long the mount may take to answer
+    /// Time to wait for the mount to respond
     #[arg(long, default_value = "20s", value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
 
@@ -320,19 +320,19 @@ pub(crate) struct Mount {
 
 #[derive(Debug, Args)]
 pub(crate) struct Umount {
-    /// The directory of the mount
+    /// The mount point
     pub(crate) dir: PathBuf,
 
-    /// Detach also when files on it are in use
+    /// Detach even if files are in use
     #[arg(short, long)]
     pub(crate) lazy: bool,
 
-    /// Cut everybody off who uses it, detach it and end its process, whatever that does; what was
-    /// written and not yet sent is lost (as root)
+    /// Disconnect all users, detach the mount and kill its process in any state; unflushed writes
+    /// are lost (requires root)
     #[arg(short, long, conflicts_with = "lazy")]
     pub(crate) force: bool,
 
-    /// How long to wait until the mount has sent what it still holds
+    /// Time to wait for the mount to flush its dirty data
     #[arg(long, default_value = "60s", value_name = "TIME", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
 
@@ -343,7 +343,7 @@ pub(crate) struct Umount {
 
 #[derive(Debug, Args)]
 pub(crate) struct Mounts {
-    /// Print it as JSON
+    /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
 }

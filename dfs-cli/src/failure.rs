@@ -1,9 +1,9 @@
-//! Why a command was not done, in sentences with a remedy, and its exit code.
+//! Errors of the `dfs` command, with their messages, remedies and exit codes.
 
 use dfs_proto::{error::FsError, id::MinionId};
 use std::{io, path::PathBuf, time::Duration};
 
-/// Why a command was not done.
+/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// No master answered.
@@ -12,93 +12,92 @@ pub(crate) enum Failure {
          asked because {asked}; check that dfs-master runs there, or name another with --master"
     )]
     Unreachable {
-        /// What each attempt said.
+        /// The error of each attempt.
         why: String,
-        /// Why this address was asked.
+        /// Why this address was chosen.
         asked: String,
     },
     /// The command names no master, and discovery found more than one.
     #[error("this machine uses several masters; choose one:\n  {}", .0.join("\n  "))]
     SeveralClusters(Vec<String>),
-    /// An address that is none.
+    /// An invalid address.
     #[error("{0}")]
     Address(#[from] dfs_proto::wire::NotAnAddress),
     /// The master refused.
     #[error("{what}: {source}")]
     Refused {
-        /// What was asked for.
+        /// The object of the request.
         what: String,
-        /// Why not.
+        /// The master's error.
         source: FsError,
     },
-    /// It was drained, and somebody changed that.
-    #[error("minion {0} is drained no more: somebody has undrained or removed it")]
+    /// Another command cancelled the drain during the wait.
+    #[error("minion {0} is no longer draining: it was undrained or removed")]
     NotDrained(MinionId),
-    /// A relative path that is in no mount, with a master named.
+    /// A relative path was given with an explicit master.
     #[error(
         "{} is not absolute: with --master (or DFS_MASTER), paths begin at the root of the file \
          system, like /home", .0.display()
     )]
     NotAbsolute(PathBuf),
-    /// A path that is in no mount, and no master named.
+    /// The path is outside all dfs mounts, and no master was named.
     #[error(
-        "{} is in no dfs mount: give a path below one (`dfs mounts` lists them), or \
+        "{} is not in a dfs mount: give a path below one (`dfs mounts` lists them), or \
          --master ADDR and a path that begins at the root of the file system", .0.display()
     )]
     NotMounted(PathBuf),
-    /// A symbolic link that cannot be followed there.
+    /// A symbolic link points outside the file system.
     #[error("{link} is a link to {target}, which is outside of the file system")]
     LeadsOut {
         /// The link.
         link: String,
-        /// Where it leads.
+        /// The link's target.
         target: String,
     },
     /// Too many links in one path.
     #[error("{0}: too many symbolic links")]
     Loop(String),
-    /// This machine said no.
+    /// A local system call failed.
     #[error("cannot {doing}: {source}")]
     Machine {
-        /// What was tried.
+        /// The attempted action.
         doing: String,
-        /// What it said.
+        /// The system's error.
         source: io::Error,
     },
-    /// A directory that cannot be mounted on.
+    /// Mounting failed.
     #[error("cannot mount on {}: {why}", .dir.display())]
     CannotMount {
-        /// Which.
+        /// The mount point.
         dir: PathBuf,
-        /// Why, with the remedy.
+        /// The reason and the remedy.
         why: String,
     },
-    /// No mount of ours.
-    #[error("{} is no dfs mount; `dfs mounts` lists them", .0.display())]
+    /// The path is not a dfs mount point.
+    #[error("{} is not a dfs mount; `dfs mounts` lists them", .0.display())]
     NoMount(PathBuf),
-    /// It is in use.
+    /// The mount is in use.
     #[error(
-        "{} is in use{who}; leave it, or detach it from the tree anyway with \
-         `dfs umount --lazy`, or cut them off with \
-         `dfs umount --force`: what was not sent is lost then", .dir.display()
+        "{} is in use{users}; stop using it, detach it anyway with `dfs umount --lazy`, or \
+         disconnect its users with `dfs umount --force`, which loses unflushed writes", .dir.display()
     )]
     Busy {
         /// The mount.
         dir: PathBuf,
-        /// Programs that use it, if they are known.
-        who: String,
+        /// The processes that use the mount, if known.
+        users: String,
     },
-    /// It could not be detached.
+    /// The mount could not be detached.
     #[error("cannot detach {}: {why}", .dir.display())]
     CannotUmount {
         /// The mount.
         dir: PathBuf,
-        /// What was said.
+        /// The reason.
         why: String,
     },
-    /// Detached, but the daemon still sends.
+    /// The mount is detached, but its daemon is still flushing.
     #[error(
-        "{} is detached, but after {} s its daemon (pid {pid}) still sends what was written: let \
+        "{} is detached, but after {} s its daemon (pid {pid}) is still flushing writes: let \
          it finish", .dir.display(), .waited.as_secs()
     )]
     StillFlushing {
@@ -106,38 +105,38 @@ pub(crate) enum Failure {
         dir: PathBuf,
         /// Its daemon.
         pid: u32,
-        /// How long it was waited for.
+        /// The time waited.
         waited: Duration,
     },
-    /// The daemon of a mount that was cut off cannot be ended.
-    #[error("{} is detached, but its daemon (process {pid}) could not be ended", .dir.display())]
+    /// The daemon of a forcibly detached mount could not be killed.
+    #[error("{} is detached, but its daemon (process {pid}) could not be killed", .dir.display())]
     NotEnded {
         /// The mount.
         dir: PathBuf,
         /// Its daemon.
         pid: u32,
     },
-    /// A file that is there.
-    #[error("{} is there already: name another file", .0.display())]
+    /// The output file already exists.
+    #[error("{} already exists: name another file", .0.display())]
     Exists(PathBuf),
-    /// dfs-master has not made a folder, and said why.
+    /// dfs-master failed to restore and has printed the reason.
     #[error("nothing was restored")]
     NotRestored,
-    /// Nobody reads what is printed: no failure of ours.
-    #[error("nobody reads the output")]
+    /// The output pipe was closed. The exit code is 0.
+    #[error("the output was closed")]
     OutputClosed,
-    /// `check` found something.
+    /// `check` found faults or is incomplete.
     #[error("{said}")]
     Found {
-        /// What it comes to.
+        /// The summary.
         said: String,
         /// The exit code.
         code: u8,
     },
-    /// `check` could not begin, or not go on.
+    /// `check` could not start or continue.
     #[error("the check could not be carried out: {0}")]
     Unchecked(Box<Failure>),
-    /// `status --check` found something.
+    /// `status --check` found the cluster unhealthy.
     #[error("the cluster needs attention")]
     NeedsAttention,
 }
@@ -174,7 +173,7 @@ impl Failure {
     }
 }
 
-/// Adds what was tried to an error of this machine.
+/// Wraps a local I/O error with the attempted action.
 pub(crate) fn machine(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Failure {
     let doing = doing.into();
     move |source| match source.kind() {

@@ -1,4 +1,4 @@
-//! `dfs locate`: where the bytes of a file are: extents, their blocks, the replicas by minion.
+//! `dfs locate`: prints a file's extents, their blocks and the minions that hold the replicas.
 
 use crate::{
     admin::Admin,
@@ -84,7 +84,7 @@ fn render(extents: &[Extent], blocks: &BTreeMap<BlockId, &BlockPlace>, status: &
     table.render()
 }
 
-/// A minion as it stands in a list: `2 (desk, dead)`.
+/// Formats a minion for a list: `2 (host2, dead)`.
 fn minion(id: MinionId, status: &Status) -> String {
     let known = |minion: &&MinionStatus| minion.minion == id;
     match status.minions.iter().find(known) {
@@ -100,7 +100,7 @@ fn minion(id: MinionId, status: &Status) -> String {
     }
 }
 
-/// What all parts of a layout add up to.
+/// Totals over all pages of a layout.
 #[derive(Default)]
 struct Totals {
     extents: u64,
@@ -139,7 +139,7 @@ impl Totals {
                 thousands(*bytes),
                 show_bytes(*bytes)
             )
-            .expect("a string takes everything");
+            .expect("writes to a String succeed");
         }
         text
     }

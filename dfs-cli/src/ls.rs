@@ -1,4 +1,4 @@
-//! `dfs ls`: the entries of a directory, as the master has them.
+//! `dfs ls`: lists a directory directly from the master.
 
 use crate::{
     admin::Admin,
@@ -23,7 +23,7 @@ pub(crate) async fn run(args: &args::Ls, out: &mut dyn Write) -> Result<(), Fail
         return print(out, &line(Some(&attr), &name, target.as_deref()));
     }
     let bar = spinner();
-    let mut kept: Vec<Entry> = Vec::new();
+    let mut buffered: Vec<Entry> = Vec::new();
     let (mut after, mut complete) = (0, false);
     while !complete {
         let page = admin
@@ -34,12 +34,12 @@ pub(crate) async fn run(args: &args::Ls, out: &mut dyn Write) -> Result<(), Fail
         bar.inc(page.entries.len() as u64);
         match args.unsorted {
             true => show(&admin, page.entries, out).await?,
-            false => kept.extend(page.entries),
+            false => buffered.extend(page.entries),
         }
     }
     bar.finish_and_clear();
-    kept.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    show(&admin, kept, out).await
+    buffered.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    show(&admin, buffered, out).await
 }
 
 async fn show(admin: &Admin, entries: Vec<Entry>, out: &mut dyn Write) -> Result<(), Failure> {
@@ -51,7 +51,7 @@ async fn show(admin: &Admin, entries: Vec<Entry>, out: &mut dyn Write) -> Result
     Ok(())
 }
 
-/// Where a link leads. One that was removed meanwhile leads nowhere.
+/// Returns a symbolic link's target, or `None` if the link was removed meanwhile.
 async fn target(admin: &Admin, attr: Option<&Attr>) -> Result<Option<Vec<u8>>, Failure> {
     match attr {
         Some(attr) if attr.kind == FileKind::Symlink => match admin.target(attr.inode).await {

@@ -1,4 +1,4 @@
-//! The program `dfs`: a command line, one command, an exit code.
+//! Entry point of `dfs`: parses the command line, runs the subcommand and sets the exit code.
 
 mod admin;
 mod args;
@@ -64,7 +64,7 @@ fn run(command: &Command) -> Result<(), Failure> {
             Command::Mounts(args) => mounts::run(args, &mut out).await,
         }
     });
-    // A look-up of a name that nobody waits for any more must not hold up the end.
+    // An abandoned DNS lookup must not delay the exit.
     runtime.shutdown_background();
     done.and(out.flush().map_err(machine("print")))
 }

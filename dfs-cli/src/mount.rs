@@ -57,7 +57,7 @@ pub(crate) async fn run(args: &args::Mount) -> Result<(), Failure> {
         Ok(Ok(Some(status))) => {
             let piped = child.stderr.and_then(|pipe| io::read_to_string(pipe).ok());
             let said = path
-                .map(|path| said_since(&path, logged))
+                .map(|path| logged_since(&path, logged))
                 .or(piped)
                 .unwrap_or_default();
             Err(cannot(format!(
@@ -88,7 +88,7 @@ fn is_autofs(dir: &Path) -> bool {
 fn free(dir: &Path) -> Result<PathBuf, String> {
     let absolute = std::path::absolute(dir).map_err(|error| error.to_string())?;
     match mount_of(&absolute).filter(|mount| mount.point == absolute) {
-        // A dead mount of ours would not answer for its directory; the daemon detaches it first.
+        // A dead dfs mount fails every access to its directory. The daemon detaches it first.
         Some(mount) if mount.master.is_some() || mount.autofs => Ok(mount.point),
         Some(_) => Err("another file system is mounted there".to_owned()),
         None => fs::canonicalize(&absolute)
@@ -96,7 +96,7 @@ fn free(dir: &Path) -> Result<PathBuf, String> {
     }
 }
 
-/// Where another program of ours is: beside this one, or wherever PATH leads.
+/// Finds another dfs executable: next to this one, or else through PATH.
 pub(crate) fn program(name: &str) -> PathBuf {
     let beside = std::env::current_exe().ok();
     let beside = beside.and_then(|exe| Some(exe.parent()?.join(name)));
@@ -160,8 +160,8 @@ fn open_log(dir: &Path) -> Result<(PathBuf, File), String> {
     Err(why)
 }
 
-/// What was logged after the first `logged` bytes.
-fn said_since(log: &Path, logged: u64) -> String {
+/// Returns the log's contents after the first `logged` bytes.
+fn logged_since(log: &Path, logged: u64) -> String {
     let bytes = fs::read(log).unwrap_or_default();
     let from = usize::try_from(logged)
         .unwrap_or(bytes.len())
@@ -169,7 +169,7 @@ fn said_since(log: &Path, logged: u64) -> String {
     String::from_utf8_lossy(&bytes[from..]).into_owned()
 }
 
-/// `None` when the daemon serves, or how it ended before.
+/// Returns `None` once the daemon serves, or its exit status if it exits first.
 async fn outcome(dir: &Path, child: &mut Child) -> io::Result<Option<ExitStatus>> {
     let mut poll = tokio::time::interval(POLL_INTERVAL);
     loop {

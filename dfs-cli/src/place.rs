@@ -1,4 +1,4 @@
-//! Whom to ask about a path: the master, and the path as it knows it.
+//! Selects the master for a command, and translates a local path into a file system path.
 
 use crate::{
     args,
@@ -14,7 +14,7 @@ use std::{
 /// The port of a master with default settings.
 const DEFAULT_PORT: u16 = 7400;
 
-/// The masters to ask, and why these.
+/// The masters to contact, and why they were chosen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Masters {
     pub(crate) addresses: Vec<Address>,
@@ -26,9 +26,9 @@ pub(crate) struct Masters {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) masters: Masters,
-    /// Absolute in the file system.
+    /// The path from the file system's root.
     pub(crate) path: Vec<u8>,
-    /// Where the file system is mounted, if that is how it was found.
+    /// The mount point, if the path was resolved through a mount.
     pub(crate) mounted: Option<PathBuf>,
 }
 
@@ -67,7 +67,7 @@ fn of_machine(mounts: &[Mount]) -> Result<Masters, Failure> {
     }
 }
 
-/// Where a path that somebody wrote is.
+/// Resolves a path from the command line.
 pub(crate) fn place(named: &args::Master, path: &Path) -> Result<Place, Failure> {
     if let Some(given) = given(named) {
         return rooted(given?, path);

@@ -1,4 +1,4 @@
-//! `dfs stat`: everything the master knows of one inode.
+//! `dfs stat`: prints an inode's attributes as the master stores them.
 
 use crate::{
     admin::Admin,

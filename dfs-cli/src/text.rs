@@ -1,10 +1,10 @@
-//! Text for people: tables, moments, spans of time, counts.
+//! Formats tables, timestamps, durations and counts for display.
 
 use dfs_proto::time::Timestamp;
 use std::fmt::Write;
 
-/// Lines of cells under their headings, each column as wide as it needs. Columns of numbers are
-/// aligned to the right, but for the last.
+/// A text table whose columns fit their contents. Numeric columns are right-aligned, except the
+/// last.
 pub(crate) struct Table {
     headings: Vec<&'static str>,
     lines: Vec<Vec<String>>,
@@ -18,7 +18,7 @@ impl Table {
         }
     }
 
-    /// One more line, with as many cells as there are headings.
+    /// Appends a row, which must have one cell per heading.
     pub(crate) fn line(&mut self, cells: Vec<String>) {
         debug_assert_eq!(cells.len(), self.headings.len());
         self.lines.push(cells);
@@ -46,7 +46,7 @@ impl Table {
                     true => (fill.as_str(), ""),
                     false => ("", fill.as_str()),
                 };
-                write!(text, "{left}{cell}{right}  ").expect("a string takes everything");
+                write!(text, "{left}{cell}{right}  ").expect("writes to a String succeed");
             }
             out.push_str(text.trim_end());
             out.push('\n');
@@ -80,8 +80,7 @@ pub(crate) fn thousands(number: u64) -> String {
     out
 }
 
-/// A span of time with as much precision as says something: `340 ms`, `2.1 s`, `5 min`, `3 h 12 min`,
-/// `2 d 4 h`.
+/// Formats a duration with useful precision: `340 ms`, `2.1 s`, `5 min`, `3 h 12 min`, `2 d 4 h`.
 pub(crate) fn span(ms: u64) -> String {
     let (s, min, h, d) = (ms / 1000, ms / 60_000, ms / 3_600_000, ms / 86_400_000);
     match ms {
@@ -93,7 +92,7 @@ pub(crate) fn span(ms: u64) -> String {
     }
 }
 
-/// A moment in UTC: `2026-11-22 18:57:03`.
+/// Formats a timestamp in UTC: `2026-11-22 18:57:03`.
 pub(crate) fn moment(at: Timestamp) -> String {
     let days = at.seconds.div_euclid(86_400);
     let second = at.seconds.rem_euclid(86_400);
@@ -117,7 +116,7 @@ fn date(days: i64) -> (i64, i64, i64) {
     (era * 400 + year_of_era + i64::from(month <= 2), month, day)
 }
 
-/// The bytes of a name as they can be printed on one line.
+/// Escapes a name where needed to print it on one line.
 pub(crate) fn printable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
@@ -141,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_said_as_people_say_them() {
+    fn counts_and_durations_are_formatted() {
         assert_eq!(count(1, "block"), "1 block");
         assert_eq!(count(0, "block"), "0 blocks");
         assert_eq!(count(1_234_567, "block"), "1,234,567 blocks");
@@ -150,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_follow_the_calendar() {
+    fn timestamps_follow_the_calendar() {
         for (seconds, shown) in [
             (0, "1970-01-01 00:00:00"),
             (-1, "1969-12-31 23:59:59"),

@@ -1,8 +1,8 @@
 //! `dfs umount`: detaches a mount, whatever state its daemon is in.
 //!
-//! Touches nothing below the mount point, so that a dead or frozen daemon cannot make it wait. When
-//! the daemon lives, waits until it has sent what was written; when it does not, detaches lazily.
-//! By force, everybody who uses the mount is cut off, and its daemon does not outlive it.
+//! The command accesses nothing below the mount point, so a dead or frozen daemon cannot block it.
+//! It waits for a live daemon to flush, and detaches a dead daemon's mount lazily. `--force` aborts
+//! the FUSE connection and makes sure that the daemon exits.
 
 use crate::{
     args,
@@ -24,16 +24,16 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// How long detaching may take before it is done lazily: a frozen daemon must not hold it up.
+/// Timeout before falling back to a lazy detach, so that a frozen daemon cannot block.
 const DETACH_TIMEOUT: Duration = Duration::from_millis(600);
 
-/// How often a daemon that is still sending is looked at.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval between checks whether the daemon has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Interval between attempts to detach a busy mount.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Who is cut off by force has so long to end by himself.
+/// Time for a daemon to exit by itself after its connection is aborted.
 const FORCED_END: Duration = Duration::from_secs(2);
 
 /// Runs `dfs umount`.
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: &args::Umount) -> Result<(), Failure> {
     let dir = &mount.point;
     let daemon = mounts::ask(&mount).await.pid();
     if args.force {
-        cut_off(&mount, first.as_deref())?;
+        abort_connection(&mount, first.as_deref())?;
         detach(dir, true).await?;
         return match daemon {
             Some(pid) => end(pid, dir).await,
@@ -56,7 +56,7 @@ pub(crate) async fn run(args: &args::Umount) -> Result<(), Failure> {
     } else {
         match timeout(DETACH_TIMEOUT, detach(dir, false)).await {
             Ok(Ok(())) => {}
-            // With nobody there to serve them, files in use are of no use to anyone.
+            // Open files are useless without a daemon.
             Ok(Err(Failure::Busy { .. })) if daemon.is_none() => detach(dir, true).await?,
             Ok(Err(refused)) => return Err(refused),
             Err(_) => detach(dir, true).await?,
@@ -123,7 +123,7 @@ fn signal(pid: u32, signal: Signal) -> nix::Result<()> {
     }
 }
 
-/// The mount that is meant, and where the same was mounted before, if it was.
+/// Returns the mount at `dir` and, for a bind mount, the original mount point.
 fn mount(dir: &Path) -> Result<(Mount, Option<PathBuf>), Failure> {
     let no_mount = || Failure::NoMount(dir.to_owned());
     let absolute = std::path::absolute(dir).map_err(|_| no_mount())?;
@@ -140,42 +140,42 @@ fn mount(dir: &Path) -> Result<(Mount, Option<PathBuf>), Failure> {
     }
 }
 
-/// Has all calls that wait for the mount fail, and all that come.
-fn cut_off(mount: &Mount, first: Option<&Path>) -> Result<(), Failure> {
+/// Aborts the FUSE connection, which fails all pending and future requests.
+fn abort_connection(mount: &Mount, first: Option<&Path>) -> Result<(), Failure> {
     let refused = |why: String| Failure::CannotUmount {
         dir: mount.point.clone(),
         why,
     };
     if mount.root != Path::new("/") {
-        let why =
-            "it shows a part of a mount, and --force would cut off all of that; leave --force away";
+        let why = "it is a bind mount, and --force would cut off the whole mount; omit --force";
         return Err(refused(why.to_owned()));
     }
     if let Some(first) = first {
         return Err(refused(format!(
-            "it shows what is mounted at {}, and --force would cut that off; leave --force away",
+            "it is a bind mount of {}, and --force would cut that off; omit --force",
             first.display()
         )));
     }
     let knob = mount.connection().join("abort");
     match fs::write(&knob, "1") {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            Err(refused(format!("{}: only root may", knob.display())))
-        }
-        // Where the kernel does not show it, the end of the process does the same.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(refused(format!(
+            "{}: only root may abort the connection",
+            knob.display()
+        ))),
+        // Without fusectl, killing the daemon has the same effect.
         _ => Ok(()),
     }
 }
 
-/// Waits until a daemon is gone.
+/// Waits until a daemon has exited.
 async fn gone(pid: u32) {
-    let mut look = tokio::time::interval(LOOK_INTERVAL);
+    let mut look = tokio::time::interval(POLL_INTERVAL);
     while lives(pid) {
         look.tick().await;
     }
 }
 
-/// Sees to it that a daemon that was cut off ends.
+/// Waits for an aborted daemon to exit, and kills it if it does not.
 async fn end(pid: u32, dir: &Path) -> Result<(), Failure> {
     if !frozen(pid) && timeout(FORCED_END, gone(pid)).await.is_ok() {
         return Ok(());
@@ -190,7 +190,7 @@ async fn end(pid: u32, dir: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Asks fusermount3, which ordinary users may use too, and umount where it is missing.
+/// Unmounts with fusermount3, which needs no privileges, and falls back to umount.
 async fn detach(dir: &Path, lazy: bool) -> Result<(), Failure> {
     let (fuse, plain): (&[&str], &[&str]) = match lazy {
         true => (&["-u", "-z", "--"], &["-i", "-l", "--"]),
@@ -201,7 +201,7 @@ async fn detach(dir: &Path, lazy: bool) -> Result<(), Failure> {
         let mut command = Command::new(program);
         command.args(flags).arg(dir).env("LC_ALL", "C");
         command.stdin(Stdio::null());
-        // On a thread that is left behind where it takes too long.
+        // The thread is abandoned if the caller times out.
         let output = tokio::task::spawn_blocking(move || command.output());
         match output.await.map_err(io::Error::from).flatten() {
             Ok(output) if output.status.success() => return Ok(()),
@@ -210,7 +210,7 @@ async fn detach(dir: &Path, lazy: bool) -> Result<(), Failure> {
                 if said.contains("busy") {
                     return Err(Failure::Busy {
                         dir: dir.to_owned(),
-                        who: users_of(dir),
+                        users: users_of(dir),
                     });
                 }
             }
@@ -224,8 +224,8 @@ async fn detach(dir: &Path, lazy: bool) -> Result<(), Failure> {
     })
 }
 
-/// Says which processes have their current directory or open files in a mount, as far as this user
-/// may see.
+/// Lists the processes with a working directory or open file in a mount, as far as this user can
+/// see.
 fn users_of(dir: &Path) -> String {
     let mut users = Vec::new();
     for pid in processes() {
@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_mount_is_refused() {
+    fn a_path_that_is_not_a_mount_is_refused() {
         let error = mount(Path::new("/etc")).expect_err("is no mount");
         assert!(error.to_string().contains("dfs mounts"), "{error}");
     }

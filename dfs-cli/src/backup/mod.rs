@@ -1,5 +1,4 @@
-//! `dfs backup`: all that the master knows, as of now, into a file; `dfs restore`: a master's data
-//! folder from it.
+//! `dfs backup` saves the master's metadata to a file; `dfs restore` builds a data folder from it.
 
 mod restore;
 mod write;

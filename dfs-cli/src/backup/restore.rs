@@ -1,5 +1,5 @@
-//! `dfs restore`: has dfs-master make a data folder of a backup. The folder is a master's, and only
-//! that program knows what is in one.
+//! `dfs restore`: runs dfs-master to build a data folder from a backup. Only dfs-master knows the
+//! folder's format.
 
 use crate::{
     args,
@@ -19,7 +19,7 @@ pub(crate) fn run(args: &args::Restore) -> Result<(), Failure> {
     let status = command.status().map_err(machine("start dfs-master"))?;
     match status.success() {
         true => Ok(()),
-        // It has said why.
+        // dfs-master has printed the reason.
         false => Err(Failure::NotRestored),
     }
 }

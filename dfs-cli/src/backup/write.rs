@@ -1,5 +1,5 @@
-//! `dfs backup`: the parts that the master sends go into a file, which gets its name when all of
-//! them have come, their checksum is right, and they are on the disk.
+//! `dfs backup`: streams a metadata snapshot from the master into a file. The file is renamed into
+//! place once it is complete, verified by checksum and synced.
 
 use crate::{
     admin::Admin,
@@ -24,16 +24,16 @@ pub(crate) async fn run(args: &args::Backup, out: &mut dyn Write) -> Result<(), 
     let part = part_of(&file);
     let written = write(&admin, &part).await;
     let named = match written {
-        Ok(written) => place_there(&part, &file).map(|()| written),
+        Ok(written) => rename_durably(&part, &file).map(|()| written),
         Err(failure) => Err(failure),
     };
     if named.is_err() {
-        // What is left would only be in the way.
+        // Do not leave a partial file behind.
         let _ = fs::remove_file(&part);
     }
     let (index, bytes) = named?;
     let said = format!(
-        "{}: all that the master knows, as of entry {index} of its log, {}",
+        "{}: metadata backup as of entry {index} of the master's log, {}",
         file.display(),
         show_bytes(bytes)
     );
@@ -46,7 +46,7 @@ fn part_of(file: &Path) -> PathBuf {
     file.with_file_name(name)
 }
 
-/// Writes all parts; the entry that they are as of, and how many bytes they are.
+/// Writes all parts. Returns the snapshot's log index and its size in bytes.
 async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
     let mut file = folder::create_file(to).map_err(machine("write the file"))?;
     let mut sum = SelfSummed::default();
@@ -58,7 +58,7 @@ async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
         sum.take(bytes);
         let next = part.at.offset + bytes.len() as u64;
         if part.last {
-            let damaged = "what came is not what was sent; try again";
+            let damaged = "checksum mismatch in the received backup; try again";
             if !sum.is_whole() {
                 return Err(machine("back up")(io::Error::other(damaged)));
             }
@@ -72,7 +72,7 @@ async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
     }
 }
 
-fn place_there(part: &Path, file: &Path) -> Result<(), Failure> {
+fn rename_durably(part: &Path, file: &Path) -> Result<(), Failure> {
     fs::rename(part, file).map_err(machine("name the file"))?;
     let folder = file.parent().unwrap_or(Path::new("/"));
     let synced = File::open(folder).and_then(|folder| folder.sync_all());

@@ -1,4 +1,4 @@
-//! `dfs minion`: which there are, and how one is taken out without harm.
+//! `dfs minion`: lists, drains and removes minions.
 
 use crate::{
     admin::Admin,
@@ -11,8 +11,8 @@ use dfs_proto::id::MinionId;
 use std::{io::Write, time::Duration};
 use tokio::time::sleep;
 
-/// Between two looks at how far it is.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Interval between polls of a drain's progress.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs `dfs minion`.
 pub(crate) async fn run(args: &args::Minion, out: &mut dyn Write) -> Result<(), Failure> {
@@ -42,13 +42,13 @@ async fn drain(args: &args::MinionDrain, out: &mut dyn Write) -> Result<(), Fail
     };
     if !args.wait {
         return say(
-            "gets no more blocks, and what it has is copied to others; `dfs minion list` says when it \
-             is drained",
+            "gets no more blocks, and its replicas move to other minions; `dfs minion list` \
+             shows when it is drained",
         );
     }
-    let mut told = None;
+    let mut printed = None;
     loop {
-        // Asked anew each time: the master may be another one by then.
+        // Reconnect for each poll, because the master may have been replaced.
         let status = Admin::of(&args.one.master).await?.status().await?;
         let found = status.minions.iter().find(|one| one.minion == minion);
         let Some(one) = found.filter(|one| one.drains) else {
@@ -58,18 +58,18 @@ async fn drain(args: &args::MinionDrain, out: &mut dyn Write) -> Result<(), Fail
             return say("drained: it may be stopped, and removed");
         }
         let left = status.surveyed.then_some(one.replicas);
-        if let Some(left) = left.filter(|left| told != Some(*left)) {
+        if let Some(left) = left.filter(|left| printed != Some(*left)) {
             say(&format!("{} left", count(left, "replica")))?;
-            told = Some(left);
+            printed = Some(left);
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn undrain(args: &args::MinionNamed, out: &mut dyn Write) -> Result<(), Failure> {
     let minion = MinionId(args.minion);
     Admin::of(&args.master).await?.drain(minion, false).await?;
-    writeln!(out, "minion {minion}: is drained no more").map_err(machine("print"))
+    writeln!(out, "minion {minion}: is no longer draining").map_err(machine("print"))
 }
 
 async fn remove(args: &args::MinionRemove, out: &mut dyn Write) -> Result<(), Failure> {

@@ -1,8 +1,8 @@
-//! Asks the process of a mount what it is doing, past the mount point.
+//! Queries a mount daemon's state over its report socket, without accessing the mount point.
 //!
-//! Anybody may listen at any name in the abstract namespace of sockets: who answers is believed if it
-//! is root or whoever has mounted this. Which process that is the kernel says, and not the process:
-//! root may be about to end it.
+//! Any process can bind any abstract socket name. The peer is therefore trusted only if it runs as
+//! root or as the mounting user. Its pid comes from the kernel, not from the report, because root
+//! may kill that pid.
 
 use super::{
     Mount,
@@ -12,39 +12,39 @@ use dfs_proto::mount::{MountReport, socket_names};
 use std::{fs, io, os::unix::fs::MetadataExt, time::Duration};
 use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 
-/// How long a mount may take to say what it is doing; it has that at hand.
+/// Timeout for a report. The daemon builds it from memory.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
-/// No answer is longer.
+/// Maximum size of a report.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
-/// How a mount is.
+/// The state of a mount's daemon.
 #[derive(Debug)]
 pub(crate) enum State {
-    /// It answers.
+    /// The daemon responds.
     Serves(MountReport),
-    /// Its process is stopped.
+    /// The daemon is stopped.
     Frozen {
         /// The process.
         pid: u32,
-        /// Requests that wait in the kernel, if it says.
+        /// Requests queued in the kernel, if known.
         waiting: Option<u64>,
     },
-    /// Its process is there and does not say what it does.
+    /// The daemon runs but sends no report.
     Silent {
         /// The process.
         pid: u32,
-        /// Requests that wait in the kernel, if it says.
+        /// Requests queued in the kernel, if known.
         waiting: Option<u64>,
-        /// What was tried, and what came of it.
+        /// Why the query failed.
         why: String,
     },
-    /// No process serves it.
+    /// No process serves the mount.
     Dead,
 }
 
 impl State {
-    /// The process that serves it.
+    /// Returns the daemon's pid.
     pub(crate) fn pid(&self) -> Option<u32> {
         match self {
             State::Serves(report) => Some(report.pid),
@@ -54,12 +54,12 @@ impl State {
     }
 }
 
-/// How a mount is now.
+/// Returns the current state of a mount's daemon.
 pub(crate) async fn ask(mount: &Mount) -> State {
     let mut silent = None;
     for name in names(mount) {
         let mut peer = None;
-        let asked = timeout(ANSWER_MAX, told(&name, mount, &mut peer)).await;
+        let asked = timeout(ANSWER_MAX, read_report(&name, mount, &mut peer)).await;
         let why = match asked {
             Ok(Ok(report)) => return State::Serves(report),
             Ok(Err(error)) => error.to_string(),
@@ -69,7 +69,7 @@ pub(crate) async fn ask(mount: &Mount) -> State {
     }
     let by_name = || {
         let pid = daemon_of(&mount.point)?;
-        Some((pid, "it does not listen".to_owned()))
+        Some((pid, "it has no report socket".to_owned()))
     };
     let Some((pid, why)) = silent.or_else(by_name) else {
         return State::Dead;
@@ -82,7 +82,7 @@ pub(crate) async fn ask(mount: &Mount) -> State {
     }
 }
 
-/// The names that processes listen at for this mount, the last first.
+/// Returns the mount's report socket names, in descending order.
 fn names(mount: &Mount) -> Vec<String> {
     let sockets = fs::read("/proc/net/unix").unwrap_or_default();
     let sockets = String::from_utf8_lossy(&sockets);
@@ -92,38 +92,43 @@ fn names(mount: &Mount) -> Vec<String> {
         name.starts_with(&begin).then(|| name[1..].to_owned())
     });
     let mut names: Vec<String> = names.collect();
-    // Accepted connections have the name, too.
+    // Accepted connections repeat the listener's name.
     names.sort_unstable();
     names.dedup();
     names.reverse();
     names
 }
 
-/// What whoever listens there says; who that is, as soon as it is known and to be believed.
-async fn told(name: &str, mount: &Mount, peer: &mut Option<u32>) -> io::Result<MountReport> {
+/// Reads the report from a socket. Sets `peer` as soon as the listener's pid is verified.
+async fn read_report(name: &str, mount: &Mount, peer: &mut Option<u32>) -> io::Result<MountReport> {
     let stream = UnixStream::connect(format!("\0{name}")).await?;
-    let who = stream.peer_cred()?;
-    if who.uid() != 0 && Some(who.uid()) != mount.user {
-        return Err(io::Error::other("somebody else listens in its place"));
+    let credentials = stream.peer_cred()?;
+    if credentials.uid() != 0 && Some(credentials.uid()) != mount.user {
+        return Err(io::Error::other("another user owns the report socket"));
     }
-    let pid = who.pid().and_then(|pid| u32::try_from(pid).ok());
-    let pid = pid.ok_or_else(|| io::Error::other("nobody is known to listen"))?;
-    // It may have ended and left its socket to others, and its number too.
-    if fs::metadata(format!("/proc/{pid}"))?.uid() != who.uid() {
-        return Err(io::Error::other("its process is somebody else's"));
+    let pid = credentials.pid().and_then(|pid| u32::try_from(pid).ok());
+    let pid = pid.ok_or_else(|| io::Error::other("the listener's pid is unknown"))?;
+    // The listener may have exited, leaving its socket inherited and its pid reused.
+    if fs::metadata(format!("/proc/{pid}"))?.uid() != credentials.uid() {
+        return Err(io::Error::other(
+            "the listener's pid belongs to another user",
+        ));
     }
     *peer = Some(pid);
     if frozen(pid) {
         return Err(io::Error::other("it is stopped"));
     }
-    let mut said = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut said).await?;
-    match said.is_empty() {
+    let mut bytes = Vec::new();
+    stream
+        .take(ANSWER_BYTES_MAX)
+        .read_to_end(&mut bytes)
+        .await?;
+    match bytes.is_empty() {
         true => Err(io::Error::other(
-            "it tells only root, and whoever mounted it",
+            "only root and the mounting user may query it",
         )),
         false => {
-            let report: MountReport = serde_json::from_slice(&said)?;
+            let report: MountReport = serde_json::from_slice(&bytes)?;
             Ok(MountReport { pid, ..report })
         }
     }

@@ -1,4 +1,4 @@
-//! `dfs mounts`: the mounts of this machine, and what each waits for.
+//! `dfs mounts`: lists this machine's dfs mounts and their pending requests.
 
 use super::{
     Mount,
@@ -33,14 +33,14 @@ pub(crate) async fn run(args: &args::Mounts, out: &mut dyn Write) -> Result<(), 
         false if asked.is_empty() => "no dfs is mounted on this machine\n".to_owned(),
         false => asked
             .iter()
-            .map(|(mount, state)| said(mount, state))
+            .map(|(mount, state)| render(mount, state))
             .collect(),
     };
     write!(out, "{text}").map_err(machine("print"))
 }
 
-/// What of an inode, or of any, waits in the mount at `point`, and what that mount waits for then, in
-/// sentences.
+/// Describes the pending requests of the mount at `point`, and the causes of their waits. `inode`
+/// restricts the requests to one inode.
 pub(crate) async fn waiting(point: Option<&Path>, inode: Option<InodeId>) -> Vec<String> {
     let mounts = super::all().unwrap_or_default();
     let mut mounts = mounts.iter().rev();
@@ -50,12 +50,10 @@ pub(crate) async fn waiting(point: Option<&Path>, inode: Option<InodeId>) -> Vec
     let report = match ask(mount).await {
         State::Serves(report) => report,
         State::Frozen { pid, .. } => {
-            return vec![format!("its mount stands still: process {pid} is stopped")];
+            return vec![format!("its mount is frozen: process {pid} is stopped")];
         }
         State::Silent { pid, why, .. } => {
-            return vec![format!(
-                "what its mount (process {pid}) waits for is not known: {why}"
-            )];
+            return vec![format!("its mount (process {pid}) sends no report: {why}")];
         }
         State::Dead => return vec!["its mount is dead: no process serves it".to_owned()],
     };
@@ -79,8 +77,8 @@ pub(crate) async fn waiting(point: Option<&Path>, inode: Option<InodeId>) -> Vec
     sentences
 }
 
-/// A mount for people.
-fn said(mount: &Mount, state: &State) -> String {
+/// Renders a mount as text.
+fn render(mount: &Mount, state: &State) -> String {
     let at = printable(mount.point.as_os_str().as_bytes());
     let master = printable(mount.master.as_deref().unwrap_or_default().as_bytes());
     let mut text = format!("{at}  from {master}, ");
@@ -98,15 +96,15 @@ fn said(mount: &Mount, state: &State) -> String {
         State::Frozen { pid, waiting } => line(
             &mut text,
             format_args!(
-                "pid {pid}: its process is stopped{}; `kill -CONT {pid}` lets it go on, \
-                 `dfs umount --force {at}` gives it up",
+                "pid {pid}: its process is stopped{}; `kill -CONT {pid}` resumes it, \
+                 `dfs umount --force {at}` kills it",
                 queue(*waiting)
             ),
         ),
         State::Silent { pid, waiting, why } => line(
             &mut text,
             format_args!(
-                "pid {pid}: it does not say what it does ({why}){}",
+                "pid {pid}: its process sends no report ({why}){}",
                 queue(*waiting)
             ),
         ),
@@ -119,7 +117,7 @@ fn said(mount: &Mount, state: &State) -> String {
 }
 
 fn line(text: &mut String, words: std::fmt::Arguments<'_>) {
-    writeln!(text, "{words}").expect("a string takes everything");
+    writeln!(text, "{words}").expect("writes to a String succeed");
 }
 
 fn queue(waiting: Option<u64>) -> String {
@@ -136,11 +134,11 @@ fn serving(text: &mut String, report: &MountReport) {
         let inode = inode.unwrap_or_default();
         line(text, format_args!("  {what}{inode}, for {}", age(request)));
     }
-    let told = report.requests.len() as u64;
-    if report.requests_total > told {
+    let listed = report.requests.len() as u64;
+    if report.requests_total > listed {
         line(
             text,
-            format_args!("  and {} more", report.requests_total - told),
+            format_args!("  and {} more", report.requests_total - listed),
         );
     }
     for (i, wait) in report.waits.iter().enumerate() {
@@ -157,7 +155,7 @@ fn age(pending: &Pending) -> String {
     span(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// A mount for programs. Keys are never renamed.
+/// Renders a mount as JSON. Keys are never renamed.
 fn value(mount: &Mount, state: &State) -> Value {
     let mut value = json!({
         "point": mount.point.to_string_lossy(),
@@ -222,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_said_with_its_age() {
+    fn pending_requests_are_listed_with_their_age() {
         let right = "\
 /mnt/dfs  from a:7400, pid 17: 3 requests wait
   write of inode 9, for 12.3 s
@@ -230,27 +228,27 @@ mod tests {
   it waits for
     the master: a change (refused), for 250 ms
 ";
-        assert_eq!(said(&mount(), &busy()), right);
+        assert_eq!(render(&mount(), &busy()), right);
     }
 
     #[test]
-    fn who_cannot_answer_is_told_apart_with_a_remedy() {
+    fn frozen_and_dead_mounts_are_shown_with_a_remedy() {
         let frozen = State::Frozen {
             pid: 5,
             waiting: Some(2),
         };
-        let frozen = said(&mount(), &frozen);
+        let frozen = render(&mount(), &frozen);
         assert!(
             frozen.contains("stopped, 2 requests in the kernel"),
             "{frozen}"
         );
         assert!(frozen.contains("kill -CONT 5"), "{frozen}");
-        let dead = said(&mount(), &State::Dead);
+        let dead = render(&mount(), &State::Dead);
         assert!(dead.contains("`dfs umount /mnt/dfs`"), "{dead}");
     }
 
     #[test]
-    fn programs_get_the_same() {
+    fn json_lists_pending_requests() {
         let value = value(&mount(), &busy());
         assert_eq!(value["state"], "serves");
         assert_eq!(value["requests"][0]["inode"], 9);

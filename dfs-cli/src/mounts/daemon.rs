@@ -1,4 +1,4 @@
-//! The processes that serve mounts, as /proc has them.
+//! Finds mount daemons and their process state in /proc.
 
 use std::{fs, os::unix::ffi::OsStrExt, path::Path};
 
@@ -8,7 +8,7 @@ pub(crate) fn processes() -> impl Iterator<Item = u32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// The daemon that serves a mount, by its command line; none that sees other mounts than we do.
+/// Finds a mount's daemon by its command line, ignoring other mount namespaces.
 pub(crate) fn daemon_of(dir: &Path) -> Option<u32> {
     let ours = fs::read_link("/proc/self/ns/mnt").ok();
     let elsewhere = |pid: u32| {
@@ -24,7 +24,7 @@ fn serves(pid: u32, dir: &Path) -> bool {
     line.is_ok_and(|line| is_daemon_of(&line, dir)) && lives(pid)
 }
 
-/// Whether a process has not ended.
+/// Whether a process is alive and not a zombie.
 pub(crate) fn lives(pid: u32) -> bool {
     !matches!(state(pid), None | Some(b'Z' | b'X'))
 }
@@ -37,12 +37,12 @@ fn is_daemon_of(line: &[u8], dir: &Path) -> bool {
     named && words.any(|word| word == dir.as_os_str().as_bytes())
 }
 
-/// Whether a process is stopped, and so will not end by itself.
+/// Whether a process is stopped, and so cannot exit by itself.
 pub(crate) fn frozen(pid: u32) -> bool {
     matches!(state(pid), Some(b'T' | b't'))
 }
 
-/// The state of a process: the letter after its name, which stands in brackets.
+/// Returns the state letter, which follows the parenthesized name in `/proc/PID/stat`.
 fn state(pid: u32) -> Option<u8> {
     let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
     let name_end = stat.iter().rposition(|b| *b == b')')?;

@@ -1,7 +1,6 @@
-//! The mounts of this machine, as /proc/self/mountinfo lists them: which are ours, and which of
-//! them a path is in.
+//! Parses /proc/self/mountinfo and maps paths to dfs mounts.
 //!
-//! Answers without touching a mount, so that a dead one cannot make it wait.
+//! No function here accesses a dfs mount, so a dead mount cannot block it.
 
 mod ask;
 pub(crate) mod clusters;
@@ -20,38 +19,38 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-/// What our mounts have for a type.
+/// The file system type of a dfs mount.
 const TYPE: &str = "fuse.dfs";
 
-/// Symbolic links that one path may lead over.
+/// Maximum number of symbolic links followed in one path.
 const LINKS_MAX: u32 = 40;
 
 /// A mount of this machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Mount {
-    /// Where.
+    /// The mount point.
     pub(crate) point: PathBuf,
     /// Its device number, `major:minor`.
     pub(crate) device: String,
-    /// Which part of the file system it shows: `/` unless it is a bind mount.
+    /// The mounted subtree: `/` except for a bind mount.
     pub(crate) root: PathBuf,
-    /// Addresses of the master, if it is a mount of ours.
+    /// The master's addresses, for a dfs mount.
     pub(crate) master: Option<String>,
-    /// The user who has mounted it, if it is a FUSE mount.
+    /// The mounting user, for a FUSE mount.
     pub(crate) user: Option<u32>,
     /// Whether this is the trigger of an automounter.
     pub(crate) autofs: bool,
 }
 
 impl Mount {
-    /// Where the kernel shows its side of it, if it is a FUSE mount.
+    /// Returns the fusectl directory of a FUSE mount.
     pub(crate) fn connection(&self) -> PathBuf {
         let minor = self.device.rsplit(':').next().unwrap_or_default();
         Path::new("/sys/fs/fuse/connections").join(minor)
     }
 }
 
-/// All mounts of this machine, in the order in which they were made.
+/// Returns all mounts of this machine, oldest first.
 pub(crate) fn all() -> io::Result<Vec<Mount>> {
     Ok(parse(&std::fs::read("/proc/self/mountinfo")?))
 }
@@ -80,7 +79,7 @@ fn mount(line: &[u8]) -> Option<Mount> {
     })
 }
 
-/// Puts back the blanks that mountinfo writes as octal numbers.
+/// Decodes the octal escapes of mountinfo.
 fn unescaped(field: &[u8]) -> OsString {
     let mut out = Vec::new();
     let mut rest = field;
@@ -93,15 +92,16 @@ fn unescaped(field: &[u8]) -> OsString {
     OsString::from_vec(out)
 }
 
-/// The mount that an absolute path without links is in: the deepest, and of those the last made.
+/// Returns the mount that contains an absolute, link-free path: the deepest, then the newest.
 pub(crate) fn mount_of<'a>(path: &Path, mounts: &'a [Mount]) -> Option<&'a Mount> {
     let above = mounts.iter().filter(|mount| path.starts_with(&mount.point));
     above.max_by_key(|mount| mount.point.as_os_str().len())
 }
 
-/// Follows an absolute path until it enters a mount of ours; `None` if it never does. Says the
-/// mount, and the path within its file system. Links before the mount are followed by `read_link`;
-/// what lies in the mount is not touched, and `..` in it is taken as written.
+/// Resolves an absolute path to a dfs mount and a path in its file system, if it leads into one.
+///
+/// Links outside the mount are followed with `read_link`. Inside the mount nothing is accessed, and
+/// `..` is resolved lexically.
 pub(crate) fn enter<'a>(
     path: &Path,
     mounts: &'a [Mount],
@@ -142,7 +142,7 @@ fn ours<'a>(path: &Path, mounts: &'a [Mount]) -> Option<&'a Mount> {
     mount_of(path, mounts).filter(|mount| mount.master.is_some())
 }
 
-/// The names of a path and its `..`, the last first.
+/// Returns a path's components, including `..`, in reverse order.
 fn parts(path: &Path) -> Vec<OsString> {
     let part = |component: Component<'_>| match component {
         Component::Normal(name) => Some(name.to_owned()),
@@ -193,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn paths_elsewhere_are_not() {
+    fn paths_outside_dfs_mounts_are_not_found() {
         for path in ["/", "/mnt", "/mnt/dfsx", "/mnt/other/x", "/mnt/dfs/over/x"] {
             assert_eq!(find(path), None, "{path}");
         }
     }
 
     #[test]
-    fn links_to_a_mount_are_followed_and_in_it_are_not_touched() {
+    fn links_are_followed_only_outside_the_mount() {
         assert_eq!(find("/home/ann/link/b"), at("10.0.0.1:7400", "/a/b"));
         assert_eq!(find("/home/ann/up/dfs/b/../c"), at("10.0.0.1:7400", "/c"));
         assert_eq!(find("/mnt/dfs/../dfs/x"), at("10.0.0.1:7400", "/x"));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_mountinfo_is_passed_over() {
+    fn malformed_mountinfo_lines_are_skipped() {
         assert!(parse(b"garbage\n1 2 3 - x\n").is_empty());
         assert_eq!(unescaped(b"a\\134b\\"), OsString::from("a\\b\\"));
     }

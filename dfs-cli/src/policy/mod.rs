@@ -1,4 +1,4 @@
-//! `dfs policy`: how many copies there are to be of what is in and below directories.
+//! `dfs policy`: sets, shows and removes the replication policies of directory trees.
 
 use crate::{
     admin::Admin,
@@ -20,7 +20,7 @@ pub(crate) async fn run(args: &args::Policy, out: &mut dyn Write) -> Result<(), 
     }
 }
 
-/// The master to ask, the path there, and what is there.
+/// Connects to the path's master and looks the path up.
 async fn find(args: &args::Named) -> Result<(Admin, Place, Attr), Failure> {
     let (admin, place) = Admin::of_path(&args.master, &args.path).await?;
     let attr = admin.find(&place, true).await?;
@@ -59,7 +59,7 @@ async fn show(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
             spelled(copies),
             printable(&above.path)
         ),
-        // It was made or linked elsewhere, or a policy is just being passed on.
+        // The file was created or linked elsewhere, or a policy is still propagating.
         None => format!("{path}: {}", spelled(copies)),
     };
     writeln!(out, "{said}").map_err(machine("print"))
@@ -74,17 +74,17 @@ async fn remove(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> 
     let (admin, place, attr) = find(args).await?;
     let path = printable(&place.path);
     admin.set_policy(&path, attr.inode, None).await?;
-    writeln!(out, "{path}: its policy was taken away").map_err(machine("print"))
+    writeln!(out, "{path}: policy removed").map_err(machine("print"))
 }
 
-/// The policy that a path is under, of those that are there, if it says so many copies.
+/// Returns the nearest policy at or above `path`, if it specifies `copies`.
 fn nearest<'a>(all: &'a [PolicyStatus], path: &[u8], copies: Copies) -> Option<&'a PolicyStatus> {
     let above = all.iter().filter(|one| is_below(path, &one.path));
     let nearest = above.max_by_key(|one| one.path.len());
     nearest.filter(|one| one.copies == copies)
 }
 
-/// Whether a path is that of a directory, or of something in or below it.
+/// Whether `path` is `directory` or lies below it.
 fn is_below(path: &[u8], directory: &[u8]) -> bool {
     match path.strip_prefix(directory) {
         Some(rest) => {
@@ -116,9 +116,9 @@ fn render(policies: &[PolicyStatus]) -> String {
         };
         let state = match policy.passing_on {
             _ if !policy.writable => "too few minions alive: writes wait".to_owned(),
-            true => "being passed on".to_owned(),
+            true => "propagating".to_owned(),
             false if policy.now == policy.copies => "ok".to_owned(),
-            false => format!("too few minions: {} of it", spelled(policy.now)),
+            false => format!("too few minions: now {}", spelled(policy.now)),
         };
         table.line(vec![
             policy.copies.wanted.to_string(),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_shown_with_what_is_possible_of_them() {
+    fn policies_are_shown_with_their_effective_copies() {
         let passing_on = PolicyStatus {
             passing_on: true,
             ..policy("", 2)
@@ -171,14 +171,14 @@ mod tests {
         assert_eq!(lines[1], "1 1 ok /scratch");
         assert_eq!(
             lines[2],
-            "4 1 too few minions: 3 copies of each block, at least 1 of it /home"
+            "4 1 too few minions: now 3 copies of each block, at least 1 /home"
         );
-        assert_eq!(lines[3], "2 1 being passed on (inode 7, without a name)");
+        assert_eq!(lines[3], "2 1 propagating (inode 7, without a name)");
         assert_eq!(lines[4], "3 1 too few minions alive: writes wait /w");
     }
 
     #[test]
-    fn the_nearest_directory_above_counts() {
+    fn the_policy_of_the_nearest_ancestor_applies() {
         let all = [policy("/", 2), policy("/a", 1), policy("/a/b", 3)];
         let of = |path: &[u8], wanted| {
             let copies = Copies { wanted, least: 1 };
@@ -187,6 +187,6 @@ mod tests {
         assert_eq!(of(b"/a/b/c", 3), Some("/a/b".into()));
         assert_eq!(of(b"/a/bc", 1), Some("/a".into()));
         assert_eq!(of(b"/x", 2), Some("/".into()));
-        assert_eq!(of(b"/a/b", 1), None, "it is not passed on yet");
+        assert_eq!(of(b"/a/b", 1), None, "the policy has not propagated yet");
     }
 }

@@ -1,4 +1,4 @@
-//! `dfs quota`: what may be stored in and below directories, and what is.
+//! `dfs quota`: sets, shows and removes the byte and inode limits of directory trees.
 
 use crate::{
     admin::Admin,
@@ -20,7 +20,7 @@ pub(crate) async fn run(args: &args::Quota, out: &mut dyn Write) -> Result<(), F
     }
 }
 
-/// The master to ask, the inode that a path names there, and the path for messages.
+/// Returns a connection to the path's master, the path's inode, and the path for display.
 async fn find(args: &args::Named) -> Result<(Admin, InodeId, String), Failure> {
     let (admin, place) = Admin::of_path(&args.master, &args.path).await?;
     let attr = admin.find(&place, true).await?;
@@ -69,7 +69,7 @@ async fn list(args: &args::QuotaList, out: &mut dyn Write) -> Result<(), Failure
 async fn remove(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
     let (admin, directory, path) = find(args).await?;
     admin.remove_quota(&path, directory).await?;
-    writeln!(out, "{path}: its quota was taken away").map_err(machine("print"))
+    writeln!(out, "{path}: quota removed").map_err(machine("print"))
 }
 
 fn print(quotas: &[QuotaStatus], out: &mut dyn Write) -> Result<(), Failure> {
@@ -98,12 +98,12 @@ fn render(quotas: &[QuotaStatus]) -> String {
     table.render()
 }
 
-/// Whether there is a limit, and nothing left below it.
+/// Whether usage has reached the limit, if there is one.
 pub(crate) fn reached(limit: Option<u64>, now: u64) -> bool {
     limit.is_some_and(|limit| now >= limit)
 }
 
-/// How it stands, in one word.
+/// Returns the quota's state in one word.
 fn state(quota: &QuotaStatus) -> &'static str {
     let full =
         reached(quota.limits.bytes, quota.bytes) || reached(quota.limits.inodes, quota.inodes);
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotas_are_shown_with_what_is_counted() {
+    fn quotas_are_shown_with_their_usage() {
         let quota = QuotaStatus {
             directory: InodeId(7),
             path: "/home/ann".into(),
