@@ -1,7 +1,8 @@
-//! Telling the kernel names and attributes, and for how long it may keep them.
+//! Sends entry and attribute replies to the kernel, with cache timeouts bounded by the lease.
 //!
-//! Each is told while nothing can be recalled ([`Dfs::cache_grant`]), and noted: the kernel takes it in a
-//! moment later, and what is recalled in that moment has to be forgotten twice (see `forget`).
+//! Each reply is sent under a [`Dfs::cache_grant`], which holds off recalls, and is recorded. The
+//! kernel applies the reply slightly later, so a recall in between must invalidate twice (see
+//! `forget`).
 
 use crate::{
     answer::Refuse,
@@ -16,7 +17,7 @@ use fuser::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// Inode ids are never given out twice, so that a generation never changes.
+/// Inode ids are never reused, so the generation is constant.
 pub(crate) const GENERATION: Generation = Generation(0);
 
 /// A reply that carries the attributes of one inode.
@@ -39,7 +40,7 @@ impl AttrReply for ReplyStatx {
     }
 }
 
-/// Tells the kernel. Clones share everything.
+/// Sends cacheable replies. Clones share all state.
 #[derive(Debug, Clone)]
 pub(crate) struct Teller {
     pub(crate) dfs: Dfs,
@@ -48,7 +49,7 @@ pub(crate) struct Teller {
 }
 
 impl Teller {
-    /// What a name was answered to name, or that it names nothing, which the kernel keeps too.
+    /// Replies with a positive or negative entry. The kernel caches both.
     pub(crate) fn entry(
         &self,
         reply: ReplyEntry,
@@ -60,7 +61,7 @@ impl Teller {
         self.reply(reply, (parent, name), &kept);
     }
 
-    /// What a name names, if that is at hand; the reply is given back if it is not.
+    /// Answers a lookup from the cache. Returns the unused reply on a miss.
     pub(crate) fn entry_at_hand(
         &self,
         reply: ReplyEntry,
@@ -82,29 +83,30 @@ impl Teller {
         }
         let named = kept.attr.as_ref().map(|attr| attr.inode);
         self.invalidator.tells([parent].into_iter().chain(named));
-        let told = kept
+        let current = kept
             .attr
             .as_ref()
             .map_or_else(attr::absent, attr::to_kernel);
-        // Who goes by a name finds whose it is, too: that is recalled as long as the attributes may be kept.
+        // A lookup also yields the owner, which is recalled only while the attributes are
+        // cacheable.
         let name_for = match kept.attr_for.is_zero() {
             true => kept.name_for,
             false => kept.name_for.min(kept.attr_for),
         };
-        reply.entry_with_ttls(&kept.attr_for, &name_for, &told, GENERATION);
+        reply.entry_with_ttls(&kept.attr_for, &name_for, &current, GENERATION);
     }
 
-    /// An inode that was not found by a name.
+    /// Replies to a lookup by id.
     pub(crate) fn found(&self, reply: ReplyEntry, answered: Attr) {
         let cache_grant = self.dfs.cache_grant();
-        let (told, left) = cache_grant.attr_or(answered);
-        self.invalidator.tells([told.inode]);
-        self.references.add(&told, None);
+        let (current, left) = cache_grant.attr_or(answered);
+        self.invalidator.tells([current.inode]);
+        self.references.add(&current, None);
         let name_for = Duration::ZERO;
-        reply.entry_with_ttls(&left, &name_for, &attr::to_kernel(&told), GENERATION);
+        reply.entry_with_ttls(&left, &name_for, &attr::to_kernel(&current), GENERATION);
     }
 
-    /// A file that was made and opened; O_TMPFILE gives it no name.
+    /// Replies to a create. An O_TMPFILE file has no name.
     pub(crate) fn created(
         &self,
         reply: ReplyCreate,
@@ -126,9 +128,8 @@ impl Teller {
         reply.created(&ttl, &attr::to_kernel(&attr), GENERATION, handle, flags);
     }
 
-    /// A name was moved, and perhaps another in exchange. The kernel moves what it knew of them
-    /// along, for as long as it was told that it may keep it: where it may not keep the new names,
-    /// it has to look them up again.
+    /// Replies to a rename or exchange. The kernel moves its entries with their old timeouts, so
+    /// new names that are not cacheable must be invalidated.
     pub(crate) fn moved(
         &self,
         reply: ReplyEmpty,
@@ -146,27 +147,27 @@ impl Teller {
         reply.ok();
     }
 
-    /// Attributes that were asked for.
+    /// Replies to a getattr.
     pub(crate) fn looked_up(&self, reply: impl AttrReply, answered: Attr) {
         let cache_grant = self.dfs.cache_grant();
-        let (told, left) = cache_grant.attr_or(answered);
-        reply.send(&told, left);
+        let (current, left) = cache_grant.attr_or(answered);
+        reply.send(&current, left);
     }
 
-    /// Attributes after a change.
+    /// Replies with the attributes after a change.
     pub(crate) fn attributes(&self, reply: ReplyAttr, answered: Attr) {
         let cache_grant = self.dfs.cache_grant();
         self.invalidator.tells([answered.inode]);
-        let (told, left) = cache_grant.attr_or(answered);
-        reply.send(&told, left);
+        let (current, left) = cache_grant.attr_or(answered);
+        reply.send(&current, left);
     }
 
-    /// Attributes, if they are at hand; the reply is given back if they are not.
+    /// Answers a getattr from the cache. Returns the unused reply on a miss.
     pub(crate) fn attributes_at_hand<R: AttrReply>(&self, reply: R, inode: InodeId) -> Option<R> {
         let cache_grant = self.dfs.cache_grant();
         match cache_grant.attr(inode) {
-            Some((told, left)) => {
-                reply.send(&told, left);
+            Some((current, left)) => {
+                reply.send(&current, left);
                 None
             }
             None => Some(reply),

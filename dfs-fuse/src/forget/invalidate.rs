@@ -1,15 +1,13 @@
-//! What the kernel must forget.
+//! Invalidates the kernel's cached attributes, pages and directory entries.
 //!
-//! Attributes are forgotten on the spot: the notification that names no pages takes no lock that an
-//! operation could hold. Forgetting pages waits for every read and write that holds one of them, and
-//! forgetting a name waits for the operations on its directory: threads of their own do that, never
-//! one that answers requests. Where an operation of this mount holds the directory it is not waited
-//! for, because it may be waiting for the very change that the name has to be forgotten for.
+//! Attributes are invalidated inline: that notification takes no lock that an operation could hold.
+//! Page invalidation waits for page locks, and entry invalidation for the directory lock. Both run
+//! on separate threads, never on a request thread. A recall does not wait for a directory that a
+//! local operation holds, because that operation may be waiting for the recalling change.
 //!
-//! The kernel takes names, and attributes after a change, in a moment after they were written, in the
-//! task that asked. So what was told just now is forgotten twice: at once, and once more when that
-//! moment has passed. (The answer to a question for attributes it takes in only if it was told nothing
-//! meanwhile: see `looks`.)
+//! The kernel applies an entry or setattr reply slightly later, in the calling task. Inodes with
+//! such a recent reply are therefore invalidated twice: at once, and after [`APPLY_DELAY`]. The kernel
+//! itself discards a getattr reply that an invalidation overtook (see `looks`).
 
 use super::drain::{drain, thread_state};
 use super::{
@@ -37,43 +35,43 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// The bytes of a file.
+/// The whole file.
 const ALL: FileRange = FileRange {
     start: 0,
     end: u64::MAX,
 };
 
-/// An offset below zero says that only the attributes are meant.
+/// A negative offset invalidates only the attributes.
 const ATTRIBUTES_ONLY: i64 = -1;
 
-/// How long names may take to be forgotten: a few, and all of them.
+/// Maximum wait for entry invalidation: of a few names, and of all names.
 const NAME_WAIT: Duration = Duration::from_millis(50);
 const NAMES_WAIT: Duration = Duration::from_secs(5);
 
-/// Between two looks at whether a directory is held.
-const HELD_LOOK: Duration = Duration::from_millis(5);
+/// Interval between checks whether a directory is held.
+const HELD_POLL: Duration = Duration::from_millis(5);
 
-/// Threads that forget names: one that waits for a directory does not hold up the others.
+/// Entry invalidation threads; several, so that one locked directory does not block the rest.
 const NAME_THREADS: usize = 4;
 
-/// A thread that was seen waiting for a page so often, with so much time between, waits for a write,
-/// or for a reader that does not get to run.
-const HELD_UP_LOOKS: u32 = 2;
-const LOOK: Duration = Duration::from_millis(3);
+/// A thread seen waiting for a page in this many consecutive polls counts as blocked. The page is
+/// then locked by a write, or by a reader that is not being scheduled.
+const BLOCKED_POLLS: u32 = 2;
+const POLL: Duration = Duration::from_millis(3);
 
-/// A read that takes longer is not waited for: the kernel forgets what it brought when it is answered.
+/// Maximum wait for a read. The pages of a slower read are invalidated once it completes.
 const READS_WAIT: Duration = Duration::from_secs(1);
 
-/// Threads that forget pages which nobody waits for: one that waits for a page does not hold up the others.
+/// Background page invalidation threads; several, so that one locked page does not block the rest.
 const PAGE_THREADS: usize = 4;
 
-/// A write that has come waits so long for a reader of its pages that does not get to run.
+/// Maximum time that a write waits for a descheduled reader of its pages.
 const READER_WAIT: Duration = Duration::from_millis(300);
 
-/// The kernel has taken in an answer so long after it was written; where less has passed it forgets twice.
-const TAKEN_IN: Duration = Duration::from_millis(10);
+/// Time that the kernel is assumed to need to apply a reply. Within it, invalidation is repeated.
+const APPLY_DELAY: Duration = Duration::from_millis(10);
 
-/// Tells the kernel what to forget. Clones share everything.
+/// Sends invalidations to the kernel. Clones share all state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Invalidator {
     shared: Arc<Shared>,
@@ -85,46 +83,46 @@ struct Shared {
     work: Mutex<Work>,
     wake_pages: Condvar,
     wake_names: Condvar,
-    /// Directories that operations of this mount hold, and how many.
+    /// Directories locked by operations of this mount, with the number of operations.
     held: Mutex<HashMap<InodeId, u32>>,
-    told: Mutex<Told>,
+    recent: Mutex<Replied>,
     looks: Looks,
 }
 
-/// Directories, and inodes that were made or changed, that something was told of just now.
+/// Directories and inodes named in recent replies, in two generations.
 #[derive(Debug, Default)]
-struct Told {
-    /// Since then, for [`TAKEN_IN`] at the most.
+struct Replied {
+    /// Start of the current generation, which lasts at most [`APPLY_DELAY`].
     since: Option<Instant>,
     now: HashSet<InodeId>,
-    /// In the time before.
+    /// The previous generation.
     before: HashSet<InodeId>,
 }
 
-impl Told {
+impl Replied {
     fn pass(&mut self, now: Instant) {
         let Some(age) = self.since.map(|since| now.saturating_duration_since(since)) else {
             self.since = Some(now);
             return;
         };
-        if age >= TAKEN_IN {
+        if age >= APPLY_DELAY {
             std::mem::swap(&mut self.before, &mut self.now);
             self.now.clear();
             self.since = Some(now);
         }
-        if age >= TAKEN_IN * 2 {
+        if age >= APPLY_DELAY * 2 {
             self.before.clear();
         }
     }
 }
 
-/// What is to be forgotten.
+/// Queued invalidations.
 #[derive(Debug, Default)]
 struct Work {
-    /// Inodes whose pages are; each at most once, so that the number of open files bounds it.
+    /// Inodes whose pages are to be invalidated. The number of open files bounds the set.
     pages: HashSet<InodeId>,
     names: VecDeque<Names>,
-    /// Threads that forget names in directories that are held.
+    /// Number of threads that are invalidating entries in held directories.
     held_up: usize,
     stopped: bool,
 }
@@ -136,7 +134,7 @@ struct Names {
     done: oneshot::Sender<()>,
 }
 
-/// An operation of this mount on a directory, which the kernel has locked.
+/// Marks directories as locked by the kernel for an operation of this mount.
 #[derive(Debug)]
 pub(crate) struct Holds {
     shared: Arc<Shared>,
@@ -144,7 +142,8 @@ pub(crate) struct Holds {
 }
 
 impl Invalidator {
-    /// Begins with the kernel's ear; until then there is nothing that the kernel could know.
+    /// Attaches the notifier and starts the threads. The kernel has cached nothing before this
+    /// call.
     pub(crate) fn start(&self, notifier: Notifier) -> io::Result<()> {
         let kernel = Kernel { notifier };
         if self.shared.kernel.set(kernel).is_err() {
@@ -155,25 +154,25 @@ impl Invalidator {
             let thread = thread::Builder::new().name(name.to_owned());
             thread.spawn(move || work(&shared)).map(|_| ())
         };
-        (0..PAGE_THREADS).try_for_each(|_| spawn("forget-pages", Shared::forget_pages))?;
-        (0..NAME_THREADS).try_for_each(|_| spawn("forget-names", Shared::forget_names))
+        (0..PAGE_THREADS).try_for_each(|_| spawn("forget-pages", Shared::page_loop))?;
+        (0..NAME_THREADS).try_for_each(|_| spawn("forget-names", Shared::name_loop))
     }
 
-    /// The kernel is being told names in these, or attributes after a change of its own: it takes them
-    /// in whatever it is told to forget meanwhile. (The answer to a question it does not.)
+    /// Records an entry or setattr reply for these inodes. Unlike a getattr reply, the kernel
+    /// applies it even after a concurrent invalidation.
     pub(crate) fn tells(&self, inodes: impl IntoIterator<Item = InodeId>) {
-        let mut told = self.shared.told.lock();
-        told.pass(Instant::now());
-        told.now.extend(inodes);
+        let mut recent = self.shared.recent.lock();
+        recent.pass(Instant::now());
+        recent.now.extend(inodes);
     }
 
-    /// The kernel asks for attributes or bytes of a file, until what is returned is dropped.
+    /// Tracks a getattr or read request until the guard is dropped.
     pub(crate) fn looks(&self, inode: InodeId, asks: Asks) -> Looking {
         self.shared.looks.begin(inode, asks)
     }
 
-    /// The kernel is about to forget the pages of a file, because an open does not keep them; others
-    /// have the file open, or it is opened `alone`.
+    /// Records that an open will invalidate the file's pages. `alone` means that no other handle is
+    /// open.
     pub(crate) fn drops_pages(&self, inode: InodeId, alone: bool) {
         self.shared.looks.opens(inode, alone);
         if alone {
@@ -191,18 +190,18 @@ impl Invalidator {
         self.shared.looks.discard_reads(inode, u64::MAX, ALL);
     }
 
-    /// Whether the kernel may still have pages that the answer to another open has it forget.
+    /// Whether the page invalidation of another open may still be pending.
     pub(crate) fn is_opening(&self, inode: InodeId) -> bool {
         self.shared.looks.is_opening(inode)
     }
 
-    /// The kernel has taken in the answer to an open that has it forget its pages.
+    /// Records that the kernel has processed an open reply that invalidates the pages.
     pub(crate) fn note_begun(&self, inode: InodeId) {
         self.shared.looks.note_begun(inode);
     }
 
-    /// The kernel forgets what it has in place of what a write brought, before that is answered; the
-    /// write may hold pages itself, or not.
+    /// Invalidates the range of a write before its reply. `may_hold` returns whether the write
+    /// itself may have pages locked.
     pub(crate) async fn written(
         &self,
         inode: InodeId,
@@ -211,66 +210,66 @@ impl Invalidator {
     ) {
         let since = Instant::now();
         self.shared.looks.forgets(inode);
-        while !Shared::forget_range(self.shared.clone(), inode, range).await {
-            // What the write holds itself has nothing in it.
+        while !Shared::invalidate_range(self.shared.clone(), inode, range).await {
+            // A page that the write itself locks has no valid data.
             if may_hold() {
                 return;
             }
             if since.elapsed() >= READER_WAIT {
-                tracing::debug!(%inode, "the kernel does not forget what was written over");
+                tracing::debug!(%inode, "invalidation of overwritten pages timed out");
                 return;
             }
         }
     }
 
-    /// How often the kernel forgot pages of a file; more often than it did where that is not remembered,
-    /// and nothing if it did a moment ago.
+    /// Returns the file's page invalidation count, or `None` just after an invalidation. The count
+    /// jumps if the file's record was evicted.
     pub(crate) fn pages_dropped(&self, inode: InodeId) -> Option<u64> {
         self.shared.looks.pages_dropped(inode)
     }
 
-    /// The kernel's attributes of `inode` are forgotten when this returns.
+    /// Invalidates the attributes of `inode` synchronously.
     pub(crate) fn attributes(&self, inode: InodeId) {
-        self.shared.tell_attributes(inode);
+        self.shared.notify_attributes(inode);
     }
 
-    /// The kernel looks this name up again before it uses it, as soon as nobody holds the directory.
+    /// Queues an entry invalidation, which takes effect once the directory is unlocked.
     pub(crate) fn name(&self, parent: InodeId, name: &Name) {
-        // Nobody waits for it.
+        // The caller does not wait for completion.
         drop(self.shared.name_soon(parent, vec![name.clone()]));
     }
 
-    /// The kernel forgets the names of a directory that it was told just now, when it has taken them in.
+    /// Invalidates a directory's cached listing after the kernel has applied the last reply.
     pub(crate) async fn list_soon(self, directory: InodeId) {
-        tokio::time::sleep(TAKEN_IN).await;
-        self.shared.forget_lists(vec![directory], READS_WAIT).await;
+        tokio::time::sleep(APPLY_DELAY).await;
+        self.shared
+            .invalidate_listings(vec![directory], READS_WAIT)
+            .await;
     }
 
-    /// The kernel's pages and attributes of `inode` will be forgotten soon.
+    /// Queues an invalidation of the pages and attributes of `inode`.
     pub(crate) fn pages(&self, inode: InodeId) {
         self.shared.work.lock().pages.insert(inode);
         self.shared.wake_pages.notify_one();
     }
 
-    /// The kernel's pages and attributes of `inode` are forgotten when this returns. Waits for every
-    /// read of those pages that is in flight: only for who is waited for by none of them, and not
-    /// on a thread that answers requests.
+    /// Invalidates the pages and attributes of `inode` synchronously, waiting for reads in flight.
+    /// The caller must not be a request thread, and no such read may depend on it.
     pub(crate) fn pages_now(&self, inode: InodeId) {
-        self.shared.tell_all(inode);
+        self.shared.notify_file(inode);
     }
 
-    /// As [`Invalidator::pages_now`], but does not wait for a write that holds pages; answers whether
-    /// all are forgotten.
+    /// Like [`Invalidator::pages_now`], but does not wait for a write that holds pages. Returns
+    /// whether all pages were invalidated.
     pub(crate) async fn pages_but_written(&self, inode: InodeId) -> bool {
-        let forgotten = self.forget_bytes(inode, ALL).await;
-        if forgotten {
+        let invalidated = self.forget_bytes(inode, ALL).await;
+        if invalidated {
             self.shared.looks.note_begun(inode);
         }
-        forgotten
+        invalidated
     }
 
-    /// An operation of this mount changes names in these directories, until what is returned is
-    /// dropped.
+    /// Marks these directories as locked by a local operation, until the guard is dropped.
     pub(crate) fn holds(&self, directories: Vec<InodeId>) -> Holds {
         let mut held = self.shared.held.lock();
         for directory in &directories {
@@ -283,7 +282,7 @@ impl Invalidator {
         }
     }
 
-    /// Ends the threads.
+    /// Stops the threads.
     pub(crate) fn stop(&self) {
         self.shared.work.lock().stopped = true;
         self.shared.wake_pages.notify_all();
@@ -312,10 +311,10 @@ impl CacheHolder for Invalidator {
             let files = recalls.iter().filter(|recall| recall.content);
             let asked = files.map(|recall| shared.looks.settle(recall.inode));
             join_all(asked).await;
-            let again = shared.told_just_now(recalls.iter().map(|recall| recall.inode));
+            let again = shared.replied_recently(recalls.iter().map(|recall| recall.inode));
             shared.forget(&recalls, &places).await;
             if again {
-                tokio::time::sleep(TAKEN_IN).await;
+                tokio::time::sleep(APPLY_DELAY).await;
                 shared.forget(&recalls, &places).await;
             }
         })
@@ -331,7 +330,7 @@ impl CacheHolder for Invalidator {
         Box::pin(async move {
             shared.looks.forgets(inode);
             shared.looks.drops(inode);
-            Shared::forget_range(shared, inode, range).await
+            Shared::invalidate_range(shared, inode, range).await
         })
     }
 
@@ -342,12 +341,12 @@ impl CacheHolder for Invalidator {
     ) -> BoxFuture<'static, ()> {
         let shared = self.shared.clone();
         Box::pin(async move {
-            tokio::time::sleep(TAKEN_IN).await;
+            tokio::time::sleep(APPLY_DELAY).await;
             inodes
                 .into_iter()
-                .for_each(|inode| shared.tell_attributes(inode));
+                .for_each(|inode| shared.notify_attributes(inode));
             let listed = names.iter().map(|(parent, _)| *parent).collect();
-            shared.forget_lists(listed, NAMES_WAIT).await;
+            shared.invalidate_listings(listed, NAMES_WAIT).await;
             shared.forget_all(names, NAMES_WAIT).await;
         })
     }
@@ -373,21 +372,20 @@ impl CacheHolder for Invalidator {
     }
 }
 
-/// Whether a thread, by its folder in /proc, is in uninterruptible sleep: in a notification it sleeps
-/// so only for a page that somebody else has locked.
+/// Whether a thread, by its folder in /proc, is in uninterruptible sleep. During a notification,
+/// only a page lock causes that.
 fn waits_for_page(thread: &PathBuf) -> bool {
     thread_state(&Path::new("/proc").join(thread)) == Some('D')
 }
 
 impl Shared {
-    fn told_just_now(&self, mut inodes: impl Iterator<Item = InodeId>) -> bool {
-        let mut told = self.told.lock();
-        told.pass(Instant::now());
-        inodes.any(|inode| told.now.contains(&inode) || told.before.contains(&inode))
+    fn replied_recently(&self, mut inodes: impl Iterator<Item = InodeId>) -> bool {
+        let mut recent = self.recent.lock();
+        recent.pass(Instant::now());
+        inodes.any(|inode| recent.now.contains(&inode) || recent.before.contains(&inode))
     }
 
-    /// Has what these name forgotten, and waits for that, but for names in directories that an
-    /// operation of this mount holds.
+    /// Invalidates the recalled state and waits, except for entries in locally held directories.
     async fn forget(self: &Arc<Self>, recalls: &[Recall], places: &[(InodeId, Name)]) {
         let mut waits = Vec::new();
         let mut names = |parent, names| {
@@ -395,29 +393,29 @@ impl Shared {
             waits.extend((!self.is_held(parent)).then_some(done));
         };
         for recall in recalls {
-            self.tell_attributes(recall.inode);
+            self.notify_attributes(recall.inode);
             if recall.whole || !recall.names.is_empty() {
-                self.forget_lists(vec![recall.inode], READS_WAIT).await;
+                self.invalidate_listings(vec![recall.inode], READS_WAIT)
+                    .await;
             }
             if !recall.names.is_empty() {
                 names(recall.inode, recall.names.clone());
             }
         }
-        // The kernel compares whoever changes attributes with the owner that it knew last: it is to look first.
+        // Force a lookup, because the kernel checks a setattr against its cached owner.
         (places.iter()).for_each(|(parent, name)| names(*parent, vec![name.clone()]));
-        // What takes longer waits for an operation that began meanwhile, and is done after it.
+        // A slower invalidation is blocked by a newer operation, and completes after it.
         let _ = timeout(NAME_WAIT, join_all(waits)).await;
     }
 
-    /// Has names forgotten, and waits for that, but for those in directories that an operation of this
-    /// mount holds or begins to hold.
+    /// Invalidates entries and waits, except in directories that are or become locally held.
     async fn forget_all(&self, names: Vec<(InodeId, Vec<Name>)>, within: Duration) {
         let queue = |(parent, names)| (parent, self.name_soon(parent, names));
         let queued: Vec<_> = names.into_iter().map(queue).collect();
         let until = Instant::now() + within;
         for (parent, mut done) in queued {
             while !self.is_held(parent) && Instant::now() < until {
-                if timeout(HELD_LOOK, &mut done).await.is_ok() {
+                if timeout(HELD_POLL, &mut done).await.is_ok() {
                     break;
                 }
             }
@@ -428,9 +426,9 @@ impl Shared {
         self.held.lock().contains_key(&directory)
     }
 
-    /// Has these names forgotten; tells when they are.
+    /// Queues entry invalidations. The receiver signals completion.
     fn name_soon(&self, parent: InodeId, names: Vec<Name>) -> oneshot::Receiver<()> {
-        let (done, forgotten) = oneshot::channel();
+        let (done, invalidated) = oneshot::channel();
         let names = Names {
             parent,
             names,
@@ -438,10 +436,10 @@ impl Shared {
         };
         self.work.lock().names.push_back(names);
         self.wake_names.notify_one();
-        forgotten
+        invalidated
     }
 
-    fn forget_pages(&self) {
+    fn page_loop(&self) {
         loop {
             let mut work = self.work.lock();
             while work.pages.is_empty() && !work.stopped {
@@ -452,11 +450,11 @@ impl Shared {
             }
             let next = work.pages.extract_if(|_| true).next();
             drop(work);
-            next.inspect(|inode| self.tell_all(*inode));
+            next.inspect(|inode| self.notify_file(*inode));
         }
     }
 
-    fn forget_names(&self) {
+    fn name_loop(&self) {
         loop {
             let mut work = self.work.lock();
             while work.names.is_empty() && !work.stopped {
@@ -465,13 +463,12 @@ impl Shared {
             if work.stopped {
                 return;
             }
-            // Those in directories that are held come last, and leave one thread for others: they
-            // hold up theirs.
+            // Held directories block their thread, so serve them last and leave one thread free.
             let mut parents = work.names.iter().map(|names| names.parent);
             let free = parents.position(|parent| !self.is_held(parent));
             let held = usize::from(free.is_none());
             if work.held_up + held == NAME_THREADS {
-                self.wake_names.wait_for(&mut work, HELD_LOOK);
+                self.wake_names.wait_for(&mut work, HELD_POLL);
                 continue;
             }
             let next = work.names.remove(free.unwrap_or(0));
@@ -481,101 +478,103 @@ impl Shared {
                 continue;
             };
             for name in &next.names {
-                // ENOENT: the kernel does not know the name, or the directory.
+                // ENOENT: the kernel has not cached the name or the directory.
                 if let Err(error) = kernel.expire(next.parent, name) {
-                    tracing::trace!(parent = %next.parent, "a name was to be forgotten: {error}");
+                    tracing::trace!(parent = %next.parent, "entry invalidation failed: {error}");
                 }
             }
-            // Nobody waits any more where it took too long.
+            // The receiver may have timed out.
             let _ = next.done.send(());
             self.work.lock().held_up -= held;
         }
     }
 
     /// See [`CacheHolder::forget_bytes`].
-    async fn forget_range(shared: Arc<Shared>, inode: InodeId, range: FileRange) -> bool {
+    async fn invalidate_range(shared: Arc<Shared>, inode: InodeId, range: FileRange) -> bool {
         let thread = Arc::new(OnceLock::new());
         let late = Arc::new(AtomicBool::new(false));
         let (here, there, gone_on) = (shared.clone(), thread.clone(), late.clone());
-        // A thread of the pool: it may be held up for as long as a write waits.
-        let mut forgotten = tokio::task::spawn_blocking(move || {
+        // Use the blocking pool: the call can block for as long as a write waits.
+        let mut invalidated = tokio::task::spawn_blocking(move || {
             let _ = there.set(fs::read_link("/proc/thread-self").unwrap_or_default());
-            here.tell_range(inode, range);
+            here.notify_range(inode, range);
             if gone_on.load(Ordering::Acquire) {
                 here.looks.drops(inode);
             }
         });
         let since = Instant::now();
         let mut held_up = 0;
-        while held_up < HELD_UP_LOOKS && since.elapsed() < READS_WAIT {
-            // It fails only when the process ends.
-            if timeout(LOOK, &mut forgotten).await.is_ok() {
+        while held_up < BLOCKED_POLLS && since.elapsed() < READS_WAIT {
+            // The join fails only when the process exits.
+            if timeout(POLL, &mut invalidated).await.is_ok() {
                 return true;
             }
-            // A read that holds a page is answered, and lets it go.
+            // A read unlocks its pages when it is answered, so keep waiting for it.
             let reads = shared.looks.holds(inode, range);
             let waits = !reads && thread.get().is_some_and(waits_for_page);
             held_up = if waits { held_up + 1 } else { 0 };
         }
-        // What it forgets from now on, it forgets whatever has come to be meanwhile.
+        // The invalidation continues in the background, and may drop pages written after this
+        // point.
         late.store(true, Ordering::Release);
         false
     }
 
-    /// Pages of a range, and the attributes.
-    fn tell_range(&self, inode: InodeId, range: FileRange) {
+    /// Invalidates a range of pages, and the attributes.
+    fn notify_range(&self, inode: InodeId, range: FileRange) {
         let offset = i64::try_from(range.start).unwrap_or(i64::MAX);
-        // To the end where the length is 0.
+        // A length of 0 extends to the end of the file.
         let length = match range.end {
             u64::MAX => 0,
             _ => i64::try_from(range.len()).unwrap_or(0),
         };
         let last_read = self.looks.last_read();
-        self.tell_part(inode, offset, length);
+        self.notify_inode(inode, offset, length);
         self.looks.discard_reads(inode, last_read, range);
     }
 
-    fn tell_attributes(&self, inode: InodeId) {
+    fn notify_attributes(&self, inode: InodeId) {
         self.looks.forgets(inode);
-        self.tell_part(inode, ATTRIBUTES_ONLY, 0);
+        self.notify_inode(inode, ATTRIBUTES_ONLY, 0);
     }
 
-    /// The kernel forgets the pages of directories, and their attributes; what takes longer is done after it. Not on
-    /// a thread that answers requests: who has the kernel copy names into a mapping holds such a page meanwhile.
-    async fn forget_lists(self: &Arc<Self>, directories: Vec<InodeId>, within: Duration) {
+    /// Invalidates directory pages and attributes, continuing in the background after `within`.
+    /// Avoids request threads: a readdir into an mmap buffer holds such a page during its page
+    /// fault.
+    async fn invalidate_listings(self: &Arc<Self>, directories: Vec<InodeId>, within: Duration) {
         let shared = self.clone();
-        let told = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             directories
                 .into_iter()
-                .for_each(|one| shared.tell_list(one));
+                .for_each(|one| shared.notify_listing(one));
         });
-        let _ = timeout(within, told).await;
+        let _ = timeout(within, task).await;
     }
 
-    fn tell_list(&self, directory: InodeId) {
+    fn notify_listing(&self, directory: InodeId) {
         self.looks.forgets(directory);
-        self.tell_part(directory, 0, 0);
+        self.notify_inode(directory, 0, 0);
     }
 
-    /// All pages, and the attributes.
-    fn tell_all(&self, inode: InodeId) {
+    /// Invalidates all pages, and the attributes.
+    fn notify_file(&self, inode: InodeId) {
         self.looks.forgets(inode);
         self.looks.drops(inode);
-        self.tell_range(inode, ALL);
-        // It may have taken long.
+        self.notify_range(inode, ALL);
+        // Record it again, because the call may have blocked for a long time.
         self.looks.drops(inode);
     }
 
-    fn tell_part(&self, inode: InodeId, offset: i64, length: i64) {
+    fn notify_inode(&self, inode: InodeId, offset: i64, length: i64) {
         let Some(kernel) = self.kernel.get() else {
             return;
         };
-        // ENOENT: the kernel has forgotten the inode by itself. ENODEV: the mount has ended.
+        // ENOENT: the kernel has evicted the inode. ENODEV: the mount has ended.
         if let Err(error) = kernel
             .notifier
             .inval_inode(INodeNo(inode.0), offset, length)
         {
-            tracing::trace!(%inode, "the kernel was told to forget and said: {error}");
+            tracing::trace!(%inode, "inode invalidation failed: {error}");
         }
     }
 }

@@ -4,14 +4,14 @@ use dfs_proto::{id::InodeId, name::Name};
 use fuser::{INodeNo, Notifier};
 use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt};
 
-/// Where the kernel listens.
+/// The notification channel to the kernel.
 #[derive(Debug)]
 pub(super) struct Kernel {
     pub(super) notifier: Notifier,
 }
 
 impl Kernel {
-    /// The kernel looks this name up again before it uses it. Waits for the directory.
+    /// Makes the kernel revalidate an entry before its next use. Blocks on the directory lock.
     pub(super) fn expire(&self, parent: InodeId, name: &Name) -> io::Result<()> {
         let (parent, name) = (INodeNo(parent.0), OsStr::from_bytes(name.as_bytes()));
         match self.notifier.expire_entry(parent, name) {

@@ -1,12 +1,14 @@
-//! The kernel's questions about a file that are being answered, or were a moment ago.
+//! Tracks in-flight and recent getattr and read requests, so that invalidations avoid racing with
+//! them.
 //!
-//! The kernel takes nothing in of an answer if it was told to forget something after it had asked.
-//! It then goes on with the size that it knew, and a reader who has just been told of more gets less,
-//! or zeros. So the kernel is told to forget at a moment when it has taken in what it asked for. Where
-//! that did not succeed it asks again before it reads, and then that answer is waited for before it is
-//! told anything: a size that was told is at worst taken in with the next question.
+//! The kernel discards an attribute reply if an invalidation arrived after the request. It
+//! continues with the old size, so a reader that expects more data gets a short read, or zeros. The
+//! mount therefore delays an invalidation until the kernel has applied its pending replies.
 //!
-//! Waits are short and bounded: a reader that asks without end does not hold a writer up for ever.
+//! If a reply is discarded anyway, the kernel repeats the request before it reads. The next
+//! invalidation waits for that reply, so a new size is at worst one request late.
+//!
+//! Waits are short and bounded, so a busy reader cannot starve a writer.
 
 use super::fills::Fills;
 use dfs_proto::{extent::FileRange, id::InodeId};
@@ -14,37 +16,36 @@ use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// The task that asked has run again so long after the answer was written.
-const TAKEN_IN: Duration = Duration::from_millis(5);
+/// Time that the calling task is assumed to need to apply a reply.
+const APPLY_DELAY: Duration = Duration::from_millis(5);
 
-/// So long a moment without a question is waited for.
+/// Maximum wait for a moment without requests.
 const QUIET_WAIT: Duration = Duration::from_millis(20);
 
-/// So long the next question after one in vain is waited for.
+/// Maximum wait for the kernel to repeat a request whose reply it discarded.
 const AGAIN_WAIT: Duration = Duration::from_millis(60);
 
-/// Between two looks.
+/// Poll interval.
 const PACE: Duration = Duration::from_millis(1);
 
-/// Inodes that are remembered before those of the past are forgotten.
+/// Number of tracked inodes at which idle records are evicted.
 const INODES_MAX: usize = 1024;
 
-/// Pages may still go so long after the kernel was told to forget them, and bytes of a write that are
-/// with the kernel only and not with us yet go with them. Who opens a file that nobody else has open
-/// has no such write.
+/// How long after an invalidation pages may still be dropped, including written data that has not
+/// reached the mount. A file's only opener has no such write, so its period is shorter.
 const UNSURE: Duration = Duration::from_secs(1);
 const UNSURE_ALONE: Duration = Duration::from_millis(20);
 
-/// What the kernel asks for.
+/// The kind of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Asks {
     /// Attributes.
     Attributes,
-    /// Bytes: those that it holds pages for.
+    /// A read, with the range whose pages it locks.
     Pages(FileRange),
 }
 
-/// Bytes that the kernel holds pages for.
+/// A range whose pages the kernel has locked for a read.
 #[derive(Debug)]
 struct Read {
     range: FileRange,
@@ -52,67 +53,67 @@ struct Read {
 }
 
 #[derive(Debug)]
-struct Look {
-    /// Questions that are not answered yet.
+struct Activity {
+    /// Requests in flight.
     under_way: u32,
-    /// Those for bytes, and others that were answered just now.
+    /// Reads in flight or just answered.
     reads: Vec<Read>,
     fills: Fills,
-    /// How often the kernel was told to forget.
-    forgot: u64,
-    /// How often it forgot pages besides.
+    /// Number of attribute invalidations.
+    invalidations: u64,
+    /// Number of page invalidations.
     dropped: u64,
-    /// It may be forgetting something until then.
+    /// A page invalidation may be running until this time.
     unsure: Option<Instant>,
-    /// The answer to an open may have yet to make it forget all pages, until then.
+    /// The page invalidation of an open reply may be pending until this time.
     opening: Option<Instant>,
-    /// The last answer.
+    /// Time of the last reply.
     answered: Instant,
-    /// The last answer with attributes to what was asked since the kernel was told to forget.
+    /// Time of the last reply to a getattr that arrived after the last invalidation.
     attributes: Option<Instant>,
-    /// Attributes were answered in vain, and none since.
-    in_vain: bool,
+    /// Whether the kernel may have discarded an attribute reply, with none applied since.
+    discarded: bool,
 }
 
 #[derive(Debug)]
-struct World {
-    inodes: HashMap<InodeId, Look>,
-    /// How many there may be before those of the past are looked for.
-    room: usize,
+struct Table {
+    inodes: HashMap<InodeId, Activity>,
+    /// Table size that triggers the next eviction.
+    evict_at: usize,
     /// Sequence number of the last read.
     last_read: u64,
-    /// What counts begin with.
+    /// Initial page invalidation count of new records.
     dropped: u64,
 }
 
-impl Default for World {
-    fn default() -> World {
-        World {
+impl Default for Table {
+    fn default() -> Table {
+        Table {
             inodes: HashMap::new(),
-            room: INODES_MAX,
+            evict_at: INODES_MAX,
             last_read: 0,
             dropped: 0,
         }
     }
 }
 
-/// Questions by inode. Clones share everything.
+/// Tracked requests by inode. Clones share all state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Looks(Arc<Mutex<World>>);
+pub(crate) struct Looks(Arc<Mutex<Table>>);
 
-/// A question, until it is dropped.
+/// Marks a request as in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Looking {
     looks: Looks,
     inode: InodeId,
     asks: Asks,
-    forgot: u64,
+    invalidations: u64,
 }
 
 impl Drop for Looking {
     fn drop(&mut self) {
-        if let Some(look) = self.looks.0.lock().inodes.get_mut(&self.inode) {
-            look.end(self.asks, self.forgot, Instant::now());
+        if let Some(activity) = self.looks.0.lock().inodes.get_mut(&self.inode) {
+            activity.end(self.asks, self.invalidations, Instant::now());
         }
     }
 }
@@ -129,38 +130,38 @@ impl BufferedWrite {
     /// bytes are accepted and before the write is answered.
     pub(crate) fn raced(self, range: FileRange) -> bool {
         let mut looks = self.looks.0.lock();
-        let look = looks.inodes.get_mut(&self.inode);
-        look.is_none_or(|look| look.fills.take(range))
+        let activity = looks.inodes.get_mut(&self.inode);
+        activity.is_none_or(|activity| activity.fills.take(range))
     }
 }
 
 impl Drop for BufferedWrite {
     fn drop(&mut self) {
-        if let Some(look) = self.looks.0.lock().inodes.get_mut(&self.inode) {
-            look.fills.writes -= 1;
+        if let Some(activity) = self.looks.0.lock().inodes.get_mut(&self.inode) {
+            activity.fills.writes -= 1;
         }
     }
 }
 
 impl Read {
     fn is_past(&self, now: Instant) -> bool {
-        self.answered.is_some_and(|at| now >= at + TAKEN_IN)
+        self.answered.is_some_and(|at| now >= at + APPLY_DELAY)
     }
 }
 
-impl Look {
-    fn new(dropped: u64, now: Instant) -> Look {
-        Look {
+impl Activity {
+    fn new(dropped: u64, now: Instant) -> Activity {
+        Activity {
             under_way: 0,
             reads: Vec::new(),
             fills: Fills::default(),
-            forgot: 0,
+            invalidations: 0,
             dropped,
             unsure: None,
             opening: None,
             answered: now,
             attributes: None,
-            in_vain: false,
+            discarded: false,
         }
     }
 
@@ -173,13 +174,13 @@ impl Look {
         }
     }
 
-    /// A question is answered, which began when the kernel had been told to forget so often.
-    fn end(&mut self, asks: Asks, forgot: u64, now: Instant) {
+    /// Records a reply. `invalidations` is the count at the request's arrival.
+    fn end(&mut self, asks: Asks, invalidations: u64, now: Instant) {
         self.under_way -= 1;
         self.answered = now;
         match asks {
-            Asks::Attributes if forgot == self.forgot => self.attributes = Some(now),
-            Asks::Attributes => self.in_vain |= self.attributes.is_none(),
+            Asks::Attributes if invalidations == self.invalidations => self.attributes = Some(now),
+            Asks::Attributes => self.discarded |= self.attributes.is_none(),
             Asks::Pages(range) => {
                 let ours = |read: &&mut Read| read.range == range && read.answered.is_none();
                 if let Some(read) = self.reads.iter_mut().find(ours) {
@@ -189,72 +190,72 @@ impl Look {
         }
     }
 
-    /// Whether the kernel holds something of a range in order to read it.
+    /// Whether a read has locked pages in `range`.
     fn holds(&self, range: FileRange, now: Instant) -> bool {
         let holds = |read: &Read| !read.is_past(now) && !read.range.overlap(range).is_empty();
         self.reads.iter().any(holds)
     }
 
-    /// The kernel forgets pages, until `until` at the latest, and that can come in between a write's
-    /// bytes and its request.
+    /// Records a page invalidation that ends by `until`. It can fall between a write's copy into
+    /// the page cache and its request.
     fn drop_pages(&mut self, until: Instant) {
         self.dropped += 1;
         self.unsure = self.unsure.max(Some(until));
     }
 
-    /// The kernel is told to forget attributes, and perhaps more.
-    fn forget(&mut self, now: Instant) {
-        let unsure = self.attributes.is_some() && !self.has_taken_in(now);
-        self.in_vain = unsure || (self.in_vain && self.attributes.is_none());
+    /// Records an invalidation that includes the attributes.
+    fn invalidate(&mut self, now: Instant) {
+        let unsure = self.attributes.is_some() && !self.has_applied(now);
+        self.discarded = unsure || (self.discarded && self.attributes.is_none());
         self.attributes = None;
-        self.forgot += 1;
+        self.invalidations += 1;
     }
 
     fn is_past(&self, now: Instant) -> bool {
-        self.under_way == 0 && now >= self.answered + TAKEN_IN
+        self.under_way == 0 && now >= self.answered + APPLY_DELAY
     }
 
-    /// Whether nothing of it is of use any more.
-    fn is_forgettable(&self, now: Instant) -> bool {
+    /// Whether the record can be evicted.
+    fn is_evictable(&self, now: Instant) -> bool {
         let sure = self.unsure.is_none_or(|until| now >= until);
         let begun = self.opening.is_none_or(|until| now >= until);
         let idle = self.under_way == 0 && self.fills.writes == 0;
         sure && begun && idle && now >= self.answered + AGAIN_WAIT
     }
 
-    /// Whether attributes were taken in since the kernel was told to forget.
-    fn has_taken_in(&self, now: Instant) -> bool {
-        self.attributes.is_some_and(|at| now >= at + TAKEN_IN)
+    /// Whether the kernel has applied attributes since the last invalidation.
+    fn has_applied(&self, now: Instant) -> bool {
+        self.attributes.is_some_and(|at| now >= at + APPLY_DELAY)
     }
 
-    /// Whether the kernel may be told to forget, `waited` after that was wanted.
+    /// Whether an invalidation that has been delayed for `waited` may proceed.
     fn is_ready(&self, now: Instant, waited: Duration) -> bool {
-        match self.in_vain {
-            true => self.has_taken_in(now) || waited >= AGAIN_WAIT,
+        match self.discarded {
+            true => self.has_applied(now) || waited >= AGAIN_WAIT,
             false => self.is_past(now) || waited >= QUIET_WAIT,
         }
     }
 }
 
 impl Looks {
-    /// A question about an inode is being answered.
+    /// Starts tracking a request.
     pub(crate) fn begin(&self, inode: InodeId, asks: Asks) -> Looking {
         let mut looks = self.0.lock();
         looks.last_read += 1;
         let number = looks.last_read;
-        let look = self.entry(&mut looks, inode);
-        look.begin(asks, Instant::now());
+        let activity = self.entry(&mut looks, inode);
+        activity.begin(asks, Instant::now());
         if let Asks::Pages(range) = asks {
-            look.fills.record(number, range);
+            activity.fills.record(number, range);
         }
-        let forgot = look.forgot;
+        let invalidations = activity.invalidations;
         drop(looks);
         let looks = self.clone();
         Looking {
             looks,
             inode,
             asks,
-            forgot,
+            invalidations,
         }
     }
 
@@ -272,82 +273,86 @@ impl Looks {
 
     /// Notes that the reads up to `number` inside `range` cannot have left a stale page.
     pub(crate) fn discard_reads(&self, inode: InodeId, number: u64, range: FileRange) {
-        if let Some(look) = self.0.lock().inodes.get_mut(&inode) {
-            look.fills.discard(number, range);
+        if let Some(activity) = self.0.lock().inodes.get_mut(&inode) {
+            activity.fills.discard(number, range);
         }
     }
 
-    /// How often the kernel forgot pages of an inode, if none of that can still be under way. Pages that
-    /// a write replaced are not counted: the kernel takes one write of a file at a time.
+    /// Returns an inode's page invalidation count, unless an invalidation may still be running.
+    /// Invalidations by writes are not counted, because the kernel serialises a file's writes.
     pub(crate) fn pages_dropped(&self, inode: InodeId) -> Option<u64> {
         let mut looks = self.0.lock();
-        let look = self.entry(&mut looks, inode);
-        let sure = look.unsure.is_none_or(|until| Instant::now() >= until);
-        sure.then_some(look.dropped)
+        let activity = self.entry(&mut looks, inode);
+        let sure = activity.unsure.is_none_or(|until| Instant::now() >= until);
+        sure.then_some(activity.dropped)
     }
 
-    /// The kernel is being told to forget pages.
+    /// Records a page invalidation.
     pub(crate) fn drops(&self, inode: InodeId) {
         let mut looks = self.0.lock();
-        let look = self.entry(&mut looks, inode);
-        look.drop_pages(Instant::now() + UNSURE);
+        let activity = self.entry(&mut looks, inode);
+        activity.drop_pages(Instant::now() + UNSURE);
     }
 
-    /// The kernel forgets all pages by itself because of an open; nobody else has the file open, if it
-    /// is opened `alone`.
+    /// Records that the kernel drops all pages on open. `alone` means that no other handle is open.
     pub(crate) fn opens(&self, inode: InodeId, alone: bool) {
         let mut looks = self.0.lock();
-        let look = self.entry(&mut looks, inode);
+        let activity = self.entry(&mut looks, inode);
         let wait = if alone { UNSURE_ALONE } else { UNSURE };
-        look.drop_pages(Instant::now() + wait);
+        activity.drop_pages(Instant::now() + wait);
     }
 
-    /// The answer to an open is about to have the kernel forget all pages.
+    /// Records that an open reply is about to invalidate all pages.
     pub(crate) fn begins_anew(&self, inode: InodeId) {
         let mut looks = self.0.lock();
         self.entry(&mut looks, inode).opening = Some(Instant::now() + UNSURE);
     }
 
-    /// It has forgotten them.
+    /// Records that the open's page invalidation is complete.
     pub(crate) fn note_begun(&self, inode: InodeId) {
-        if let Some(look) = self.0.lock().inodes.get_mut(&inode) {
-            look.opening = None;
+        if let Some(activity) = self.0.lock().inodes.get_mut(&inode) {
+            activity.opening = None;
         }
     }
 
-    /// Whether pages may still be there that the answer to an open has the kernel forget.
+    /// Whether an open's page invalidation may still be pending.
     pub(crate) fn is_opening(&self, inode: InodeId) -> bool {
         let looks = self.0.lock();
-        let until = looks.inodes.get(&inode).and_then(|look| look.opening);
+        let until = looks
+            .inodes
+            .get(&inode)
+            .and_then(|activity| activity.opening);
         until.is_some_and(|until| Instant::now() < until)
     }
 
-    fn entry<'a>(&self, looks: &'a mut World, inode: InodeId) -> &'a mut Look {
+    fn entry<'a>(&self, looks: &'a mut Table, inode: InodeId) -> &'a mut Activity {
         let now = Instant::now();
-        if looks.inodes.len() >= looks.room && !looks.inodes.contains_key(&inode) {
-            looks.inodes.retain(|_, look| !look.is_forgettable(now));
-            looks.room = INODES_MAX.max(looks.inodes.len() * 2);
-            // What is remembered anew must not look as if nothing had been forgotten.
+        if looks.inodes.len() >= looks.evict_at && !looks.inodes.contains_key(&inode) {
+            looks
+                .inodes
+                .retain(|_, activity| !activity.is_evictable(now));
+            looks.evict_at = INODES_MAX.max(looks.inodes.len() * 2);
+            // A recreated record must not repeat an earlier count, which would hide invalidations.
             looks.dropped += 1 << 32;
         }
         let dropped = looks.dropped;
         let entry = looks.inodes.entry(inode);
-        entry.or_insert_with(|| Look::new(dropped, now))
+        entry.or_insert_with(|| Activity::new(dropped, now))
     }
 
-    /// Whether the kernel holds something of a range in order to read it.
+    /// Whether a read has locked pages in `range`.
     pub(crate) fn holds(&self, inode: InodeId, range: FileRange) -> bool {
         let looks = self.0.lock();
-        let look = looks.inodes.get(&inode);
-        look.is_some_and(|look| look.holds(range, Instant::now()))
+        let activity = looks.inodes.get(&inode);
+        activity.is_some_and(|activity| activity.holds(range, Instant::now()))
     }
 
-    /// Waits until the kernel may be told to forget something of an inode.
+    /// Waits until an invalidation of `inode` may proceed.
     pub(crate) async fn settle(&self, inode: InodeId) {
         let since = Instant::now();
         loop {
             let now = Instant::now();
-            let is_ready = |look: &Look| look.is_ready(now, now - since);
+            let is_ready = |activity: &Activity| activity.is_ready(now, now - since);
             if self.0.lock().inodes.get(&inode).is_none_or(is_ready) {
                 return;
             }
@@ -355,10 +360,10 @@ impl Looks {
         }
     }
 
-    /// The kernel is being told to forget the attributes of an inode, and perhaps more.
+    /// Records an invalidation that includes the inode's attributes.
     pub(crate) fn forgets(&self, inode: InodeId) {
-        if let Some(look) = self.0.lock().inodes.get_mut(&inode) {
-            look.forget(Instant::now());
+        if let Some(activity) = self.0.lock().inodes.get_mut(&inode) {
+            activity.invalidate(Instant::now());
         }
     }
 }
@@ -367,85 +372,88 @@ impl Looks {
 mod tests {
     use super::*;
 
-    /// With a question under way.
-    fn asked(now: Instant) -> Look {
-        Look {
+    /// Returns a record with one request in flight.
+    fn asked(now: Instant) -> Activity {
+        Activity {
             under_way: 1,
-            ..Look::new(0, now)
+            ..Activity::new(0, now)
         }
     }
 
     #[test]
-    fn an_answer_is_waited_for_until_it_is_taken_in_but_not_for_long() {
+    fn invalidation_waits_a_bounded_time_for_a_reply_to_apply() {
         let start = Instant::now();
-        let mut look = asked(start);
+        let mut activity = asked(start);
         let bytes = Asks::Pages(FileRange::of(0, 1));
-        let soon = start + TAKEN_IN;
-        assert!(!look.is_ready(soon, TAKEN_IN));
-        assert!(look.is_ready(start + QUIET_WAIT, QUIET_WAIT));
-        look.end(bytes, 0, soon);
-        assert!(!look.is_ready(soon, TAKEN_IN), "it is on its way");
-        assert!(look.is_ready(soon + TAKEN_IN, TAKEN_IN * 2));
+        let soon = start + APPLY_DELAY;
+        assert!(!activity.is_ready(soon, APPLY_DELAY));
+        assert!(activity.is_ready(start + QUIET_WAIT, QUIET_WAIT));
+        activity.end(bytes, 0, soon);
+        assert!(
+            !activity.is_ready(soon, APPLY_DELAY),
+            "the reply is not applied yet"
+        );
+        assert!(activity.is_ready(soon + APPLY_DELAY, APPLY_DELAY * 2));
     }
 
     #[test]
-    fn who_asked_in_vain_is_answered_before_the_kernel_forgets_again() {
+    fn invalidation_waits_for_the_retry_of_a_discarded_reply() {
         let start = Instant::now();
         for under_way in [true, false] {
-            let mut look = asked(start);
+            let mut activity = asked(start);
             if under_way {
-                look.forget(start);
-                look.end(Asks::Attributes, 0, start + TAKEN_IN);
+                activity.invalidate(start);
+                activity.end(Asks::Attributes, 0, start + APPLY_DELAY);
             } else {
-                look.end(Asks::Attributes, 0, start);
-                look.forget(start);
+                activity.end(Asks::Attributes, 0, start);
+                activity.invalidate(start);
             }
             let later = start + QUIET_WAIT;
-            assert!(!look.is_ready(later, QUIET_WAIT), "it has to ask again");
-            assert!(look.is_ready(later, AGAIN_WAIT), "nobody does");
-            look.under_way += 1;
-            look.end(Asks::Attributes, 1, later);
-            assert!(!look.is_ready(later, QUIET_WAIT));
-            let taken_in = later + TAKEN_IN;
-            assert!(look.is_ready(taken_in, QUIET_WAIT));
-            look.forget(taken_in);
-            assert!(look.is_ready(taken_in, Duration::ZERO));
+            assert!(!activity.is_ready(later, QUIET_WAIT), "a retry is due");
+            assert!(activity.is_ready(later, AGAIN_WAIT), "no retry came");
+            activity.under_way += 1;
+            activity.end(Asks::Attributes, 1, later);
+            assert!(!activity.is_ready(later, QUIET_WAIT));
+            let applied = later + APPLY_DELAY;
+            assert!(activity.is_ready(applied, QUIET_WAIT));
+            activity.invalidate(applied);
+            assert!(activity.is_ready(applied, Duration::ZERO));
         }
     }
 
     #[test]
-    fn what_is_past_is_not_remembered() {
+    fn idle_records_are_evicted() {
         let looks = Looks::default();
         for inode in 0..5000 {
             drop(looks.begin(InodeId(inode), Asks::Attributes));
-            for look in looks.0.lock().inodes.values_mut() {
-                look.answered -= AGAIN_WAIT * 2;
+            for activity in looks.0.lock().inodes.values_mut() {
+                activity.answered -= AGAIN_WAIT * 2;
             }
         }
         let before = looks.pages_dropped(InodeId(0));
-        assert!(before > Some(0), "it was remembered, and is not any more");
+        assert!(before > Some(0), "the record was evicted");
         assert!(looks.0.lock().inodes.len() <= INODES_MAX);
     }
 
     #[test]
-    fn what_is_read_is_held_until_its_answer_is_taken_in() {
+    fn a_read_holds_its_pages_until_the_reply_is_applied() {
         let start = Instant::now();
-        let mut look = Look::new(0, start);
+        let mut activity = Activity::new(0, start);
         let of = |start, len| FileRange::of(start, len);
-        look.begin(Asks::Pages(of(0, 4096)), start);
-        look.begin(Asks::Pages(of(0, 4096)), start);
-        look.begin(Asks::Attributes, start);
-        assert!(look.holds(of(100, 1), start) && !look.holds(of(4096, 1), start));
-        look.end(Asks::Pages(of(0, 4096)), 0, start);
-        let taken_in = start + TAKEN_IN;
-        assert!(look.holds(of(100, 1), taken_in), "the other one");
-        look.end(Asks::Pages(of(0, 4096)), 0, taken_in);
-        assert!(look.holds(of(100, 1), taken_in));
-        assert!(!look.holds(of(100, 1), taken_in + TAKEN_IN));
+        activity.begin(Asks::Pages(of(0, 4096)), start);
+        activity.begin(Asks::Pages(of(0, 4096)), start);
+        activity.begin(Asks::Attributes, start);
+        assert!(activity.holds(of(100, 1), start) && !activity.holds(of(4096, 1), start));
+        activity.end(Asks::Pages(of(0, 4096)), 0, start);
+        let applied = start + APPLY_DELAY;
+        assert!(activity.holds(of(100, 1), applied), "the second read");
+        activity.end(Asks::Pages(of(0, 4096)), 0, applied);
+        assert!(activity.holds(of(100, 1), applied));
+        assert!(!activity.holds(of(100, 1), applied + APPLY_DELAY));
     }
 
     #[test]
-    fn nobody_is_sure_of_pages_while_they_may_go() {
+    fn the_count_is_unknown_while_an_invalidation_may_run() {
         let looks = Looks::default();
         let inode = InodeId(7);
         let first = looks.pages_dropped(inode);
@@ -459,7 +467,7 @@ mod tests {
         assert_eq!(
             looks.pages_dropped(inode),
             None,
-            "it took longer than it was waited for"
+            "the invalidation may still be running"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! What the kernel must forget, and when it may be told to.
+//! Invalidation of the kernel's caches, and its timing relative to requests in flight.
 
 mod drain;
 mod fills;
