@@ -1,4 +1,5 @@
-//! The program `dfs-fuse`: settings, logs, the mount, an exit code.
+//! Entry point of `dfs-fuse`: loads settings, starts logging, runs the mount and sets the exit
+//! code.
 
 use dfs_fuse::{Settings, mount};
 use dfs_host::{
@@ -10,7 +11,7 @@ use dfs_host::{
 use std::{process::ExitCode, sync::Arc};
 use tikv_jemallocator::Jemalloc;
 
-/// Gives memory back some seconds after a burst; glibc's keeps it.
+/// jemalloc releases memory a few seconds after a burst; glibc's allocator retains it.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
@@ -26,7 +27,7 @@ fn main() -> ExitCode {
     let runtime = match runtime::runtime(settings.task_threads) {
         Ok(runtime) => runtime,
         Err(error) => {
-            tracing::error!("no threads to work with: {error}");
+            tracing::error!("cannot start the runtime: {error}");
             return ExitCode::FAILURE;
         }
     };
@@ -34,7 +35,7 @@ fn main() -> ExitCode {
         let shutdown = signals::shutdown();
         mount::run(settings, Arc::new(SystemClock), shutdown).await
     });
-    // What still runs answers requests that nobody can make any more.
+    // The remaining tasks serve requests of a connection that has ended.
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

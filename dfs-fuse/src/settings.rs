@@ -1,4 +1,4 @@
-//! What can be set about a mount: flags, `DFS_FUSE_*` in the environment, keys of a TOML file.
+//! Mount settings, from flags, `DFS_FUSE_*` environment variables and a TOML file.
 
 use clap::Parser;
 use dfs_host::{
@@ -7,16 +7,15 @@ use dfs_host::{
 };
 use std::{path::PathBuf, time::Duration};
 
-/// Mounts a dfs file system on a directory, and serves it until it is unmounted or told to stop.
+/// Mounts a dfs file system on a directory, and serves it until it is unmounted or stopped.
 ///
 /// Waits at most 10 s for the master, so that a wrong address is an error and not a hang; with
-/// --retry it waits until the master is there. At SIGTERM it sends what was written (for at most
-/// --stop-timeout), then detaches the directory, also when it is in use. A directory whose mount
-/// has died is detached and mounted again.
+/// --retry it waits indefinitely. On SIGTERM it flushes dirty data (for at most --stop-timeout),
+/// then detaches the directory, even if it is in use. A dead mount on the directory is replaced.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "dfs-fuse", version = dfs_host::version::get())]
 pub struct Settings {
-    /// The directory to mount on; it must be there and empty
+    /// The mount point; must exist and be empty
     pub dir: PathBuf,
 
     /// Addresses of the masters, separated by commas
@@ -24,17 +23,17 @@ pub struct Settings {
     pub master: Vec<String>,
 
     /// Mount options as mount(8) passes them: ro, noatime, nodiratime, nosuid, nodev, noexec, sync
-    /// and their opposites, nonempty (cover what is in the directory), owner_only or private (for this
-    /// user only), plain_source (no `dfs@` in the mount table).
-    /// nosuid, nodev and relatime are the default; there is no dirsync or strictatime
+    /// and their opposites, nonempty (hide the directory's contents), owner_only or private (for
+    /// this user only), plain_source (no `dfs@` in the mount table). nosuid, nodev and relatime are
+    /// the default; there is no dirsync or strictatime
     #[arg(short = 'o', long = "options", value_delimiter = ',')]
     pub options: Vec<String>,
 
-    /// Time after which an operation that the cluster does not answer fails
+    /// Time to wait for the cluster before an operation fails
     #[arg(long, default_value = "75s", value_parser = parse_period)]
     pub op_timeout: Duration,
 
-    /// Time that sending what was written may take when the mount is told to stop
+    /// Time allowed for flushing dirty data at shutdown
     #[arg(long, default_value = "60s", value_parser = parse_timeout)]
     pub stop_timeout: Duration,
 
@@ -42,11 +41,11 @@ pub struct Settings {
     #[arg(long, default_value = "128MiB", value_parser = parse_bytes)]
     pub cache_bytes: u64,
 
-    /// Memory for bytes that were written and not yet sent; writers wait beyond it
+    /// Memory for unflushed writes; writers block when it is full
     #[arg(long, default_value = "64MiB", value_parser = parse_bytes)]
     pub dirty_bytes: u64,
 
-    /// How far the kernel reads ahead, where this user may set it
+    /// Kernel read-ahead, if this user may set it
     #[arg(long, default_value = "1MiB", value_parser = parse_bytes)]
     pub read_ahead: u64,
 
@@ -59,7 +58,7 @@ pub struct Settings {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub task_threads: Option<u16>,
 
-    /// Give each of these threads a queue of its own (for machines with many cores)
+    /// Give each request thread (--threads) its own queue (for machines with many cores)
     #[arg(long)]
     pub clone_fd: bool,
 
@@ -67,15 +66,15 @@ pub struct Settings {
     #[arg(long, value_parser = parse_name)]
     pub host: Option<String>,
 
-    /// How long a master is waited for at the start
+    /// Time to wait for a master at startup
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_timeout)]
     pub wait: Duration,
 
-    /// Wait for the master as long as it takes
+    /// Wait for the master indefinitely
     #[arg(long)]
     pub retry: bool,
 
-    /// What is logged, and how
+    /// Log settings
     #[command(flatten)]
     pub logs: LogSettings,
 }
@@ -101,7 +100,7 @@ impl Settings {
         findings
     }
 
-    /// The defaults, for this directory and these masters: what a test wants.
+    /// Returns the default settings for this directory and these masters, for tests.
     pub fn local(dir: PathBuf, master: Vec<String>) -> Settings {
         let mut settings = Settings::parse_from(["dfs-fuse", "/"]);
         settings.dir = dir;

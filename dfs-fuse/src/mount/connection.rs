@@ -1,4 +1,4 @@
-//! The kernel's side of a mount, as it shows it: a connection with a number, and files to look at it and to end it.
+//! Inspects and aborts a FUSE connection through /sys/fs/fuse/connections.
 
 use nix::mount::{MsFlags, mount};
 use std::{
@@ -6,7 +6,7 @@ use std::{
     io::{self, Write},
 };
 
-/// Where the connections are, and the type of what is mounted there for that.
+/// Mount point and type of the FUSE control file system.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 const CONTROLS: &str = "fusectl";
 
@@ -23,33 +23,33 @@ pub(super) fn warn_of_request_timeouts() {
     }
 }
 
-/// A connection of the kernel's to a FUSE file system.
+/// A kernel FUSE connection.
 pub(super) struct Connection<'a> {
     number: &'a str,
 }
 
 impl Connection<'_> {
-    /// The one behind a mount with this device, `major:minor`.
+    /// Returns the connection of the mount with this device, `major:minor`.
     pub(super) fn of(device: &str) -> Option<Connection<'_>> {
         let (_, number) = device.split_once(':')?;
         Some(Connection { number })
     }
 
-    /// Requests that are not answered; none where that is not shown.
+    /// Returns the number of pending requests, or 0 if it is unavailable.
     pub(super) fn waiting(&self) -> u64 {
         let shown = fs::read_to_string(self.file("waiting")).unwrap_or_default();
         shown.trim().parse().unwrap_or(0)
     }
 
-    /// The file that ends the connection when something is written to it. Opened, it stays that of this connection,
-    /// whoever has its number later.
+    /// Opens the abort file. The descriptor stays bound to this connection even if its number is
+    /// reused.
     pub(super) fn breaker(&self) -> io::Result<File> {
         let open = || File::options().write(true).open(self.file("abort"));
         open().or_else(|error| {
             if fs::read_dir(CONNECTIONS)?.next().is_some() {
                 return Err(error);
             }
-            // Where systemd runs, it has done so.
+            // Mount fusectl, as systemd normally does.
             let nothing = None::<&str>;
             let flags = MsFlags::empty();
             mount(Some(CONTROLS), CONNECTIONS, Some(CONTROLS), flags, nothing)?;
@@ -57,7 +57,7 @@ impl Connection<'_> {
         })
     }
 
-    /// Ends it: what was asked and is not answered fails, and so does all that is asked from then on.
+    /// Aborts the connection, which fails all pending and future requests.
     pub(super) fn cut_off(&self) -> io::Result<()> {
         self.breaker()?.write_all(b"1")
     }

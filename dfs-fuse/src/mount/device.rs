@@ -1,9 +1,8 @@
-//! The kernel's side of a mount: /dev/fuse, mount(2), and fusermount3 for users who may not call it.
+//! Mounts and unmounts with /dev/fuse and mount(2), or with fusermount3 for unprivileged users.
 //!
-//! fuser could mount by itself, but as root it names the type `fuse` and not `fuse.dfs`, passes the
-//! source on as it is, and unmounts the path once more when the mount is gone already, whoever
-//! stands there by then. So it is handed a descriptor that was mounted here, and the mount is
-//! detached here, once.
+//! fuser's own mounting is not used. As root it sets the type `fuse` instead of `fuse.dfs`, and it
+//! passes the source unescaped. It also unmounts the path again after the mount is gone, which can
+//! hit another mount. This module passes fuser a mounted descriptor, and detaches exactly once.
 
 use super::options::{self, MountOptions};
 use nix::{
@@ -28,27 +27,27 @@ pub(crate) const FSTYPE: &str = "fuse.dfs";
 const DEVICE: &str = "/dev/fuse";
 const FUSERMOUNT: &str = "fusermount3";
 
-/// Why a directory could not be mounted on.
+/// Why mounting failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AttachError {
     /// The kernel has no FUSE.
     #[error("{DEVICE} is not there: load the kernel's module (modprobe fuse)")]
     NoDevice,
-    /// It is missing.
+    /// fusermount3 is not installed.
     #[error("{FUSERMOUNT} is needed to mount as an ordinary user: install the package fuse3")]
     NoFusermount,
-    /// It refused.
+    /// fusermount3 refused.
     #[error("{FUSERMOUNT} refused: {0}")]
     FusermountRefused(String),
     /// The kernel refused.
     #[error("the kernel refused the mount: {0}")]
     Refused(#[from] Errno),
-    /// Something around it went wrong.
+    /// Another I/O error.
     #[error("mounting failed: {0}")]
     Io(#[from] io::Error),
 }
 
-/// Mounts on `dir`; answers the descriptor on which the kernel's requests arrive.
+/// Mounts on `dir`, and returns the descriptor on which the kernel's requests arrive.
 pub(crate) fn attach(
     dir: &Path,
     master: &str,
@@ -82,7 +81,7 @@ pub(crate) fn attach(
     }
 }
 
-/// Detaches what is mounted on `dir`, also when it is in use.
+/// Detaches the mount on `dir`, even if it is in use.
 pub(crate) fn detach(dir: &Path) -> Result<(), AttachError> {
     let lazily = MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
     match nix::mount::umount2(dir, lazily) {
@@ -137,7 +136,7 @@ fn attach_by_fusermount(
     let (ours, theirs) = UnixStream::pair()?;
     let mut fusermount = Command::new(FUSERMOUNT);
     fusermount.arg("-o").arg(words).arg("--").arg(dir);
-    // It sends the descriptor over the socket whose number this variable has: its stdin.
+    // fusermount3 sends the descriptor over the socket that this variable names: its stdin.
     fusermount
         .env("_FUSE_COMMFD", "0")
         .stdin(OwnedFd::from(theirs));
@@ -170,8 +169,8 @@ fn receive(socket: &UnixStream) -> Result<Option<OwnedFd>, Errno> {
         if let ControlMessageOwned::ScmRights(descriptors) = control
             && let Some(&descriptor) = descriptors.first()
         {
-            // SAFETY: the kernel has just made this descriptor for us in recvmsg; nobody else knows
-            // its number, so it has one owner from here on.
+            // SAFETY: recvmsg has just created this descriptor. No other code knows its number, so
+            // it has a single owner.
             #[expect(unsafe_code, reason = "a received descriptor comes as a bare number")]
             return Ok(Some(unsafe { OwnedFd::from_raw_fd(descriptor) }));
         }

@@ -1,10 +1,11 @@
-//! A process beside the mount, which tells the kernel when nobody is left to answer.
+//! A watchdog process that aborts the FUSE connection when the mount daemon is killed.
 //!
-//! Whoever is killed closes what he has open, and then the kernel fails what programs ask of his mount. But a thread
-//! that has pages forgotten waits, inside the kernel, for those that are being read; the read waits for the mount;
-//! and no signal ends either. Killed in such a moment the process never ends, and every program that uses the mount
-//! hangs with it. The guard is this program under another name. It sleeps until the mount's main thread ends, which
-//! a kill makes sure of (but for a core dump, which waits for all threads first).
+//! A killed daemon normally closes /dev/fuse, and the kernel fails all requests. But a thread that
+//! invalidates pages waits in the kernel for reads, and those reads wait for the daemon. No signal
+//! interrupts either wait. A daemon killed then never exits, and every user of the mount hangs.
+//!
+//! The guard is this executable under another name. It sleeps until the daemon's main thread exits.
+//! Every kill causes that exit, except a core dump, which first waits for all threads.
 
 use super::connection::Connection;
 use dfs_host::settings::WRONG;
@@ -25,18 +26,18 @@ use std::{
     process::{self, Child, Command, ExitCode, Stdio},
 };
 
-/// By this name the program is a guard. As long as the kernel shows it.
+/// The program name that selects guard mode. It fits the kernel's limit for process names.
 const NAME: &CStr = c"dfs-fuse-guard";
 
-/// How the kernel tells of the end of a parent.
+/// The parent-death signal.
 const ENDED: Signal = Signal::SIGUSR1;
 
-/// A guard at work; who drops it has no mount any more.
+/// A running guard. Drop it only after the mount has ended.
 pub(super) struct Guard(Child);
 
 impl Guard {
-    /// Starts one for the kernel's connection. To be called on the main thread: a guard is told of
-    /// the end of the thread that started it.
+    /// Starts a guard for the connection. Must be called on the main thread, because the
+    /// parent-death signal follows the spawning thread.
     pub(super) fn start(connection: &Connection<'_>) -> io::Result<Guard> {
         let mut guard = Command::new("/proc/self/exe");
         guard.arg0(OsStr::from_bytes(NAME.to_bytes()));
@@ -49,13 +50,13 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        // It may have been killed before.
+        // The guard may already be dead.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Where this process was started as a guard, does what is to be done, and says how it ended.
+/// Runs the guard and returns its exit code, if this process was started as one.
 pub fn run_as_guard() -> Option<ExitCode> {
     let mut words = env::args_os();
     if words.next()?.as_bytes() != NAME.to_bytes() {
@@ -73,18 +74,18 @@ pub fn run_as_guard() -> Option<ExitCode> {
     Some(guarded.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
 }
 
-/// Returns when the parent has ended, or ends.
+/// Returns once the parent has exited or is exiting.
 fn watch(parent: i32) -> io::Result<()> {
-    // Who stops the mount may send the same signal to all that belongs to it.
+    // A stop signal may be sent to all processes of the mount.
     SigSet::all().thread_block()?;
     prctl::set_name(NAME)?;
     let mut ends = SigSet::empty();
     ends.add(ENDED);
-    let told = SignalFd::new(&ends)?;
+    let signals = SignalFd::new(&ends)?;
     prctl::set_pdeathsig(ENDED)?;
-    // It may have ended before the kernel was asked to tell.
+    // The parent may have exited before the parent-death signal was armed.
     while lives(parent) {
-        let signal = told.read_signal()?;
+        let signal = signals.read_signal()?;
         if signal.is_some_and(|signal| i32::try_from(signal.ssi_pid) == Ok(parent)) {
             break;
         }
@@ -92,7 +93,7 @@ fn watch(parent: i32) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether this is the child of a process whose main thread has not ended, as far as that can be seen.
+/// Whether `parent` is still this process's parent, and its main thread appears alive.
 fn lives(parent: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{parent}/stat")).unwrap_or_default();
     let state = stat

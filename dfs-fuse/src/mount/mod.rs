@@ -1,4 +1,4 @@
-//! From a directory to a mount that serves, and back.
+//! Mount lifecycle: checks the mount point, mounts, serves and unmounts.
 
 mod connection;
 mod device;

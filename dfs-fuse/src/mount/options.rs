@@ -1,31 +1,31 @@
-//! Mount options, as mount(8) and /etc/fstab spell them.
+//! Parses mount options in the syntax of mount(8) and /etc/fstab.
 //!
-//! What the kernel takes as a flag becomes one; what mount(8) or systemd keep for themselves is
-//! passed over; anything else is refused, so that a slip of the pen is noticed. No text of an
-//! option reaches the kernel or fusermount3, so nothing can be smuggled in through one.
+//! Kernel options become flags, and options for mount(8) or systemd are ignored. Any other option
+//! is rejected, to catch typos. No option text reaches the kernel or fusermount3, which prevents
+//! injection.
 
 use nix::mount::MsFlags;
 
-/// What the options of a mount say.
+/// Parsed mount options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MountOptions {
     /// Flags of mount(2).
     pub(crate) flags: MsFlags,
-    /// Entries of the directory may be covered.
+    /// Allows mounting over a non-empty directory.
     pub(crate) nonempty: bool,
-    /// Only the user who mounts may look inside.
+    /// Restricts access to the mounting user.
     pub(crate) private: bool,
     /// The mount table shows the addresses as given, so that mount(8) matches them with /etc/fstab.
     pub(crate) plain_source: bool,
 }
 
-/// An option that means nothing here.
+/// An unknown mount option.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the mount option {0:?} is not known; `dfs-fuse --help` lists those that are")]
 pub struct UnknownOption(pub String);
 
-/// Options that others than the kernel act on, and those that say what is the case anyway.
-const PASSED_OVER: &[&str] = &[
+/// Options that user space handles, or that restate a default.
+const IGNORED: &[&str] = &[
     "_netdev",
     "allow_other",
     "auto",
@@ -42,7 +42,7 @@ const PASSED_OVER: &[&str] = &[
     "users",
 ];
 
-/// Reads options in order: a later one wins over an earlier one.
+/// Parses options in order; a later one overrides an earlier one.
 pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
     let mut read = MountOptions {
         flags: MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
@@ -54,7 +54,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
         let personal = ["x-", "X-", "comment=", "user="]
             .iter()
             .any(|p| option.starts_with(p));
-        if option.is_empty() || personal || PASSED_OVER.contains(&option) {
+        if option.is_empty() || personal || IGNORED.contains(&option) {
             continue;
         }
         match option {
@@ -96,7 +96,7 @@ fn flag(option: &str) -> Option<(MsFlags, bool)> {
     })
 }
 
-/// The flags in the words of fusermount3.
+/// Converts flags to fusermount3 options.
 pub(crate) fn words(flags: MsFlags) -> Vec<&'static str> {
     let word = |flag, on, off| if flags.contains(flag) { on } else { off };
     vec![
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fstab_may_say_is_understood() {
+    fn fstab_options_are_accepted() {
         let read = read_all("defaults,_netdev,noatime,ro,rw,x-systemd.automount,nofail");
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
         assert_eq!(read.expect("all known").flags, flags);
@@ -132,10 +132,10 @@ mod tests {
     }
 
     #[test]
-    fn slips_and_smuggled_options_are_refused() {
+    fn typos_and_injected_options_are_refused() {
         for bad in [
             "noatme",
-            // Names are synced by the master, for every mount or none.
+            // The master syncs namespace changes for all mounts or for none.
             "dirsync",
             "strictatime",
             "fsname=x",

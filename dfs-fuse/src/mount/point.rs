@@ -1,7 +1,7 @@
-//! The directory to mount on: what stands there now, and whether it may be used.
+//! Validates a mount point, and detaches a dead dfs mount from it.
 //!
-//! A mount whose process has died stays in the way and fails every call with ENOTCONN. Such a one is
-//! detached here if it is ours; a living one, or one of somebody else, never.
+//! A mount whose daemon has died fails every call with ENOTCONN. Live mounts and other file systems
+//! are never detached.
 
 use super::device::{self, AttachError, FSTYPE};
 use std::{
@@ -14,60 +14,61 @@ use std::{
     time::Duration,
 };
 
-/// How long a mount may take to say that it lives.
+/// Timeout of the liveness probe.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(2);
 
 /// Why a directory cannot be mounted on.
 #[derive(Debug, thiserror::Error)]
 pub enum PointError {
-    /// It is not there.
+    /// The path does not exist.
     #[error("{0} does not exist: make it first (mkdir -p {0})")]
     Missing(PathBuf),
-    /// It is something else.
+    /// The path is not a directory.
     #[error("{0} is not a directory")]
     NotDirectory(PathBuf),
-    /// A living mount is there.
+    /// A live dfs mount is there.
     #[error(
         "{dir} is mounted already, from {source_name}: unmount it first (dfs umount {dir}), or use it"
     )]
     Mounted {
-        /// Where.
+        /// The mount point.
         dir: PathBuf,
-        /// What.
+        /// The mount's source.
         source_name: String,
     },
-    /// A mount is there whose process is alive and silent.
+    /// The existing mount's daemon is alive but unresponsive.
     #[error(
         "{0} is mounted already, by a dfs-fuse that does not answer: end that process, then try again"
     )]
     Silent(PathBuf),
-    /// Something else is mounted there and dead.
+    /// A dead mount of another file system is there.
     #[error("{dir} has a dead mount of type {fstype}: unmount it first (umount -l {dir})")]
     DeadForeign {
-        /// Where.
+        /// The mount point.
         dir: PathBuf,
-        /// What.
+        /// The file system type.
         fstype: String,
     },
-    /// There are files in it.
+    /// The directory is not empty.
     #[error(
-        "{0} is not empty, and mounting would hide what is in it: choose another directory, or say -o nonempty"
+        "{0} is not empty, and mounting would hide its contents: choose another directory, or \
+         use -o nonempty"
     )]
     NotEmpty(PathBuf),
-    /// A dead mount of ours could not be detached.
-    #[error("{dir} has a dead mount of ours that cannot be detached: {why}")]
+    /// A dead dfs mount could not be detached.
+    #[error("{dir} has a dead dfs mount that cannot be detached: {why}")]
     Stuck {
-        /// Where.
+        /// The mount point.
         dir: PathBuf,
-        /// Why.
+        /// The cause.
         why: AttachError,
     },
-    /// It could not be looked at.
+    /// The path could not be inspected.
     #[error("{dir}: {why}")]
     Io {
-        /// Where.
+        /// The mount point.
         dir: PathBuf,
-        /// Why.
+        /// The cause.
         why: io::Error,
     },
 }
@@ -77,13 +78,13 @@ pub enum PointError {
 pub(crate) struct Mounted {
     /// `major:minor` of its device number.
     pub(crate) device: String,
-    /// Its type.
+    /// The file system type.
     pub(crate) fstype: String,
-    /// What is mounted.
+    /// The mount's source.
     pub(crate) source: String,
 }
 
-/// Makes sure that `dir` can be mounted on, detaching a dead mount of ours; answers its full path.
+/// Checks that `dir` is usable, detaching any dead dfs mount. Returns the canonical path.
 pub(crate) fn prepare(dir: &Path, nonempty: bool) -> Result<PathBuf, PointError> {
     let failed = |why: io::Error| match why.kind() {
         io::ErrorKind::NotFound => PointError::Missing(dir.to_owned()),
@@ -135,28 +136,27 @@ pub(crate) fn prepare(dir: &Path, nonempty: bool) -> Result<PathBuf, PointError>
     Ok(path)
 }
 
-/// What is mounted on `path`, on top of all else.
+/// Returns the topmost mount on `path`.
 pub(crate) fn at(path: &Path) -> io::Result<Option<Mounted>> {
     let table = std::fs::read("/proc/self/mountinfo")?;
     Ok(top(&table, path))
 }
 
-/// Whether a mount answers; `None` if that takes too long. Asked in a thread of its own, since the
-/// call can hang for as long as a process does not answer.
+/// Returns whether a mount is alive, or `None` on timeout. The probe has its own thread, because an
+/// unresponsive daemon blocks it indefinitely.
 pub(crate) fn sign_of_life(path: &Path) -> Option<bool> {
-    let (tell, told) = mpsc::sync_channel(1);
+    let (sender, receiver) = mpsc::sync_channel(1);
     let path = path.to_owned();
     thread::spawn(move || {
-        // Not stat: the kernel answers that from the attributes that the dead process gave it, for
-        // as long as they last. The figures of statfs are never kept.
+        // The kernel could answer stat from cached attributes. It never caches statfs.
         let alive = nix::sys::statfs::statfs(&path).err() != Some(nix::errno::Errno::ENOTCONN);
-        // Nobody listens any more if it took too long.
-        let _ = tell.send(alive);
+        // The receiver may have timed out.
+        let _ = sender.send(alive);
     });
-    told.recv_timeout(SIGN_OF_LIFE).ok()
+    receiver.recv_timeout(SIGN_OF_LIFE).ok()
 }
 
-/// The last line of a mountinfo table (proc_pid_mountinfo(5)) that is about `path`.
+/// Returns the last entry for `path` in a mountinfo table (proc_pid_mountinfo(5)).
 fn top(table: &[u8], path: &Path) -> Option<Mounted> {
     let lines = table.split(|&byte| byte == b'\n');
     let mut mounts = lines.rev().filter_map(|line| {

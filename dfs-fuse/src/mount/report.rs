@@ -1,5 +1,5 @@
-//! Says what the mount is doing and waits for to whoever asks on this machine (`dfs mounts`). It is
-//! asked past the mount point: that of a mount in trouble is better left alone.
+//! Reports the mount's pending requests and waits to `dfs mounts` over a local socket. The socket
+//! avoids the mount point, which may hang.
 
 use crate::answer::Answers;
 use dfs_client::{Dfs, Wait};
@@ -18,32 +18,32 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// So many requests and waits are told; of a mount in trouble the oldest say why.
-const TOLD_MAX: usize = 32;
+/// Maximum requests and waits in a report. The oldest are listed, since they explain a stall.
+const LISTED_MAX: usize = 32;
 
-/// Who asks and does not read is given up after this.
+/// Timeout for a client that does not read its report.
 const READ_MAX: Duration = Duration::from_secs(1);
 
-/// Listens for those who ask, as long as this is polled.
+/// Serves reports until the future is dropped.
 pub(super) async fn serve(device: String, dfs: Dfs, answers: Answers) {
     let listener = match listen(&device) {
         Ok(listener) => listener,
         Err(error) => {
-            tracing::warn!("`dfs mounts` will not see what this mount does: {error}");
+            tracing::warn!("cannot open the report socket for `dfs mounts`: {error}");
             return;
         }
     };
     loop {
         let asked = match listener.accept().await {
-            Ok((stream, _)) => timeout(READ_MAX, tell(stream, &dfs, &answers)).await,
+            Ok((stream, _)) => timeout(READ_MAX, send_report(stream, &dfs, &answers)).await,
             Err(error) => {
-                tracing::debug!("nobody could be told what the mount does: {error}");
+                tracing::debug!("accept on the report socket failed: {error}");
                 sleep(READ_MAX).await;
                 continue;
             }
         };
         if let Ok(Err(error)) = asked {
-            tracing::debug!("somebody asked what the mount does, and left: {error}");
+            tracing::debug!("cannot send the mount report: {error}");
         }
     }
 }
@@ -55,10 +55,10 @@ fn listen(device: &str) -> io::Result<UnixListener> {
     UnixListener::from_std(listener)
 }
 
-async fn tell(mut stream: UnixStream, dfs: &Dfs, answers: &Answers) -> io::Result<()> {
-    let who = stream.peer_cred()?.uid();
-    // What others do with their files is nobody else's business.
-    if who != 0 && who != nix::unistd::geteuid().as_raw() {
+async fn send_report(mut stream: UnixStream, dfs: &Dfs, answers: &Answers) -> io::Result<()> {
+    let peer = stream.peer_cred()?.uid();
+    // Reports reveal file activity, so only root and the mounting user get them.
+    if peer != 0 && peer != nix::unistd::geteuid().as_raw() {
         return Ok(());
     }
     let report = serde_json::to_vec(&report(dfs, answers))?;
@@ -67,13 +67,13 @@ async fn tell(mut stream: UnixStream, dfs: &Dfs, answers: &Answers) -> io::Resul
 }
 
 fn report(dfs: &Dfs, answers: &Answers) -> MountReport {
-    let requests = answers.board.read(TOLD_MAX).into_iter();
+    let requests = answers.board.read(LISTED_MAX).into_iter();
     let requests = requests.map(|(age, request)| Pending {
         what: request.verb.to_owned(),
         inode: Some(request.inode.0),
         seconds: age.as_secs_f64(),
     });
-    let waits = dfs.waits(TOLD_MAX).into_iter();
+    let waits = dfs.waits(LISTED_MAX).into_iter();
     let waits = waits.map(|(age, wait)| Pending {
         what: wait.to_string(),
         inode: match wait {

@@ -1,7 +1,7 @@
-//! The life of a mount: reach the master, mount, serve, and leave nothing behind.
+//! Runs a mount: connects to the master, mounts, serves, then flushes and detaches.
 //!
-//! A mount point is detached exactly once: here, when the mount is told to stop, and only if what
-//! stands on the directory is still this mount. When somebody else has unmounted it, nothing is.
+//! The mount point is detached exactly once: on shutdown, and only if this mount is still on top.
+//! After an external unmount the daemon detaches nothing.
 
 use super::{
     connection::{Connection, warn_of_request_timeouts},
@@ -39,27 +39,25 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-/// How much earlier than the deadline of an operation the client gives up: it knows what it waited
-/// for and can say so.
-const CLIENT_GIVES_UP_BEFORE: Duration = Duration::from_millis(500);
+/// The client times out this much before the request deadline, because its error names the cause.
+const CLIENT_TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
 
-/// How long the kernel may take to send what was changed through mappings. Others may wait for an answer, and are
-/// not waited for.
+/// Maximum wait for writeback of mmap pages. Unrelated pending requests must not prolong it.
 const WRITE_BACK: Duration = Duration::from_secs(1);
 
 /// How long the kernel may take to end the session once the mount is detached and idle.
 const SESSION_END: Duration = Duration::from_secs(1);
 
-/// What the master is told at the end takes no longer; it has time for that whatever was sent before.
+/// Minimum time allowed for closing the session, however long the flush took.
 const GOODBYE: Duration = Duration::from_secs(3);
 
 /// Deadline of the connection attempt that explains a failed start.
 const DIAGNOSIS: Duration = Duration::from_secs(1);
 
-/// Why a mount ended, or did not begin.
+/// Why a mount failed to start or ended with an error.
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
-    /// A mount option means nothing.
+    /// A mount option is unknown.
     #[error(transparent)]
     Option(#[from] UnknownOption),
     /// The directory cannot be used.
@@ -73,11 +71,11 @@ pub enum MountError {
         "no master answered at {master} within {waited:?}: {why} (is it running? --retry waits for it)"
     )]
     NoMaster {
-        /// Where it was looked for.
+        /// The addresses tried.
         master: String,
-        /// For how long.
+        /// The time waited.
         waited: Duration,
-        /// What was said last.
+        /// The last error.
         why: String,
     },
     /// The file system failed.
@@ -86,13 +84,13 @@ pub enum MountError {
     /// The kernel's session ended with an error.
     #[error("the kernel's session failed: {0}")]
     Session(#[from] io::Error),
-    /// What was written could not all be sent before the mount ended.
-    #[error("the mount ended before everything written was sent: {0}")]
+    /// Dirty data could not be flushed before the mount ended.
+    #[error("the mount ended before all writes were flushed: {0}")]
     Unsent(Error),
 }
 
 impl MountError {
-    /// Whether it would be the same each time, because of what was set.
+    /// Whether the settings cause the error, so that a restart would fail too.
     pub fn is_of_settings(&self) -> bool {
         matches!(
             self,
@@ -101,7 +99,7 @@ impl MountError {
     }
 }
 
-/// Mounts and serves until `shutdown`, or until somebody unmounts the directory.
+/// Mounts and serves until `shutdown` or an external unmount.
 pub async fn run(
     settings: Settings,
     clock: Arc<dyn Clock>,
@@ -119,8 +117,8 @@ pub async fn run(
     let board = Board::new(clock.clone());
     let answers = Answers::new(Handle::current(), settings.op_timeout, board);
     let counted = Counted::of(options.flags);
-    let forget = invalidator.clone();
-    let adapter = Adapter::new(dfs.clone(), answers.clone(), root, clock, forget, counted);
+    let shared = invalidator.clone();
+    let adapter = Adapter::new(dfs.clone(), answers.clone(), root, clock, shared, counted);
     let files = adapter.files();
 
     let master = settings.master.join(",");
@@ -139,7 +137,7 @@ pub async fn run(
     let device = announce(&settings, &dir).await;
     let connection = device.as_deref().and_then(Connection::of);
     let guard = connection.as_ref().map(Guard::start).transpose();
-    let guard = guard.inspect_err(|error| tracing::info!("nobody guards the mount: {error}"));
+    let guard = guard.inspect_err(|error| tracing::info!("cannot start the mount guard: {error}"));
     let reports = device.clone().map(|device| {
         let reports = report::serve(device, dfs.clone(), answers);
         AbortOnDropHandle::new(tokio::spawn(reports))
@@ -155,7 +153,7 @@ pub async fn run(
             notify::stopping();
             let since = Instant::now();
             write_back(&dir, device.as_deref()).await;
-            send_all(&files, left.saturating_sub(since.elapsed())).await;
+            flush_all(&files, left.saturating_sub(since.elapsed())).await;
             leave(&dir, device.as_deref()).await;
             end_session(&mut ended, device.as_deref()).await;
             left = left.saturating_sub(since.elapsed()).max(GOODBYE);
@@ -163,7 +161,7 @@ pub async fn run(
         }
     };
     invalidator.stop();
-    // There is no mount any more, and its number is that of another soon.
+    // The mount is gone, and its device number may soon be reused.
     drop((reports, guard));
     dfs.shutdown(left).await.map_err(MountError::Unsent)?;
     outcome
@@ -174,7 +172,7 @@ async fn prepare(settings: &Settings, nonempty: bool) -> Result<PathBuf, MountEr
     blocking(move || point::prepare(&dir, nonempty).map_err(MountError::from)).await
 }
 
-/// Runs what may block on a thread that may.
+/// Runs `work` on the blocking pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, MountError> + Send + 'static,
 ) -> Result<T, MountError> {
@@ -184,7 +182,7 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-/// A session with the master; `None` if told to stop meanwhile.
+/// Opens a session with the master. Returns `None` if shutdown comes first.
 async fn connect(
     settings: &Settings,
     dir: &Path,
@@ -196,13 +194,13 @@ async fn connect(
         master: settings.master.clone(),
         host: settings.host.clone().unwrap_or_else(host_name),
         purpose: format!("mount of {}", dir.display()),
-        operation_timeout: settings.op_timeout.saturating_sub(CLIENT_GIVES_UP_BEFORE),
+        operation_timeout: settings.op_timeout.saturating_sub(CLIENT_TIMEOUT_MARGIN),
         cache_bytes: settings.cache_bytes,
         dirty_bytes: settings.dirty_bytes,
         ..dfs_client::Settings::default()
     };
     let until = Instant::now() + settings.wait;
-    let mut heard = None;
+    let mut last_error = None;
     loop {
         let left = match settings.retry {
             true => settings.wait,
@@ -217,13 +215,13 @@ async fn connect(
         match connected {
             Ok(Ok(dfs)) => return Ok(Some(dfs)),
             Ok(Err(error @ Error::NotAnAddress(_))) => return Err(error.into()),
-            Ok(Err(error)) => heard = Some(error.to_string()),
-            Err(_) => heard = diagnose(&settings.master).await.or(heard),
+            Ok(Err(error)) => last_error = Some(error.to_string()),
+            Err(_) => last_error = diagnose(&settings.master).await.or(last_error),
         }
         let failed = MountError::NoMaster {
             master: settings.master.join(", "),
             waited: settings.wait,
-            why: heard.clone().unwrap_or_else(|| "no answer".to_owned()),
+            why: last_error.clone().unwrap_or_else(|| "no answer".to_owned()),
         };
         if !settings.retry && Instant::now() >= until {
             return Err(failed);
@@ -260,20 +258,20 @@ fn config(settings: &Settings) -> Config {
     config
 }
 
-/// Serves requests on threads of fuser's; tells when the kernel has ended the session.
+/// Serves requests on fuser's threads. The receiver completes when the kernel ends the session.
 fn serve(session: Session<Adapter>) -> io::Result<oneshot::Receiver<io::Result<()>>> {
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     thread::Builder::new()
         .name("fuse-session".to_owned())
         .spawn(move || {
-            // Nobody listens any more when the process is on its way out.
-            let _ = tell.send(session.run());
+            // The receiver is gone if the process is exiting.
+            let _ = sender.send(session.run());
         })?;
-    Ok(told)
+    Ok(receiver)
 }
 
-/// Waits until the mount point answers and says so to everyone; the mount's device number as the
-/// mount table has it.
+/// Waits until the mount point responds, sets read-ahead and signals readiness. Returns the device
+/// number as the mount table shows it.
 async fn announce(settings: &Settings, dir: &Path) -> Option<String> {
     let (point, read_ahead) = (dir.to_owned(), settings.read_ahead);
     let device = tokio::task::spawn_blocking(move || {
@@ -295,7 +293,7 @@ async fn announce(settings: &Settings, dir: &Path) -> Option<String> {
     device
 }
 
-/// Has the kernel send what programs have changed through mappings and not synced.
+/// Makes the kernel write back dirty mmap pages.
 async fn write_back(dir: &Path, device: Option<&str>) {
     let until = Instant::now() + WRITE_BACK;
     let dir = dir.to_owned();
@@ -305,9 +303,9 @@ async fn write_back(dir: &Path, device: Option<&str>) {
     });
     let begun = timeout_at(until, begun).await;
     if !matches!(begun, Ok(Ok(Ok(())))) {
-        return tracing::warn!("what was changed through mappings is not sent: {begun:?}");
+        return tracing::warn!("writeback of mmap pages failed; changes may be lost: {begun:?}");
     }
-    // It begins to write, and does not wait for that.
+    // syncfs starts the writeback but does not wait for it.
     let Some(connection) = device.and_then(Connection::of) else {
         return;
     };
@@ -319,19 +317,18 @@ async fn write_back(dir: &Path, device: Option<&str>) {
     }
 }
 
-/// Sends what was written through handles that are still open. Errors are told to whoever holds the
-/// handle, and to the log.
-async fn send_all(files: &Handles<HeldFile>, within: Duration) {
+/// Flushes all open files. Errors are logged, and reported to the handle's holder.
+async fn flush_all(files: &Handles<HeldFile>, within: Duration) {
     let mut open = Vec::new();
     files.each(|held| open.push(held.clone()));
     let flushes = open.iter().map(|held| async {
         if let Err(error) = held.file.flush().await {
-            tracing::error!(inode = %held.file.inode(), "not sent at the end of the mount: {error}");
+            tracing::error!(inode = %held.file.inode(), "flush at shutdown failed: {error}");
         }
     });
     let all = futures::future::join_all(flushes);
     if timeout(within, all).await.is_err() {
-        tracing::error!("not everything written could be sent within {within:?}");
+        tracing::error!("dirty data could not be flushed within {within:?}");
     }
 }
 
@@ -352,16 +349,16 @@ async fn leave(dir: &Path, device: Option<&str>) {
     }
 }
 
-/// Waits a moment for the kernel to end the session; where files are still open it will not, and the
-/// connection is cut, so that their users get an error and not silence.
+/// Waits briefly for the kernel to end the session, which open files prevent. Then aborts the
+/// connection, so that remaining users get an error instead of hanging.
 async fn end_session(ended: &mut oneshot::Receiver<io::Result<()>>, device: Option<&str>) {
     if timeout(SESSION_END, ended).await.is_ok() {
         return;
     }
     if let Some(connection) = device.and_then(Connection::of) {
-        tracing::info!("cutting off those who still use the mount");
+        tracing::info!("the mount is still in use; aborting its connection");
         if let Err(error) = connection.cut_off() {
-            tracing::debug!("{error}; the end of the process does it too");
+            tracing::debug!("abort failed: {error}; exiting closes the connection");
         }
     }
 }
