@@ -1,9 +1,9 @@
-//! Which reads set access times: what mount options and open flags say of it. How often they do is for
-//! the client to decide (relatime).
+//! Decides from mount options and open flags which reads update atime. The client decides how often
+//! (relatime).
 
 use nix::mount::MsFlags;
 
-/// Which reads count.
+/// The kinds of read that update atime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Counted {
     files: bool,
@@ -11,24 +11,24 @@ pub(crate) struct Counted {
 }
 
 impl Counted {
-    /// As a mount with these flags counts them. One that is for reading only changes nothing.
+    /// Derives the rule from mount flags. A read-only mount never updates atime.
     pub(crate) fn of(flags: MsFlags) -> Counted {
         let files = !flags.intersects(MsFlags::MS_RDONLY | MsFlags::MS_NOATIME);
         let directories = files && !flags.contains(MsFlags::MS_NODIRATIME);
         Counted { files, directories }
     }
 
-    /// Whether reads of a file count that was opened with these flags.
+    /// Whether reading a file opened with these flags updates atime.
     pub(crate) fn file(self, open_flags: i32) -> bool {
         self.files && open_flags & libc::O_NOATIME == 0
     }
 
-    /// Whether reads of a directory count that was opened with these flags.
+    /// Whether reading a directory opened with these flags updates atime.
     pub(crate) fn directory(self, open_flags: i32) -> bool {
         self.directories && self.file(open_flags)
     }
 
-    /// Whether it counts that a symbolic link is read.
+    /// Whether reading a symbolic link updates atime.
     pub(crate) fn link(self) -> bool {
         self.files
     }
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_and_flags_say_what_counts() {
+    fn mount_options_and_open_flags_control_atime() {
         let counted = |flags| {
             let counted = Counted::of(flags);
             let (reads, quiet) = (libc::O_RDONLY, libc::O_RDONLY | libc::O_NOATIME);

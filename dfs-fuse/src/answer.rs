@@ -1,7 +1,8 @@
-//! Every request gets an answer: what cannot be answered inline becomes a task with a deadline.
+//! Runs FUSE requests that cannot be answered inline as tasks with a deadline.
 //!
-//! Only lock waits can be interrupted. The caller of any other request cannot even be killed until the
-//! reply arrives. So each task ends by the operation deadline, with EIO and a line in the log.
+//! Only lock waits can be interrupted. The caller of any other request cannot even be killed until
+//! the reply arrives. So a request that reaches the operation deadline fails with EIO and is
+//! logged.
 
 use crate::errno;
 use dfs_client::Error;
@@ -13,7 +14,7 @@ use tokio::runtime::Handle;
 
 /// A reply that can be an error.
 pub(crate) trait Refuse: Send + 'static {
-    /// Answers with an errno.
+    /// Replies with an errno.
     fn refuse(self, errno: Errno);
 }
 
@@ -44,12 +45,12 @@ refuse!(
     ReplyXattr
 );
 
-/// What is being answered, for the log.
+/// Identifies a request in logs and reports.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Request {
     /// The operation.
     pub(crate) verb: &'static str,
-    /// The inode that it is about.
+    /// The target inode.
     pub(crate) inode: InodeId,
 }
 
@@ -58,13 +59,12 @@ pub(crate) struct Request {
 pub(crate) struct Answers {
     runtime: Handle,
     deadline: Duration,
-    /// What has no answer yet.
+    /// The pending requests.
     pub(crate) board: Arc<Board<Request>>,
 }
 
 impl Answers {
-    /// Answers on `runtime`, each within `deadline`; those that are not answered yet are on
-    /// `board`.
+    /// Runs requests on `runtime`, each within `deadline`, and lists pending ones on `board`.
     pub(crate) fn new(runtime: Handle, deadline: Duration, board: Arc<Board<Request>>) -> Answers {
         Answers {
             runtime,
@@ -73,18 +73,17 @@ impl Answers {
         }
     }
 
-    /// Notes that a request has no answer, until the row is dropped.
+    /// Lists a request as pending until the row is dropped.
     pub(crate) fn unanswered(&self, request: Request) -> Row<Request> {
         self.board.write(request)
     }
 
-    /// Does `work` in a task that answers by itself, whenever that is: for waits that are to last
-    /// as long as their caller likes, and that look after the caller.
+    /// Spawns `work` without a deadline. The task must send its own reply and handle interrupts.
     pub(crate) fn whenever(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(work);
     }
 
-    /// Does `work` in a task and answers with `done` if it succeeds, with its errno if not.
+    /// Runs `work` in a task. Replies with `done` on success, and with an errno on failure.
     pub(crate) fn later<R, T, W>(
         &self,
         request: Request,
@@ -105,10 +104,10 @@ impl Answers {
                 Ok(Err(error)) => refuse(request, reply, &error),
                 Err(_) => {
                     let Request { verb, inode } = request;
-                    tracing::warn!(%inode, "{verb} was given up after {deadline:?}: the cluster did not answer");
+                    tracing::warn!(%inode, "{verb} timed out after {deadline:?}: the cluster did not answer");
                     reply.refuse(Errno::EIO);
                     drop(row);
-                    // What was begun is carried to its end: the client keeps its own deadlines.
+                    // Let the operation finish. The client enforces its own deadlines.
                     let _ = work.await;
                 }
             }
@@ -116,7 +115,7 @@ impl Answers {
     }
 }
 
-/// Answers with the errno of an error, and tells the log where a person should look.
+/// Replies with the error's errno, and logs a warning if the error needs attention.
 pub(crate) fn refuse<R: Refuse>(request: Request, reply: R, error: &Error) {
     let errno = errno::of(error);
     let Request { verb, inode } = request;

@@ -1,4 +1,4 @@
-//! Attributes in the words of the kernel, and back.
+//! Converts attributes and timestamps between dfs and FUSE types.
 
 use dfs_proto::{
     attr::{Attr, FileKind, MODE_MASK, SetAttr, SetTime},
@@ -7,8 +7,7 @@ use dfs_proto::{
 use fuser::{FileAttr, FileType, INodeNo, TimeOrNow};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// What st_blksize says: reads and writes of this size are cheap. One piece, so that the buffers
-/// of stdio and of copying tools fill pieces.
+/// The reported st_blksize. It equals one piece, so that stdio and copy tools write whole pieces.
 pub(crate) const IO_BYTES: u32 = 64 << 10;
 
 const NANOS_PER_SECOND: u32 = 1_000_000_000;
@@ -16,7 +15,7 @@ const NANOS_PER_SECOND: u32 = 1_000_000_000;
 /// The unit of st_blocks.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// What the kernel is told of an inode.
+/// Converts an inode's attributes for the kernel.
 pub(crate) fn to_kernel(attr: &Attr) -> FileAttr {
     FileAttr {
         ino: INodeNo(attr.inode.0),
@@ -37,8 +36,7 @@ pub(crate) fn to_kernel(attr: &Attr) -> FileAttr {
     }
 }
 
-/// The attributes of nothing: an entry of inode 0 is how the kernel is told to remember that a name
-/// is not there.
+/// Returns the attributes of a negative entry. Inode 0 makes the kernel cache the name as absent.
 pub(crate) fn absent() -> FileAttr {
     FileAttr {
         ino: INodeNo(0),
@@ -59,7 +57,7 @@ pub(crate) fn absent() -> FileAttr {
     }
 }
 
-/// A kind in the words of the kernel.
+/// Converts a file kind for the kernel.
 pub(crate) fn kind(kind: FileKind) -> FileType {
     match kind {
         FileKind::File => FileType::RegularFile,
@@ -77,9 +75,10 @@ pub(crate) fn permissions(mode: u32) -> u16 {
     u16::try_from(mode & u32::from(MODE_MASK)).expect("masked to twelve bits")
 }
 
-/// What a FUSE setattr asks for, with the clearing of set-user-id bits that the kernel leaves to us
-/// under HANDLE_KILLPRIV_V2: always when the owner or group is set (also to what it is: a setattr
-/// that names nothing is chown(-1, -1)), and when the kernel sets `kill_suid_gid`.
+/// Converts a FUSE setattr request.
+///
+/// Under HANDLE_KILLPRIV_V2 the mount must clear set-user-id bits when `kill_suid_gid` is set, and
+/// on every chown, even one that changes nothing. An empty setattr is chown(-1, -1).
 pub(crate) fn to_set(
     asked: (Option<u32>, Option<u32>, Option<u32>, Option<u64>),
     atime: Option<TimeOrNow>,
@@ -143,12 +142,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_on_both_sides_of_1970_come_through() {
+    fn times_before_and_after_1970_round_trip() {
         for (seconds, nanos) in [(0, 0), (0, 5), (1 << 33, 999_999_999), (-1, 1), (-7, 0)] {
             let kept = moment(system_time(Timestamp { seconds, nanos }));
             assert_eq!(kept, Timestamp { seconds, nanos });
-            let told = system_time(kept);
-            let nanos_since = match told.duration_since(UNIX_EPOCH) {
+            let converted = system_time(kept);
+            let nanos_since = match converted.duration_since(UNIX_EPOCH) {
                 Ok(after) => i128::try_from(after.as_nanos()).expect("small"),
                 Err(before) => -i128::try_from(before.duration().as_nanos()).expect("small"),
             };

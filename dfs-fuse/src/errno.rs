@@ -1,8 +1,8 @@
-//! What a fact means to an application: one errno for each error, and none by default.
+//! Maps client errors to errno values.
 //!
-//! The matches have no wildcard on purpose: who adds an error decides here what applications see.
-//! Facts between client, master and minion that should never reach an application (a sealed block,
-//! a ticket out of order) are EIO: the client deals with them or gives up, and the log has the rest.
+//! The matches have no wildcard, so every new error needs an explicit mapping. Internal protocol
+//! errors (a sealed block, a ticket out of order) map to EIO. The client normally handles them, and
+//! the log has the details.
 
 use dfs_client::Error;
 use dfs_proto::{error::FsError, name::NameError};
@@ -12,7 +12,7 @@ use fuser::Errno;
 pub(crate) fn of(error: &Error) -> Errno {
     match error {
         Error::Refused(refusal) => of_refusal(refusal),
-        // Not ETIMEDOUT: applications know EIO, and the log says what was waited for.
+        // Not ETIMEDOUT: applications expect EIO, and the log names the cause.
         Error::TimedOut { .. }
         | Error::HandleLost(_)
         | Error::SessionLost
@@ -25,8 +25,8 @@ pub(crate) fn of(error: &Error) -> Errno {
     }
 }
 
-/// Whether a person should look: not the answer to what an application asked, but a failure of the
-/// cluster or of this client.
+/// Whether the error is a failure of the cluster or client, rather than a normal system call
+/// result.
 pub(crate) fn is_alarming(error: &Error) -> bool {
     of(error).code() == libc::EIO
 }
@@ -48,7 +48,7 @@ fn of_refusal(refusal: &FsError) -> Errno {
         FsError::NoAttribute => Errno::ENODATA,
         FsError::TooLong(_) => Errno::ENAMETOOLONG,
         FsError::NotPermitted => Errno::EPERM,
-        // The client copies then; where one does not, the kernel does.
+        // The client falls back to copying the data. If it does not, the kernel does.
         FsError::Inline(_) => Errno::EOPNOTSUPP,
         FsError::Locked => Errno::EAGAIN,
         FsError::Deadlock => Errno::EDEADLK,
@@ -73,7 +73,7 @@ fn of_refusal(refusal: &FsError) -> Errno {
     }
 }
 
-/// The errno of bytes that are no name.
+/// Returns the errno for an invalid name.
 pub(crate) fn of_name(error: &NameError) -> Errno {
     match error {
         NameError::TooLong(_) => Errno::ENAMETOOLONG,
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_waited_for_in_vain_is_alarming() {
+    fn a_timeout_is_eio_and_alarming() {
         let error = Error::TimedOut {
             waited_for: "the master".to_owned(),
             after: Duration::from_secs(75),

@@ -1,13 +1,13 @@
-//! Numbers for the kernel to hold: what is open, by file handle.
+//! Table of open files or directories, indexed by FUSE file handle.
 //!
-//! A handle is the index of a slot. The kernel names a handle only between the answer that gave it
-//! out and the release, so that a slot can be used again at once and nothing is searched for.
+//! A handle is a slot index, so lookups need no search. The kernel uses a handle only between the
+//! open reply and the release, so a freed slot can be reused at once.
 
 use fuser::FileHandle;
 use parking_lot::RwLock;
 use std::sync::Arc;
 
-/// Open things of one sort.
+/// Open objects of one type.
 #[derive(Debug)]
 pub(crate) struct Handles<T> {
     slots: RwLock<Slots<T>>,
@@ -20,7 +20,7 @@ struct Slots<T> {
 }
 
 impl<T> Handles<T> {
-    /// Nothing is open.
+    /// Creates an empty table.
     pub(crate) fn new() -> Handles<T> {
         Handles {
             slots: RwLock::new(Slots {
@@ -30,7 +30,7 @@ impl<T> Handles<T> {
         }
     }
 
-    /// Takes in what was opened.
+    /// Stores an open object and returns its handle.
     pub(crate) fn insert(&self, open: T) -> FileHandle {
         let mut slots = self.slots.write();
         let index = slots.free.pop().unwrap_or(slots.used.len());
@@ -41,13 +41,13 @@ impl<T> Handles<T> {
         FileHandle(index as u64)
     }
 
-    /// What a handle stands for.
+    /// Returns the object behind a handle.
     pub(crate) fn get(&self, handle: FileHandle) -> Option<Arc<T>> {
         let index = usize::try_from(handle.0).ok()?;
         self.slots.read().used.get(index)?.clone()
     }
 
-    /// Lets go of a handle.
+    /// Releases a handle.
     pub(crate) fn remove(&self, handle: FileHandle) -> Option<Arc<T>> {
         let index = usize::try_from(handle.0).ok()?;
         let mut slots = self.slots.write();
@@ -56,7 +56,7 @@ impl<T> Handles<T> {
         Some(open)
     }
 
-    /// Calls `visit` with everything that is open.
+    /// Calls `visit` on every open object.
     pub(crate) fn each(&self, visit: impl FnMut(&Arc<T>)) {
         self.slots.read().used.iter().flatten().for_each(visit);
     }
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handle_that_was_never_given_out_stands_for_nothing() {
+    fn an_unallocated_handle_is_not_found() {
         let handles: Handles<()> = Handles::new();
         assert!(handles.get(FileHandle(0)).is_none());
         assert!(handles.remove(FileHandle(u64::MAX)).is_none());

@@ -1,20 +1,19 @@
-//! What a settings file may say to a mount, as a function from bytes to a verdict, for tests and for
-//! cargo-fuzz.
+//! Fuzz entry point for the mount's settings file, used by tests and cargo-fuzz.
 
 use crate::settings::Settings;
 use dfs_host::settings::try_load_text;
 use std::path::Path;
 
-/// Taken, or refused and why.
+/// Acceptance, or the reason for rejection.
 pub type Verdict = Result<(), String>;
 
-/// What makes one of bytes.
+/// A parser under test.
 pub type Parser = fn(&[u8]) -> Verdict;
 
-/// All parsers of this crate, by the names of their targets.
+/// All parsers of this crate, by fuzz target name.
 pub const PARSERS: &[(&str, Parser)] = &[("mount_settings", settings)];
 
-/// Settings of a mount, as TOML.
+/// Parses mount settings from TOML.
 pub fn settings(bytes: &[u8]) -> Verdict {
     let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
     let line = ["dfs-fuse", "/mnt"].map(Into::into);

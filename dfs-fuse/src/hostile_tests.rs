@@ -1,4 +1,4 @@
-//! The mount's settings file before damaged bytes.
+//! Feeds corrupted input to the mount's settings parser.
 
 use crate::hostile;
 use dfs_hostile::{Counting, Trial};

@@ -1,7 +1,7 @@
-//! The mount: FUSE requests translated to calls of dfs-client.
+//! The FUSE daemon of dfs: translates kernel requests into dfs-client calls.
 //!
-//! `adapter` translates, `mount` brings a directory under the file system and back, and everything
-//! that decides something lives below, in dfs-client.
+//! `adapter` translates requests, and `mount` mounts and unmounts. The file system logic is in
+//! dfs-client.
 
 mod accesses;
 mod adapter;

@@ -1,9 +1,9 @@
-//! Reading directories: from windows of entries into the kernel's pages.
+//! Serves readdir and readdirplus from an open directory's window of entries.
 //!
-//! A page with attributes makes the kernel believe them, so those of a window that waited are told
-//! only if the client still vouches for each; else the window is fetched anew. While a fetch of this
-//! very request is under way the kernel takes care itself: it holds the directory's lock, and it
-//! ignores attributes that are older than what it changed since it asked.
+//! The kernel caches the attributes in a readdirplus reply. Buffered entries are therefore returned
+//! only under a cache grant for each; otherwise the window is fetched again. A fetch for the
+//! current request is safe. The kernel holds the directory lock, and ignores attributes older than
+//! its own later changes.
 
 use crate::{
     answer::{Answers, Refuse, Request},
@@ -18,15 +18,15 @@ use dfs_proto::{attr::FileKind, id::InodeId, view::Entry};
 use fuser::{FileAttr, FileType, Generation, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt, sync::Arc, time::Duration};
 
-/// A page of entries on its way to the kernel.
+/// A readdir reply under construction.
 pub(crate) trait Page: Refuse {
     /// Whether its entries carry attributes.
     const ATTRS: bool;
 
-    /// Adds an entry; `false` if there was no room for it.
+    /// Adds an entry. Returns `false` if the reply is full.
     fn try_add(&mut self, next: u64, name: &OsStr, attr: &FileAttr, ttl: Duration) -> bool;
 
-    /// Answers with what was added.
+    /// Sends the reply.
     fn finish(self);
 }
 
@@ -66,15 +66,15 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// A directory is opened.
+    /// Chooses the kernel's cache mode for an opendir.
     pub(crate) fn opens(&self, inode: InodeId) -> Names {
         let now = self.clock.monotonic();
         let cache_grant = self.dfs.cache_grant();
         self.listed.opens(inode, version(&cache_grant, inode), now)
     }
 
-    /// Fills `page` with the entries of `directory` from `offset` on: from its window at once where
-    /// that tells them, else in a task.
+    /// Fills `page` with the entries from `offset`: inline if the window covers them, else in a
+    /// task.
     pub(crate) fn read<P: Page>(
         &self,
         answers: &Answers,
@@ -87,7 +87,7 @@ impl Reader {
         } else if self.fill_from_window(&directory, offset, &mut page) {
             self.accessed(&directory);
             page.finish();
-            return self.told(answers, &directory);
+            return self.after_reply(answers, &directory);
         }
         let request = Request {
             verb: if P::ATTRS { "readdirplus" } else { "readdir" },
@@ -100,13 +100,12 @@ impl Reader {
             reader.fill(&directory, offset, parent, &mut page);
             reader.accessed(&directory);
             page.finish();
-            reader.told(&then, &directory);
+            reader.after_reply(&then, &directory);
         });
     }
 
-    /// The kernel was told names. If it keeps them and nobody would say when they change, it is to
-    /// forget them as soon as it has taken them in.
-    fn told(&self, answers: &Answers, directory: &OpenDirectory) {
+    /// Invalidates a listing once the kernel has cached it, if no recall would report a change.
+    fn after_reply(&self, answers: &Answers, directory: &OpenDirectory) {
         if directory.kept && directory.window().version().is_none() {
             let forget = self.invalidator.clone().list_soon(directory.inode);
             answers.whenever(forget);
@@ -119,7 +118,7 @@ impl Reader {
         }
     }
 
-    /// Fetches the window at `offset`, and the number of `..` where that is needed.
+    /// Fetches the window at `offset`, and the inode of `..` if needed.
     async fn fetch(
         &self,
         directory: &OpenDirectory,
@@ -160,11 +159,11 @@ impl Reader {
             }
         }
         let (mut window, cache_grant) = (directory.window(), self.dfs.cache_grant());
-        self.note_told(directory.inode, &mut window, &cache_grant);
+        self.before_reply(directory.inode, &mut window, &cache_grant);
         for entry in window.entries_after(listing::cookie_before(offset)) {
             let kept = match &entry.attr {
                 Some(attr) => cache_grant.name_or(directory.inode, &entry.name, Some(attr.clone())),
-                // What it names is not there, which is for `dfs check`: all else is told.
+                // Skip a dangling entry and list the rest. `dfs check` reports it.
                 None if P::ATTRS => continue,
                 None => Kept::default(),
             };
@@ -174,8 +173,8 @@ impl Reader {
         }
     }
 
-    /// Fills the page from a window that waited; `false` if that cannot be vouched for any more, and
-    /// nothing was added.
+    /// Fills the page from the buffered window. Returns `false`, with nothing added, if the window
+    /// is no longer valid.
     fn fill_from_window<P: Page>(
         &self,
         directory: &OpenDirectory,
@@ -188,7 +187,7 @@ impl Reader {
             return false;
         }
         let (mut added, cache_grant) = (false, self.dfs.cache_grant());
-        self.note_told(directory.inode, &mut window, &cache_grant);
+        self.before_reply(directory.inode, &mut window, &cache_grant);
         for entry in window.entries_after(after) {
             let kept = if P::ATTRS {
                 let Some((attr, _)) = cache_grant.attr(entry.inode) else {
@@ -206,8 +205,8 @@ impl Reader {
         added || window.is_at_end(after)
     }
 
-    /// The kernel is told of a directory what a window has.
-    fn note_told(&self, directory: InodeId, window: &mut Window, cache_grant: &CacheGrant<'_>) {
+    /// Records that the window's entries are being sent to the kernel.
+    fn before_reply(&self, directory: InodeId, window: &mut Window, cache_grant: &CacheGrant<'_>) {
         self.invalidator.tells([directory]);
         let of = window.version();
         let certain = of.filter(|_| of == version(cache_grant, directory));
@@ -219,7 +218,8 @@ impl Reader {
         let next = listing::offset_after(entry.cookie);
         let name = OsStr::from_bytes(entry.name.as_bytes());
         let attr = kept.attr.as_ref();
-        // The kernel is told before it knows the inode, and cannot be told to forget it.
+        // An invalidation has no effect until the kernel has instantiated the inode from this
+        // reply.
         self.invalidator.tells(attr.map(|attr| attr.inode));
         let known = attr.map_or_else(|| kind_only(entry.inode, entry.kind), attr::to_kernel);
         let both = kept.attr_for.min(kept.name_for);
@@ -231,14 +231,14 @@ impl Reader {
     }
 }
 
-/// The version of a directory, as long as nobody can change it.
+/// Returns a directory's version, if a lease guarantees that it is current.
 fn version(cache_grant: &CacheGrant<'_>, directory: InodeId) -> Option<u64> {
     cache_grant
         .attr(directory)
         .map(|(attr, _)| attr.data_version)
 }
 
-/// What is told of an entry whose attributes were not asked for.
+/// Returns placeholder attributes for an entry of a plain readdir.
 fn kind_only(inode: InodeId, kind: FileKind) -> FileAttr {
     FileAttr {
         ino: INodeNo(inode.0),
@@ -247,7 +247,7 @@ fn kind_only(inode: InodeId, kind: FileKind) -> FileAttr {
     }
 }
 
-/// What is told of `.` and `..`, which the kernel takes no attributes of.
+/// Returns placeholder attributes for `.` and `..`, which the kernel ignores.
 fn directory_of(inode: InodeId) -> FileAttr {
     FileAttr {
         ino: INodeNo(inode.0),

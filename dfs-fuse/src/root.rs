@@ -1,8 +1,8 @@
-//! The root of the mount, which answers even when nobody else does.
+//! Serves the mount's root directory from its last known state when the cluster is unreachable.
 //!
-//! `df`, `ls` of the mount point and `umount` must not hang with every daemon down: a machine with a
-//! hanging mount point cannot even be looked after. So what the root is asked for is waited for a
-//! short while only, and then told as it was last known.
+//! `df`, `ls` of the mount point and `umount` must not hang with every daemon down. A hanging mount
+//! point makes the machine hard to administer. Requests for the root therefore have a short
+//! timeout.
 
 use crate::errno;
 use bytes::Bytes;
@@ -17,30 +17,30 @@ use parking_lot::Mutex;
 use std::{future::Future, time::Duration};
 use tokio::time::Instant;
 
-/// How long an answer about the root is waited for.
-const PATIENCE: Duration = Duration::from_millis(600);
+/// Timeout of a request for the root.
+const TIMEOUT: Duration = Duration::from_millis(600);
 
-/// How long once the cluster has been silent: `ls` asks several times, and is to end within a second.
-const PATIENCE_IN_SILENCE: Duration = Duration::from_millis(100);
+/// Timeout during an outage. `ls` makes several requests and should finish within a second.
+const OUTAGE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// After so long it may be that the master is far away, and not silent.
+/// The full timeout applies again after this time, since the master may only be distant.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// What was last known of the root.
+/// The last known state of the root.
 #[derive(Debug)]
 pub(crate) struct Root {
     attr: Mutex<Attr>,
-    /// Its first entries, with attributes, and the version of it that they are of.
+    /// The first entries, with attributes, and their directory version.
     listing: Mutex<(Listing, Option<u64>)>,
-    /// Its access-control lists, if it has them and was asked for them.
+    /// The root's ACLs, if they exist and were requested.
     access: Mutex<Option<FoundAcl>>,
     default: Mutex<Option<FoundAcl>>,
-    /// When a question was not answered in time, unless one was since.
+    /// When a request timed out, unless a later one succeeded.
     silent: Mutex<Option<Instant>>,
 }
 
 impl Root {
-    /// Asks for the root a first time.
+    /// Fetches the root's initial state.
     pub(crate) async fn learn(dfs: &Dfs) -> Result<Root, Error> {
         let attr = dfs.getattr(InodeId::ROOT).await?;
         let listing = dfs
@@ -55,7 +55,7 @@ impl Root {
         })
     }
 
-    /// The attributes of an inode; those last known of the root where no answer comes.
+    /// Returns an inode's attributes. The root falls back to its last known ones.
     pub(crate) async fn getattr(&self, dfs: &Dfs, inode: InodeId) -> Result<Attr, Error> {
         if inode != InodeId::ROOT {
             return dfs.getattr_of_open(inode).await;
@@ -70,8 +70,10 @@ impl Root {
         }
     }
 
-    /// Entries of a directory; those last known of the root where no answer comes. If there are more, or
-    /// others by now, an error follows them: who copies or compares a tree must not take them for all.
+    /// Lists a directory. The root falls back to its last known entries.
+    ///
+    /// An error follows those entries if they are incomplete or outdated. A tool that copies or
+    /// compares trees must not mistake them for the whole directory.
     pub(crate) async fn readdir(
         &self,
         dfs: &Dfs,
@@ -99,11 +101,12 @@ impl Root {
                 known.entries.retain(|entry| entry.cookie > after);
                 known.complete &= of == version(dfs);
                 if !known.complete {
-                    // What has come since is not to be passed over.
+                    // Do not skip entries created since the listing was saved.
                     known.next = Cookie::MAX;
                 }
-                if !known.complete && dfs.is_heard(PATIENCE_IN_SILENCE).await {
-                    // What others write is waited for, which takes its time.
+                if !known.complete && dfs.is_heard(OUTAGE_TIMEOUT).await {
+                    // The master is up. The listing is slow because it waits for other mounts'
+                    // writes.
                     let listing = dfs.readdir(inode, after, limit, attrs).await?;
                     *self.silent.lock() = None;
                     keep(&listing);
@@ -112,7 +115,7 @@ impl Root {
                 match known.entries.is_empty() && !known.complete {
                     true => Err(Error::TimedOut {
                         waited_for: "the entries of the root".to_owned(),
-                        after: PATIENCE,
+                        after: TIMEOUT,
                     }),
                     false => Ok(known),
                 }
@@ -120,8 +123,8 @@ impl Root {
         }
     }
 
-    /// An extended attribute of an inode; where no answer comes, that the root has none, if that is
-    /// what was last known. `ls -l` asks before it prints anything.
+    /// Returns an extended attribute. On timeout, a root last known to have none reports none,
+    /// because `ls -l` asks before it prints anything.
     pub(crate) async fn getxattr(
         &self,
         dfs: &Dfs,
@@ -135,7 +138,7 @@ impl Root {
         self.answer(dfs.getxattr(inode, name)).await.unwrap_or(none)
     }
 
-    /// An access-control list of an inode; the one last known of the root where no answer comes.
+    /// Returns an ACL. The root falls back to its last known one.
     pub(crate) async fn acl(
         &self,
         dfs: &Dfs,
@@ -162,13 +165,13 @@ impl Root {
         }
     }
 
-    /// Whether this is the root and a question about it was not answered in time just now.
+    /// Whether `inode` is the root and a request for it timed out recently.
     pub(crate) fn is_silent(&self, inode: InodeId) -> bool {
         let since = *self.silent.lock();
         inode == InodeId::ROOT && since.is_some_and(|since| since.elapsed() < SILENCE)
     }
 
-    /// The names of the extended attributes of an inode, in the same way.
+    /// Lists extended attributes, with the fallback of [`Root::getxattr`].
     pub(crate) async fn listxattr(&self, dfs: &Dfs, inode: InodeId) -> Result<Vec<Bytes>, Error> {
         if inode != InodeId::ROOT || self.attr.lock().xattrs > 0 {
             return dfs.listxattr(inode).await;
@@ -177,15 +180,15 @@ impl Root {
         self.answer(dfs.listxattr(inode)).await.unwrap_or(none)
     }
 
-    /// The answer, unless none comes in time or it is that the cluster cannot give one.
+    /// Runs `work`. Returns `None` on timeout or cluster failure.
     async fn answer<T>(
         &self,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Option<Result<T, Error>> {
         let was_silent = self.is_silent(InodeId::ROOT);
         let patience = match was_silent {
-            true => PATIENCE_IN_SILENCE,
-            false => PATIENCE,
+            true => OUTAGE_TIMEOUT,
+            false => TIMEOUT,
         };
         let answer = tokio::time::timeout(patience, work).await.ok();
         let answer = answer.filter(|answer| !answer.as_ref().is_err_and(errno::is_alarming));
@@ -198,7 +201,7 @@ impl Root {
     }
 }
 
-/// The version of the root that was last heard of.
+/// Returns the root's last known version.
 fn version(dfs: &Dfs) -> Option<u64> {
     dfs.last_known(InodeId::ROOT).map(|root| root.data_version)
 }

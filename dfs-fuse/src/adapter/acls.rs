@@ -1,9 +1,8 @@
-//! Access-control lists. The kernel obeys them, and asks for those of each inode that it has to
-//! let somebody in to.
+//! Gets and sets POSIX ACLs, which the kernel fetches and enforces in its permission checks.
 //!
-//! It keeps what it is told until it is told to forget the attributes of the inode, also that there
-//! is no list. So what may not be kept is answered after the kernel was told to forget: then it
-//! takes the answer for this once.
+//! The kernel caches an ACL, or its absence, until the inode's attributes are invalidated. For an
+//! uncacheable result the mount invalidates first and then replies. The kernel then uses the reply
+//! only once.
 
 use super::{
     asker::Asker,
@@ -15,7 +14,7 @@ use dfs_proto::{attr::AclKind, change::XattrMode};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
 
 impl Adapter {
-    /// Sets a list, and the mode with it.
+    /// Sets an ACL and updates the mode.
     pub(super) fn set_acl(
         &self,
         request: &Request,
@@ -28,7 +27,7 @@ impl Adapter {
             return reply.error(Errno::EOPNOTSUPP);
         }
         let asked = asked("setxattr", inode);
-        let who = Asker::of(request);
+        let caller = Asker::of(request);
         let (name, value) = (
             Bytes::from_static(kind.name()),
             Bytes::copy_from_slice(value),
@@ -36,18 +35,18 @@ impl Adapter {
         let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let work = async move {
             let group = dfs.getattr(asked.inode).await?.gid;
-            let stranger = kind == AclKind::Access && !who.may_set_group(group);
-            let set = dfs.setxattr(asked.inode, name, value, XattrMode::Any, stranger);
+            let clear_sgid = kind == AclKind::Access && !caller.may_set_group(group);
+            let set = dfs.setxattr(asked.inode, name, value, XattrMode::Any, clear_sgid);
             set.await?;
-            // The kernel forgets the mode by itself when it is answered, but takes in one that was
-            // told before and that it has not looked at yet; not after this.
+            // The kernel invalidates the mode on this reply, but could still apply an older reply
+            // in flight. An explicit invalidation prevents that.
             invalidator.attributes(asked.inode);
             Ok(())
         };
         self.answers.later(asked, reply, work, done);
     }
 
-    /// A list; at once that there is none.
+    /// Returns an ACL. A cached absence is answered inline.
     pub(super) fn get_acl(&self, inode: INodeNo, kind: AclKind, size: u32, reply: ReplyXattr) {
         if !self.acls {
             return reply.error(Errno::EOPNOTSUPP);
@@ -65,13 +64,13 @@ impl Adapter {
         let invalidator = self.invalidator.clone();
         self.answers.later(asked, reply, work, move |reply, found| {
             let cache_grant = dfs.cache_grant();
-            let kept = match &found {
+            let cacheable = match &found {
                 Some(list) => cache_grant.keeps_acl(list),
                 None => cache_grant.has_no_acl(inode, kind),
             };
-            let _nothing_is_recalled = kept.then_some(cache_grant);
-            // What the root is told in silence goes with its attributes, in less than a second.
-            if !kept && !root.is_silent(inode) {
+            let _nothing_is_recalled = cacheable.then_some(cache_grant);
+            // During an outage the root's ACL expires with its attributes, in less than a second.
+            if !cacheable && !root.is_silent(inode) {
                 invalidator.attributes(inode);
             }
             match found {

@@ -1,29 +1,29 @@
-//! What who asks may do, where the kernel does not know or has not looked well enough.
+//! Permission checks that the kernel cannot make, or makes on stale attributes.
 //!
-//! Who sets an access-control list may leave set-group-id where it is as a member of the group, or with the right
-//! for it. Requests carry one group only (and fuser does not pass on `FUSE_SETXATTR_ACL_KILL_SGID`), so
-//! the caller is looked at.
+//! Setting an ACL preserves set-group-id only for a group member or a caller with `CAP_FSETID`.
+//! Requests carry one group only, and fuser does not pass on `FUSE_SETXATTR_ACL_KILL_SGID`. The
+//! mount therefore reads the caller's credentials from /proc.
 //!
-//! Attributes are for the owner to change. The kernel compares with the owner that it knew last, who may have lost
-//! the file on another mount.
+//! Only the owner may change attributes. The kernel checks its cached owner, which another mount
+//! may have changed.
 
 use dfs_proto::attr::Attr;
 use fuser::Request;
 
-/// The right to change owners.
+/// The capability to change ownership.
 const CAP_CHOWN: u32 = 0;
-/// The right to change what is another's.
+/// The capability to bypass owner checks.
 const CAP_FOWNER: u32 = 3;
-/// The right to leave set-group-id alone.
+/// The capability to preserve set-group-id.
 const CAP_FSETID: u32 = 4;
 
-/// What is to be changed that only the owner may.
+/// The requested changes that only the owner may make.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Owners {
     pub(super) mode: Option<u16>,
-    /// User or group.
+    /// Whether the user or group changes.
     pub(super) owner: bool,
-    /// Times that are not those of now.
+    /// Whether times are set to explicit values.
     pub(super) times: bool,
 }
 
@@ -33,7 +33,7 @@ impl Owners {
     }
 }
 
-/// Who asks.
+/// The caller of a request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Asker {
     uid: Option<u32>,
@@ -54,9 +54,9 @@ impl Asker {
         self.uid == Some(0)
     }
 
-    /// Whether it may change these attributes of an inode. Asked while the request is not answered.
+    /// Whether the caller may make these changes. Must be called before the reply.
     pub(super) fn may_change(self, known: &Attr, what: &Owners) -> bool {
-        // Kernels before Linux 5.11 take set-user-id away themselves, for whoever writes.
+        // Kernels before Linux 5.11 clear set-user-id with a setattr on behalf of any writer.
         let takes_only = |mode| mode & !known.mode == 0 && mode | 0o6000 == known.mode | 0o6000;
         let writes = !what.owner && !what.times && what.mode.is_some_and(takes_only);
         if writes || self.uid == Some(known.uid) {
@@ -64,24 +64,25 @@ impl Asker {
         }
         let status = self.status();
         let gives_away = what.owner && !what.times && what.mode.is_none();
-        has_right(&status, CAP_FOWNER) || gives_away && has_right(&status, CAP_CHOWN)
+        has_capability(&status, CAP_FOWNER) || gives_away && has_capability(&status, CAP_CHOWN)
     }
 
-    /// What the kernel says of the thread, as long as its request is not answered. It makes that up in
-    /// microseconds: not worth a thread. What cannot be seen, in another PID namespace say, gives no rights.
+    /// Reads the calling thread's status, which is valid until the reply. The read takes
+    /// microseconds, so it runs inline. An invisible thread, as in another PID namespace, gets no
+    /// capabilities.
     fn status(self) -> String {
         std::fs::read_to_string(format!("/proc/{}/status", self.thread)).unwrap_or_default()
     }
 
-    /// Whether files of this group may keep set-group-id. Asked while the request is not answered:
-    /// until then its thread is there.
+    /// Whether the caller may preserve set-group-id on files of `group`. Must be called before the
+    /// reply, while the calling thread is sure to exist.
     pub(super) fn may_set_group(self, group: u32) -> bool {
         if self.gid == Some(group) {
             return true;
         }
         let status = self.status();
-        // The rights of a root of its own, in a user namespace, do not count here.
-        self.uid == Some(0) && has_right(&status, CAP_FSETID) || is_member(&status, group)
+        // Capabilities of root in a user namespace do not count.
+        self.uid == Some(0) && has_capability(&status, CAP_FSETID) || is_member(&status, group)
     }
 }
 
@@ -91,7 +92,7 @@ fn field<'a>(status: &'a str, name: &str) -> &'a str {
     found.unwrap_or_default().trim()
 }
 
-fn has_right(status: &str, right: u32) -> bool {
+fn has_capability(status: &str, right: u32) -> bool {
     let rights = u64::from_str_radix(field(status, "CapEff"), 16).unwrap_or(0);
     rights >> right & 1 == 1
 }
@@ -115,8 +116,8 @@ mod tests {
     }
 
     #[test]
-    fn the_right_is_one_bit() {
-        let may = |status: &str| has_right(status, CAP_FSETID);
+    fn a_capability_is_one_bit_of_the_effective_set() {
+        let may = |status: &str| has_capability(status, CAP_FSETID);
         assert!(may(STATUS) && may("CapEff:\t000001ffffffffff\n"));
         assert!(!may("CapEff:\t00000000000000ef\n") && !may(""));
     }

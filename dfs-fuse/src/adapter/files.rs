@@ -1,4 +1,4 @@
-//! Contents: files opened, read, written and synced.
+//! File data requests: open, create, read, write, flush and lseek, with page cache coherence.
 
 use super::shared::{Adapter, HeldFile, asked, done};
 use crate::{
@@ -18,42 +18,44 @@ use std::sync::{
 };
 use tokio::time::Instant;
 
-/// A write(2) as the kernel asks for it.
+/// The arguments of a FUSE write request.
 pub(super) struct Write<'a> {
     pub(super) inode: INodeNo,
     pub(super) handle: FileHandle,
     pub(super) offset: u64,
     pub(super) data: &'a [u8],
     pub(super) kill_privileges: bool,
-    /// The kernel writes back what was changed through a mapping.
+    /// Whether this is writeback of pages dirtied through mmap.
     pub(super) from_cache: bool,
     pub(super) flags: OpenFlags,
 }
 
-/// A write that has yet to be answered.
+/// A write that awaits its reply.
 struct Written {
     invalidator: Invalidator,
     inode: InodeId,
-    /// How often the kernel had forgotten of the file when the write came; not known, if it had just
-    /// then.
+    /// The file's page invalidation count on arrival; `None` if an invalidation may have been
+    /// running.
     pages_dropped: Option<u64>,
     offset: u64,
     len: u32,
-    /// It goes past the kernel's pages, which stay as they are.
-    passes: bool,
-    /// The file, if the write goes past them and has them go: the kernel forgets what was in its place before it
-    /// asks, and what was read since not always.
+    /// Whether the write bypasses the page cache without invalidating it.
+    bypasses: bool,
+    /// The file, for a direct write. The kernel invalidates the range before it sends the request,
+    /// but may retain pages that were read after that.
     replaces: Option<Arc<OpenFile>>,
-    came: Instant,
-    /// Where it goes through the kernel's pages.
+    arrived: Instant,
+    /// Set for a write through the page cache.
     waiting: Option<Waiting>,
     buffered: Option<BufferedWrite>,
 }
 
 impl Written {
-    /// Whether the kernel has the bytes, where they went: it puts them into its pages before it asks,
-    /// and to the offset that it asks for. A page that it has forgotten since, and read again before
-    /// the bytes were taken in, is without them.
+    /// Whether the page cache is consistent with this write, which landed at `at`.
+    ///
+    /// The kernel copies the data into its pages, at the requested offset, before it sends the
+    /// request. A page lacks the data if it was invalidated and refilled before the mount accepted
+    /// the write.
     fn is_in_cache(&mut self, at: u64) -> bool {
         let range = FileRange::of(self.offset, u64::from(self.len));
         if self
@@ -63,7 +65,7 @@ impl Written {
         {
             return at == self.offset;
         }
-        let since = self.came.elapsed();
+        let since = self.arrived.elapsed();
         if self
             .replaces
             .as_ref()
@@ -72,15 +74,16 @@ impl Written {
             return false;
         }
         let now = self.invalidator.pages_dropped(self.inode);
-        !self.passes && at == self.offset && now.is_some() && now == self.pages_dropped
+        !self.bypasses && at == self.offset && now.is_some() && now == self.pages_dropped
     }
 
-    /// Has the kernel forget what it may have instead. A page that the write holds has nothing in it.
-    async fn forget(&self, at: u64) {
+    /// Invalidates pages that may lack the written data. A page that the write locks has no valid
+    /// data.
+    async fn invalidate(&self, at: u64) {
         let len = u64::from(self.len);
         let mut range = FileRange::of(at, len);
         if at != self.offset {
-            // It had another idea of where the file ends.
+            // The kernel appended at a stale file size.
             range.start = range.start.min(self.offset);
             range.end = range.end.max(self.offset + len);
         }
@@ -90,7 +93,7 @@ impl Written {
 }
 
 impl HeldFile {
-    /// The kernel asks for something of it: so it has taken in the answer to its open.
+    /// Records a request on this handle, which proves that the kernel has processed the open reply.
     fn note_use(&self, invalidator: &Invalidator) {
         if self.begins.load(Ordering::Relaxed) && self.begins.swap(false, Ordering::Relaxed) {
             invalidator.note_begun(self.file.inode());
@@ -98,11 +101,11 @@ impl HeldFile {
     }
 }
 
-/// The kernel opens a file in order to run it; it holds that handle for as long as the program runs.
+/// Open flag of execve(2). The kernel holds the handle while the program runs.
 const FMODE_EXEC: i32 = 0x20;
 
 impl Adapter {
-    /// Whether a program of this mount runs.
+    /// Whether `program` is being executed from this mount.
     fn runs(&self, program: InodeId) -> bool {
         let mut runs = false;
         self.files
@@ -126,7 +129,7 @@ impl Adapter {
             kill_privileges: truncate && kill_privileges,
         };
         let reads_only = flags.0 & libc::O_ACCMODE == libc::O_RDONLY;
-        // Who opens it to write the kernel refuses itself, before it asks.
+        // The kernel itself rejects a writable open of a running program, but not this case.
         if truncate && reads_only && self.runs(asked.inode) {
             return reply.error(Errno::ETXTBSY);
         }
@@ -136,16 +139,16 @@ impl Adapter {
         let invalidator = self.invalidator.clone();
         let work = async move {
             let opened = dfs.open(asked.inode, how).await?;
-            let keeps = opens(&invalidator, &opened).await;
+            let keeps = revalidate_on_open(&invalidator, &opened).await;
             Ok((opened, keeps))
         };
         self.answers
             .later(asked, reply, work, move |reply, (opened, keeps)| {
                 let mut flags = FopenFlags::empty();
                 flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);
-                let direct = goes_past_pages(how_opened);
+                let direct = bypasses_page_cache(how_opened);
                 flags.set(FopenFlags::FOPEN_DIRECT_IO, direct);
-                // Who has written nothing need not wait for anything at close, but a close unlocks.
+                // A read-only handle needs no FLUSH, unless its close may have to release locks.
                 let may_be_locked = opened.file.may_be_locked();
                 flags.set(FopenFlags::FOPEN_NOFLUSH, reads_only && !may_be_locked);
                 let held = HeldFile {
@@ -172,7 +175,7 @@ impl Adapter {
     ) {
         let asked = asked("create", parent);
         let (mode, exclusive) = (attr::permissions(mode), flags & libc::O_EXCL != 0);
-        let direct = goes_past_pages(flags);
+        let direct = bypasses_page_cache(flags);
         let (dfs, files, teller) = (self.dfs.clone(), self.files.clone(), self.teller.clone());
         // The kernel does not lock the directory for O_TMPFILE.
         let held = name
@@ -185,8 +188,8 @@ impl Adapter {
                 return dfs.create_unnamed(asked.inode, mode, caller).await;
             };
             match dfs.create(asked.inode, &name_here, mode, caller).await {
-                // It came into being since the kernel looked. ESTALE makes the kernel look again
-                // and open it as any other file, with the checks that belong to that.
+                // The file was created after the kernel's lookup. ESTALE makes the kernel repeat
+                // the lookup and open the existing file, with the usual permission checks.
                 Err(Error::Refused(FsError::Exists)) if !exclusive => {
                     Err(Error::Refused(FsError::Stale(asked.inode)))
                 }
@@ -212,11 +215,11 @@ impl Adapter {
             });
     }
 
-    /// Reads: at once what is at hand.
+    /// Reads a range, inline if it is cached.
     pub(super) fn read_file(
         &self,
         inode: INodeNo,
-        (handle, flags, kept): (FileHandle, OpenFlags, bool),
+        (handle, flags, fills_pages): (FileHandle, OpenFlags, bool),
         offset: u64,
         size: u32,
         reply: ReplyData,
@@ -226,17 +229,17 @@ impl Adapter {
             return reply.error(Errno::EBADF);
         };
         held.note_use(&self.invalidator);
-        let len = if kept { u64::from(size) } else { 0 };
+        let len = if fills_pages { u64::from(size) } else { 0 };
         let asks = Asks::Pages(FileRange::of(offset, len));
         let looking = self.invalidator.looks(asked.inode, asks);
         let counted = self.counted.file(flags.0);
-        let at_hand = match kept {
+        let cached = match fills_pages {
             true => held.file.try_read_kept(offset, size),
             false => held.file.try_read(offset, size),
         };
-        match at_hand {
+        match cached {
             Some(Ok(bytes)) => {
-                // Before it is answered, so that who asks next sees when it was.
+                // Update atime before the reply, so that the next stat sees it.
                 if counted {
                     self.dfs.accessed(asked.inode);
                 }
@@ -246,7 +249,7 @@ impl Adapter {
             None => {
                 let dfs = self.dfs.clone();
                 let work = async move {
-                    match kept {
+                    match fills_pages {
                         true => held.file.read_kept(offset, size).await,
                         false => held.file.read(offset, size).await,
                     }
@@ -262,7 +265,7 @@ impl Adapter {
         }
     }
 
-    /// The target of a symbolic link.
+    /// Replies with the target of a symbolic link.
     pub(super) fn read_link(&self, inode: INodeNo, reply: ReplyData) {
         let asked = asked("readlink", inode);
         let (dfs, counted) = (self.dfs.clone(), self.counted.link());
@@ -277,7 +280,7 @@ impl Adapter {
             .later(asked, reply, work, |reply, target| reply.data(&target));
     }
 
-    /// Writes: at once where there is room and nothing to be synced.
+    /// Writes a range, inline if the write buffer has space and no sync is needed.
     pub(super) fn write_file(&self, write: &Write<'_>, reply: ReplyWrite) {
         let Write {
             inode,
@@ -309,22 +312,22 @@ impl Adapter {
             pages_dropped: self.invalidator.pages_dropped(asked.inode),
             offset,
             len,
-            passes: held.direct && !self.drops_pages,
+            bypasses: held.direct && !self.drops_pages,
             replaces: direct.then(|| held.file.clone()),
-            came: Instant::now(),
+            arrived: Instant::now(),
             waiting: (!direct).then(|| held.file.waits(offset, len)),
             buffered: (!direct).then(|| self.invalidator.buffered_write(asked.inode)),
         };
         let wrote = move |reply: ReplyWrite, ()| reply.written(len);
-        // The kernel does not ask for the size again before it appends: such writes go to the true end,
-        // whatever offset it asks for. fcntl(2) may have changed that since the file was opened.
+        // The kernel does not refresh the size before an append, so ignore its offset and use the
+        // true end. Use the request's flags, because fcntl(2) can change O_APPEND after the open.
         let place = (flags.0 & libc::O_APPEND == 0).then_some(offset);
         if !sync {
             match held.file.try_write(place, data, kill) {
                 Some(Ok(at)) if written.is_in_cache(at) => return wrote(reply, ()),
                 Some(Ok(at)) => {
                     let work = async move {
-                        written.forget(at).await;
+                        written.invalidate(at).await;
                         Ok(())
                     };
                     return self.answers.later(asked, reply, work, wrote);
@@ -337,7 +340,7 @@ impl Adapter {
         let work = async move {
             let at = held.file.write(place, &data, kill).await?;
             if !written.is_in_cache(at) {
-                written.forget(at).await;
+                written.invalidate(at).await;
             }
             match sync {
                 true => held.file.fsync().await,
@@ -347,7 +350,7 @@ impl Adapter {
         self.answers.later(asked, reply, work, wrote);
     }
 
-    /// Sends what was written, and then unlocks what the owner had locked, before a close returns.
+    /// Flushes dirty data and then releases the owner's locks, before close(2) returns.
     pub(super) fn flush_file(
         &self,
         inode: INodeNo,
@@ -378,7 +381,7 @@ impl Adapter {
         }
     }
 
-    /// Where data or a hole begins.
+    /// Handles SEEK_DATA and SEEK_HOLE.
     pub(super) fn seek(
         &self,
         inode: INodeNo,
@@ -408,16 +411,16 @@ impl Adapter {
     }
 }
 
-/// Has the kernel forget what is not so at an open; answers whether it keeps its pages then.
-async fn opens(invalidator: &Invalidator, opened: &Opened) -> bool {
+/// Invalidates stale kernel caches on open. Returns whether to set `FOPEN_KEEP_CACHE`.
+async fn revalidate_on_open(invalidator: &Invalidator, opened: &Opened) -> bool {
     let (inode, alone) = (opened.attr.inode, opened.file.is_alone());
     if opened.attrs_changed {
         invalidator.attributes(inode);
     } else if opened.keep_cache && (alone || !invalidator.is_opening(inode)) {
         return true;
     }
-    // The kernel would forget its pages by itself, at a moment that is not known here, and somebody
-    // else may be writing.
+    // Left to itself, the kernel drops the pages at an unknown time, which can race with a write
+    // through another handle.
     if !alone && invalidator.pages_but_written(inode).await {
         return true;
     }
@@ -425,14 +428,16 @@ async fn opens(invalidator: &Invalidator, opened: &Opened) -> bool {
     false
 }
 
-/// Whether all that is written through a handle goes past the kernel's pages. What is appended does, because they
-/// have their own idea of the end. And so does what is written with O_DIRECT: else, where a write that makes the file
-/// longer fails, the kernel cuts the file where it last knew the end to be, and others may have written since.
-fn goes_past_pages(flags: i32) -> bool {
+/// Whether all writes through a handle must bypass the page cache.
+///
+/// Appends must, because the kernel's file size may be stale. O_DIRECT writes must too. Otherwise
+/// the kernel truncates to its stale size after a failed extending write, destroying other mounts'
+/// data.
+fn bypasses_page_cache(flags: i32) -> bool {
     flags & (libc::O_APPEND | libc::O_DIRECT) != 0 && flags & libc::O_ACCMODE != libc::O_RDONLY
 }
 
-/// Whether writes are to be synced: O_SYNC has the bit of O_DSYNC.
+/// Whether writes must be synced. O_SYNC includes the O_DSYNC bit.
 fn is_synced(flags: i32) -> bool {
     flags & libc::O_DSYNC != 0
 }

@@ -1,5 +1,5 @@
-//! The kernel's requests, one method each. It translates and decides nothing: arguments in, one call,
-//! the answer out.
+//! The `fuser::Filesystem` implementation: each method converts a request's arguments and
+//! delegates.
 
 use super::{
     files::Write,
@@ -38,17 +38,17 @@ impl Filesystem for Adapter {
             .contains(InitFlags::FUSE_HAS_EXPIRE_ONLY)
         {
             tracing::info!(
-                "this kernel is older than Linux 6.2: what is mounted inside the mount goes, and working \
+                "this kernel is older than Linux 6.2: nested mounts are detached, and working \
                  directories are lost, when another mount changes the names above them"
             );
         }
-        // It came with this capability.
+        // Page invalidation on direct writes came in the same kernel release as this capability.
         let direct = InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
         self.drops_pages = config.capabilities().contains(direct);
         let kills = InitFlags::FUSE_HANDLE_KILLPRIV_V2;
         self.reports_kills = config.capabilities().contains(kills);
         self.acls = config.add_capabilities(ACL_CAPABILITIES).is_ok();
-        // The nearest value is as good where one of these is not possible.
+        // The mount also works if either value is rejected.
         let _ = config.set_max_write(REQUEST_BYTES);
         let _ = config.set_max_background(BACKGROUND);
         Ok(())
@@ -265,9 +265,9 @@ impl Filesystem for Adapter {
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        // For its pages the kernel asks in nobody's name.
-        let kept = owner.is_none();
-        self.read_file(inode, (handle, flags, kept), offset, size, reply);
+        // Reads that fill the page cache carry no lock owner.
+        let fills_pages = owner.is_none();
+        self.read_file(inode, (handle, flags, fills_pages), offset, size, reply);
     }
 
     fn write(
@@ -315,7 +315,7 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        // The file knows which owners locked through this handle; those of flock are among them.
+        // The file tracks the lock owners of this handle, including flock owners.
         if let Some(held) = self.files.remove(handle) {
             held.file.release();
         }
@@ -553,7 +553,7 @@ impl Filesystem for Adapter {
         _flags: IoctlFlags,
         _command: u32,
         _data: &[u8],
-        _room: u32,
+        _out_size: u32,
         reply: ReplyIoctl,
     ) {
         reply.error(Errno::ENOTTY);

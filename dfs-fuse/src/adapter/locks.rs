@@ -1,4 +1,4 @@
-//! Locks: what the kernel asks, and waits that last as long as their caller likes.
+//! POSIX lock and flock(2) requests, including blocking waits, which have no deadline.
 //!
 //! A flock(2) lock is a lock of [`FLOCK_RANGE`] with an owner of its own.
 
@@ -18,14 +18,15 @@ use dfs_proto::{
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock, RequestId};
 use std::sync::Arc;
 
-/// What a request of the kernel wants.
+/// A decoded lock request.
 pub(super) enum Wanted {
     Lock(LockWish),
     Unlock(u64, FileRange),
 }
 
 impl Wanted {
-    /// `last` is the last byte, as the kernel counts; `None` for what cannot be meant.
+    /// Decodes a POSIX lock request; `last` is inclusive. Returns `None` for an invalid range or
+    /// kind.
     pub(super) fn of(
         owner: LockOwner,
         (start, last): (u64, u64),
@@ -175,9 +176,9 @@ async fn lock_or_wait(
 /// Invalidates stale kernel caches, so that a new holder sees the writes of the previous one.
 async fn invalidate(asked: Asked, invalidator: Invalidator, locked: Locked) {
     if !locked.keep_cache {
-        let forgotten = tokio::task::spawn_blocking(move || invalidator.pages_now(asked.inode));
-        // It fails only when the process ends.
-        let _ = forgotten.await;
+        let invalidated = tokio::task::spawn_blocking(move || invalidator.pages_now(asked.inode));
+        // The join fails only when the process exits.
+        let _ = invalidated.await;
     } else if locked.attrs_changed {
         invalidator.attributes(asked.inode);
     }

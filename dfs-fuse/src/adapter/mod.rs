@@ -1,7 +1,7 @@
-//! The kernel's requests, translated to calls of the file system.
+//! Translates FUSE requests into dfs-client calls.
 //!
-//! What is at hand is answered on the thread that took the request (2 to 3 us); what is not becomes
-//! a task with a deadline (see `answer`).
+//! A cache hit is answered on the request thread (2 to 3 us). Any other request becomes a task with
+//! a deadline (see `answer`).
 
 mod acls;
 mod asker;

@@ -1,4 +1,4 @@
-//! Names: looked up, made, moved and removed.
+//! Namespace requests: lookup, mknod, mkdir, symlink, link, rename, unlink and rmdir.
 
 use super::shared::{Adapter, asked, done, named};
 use crate::{answer::Request as Asked, attr};
@@ -13,7 +13,7 @@ use fuser::{Errno, INodeNo, RenameFlags, ReplyAttr, ReplyEmpty, ReplyEntry};
 use std::{ffi::OsStr, future::Future, os::unix::ffi::OsStrExt, sync::Arc};
 
 impl Adapter {
-    /// What a name names, or that it names nothing.
+    /// Looks up a name, and replies with a positive or negative entry.
     pub(super) fn look_up(&self, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match name.as_bytes() {
             b"." => return self.look_up_id(parent, false, reply),
@@ -30,12 +30,12 @@ impl Adapter {
         let (dfs, teller) = (self.dfs.clone(), self.teller.clone());
         let looked_up = name.clone();
         let work = async move { absence(dfs.lookup(asked.inode, &looked_up).await) };
-        let tell = move |reply, found| teller.entry(reply, (asked.inode, &name), found);
-        self.answers.later(asked, reply, work, tell);
+        let respond = move |reply, found| teller.entry(reply, (asked.inode, &name), found);
+        self.answers.later(asked, reply, work, respond);
     }
 
-    /// An inode known by its id alone, or the directory above a directory. The kernel asks so for file
-    /// handles (open_by_handle_at(2)), for those that it does not know any more.
+    /// Looks up an inode by id, or its parent if `above` is set. The kernel needs this for
+    /// open_by_handle_at(2) on an inode that it has evicted.
     fn look_up_id(&self, inode: INodeNo, above: bool, reply: ReplyEntry) {
         let asked = asked("lookup by id", inode);
         let (dfs, teller) = (self.dfs.clone(), self.teller.clone());
@@ -45,11 +45,11 @@ impl Adapter {
                 false => dfs.getattr(asked.inode).await,
             }
         };
-        let tell = move |reply, attr| teller.found(reply, attr);
-        self.answers.later(asked, reply, work, tell);
+        let respond = move |reply, attr| teller.found(reply, attr);
+        self.answers.later(asked, reply, work, respond);
     }
 
-    /// Answers with attributes that are yet to come.
+    /// Replies with the attributes that `work` returns.
     pub(super) fn attributes_later(
         &self,
         asked: Asked,
@@ -57,12 +57,12 @@ impl Adapter {
         work: impl Future<Output = Result<Attr, Error>> + Send + 'static,
     ) {
         let teller = self.teller.clone();
-        let tell = move |reply, attr| teller.attributes(reply, attr);
-        self.answers.later(asked, reply, work, tell);
+        let respond = move |reply, attr| teller.attributes(reply, attr);
+        self.answers.later(asked, reply, work, respond);
     }
 
-    /// A name was removed from a directory: listings that still have it must not tell it.
-    fn forget_name(&self, parent: InodeId, name: Name) -> impl FnOnce() + Send + 'static {
+    /// Returns a callback that hides a removed name from the directory's open listings.
+    fn hide_from_listings(&self, parent: InodeId, name: Name) -> impl FnOnce() + Send + 'static {
         let directories = self.directories.clone();
         move || {
             directories.each(|directory| {
@@ -73,9 +73,9 @@ impl Adapter {
         }
     }
 
-    /// Names that are there were moved: listings tell them only if they are read anew, because they may
-    /// stand where others were.
-    fn read_again(&self, parents: [InodeId; 2]) -> impl FnOnce() + Send + 'static {
+    /// Returns a callback that invalidates open listings after a rename. A buffered name may now
+    /// refer to another inode.
+    fn invalidate_listings(&self, parents: [InodeId; 2]) -> impl FnOnce() + Send + 'static {
         let directories = self.directories.clone();
         move || {
             directories.each(|directory| {
@@ -86,7 +86,7 @@ impl Adapter {
         }
     }
 
-    /// Makes something under a name.
+    /// Creates an inode under a name.
     pub(super) fn make(
         &self,
         asked: Asked,
@@ -106,13 +106,13 @@ impl Adapter {
         });
     }
 
-    /// The file under a name, if the mount may pin it before the name goes.
+    /// Returns the file under a name, if the mount may pin it before removing the name.
     fn pinnable(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         let inode = self.dfs.last_named(parent, name);
         inode.filter(|inode| self.teller.references.is_only_at(*inode, (parent, name)))
     }
 
-    /// Removes a name that is no directory's.
+    /// Unlinks a non-directory.
     pub(super) fn unlink_name(&self, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((name, reply)) = named(name, reply) else {
             return;
@@ -120,7 +120,7 @@ impl Adapter {
         let asked = asked("unlink", parent);
         let (dfs, forget) = (
             self.dfs.clone(),
-            self.forget_name(asked.inode, name.clone()),
+            self.hide_from_listings(asked.inode, name.clone()),
         );
         let held = self.invalidator.holds(vec![asked.inode]);
         let target = self.pinnable(asked.inode, &name);
@@ -148,7 +148,7 @@ impl Adapter {
         let asked = asked("rmdir", parent);
         let (dfs, forget) = (
             self.dfs.clone(),
-            self.forget_name(asked.inode, name.clone()),
+            self.hide_from_listings(asked.inode, name.clone()),
         );
         let held = self.invalidator.holds(vec![asked.inode]);
         let work = async move {
@@ -158,7 +158,7 @@ impl Adapter {
         self.answers.later(asked, reply, work, done);
     }
 
-    /// Moves a name.
+    /// Renames an entry.
     pub(super) fn rename_name(
         &self,
         from: (INodeNo, &OsStr),
@@ -184,7 +184,7 @@ impl Adapter {
             return;
         };
         let (asked, to) = (asked("rename", parent), InodeId(new_parent.0));
-        let read_again = self.read_again([asked.inode, to]);
+        let invalidate_listings = self.invalidate_listings([asked.inode, to]);
         let dfs = self.dfs.clone();
         let held = self.invalidator.holds(vec![asked.inode, to]);
         let (teller, moved) = (self.teller.clone(), new_name.clone());
@@ -203,7 +203,7 @@ impl Adapter {
             if let Some(target) = target.filter(|_| mode == RenameMode::Exchange) {
                 references.moved(target, (to, &new_name), (asked.inode, &name));
             }
-            read_again();
+            invalidate_listings();
             Ok(())
         };
         self.answers.later(asked, reply, work, move |reply, ()| {
@@ -211,7 +211,7 @@ impl Adapter {
         });
     }
 
-    /// Gives an inode another name.
+    /// Creates a hard link.
     pub(super) fn link_name(
         &self,
         inode: INodeNo,
@@ -234,7 +234,7 @@ impl Adapter {
     }
 }
 
-/// Pins a file before its name goes. A refusal is not an error: the file may be gone already.
+/// Pins a file before its name is removed. A refusal is not an error: the file may be gone already.
 async fn pin(dfs: &Dfs, target: Option<InodeId>) -> Result<Option<Arc<OpenFile>>, Error> {
     let Some(target) = target else {
         return Ok(None);
@@ -245,7 +245,7 @@ async fn pin(dfs: &Dfs, target: Option<InodeId>) -> Result<Option<Arc<OpenFile>>
     }
 }
 
-/// What a node of this mode and device number is; `None` if there is no such kind.
+/// Maps the mode and device number of mknod(2) to an inode kind; `None` for an invalid type.
 pub(super) fn special(mode: u32, rdev: u32) -> Option<Make> {
     Some(match mode & libc::S_IFMT {
         libc::S_IFREG => Make::File { open: false },

@@ -1,24 +1,24 @@
-//! Ranges of files: given up, allocated, copied without moving a byte.
+//! Range requests that need not move data: fallocate, hole punching and copy_file_range.
 
 use super::shared::{Adapter, HeldFile, asked, done};
 use dfs_client::Error;
 use dfs_proto::extent::FileRange;
 use fuser::{Errno, FileHandle, INodeNo, ReplyEmpty, ReplyWrite, Request};
 
-/// Bytes that one copy may be asked for, in whole pages: the answer has 32 bits.
+/// Maximum length of one copy: the reply's 32-bit limit, rounded down to whole pages.
 const COPY_BYTES_MAX: u64 = (u32::MAX - 4095) as u64;
 
-/// A place in a file that the kernel holds open.
+/// An offset in an open file.
 pub(super) type At = (INodeNo, FileHandle, u64);
 
-/// What fallocate(2) asks for.
+/// A decoded fallocate(2) mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Wanted {
     Space { keep_size: bool },
     Zeros { keep_size: bool },
 }
 
-/// What a mode of fallocate(2) asks for, where that can be done: bytes can be given up, not moved.
+/// Decodes a fallocate(2) mode. Modes that shift data are not supported.
 fn wanted(mode: i32) -> Option<Wanted> {
     let keep_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
     match mode & !libc::FALLOC_FL_KEEP_SIZE {
@@ -29,7 +29,7 @@ fn wanted(mode: i32) -> Option<Wanted> {
     }
 }
 
-/// Makes what was done durable, where the file was opened to have that (O_SYNC).
+/// Syncs the file if it was opened with O_SYNC.
 async fn sync(held: &HeldFile) -> Result<(), Error> {
     match held.synced {
         true => held.file.fsync().await,
@@ -38,7 +38,7 @@ async fn sync(held: &HeldFile) -> Result<(), Error> {
 }
 
 impl Adapter {
-    /// Gives up a range, or says that there is room for it.
+    /// Punches a range, or checks that there is free space for it.
     pub(super) fn fallocate_range(
         &self,
         request: &Request,
@@ -54,7 +54,7 @@ impl Adapter {
         let Some(wanted) = wanted(mode) else {
             return reply.error(Errno::EOPNOTSUPP);
         };
-        // The kernel does not say, as it does of a write.
+        // Unlike a write, this request has no flag for clearing set-user-id.
         let kill = request.uid() != Some(0);
         let work = async move {
             let file = &held.file;
@@ -67,7 +67,7 @@ impl Adapter {
         self.answers.later(asked, reply, work, done);
     }
 
-    /// Copies a range of a file to another place, or as much of it as goes at once.
+    /// Copies a range between open files. The copy may be short.
     pub(super) fn copy_range(
         &self,
         request: &Request,
@@ -85,7 +85,7 @@ impl Adapter {
         let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let work = async move {
             let copied = held.file.copy_from(&source.file, range, kill).await?;
-            // After a read the kernel asks for the access time anew, and after a copy it does not.
+            // The kernel refreshes atime after a read, but not after a copy.
             let read = source.file.inode();
             if copied > 0 && source.counted && dfs.accessed(read) {
                 invalidator.attributes(read);
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_would_move_bytes_is_refused() {
+    fn fallocate_modes_that_shift_data_are_refused() {
         let keep = libc::FALLOC_FL_KEEP_SIZE;
         let punch = libc::FALLOC_FL_PUNCH_HOLE;
         let zero = libc::FALLOC_FL_ZERO_RANGE;

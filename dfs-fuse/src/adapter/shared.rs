@@ -1,5 +1,4 @@
-//! What every translation needs: the adapter's parts, the settings of the kernel's side, and how
-//! common answers are said.
+//! The adapter's state, its FUSE connection parameters, and common argument and reply conversions.
 
 use super::interrupts::Interrupts;
 use crate::{
@@ -24,13 +23,13 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
-/// The largest request, in bytes; what the kernel allows by default.
+/// Maximum request size in bytes, which is the kernel's default limit.
 pub(super) const REQUEST_BYTES: u32 = 1 << 20;
 
-/// Requests that nobody waits for (read-ahead, write-back) in flight at once.
+/// Maximum number of background requests (read-ahead, writeback) in flight.
 pub(super) const BACKGROUND: u16 = 64;
 
-/// What statfs counts in.
+/// The block size that statfs reports.
 pub(super) const STATFS_BLOCK_BYTES: u32 = 4096;
 
 pub(super) const CAPABILITIES: [InitFlags; 11] = [
@@ -44,16 +43,15 @@ pub(super) const CAPABILITIES: [InitFlags; 11] = [
     InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
     InitFlags::FUSE_POSIX_LOCKS,
     InitFlags::FUSE_FLOCK_LOCKS,
-    // Inodes are found by their ids, whatever the kernel has forgotten.
+    // Allows lookup by id of inodes that the kernel has evicted.
     InitFlags::FUSE_EXPORT_SUPPORT,
 ];
 
-/// With these the kernel obeys access-control lists, and leaves it to us to apply a umask or a
-/// default list to what is made.
+/// Makes the kernel enforce ACLs, and leave the umask and default ACL of new inodes to the mount.
 pub(super) const ACL_CAPABILITIES: InitFlags =
     InitFlags::FUSE_POSIX_ACL.union(InitFlags::FUSE_DONT_MASK);
 
-/// The kernel's view of a file system.
+/// The FUSE request handler of a mount.
 pub(crate) struct Adapter {
     pub(super) dfs: Dfs,
     pub(super) answers: Answers,
@@ -66,13 +64,13 @@ pub(crate) struct Adapter {
     pub(super) invalidator: Invalidator,
     /// Which reads set access times.
     pub(super) counted: Counted,
-    /// The kernel drops its pages of what is written past them (since Linux 6.6).
+    /// Whether direct writes invalidate the page cache (since Linux 6.6).
     pub(super) drops_pages: bool,
     /// The kernel reports when a truncation must clear set-user-id (since Linux 5.11).
     pub(super) reports_kills: bool,
-    /// The kernel obeys access-control lists.
+    /// Whether the kernel enforces ACLs.
     pub(super) acls: bool,
-    /// The kernel gives labels of SELinux a meaning.
+    /// Whether the kernel uses SELinux labels.
     pub(super) labels: bool,
 }
 
@@ -81,24 +79,23 @@ pub(crate) struct Adapter {
 pub(crate) struct HeldFile {
     /// The file.
     pub(crate) file: Arc<OpenFile>,
-    /// Whether what changes its bytes is to be synced before it is answered (O_SYNC, O_DSYNC). The kernel
-    /// says so with each write, and with nothing else.
+    /// Whether data changes are synced before the reply (O_SYNC, O_DSYNC). Only write requests
+    /// repeat these flags.
     pub(super) synced: bool,
-    /// Whether it is read and written past the kernel's pages.
+    /// Whether I/O bypasses the page cache.
     pub(super) direct: bool,
-    /// Whether it sets its access time that the file is copied from. Of reads the kernel says so with
-    /// each.
+    /// Whether copying from the file updates its atime. Read requests carry their own flags.
     pub(super) counted: bool,
-    /// Whether it was opened in order to run it.
+    /// Whether the file was opened for execution.
     pub(super) runs: bool,
     /// Whether the kernel sends FLUSH for each close.
     pub(super) flushes: bool,
-    /// Whether the answer to its open has the kernel forget all pages, and may not be taken in yet.
+    /// Whether the open reply invalidates all pages, and the kernel may not have processed it yet.
     pub(super) begins: AtomicBool,
 }
 
 impl Adapter {
-    /// Serves `dfs`, answering through `answers`; reads that are `counted` set access times.
+    /// Creates an adapter for `dfs`. `counted` selects the reads that update atime.
     pub(crate) fn new(
         dfs: Dfs,
         answers: Answers,
@@ -139,13 +136,13 @@ impl Adapter {
         }
     }
 
-    /// The files that are open.
+    /// Returns the table of open files.
     pub(crate) fn files(&self) -> Arc<Handles<HeldFile>> {
         self.files.clone()
     }
 }
 
-/// Whether the kernel gives labels of SELinux a meaning.
+/// Whether the kernel uses SELinux labels.
 fn has_labels() -> bool {
     let types = fs::read_to_string("/proc/filesystems").unwrap_or_default();
     types.contains("selinuxfs")
@@ -164,7 +161,7 @@ pub(super) fn caller(owner: Owner, umask: u32) -> Caller {
     }
 }
 
-/// The name, or the refusal of the request.
+/// Validates a name, and fails the request if it is invalid.
 pub(super) fn named<R: Refuse>(name: &OsStr, reply: R) -> Option<(Name, R)> {
     match Name::new(name.as_bytes()) {
         Ok(name) => Some((name, reply)),

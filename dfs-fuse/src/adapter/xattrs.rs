@@ -1,4 +1,4 @@
-//! Extended attributes but for access-control lists, and space.
+//! Extended attribute requests other than ACLs, and statfs.
 
 use super::shared::{Adapter, STATFS_BLOCK_BYTES, asked, done};
 use bytes::Bytes;
@@ -6,11 +6,10 @@ use dfs_proto::{change::XattrMode, id::InodeId};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyStatfs, ReplyXattr, Request};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
-/// Names of this kind are shown to nobody but root; the kernel looks after their values itself.
+/// Only root may list names with this prefix. The kernel checks access to their values.
 const TRUSTED: &[u8] = b"trusted.";
 
-/// A label that only SELinux gives a meaning. `ls -l` asks for that of every file, unless it is told
-/// once that there can be none.
+/// The SELinux label. `ls -l` requests it for every file until it gets EOPNOTSUPP once.
 const LABEL: &[u8] = b"security.selinux";
 
 impl Adapter {
@@ -37,7 +36,7 @@ impl Adapter {
         self.answers.later(asked, reply, work, done);
     }
 
-    /// The value of an attribute; at once that there is none.
+    /// Replies with an attribute's value. A cached absence is answered inline.
     pub(super) fn get_xattr(&self, inode: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let asked = asked("getxattr", inode);
         let known = self.dfs.try_getattr(asked.inode);
@@ -55,7 +54,7 @@ impl Adapter {
         });
     }
 
-    /// The names of all attributes that the caller may see; at once that there are none.
+    /// Lists the attributes that the caller may see. A cached empty list is answered inline.
     pub(super) fn list_xattrs(
         &self,
         request: &Request,
@@ -72,15 +71,17 @@ impl Adapter {
         let work = async move { root.listxattr(&dfs, asked.inode).await };
         let privileged = request.uid() == Some(0);
         self.answers.later(asked, reply, work, move |reply, names| {
-            let told = names
+            let visible = names
                 .iter()
                 .filter(|name| privileged || !name.starts_with(TRUSTED));
-            let list: Vec<u8> = told.flat_map(|name| [name, &b"\0"[..]].concat()).collect();
+            let list: Vec<u8> = visible
+                .flat_map(|name| [name, &b"\0"[..]].concat())
+                .collect();
             sized(reply, &list, size);
         });
     }
 
-    /// Space and inodes.
+    /// Handles statfs.
     pub(super) fn space(&self, inode: INodeNo, reply: ReplyStatfs) {
         let dfs = self.dfs.clone();
         let work = async move { dfs.statfs(InodeId(inode.0)).await };
@@ -104,11 +105,11 @@ impl Adapter {
     }
 }
 
-/// A value of `len` bytes for a caller with room for `room`; no room asks for the length.
-pub(super) fn sized(reply: ReplyXattr, value: &[u8], room: u32) {
+/// Replies with `value` if it fits the caller's buffer. A capacity of 0 queries the length.
+pub(super) fn sized(reply: ReplyXattr, value: &[u8], capacity: u32) {
     match u32::try_from(value.len()) {
-        Ok(len) if room == 0 => reply.size(len),
-        Ok(len) if len <= room => reply.data(value),
+        Ok(len) if capacity == 0 => reply.size(len),
+        Ok(len) if len <= capacity => reply.data(value),
         _ => reply.error(Errno::ERANGE),
     }
 }

@@ -1,41 +1,42 @@
-//! Directories whose names the kernel may go on answering from its pages.
+//! Decides when the kernel may reuse its cached listing of a directory.
 //!
-//! The kernel puts the names that it is told into pages of the directory, and a later reading is
-//! answered from those if its open says that they may be kept. An open that does not say so empties
-//! them. So they are right if all that was told since such an open was of one version of the directory,
-//! and that is the version of now. They are kept for a moment only: what the kernel was told of the
-//! entries themselves it may not use for long, and asking for each is slower than reading all anew.
+//! The kernel caches readdir replies in the directory's pages. An open without `FOPEN_KEEP_CACHE`
+//! empties them. The pages are valid if every reply since then came from the current directory
+//! version.
+//!
+//! Reuse is brief, because the entries themselves expire soon. Looking each one up is slower than
+//! listing the directory again.
 
 use dfs_proto::id::InodeId;
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::{num::NonZeroUsize, time::Duration};
 
-/// Directories that are remembered.
+/// Maximum number of tracked directories.
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
-/// How long the names may be kept.
-const KEPT: Duration = Duration::from_secs(4);
+/// How long a cached listing may be reused.
+const TTL: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
 struct Filled {
     version: u64,
-    /// When it was emptied.
+    /// When the pages were last emptied.
     since: Duration,
 }
 
-/// What the kernel does with the names of a directory that is opened.
+/// How the kernel caches the listing of an opened directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Names {
-    /// It asks for them each time.
+    /// The kernel does not cache the listing.
     Asked,
-    /// It asks, and keeps what it is told for the next reading.
+    /// The kernel fetches the listing and caches it.
     Kept,
-    /// It has them.
+    /// The kernel reuses its cached listing.
     Known,
 }
 
-/// What the kernel's pages of directories were filled with.
+/// The directory version of each listing that the kernel caches.
 #[derive(Debug)]
 pub(crate) struct Listed(Mutex<LruCache<InodeId, Filled>>);
 
@@ -46,7 +47,7 @@ impl Default for Listed {
 }
 
 impl Listed {
-    /// A directory is opened, `now`, which is of this version, if that is certain.
+    /// Chooses the cache mode for an opendir. `version` is the current version, if it is certain.
     pub(crate) fn opens(&self, directory: InodeId, version: Option<u64>, now: Duration) -> Names {
         let mut listed = self.0.lock();
         let Some(version) = version else {
@@ -54,7 +55,7 @@ impl Listed {
             return Names::Asked;
         };
         let kept = listed.get(&directory).is_some_and(|filled| {
-            filled.version == version && now.saturating_sub(filled.since) < KEPT
+            filled.version == version && now.saturating_sub(filled.since) < TTL
         });
         if kept {
             return Names::Known;
@@ -64,7 +65,7 @@ impl Listed {
         Names::Kept
     }
 
-    /// The kernel is told names of a directory, of this version if that is certain.
+    /// Records a readdir reply. `version` is that of its entries, if it is certain.
     pub(crate) fn tells(&self, directory: InodeId, version: Option<u64>) {
         let mut listed = self.0.lock();
         let filled = listed.peek(&directory);
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_known_while_all_of_them_are_of_the_version_of_now() {
+    fn a_listing_of_the_current_version_is_reused() {
         let listed = Listed::default();
         let opens = |version, now| listed.opens(DIRECTORY, version, at(now));
         assert_eq!(opens(Some(1), 0), Names::Kept);
@@ -99,19 +100,19 @@ mod tests {
     }
 
     #[test]
-    fn names_of_another_version_spoil_them() {
+    fn a_reply_of_another_version_prevents_reuse() {
         for spoilt in [Some(1), None] {
             let listed = Listed::default();
             let opens = || listed.opens(DIRECTORY, Some(2), at(0));
             opens();
-            // From a reading that began before.
+            // A reply to a listing that began earlier.
             listed.tells(DIRECTORY, spoilt);
             assert_eq!([opens(), opens()], [Names::Kept, Names::Known]);
         }
     }
 
     #[test]
-    fn names_are_not_known_for_long() {
+    fn a_cached_listing_expires() {
         let listed = Listed::default();
         let opens = |now| listed.opens(DIRECTORY, Some(1), at(now));
         assert_eq!([opens(0), opens(3)], [Names::Kept, Names::Known]);

@@ -1,4 +1,5 @@
-//! Directories that are listed: how far each open one was read, and which the kernel still knows.
+//! State for readdir: the buffered entries of open directories, and the listings that the kernel
+//! caches.
 
 mod listed;
 mod open;

@@ -1,10 +1,11 @@
-//! An open directory: a window of its entries, and where the kernel goes on reading.
+//! Buffers a window of entries for each open directory, and maps readdir offsets to cookies.
 //!
-//! The kernel reads a directory in answers of some hundred entries; the master is asked for many
-//! more at once, and what is left over waits here. Offsets are stable: the master's cookies, moved
-//! up by two to make room for `.` and `..`, whatever comes and goes meanwhile. A name that was
-//! removed through this mount is never told again, not even from a window that still has it: the
-//! kernel would take it for a living entry.
+//! A kernel request takes a few hundred entries. The mount fetches more from the master and buffers
+//! the rest. Offsets are stable under concurrent changes: they are the master's cookies plus two,
+//! for `.` and `..`.
+//!
+//! A name removed through this mount is never returned again, even if a window still holds it. The
+//! kernel would cache it as a live entry.
 
 use dfs_proto::{
     id::InodeId,
@@ -14,24 +15,24 @@ use dfs_proto::{
 use parking_lot::{Mutex, MutexGuard};
 use std::{collections::HashSet, time::Duration};
 
-/// Entries that the first window asks for; each window that follows one asks for twice as many.
+/// Entries requested for the first window. Each following window doubles the number.
 const FIRST_ENTRIES: u32 = 256;
 
-/// How long a window may be answered from.
+/// Maximum age of a usable window.
 const WINDOW_AGE: Duration = Duration::from_millis(500);
 
-/// The offset that goes on after `.`.
+/// The offset that resumes after `.`.
 pub(crate) const AFTER_DOT: u64 = 1;
 
-/// The offset that goes on after `..`.
+/// The offset that resumes after `..`.
 pub(crate) const AFTER_DOTS: u64 = 2;
 
-/// The offset that goes on after the entry with this cookie.
+/// Returns the offset that resumes after the entry with this cookie.
 pub(crate) fn offset_after(cookie: Cookie) -> u64 {
     cookie.saturating_add(AFTER_DOTS)
 }
 
-/// The cookie after which the entries at `offset` go on.
+/// Returns the cookie after which a listing at `offset` resumes.
 pub(crate) fn cookie_before(offset: u64) -> Cookie {
     offset.saturating_sub(AFTER_DOTS)
 }
@@ -39,35 +40,35 @@ pub(crate) fn cookie_before(offset: u64) -> Cookie {
 /// An open directory.
 #[derive(Debug)]
 pub(crate) struct OpenDirectory {
-    /// Which.
+    /// The directory's inode.
     pub(crate) inode: InodeId,
-    /// Whether the kernel keeps the names that it is told.
+    /// Whether the kernel caches the listing.
     pub(crate) kept: bool,
     /// Whether reading it sets its access time.
     pub(crate) counted: bool,
     window: Mutex<Window>,
 }
 
-/// A part of a directory as it was a moment ago.
+/// A recently fetched run of directory entries.
 #[derive(Debug)]
 pub(crate) struct Window {
     after: Cookie,
     entries: Vec<Entry>,
     complete: bool,
-    /// Names from this cookie on were made after the reading had begun: it ends before them, or a program that makes
-    /// or renames what it goes over would never end.
+    /// The first cookie assigned after the listing began. The listing stops there; otherwise a
+    /// program that creates or renames entries while iterating would never finish.
     end: Cookie,
     cut: bool,
     attrs: bool,
     fetched: Option<Duration>,
-    /// Of which version of the directory it is, if that is certain.
+    /// The directory version of the entries, if it is certain.
     version: Option<u64>,
     gone: HashSet<Name>,
     next_limit: u32,
 }
 
 impl OpenDirectory {
-    /// Directory `inode`, of which nothing was read yet.
+    /// Opens directory `inode` with an empty window.
     pub(crate) fn new(inode: InodeId, kept: bool, counted: bool) -> OpenDirectory {
         OpenDirectory {
             inode,
@@ -88,14 +89,15 @@ impl OpenDirectory {
         }
     }
 
-    /// The window.
+    /// Locks the window.
     pub(crate) fn window(&self) -> MutexGuard<'_, Window> {
         self.window.lock()
     }
 }
 
 impl Window {
-    /// Whether it tells, at `now` (monotonic), what comes after `after`, with attributes if `attrs`.
+    /// Whether the window can serve the entries after `after` at `now` (monotonic), with attributes
+    /// if `attrs` is set.
     pub(crate) fn covers(&self, after: Cookie, attrs: bool, now: Duration) -> bool {
         let young = self
             .fetched
@@ -112,13 +114,13 @@ impl Window {
         rest.filter(|entry| !self.gone.contains(&entry.name))
     }
 
-    /// Whether nothing is left after `after`: the directory ends there.
+    /// Whether the directory has no entries after `after`.
     pub(crate) fn is_at_end(&self, after: Cookie) -> bool {
         self.complete && self.entries_after(after).next().is_none()
     }
 
-    /// How many entries to ask for after `after`: more and more while the reading goes on, few
-    /// again where it starts over.
+    /// Returns the next fetch size, which doubles during a sequential listing and resets after a
+    /// seek.
     pub(crate) fn limit_after(&mut self, after: Cookie) -> u32 {
         let goes_on = self.entries.last().is_some_and(|last| last.cookie == after);
         if !goes_on {
@@ -129,15 +131,15 @@ impl Window {
         limit
     }
 
-    /// Takes in what the master answered, at `now`, when asked for the entries after `after`. The
-    /// kernel holds the directory's lock while it waits for them: no name was removed meanwhile.
+    /// Stores the entries after `after`, fetched at `now`. The kernel holds the directory lock
+    /// during the fetch, so this mount removed no name meanwhile.
     pub(crate) fn take(&mut self, after: Cookie, listing: Listing, attrs: bool, now: Duration) {
         if after == 0 || self.end == Cookie::MAX {
             self.end = listing.next;
         }
         self.after = after;
         self.entries = listing.entries;
-        // A reading that were told to go back would never end.
+        // A cookie that moves backwards would make the listing loop forever.
         self.entries.retain(|entry| entry.cookie > after);
         self.entries.sort_by_key(|entry| entry.cookie);
         let ends = self
@@ -153,22 +155,22 @@ impl Window {
         self.gone.clear();
     }
 
-    /// Which version of the directory it is certain to be of; set after [`Window::take`].
+    /// Returns the entries' directory version, if it is certain. Set after [`Window::take`].
     pub(crate) fn version(&self) -> Option<u64> {
         self.version
     }
 
-    /// It is of this version of the directory, unless it lacks what has come since the reading began.
+    /// Sets the version, unless the window omits entries created after the listing began.
     pub(crate) fn set_version(&mut self, version: Option<u64>) {
         self.version = version.filter(|_| !self.cut);
     }
 
-    /// Forgets the window, so that the next reading asks the master.
+    /// Invalidates the window, so that the next readdir fetches from the master.
     pub(crate) fn forget(&mut self) {
         self.fetched = None;
     }
 
-    /// The name was removed through this mount.
+    /// Hides a name that was removed through this mount.
     pub(crate) fn remove(&mut self, name: &Name) {
         if self.fetched.is_some() {
             self.gone.insert(name.clone());
@@ -183,7 +185,7 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// The oracle of a directory: its entries by cookie, all of them looked at each time.
+    /// A reference model of a directory: all entries by cookie.
     #[derive(Default)]
     struct Directory {
         entries: BTreeMap<Cookie, Name>,
@@ -224,10 +226,10 @@ mod tests {
     }
 
     proptest! {
-        /// While names come and go, a reading tells each name that stays throughout exactly once,
-        /// and never one that is gone.
+        /// Under concurrent changes, a listing returns each surviving name exactly once, and no
+        /// removed name.
         #[test]
-        fn a_reading_tells_what_stays_and_nothing_that_is_gone(
+        fn a_listing_has_surviving_names_once_and_no_removed_name(
             names in 0usize..60,
             window_entries in 1usize..20,
             answer_entries in 1usize..8,
@@ -239,7 +241,7 @@ mod tests {
             let at_first: HashSet<Cookie> = directory.entries.keys().copied().collect();
             let open = OpenDirectory::new(InodeId(9), false, false);
             let mut events = events.into_iter();
-            let mut told = Vec::new();
+            let mut listed = Vec::new();
             let mut after = 0;
             loop {
                 if !open.window().covers(after, false, start) {
@@ -251,17 +253,18 @@ mod tests {
                     window.entries_after(after).take(answer_entries).map(|e| e.cookie).collect();
                 drop(window);
                 for cookie in &answer {
-                    prop_assert!(directory.entries.contains_key(cookie), "told a name that is gone");
+                    prop_assert!(directory.entries.contains_key(cookie), "listed a removed name");
                 }
                 let Some(&last) = answer.last() else {
-                    // Everything in the window was removed: go on after it, unless it was the last.
+                    // All entries of the window were removed. Continue after it, unless it was the
+                    // last.
                     let window = open.window();
                     let end = window.entries.last().map_or(after, |e| e.cookie);
                     if window.complete { break; }
                     after = end;
                     continue;
                 };
-                told.extend(answer);
+                listed.extend(answer);
                 after = last;
                 match events.next() {
                     Some((0, _)) => directory.add(),
@@ -271,17 +274,17 @@ mod tests {
                     None => {}
                 }
             }
-            prop_assert!(told.iter().all(|cookie| *cookie <= names as u64), "it began before that");
-            let unique: HashSet<Cookie> = told.iter().copied().collect();
-            prop_assert_eq!(unique.len(), told.len(), "a name was told twice");
+            prop_assert!(listed.iter().all(|cookie| *cookie <= names as u64), "listed a newer name");
+            let unique: HashSet<Cookie> = listed.iter().copied().collect();
+            prop_assert_eq!(unique.len(), listed.len(), "a name was listed twice");
             for cookie in at_first.iter().filter(|c| directory.entries.contains_key(c)) {
-                prop_assert!(unique.contains(cookie), "a name that stayed was not told");
+                prop_assert!(unique.contains(cookie), "a name that stayed was not listed");
             }
         }
     }
 
     #[test]
-    fn an_old_window_and_one_without_attributes_tell_nothing() {
+    fn a_window_is_not_used_if_expired_or_lacking_attributes() {
         let start = Duration::from_secs(3600);
         let mut directory = Directory::default();
         directory.add();
