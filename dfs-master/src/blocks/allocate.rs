@@ -1,4 +1,4 @@
-//! A new block for a session to append to.
+//! Allocates a block for a session to append to.
 
 use crate::{
     blocks::space,
@@ -13,8 +13,8 @@ use dfs_proto::{
     id::{BlockId, MinionId, SessionId},
 };
 
-/// Makes block `block` on the minions that the leader chose, for bytes of files that want so many
-/// copies.
+/// Creates `block` on the minions that the leader chose. `wants` is the replica count that its
+/// files require.
 pub fn allocate(
     txn: &mut Txn<'_>,
     session: SessionId,
@@ -27,7 +27,7 @@ pub fn allocate(
     }
     if txn.has::<BlockRow>(block)? {
         return Err(FsError::Invalid(format!(
-            "block {block} was given out before"
+            "block {block} is already allocated"
         )));
     }
     let row = BlockRow {

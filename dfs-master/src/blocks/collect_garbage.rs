@@ -1,8 +1,8 @@
-//! Gives back what nothing names: inodes without names, extents of old generations, unused blocks.
+//! Garbage collection of unlinked inodes, extents of old generations and unreferenced blocks.
 //!
-//! A block is first noted as unused; then, when readers that had located it have had their time, it
-//! is decided in the log that it goes (D5); then its minions drop it, and then it is forgotten. From
-//! the decision on it cannot be named any more. Whatever is large goes in bounded steps.
+//! A block is first marked as unused. After a grace period for readers that had located it, the
+//! decision to collect it is logged (D5). From then on no extent may reference it. Its minions then
+//! drop their replicas, and finally its rows are deleted. Large removals proceed in bounded steps.
 
 use crate::{
     blocks::{
@@ -14,8 +14,8 @@ use crate::{
         damage::Damage,
         key::{Key, KeyRange, all},
         rows::{
-            BlockRow, BlockState, Body, ExtentRow, HolesRow, InlineRow, InodeRow, TrimRow,
-            UncountedRow, UnusedRow, FragmentedRow, WritingRow, XattrRow,
+            BlockRow, BlockState, Body, ExtentRow, FragmentedRow, HolesRow, InlineRow, InodeRow,
+            TrimRow, UncountedRow, UnusedRow, WritingRow, XattrRow,
         },
         txn::{Direction, Rows, Txn},
     },
@@ -29,17 +29,17 @@ use dfs_proto::{
 };
 use std::ops::ControlFlow;
 
-/// Unused blocks that one decision looks at.
-const UNUSED_LOOKED_AT_MAX: usize = 16_384;
+/// Maximum number of unused blocks that one decision scans.
+const UNUSED_SCANNED_MAX: usize = 16_384;
 
-/// Whether what was noted at `since` was so `before`. What lies after `now` was noted by an earlier
-/// leader, whose clock was set back: its time never goes back otherwise.
+/// Whether a mark set at `since` is at least as old as `before`. A mark later than `now` is also
+/// due: it can only come from an earlier leader, before the clock was set back.
 pub fn is_due(since: Timestamp, (before, now): (Timestamp, Timestamp)) -> bool {
     since <= before || since > now
 }
 
-/// Notes what became of `blocks` that lost a use, or were sealed: of those that are sealed, that
-/// nothing names them any more, or that some of their bytes may be dead.
+/// Classifies `blocks` that lost a reference or were just sealed. A sealed block is marked as
+/// unused if no extent references it, and as fragmented otherwise.
 pub fn note_unused(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -68,8 +68,8 @@ pub fn note_unused(
     Ok(())
 }
 
-/// Notes a block as what it is, whatever was noted: as unsettled, as one that goes, as unused or worn.
-/// Nothing is noted of one that is not there.
+/// Rebuilds a block's marks (unsettled, collecting, unused, fragmented) from its actual state.
+/// Removes the marks of a block that does not exist.
 pub fn note_anew(txn: &mut Txn<'_>, now: Timestamp, block: BlockId) -> Result<(), Damage> {
     let Some(row) = txn.row::<BlockRow>(block)? else {
         txn.delete::<UnusedRow>(block);
@@ -83,7 +83,7 @@ pub fn note_anew(txn: &mut Txn<'_>, now: Timestamp, block: BlockId) -> Result<()
         false => txn.put((row.session, block), &WritingRow),
     }
     if row.sealed().is_none() {
-        // An open one is noted when it is sealed.
+        // An open block is marked when it is sealed.
         txn.delete::<FragmentedRow>(block);
     }
     if !goes {
@@ -100,8 +100,8 @@ pub fn note_anew(txn: &mut Txn<'_>, now: Timestamp, block: BlockId) -> Result<()
     note_unused(txn, now, vec![block])
 }
 
-/// Removes an inode that has no name and is not open, with all that it has. One with very many
-/// extents stays as a row that nobody can reach until they are removed.
+/// Removes an unlinked, closed inode and its dependent rows. An inode with very many extents
+/// remains as an unreachable row until they are trimmed.
 pub fn drop_inode(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -120,7 +120,7 @@ pub fn drop_inode(
     }
     quota::dropped(txn, row.quota.take(), stored)?;
     if row.xattrs > 0 {
-        forget_attributes(txn, inode)?;
+        delete_xattrs(txn, inode)?;
         row.xattrs = 0;
         row.acls = Acls::default();
     }
@@ -142,7 +142,7 @@ pub fn drop_inode(
     Ok(())
 }
 
-fn forget_attributes(txn: &mut Txn<'_>, inode: InodeId) -> Result<(), Damage> {
+fn delete_xattrs(txn: &mut Txn<'_>, inode: InodeId) -> Result<(), Damage> {
     let range = all::xattrs(inode).prefix();
     let names = txn.page(range, usize::MAX, |key, _: XattrRow| match key {
         Key::Xattr { name, .. } => name.to_vec(),
@@ -154,7 +154,7 @@ fn forget_attributes(txn: &mut Txn<'_>, inode: InodeId) -> Result<(), Damage> {
     Ok(())
 }
 
-/// Of an inode only a row is left, which nobody can reach, until its extents are removed.
+/// Reduces an inode to an unreachable row that remains until its extents are trimmed.
 fn trim_later(txn: &mut Txn<'_>, inode: InodeId, mut row: InodeRow) {
     row.body = Body::Empty;
     row.stored = 0;
@@ -163,15 +163,15 @@ fn trim_later(txn: &mut Txn<'_>, inode: InodeId, mut row: InodeRow) {
     txn.put(inode, &row);
 }
 
-/// Has an inode go that nobody can reach, that is counted nowhere any more and was not let go as
-/// [`drop_inode`] does: what it has is removed, whatever it says that it has.
+/// Removes an unreachable inode that is no longer counted anywhere but missed [`drop_inode`].
+/// Deletes its dependent rows without trusting the inode's own counts.
 pub fn drop_forgotten(txn: &mut Txn<'_>, inode: InodeId, mut row: InodeRow) -> Result<(), FsError> {
     txn.delete::<UncountedRow>(inode);
     if row.is_directory() {
         quota::count::forget_quota(txn, inode)?;
         policy::set::forget(txn, inode)?;
     }
-    forget_attributes(txn, inode)?;
+    delete_xattrs(txn, inode)?;
     txn.delete::<InlineRow>(inode);
     row.quota = None;
     row.xattrs = 0;
@@ -181,7 +181,7 @@ pub fn drop_forgotten(txn: &mut Txn<'_>, inode: InodeId, mut row: InodeRow) -> R
     Ok(())
 }
 
-/// Removes at most `budget` extents that no file has any more; says how many of the budget are left.
+/// Removes at most `budget` extents that belong to no live file. Returns the remaining budget.
 pub fn trim_step(txn: &mut Txn<'_>, now: Timestamp, budget: u32) -> Result<u32, FsError> {
     let mut left = budget;
     while left > 0 {
@@ -232,12 +232,12 @@ fn trim_one(
     if alive.is_none() {
         txn.delete::<InodeRow>(inode);
     }
-    // A row that had nothing to remove has cost something too.
+    // Charge at least one unit, even if there was nothing to remove.
     let spent = u32::try_from(dead.len()).expect("below the budget").max(1);
     Ok(budget.saturating_sub(spent))
 }
 
-/// Decides which unused blocks go: at most `max` of those that are unused since `before`.
+/// Selects at most `max` blocks for collection among those unused since `before`.
 pub fn decide(
     txn: &mut Txn<'_>,
     (before, now): (Timestamp, Timestamp),
@@ -245,19 +245,19 @@ pub fn decide(
 ) -> Result<Vec<BlockId>, FsError> {
     let max = usize::try_from(max).expect("32 bits");
     let mut candidates = Vec::new();
-    let mut looked_at = 0;
+    let mut scanned = 0;
     txn.each(
         all::unused().prefix(),
         Direction::Up,
         |key, row: UnusedRow| {
-            looked_at += 1;
+            scanned += 1;
             if let Key::Unused(block) = key
                 && !row.collecting
                 && is_due(row.since, (before, now))
             {
                 candidates.push((block, row));
             }
-            if candidates.len() < max && looked_at < UNUSED_LOOKED_AT_MAX {
+            if candidates.len() < max && scanned < UNUSED_SCANNED_MAX {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())
@@ -295,7 +295,7 @@ pub fn decide(
     Ok(decided)
 }
 
-/// Forgets a block that no minion has any more.
+/// Deletes the rows of a block that has no replica left.
 pub fn forget(txn: &mut Txn<'_>, block: BlockId) -> Result<(), Damage> {
     txn.delete::<BlockRow>(block);
     txn.delete::<UnusedRow>(block);

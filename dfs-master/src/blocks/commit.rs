@@ -1,12 +1,14 @@
-//! Points files at bytes that minions have acknowledged: the one atomic moment of every write.
+//! Commits writes: atomically points files at bytes that minions have acknowledged.
 //!
-//! The rules that the design calls D3 (synced bytes never give way to un-synced ones), D6 (only the
-//! session's own blocks, within their lengths) and D7 (a commit never shrinks a file; one that is
-//! older than a truncation is clipped by it) are checked here. On an error nothing has happened:
-//! the transaction is dropped.
+//! These invariants are checked here:
+//! - D3: unsynced bytes never replace synced bytes.
+//! - D6: a session references only its own blocks, within their lengths.
+//! - D7: a commit never shrinks a file, and a commit older than a truncation is clipped by it.
+//!
+//! An error drops the transaction, so nothing changes.
 
 use crate::{
-    blocks::{extents, inline, collect_garbage},
+    blocks::{collect_garbage, extents, inline},
     quota::account::Growth,
     tables::{
         rows::{BlockRow, BlockState, Body, InodeRow, Wants},
@@ -23,8 +25,8 @@ use dfs_proto::{
 };
 use std::{collections::BTreeMap, ops::ControlFlow};
 
-/// Notes how far blocks of a session are synced on every replica. Blocks that are not there any
-/// more, or not its own, are passed over: there is nothing to note.
+/// Records how far a session's blocks are synced on every replica. Skips blocks that no longer
+/// exist or belong to another session.
 pub fn note_synced(
     txn: &mut Txn<'_>,
     session: SessionId,
@@ -43,7 +45,7 @@ pub fn note_synced(
     Ok(())
 }
 
-/// Commits new bytes of one file. `gone` collects the blocks that lost a use.
+/// Commits new bytes of one file. `gone` collects the blocks that lost a reference.
 pub fn file(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -56,7 +58,7 @@ pub fn file(
     let mut row = row_of(txn, inode)?;
     if commit.truncations > row.truncations {
         return Err(FsError::Invalid(
-            "a count of truncations to come".to_owned(),
+            "the commit's truncation count is ahead of the file's".to_owned(),
         ));
     }
     let stored = row.stored;
@@ -66,7 +68,7 @@ pub fn file(
             bytes,
             data_version,
         } => {
-            unmoved(inode, &row, *data_version)?;
+            check_data_version(inode, &row, *data_version)?;
             inline::write(txn, inode, &mut row, *offset, bytes)?;
         }
         CommitBytes::Extents {
@@ -74,8 +76,8 @@ pub fn file(
             from_inline,
         } => {
             match (row.body, from_inline) {
-                (_, Some(version)) => unmoved(inode, &row, *version)?,
-                // The bytes beside the inode would be lost: the client did not know of them.
+                (_, Some(version)) => check_data_version(inode, &row, *version)?,
+                // The client is unaware of the inline data, which this commit would lose.
                 (Body::Inline, None) => return Err(moved(inode, &row, 0)),
                 (Body::Empty | Body::Extents, None) => {}
             }
@@ -88,14 +90,14 @@ pub fn file(
         }
     }
     crate::blocks::truncate::drop_privileges(txn, inode, &mut row, commit.kill_privileges)?;
-    // The client's clock may be ahead of what it estimates.
+    // The client's estimate of the master's time may be ahead.
     row.modify(commit.mtime.min(now));
     extents::recount_as(txn, stored, &row, growth)?;
     txn.put(inode, &row);
     Ok(row.attr(inode))
 }
 
-/// The row of a file, for who changes its bytes.
+/// Loads the row of a live regular file for a data change.
 pub fn row_of(txn: &Txn<'_>, inode: InodeId) -> Result<InodeRow, FsError> {
     let row = match txn.row::<InodeRow>(inode)? {
         Some(row) if row.links > 0 || row.opens > 0 => row,
@@ -103,11 +105,11 @@ pub fn row_of(txn: &Txn<'_>, inode: InodeId) -> Result<InodeRow, FsError> {
     };
     match row.kind {
         FileKind::File => Ok(row),
-        _ => Err(FsError::Invalid("bytes for what is no file".to_owned())),
+        _ => Err(FsError::Invalid("only regular files hold data".to_owned())),
     }
 }
 
-/// Commits bytes of several files, and says their attributes in the same order.
+/// Commits bytes of several files. Returns their attributes in the same order.
 pub fn commit(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -120,7 +122,9 @@ pub fn commit(
     let mut inodes: Vec<InodeId> = files.iter().map(|file| file.inode).collect();
     inodes.sort_unstable();
     if inodes.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Err(FsError::Invalid("a file twice in one commit".to_owned()));
+        return Err(FsError::Invalid(
+            "a file appears twice in one commit".to_owned(),
+        ));
     }
     let mut gone = Vec::new();
     let attrs = files
@@ -132,7 +136,7 @@ pub fn commit(
 }
 
 fn clip(extent: &Extent, range: FileRange) -> Option<Extent> {
-    // What has no bytes, or too many, is for the checks to refuse.
+    // Pass empty or overflowing extents on, so that validation rejects them.
     if extent.len == 0 || extent.block_offset.checked_add(extent.len).is_none() {
         return Some(*extent);
     }
@@ -147,7 +151,7 @@ fn moved(inode: InodeId, row: &InodeRow, expected: u64) -> FsError {
     }
 }
 
-fn unmoved(inode: InodeId, row: &InodeRow, expected: u64) -> Result<(), FsError> {
+fn check_data_version(inode: InodeId, row: &InodeRow, expected: u64) -> Result<(), FsError> {
     if row.data_version == expected {
         Ok(())
     } else {
@@ -155,7 +159,7 @@ fn unmoved(inode: InodeId, row: &InodeRow, expected: u64) -> Result<(), FsError>
     }
 }
 
-/// The rows of the blocks that `extents` name, if the session may name these bytes of them (D6).
+/// Loads the blocks that `extents` reference, and checks that the session may use these bytes (D6).
 fn own_blocks(
     txn: &Txn<'_>,
     session: SessionId,
@@ -167,15 +171,17 @@ fn own_blocks(
         let block_end = extent.block_offset.checked_add(extent.len);
         let Some(block_end) = block_end.filter(|end| *end <= BLOCK_BYTES_MAX && extent.len > 0)
         else {
-            return Err(FsError::Invalid(format!("{extent:?} is no extent")));
+            return Err(FsError::Invalid(format!(
+                "{extent:?} is not a valid extent"
+            )));
         };
         if extent.range().end > FILE_BYTES_MAX {
             return Err(FsError::FileTooLarge);
         }
         if let std::collections::btree_map::Entry::Vacant(entry) = blocks.entry(block) {
             match txn.row::<BlockRow>(block)? {
-                // Of a block of which bytes were given up the others may be next: the writer sends
-                // what it has not committed of it once more.
+                // Reject a punched block: its uncommitted bytes may be punched next. The writer
+                // resends them.
                 Some(row)
                     if row.session == session
                         && row.state != BlockState::Collecting
@@ -196,8 +202,8 @@ fn own_blocks(
     Ok(blocks)
 }
 
-/// Puts `extents` into the map of a file, the later above the earlier. Gives the blocks that lost a
-/// use.
+/// Inserts `extents` into a file's map; later ones overwrite earlier ones. Returns the blocks that
+/// lost a reference.
 fn point(
     txn: &mut Txn<'_>,
     session: SessionId,
@@ -255,7 +261,7 @@ pub fn gives_up_synced(
     }
     match row.body {
         Body::Empty => return Ok(false),
-        // These are in the log.
+        // Inline data is in the log, so it counts as synced.
         Body::Inline => return Ok(true),
         Body::Extents => {}
     }
@@ -276,7 +282,7 @@ pub fn gives_up_synced(
     Ok(false)
 }
 
-/// How far each block must be synced before these extents, and `others`, are.
+/// Returns the length to which each block must be synced to cover `extents` and `others`.
 pub fn ends_of(extents: &[Extent], others: &[(BlockId, u32)]) -> Vec<(BlockId, u32)> {
     let mut ends: BTreeMap<BlockId, u32> = others.iter().copied().collect();
     for extent in extents {

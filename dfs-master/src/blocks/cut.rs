@@ -1,8 +1,7 @@
-//! Takes bytes out of files that no replica has: committed, never synced, and lost with a crash.
+//! Removes lost data from files: bytes that were committed, never synced, and lost in a crash.
 //!
-//! A file ends at its first lost byte, as if the crash had come before that write. Only bytes above
-//! it that are known to be synced keep the file longer, with a hole where the lost ones were: they
-//! were promised (D3).
+//! A file is truncated at its first lost byte, as if the crash had preceded that write. Synced
+//! bytes beyond that point must survive (D3). In that case the lost range becomes a hole.
 
 use crate::{
     blocks::{
@@ -23,7 +22,7 @@ use dfs_proto::{
 };
 use std::{collections::BTreeMap, ops::ControlFlow};
 
-/// Takes the bytes of `block` from `length` on out of all files.
+/// Removes the bytes of `block` at or above `length` from all files.
 pub fn above(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -66,7 +65,7 @@ pub fn above(
             Some(row) if row.generation == generation => {
                 cut_file(txn, now, inode, row, &parts)?;
             }
-            // Of an old generation only the rows are left, and they go as a whole.
+            // An old generation is garbage, so its extents are removed whole.
             Some(_) | None => erase_old(txn, Map { inode, generation }, block, length)?,
         }
     }
@@ -85,7 +84,7 @@ fn cut_file(
     for part in parts {
         lost.extend(extents::in_place(txn, Map::of(inode, &row), part)?);
     }
-    // A block that says of a file what the file does not takes nothing from it.
+    // A reverse row that contradicts the file's extents must not truncate the file.
     let Some(first) = lost.iter().map(|part| part.file_offset).min() else {
         return Ok(());
     };
@@ -131,7 +130,7 @@ fn synced_end(txn: &Txn<'_>, inode: InodeId, row: &InodeRow) -> Result<u64, FsEr
     Ok(end)
 }
 
-/// Removes the extents of an old generation that name lost bytes.
+/// Removes the extents of an old generation that reference lost bytes.
 fn erase_old(txn: &mut Txn<'_>, map: Map, block: BlockId, length: u32) -> Result<(), FsError> {
     let mut old = Vec::new();
     let everything = FileRange::of(0, u64::MAX);

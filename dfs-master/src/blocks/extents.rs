@@ -1,6 +1,6 @@
-//! The map of a file: extents by file offset, each with its reverse row, no two overlapping.
+//! A file's extent map: non-overlapping extents keyed by file offset, each with a reverse row.
 //!
-//! The inode row counts them and their bytes; the caller writes it back.
+//! The inode row counts the extents and their bytes. The caller writes that row back.
 
 use crate::{
     blocks::space,
@@ -21,7 +21,7 @@ use dfs_proto::{
 };
 use std::ops::ControlFlow;
 
-/// Extents of a file that one command removes, at the most: more are removed in steps.
+/// Maximum extents of a file that one command removes. Larger removals proceed in steps.
 pub const AT_ONCE_MAX: u32 = 1024;
 
 /// One generation of extents of one file.
@@ -34,7 +34,7 @@ pub struct Map {
 }
 
 impl Map {
-    /// The extents that an inode has now.
+    /// The inode's current generation of extents.
     pub fn of(inode: InodeId, row: &InodeRow) -> Map {
         Map {
             inode,
@@ -42,7 +42,7 @@ impl Map {
         }
     }
 
-    /// Where an extent of it stands.
+    /// The id of the extent that starts at `offset`.
     pub fn at(self, offset: u64) -> ExtentId {
         ExtentId {
             inode: self.inode,
@@ -59,7 +59,7 @@ impl Map {
         }
     }
 
-    /// Calls `each` with the extents that overlap `range`, in order, until it breaks off.
+    /// Calls `each` with the extents that overlap `range`, in order, until it breaks.
     pub fn overlapping(
         self,
         read: &impl Rows,
@@ -124,37 +124,37 @@ fn write(txn: &mut Txn<'_>, map: Map, extent: &Extent) {
     txn.put(use_of(map, extent), &UseRow { len: extent.len });
 }
 
-/// Removes an extent and its reverse row, without counting.
+/// Removes an extent and its reverse row without updating the inode's counts.
 pub fn erase(txn: &mut Txn<'_>, map: Map, extent: &Extent) {
     txn.delete::<ExtentRow>(map.at(extent.file_offset));
     txn.delete::<UseRow>(use_of(map, extent));
 }
 
-/// The parts of an extent that a file has where it says: what a block tells of a file need not be so,
-/// where rows contradict each other.
-pub fn in_place(read: &impl Rows, map: Map, said: &Extent) -> Result<Vec<Extent>, Damage> {
+/// Returns the parts of `claimed` that the file's map confirms. In inconsistent tables, a reverse
+/// row may disagree with the map.
+pub fn in_place(read: &impl Rows, map: Map, claimed: &Extent) -> Result<Vec<Extent>, Damage> {
     let shift = |one: &Extent| one.file_offset.wrapping_sub(u64::from(one.block_offset));
     let mut there = Vec::new();
-    map.overlapping(read, said.range(), |extent| {
-        if extent.block == said.block && shift(&extent) == shift(said) {
-            there.extend(extent.clip(said.range()));
+    map.overlapping(read, claimed.range(), |extent| {
+        if extent.block == claimed.block && shift(&extent) == shift(claimed) {
+            there.extend(extent.clip(claimed.range()));
         }
         ControlFlow::Continue(())
     })?;
     Ok(there)
 }
 
-/// Whether a file has no extents by all that it says: no need to look.
-fn is_without(row: &InodeRow) -> bool {
+/// Whether both the count and the body indicate no extents, so that a scan can be skipped.
+fn claims_no_extents(row: &InodeRow) -> bool {
     row.extents == 0 && row.body != Body::Extents
 }
 
-/// Whether a file has no extents, whatever it says.
+/// Whether a file has no extents, confirmed by a lookup in its map.
 pub fn has_none(read: &impl Rows, inode: InodeId, row: &InodeRow) -> Result<bool, Damage> {
     Ok(row.extents == 0 && Map::of(inode, row).last(read)?.is_none())
 }
 
-/// Takes `range` out of the map. Gives the parts that were there, in order.
+/// Removes `range` from the map. Returns the removed parts in order.
 pub fn remove(
     txn: &mut Txn<'_>,
     inode: InodeId,
@@ -162,7 +162,7 @@ pub fn remove(
     range: FileRange,
 ) -> Result<Vec<Extent>, Damage> {
     let map = Map::of(inode, row);
-    if is_without(row) {
+    if claims_no_extents(row) {
         return Ok(Vec::new());
     }
     let mut old = Vec::new();
@@ -186,7 +186,7 @@ pub fn remove(
     Ok(removed)
 }
 
-/// Puts an extent where there is none, and joins it with neighbours that it continues.
+/// Inserts an extent into a hole and merges it with contiguous neighbours.
 pub fn insert(
     txn: &mut Txn<'_>,
     inode: InodeId,
@@ -196,7 +196,7 @@ pub fn insert(
     let map = Map::of(inode, row);
     row.stored += u64::from(extent.len);
     let mut whole = extent;
-    if !is_without(row) {
+    if !claims_no_extents(row) {
         if let Some(left) = map.last_before(txn, extent.file_offset)?
             && left.continues_with(&whole)
         {
@@ -222,8 +222,8 @@ pub fn insert(
     Ok(())
 }
 
-/// Where the bytes of `part` of a file are, and of what follows it: `limit` extents at the most, unless `part`
-/// has more.
+/// Returns the layout of `part` of a file and of the data after it. The result has at most `limit`
+/// extents, unless `part` itself has more.
 pub fn locate(
     read: &impl Rows,
     inode: InodeId,
@@ -238,7 +238,7 @@ pub fn locate(
     if row.extents == 0 {
         return Ok(layout);
     }
-    // Few extents are told whole: others may read elsewhere in the file.
+    // Return a small map whole: other reads may hit elsewhere in the file.
     layout.from = match usize::try_from(row.extents).is_ok_and(|all| all > limit) {
         true => part.start,
         false => 0,
@@ -263,7 +263,7 @@ pub fn locate(
     blocks.sort_unstable();
     blocks.dedup();
     for block in blocks {
-        // Of a block that is not known, nobody has bytes; the others can be read.
+        // An unknown block gets no replicas, so the other blocks remain readable.
         let place = read.row::<BlockRow>(block)?.map(|row| row.place(block));
         layout.blocks.push(place.unwrap_or_else(|| BlockPlace {
             block,
@@ -276,7 +276,7 @@ pub fn locate(
     Ok(layout)
 }
 
-/// Blocks of these extents, each once.
+/// The distinct blocks that these extents reference.
 pub fn blocks_of(extents: &[Extent]) -> Vec<BlockId> {
     let mut blocks: Vec<BlockId> = extents.iter().map(|extent| extent.block).collect();
     blocks.sort_unstable();
@@ -284,7 +284,7 @@ pub fn blocks_of(extents: &[Extent]) -> Vec<BlockId> {
     blocks
 }
 
-/// Which of these blocks wait to be synced up to there on minions.
+/// Returns those of `ends` up to which the block is not yet synced on its minions.
 pub fn unsynced(read: &impl Rows, ends: &[(BlockId, u32)]) -> Result<Vec<(BlockId, u32)>, Damage> {
     let mut waiting = Vec::new();
     for &(block, end) in ends {
@@ -299,7 +299,8 @@ pub fn unsynced(read: &impl Rows, ends: &[(BlockId, u32)]) -> Result<Vec<(BlockI
     Ok(waiting)
 }
 
-/// Counts the change of an inode's stored bytes in the totals, and in its quota, if that allows it.
+/// Accounts for a change of an inode's stored bytes in the totals and its quota. Fails if the quota
+/// would be exceeded.
 pub fn recount(txn: &mut Txn<'_>, before: u64, row: &InodeRow) -> Result<(), FsError> {
     recount_as(txn, before, row, Growth::Limited)
 }

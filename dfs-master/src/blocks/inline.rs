@@ -1,4 +1,4 @@
-//! Inline bytes: the content of small files and the targets of links, in a row of their own.
+//! Inline data: stores the content of small files and symlink targets in a table row.
 
 use crate::tables::{
     rows::{Body, InlineRow, InodeRow},
@@ -7,7 +7,7 @@ use crate::tables::{
 use bytes::Bytes;
 use dfs_proto::{error::FsError, extent::INLINE_BYTES_MAX, id::InodeId};
 
-/// The inline bytes of an inode whose body says that it has some.
+/// Reads the data of an inode whose body is inline.
 pub fn read(read: &impl Rows, inode: InodeId) -> Result<Bytes, FsError> {
     match read.row::<InlineRow>(inode)? {
         Some(InlineRow(bytes)) => Ok(bytes),
@@ -17,7 +17,7 @@ pub fn read(read: &impl Rows, inode: InodeId) -> Result<Bytes, FsError> {
     }
 }
 
-/// Replaces the inline bytes, by none if `bytes` is empty.
+/// Replaces the inline data, or removes it if `bytes` is empty.
 pub fn set(txn: &mut Txn<'_>, inode: InodeId, row: &mut InodeRow, bytes: Bytes) {
     row.stored = u64::try_from(bytes.len()).expect("inline bytes are few");
     if bytes.is_empty() {
@@ -31,8 +31,8 @@ pub fn set(txn: &mut Txn<'_>, inode: InodeId, row: &mut InodeRow, bytes: Bytes) 
     }
 }
 
-/// Writes `bytes` at `offset` into a file without extents that stays small; the size grows to their
-/// end.
+/// Writes `bytes` at `offset`, extending the file if needed. The file must have no extents and stay
+/// within the inline limit.
 pub fn write(
     txn: &mut Txn<'_>,
     inode: InodeId,
@@ -46,8 +46,8 @@ pub fn write(
     let fits = row.size.max(end_u64) <= u64::from(INLINE_BYTES_MAX);
     if row.body == Body::Extents || !fits {
         return Err(FsError::Invalid(format!(
-            "inline bytes up to {end} for a file of {} bytes: at most {INLINE_BYTES_MAX} are kept \
-             inline, and none beside extents",
+            "cannot write inline up to {end} in a file of {} bytes: the limit is \
+             {INLINE_BYTES_MAX}, and the file must have no extents",
             row.size
         )));
     }

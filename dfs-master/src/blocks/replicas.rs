@@ -1,4 +1,4 @@
-//! What minions say of their replicas, and what that means for the block.
+//! Applies replica reports from minions to block rows.
 
 use crate::{
     blocks::collect_garbage,
@@ -13,36 +13,37 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What became of one replica.
+/// A state change of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ReplicaNews {
-    /// It is sealed at this length, whole and synced.
+    /// The replica is sealed at this length, whole and synced.
     Sealed {
         /// Payload bytes.
         length: u32,
     },
-    /// It is shorter than the sealed length, or damaged below it: worthless.
+    /// The replica is unusable: shorter than the sealed length, or damaged below it.
     Worthless,
-    /// The minion does not have it (its disk failed, or never got it).
+    /// The minion lacks the replica: its disk failed, or it never received the data.
     Lost,
-    /// The minion removed it on the order to drop this placement.
+    /// The minion removed the replica in response to a drop order.
     Dropped {
-        /// The placement that the order named.
+        /// The placement version in the order.
         placement: u32,
     },
-    /// The minion has copied it from others: sealed at this length, whole, synced, and read back.
+    /// The minion copied the replica from its peers. It is sealed at this length, whole, synced and
+    /// read back.
     Copied {
         /// Payload bytes.
         length: u32,
     },
-    /// There are enough without it, or it is damaged and others are not.
+    /// The block has enough other replicas, or this one is damaged and others are intact.
     Surplus {
-        /// The placement that this was decided for.
+        /// The placement version on which the decision was based.
         placement: u32,
     },
 }
 
-/// Notes news of one replica. What is not known here, or not true any more, is passed over.
+/// Applies a report on one replica. Ignores stale reports and unknown blocks or replicas.
 pub fn note(
     txn: &mut Txn<'_>,
     block: BlockId,
@@ -80,7 +81,7 @@ pub fn note(
         }
         ReplicaNews::Copied { .. } => unreachable!("it was added above"),
         ReplicaNews::Dropped { placement } => {
-            if !may_forget(&row, at, placement) {
+            if !may_remove(&row, at, placement) {
                 return Ok(());
             }
             row.replicas.remove(at);
@@ -107,7 +108,7 @@ pub fn note(
     Ok(())
 }
 
-/// One more copy of a sealed block.
+/// Adds a replica to a sealed block.
 fn add(
     txn: &mut Txn<'_>,
     block: BlockId,
@@ -132,10 +133,9 @@ fn add(
     Ok(())
 }
 
-/// Whether the replica was to go: because the block goes, or because it is lost and others are
-/// there. The order must not be older than the last time that the replicas were changed for the
-/// better.
-fn may_forget(row: &BlockRow, at: usize, placement: u32) -> bool {
+/// Whether a dropped replica may be removed from the row. The block must be under collection, or
+/// the replica lost and not the last one. The order's placement version must not exceed the row's.
+fn may_remove(row: &BlockRow, at: usize, placement: u32) -> bool {
     let goes = row.state == BlockState::Collecting;
     let surplus = row.replicas[at].1 == ReplicaHealth::Lost && row.replicas.len() > 1;
     placement <= row.placement && (goes || surplus)

@@ -1,7 +1,7 @@
-//! Ends a block at a length for good: as its writer says, or as its replicas are measured.
+//! Seals blocks at a final length, given by the writer or measured on the replicas.
 
 use crate::{
-    blocks::{cut, collect_garbage, space},
+    blocks::{collect_garbage, cut, space},
     tables::{
         key::{Key, all},
         rows::{BlockRow, BlockState, ReplicaHealth, WritingRow},
@@ -16,17 +16,17 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-/// How far one replica goes, as its minion measured it.
+/// The length of one replica, as measured by its minion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Measured {
-    /// Whose replica.
+    /// The minion that holds the replica.
     pub minion: MinionId,
-    /// Payload bytes that it has, undamaged.
+    /// Undamaged payload bytes.
     pub length: u32,
 }
 
-/// Ends a block of `session` at `length`, the last that every replica acknowledged (D2). Needs no
-/// answer from minions; they are told to keep the seal, and say when they have.
+/// Seals a block of `session` at `length`, the last length that every replica acknowledged (D2).
+/// Does not wait for minions: they are ordered to persist the seal and report back later.
 pub fn by_writer(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -47,22 +47,23 @@ pub fn by_writer(
     let named = space::named_end(txn, block)?;
     if length > BLOCK_BYTES_MAX || length < named.max(row.synced) {
         return Err(FsError::Invalid(format!(
-            "block {block} cannot end at {length}: {named} bytes of it were committed and {} \
+            "block {block} cannot be sealed at {length}: {named} bytes of it were committed and {} \
              synced, and a block has at most {BLOCK_BYTES_MAX}",
             row.synced
         )));
     }
-    end_at(txn, now, block, row, length)
+    seal_at(txn, now, block, row, length)
 }
 
-/// Ends a block whose writer is gone, or whose seal no replica can keep, by what its replicas have.
-/// `waited` says that those that did not answer count as lost. Gives the length, or `None` where
-/// there is nothing to decide yet.
+/// Seals a block from measured replica lengths, when its writer is gone or no replica can satisfy
+/// its seal. With `waited`, minions that did not reply count as lost. Returns the length, or `None`
+/// if no decision is possible yet.
 ///
-/// A replica that is shorter than what is known to be synced is worthless. Of the others, those that
-/// have all that was committed decide: the shortest of them is the length. If none has, committed
-/// bytes that were never synced are lost, and the longest is the length (D3). If no replica has even
-/// what was synced, the block waits: its minions may come back. One that nothing names ends at nothing.
+/// - A replica shorter than the known synced length is unusable.
+/// - Among replicas that hold all committed bytes, the shortest sets the length.
+/// - If there is none, the longest sets it, and committed but unsynced bytes are lost (D3).
+/// - If no replica holds even the synced bytes, the block waits for its minions to return.
+/// - An unreferenced open block is sealed at length zero.
 pub fn by_measure(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -77,7 +78,7 @@ pub fn by_measure(
         BlockState::Collecting => return Ok(None),
         BlockState::Sealed(length) if row.is_kept() => return Ok(Some(length)),
         BlockState::Open if !space::is_used(txn, block)? => {
-            end_at(txn, now, block, row, 0)?;
+            seal_at(txn, now, block, row, 0)?;
             return Ok(Some(0));
         }
         BlockState::Sealed(_) | BlockState::Open => {}
@@ -86,11 +87,11 @@ pub fn by_measure(
         let measure = measured.iter().find(|measure| measure.minion == minion);
         measure.map(|measure| measure.length)
     };
-    let everyone = row
+    let all_measured = row
         .replicas
         .iter()
         .all(|(minion, _)| length_at(*minion).is_some());
-    if !everyone && !waited {
+    if !all_measured && !waited {
         return Ok(None);
     }
     let named = space::named_end(txn, block)?;
@@ -103,7 +104,7 @@ pub fn by_measure(
     let Some(length) = whole.or(valid.iter().max()).copied() else {
         return Ok(None);
     };
-    // A seal that no replica keeps may be taken back, but not made longer.
+    // A seal that no replica satisfies may be shortened, but never lengthened.
     let length = length.min(row.sealed().unwrap_or(BLOCK_BYTES_MAX));
     for (minion, health) in &mut row.replicas {
         *health = match length_at(*minion) {
@@ -113,7 +114,7 @@ pub fn by_measure(
         };
     }
     row.placement += 1;
-    end_at(txn, now, block, row, length)?;
+    seal_at(txn, now, block, row, length)?;
     if length < named {
         cut::above(txn, now, block, length)?;
         collect_garbage::note_unused(txn, now, vec![block])?;
@@ -121,7 +122,7 @@ pub fn by_measure(
     Ok(Some(length))
 }
 
-fn end_at(
+fn seal_at(
     txn: &mut Txn<'_>,
     now: Timestamp,
     block: BlockId,
@@ -138,8 +139,8 @@ fn end_at(
     Ok(())
 }
 
-/// What a session's end means for its blocks: those that nothing names are ended at nothing, the
-/// others stay open until they are measured.
+/// Seals the unreferenced blocks of an ended session at length zero. Its other blocks stay open
+/// until they are measured.
 pub fn by_end_of_session(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -157,7 +158,7 @@ pub fn by_end_of_session(
             continue;
         };
         if !space::is_used(txn, block)? {
-            end_at(txn, now, block, row, 0)?;
+            seal_at(txn, now, block, row, 0)?;
         }
     }
     Ok(())

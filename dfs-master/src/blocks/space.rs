@@ -1,4 +1,4 @@
-//! Accounts: what everything comes to, and how much of a block is still needed.
+//! Space accounting: file system totals and the live bytes of each block.
 
 use crate::tables::{
     damage::Damage,
@@ -20,7 +20,7 @@ pub fn count(txn: &mut Txn<'_>, change: impl FnOnce(&mut TotalsRow)) -> Result<(
     Ok(())
 }
 
-/// Changes the total of stored bytes by what one inode's `stored` went from and to.
+/// Adjusts the total of stored bytes after one inode's `stored` changed from `from` to `to`.
 pub fn count_stored(txn: &mut Txn<'_>, from: u64, to: u64) -> Result<(), Damage> {
     if from == to {
         return Ok(());
@@ -30,18 +30,18 @@ pub fn count_stored(txn: &mut Txn<'_>, from: u64, to: u64) -> Result<(), Damage>
     })
 }
 
-/// Bytes of a block that some extent names.
+/// Returns how many bytes of a block are referenced by extents.
 pub fn live_bytes(read: &impl Rows, block: BlockId) -> Result<u32, Damage> {
     let live = live_ranges(read, block, &mut 0)?;
     Ok(live.iter().map(|(start, end)| end - start).sum())
 }
 
-/// The ranges of a block's payload that some extent names, in order, apart from each other: the
-/// union, because several extents may name the same bytes. Counts the extents.
+/// Returns the referenced ranges of a block's payload, sorted and disjoint. This is a union,
+/// because extents may share bytes. Adds the number of extents to `scanned`.
 pub fn live_ranges(
     read: &impl Rows,
     block: BlockId,
-    looked_at: &mut usize,
+    scanned: &mut usize,
 ) -> Result<Vec<(u32, u32)>, Damage> {
     let mut live: Vec<(u32, u32)> = Vec::new();
     read.each(
@@ -49,7 +49,7 @@ pub fn live_ranges(
         Direction::Up,
         |key, row: UseRow| {
             if let Key::Use { block_offset, .. } = key {
-                *looked_at += 1;
+                *scanned += 1;
                 let end = block_offset.saturating_add(row.len);
                 match live.last_mut() {
                     Some((_, upto)) if block_offset <= *upto => *upto = end.max(*upto),
@@ -62,7 +62,7 @@ pub fn live_ranges(
     Ok(live)
 }
 
-/// The end of the last byte of a block that some extent names.
+/// Returns the end offset of the last referenced byte of a block.
 pub fn named_end(read: &impl Rows, block: BlockId) -> Result<u32, Damage> {
     let mut end = 0;
     read.each(
@@ -78,7 +78,7 @@ pub fn named_end(read: &impl Rows, block: BlockId) -> Result<u32, Damage> {
     Ok(end)
 }
 
-/// Whether some extent names a byte of the block.
+/// Whether any extent references the block.
 pub fn is_used(read: &impl Rows, block: BlockId) -> Result<bool, Damage> {
     read.any(all::uses(block).prefix())
 }
@@ -97,7 +97,7 @@ mod tests {
     proptest! {
         /// The oracle: a mark for each byte.
         #[test]
-        fn live_bytes_are_counted_once_however_many_extents_name_them(
+        fn shared_live_bytes_are_counted_once(
             ranges in prop::collection::vec((0_u32..60, 1_u32..20), 0..12),
         ) {
             let tables = Tables::open(&Storage::Memory(Arc::default()), Settings::default());

@@ -1,11 +1,11 @@
-//! Sets the size of a file: what is above it goes, and what a later extension adds reads as zeros.
+//! Truncates or extends files: data above the new size is removed, and extensions read as zeros.
 //!
-//! A file cut in very many extents is not trimmed in one go, because nothing else is applied
-//! meanwhile: it begins a new generation of extents with those that stay, and the old ones are
-//! removed in bounded steps ([`crate::blocks::collect_garbage`]).
+//! Trimming very many extents at once would block all other commands. Such a file starts a new
+//! generation with the surviving extents instead. The old generation is removed in bounded steps
+//! ([`crate::blocks::collect_garbage`]).
 
 use crate::{
-    blocks::{extents, inline, collect_garbage},
+    blocks::{collect_garbage, extents, inline},
     tables::{
         damage::Damage,
         rows::{Body, ExtentRow, InodeRow, TrimRow, UseId, UseRow, XattrRow},
@@ -21,10 +21,10 @@ use dfs_proto::{
 };
 use std::ops::ControlFlow;
 
-/// The attribute that gives a program rights, and goes when its bytes or owner change.
+/// The file capabilities attribute, removed when a file's data or owner changes.
 const CAPABILITY: &[u8] = b"security.capability";
 
-/// Cuts or extends a file to `size` bytes. Counts as a truncation even where the size stays (D7).
+/// Sets a file's size. Counts as a truncation even if the size is unchanged (D7).
 pub fn truncate(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -35,7 +35,11 @@ pub fn truncate(
     match row.kind {
         FileKind::File => {}
         FileKind::Directory => return Err(FsError::IsDirectory),
-        _ => return Err(FsError::Invalid("the size of what is no file".to_owned())),
+        _ => {
+            return Err(FsError::Invalid(
+                "only regular files can be truncated".to_owned(),
+            ));
+        }
     }
     if size > FILE_BYTES_MAX {
         return Err(FsError::FileTooLarge);
@@ -49,7 +53,7 @@ pub fn truncate(
     Ok(())
 }
 
-/// Removes what a file stores above `size`.
+/// Removes a file's data above `size`.
 pub fn trim(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -86,8 +90,8 @@ pub fn trim(
     Ok(())
 }
 
-/// Begins a new generation with the extents below `size`, if those are few; leaves the old one to
-/// be removed in steps.
+/// Starts a new generation with the extents below `size` and queues the old one for trimming.
+/// Returns `false` if too many extents would survive.
 fn keep_in_new_generation(
     txn: &mut Txn<'_>,
     inode: InodeId,
@@ -133,8 +137,8 @@ fn keep_in_new_generation(
     Ok(true)
 }
 
-/// What a change of bytes or owner takes away: the attribute that gives a program rights, always; and
-/// if `kill`, set-user-id, and set-group-id where the group may execute.
+/// Drops privileges after a change of data or owner. File capabilities are always removed. With
+/// `kill`, set-user-id is cleared, and so is set-group-id if the group may execute.
 pub fn drop_privileges(
     txn: &mut Txn<'_>,
     inode: InodeId,

@@ -1,11 +1,11 @@
-//! Blocks whose living bytes go to a new one.
+//! Block compaction: finds a block's live bytes and repoints files at their copy in a new block.
 
 use super::judge::Range;
 use crate::{
     blocks::{
-        allocate,
+        allocate, collect_garbage,
         extents::{self, Map},
-        collect_garbage, seal, space,
+        seal, space,
     },
     policy::blocks::want,
     tables::{
@@ -28,16 +28,16 @@ use std::{
     ops::ControlFlow,
 };
 
-/// Bytes that stand in a new block too.
+/// A range that was copied into a new block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Move {
-    /// Where they were.
+    /// The source range.
     pub from: BlockRange,
-    /// Where they are in the new block.
+    /// The offset in the new block.
     pub at: u32,
 }
 
-/// Where the bytes of `sources` come to stand when they are copied one after the other.
+/// Computes the new offsets of `sources` when they are copied back to back.
 pub fn moves(sources: &[BlockRange]) -> Vec<Move> {
     let mut at = 0;
     let place = |from: &BlockRange| {
@@ -48,10 +48,10 @@ pub fn moves(sources: &[BlockRange]) -> Vec<Move> {
     sources.iter().map(place).collect()
 }
 
-/// A use of a block, as its reverse row says: file, generation, extent.
+/// A reference to a block, from its reverse row: file, generation, extent.
 pub(super) type Use = (InodeId, u32, Extent);
 
-/// All uses of a block, in its order.
+/// All references to a block, ordered by block offset.
 pub(super) fn uses(read: &impl Rows, block: BlockId) -> Result<Vec<Use>, Damage> {
     let mut found = Vec::new();
     read.each(
@@ -80,9 +80,8 @@ pub(super) fn uses(read: &impl Rows, block: BlockId) -> Result<Vec<Use>, Damage>
     Ok(found)
 }
 
-/// What is alive of a block, each byte once: in the order of the files that it belongs to, so that
-/// what was written here and there comes to stand together; in its own order where several extents
-/// name the same bytes.
+/// Returns the live ranges of a block, each byte once. They are in file order, so that scattered
+/// writes become contiguous. If extents share bytes, the ranges are in block order instead.
 pub fn alive(read: &impl Rows, block: BlockId) -> Result<Vec<BlockRange>, Damage> {
     let mut uses = uses(read, block)?;
     let shared = |two: &[Use]| two[0].2.block_end() > two[1].2.block_offset;
@@ -108,7 +107,7 @@ pub fn alive(read: &impl Rows, block: BlockId) -> Result<Vec<BlockRange>, Damage
     Ok(alive)
 }
 
-/// Begins a rewrite: makes the new block.
+/// Begins a compaction by allocating the new block.
 pub fn begin(
     txn: &mut Txn<'_>,
     session: SessionId,
@@ -119,7 +118,7 @@ pub fn begin(
     allocate::allocate(txn, session, block, replicas, wants).map(drop)
 }
 
-/// Ends the new block: all of it is copied.
+/// Seals the new block once the copy is complete.
 pub fn end(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -130,9 +129,10 @@ pub fn end(
     seal::by_writer(txn, now, session, block, length)
 }
 
-/// Points what names moved bytes at block `to`, if that is whole on every replica. Sizes and times of
-/// the files stay; their data versions change, because where their bytes are is kept by that. Gives
-/// the files.
+/// Repoints extents from the moved bytes to block `to`, which must be whole on every replica.
+/// Returns the changed files.
+///
+/// Sizes and times are unchanged. Data versions advance, because clients cache layouts by them.
 pub fn swap(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -164,12 +164,12 @@ pub fn swap(
         }
     }
     collect_garbage::note_unused(txn, now, by_block.into_keys().collect())?;
-    // What lost its last use while it was copied is garbage in the new block, too.
+    // Bytes that lost their last reference during the copy are garbage in the new block too.
     collect_garbage::note_unused(txn, now, vec![to])?;
     Ok(changed.into_iter().collect())
 }
 
-/// The parts of an extent that were moved, each with what takes its place in the new block.
+/// The moved parts of an extent, each paired with its replacement in the new block.
 fn moved_parts(to: BlockId, extent: &Extent, moves: &BTreeMap<u32, Move>) -> Vec<(Extent, Extent)> {
     let before = moves.range(..extent.block_offset).next_back();
     let within = moves.range(extent.block_offset..extent.block_end());
@@ -195,8 +195,8 @@ fn moved_parts(to: BlockId, extent: &Extent, moves: &BTreeMap<u32, Move>) -> Vec
     overlapping.filter_map(|(_, moved)| part(moved)).collect()
 }
 
-/// Puts extents with the same bytes in place of what a file has there, if it has that. Not of an old
-/// generation: that goes as a whole.
+/// Replaces extents by their copies where the file still has the originals. Skips old generations,
+/// which are collected whole.
 fn point(
     txn: &mut Txn<'_>,
     inode: InodeId,

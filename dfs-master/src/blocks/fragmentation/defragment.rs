@@ -1,4 +1,4 @@
-//! Stretches of files that are cut into very many extents.
+//! Finds file ranges that are split into many short extents, and plans their defragmentation.
 
 use super::compaction::uses;
 use crate::{
@@ -12,21 +12,21 @@ use dfs_proto::{
 };
 use std::{collections::BTreeMap, ops::ControlFlow};
 
-/// Extents of one stretch, at the least, for it to be compacted.
+/// Minimum number of extents for a range to be defragmented.
 const EXTENTS_MIN: usize = 1024;
-/// They are shorter than this on the average.
+/// A range is defragmented only if its average extent is shorter than this.
 const EXTENT_BYTES: usize = 32 << 10;
 
-/// A stretch of a file, as long as a block may be, and the extents that it is cut into.
+/// A fragmented file range of the maximum block size, with its extents.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cut {
     /// The file.
     pub inode: InodeId,
-    /// The parts of its extents that lie in the stretch, in order.
+    /// The file's extents, clipped to the range, in order.
     pub extents: Vec<Extent>,
 }
 
-/// The stretch that most extents of this block belong to, if it is cut into very many short ones.
+/// Returns the file range that holds most of this block's extents, if that range is fragmented.
 pub fn cut(read: &impl Rows, block: BlockId) -> Result<Option<Cut>, Damage> {
     let stretch = u64::from(BLOCK_BYTES_MAX);
     let mut counts: BTreeMap<(InodeId, u32, u64), usize> = BTreeMap::new();
@@ -55,9 +55,8 @@ pub fn cut(read: &impl Rows, block: BlockId) -> Result<Option<Cut>, Damage> {
 }
 
 impl Cut {
-    /// What is to be copied, in the order of the file, when only blocks may be touched that `may`
-    /// says: each byte once. `None` where the stretch would stay cut into more than half as many
-    /// extents as it is.
+    /// Returns the ranges to copy, in file order and each byte once, from the blocks that `may`
+    /// allows. Returns `None` unless fewer than half of the extents would remain.
     pub fn sources(&self, may: impl Fn(BlockId) -> bool) -> Option<Vec<BlockRange>> {
         let mut taken: BTreeMap<(BlockId, u32), u32> = BTreeMap::new();
         let mut sources = Vec::new();
@@ -102,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_joined_is_copied_each_byte_once() {
+    fn mergeable_extents_are_copied_each_byte_once() {
         let scattered = cut((0..10).map(|n| extent(n, 1 + n % 2, 20 - n)).collect());
         let all = scattered.sources(|_| true).expect("worth it");
         assert_eq!(all.len(), 10);
@@ -118,7 +117,7 @@ mod tests {
         // Holes stay, and nothing is gained.
         let sparse = cut((0..10).map(|n| extent(n * 2, 1, n)).collect());
         assert_eq!(sparse.sources(|_| true), None);
-        // What stands in the file twice is copied once.
+        // Bytes that the file references twice are copied once.
         let mut twice = scattered.extents;
         twice.push(extent(10, 1, 20));
         assert_eq!(cut(twice).sources(|_| true).expect("worth it").len(), 10);

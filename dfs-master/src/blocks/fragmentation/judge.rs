@@ -1,29 +1,30 @@
-//! What is to become of a block of which some bytes are dead. Pure.
+//! Pure heuristics that decide whether to punch or compact a partly dead block.
 
-/// Dead bytes that lie together, at the least, to be worth a hole: a few pieces of small writes. It
-/// bounds the holes of a block to 2,048.
+/// Minimum contiguous dead bytes worth a hole: a few pieces of small writes. This bounds a block to
+/// 2,048 holes.
 pub const HOLE_BYTES_MIN: u32 = 32 << 10;
 
-/// So many bytes more are worth an order to the minions, whatever they were of.
+/// Freeing this many additional bytes justifies an order to the minions, whatever the block's size.
 const GAIN_BYTES: u32 = 1 << 20;
 
-/// A block that keeps so many bytes beside those that are alive is worth rewriting, if they are also
-/// more than a third of what it keeps. So blocks take 1.5 times the bytes that are alive at the most,
-/// 1.2 times on the average where bytes die at random, and a rewrite gives back half of what it
-/// writes at the least.
+/// Minimum unpunched dead bytes that justify compaction. They must also exceed a third of the
+/// block's stored bytes.
+///
+/// Blocks thus take at most 1.5 times their live bytes, and 1.2 times on average if bytes die at
+/// random. A compaction frees at least half as much as it writes.
 const WASTE_BYTES: u32 = 1 << 20;
 
 /// A range of a block's payload, `[start, end)`.
 pub type Range = (u32, u32);
 
-/// Bytes in ranges.
+/// The total length of `ranges`.
 pub fn bytes(ranges: &[Range]) -> u32 {
     let len = |(start, end): &Range| end.saturating_sub(*start);
     ranges.iter().map(len).fold(0, u32::saturating_add)
 }
 
-/// The holes that a block of `length` bytes is to have of which these ranges are alive (in order,
-/// apart from each other), if that gives back enough more than those that it has.
+/// Returns the holes that a block of `length` bytes should have, if they free enough beyond its
+/// existing holes `has`. The `live` ranges must be sorted and disjoint.
 pub fn holes(length: u32, live: &[Range], has: &[Range]) -> Option<Vec<Range>> {
     let mut holes = Vec::new();
     let mut dead_from = 0;
@@ -40,10 +41,9 @@ pub fn holes(length: u32, live: &[Range], has: &[Range]) -> Option<Vec<Range>> {
     worthwhile.then_some(holes)
 }
 
-/// Whether a block of `length` bytes of which so many are alive, and so many given up, is worth
-/// rewriting.
-pub fn is_wasteful(length: u32, live: u32, given_up: u32) -> bool {
-    let kept = u64::from(length.saturating_sub(given_up));
+/// Whether a block of `length` bytes is worth compacting, given its live and punched bytes.
+pub fn is_wasteful(length: u32, live: u32, punched: u32) -> bool {
+    let kept = u64::from(length.saturating_sub(punched));
     let waste = kept.saturating_sub(u64::from(live));
     waste >= u64::from(WASTE_BYTES) && waste * 3 > kept
 }
@@ -56,19 +56,19 @@ mod tests {
     const M: u32 = 1 << 20;
 
     #[test]
-    fn enough_dead_bytes_that_lie_together_make_holes() {
+    fn enough_contiguous_dead_bytes_make_holes() {
         type Case = (u32, &'static [Range], &'static [Range], Option<Vec<Range>>);
         let cases: [Case; 9] = [
             (64 * M, &[(0, 64 * M)], &[], None),
             (64 * M, &[(M, 64 * M)], &[], Some(vec![(0, M)])),
             (64 * M, &[(0, 63 * M)], &[], Some(vec![(63 * M, 64 * M)])),
             (64 * M, &[(0, M), (2 * M - 1, 64 * M)], &[], None),
-            // Many small ones are nothing.
+            // Gaps below the minimum hole size are ignored.
             (M, &[(0, 500 * K), (531 * K, M)], &[], None),
-            // A small block gives little back that is much of it.
+            // In a small block, a small gain suffices if it is a large fraction.
             (256 * K, &[(32 * K, 256 * K)], &[], Some(vec![(0, 32 * K)])),
             (257 * K, &[(32 * K, 257 * K)], &[], None),
-            // What it has is not counted again.
+            // Existing holes do not count as gain.
             (64 * M, &[(2 * M, 64 * M)], &[(0, 2 * M)], None),
             (
                 64 * M,
@@ -83,15 +83,15 @@ mod tests {
     }
 
     #[test]
-    fn what_keeps_much_that_is_dead_is_wasteful() {
+    fn a_block_with_many_dead_bytes_is_wasteful() {
         assert!(is_wasteful(63 * M, 42 * M - 1, 0) && !is_wasteful(63 * M, 42 * M, 0));
-        // Given up is not kept.
+        // Punched bytes take no space.
         assert!(!is_wasteful(63 * M, 20 * M, 33 * M) && is_wasteful(63 * M, 19 * M, 33 * M));
         assert!(!is_wasteful(M, K, 0) && is_wasteful(M + K, K, 0));
     }
 
     #[test]
-    fn a_block_without_life_or_bytes_is_no_accident() {
+    fn fully_dead_and_empty_blocks_are_handled() {
         assert_eq!(holes(M, &[], &[]), Some(vec![(0, M)]));
         assert_eq!(holes(0, &[], &[]), None);
     }

@@ -1,22 +1,22 @@
-//! Blocks that wear out: of which some bytes are dead and others alive.
+//! Frees space in partly dead blocks by hole punching and compaction, and defragments files.
 //!
-//! A block that loses a use is noted as worn. When readers that had located what it lost have had
-//! their time, it is judged; ranges that are dead are given up by a decision in the log (D5), from
-//! which on nothing can name them: not the files that did, not the block's writer. Later, minions
-//! that have a replica carry that out.
+//! A block that loses a reference is marked as fragmented. It is evaluated after a grace period for
+//! readers that had located the dead bytes. The decision to punch dead ranges is logged (D5). From
+//! then on neither a file nor the block's writer can reference them. Minions punch their replicas
+//! later.
 //!
-//! Bytes that are dead here and there cannot be given up, for they share checksums and blocks of the
-//! disk with others. A block that has too many of those is rewritten: a minion copies what is alive
-//! into a new block, and when that is sealed on all its replicas, what named the old bytes is pointed
-//! at the new. The bytes are the same, so it does not matter who named them meanwhile, nor that it is
-//! done in steps: whatever names the old block still reads the old bytes. In the same way a stretch of
-//! a file that is cut into very many extents comes to stand in one block.
+//! Scattered dead bytes cannot be punched, because they share checksums and disk blocks with live
+//! bytes. A block with too many of them is compacted: a minion copies the live bytes into a new
+//! block. Once that is sealed on all replicas, extents are repointed at it. Both blocks hold the
+//! same bytes, so references added meanwhile are safe and repointing can proceed in steps.
+//!
+//! Defragmentation uses the same mechanism to gather a file range of many extents into one block.
 
+mod compaction;
 mod defragment;
 pub mod judge;
 mod punch;
-mod compaction;
 
+pub use compaction::{Move, alive, begin, end, moves, swap};
 pub use defragment::{Cut, cut};
 pub use punch::{Holes, carried_out, decide};
-pub use compaction::{Move, alive, begin, end, moves, swap};

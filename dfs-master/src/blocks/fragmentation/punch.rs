@@ -1,49 +1,51 @@
-//! Deciding on bytes that go, and noting that they are gone.
+//! Decides which dead ranges of blocks to punch, and records when minions have punched them.
 
 use super::judge::{self, Range};
 use crate::{
     blocks::space,
     tables::{
         damage::Damage,
-        rows::{BlockRow, HolesRow, FragmentedRow},
+        rows::{BlockRow, FragmentedRow, HolesRow},
         txn::{Rows, Txn},
     },
 };
 use dfs_proto::{id::BlockId, time::Timestamp};
 
-/// Uses that one decision looks at, and those of one block more.
+/// Maximum references that one decision scans; the last block may exceed it.
 const USES_MAX: usize = 20_000;
 
-/// What was given up of a block.
+/// The punched ranges of a block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holes {
-    /// Counts the decisions.
+    /// The number of punch decisions so far.
     pub count: u32,
-    /// Ranges of its payload `[start, end)`, in order, apart from each other: of all decisions.
+    /// Sorted, disjoint payload ranges `[start, end)`, accumulated over all decisions.
     pub ranges: Vec<Range>,
 }
 
-/// Judges blocks that are worn: those of which enough is dead give it up, the others are not noted
-/// as worn any more, until they lose another use. Blocks that are not settled wait.
+/// Evaluates fragmented blocks and decides to punch those with enough dead bytes. Unsettled blocks
+/// and blocks worth compacting stay marked. The rest are unmarked until they lose another
+/// reference.
 pub fn decide(txn: &mut Txn<'_>, now: Timestamp, blocks: &[BlockId]) -> Result<(), Damage> {
-    let mut looked_at = 0;
+    let mut scanned = 0;
     for block in blocks {
-        if looked_at > USES_MAX {
+        if scanned > USES_MAX {
             return Ok(());
         }
         let fragmented = txn.row::<FragmentedRow>(*block)?;
         let row = txn.row::<BlockRow>(*block)?;
-        let (Some(false), Some(row)) = (fragmented.map(|fragmented| fragmented.decided), row) else {
+        let (Some(false), Some(row)) = (fragmented.map(|fragmented| fragmented.decided), row)
+        else {
             continue;
         };
         let Some(length) = row.sealed().filter(|_| row.is_settled()) else {
             continue;
         };
-        let live = space::live_ranges(txn, *block, &mut looked_at)?;
+        let live = space::live_ranges(txn, *block, &mut scanned)?;
         let has = txn.row::<HolesRow>(*block)?.unwrap_or_default();
         match judge::holes(length, &live, &has.ranges) {
             None if judge::is_wasteful(length, judge::bytes(&live), judge::bytes(&has.ranges)) => {
-                // To be rewritten, when that can be done.
+                // Leave it marked until it can be compacted.
                 let fragmented = FragmentedRow {
                     since: now,
                     decided: false,
@@ -51,13 +53,19 @@ pub fn decide(txn: &mut Txn<'_>, now: Timestamp, blocks: &[BlockId]) -> Result<(
                 txn.put(*block, &fragmented);
             }
             None => txn.delete::<FragmentedRow>(*block),
-            Some(ranges) => give_up(txn, now, *block, row, ranges),
+            Some(ranges) => record_holes(txn, now, *block, row, ranges),
         }
     }
     Ok(())
 }
 
-fn give_up(txn: &mut Txn<'_>, now: Timestamp, block: BlockId, row: BlockRow, ranges: Vec<Range>) {
+fn record_holes(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    block: BlockId,
+    row: BlockRow,
+    ranges: Vec<Range>,
+) {
     let fragmented = FragmentedRow {
         since: now,
         decided: true,
@@ -68,8 +76,8 @@ fn give_up(txn: &mut Txn<'_>, now: Timestamp, block: BlockId, row: BlockRow, ran
     txn.put(block, &BlockRow { punched, ..row });
 }
 
-/// Notes that minions have carried out decisions, by their counts. The blocks are worn still, for
-/// they may have lost more meanwhile.
+/// Records that minions have executed the punch decisions with these counts. The blocks stay marked
+/// as fragmented, because more bytes may have died meanwhile.
 pub fn carried_out(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -78,7 +86,9 @@ pub fn carried_out(
     for &(block, count) in done {
         let fragmented = txn.row::<FragmentedRow>(block)?;
         let row = txn.row::<BlockRow>(block)?;
-        if fragmented.is_some_and(|fragmented| fragmented.decided) && row.is_some_and(|row| row.punched == count) {
+        if fragmented.is_some_and(|fragmented| fragmented.decided)
+            && row.is_some_and(|row| row.punched == count)
+        {
             let fragmented = FragmentedRow {
                 since: now,
                 decided: false,

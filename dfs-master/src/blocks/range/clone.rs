@@ -1,19 +1,18 @@
-//! A copy that moves no bytes: the extents of a range stand in another range too.
+//! Clones a file range by sharing its extents (reflink), without copying data.
 //!
-//! Each clone has a reverse row of its own, so that a block stays for as long as anything names a
-//! byte of it, whoever wrote it and whether it is still open: what is reclaimed, how far a writer
-//! may seal, and what is cut off when bytes are lost, all go by those rows.
+//! Each clone has its own reverse row. A block therefore lives as long as any extent references it,
+//! regardless of its writer or whether it is open. Garbage collection, the minimum seal length and
+//! the removal of lost bytes all rely on these rows.
 //!
-//! D3 twice. Synced bytes do not give way to a clone of bytes that are not, as in a commit. And a
-//! clone of un-synced bytes is made for the session that wrote them only: it can sync their blocks
-//! when the clone is to be durable, and nobody else can.
+//! D3 applies twice. As in a commit, unsynced bytes never replace synced bytes. Also, only the
+//! session that wrote unsynced bytes may clone them, because no other session can sync them.
 
 use super::reach;
 use crate::{
     blocks::{
-        commit,
+        collect_garbage, commit,
         extents::{self, Map},
-        inline, collect_garbage, truncate,
+        inline, truncate,
     },
     policy::blocks::want,
     tables::{
@@ -32,24 +31,24 @@ use dfs_proto::{
 };
 use std::{collections::BTreeMap, ops::ControlFlow};
 
-/// What is to be cloned where.
+/// The source and destination of a clone.
 #[derive(Clone, Copy, Debug)]
 pub struct Request {
-    /// From which file.
+    /// The source file.
     pub source: InodeId,
-    /// From which offset.
+    /// The source offset.
     pub from: u64,
-    /// To which file.
+    /// The destination file.
     pub inode: InodeId,
-    /// To which offset.
+    /// The destination offset.
     pub at: u64,
-    /// So many bytes at the most.
+    /// The maximum number of bytes.
     pub len: u64,
     /// Whether set-user-id and set-group-id bits are to be cleared.
     pub kill_privileges: bool,
 }
 
-/// Clones a range, as far as one command may.
+/// Clones a range, up to the extent limit of one command.
 pub fn clone(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -99,7 +98,7 @@ pub fn clone(
     })
 }
 
-/// Inline bytes become inline bytes, where they fit.
+/// Copies inline data, provided that it fits inline in the destination.
 fn copy_inline(
     txn: &mut Txn<'_>,
     (source, from): (InodeId, FileRange),
@@ -118,8 +117,8 @@ fn copy_inline(
     inline::write(txn, inode, row, at, &Bytes::from(bytes))
 }
 
-/// Points `to` at what `from` has, holes included, from the front. Gives how many bytes that were,
-/// and the ends of those of them that are not synced.
+/// Points a prefix of `to` at the extents and holes of `from`. Returns the length cloned and the
+/// block ends of its unsynced bytes.
 fn share(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -167,12 +166,12 @@ fn share(
         let waiting = extents::unsynced(txn, &row.unsynced)?;
         row.unsynced = commit::ends_of(&unsynced, &waiting);
     }
-    // Only now: what is cloned may be what was there.
+    // This must follow the inserts: the clone may reference the blocks just removed.
     collect_garbage::note_unused(txn, now, extents::blocks_of(&removed))?;
     Ok((len, commit::ends_of(&unsynced, &[])))
 }
 
-/// The parts of these extents that are not synced, if they may be put into the file (D3).
+/// Returns the unsynced parts of these extents, or fails if D3 forbids cloning them into the file.
 fn unsynced(
     txn: &Txn<'_>,
     session: SessionId,
@@ -183,7 +182,7 @@ fn unsynced(
     let mut blocks: BTreeMap<BlockId, BlockRow> = BTreeMap::new();
     for block in extents::blocks_of(cloned) {
         let row = txn.row::<BlockRow>(block)?.ok_or_else(|| {
-            FsError::Contradictory(format!("block {block} is named and not known"))
+            FsError::Contradictory(format!("block {block} is referenced but does not exist"))
         })?;
         blocks.insert(block, row);
     }

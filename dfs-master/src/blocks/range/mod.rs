@@ -1,7 +1,7 @@
-//! Changes of a byte range of a file that move no bytes: each a change of extents only.
+//! Metadata-only operations on a file range: clone and fallocate.
 //!
-//! Each does as much at once as costs a bounded number of extents, from the front, and says how far
-//! it came: nothing else is applied meanwhile.
+//! A running command blocks all others, so each handles a bounded number of extents from the start
+//! of the range. It returns how far it got.
 
 mod clone;
 mod punch;
@@ -16,8 +16,8 @@ use crate::{
 use dfs_proto::extent::FileRange;
 use std::ops::ControlFlow;
 
-/// How far into `range` one command may go: to where the extents become more than are changed at
-/// once. Beyond its start, if there is anything in it.
+/// Returns the offset in `range` at which one command reaches its extent limit. For a non-empty
+/// range this lies beyond the start.
 fn reach(read: &impl Rows, map: Map, range: FileRange) -> Result<u64, Damage> {
     let mut reach = range.end;
     let mut extents = 0;

@@ -1,15 +1,14 @@
-//! fallocate: gives up the bytes of a range, and has a file reach to its end.
+//! fallocate: punches a hole in a file, or extends the file to the end of a range.
 //!
-//! A punch is no truncation in the sense of D7 and is not counted as one: a commit that was under way
-//! meanwhile is not to be clipped, or bytes that were appended would be lost. It cannot bring back
-//! what was punched either. A commit of extents names new bytes of its own session only: applied
-//! after the punch it is a write after it. A commit that carries bytes which stood in the file before
-//! (an inline write, or the move from inline to blocks) is conditional on the data version, which
-//! every punch moves.
+//! A punch does not count as a truncation under D7: clipping a concurrent commit would lose
+//! appended bytes. Such a commit cannot restore punched data either:
+//! - A commit of extents references only new bytes of its session, so it acts as a later write.
+//! - A commit that carries existing bytes (an inline write, or the move from inline to blocks) is
+//!   conditional on the data version. Every punch advances that version.
 
 use super::reach;
 use crate::{
-    blocks::{commit, extents, inline, collect_garbage, truncate},
+    blocks::{collect_garbage, commit, extents, inline, truncate},
     tables::{
         rows::{Body, InodeRow},
         txn::Txn,
@@ -25,8 +24,8 @@ use dfs_proto::{
     time::Timestamp,
 };
 
-/// Changes a range of a file, as far as one command may; says how far that was. Bytes that are given
-/// up may have been synced: that they go at once is what was asked for (D3).
+/// Applies `mode` to a range, up to the extent limit of one command, and returns the offset
+/// reached. Synced bytes are dropped at once, because the caller asked for that (D3).
 pub fn fallocate(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -37,7 +36,7 @@ pub fn fallocate(
 ) -> Result<(Attr, u64), FsError> {
     let mut row = commit::row_of(txn, inode)?;
     if range.is_empty() {
-        return Err(FsError::Invalid("a range without a byte".to_owned()));
+        return Err(FsError::Invalid("the range is empty".to_owned()));
     }
     if range.end > FILE_BYTES_MAX {
         return Err(FsError::FileTooLarge);
@@ -59,7 +58,7 @@ pub fn fallocate(
     Ok((row.attr(inode), until))
 }
 
-/// Takes the bytes of `range` out of a file, from the front as far as one command may.
+/// Removes a prefix of `range` from a file, up to the extent limit of one command.
 fn punch(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -91,7 +90,7 @@ fn punch(
     Ok(until)
 }
 
-/// Inline bytes with zeros in `range`; without those at the end, which need not be kept.
+/// Returns the inline data with `range` zeroed. A zeroed tail is dropped, as it need not be stored.
 fn zeroed(bytes: &Bytes, range: FileRange) -> Bytes {
     let len = bytes.len();
     let within = |offset: u64| usize::try_from(offset).map_or(len, |offset| offset.min(len));
