@@ -1,14 +1,16 @@
-//! Whether a lock can be had, must be waited for, or would be waited for in vain: a pure decision
-//! over what is locked and who waits.
+//! Decides whether a lock request can be granted, must wait or would deadlock.
 //!
-//! An owner waits for the owners of locks in its way, and, so that nobody starves, for those who
-//! came before it and want what it wants. A ring of the first kind alone is a deadlock, and told to
-//! whoever closes it. The second kind gives way where it would close a ring: whoever came before
-//! waits, directly or through others, for the one who came later, and would wait for ever.
+//! The decision is a pure function of the held locks and the wait queues. An owner waits for
+//! holders of conflicting locks. To prevent starvation, it also waits for earlier conflicting
+//! waiters.
+//!
+//! A cycle through holders alone is a deadlock, reported to the owner that closes it. Queue order
+//! is waived where it would close a cycle: the earlier waiter already waits for the later one,
+//! directly or transitively.
 
 use super::{
     held::in_the_way,
-    wait_queue::{WaitQueues, Place, Waiting},
+    wait_queue::{Place, WaitQueues, Waiting},
 };
 use dfs_proto::{
     error::FsError,
@@ -17,24 +19,24 @@ use dfs_proto::{
 };
 use std::collections::HashSet;
 
-/// Owners looked at in one search, at the most; a longer ring is not found.
+/// Maximum owners visited in one search. A longer cycle goes undetected.
 const SEARCH_MAX: usize = 4096;
 
-/// Says everything that is locked of an inode.
+/// Returns all locks held on an inode.
 pub type Held<'a> = dyn Fn(InodeId) -> Result<Vec<LockHeld>, FsError> + 'a;
 
-/// What is to be done about a wish.
+/// The decision on a lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It can be locked.
+    /// The lock can be granted.
     Free,
-    /// It must be waited for.
+    /// The owner must wait.
     Blocked,
     /// Waiting would never end.
     Deadlock,
 }
 
-/// Judges the wish of `owner` for `inode`, in its place in the line or as the last.
+/// Decides the request of `owner` on `inode`, at `place` in the wait queue or else at its tail.
 pub fn judge(
     wait_queues: &WaitQueues,
     held: &Held<'_>,
@@ -59,20 +61,20 @@ pub fn judge(
     Ok(Verdict::Free)
 }
 
-/// Whether someone who came before wants what `owner` wants.
+/// Whether an earlier waiter's request conflicts with that of `owner`.
 fn comes_between(before: &Waiting, owner: LockOwner, wish: &LockWish) -> bool {
     let wants = (before.wish.range, before.wish.kind);
     before.owner != owner && conflict(wants, (wish.range, wish.kind))
 }
 
-/// Who waits for whom.
+/// The wait-for graph.
 struct Graph<'a> {
     wait_queues: &'a WaitQueues,
     held: &'a Held<'a>,
 }
 
 impl Graph<'_> {
-    /// The owners of locks in the way of a wish.
+    /// The owners of locks that conflict with a request.
     fn holders(
         &self,
         inode: InodeId,
@@ -89,8 +91,8 @@ impl Graph<'_> {
         Ok(in_the_way.map(|other| other.owner).collect())
     }
 
-    /// Whether anyone of `from` is `to`, or waits for it through others: for its locks, and with
-    /// `order` also for its turn.
+    /// Whether any owner in `from` is `to` or transitively waits for it. Follows held locks and,
+    /// with `order`, queue order too.
     fn reaches(&self, from: &[LockOwner], to: LockOwner, order: bool) -> Result<bool, FsError> {
         let mut seen: HashSet<LockOwner> = HashSet::new();
         let mut next = from.to_vec();
@@ -120,7 +122,7 @@ mod tests {
     use LockKind::{Exclusive, Shared};
     use dfs_proto::{extent::FileRange, id::SessionId, session::LockKind};
 
-    /// What is locked: inode, owner, start, end, how.
+    /// Held locks: inode, owner, start, end, kind.
     type Locks<'a> = &'a [(u64, u64, u64, u64, LockKind)];
 
     fn owner(number: u64) -> LockOwner {
@@ -160,11 +162,11 @@ mod tests {
 
     fn join(wait_queues: &mut WaitQueues, inode: u64, wish: LockWish) {
         let joined = wait_queues.join(InodeId(inode), owner(wish.owner), wish);
-        joined.expect("there is room");
+        joined.expect("the queue has space");
     }
 
     #[test]
-    fn only_locks_of_others_that_overlap_are_in_the_way() {
+    fn only_overlapping_locks_of_other_owners_conflict() {
         let wait_queues = WaitQueues::default();
         let locks = [(1, 1, 0, 10, Shared), (1, 2, 20, 30, Exclusive)];
         let verdict = |w| judged(&wait_queues, &locks, 1, w);
@@ -176,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn who_closes_a_ring_is_told() {
+    fn the_request_that_closes_a_cycle_gets_a_deadlock() {
         let mut wait_queues = WaitQueues::default();
         let locks = [
             (1, 1, 0, 10, Exclusive),
@@ -184,19 +186,22 @@ mod tests {
             (3, 3, 0, 10, Exclusive),
         ];
         let wants = |owner| wish(owner, 0, 10, Exclusive);
-        for (who, inode) in [(1, 2), (2, 3)] {
-            join(&mut wait_queues, inode, wants(who));
-            assert_eq!(judged(&wait_queues, &locks, inode, wants(who)), Verdict::Blocked);
+        for (waiter, inode) in [(1, 2), (2, 3)] {
+            join(&mut wait_queues, inode, wants(waiter));
+            assert_eq!(
+                judged(&wait_queues, &locks, inode, wants(waiter)),
+                Verdict::Blocked
+            );
         }
         assert_eq!(judged(&wait_queues, &locks, 1, wants(3)), Verdict::Deadlock);
         assert_eq!(judged(&wait_queues, &locks, 1, wants(4)), Verdict::Blocked);
-        // The ring is open again when one of them waits no more.
+        // The cycle breaks when one owner stops waiting.
         wait_queues.served(InodeId(3), owner(2), &wants(2));
         assert_eq!(judged(&wait_queues, &locks, 1, wants(3)), Verdict::Blocked);
     }
 
     #[test]
-    fn two_who_share_and_both_want_all_are_a_ring() {
+    fn two_upgrades_of_a_shared_lock_deadlock() {
         let mut wait_queues = WaitQueues::default();
         let locks = [(1, 1, 0, 10, Shared), (1, 2, 0, 10, Shared)];
         join(&mut wait_queues, 1, wish(1, 0, 10, Exclusive));
@@ -218,15 +223,15 @@ mod tests {
             judged(&wait_queues, &[], 1, wish(2, 0, 10, Exclusive)),
             Verdict::Free
         );
-        // Whom the writer waits for passes, or nobody would go on.
+        // The owner that blocks the writer overtakes it; otherwise neither could proceed.
         assert_eq!(verdict(wish(1, 5, 20, Shared)), Verdict::Free);
         assert_eq!(verdict(wish(1, 0, 10, Exclusive)), Verdict::Free);
     }
 
     #[test]
-    fn whom_the_first_waits_for_through_others_passes() {
+    fn an_owner_overtakes_waiters_that_it_blocks_transitively() {
         let mut wait_queues = WaitQueues::default();
-        // 2 waits on inode 1 for 3, who waits on inode 2 for 1.
+        // Owner 2 waits on inode 1 for owner 3, which waits on inode 2 for owner 1.
         let locks = [(1, 3, 0, 10, Shared), (2, 1, 0, 10, Exclusive)];
         join(&mut wait_queues, 1, wish(2, 0, 10, Exclusive));
         join(&mut wait_queues, 2, wish(3, 0, 10, Exclusive));
@@ -238,7 +243,7 @@ mod tests {
             judged(&wait_queues, &locks, 1, wish(4, 0, 10, Shared)),
             Verdict::Blocked
         );
-        // Also where one of those others only waits for its turn: 5 behind 2 on inode 1.
+        // The path may include queue order: owner 5 is queued behind owner 2 on inode 1.
         join(&mut wait_queues, 1, wish(5, 0, 10, Shared));
         join(&mut wait_queues, 3, wish(6, 0, 10, Exclusive));
         let locks = [&locks[..], &[(3, 5, 0, 10, Shared)]].concat();

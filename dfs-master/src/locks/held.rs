@@ -1,4 +1,4 @@
-//! What is locked: rows, each of one owner on one inode, and how many ranges each session has.
+//! Stores held byte-range locks: one row per owner and inode, plus range counts per session.
 
 use crate::tables::{
     damage::Damage,
@@ -18,18 +18,18 @@ use dfs_proto::{
 };
 use std::{collections::BTreeMap, ops::ControlFlow};
 
-/// Ranges locked of one inode, at the most: each lock looks at all of them.
+/// Maximum locked ranges per inode. Every lock request scans them all.
 pub const INODE_RANGES_MAX: u32 = 4096;
-/// Ranges that one session has locked, at the most: its end removes them in one step.
+/// Maximum locked ranges per session. Ending the session removes them in one step.
 pub const SESSION_RANGES_MAX: u32 = 16_384;
 
-/// Where the count of all ranges of a session is kept.
+/// The pseudo inode under which a session's total range count is stored.
 const ALL: InodeId = InodeId(0);
 
-/// Whether a wish can be meant.
+/// Rejects an empty or out-of-bounds lock range.
 pub fn check_range(range: FileRange) -> Result<(), FsError> {
     if range.is_empty() || range.end > FLOCK_RANGE.end {
-        return Err(FsError::Invalid(format!("no range to lock: {range:?}")));
+        return Err(FsError::Invalid(format!("invalid lock range: {range:?}")));
     }
     Ok(())
 }
@@ -57,7 +57,7 @@ pub fn lock(
     let before = row.spans.len();
     locks::lock(&mut row.spans, wish);
     let after = row.spans.len();
-    check_room(
+    check_limits(
         txn,
         session,
         inode,
@@ -69,7 +69,7 @@ pub fn lock(
     Ok(())
 }
 
-/// Unlocks what an owner has locked of a range. What is not locked is passed over.
+/// Releases an owner's locks within a range. Unlocked parts are ignored.
 pub fn unlock(
     txn: &mut Txn<'_>,
     inode: InodeId,
@@ -84,9 +84,9 @@ pub fn unlock(
     locks::unlock(&mut row.spans, range);
     let after = row.spans.len();
     if after > before {
-        // A range that is split is one more.
+        // Splitting a range adds one.
         let held = all_of(txn, inode)?.len();
-        check_room(txn, owner.session, inode, held, after - before)?;
+        check_limits(txn, owner.session, inode, held, after - before)?;
     }
     if row.spans.is_empty() {
         txn.delete::<LockRow>((inode, owner));
@@ -97,8 +97,9 @@ pub fn unlock(
     Ok(())
 }
 
-/// Whether there may be `more` ranges where `held` are locked of the inode.
-fn check_room(
+/// Checks that `more` ranges fit the limits of the session and of the inode, which has `held`
+/// ranges.
+fn check_limits(
     read: &impl Rows,
     session: SessionId,
     inode: InodeId,
@@ -118,7 +119,7 @@ fn check_room(
     Ok(())
 }
 
-/// What owners of `session` have locked of an inode that it holds open is this, and nothing else.
+/// Replaces all locks of `session` on an inode that it holds open.
 pub fn replace(
     txn: &mut Txn<'_>,
     session: SessionId,
@@ -127,7 +128,9 @@ pub fn replace(
 ) -> Result<(), FsError> {
     if wishes.len() > KEPT_LOCKS_MAX {
         let count = wishes.len();
-        return Err(FsError::Invalid(format!("{count} locks kept of a file")));
+        return Err(FsError::Invalid(format!(
+            "too many cached locks on one file: {count}"
+        )));
     }
     if !txn.has::<OpenRow>((session, inode))? {
         return Err(FsError::Stale(inode));
@@ -161,7 +164,7 @@ pub fn replace(
     Ok(())
 }
 
-/// Unlocks all that a session has locked of an inode.
+/// Releases a session's locks on an inode.
 pub fn release(txn: &mut Txn<'_>, session: SessionId, inode: InodeId) -> Result<(), FsError> {
     let Some(locked) = txn.row::<LockedRow>((session, inode))? else {
         return Ok(());
@@ -175,7 +178,7 @@ pub fn release(txn: &mut Txn<'_>, session: SessionId, inode: InodeId) -> Result<
     Ok(())
 }
 
-/// Unlocks all that a session has locked.
+/// Releases all locks of a session.
 pub fn release_all(txn: &mut Txn<'_>, session: SessionId) -> Result<(), FsError> {
     let range = all::locked_by(session).prefix();
     let inodes = txn.page(range, usize::MAX, |key, _: LockedRow| match key {
@@ -188,7 +191,7 @@ pub fn release_all(txn: &mut Txn<'_>, session: SessionId) -> Result<(), FsError>
     Ok(())
 }
 
-/// Everything that is locked of an inode.
+/// Returns all locks held on an inode.
 pub fn all_of(read: &impl Rows, inode: InodeId) -> Result<Vec<LockHeld>, Damage> {
     let mut held = Vec::new();
     let range = all::locks(inode).prefix();
@@ -205,8 +208,8 @@ pub fn all_of(read: &impl Rows, inode: InodeId) -> Result<Vec<LockHeld>, Damage>
     Ok(held)
 }
 
-/// The lock of another owner that stands in the way of a wish, the one that begins first.
-/// On a tie, a lock of another session is preferred.
+/// Returns the conflicting lock of another owner that starts first. On a tie, a lock of another
+/// session is preferred.
 pub fn in_the_way(held: &[LockHeld], owner: LockOwner, wish: &LockWish) -> Option<LockHeld> {
     held.iter()
         .filter(|other| {
@@ -226,7 +229,7 @@ fn owner_of(key: Key<'_>) -> LockOwner {
     }
 }
 
-/// Counts the ranges of an owner: `before` became `after`.
+/// Updates the session's counts after an owner's ranges changed from `before` to `after`.
 fn count(
     txn: &mut Txn<'_>,
     session: SessionId,

@@ -1,8 +1,8 @@
-//! Who waits for locks: a line for each inode, first come first.
+//! FIFO queues of blocked lock requests, one per inode.
 //!
-//! Soft state of the leader. Who waits stands in the line while its call hangs, and for a while
-//! after that, so that it can ask again or lock without losing its place; who does neither drops
-//! out. Moments are handed in.
+//! The queues are soft state of the leader. A waiter holds its place while its call is pending and
+//! for a grace period afterwards. It must poll again or lock within that period, or its place
+//! expires. The caller supplies the time.
 
 use dfs_proto::{
     error::FsError,
@@ -15,55 +15,55 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How long a place is kept while no call hangs.
+/// How long a place is reserved without a pending call.
 pub(super) const KEEP: Duration = Duration::from_secs(2);
-/// Who waits, over all inodes, at the most.
+/// Maximum waiters over all inodes.
 const WAITING_MAX: usize = 16_384;
-/// Who waits in one line, at the most: everyone looks at those before.
+/// Maximum waiters per queue. Each waiter scans those ahead of it.
 const QUEUE_MAX: usize = 1024;
 
-/// A place in a line. Smaller ones came before.
+/// A position in a wait queue. Smaller values arrived earlier.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Place(u64);
 
-/// Who waits, and for what.
+/// A blocked lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Waiting {
-    /// Who.
+    /// The waiting owner.
     pub owner: LockOwner,
-    /// On which inode.
+    /// The inode to lock.
     pub inode: InodeId,
-    /// For what.
+    /// The requested lock.
     pub wish: LockWish,
-    /// When the place is lost; `None` while a call hangs.
-    lapses: Option<Duration>,
+    /// When the place expires; `None` while a call is pending.
+    expires: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
 struct WaitQueue {
     places: BTreeSet<Place>,
-    /// Changes when it may be somebody's turn.
+    /// Changes when a waiter may be able to proceed.
     news: watch::Sender<u64>,
 }
 
-/// All lines.
+/// The wait queues of all inodes.
 #[derive(Debug, Default)]
 pub struct WaitQueues {
     last: u64,
     waiting: BTreeMap<Place, Waiting>,
     wait_queues: HashMap<InodeId, WaitQueue>,
     owners: HashMap<LockOwner, BTreeSet<Place>>,
-    /// Attempts to lock that are under way.
+    /// Lock attempts in progress.
     attempts: HashMap<InodeId, usize>,
 }
 
 impl WaitQueues {
-    /// Someone tries to lock something of an inode, until [`WaitQueues::tried`].
+    /// Registers a lock attempt on an inode, which lasts until [`WaitQueues::tried`].
     pub fn tries(&mut self, inode: InodeId) {
         *self.attempts.entry(inode).or_default() += 1;
     }
 
-    /// An attempt has ended.
+    /// Ends a lock attempt.
     pub fn tried(&mut self, inode: InodeId) {
         if let Some(attempts) = self.attempts.get_mut(&inode) {
             *attempts -= 1;
@@ -73,29 +73,34 @@ impl WaitQueues {
         }
     }
 
-    /// Whether nobody waits for an inode, and nobody tries but, perhaps, one.
+    /// Whether an inode has no waiters and at most one attempt in progress.
     pub fn are_quiet(&self, inode: InodeId) -> bool {
         let waits = self.wait_queues.get(&inode);
         let waits = waits.is_some_and(|wait_queue| !wait_queue.places.is_empty());
         !waits && self.attempts.get(&inode).is_none_or(|count| *count <= 1)
     }
 
-    /// Someone waits from now on: in the place that it had, or as the last.
+    /// Enqueues a waiter at its reserved place, or else at the tail.
     pub fn join(
         &mut self,
         inode: InodeId,
         owner: LockOwner,
         wish: LockWish,
     ) -> Result<Place, FsError> {
-        if let Some(place) = self.place(inode, owner, &wish, |waits| waits.lapses.is_some()) {
+        if let Some(place) = self.place(inode, owner, &wish, |waits| waits.expires.is_some()) {
             if let Some(waiting) = self.waiting.get_mut(&place) {
-                waiting.lapses = None;
+                waiting.expires = None;
             }
             return Ok(place);
         }
-        let wait_queue = self.wait_queues.get(&inode).map_or(0, |wait_queue| wait_queue.places.len());
+        let wait_queue = self
+            .wait_queues
+            .get(&inode)
+            .map_or(0, |wait_queue| wait_queue.places.len());
         if self.waiting.len() >= WAITING_MAX || wait_queue >= QUEUE_MAX {
-            return Err(FsError::NoLocks(format!("{wait_queue} wait for inode {inode}")));
+            return Err(FsError::NoLocks(format!(
+                "{wait_queue} requests wait for inode {inode}"
+            )));
         }
         self.last += 1;
         let place = Place(self.last);
@@ -103,22 +108,26 @@ impl WaitQueues {
             owner,
             inode,
             wish,
-            lapses: None,
+            expires: None,
         };
         self.waiting.insert(place, waiting);
-        self.wait_queues.entry(inode).or_default().places.insert(place);
+        self.wait_queues
+            .entry(inode)
+            .or_default()
+            .places
+            .insert(place);
         self.owners.entry(owner).or_default().insert(place);
         Ok(place)
     }
 
-    /// The call of someone who waits has ended; the place is kept for a while.
+    /// Reserves a waiter's place for a grace period after its call has ended.
     pub fn keep(&mut self, place: Place, now: Duration) {
         if let Some(waiting) = self.waiting.get_mut(&place) {
-            waiting.lapses = Some(now + KEEP);
+            waiting.expires = Some(now + KEEP);
         }
     }
 
-    /// Someone waits no more. It may be the turn of those behind.
+    /// Removes a waiter and wakes the rest of its queue.
     pub fn leave(&mut self, place: Place) {
         let Some(Waiting { owner, inode, .. }) = self.waiting.remove(&place) else {
             return;
@@ -138,14 +147,14 @@ impl WaitQueues {
         }
     }
 
-    /// Someone has the lock, or was refused it for good: it waits no more.
+    /// Removes a waiter whose request was granted or finally rejected.
     pub fn served(&mut self, inode: InodeId, owner: LockOwner, wish: &LockWish) {
         if let Some(place) = self.place(inode, owner, wish, |_| true) {
             self.leave(place);
         }
     }
 
-    /// A session has ended: none of its owners wait any more, and nothing is held by it.
+    /// Removes the waiters of an ended session. Wakes all queues, because its locks are released.
     pub fn end(&mut self, session: SessionId) {
         let of_session = |waiting: &Waiting| waiting.owner.session == session;
         self.leave_all(of_session);
@@ -154,30 +163,30 @@ impl WaitQueues {
         }
     }
 
-    /// Time passes: who did not come back loses its place.
+    /// Removes waiters whose reserved place has expired.
     pub fn lapse(&mut self, now: Duration) {
-        self.leave_all(|waiting| waiting.lapses.is_some_and(|lapses| lapses <= now));
+        self.leave_all(|waiting| waiting.expires.is_some_and(|expires| expires <= now));
     }
 
-    fn leave_all(&mut self, who: impl Fn(&Waiting) -> bool) {
-        let gone = self.waiting.iter().filter(|(_, waiting)| who(waiting));
+    fn leave_all(&mut self, selected: impl Fn(&Waiting) -> bool) {
+        let gone = self.waiting.iter().filter(|(_, waiting)| selected(waiting));
         let gone: Vec<Place> = gone.map(|(place, _)| *place).collect();
         gone.into_iter().for_each(|place| self.leave(place));
     }
 
-    /// Something was unlocked: those who wait should look again.
+    /// Wakes an inode's waiters after an unlock.
     pub fn wake(&mut self, inode: InodeId) {
         if let Some(wait_queue) = self.wait_queues.get(&inode) {
             wait_queue.news.send_modify(|news| *news += 1);
         }
     }
 
-    /// Changes when those who wait for `inode` should look again.
+    /// Returns a channel that changes when the waiters of `inode` should retry.
     pub fn news(&mut self, inode: InodeId) -> watch::Receiver<u64> {
         self.wait_queues.entry(inode).or_default().news.subscribe()
     }
 
-    /// Where an owner waits for just this.
+    /// The place at which an owner waits for exactly this lock.
     pub fn place_of(&self, inode: InodeId, owner: LockOwner, wish: &LockWish) -> Option<Place> {
         self.place(inode, owner, wish, |_| true)
     }
@@ -201,30 +210,33 @@ impl WaitQueues {
         found.next().copied()
     }
 
-    /// Everyone who waits for `inode` and came before `place`, or everyone; the first first.
+    /// The waiters of `inode` ahead of `place`, or all of them, oldest first.
     pub fn before(
         &self,
         inode: InodeId,
         place: Option<Place>,
     ) -> impl Iterator<Item = &Waiting> + '_ {
-        let places = self.wait_queues.get(&inode).map(|wait_queue| &wait_queue.places);
+        let places = self
+            .wait_queues
+            .get(&inode)
+            .map(|wait_queue| &wait_queue.places);
         let before = move |other: &&Place| place.is_none_or(|place| **other < place);
         let places = places.into_iter().flatten().take_while(before);
         places.filter_map(|place| self.waiting.get(place))
     }
 
-    /// What an owner waits for, and where.
+    /// An owner's blocked requests with their places.
     pub fn of(&self, owner: LockOwner) -> impl Iterator<Item = (Place, &Waiting)> + '_ {
         let places = self.owners.get(&owner).into_iter().flatten();
         places.filter_map(|place| Some((*place, self.waiting.get(place)?)))
     }
 
-    /// How many wait.
+    /// The number of waiters.
     pub fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Whether nobody waits.
+    /// Whether there are no waiters.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -259,49 +271,64 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_back_in_time_keeps_its_place() {
+    fn a_waiter_that_returns_in_time_keeps_its_place() {
         let at = Duration::from_secs;
         let mut wait_queues = WaitQueues::default();
-        let first = wait_queues.join(INODE, owner(1), wish(1)).expect("room");
-        let second = wait_queues.join(INODE, owner(2), wish(2)).expect("room");
+        let first = wait_queues
+            .join(INODE, owner(1), wish(1))
+            .expect("not full");
+        let second = wait_queues
+            .join(INODE, owner(2), wish(2))
+            .expect("not full");
         assert_eq!(wait_queues.before(INODE, Some(second)).count(), 1);
         wait_queues.keep(first, at(10));
         wait_queues.lapse(at(11));
         assert_eq!(wait_queues.join(INODE, owner(1), wish(1)), Ok(first));
         wait_queues.lapse(at(100));
-        assert_eq!(owners(&wait_queues), [1, 2], "who hangs does not lapse");
+        assert_eq!(owners(&wait_queues), [1, 2], "a pending call never expires");
         let mut news = wait_queues.news(INODE);
         wait_queues.keep(first, at(100));
         wait_queues.lapse(at(102));
         assert_eq!(owners(&wait_queues), [2]);
         assert!(
-            news.has_changed().expect("a line"),
+            news.has_changed().expect("the queue exists"),
             "those behind are woken"
         );
-        let last = wait_queues.join(INODE, owner(1), wish(1)).expect("room");
+        let last = wait_queues
+            .join(INODE, owner(1), wish(1))
+            .expect("not full");
         assert!(last > second);
         news.mark_unchanged();
         wait_queues.served(INODE, owner(2), &wish(2));
         assert_eq!(owners(&wait_queues), [1]);
-        assert!(news.has_changed().expect("a line"));
+        assert!(news.has_changed().expect("the queue exists"));
         wait_queues.end(SessionId(1));
-        assert!(wait_queues.is_empty() && wait_queues.wait_queues.is_empty() && wait_queues.owners.is_empty());
-        assert!(news.has_changed().is_err(), "an empty line is taken down");
+        assert!(
+            wait_queues.is_empty()
+                && wait_queues.wait_queues.is_empty()
+                && wait_queues.owners.is_empty()
+        );
+        assert!(news.has_changed().is_err(), "an empty queue is removed");
     }
 
     #[test]
-    fn nobody_waits_and_one_tries_where_it_is_quiet() {
+    fn an_inode_is_quiet_with_no_waiter_and_at_most_one_attempt() {
         let mut wait_queues = WaitQueues::default();
         assert!(wait_queues.are_quiet(INODE));
         wait_queues.tries(INODE);
-        assert!(wait_queues.are_quiet(INODE), "who asks is the one who tries");
+        assert!(
+            wait_queues.are_quiet(INODE),
+            "the only attempt is the caller's"
+        );
         wait_queues.tries(INODE);
         assert!(!wait_queues.are_quiet(INODE));
         wait_queues.tried(INODE);
-        let place = wait_queues.join(INODE, owner(1), wish(1)).expect("room");
+        let place = wait_queues
+            .join(INODE, owner(1), wish(1))
+            .expect("not full");
         assert!(!wait_queues.are_quiet(INODE) && wait_queues.are_quiet(InodeId(8)));
         wait_queues.keep(place, Duration::ZERO);
-        assert!(!wait_queues.are_quiet(INODE), "it may come back");
+        assert!(!wait_queues.are_quiet(INODE), "the waiter may return");
         wait_queues.leave(place);
         wait_queues.tried(INODE);
         assert!(wait_queues.are_quiet(INODE) && wait_queues.attempts.is_empty());
@@ -310,21 +337,28 @@ mod tests {
     #[test]
     fn two_calls_of_one_owner_have_two_places() {
         let mut wait_queues = WaitQueues::default();
-        let first = wait_queues.join(INODE, owner(1), wish(1)).expect("room");
-        let second = wait_queues.join(INODE, owner(1), wish(1)).expect("room");
+        let first = wait_queues
+            .join(INODE, owner(1), wish(1))
+            .expect("not full");
+        let second = wait_queues
+            .join(INODE, owner(1), wish(1))
+            .expect("not full");
         assert_ne!(first, second);
         assert_eq!(wait_queues.of(owner(1)).count(), 2);
         wait_queues.leave(first);
-        assert_eq!(wait_queues.place_of(INODE, owner(1), &wish(1)), Some(second));
+        assert_eq!(
+            wait_queues.place_of(INODE, owner(1), &wish(1)),
+            Some(second)
+        );
     }
 
     #[test]
-    fn a_line_has_a_bound() {
+    fn a_wait_queue_is_bounded() {
         let mut wait_queues = WaitQueues::default();
         for number in 0..QUEUE_MAX as u64 {
             wait_queues
                 .join(INODE, owner(number), wish(number))
-                .expect("room");
+                .expect("not full");
         }
         let more = wait_queues.join(INODE, owner(5000), wish(5000));
         assert!(matches!(more, Err(FsError::NoLocks(_))), "{more:?}");

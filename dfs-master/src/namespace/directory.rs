@@ -1,8 +1,7 @@
-//! What the operations on names share: finding directories, and putting entries in and taking them
-//! out.
+//! Directory primitives for namespace operations: look up, add, repoint and remove entries.
 //!
-//! An entry is two rows, by name and by cookie, and a count in its directory; here they change
-//! together. The caller writes the directory's row back.
+//! An entry is two rows, keyed by name and by cookie, plus a count in its directory. All three
+//! change together here. The caller writes the directory's row back.
 
 use crate::tables::{
     damage::Damage,
@@ -17,19 +16,19 @@ use dfs_proto::{
     name::Name,
 };
 
-/// Whether something is in a directory, whatever it says.
+/// Whether a directory has entries, even if its size claims otherwise.
 pub fn has_entries(read: &impl Rows, id: InodeId, row: &InodeRow) -> Result<bool, Damage> {
     Ok(row.size > 0 || read.any(all::listing(id).prefix())?)
 }
 
-/// An inode that someone can reach: by a name, or because it is open.
+/// Loads an inode that is linked or open.
 pub fn inode(read: &impl Rows, id: InodeId) -> Result<InodeRow, FsError> {
     read.row::<InodeRow>(id)?
         .filter(|row| row.links > 0 || row.opens > 0)
         .ok_or(FsError::Stale(id))
 }
 
-/// A directory, perhaps one that was removed and is still open.
+/// Loads a directory, which may be removed but still open.
 pub fn directory(read: &impl Rows, id: InodeId) -> Result<InodeRow, FsError> {
     let row = inode(read, id)?;
     if row.is_directory() {
@@ -39,7 +38,7 @@ pub fn directory(read: &impl Rows, id: InodeId) -> Result<InodeRow, FsError> {
     }
 }
 
-/// A directory that entries can be put into: one that was not removed.
+/// Loads a directory that accepts new entries, that is, one that was not removed.
 pub fn growing(read: &impl Rows, id: InodeId) -> Result<InodeRow, FsError> {
     let row = directory(read, id)?;
     if row.links > 0 {
@@ -49,12 +48,12 @@ pub fn growing(read: &impl Rows, id: InodeId) -> Result<InodeRow, FsError> {
     }
 }
 
-/// What `name` names in a directory.
+/// Looks up the entry `name` in a directory.
 pub fn entry(read: &impl Rows, parent: InodeId, name: &Name) -> Result<Option<DirentRow>, Damage> {
     read.row::<DirentRow>((parent, name))
 }
 
-/// What `name` names in a directory, and its inode.
+/// Looks up the entry `name` in a directory and loads its inode.
 pub fn named(
     read: &impl Rows,
     parent: InodeId,
@@ -70,7 +69,7 @@ pub fn named(
     Ok((dirent, row))
 }
 
-/// Puts an entry into a directory under a name that is not taken.
+/// Adds an entry to a directory. The name must be free.
 pub fn add(
     txn: &mut Txn<'_>,
     parent: InodeId,
@@ -81,9 +80,9 @@ pub fn add(
 ) -> Result<(), Damage> {
     let cookie = row.next_cookie;
     if txn.has::<ListingRow>((parent, cookie))? {
-        // It may be all that is left of another name.
+        // That listing row may be the only trace of another name.
         return Err(Damage::Contradiction(format!(
-            "directory {parent} would list {name} at {cookie}, where something is listed"
+            "directory {parent} cannot list {name}: cookie {cookie} is in use"
         )));
     }
     row.next_cookie += 1;
@@ -100,7 +99,7 @@ pub fn add(
     Ok(())
 }
 
-/// Makes an entry name something else. It keeps its place in listings.
+/// Points an entry at another inode, preserving its position in listings.
 pub fn repoint(
     txn: &mut Txn<'_>,
     parent: InodeId,
@@ -120,14 +119,14 @@ pub fn repoint(
     );
 }
 
-/// Takes an entry out of a directory.
+/// Removes an entry from a directory.
 pub fn remove(txn: &mut Txn<'_>, parent: InodeId, row: &mut InodeRow, name: &Name, cookie: u64) {
     row.size = row.size.saturating_sub(1);
     txn.delete::<DirentRow>((parent, name));
     txn.delete::<ListingRow>((parent, cookie));
 }
 
-/// Counts one more name of an inode, or one more sub-directory of a directory.
+/// Increments the link count, for a new name or a new subdirectory.
 pub fn link_one(row: &mut InodeRow) -> Result<(), FsError> {
     if row.links >= LINKS_MAX {
         return Err(FsError::TooManyLinks);

@@ -1,4 +1,4 @@
-//! link: another name for an inode.
+//! link: creates a hard link to an inode.
 
 use crate::{
     namespace::directory,
@@ -24,7 +24,7 @@ pub fn link(
     if row.is_directory() {
         return Err(FsError::NotPermitted);
     }
-    // Its last name is gone: what was removed does not come back.
+    // An inode that lost its last name cannot be linked again.
     if row.links == 0 && !unnamed {
         return Err(FsError::NotFound);
     }

@@ -1,4 +1,4 @@
-//! Finding inodes and reading what they hold.
+//! Read-only namespace queries: lookup, getattr, readlink, file layouts and sync state.
 
 use crate::{
     blocks::{extents, inline},
@@ -19,25 +19,25 @@ use dfs_proto::{
 };
 use std::collections::BTreeSet;
 
-/// The inode that `name` names in `parent`.
+/// Returns the attributes of the entry `name` in `parent`.
 pub fn lookup(read: &impl Rows, parent: InodeId, name: &Name) -> Result<Attr, FsError> {
     match directory::entry(read, parent, name)? {
         Some(_) => {
             let (dirent, row) = directory::named(read, parent, name)?;
             Ok(row.attr(dirent.inode))
         }
-        // Which of the two is missing is looked at only now: most lookups find something.
+        // Validate the parent only on a miss, because most lookups hit.
         None => directory::directory(read, parent).and(Err(FsError::NotFound)),
     }
 }
 
-/// The directory above directory `inode`; the root is above itself.
+/// Returns the parent of directory `inode`. The root is its own parent.
 pub fn parent(read: &impl Rows, inode: InodeId) -> Result<Attr, FsError> {
     let above = directory::directory(read, inode)?.parent;
     Ok(directory::directory(read, above)?.attr(above))
 }
 
-/// Attributes.
+/// Returns an inode's attributes.
 pub fn getattr(read: &impl Rows, inode: InodeId) -> Result<Attr, FsError> {
     Ok(directory::inode(read, inode)?.attr(inode))
 }
@@ -53,7 +53,7 @@ pub fn view_part(read: &impl Rows, inode: InodeId, part: FileRange) -> Result<Vi
     view_of(read, inode, &row, part)
 }
 
-/// The view of an inode whose row is at hand.
+/// Builds the view of an inode whose row is already loaded.
 pub fn view_of(
     read: &impl Rows,
     inode: InodeId,
@@ -70,7 +70,7 @@ pub fn view_of(
     })
 }
 
-/// Where the bytes from `from` on are. Inline bytes are nowhere: `view` has them.
+/// Returns the layout from offset `from`. Inline data has no layout; `view` returns it.
 pub fn locate(read: &impl Rows, inode: InodeId, from: u64) -> Result<Layout, FsError> {
     let row = directory::inode(read, inode)?;
     let part = FileRange {
@@ -89,27 +89,28 @@ fn locate_in(
     extents::locate(read, inode, row, part, EXTENTS_PER_ANSWER_MAX)
 }
 
-/// What must be synced, of which blocks, before all that an inode has is on disk; or what is left of that,
-/// if it was `told` before: more may have come since. `least` copies on disk are enough.
+/// Returns the block ends that must be synced before an inode's data is durable. A non-empty
+/// `earlier` result is narrowed instead, which excludes later writes. `least` durable replicas
+/// suffice.
 pub fn unsynced(
     read: &impl Rows,
     inode: InodeId,
-    told: &[(BlockId, u32)],
+    earlier: &[(BlockId, u32)],
     least: usize,
 ) -> Result<Vec<(BlockId, u32)>, FsError> {
-    let mut waiting = match told.is_empty() {
+    let mut waiting = match earlier.is_empty() {
         true => extents::unsynced(read, &directory::inode(read, inode)?.unsynced)?,
-        false => extents::unsynced(read, told)?,
+        false => extents::unsynced(read, earlier)?,
     };
-    // Of a block that is ended the others may never have it: its minion died with its writer.
-    let mut ended = BTreeSet::new();
+    // The other replicas of a sealed block may never sync: a minion may have died with the writer.
+    let mut durable = BTreeSet::new();
     for (block, _) in &waiting {
         let row = read.row::<BlockRow>(*block)?;
         if row.is_some_and(|row| row.sealed().is_some() && row.whole() >= least) {
-            ended.insert(*block);
+            durable.insert(*block);
         }
     }
-    waiting.retain(|(block, _)| !ended.contains(block));
+    waiting.retain(|(block, _)| !durable.contains(block));
     Ok(waiting)
 }
 
@@ -119,6 +120,6 @@ pub fn readlink(read: &impl Rows, inode: InodeId) -> Result<Bytes, FsError> {
     if row.kind == FileKind::Symlink {
         inline::read(read, inode)
     } else {
-        Err(FsError::Invalid("it is no symbolic link".to_owned()))
+        Err(FsError::Invalid("not a symbolic link".to_owned()))
     }
 }

@@ -1,4 +1,4 @@
-//! create, mkdir, mknod, symlink: something new under a new name. O_TMPFILE: a new file without one.
+//! Creates inodes: create, mkdir, mknod, symlink and O_TMPFILE.
 
 use crate::{
     blocks::{inline, space},
@@ -18,23 +18,23 @@ use dfs_proto::{
     time::Timestamp,
 };
 
-/// Set-group-id; on a directory: what is made in it belongs to its group.
+/// The set-group-id bit. New entries of such a directory inherit its group.
 const SET_GROUP: u16 = 0o2000;
 
-/// What is asked for.
+/// A request to create an inode.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
-    /// By whom.
+    /// The requesting session.
     pub session: SessionId,
     /// The id for the new inode.
     pub inode: InodeId,
-    /// In which directory.
+    /// The parent directory.
     pub parent: InodeId,
-    /// What.
+    /// The kind of inode.
     pub what: &'a Make,
-    /// With which permission bits, at the most.
+    /// The permission bits before the umask or default ACL applies.
     pub mode: u16,
-    /// For whom.
+    /// The calling user.
     pub caller: Caller,
 }
 
@@ -95,7 +95,7 @@ fn insert(
     let Request { parent, inode, .. } = request;
     if txn.has::<InodeRow>(inode)? {
         return Err(FsError::Invalid(format!(
-            "inode {inode} was given out before"
+            "inode {inode} is already allocated"
         )));
     }
     let (kind, rdev) = kind_of(request.what);
@@ -116,7 +116,9 @@ fn insert(
     if let Make::Symlink(target) = request.what {
         let len = target.len();
         if len == 0 || target.contains(&0) {
-            return Err(FsError::Invalid("the target of a link".to_owned()));
+            return Err(FsError::Invalid(
+                "the link target is empty or contains NUL".to_owned(),
+            ));
         }
         if len > TARGET_BYTES_MAX {
             let most = u32::try_from(TARGET_BYTES_MAX).expect("4095");
@@ -149,7 +151,7 @@ fn kind_of(what: &Make) -> (FileKind, u32) {
     }
 }
 
-/// The group gives way to that of a set-group-id directory.
+/// The new inode's uid and gid. A set-group-id directory overrides the caller's group.
 fn owner(request: &Request<'_>, above: &InodeRow) -> (u32, u32) {
     let gid = match above.mode & SET_GROUP {
         0 => request.caller.gid,
@@ -158,7 +160,8 @@ fn owner(request: &Request<'_>, above: &InodeRow) -> (u32, u32) {
     (request.caller.uid, gid)
 }
 
-/// A directory in a set-group-id directory is one too. A link has all rights, and nobody asks.
+/// The new inode's mode. Subdirectories inherit set-group-id. Symlinks get all permission bits,
+/// which are never checked.
 fn mode_of(kind: FileKind, request: &Request<'_>, above: &InodeRow) -> u16 {
     match kind {
         FileKind::Symlink => 0o777,

@@ -1,8 +1,7 @@
-//! Names and attributes: one operation or small family in a file, each one function over a
-//! transaction or a view (N1).
+//! POSIX operations on names and attributes, each a function over a transaction or a view (N1).
 //!
-//! Permissions are not checked here: the kernels that mount the file system do that. Everything else
-//! that POSIX says about an operation is.
+//! Each file holds one operation or a small family. Client kernels check permissions. All other
+//! POSIX rules are checked here.
 
 pub mod acl;
 pub mod directory;

@@ -1,5 +1,6 @@
-//! open, close: while a session holds an inode, it stays when its last name goes (N5), and can be
-//! locked.
+//! open and close: tracks which sessions hold an inode open.
+//!
+//! An open inode outlives its last name (N5) and can be locked.
 
 use crate::{
     blocks::{collect_garbage, truncate},
@@ -19,7 +20,7 @@ use dfs_proto::{
     view::View,
 };
 
-/// Counts a session among those that hold an inode open. The caller writes the inode's row.
+/// Records that a session holds an inode open. The caller writes the inode's row.
 pub fn hold(
     txn: &mut Txn<'_>,
     session: SessionId,
@@ -45,7 +46,7 @@ pub fn set_overtaken(
     Ok(())
 }
 
-/// Opens an inode, truncated to nothing if `truncated`. Gives what is in it then.
+/// Opens an inode, truncates it to zero if `truncated`, and returns the resulting view.
 pub fn open(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -67,7 +68,8 @@ pub fn open(
     lookup::view_of(txn, inode, &row, FileRange::default())
 }
 
-/// Lets go of inodes, and of what is locked of them; those that have no name any more go. Unknown ones are passed over.
+/// Closes inodes and releases the session's locks on them. An unlinked inode is removed at its last
+/// close. Unknown inodes are skipped.
 pub fn close(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -81,7 +83,7 @@ pub fn close(
         txn.delete::<OpenRow>((session, inode));
         held::release(txn, session, inode)?;
         let Some(mut row) = txn.row::<InodeRow>(inode)? else {
-            // The tables contradict themselves, and a session must be able to end.
+            // The tables are inconsistent, but the session must still be able to end.
             continue;
         };
         row.opens = row.opens.saturating_sub(1);

@@ -1,7 +1,7 @@
-//! readdir: the entries of a directory in the order in which they were made.
+//! readdir: lists a directory's entries in creation order.
 //!
-//! A cookie is never given to another entry, so that a listing may go on after it whatever came and
-//! went meanwhile: every entry that was there all the time is listed exactly once.
+//! Cookies are never reused, so a listing can resume despite concurrent changes. Every entry that
+//! exists throughout is listed exactly once.
 
 use crate::{
     namespace::directory,

@@ -1,4 +1,4 @@
-//! rename: a name moves, in one step, whatever stands where it goes (N4).
+//! rename: atomically moves, replaces or exchanges directory entries (N4).
 
 use crate::{
     blocks::extents,
@@ -33,13 +33,13 @@ pub struct Place<'a> {
     pub name: &'a Name,
 }
 
-/// What stands at a place.
+/// A directory entry with its inode.
 struct Found {
     dirent: DirentRow,
     row: InodeRow,
 }
 
-/// The directories of both places; one of them when they are the same.
+/// The source and destination directories. `to` is `None` if they are the same.
 struct Parents {
     from: InodeRow,
     to: Option<InodeRow>,
@@ -50,8 +50,8 @@ impl Parents {
         self.to.as_mut().unwrap_or(&mut self.from)
     }
 
-    /// What a name that moves grows. In one directory nothing does, but what is not counted yet may come
-    /// to stand where all are counted.
+    /// Whether quota limits apply. A rename within one directory adds no usage, although it may
+    /// move an uncounted entry into the counted part.
     fn growth(&self) -> Growth {
         match self.to {
             Some(_) => Growth::Limited,
@@ -60,7 +60,7 @@ impl Parents {
     }
 }
 
-/// Moves what is at `from` to `to`.
+/// Renames `from` to `to`.
 pub fn rename(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -87,7 +87,7 @@ pub fn rename(
     match (mode, target) {
         (RenameMode::NoReplace, Some(_)) => Err(FsError::Exists),
         (RenameMode::Exchange, None) => Err(FsError::NotFound),
-        // Two names of one inode: POSIX has both stay.
+        // POSIX leaves both names in place if they link to the same inode.
         (RenameMode::Replace | RenameMode::Exchange, Some(target))
             if target.dirent.inode == moved.dirent.inode =>
         {
@@ -131,9 +131,9 @@ fn replace(
     }
     let is_directory = moved.row.is_directory();
     if is_directory && parents.to.is_some() {
-        not_above(txn, moved.dirent.inode, to.parent)?;
+        check_no_cycle(txn, moved.dirent.inode, to.parent)?;
         moved.row.parent = to.parent;
-        // A directory that takes another's place leaves the count as it was.
+        // Replacing a directory leaves the new parent's link count unchanged.
         if target.is_none() {
             directory::link_one(parents.to())?;
         }
@@ -177,7 +177,7 @@ fn replace(
         }
     }
     put(txn, now, from, to, &mut parents, &moved);
-    // Only now: what it took the place of is counted no more.
+    // Check the quota last, after the replaced inode's usage is released.
     shift.book(txn, parents.growth())?;
     Ok(answer(from, to, &moved, &mut parents, other))
 }
@@ -194,7 +194,7 @@ fn exchange(
     if parents.to.is_some() {
         for (found, place) in [(&mut moved, to.parent), (&mut other, from.parent)] {
             if found.row.is_directory() {
-                not_above(txn, found.dirent.inode, place)?;
+                check_no_cycle(txn, found.dirent.inode, place)?;
                 found.row.parent = place;
             }
         }
@@ -233,8 +233,8 @@ fn exchange(
     Ok(answer(from, to, &moved, &mut parents, Some(attr)))
 }
 
-/// An entry of directory `from` becomes one of `to`: counted as that is, and under its policy. In one
-/// directory, too: it may come to stand before those that are still to be looked at.
+/// Gives a moved entry the quota and policy of directory `to`. This also applies within one
+/// directory, where the entry may move behind the propagation cursor.
 fn follow(
     txn: &mut Txn<'_>,
     shift: &mut Shift,
@@ -264,7 +264,7 @@ fn put(
     }
 }
 
-/// Whether `moved` may take the place of `target`.
+/// Checks that `moved` may replace `target`.
 fn may_replace(txn: &Txn<'_>, moved: &InodeRow, target: &Found) -> Result<(), FsError> {
     let Found {
         dirent,
@@ -281,7 +281,7 @@ fn may_replace(txn: &Txn<'_>, moved: &InodeRow, target: &Found) -> Result<(), Fs
         }
         (false, false) => {}
     }
-    // The name goes from bytes that may be synced to these, which must be then (D3).
+    // The target's bytes may be synced, so their replacement must be synced first (D3).
     let both_files = (moved.kind, target.kind) == (FileKind::File, FileKind::File);
     if both_files && target.stored > 0 {
         let waiting = extents::unsynced(txn, &moved.unsynced)?;
@@ -292,8 +292,8 @@ fn may_replace(txn: &Txn<'_>, moved: &InodeRow, target: &Found) -> Result<(), Fs
     Ok(())
 }
 
-/// Refuses to put directory `inode` into `place` when that is itself or below it.
-fn not_above(txn: &Txn<'_>, inode: InodeId, place: InodeId) -> Result<(), FsError> {
+/// Rejects moving directory `inode` into itself or one of its descendants.
+fn check_no_cycle(txn: &Txn<'_>, inode: InodeId, place: InodeId) -> Result<(), FsError> {
     let met = ancestors(txn, place, |at| match at == inode {
         true => Ok(ControlFlow::Break(())),
         false => Ok(ControlFlow::Continue(())),

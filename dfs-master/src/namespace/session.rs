@@ -1,6 +1,6 @@
-//! Sessions: they begin, and when they end, everything that they held is let go.
+//! Opens and ends sessions, and releases the resources of ended ones.
 //!
-//! A session that held very much ends at once and is cleared in bounded steps.
+//! A session always ends at once. If it held many rows, they are removed in bounded steps.
 
 use crate::{
     blocks::{seal, space},
@@ -19,10 +19,10 @@ use dfs_proto::{
 };
 use std::ops::ControlFlow;
 
-/// Rows that the end of a session removes at once, at the most.
+/// Maximum rows removed by the command that ends a session.
 const ROWS_AT_ONCE_MAX: u32 = 4096;
 
-/// Begins a session. Beginning it again is the same as once.
+/// Begins a session. Idempotent.
 pub fn begin(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -45,13 +45,13 @@ pub fn begin(
     Ok(())
 }
 
-/// Whether a session is there and has not ended.
+/// Whether a session exists and has not ended.
 pub fn is_alive(read: &impl Rows, session: SessionId) -> Result<bool, FsError> {
     let row = read.row::<SessionRow>(session)?;
     Ok(row.is_some_and(|row| !row.ended))
 }
 
-/// Ends a session. One that is not there is passed over.
+/// Ends a session. Ignores an unknown one.
 pub fn end(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsError> {
     let Some(mut row) = txn.row::<SessionRow>(session)? else {
         return Ok(());
@@ -65,13 +65,13 @@ pub fn end(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), 
         totals.sessions = totals.sessions.saturating_sub(1);
     })?;
     seal::by_end_of_session(txn, now, session)?;
-    // At once, whatever else is to be cleared: others wait for them.
+    // Release all locks at once, regardless of the budget: other sessions may be waiting.
     held::release_all(txn, session)?;
     clear(txn, now, session, ROWS_AT_ONCE_MAX)?;
     Ok(())
 }
 
-/// Removes at most `budget` rows of sessions that have ended; says how many of the budget are left.
+/// Removes at most `budget` rows of ended sessions. Returns the remaining budget.
 pub fn clear_step(txn: &mut Txn<'_>, now: Timestamp, budget: u32) -> Result<u32, FsError> {
     let mut ended = Vec::new();
     txn.each(
@@ -124,7 +124,7 @@ fn clear(
     Ok(u32::try_from(left).expect("below the budget"))
 }
 
-/// Sequences of the reply rows of a session, that of its progress included.
+/// Returns the sequence numbers of a session's reply rows, including its progress row.
 fn reply_sequences(txn: &Txn<'_>, session: SessionId, limit: usize) -> Result<Vec<u64>, FsError> {
     let mut sequences = Vec::new();
     if limit == 0 {

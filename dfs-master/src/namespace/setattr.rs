@@ -1,5 +1,4 @@
-//! chmod, chown, utimens, truncate: all that setattr can set, in one step. And the access times that
-//! reads set, many in one step.
+//! Atomic setattr (chmod, chown, utimens, truncate) and batched access time updates.
 
 use crate::{
     blocks::truncate,
@@ -17,8 +16,8 @@ use dfs_proto::{
     time::Timestamp,
 };
 
-/// Sets attributes, and says what they are then. Even where nothing is asked for, the inode counts
-/// as changed: chown(2) with -1 and -1 means that.
+/// Sets attributes and returns the result. Even an empty request updates the change time, as
+/// chown(2) with -1 and -1 requires.
 pub fn setattr(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -30,7 +29,7 @@ pub fn setattr(
         truncate::truncate(txn, now, inode, &mut row, size)?;
     }
     let new_owner = set.uid.is_some() || set.gid.is_some();
-    // chown(2) takes the bits away for everyone; of a directory they mean something else.
+    // chown(2) clears the set-id bits for every caller. On a directory they mean something else.
     let kill = !row.is_directory() && (set.kill_privileges || new_owner);
     if kill || set.size.is_some() {
         truncate::drop_privileges(txn, inode, &mut row, kill)?;
@@ -53,14 +52,14 @@ pub fn setattr(
     Ok(row.attr(inode))
 }
 
-/// Moves access times on. An inode counts as it was when it was read, by its change time: an access
-/// time that was set since stays, whatever was read before.
+/// Advances access times. An update applies only if the change time is the same as at the read, so
+/// an access time set since then is preserved.
 pub fn access(txn: &mut Txn<'_>, now: Timestamp, accesses: &[Access]) -> Result<(), FsError> {
     for access in accesses {
         let Some(mut row) = txn.row::<InodeRow>(access.inode)? else {
             continue;
         };
-        // The client's clock may be ahead of what it estimates.
+        // The client's estimate of the master's time may be ahead.
         let atime = access.atime.min(row.moment(now));
         if row.ctime == access.ctime && row.atime < atime {
             row.atime = atime;

@@ -1,4 +1,4 @@
-//! unlink, rmdir: a name goes, and with the last one, unless it is open, what it named (N5).
+//! unlink and rmdir: remove a name, and with the last name the inode unless it is open (N5).
 
 use crate::{
     blocks::collect_garbage,
@@ -9,7 +9,7 @@ use dfs_proto::{
     attr::Attr, change::Changed, error::FsError, id::InodeId, name::Name, time::Timestamp,
 };
 
-/// Removes a name that is no directory's.
+/// Removes the name of a non-directory.
 pub fn unlink(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -55,7 +55,7 @@ pub fn rmdir(
     })
 }
 
-/// Counts one name of an inode less, whose entry is gone already. Gives its attributes afterwards.
+/// Decrements the link count of an inode whose entry was removed. Returns its new attributes.
 pub fn forget_name(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -67,7 +67,7 @@ pub fn forget_name(
     put_or_drop(txn, now, inode, row)
 }
 
-/// The same for a directory, which is empty and has no name any more.
+/// Clears the link count of an empty directory whose entry was removed. Returns its new attributes.
 pub fn forget_directory(
     txn: &mut Txn<'_>,
     now: Timestamp,

@@ -1,4 +1,4 @@
-//! Extended attributes; those that are access-control lists are set and removed elsewhere (`acl`).
+//! Gets, sets, lists and removes extended attributes. The `acl` module sets and removes ACLs.
 
 use crate::{
     namespace::directory,
@@ -38,35 +38,35 @@ pub fn set(
     if value.len() > usize::try_from(XATTR_VALUE_BYTES_MAX).expect("65536") {
         return Err(FsError::TooLong(XATTR_VALUE_BYTES_MAX));
     }
-    let there = row.xattrs > 0 && txn.has::<XattrRow>((inode, name))?;
-    match (mode, there) {
+    let exists = row.xattrs > 0 && txn.has::<XattrRow>((inode, name))?;
+    match (mode, exists) {
         (XattrMode::Create, true) => return Err(FsError::Exists),
         (XattrMode::Replace, false) => return Err(FsError::NoAttribute),
-        _ => put(txn, inode, &mut row, name, value, there)?,
+        _ => put(txn, inode, &mut row, name, value, exists)?,
     }
     row.touch(now);
     txn.put(inode, &row);
     Ok(row.attr(inode))
 }
 
-/// Writes an attribute that is `there` already or not, and counts it. The caller writes the row of
-/// the inode.
+/// Writes an attribute, and counts it unless it already `exists`. The caller writes the inode's
+/// row.
 pub fn put(
     txn: &mut Txn<'_>,
     inode: InodeId,
     row: &mut InodeRow,
     name: &[u8],
     value: &Bytes,
-    there: bool,
+    exists: bool,
 ) -> Result<(), FsError> {
-    if !there {
+    if !exists {
         let taken = match row.xattrs {
             0 => 0,
             _ => list_bytes(&names(txn, inode)?),
         };
         if taken + name.len() + 1 > LIST_BYTES_MAX {
             return Err(FsError::NoSpace(
-                "an inode's attribute names have 64 KiB together".to_owned(),
+                "an inode's attribute names are limited to 64 KiB in total".to_owned(),
             ));
         }
         row.xattrs += 1;
@@ -75,7 +75,7 @@ pub fn put(
     Ok(())
 }
 
-/// Takes away an attribute that is there. The caller writes the row of the inode.
+/// Deletes an existing attribute. The caller writes the inode's row.
 pub fn drop(txn: &mut Txn<'_>, inode: InodeId, row: &mut InodeRow, name: &[u8]) {
     txn.delete::<XattrRow>((inode, name));
     row.xattrs = row.xattrs.saturating_sub(1);
@@ -133,7 +133,9 @@ fn check_name(name: &[u8]) -> Result<(), FsError> {
         return Err(FsError::TooLong(NAME_BYTES_MAX));
     }
     if name.is_empty() || name.contains(&0) {
-        return Err(FsError::Invalid("the name of an attribute".to_owned()));
+        return Err(FsError::Invalid(
+            "the attribute name is empty or contains NUL".to_owned(),
+        ));
     }
     Ok(())
 }

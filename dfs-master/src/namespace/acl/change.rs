@@ -1,5 +1,6 @@
-//! Lists set, removed, inherited, and changed by chmod: the list, the mode and what the inode's row
-//! says of its lists change together.
+//! Sets, removes and inherits ACLs, and updates them on chmod.
+//!
+//! The ACL, the mode and the inode's ACL flags always change together.
 
 use super::list::{List, PERMISSIONS};
 use crate::{
@@ -20,7 +21,7 @@ use dfs_proto::{
 
 const SET_GROUP: u16 = 0o2000;
 
-/// Sets a list. An access list sets the mode, and is not kept where it says no more than that.
+/// Sets an ACL. An access ACL sets the mode, and is not stored if the mode expresses it fully.
 pub fn set(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -34,9 +35,11 @@ pub fn set(
         return remove(txn, now, inode, kind);
     };
     if row.kind == FileKind::Symlink {
-        return Err(FsError::Invalid("a list of a symbolic link".to_owned()));
+        return Err(FsError::Invalid(
+            "a symbolic link cannot have an ACL".to_owned(),
+        ));
     }
-    let kept = match kind {
+    let stored = match kind {
         AclKind::Default if !row.is_directory() => return Err(FsError::NoDefaultAcl),
         AclKind::Default => true,
         AclKind::Access => {
@@ -47,13 +50,13 @@ pub fn set(
             !list.is_mode()
         }
     };
-    keep(txn, inode, &mut row, kind, kept.then_some(&list))?;
+    store(txn, inode, &mut row, kind, stored.then_some(&list))?;
     row.touch(now);
     txn.put(inode, &row);
     Ok(row.attr(inode))
 }
 
-/// Removes a list. The mode stays what it is. That there is none is fine, and changes nothing.
+/// Removes an ACL and leaves the mode unchanged. Removing an absent ACL is a no-op.
 pub fn remove(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -62,25 +65,24 @@ pub fn remove(
 ) -> Result<Attr, FsError> {
     let mut row = directory::inode(txn, inode)?;
     if row.acls.has(kind) {
-        keep(txn, inode, &mut row, kind, None)?;
+        store(txn, inode, &mut row, kind, None)?;
         row.touch(now);
         txn.put(inode, &row);
     }
     Ok(row.attr(inode))
 }
 
-/// Has the access list say what the mode says, which was just set. The caller writes the row.
+/// Updates the access ACL to match the new mode. The caller writes the row.
 pub fn chmod(txn: &mut Txn<'_>, inode: InodeId, row: &mut InodeRow) -> Result<(), FsError> {
     if !row.acls.access {
         return Ok(());
     }
     let list = of(txn, inode, AclKind::Access)?.with_mode(row.mode);
-    keep(txn, inode, row, AclKind::Access, Some(&list))
+    store(txn, inode, row, AclKind::Access, Some(&list))
 }
 
-/// Gives a new inode what the default list of the directory above says, or where that has none,
-/// takes away what the caller's umask says. The mode of the row is what was asked for; the caller
-/// writes the row.
+/// Applies the parent's default ACL to a new inode, or the caller's umask if there is none. On
+/// entry the row holds the requested mode. The caller writes the row.
 pub fn inherit(
     txn: &mut Txn<'_>,
     parent: (InodeId, &InodeRow),
@@ -89,7 +91,7 @@ pub fn inherit(
     caller: Caller,
 ) -> Result<(), FsError> {
     let (parent, above) = parent;
-    // A link has all rights, and nobody asks.
+    // A symlink has all permission bits, and they are never checked.
     if row.kind == FileKind::Symlink {
         return Ok(());
     }
@@ -99,26 +101,26 @@ pub fn inherit(
     }
     let default = of(txn, parent, AclKind::Default)?;
     if row.is_directory() {
-        keep(txn, inode, row, AclKind::Default, Some(&default))?;
+        store(txn, inode, row, AclKind::Default, Some(&default))?;
     }
     let access = default.inherited(row.mode);
     row.mode = row.mode & !PERMISSIONS | access.mode();
-    let kept = (!access.is_mode()).then_some(&access);
-    keep(txn, inode, row, AclKind::Access, kept)
+    let stored = (!access.is_mode()).then_some(&access);
+    store(txn, inode, row, AclKind::Access, stored)
 }
 
-/// A list that the inode's row says is there.
+/// Loads an ACL that the inode's flags declare present.
 fn of(read: &impl Rows, inode: InodeId, kind: AclKind) -> Result<List, FsError> {
     let row = read.row::<XattrRow>((inode, kind.name()))?;
     let list = row.and_then(|row| List::parse(&row.0).ok().flatten());
     list.ok_or_else(|| {
         FsError::Contradictory(format!(
-            "inode {inode} has a list of kind {kind:?} that is not there or is none"
+            "the {kind:?} ACL of inode {inode} is missing or invalid"
         ))
     })
 }
 
-fn keep(
+fn store(
     txn: &mut Txn<'_>,
     inode: InodeId,
     row: &mut InodeRow,

@@ -1,8 +1,8 @@
-//! A list: its bytes, what makes one valid, and how it goes with a mode. Pure.
+//! Parses, validates and encodes POSIX ACLs, and maps them to mode bits. Pure.
 //!
-//! The bytes are those of the extended attribute, as the kernel has them: a version (4 bytes, 2),
-//! then for each entry a tag (2 bytes), rights (2) and an id (4), little-endian. The nine bits of a
-//! mode are three of the entries in other words: owner, group (the mask, where there is one), others.
+//! The encoding is the kernel's xattr format, little-endian: a version (4 bytes, value 2), then per
+//! entry a tag (2 bytes), rights (2) and an id (4). The nine mode bits mirror three entries: owner,
+//! group (or the mask, if present) and others.
 
 use bytes::Bytes;
 use dfs_proto::{attr::ACL_BYTES_MAX, error::FsError};
@@ -13,71 +13,71 @@ const VERSION: u32 = 2;
 const HEAD_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 8;
 
-/// The id of entries that are about nobody in particular.
+/// The id of entries that name no specific user or group.
 const NO_ID: u32 = u32::MAX;
 
 /// Read, write, execute.
 const ALL_RIGHTS: u16 = 0o7;
 
-/// The bits of a mode that a list speaks of.
+/// The mode bits that an ACL covers.
 pub(super) const PERMISSIONS: u16 = 0o777;
 
-/// Whom an entry is about.
+/// The principal to which an entry applies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Who {
+pub(super) enum Principal {
     /// The owner of the inode.
     Owner,
-    /// Another user.
+    /// A named user.
     User(u32),
     /// The group of the inode.
     OwnGroup,
-    /// Another group.
+    /// A named group.
     Group(u32),
-    /// What the three before may have at the most.
+    /// The upper bound on the rights of named users and all groups.
     Mask,
     /// Everyone else.
     Others,
 }
 
-impl Who {
-    fn of(tag: u16, id: u32) -> Option<Who> {
+impl Principal {
+    fn of(tag: u16, id: u32) -> Option<Principal> {
         Some(match tag {
-            0x01 => Who::Owner,
-            0x02 if id != NO_ID => Who::User(id),
-            0x04 => Who::OwnGroup,
-            0x08 if id != NO_ID => Who::Group(id),
-            0x10 => Who::Mask,
-            0x20 => Who::Others,
+            0x01 => Principal::Owner,
+            0x02 if id != NO_ID => Principal::User(id),
+            0x04 => Principal::OwnGroup,
+            0x08 if id != NO_ID => Principal::Group(id),
+            0x10 => Principal::Mask,
+            0x20 => Principal::Others,
             _ => return None,
         })
     }
 
-    /// Tags stand in a list in the order of their numbers.
+    /// The encoded tag. Entries are sorted by it.
     fn tag(self) -> u16 {
         match self {
-            Who::Owner => 0x01,
-            Who::User(_) => 0x02,
-            Who::OwnGroup => 0x04,
-            Who::Group(_) => 0x08,
-            Who::Mask => 0x10,
-            Who::Others => 0x20,
+            Principal::Owner => 0x01,
+            Principal::User(_) => 0x02,
+            Principal::OwnGroup => 0x04,
+            Principal::Group(_) => 0x08,
+            Principal::Mask => 0x10,
+            Principal::Others => 0x20,
         }
     }
 
     fn id(self) -> u32 {
         match self {
-            Who::User(id) | Who::Group(id) => id,
-            Who::Owner | Who::OwnGroup | Who::Mask | Who::Others => NO_ID,
+            Principal::User(id) | Principal::Group(id) => id,
+            Principal::Owner | Principal::OwnGroup | Principal::Mask | Principal::Others => NO_ID,
         }
     }
 }
 
-/// A valid list: one entry each for owner, group and others, and a mask where there are more.
+/// A valid ACL: one entry each for owner, group and others, plus a mask if there are named entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct List(Vec<(Who, u16)>);
+pub struct List(Vec<(Principal, u16)>);
 
 impl List {
-    /// Reads a list; `None` where there is no entry, which says that there is to be no list.
+    /// Parses an ACL. Returns `None` if it has no entries, which requests its removal.
     pub fn parse(bytes: &[u8]) -> Result<Option<List>, FsError> {
         if bytes.len() > usize::try_from(ACL_BYTES_MAX).expect("4096") {
             return Err(FsError::TooLong(ACL_BYTES_MAX));
@@ -85,16 +85,16 @@ impl List {
         let Some((head, entries)) = bytes.split_at_checked(HEAD_BYTES) else {
             return match bytes {
                 [] => Ok(None),
-                _ => Err(invalid("it ends in its version")),
+                _ => Err(invalid("its version is truncated")),
             };
         };
         if number(head) != VERSION {
             return Err(invalid("its version is not 2"));
         }
         let (entries, []) = entries.as_chunks::<ENTRY_BYTES>() else {
-            return Err(invalid("it ends in an entry"));
+            return Err(invalid("its last entry is truncated"));
         };
-        let list: Vec<(Who, u16)> = entries.iter().map(entry).collect::<Result<_, _>>()?;
+        let list: Vec<(Principal, u16)> = entries.iter().map(entry).collect::<Result<_, _>>()?;
         match () {
             () if list.is_empty() => Ok(None),
             () if is_valid(&list) => Ok(Some(List(list))),
@@ -105,35 +105,37 @@ impl List {
         }
     }
 
-    /// The bytes of the list.
+    /// Encodes the ACL.
     pub fn bytes(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(HEAD_BYTES + ENTRY_BYTES * self.0.len());
         bytes.extend(VERSION.to_le_bytes());
-        for (who, rights) in &self.0 {
-            bytes.extend(who.tag().to_le_bytes());
+        for (principal, rights) in &self.0 {
+            bytes.extend(principal.tag().to_le_bytes());
             bytes.extend(rights.to_le_bytes());
-            bytes.extend(who.id().to_le_bytes());
+            bytes.extend(principal.id().to_le_bytes());
         }
         Bytes::from(bytes)
     }
 
-    /// The permission bits of a mode that go with it.
+    /// The corresponding permission bits of the mode.
     pub fn mode(&self) -> u16 {
-        self.rights(Who::Owner) << 6 | self.rights(self.middle()) << 3 | self.rights(Who::Others)
+        self.rights(Principal::Owner) << 6
+            | self.rights(self.middle()) << 3
+            | self.rights(Principal::Others)
     }
 
-    /// Whether it says no more than a mode does.
+    /// Whether the mode alone expresses this ACL.
     pub fn is_mode(&self) -> bool {
         self.0.len() == 3
     }
 
-    /// What it is after chmod(2).
+    /// Returns the ACL after chmod(2).
     pub fn with_mode(mut self, mode: u16) -> List {
         let middle = self.middle();
-        for (who, rights) in &mut self.0 {
-            match who {
-                Who::Owner => *rights = mode >> 6 & ALL_RIGHTS,
-                Who::Others => *rights = mode & ALL_RIGHTS,
+        for (principal, rights) in &mut self.0 {
+            match principal {
+                Principal::Owner => *rights = mode >> 6 & ALL_RIGHTS,
+                Principal::Others => *rights = mode & ALL_RIGHTS,
                 other if *other == middle => *rights = mode >> 3 & ALL_RIGHTS,
                 _ => {}
             }
@@ -141,39 +143,49 @@ impl List {
         self
     }
 
-    /// The access list of what is made with these permission bits in a directory of which this is
-    /// the default list: no right that the bits do not give.
+    /// Derives a new inode's access ACL from this default ACL, limited to the requested `mode`.
     pub fn inherited(self, mode: u16) -> List {
         let both = self.mode() & mode;
         self.with_mode(both)
     }
 
-    /// The entry that the middle bits of a mode stand for.
-    fn middle(&self) -> Who {
-        let masked = self.0.iter().any(|(who, _)| *who == Who::Mask);
-        if masked { Who::Mask } else { Who::OwnGroup }
+    /// The entry that the mode's group bits represent.
+    fn middle(&self) -> Principal {
+        let masked = self
+            .0
+            .iter()
+            .any(|(principal, _)| *principal == Principal::Mask);
+        if masked {
+            Principal::Mask
+        } else {
+            Principal::OwnGroup
+        }
     }
 
-    fn rights(&self, of: Who) -> u16 {
-        let entry = self.0.iter().find(|(who, _)| *who == of);
+    fn rights(&self, of: Principal) -> u16 {
+        let entry = self.0.iter().find(|(principal, _)| *principal == of);
         entry.map_or(0, |(_, rights)| *rights)
     }
 }
 
-fn entry(bytes: &[u8; ENTRY_BYTES]) -> Result<(Who, u16), FsError> {
+fn entry(bytes: &[u8; ENTRY_BYTES]) -> Result<(Principal, u16), FsError> {
     let half = |at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
-    let who = Who::of(half(0), number(&bytes[4..]));
-    let who = who.ok_or_else(|| invalid("an entry is about nobody"))?;
+    let principal = Principal::of(half(0), number(&bytes[4..]));
+    let principal = principal.ok_or_else(|| invalid("an entry has an invalid tag or id"))?;
     match half(2) {
-        rights if rights & !ALL_RIGHTS == 0 => Ok((who, rights)),
-        _ => Err(invalid("there are three rights")),
+        rights if rights & !ALL_RIGHTS == 0 => Ok((principal, rights)),
+        _ => Err(invalid("an entry has rights other than rwx")),
     }
 }
 
-/// As the kernel has it: users and groups may come in any order among themselves, and twice.
-fn is_valid(list: &[(Who, u16)]) -> bool {
-    let count = |tag: u16| list.iter().filter(|(who, _)| who.tag() == tag).count();
-    let in_order = list.is_sorted_by_key(|(who, _)| who.tag());
+/// Validates as the kernel does: named users and groups may be unsorted by id, and may repeat.
+fn is_valid(list: &[(Principal, u16)]) -> bool {
+    let count = |tag: u16| {
+        list.iter()
+            .filter(|(principal, _)| principal.tag() == tag)
+            .count()
+    };
+    let in_order = list.is_sorted_by_key(|(principal, _)| principal.tag());
     let named = count(0x02) + count(0x08) > 0;
     in_order
         && [0x01, 0x04, 0x20].map(count) == [1; 3]
@@ -217,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_comes_back_as_it_went() {
+    fn an_acl_round_trips() {
         for entries in [
             &[OWNER, GROUP, OTHERS][..],
             &[OWNER, GROUP, MASK, OTHERS],
@@ -227,14 +239,14 @@ mod tests {
         }
         assert_eq!(List::parse(&[]), Ok(None));
         assert_eq!(List::parse(&bytes_of(&[])), Ok(None));
-        // Ids of entries that need none are not looked at, and come back as the kernel has them.
+        // Ids of unnamed entries are ignored and re-encoded as the kernel does.
         let odd = [(0x01, 6, 7), GROUP, OTHERS];
         let plain = bytes_of(&[OWNER, GROUP, OTHERS]);
         assert_eq!(list(&odd).bytes(), plain);
     }
 
     #[test]
-    fn what_is_no_list_is_refused() {
+    fn invalid_acls_are_rejected() {
         let refused = |bytes: &[u8]| matches!(List::parse(bytes), Err(FsError::Invalid(_)));
         let valid = bytes_of(&[OWNER, USER, GROUP, MASK, OTHERS]);
         for cut in (1..valid.len()).filter(|cut| *cut != HEAD_BYTES) {
@@ -280,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mode_speaks_of_the_mask_where_there_is_one() {
+    fn group_bits_map_to_the_mask_if_present() {
         let plain = list(&[OWNER, GROUP, OTHERS]);
         assert_eq!((plain.mode(), plain.is_mode()), (0o641, true));
         let masked = list(&[OWNER, USER, GROUP, MASK, OTHERS]);
@@ -294,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_gets_no_right_that_was_not_asked_for() {
+    fn an_inherited_acl_is_limited_to_the_requested_mode() {
         let masked = list(&[OWNER, USER, GROUP, MASK, OTHERS]);
         assert_eq!(masked.clone().inherited(0o666).mode(), 0o660);
         assert_eq!(masked.clone().inherited(0o640).mode(), 0o640);

@@ -1,8 +1,6 @@
-//! POSIX access-control lists: what they are and how they go with modes (pure), and how they are set,
-//! removed and inherited.
+//! POSIX access-control lists (ACLs): their format, storage and inheritance.
 //!
-//! Nobody is let in or kept out here: the kernels that mount the file system do that. What is kept
-//! here is that a list and the mode of its inode always agree.
+//! Client kernels enforce access. This module only ensures that an ACL and its inode's mode agree.
 
 mod change;
 mod list;

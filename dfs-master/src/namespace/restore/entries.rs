@@ -1,8 +1,8 @@
-//! Entries and listings that do not fit each other, or what they name, are put right: listed as what
-//! they are, put back, or taken out where they name nothing.
+//! Repairs directory entries and listing rows that disagree with each other or with their inode.
 //!
-//! For tables that were damaged. What is not as it was found any more is left alone, and nothing
-//! takes the place of another name: its listing may be all that is left of that.
+//! An entry of damaged tables is relisted, restored, or removed if it dangles. Rows that changed
+//! since the audit are skipped. A fix never overwrites another name's listing row, which may be its
+//! only trace.
 
 use crate::{
     namespace::directory,
@@ -17,7 +17,7 @@ use crate::{
 use dfs_proto::{id::InodeId, name::Name, time::Timestamp};
 use std::ops::ControlFlow;
 
-/// The cookie that a directory may give to its next entry: above all that it has given, whatever it says.
+/// Returns a cookie above all that the directory has issued, even if its counter is too low.
 pub(super) fn next_cookie(read: &impl Rows, id: InodeId, row: &InodeRow) -> Result<u64, Damage> {
     let mut last = 0;
     let listing = all::listing(id).prefix();
@@ -30,7 +30,7 @@ pub(super) fn next_cookie(read: &impl Rows, id: InodeId, row: &InodeRow) -> Resu
     Ok(row.next_cookie.max(last.saturating_add(1)))
 }
 
-/// Lists an entry as what it is; one that names what is not there goes.
+/// Rewrites the listing row of an entry, or removes the entry if its inode is missing.
 pub fn entry(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -44,7 +44,7 @@ pub fn entry(
     let above = above.filter(InodeRow::is_directory);
     let listed = txn.row::<ListingRow>((parent, found.cookie))?;
     let Some(row) = txn.row::<InodeRow>(found.inode)? else {
-        return take_out(txn, now, (parent, above), (name, found), listed);
+        return remove_dangling(txn, now, (parent, above), (name, found), listed);
     };
     let Some(mut above) = above else {
         return Ok(());
@@ -69,9 +69,9 @@ pub fn entry(
     Ok(())
 }
 
-/// Takes out an entry that names nothing. Its listing goes only if it names the same: from one that
-/// names what is there the entry may be put back.
-fn take_out(
+/// Removes a dangling entry. Its listing row is removed only if it has the same inode: one that
+/// points at an existing inode can restore the entry.
+fn remove_dangling(
     txn: &mut Txn<'_>,
     now: Timestamp,
     (parent, above): (InodeId, Option<InodeRow>),
@@ -90,9 +90,11 @@ fn take_out(
     Ok(())
 }
 
-/// A listing without its entry: the entry is put back if what it names still says that it has so many
-/// `links`, and the name is free; where there was nothing to put back (none), the listing goes. Of one
-/// that has its entry, the directory gives out no cookie again.
+/// Repairs a listing row.
+///
+/// - If its entry exists, the directory's next cookie is raised above this one.
+/// - Otherwise, if `links` is `None`, there is nothing to restore and the row is removed.
+/// - Otherwise the entry is restored, if the name is free and the inode still has `links` links.
 pub fn listing(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -149,8 +151,8 @@ fn put_back(
     Ok(())
 }
 
-/// A directory that says that it is in `found` is in the one where this name is its own, unless that is
-/// below it.
+/// Corrects a directory's parent from `found` to the directory that holds its entry, unless that
+/// would create a cycle.
 pub fn parent(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -171,7 +173,7 @@ pub fn parent(
     Ok(())
 }
 
-/// Whether a directory is `above` or below it, or below nothing that is there.
+/// Whether `directory` is `above`, descends from it, or has a broken chain of ancestors.
 fn is_below(read: &impl Rows, directory: InodeId, above: InodeId) -> Result<bool, Damage> {
     let met = ancestors(read, directory, |at| match at == above {
         true => Ok(ControlFlow::Break(())),

@@ -1,8 +1,7 @@
-//! `lost+found`: where what has lost its names gets one, and directories whose inode is lost, and that
-//! is known by their entries.
+//! Links orphaned inodes into `lost+found`, and recreates lost directories from their entries.
 //!
-//! For tables that were damaged. Nobody knows who was allowed to come to what is put there: the
-//! directory is open to the owner of the root directory alone.
+//! Only damaged tables need this. The permissions of an orphan's former path are unknown, so only
+//! the root directory's owner may enter `lost+found`.
 
 use super::entries::next_cookie;
 use crate::{
@@ -24,17 +23,17 @@ use dfs_proto::{
     time::Timestamp,
 };
 
-/// Names that are tried, at the most, where others are in the way.
+/// Maximum names tried on collisions.
 const NAMES_MAX: u32 = 16;
 
-/// Where what is lost is put.
+/// The location of `lost+found`.
 #[derive(Debug)]
 pub enum Place {
-    /// In this directory.
+    /// The directory exists.
     There(InodeId, InodeRow),
-    /// In one that is to be made under this name in the root directory.
+    /// The directory can be created under this name in the root.
     Free(Name),
-    /// Nowhere: all names are taken by something else.
+    /// All candidate names are taken.
     Nowhere,
 }
 
@@ -49,7 +48,7 @@ fn names(base: &str) -> impl Iterator<Item = Name> {
     })
 }
 
-/// Where what is lost is put now.
+/// Finds `lost+found`, or a free name for it.
 pub fn place(read: &impl Rows) -> Result<Place, Damage> {
     for name in names("lost+found") {
         let Some(entry) = directory::entry(read, InodeId::ROOT, &name)? else {
@@ -65,7 +64,8 @@ pub fn place(read: &impl Rows) -> Result<Place, Damage> {
     Ok(Place::Nowhere)
 }
 
-/// The name that something lost gets in a directory.
+/// Chooses an orphan's name in `place`. Returns `None` if it is already linked there or no name is
+/// free.
 pub fn name(read: &impl Rows, place: InodeId, inode: InodeId) -> Result<Option<Name>, Damage> {
     for name in names(&format!("#{inode}")) {
         match directory::entry(read, place, &name)? {
@@ -77,7 +77,7 @@ pub fn name(read: &impl Rows, place: InodeId, inode: InodeId) -> Result<Option<N
     Ok(None)
 }
 
-/// Makes the directory, with this id, unless it is there.
+/// Creates `lost+found` with the id `made`, unless it exists.
 pub fn make_place(txn: &mut Txn<'_>, now: Timestamp, made: InodeId) -> Result<(), FsError> {
     let root = txn.row::<InodeRow>(InodeId::ROOT)?;
     let (Place::Free(name), Some(mut root), None) = (place(txn)?, root, txn.row::<InodeRow>(made)?)
@@ -96,8 +96,8 @@ pub fn make_place(txn: &mut Txn<'_>, now: Timestamp, made: InodeId) -> Result<()
     Ok(())
 }
 
-/// A directory that only the owner of the root directory can use, in it but without a name yet; `false`
-/// where that is counted in quotas that lead nowhere.
+/// Creates a still unnamed child directory of the root, accessible only to the root's owner.
+/// Returns `false` if the root's quota chain is broken.
 fn make(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -122,8 +122,8 @@ fn make(
     Ok(true)
 }
 
-/// Gives an inode that has no name one in `lost+found`, if it still says that it has so many `links`.
-/// It is counted where it was, and under its policy: that follows where it is moved to.
+/// Links an orphan into `lost+found`, if its link count is still `links`. It retains its quota and
+/// policy until it is moved.
 pub fn give_name(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -155,8 +155,8 @@ pub fn give_name(
     Ok(())
 }
 
-/// Makes a directory again of which only the entries are left. Until they are counted it says that it
-/// has one, so that it cannot be removed.
+/// Recreates a directory of which only the entries remain. Its size is 1 until they are recounted,
+/// which prevents its removal.
 pub fn make_again(txn: &mut Txn<'_>, now: Timestamp, directory: InodeId) -> Result<(), FsError> {
     let root = txn.row::<InodeRow>(InodeId::ROOT)?;
     let lost = !txn.has::<InodeRow>(directory)? && txn.any(all::entries(directory).prefix())?;

@@ -1,4 +1,4 @@
-//! Names in tables that were damaged: entries and listings that do not fit, and what has no name left.
+//! Repairs a damaged namespace: inconsistent directory entries and orphaned inodes.
 
 mod entries;
 pub mod lost;
