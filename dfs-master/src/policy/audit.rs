@@ -1,4 +1,4 @@
-//! Looks whether policies are passed on: each rule from outside, slowly, over all rows.
+//! Verifies the invariants of replication policies by a slow, independent scan of all rows.
 
 use crate::tables::{
     damage::Damage,
@@ -9,7 +9,7 @@ use crate::tables::{
 use dfs_proto::id::{BlockId, InodeId};
 use std::{collections::BTreeMap, ops::ControlFlow};
 
-/// All rules that do not hold.
+/// Returns all violations.
 pub fn audit(read: &impl Rows) -> Result<Vec<String>, Damage> {
     let mut found = Vec::new();
     own(read, &mut found)?;
@@ -20,7 +20,7 @@ pub fn audit(read: &impl Rows) -> Result<Vec<String>, Damage> {
     Ok(found)
 }
 
-/// Who has a policy is under it.
+/// Checks that a directory with its own policy uses that policy.
 fn own(read: &impl Rows, found: &mut Vec<String>) -> Result<(), Damage> {
     let all = all::policies().prefix();
     let policies = read.page(all, usize::MAX, |key, row: PolicyRow| match key {
@@ -37,8 +37,8 @@ fn own(read: &impl Rows, found: &mut Vec<String>) -> Result<(), Damage> {
     Ok(())
 }
 
-/// Every other directory is under that of the one above it. Of files this cannot be said from their
-/// rows: one may have names in both.
+/// Checks that every other directory has its parent's policy. Files cannot be checked, because they
+/// may have links under different policies.
 fn directories(read: &impl Rows, found: &mut Vec<String>) -> Result<(), Damage> {
     let mut entries: Vec<(InodeId, InodeId)> = Vec::new();
     let range = all::dirents().prefix();
@@ -61,7 +61,7 @@ fn directories(read: &impl Rows, found: &mut Vec<String>) -> Result<(), Damage> 
     Ok(())
 }
 
-/// Every block wants what the files want whose bytes it has.
+/// Checks that every block requires at least as many replicas as its files.
 fn blocks(read: &impl Rows, found: &mut Vec<String>) -> Result<(), Damage> {
     let mut wants: BTreeMap<BlockId, Wants> = BTreeMap::new();
     let mut uses: Vec<(BlockId, InodeId, u32)> = Vec::new();
@@ -94,17 +94,17 @@ fn blocks(read: &impl Rows, found: &mut Vec<String>) -> Result<(), Damage> {
     Ok(())
 }
 
-/// A directory with a policy is under another one.
+/// Describes a directory that does not use its own policy.
 pub fn not_own(directory: InodeId, under: Option<Option<dfs_proto::block::Copies>>) -> String {
     format!("directory {directory} has a policy and is under {under:?}")
 }
 
-/// A directory is under another policy than the one that it is in.
+/// Describes a directory whose policy differs from its parent's.
 pub fn not_inherited(directory: InodeId, parent: InodeId) -> String {
     format!("directory {directory} is not under the policy of directory {parent} above it")
 }
 
-/// A block wants less than its files.
+/// Describes a block that requires fewer replicas than its files.
 pub fn too_few(block: BlockId, says: Wants, wants: Wants) -> String {
-    format!("block {block} wants {says:?}, and files with bytes in it {wants:?}")
+    format!("block {block} wants {says:?}, but its files require {wants:?}")
 }

@@ -1,4 +1,4 @@
-//! What blocks want, by the files whose bytes they have.
+//! Derives each block's required replica count from the policies of its files.
 
 use crate::{
     blocks::extents::Map,
@@ -16,7 +16,7 @@ use dfs_proto::{
 };
 use std::ops::ControlFlow;
 
-/// A file under this policy has bytes in a block.
+/// Raises a block's requirement to cover a file with this policy. Returns the new requirement.
 pub fn want(txn: &mut Txn<'_>, block: BlockId, policy: Option<Copies>) -> Result<Wants, Damage> {
     let Some(mut row) = txn.row::<BlockRow>(block)? else {
         return Ok(Wants::default());
@@ -27,9 +27,9 @@ pub fn want(txn: &mut Txn<'_>, block: BlockId, policy: Option<Copies>) -> Result
     Ok(row.wants)
 }
 
-/// Tells at most `budget` blocks of a file under which policy it is, from an offset on. Gives how many
-/// extents it looked at, and up to where, if there are more.
-pub fn tell(
+/// Propagates a file's policy to the blocks of at most `budget` extents, starting at `from`.
+/// Returns the number of extents scanned and, if more may remain, the offset to resume at.
+pub fn propagate(
     txn: &mut Txn<'_>,
     (inode, row): (InodeId, &InodeRow),
     from: u64,
@@ -54,7 +54,7 @@ pub fn tell(
         }
         last = Some(extent.block);
         if want(txn, extent.block, row.policy)? != Wants::of(row.policy) {
-            // It may be that this file was the one that wanted more.
+            // This file may have been the reason for the higher requirement.
             txn.put(extent.block, &AmpleRow);
         }
     }
@@ -62,8 +62,8 @@ pub fn tell(
     Ok((extents.len(), end.filter(|_| extents.len() == budget)))
 }
 
-/// Has blocks want no more than their files do. Looks at so many uses, and those of one block more;
-/// says how many of the budget are left.
+/// Lowers the requirement of marked blocks to that of their files. Scans `budget` references, which
+/// the last block may exceed. Returns the remaining budget.
 pub fn judge(txn: &mut Txn<'_>, budget: u32) -> Result<u32, Damage> {
     let mut left = budget;
     while left > 0 {
@@ -78,22 +78,22 @@ pub fn judge(txn: &mut Txn<'_>, budget: u32) -> Result<u32, Damage> {
         let Some(mut row) = txn.row::<BlockRow>(block)? else {
             continue;
         };
-        let (wants, looked_at) = wanted(txn, block, row.wants)?;
-        // What nothing names any more goes as it is.
+        let (wants, scanned) = wanted(txn, block, row.wants)?;
+        // An unreferenced block is left unchanged for garbage collection.
         if wants != row.wants && wants != Wants::default() {
             row.wants = wants;
             txn.put(block, &row);
         }
-        left = left.saturating_sub(looked_at.max(1));
+        left = left.saturating_sub(scanned.max(1));
     }
     Ok(0)
 }
 
-/// What the files want that have bytes in a block, until it is as much as `known`; and how many uses
-/// that took.
+/// Combines the requirements of a block's files, stopping once they reach `known`. Also returns the
+/// number of references scanned.
 fn wanted(read: &impl Rows, block: BlockId, known: Wants) -> Result<(Wants, u32), Damage> {
     let mut wants = Wants::default();
-    let mut looked_at = 0;
+    let mut scanned = 0;
     let mut last: Option<(InodeId, Option<InodeRow>)> = None;
     let mut damage = None;
     let uses = all::uses(block).prefix();
@@ -104,7 +104,7 @@ fn wanted(read: &impl Rows, block: BlockId, known: Wants) -> Result<(Wants, u32)
         else {
             unreachable!("the range is of uses")
         };
-        looked_at += 1;
+        scanned += 1;
         if last.as_ref().is_none_or(|(of, _)| *of != inode) {
             match read.row::<InodeRow>(inode) {
                 Ok(row) => last = Some((inode, row)),
@@ -123,5 +123,5 @@ fn wanted(read: &impl Rows, block: BlockId, known: Wants) -> Result<(Wants, u32)
             false => ControlFlow::Continue(()),
         }
     })?;
-    damage.map_or(Ok((wants, looked_at)), Err)
+    damage.map_or(Ok((wants, scanned)), Err)
 }

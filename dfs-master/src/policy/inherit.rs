@@ -1,4 +1,4 @@
-//! Inodes come under the policy of the directory that they are in.
+//! Applies a directory's replication policy to the inodes in it.
 
 use crate::{
     quota::{account::Shift, count},
@@ -10,8 +10,8 @@ use crate::{
 };
 use dfs_proto::{block::Copies, id::InodeId};
 
-/// An inode is in a directory that is under `policy`: so is it, unless it has its own. The caller
-/// writes its row and books the shift.
+/// Gives an inode its directory's `policy`, unless it has its own. The caller writes its row and
+/// books the shift.
 pub fn inherit(
     txn: &mut Txn<'_>,
     shift: &mut Shift,
@@ -25,8 +25,8 @@ pub fn inherit(
     }
 }
 
-/// Puts an inode under a policy; what is in it follows in steps. The caller writes its row and books
-/// the shift.
+/// Sets an inode's effective policy and queues its entries or blocks for propagation. The caller
+/// writes its row and books the shift.
 pub fn put_under(
     txn: &mut Txn<'_>,
     shift: &mut Shift,

@@ -1,20 +1,21 @@
-//! Policies: how many copies there are to be of what is in and below a directory.
+//! Replication policies: the number of replicas for all data below a directory.
 //!
-//! Each inode says under which policy it is (`InodeRow::policy`): that of its directory, unless it is
-//! a directory with one of its own. Each block says what the files want whose bytes it has
-//! ([`Wants`]), so that who cares for blocks looks at nothing else.
+//! Each inode stores its effective policy (`InodeRow::policy`): its parent's, unless it is a
+//! directory with its own. Each block stores the combined requirement of its files ([`Wants`]), so
+//! re-replication reads only block rows.
 //!
-//! **The invariant.** An entry that is a directory is under the policy of the one that it is in, or
-//! that has an [`UncountedRow`]: then its entries from there on are still to be looked at. A block
-//! wants what each file wants that has bytes in it, or the file has such a row: then its blocks from
-//! there on are still to be told. Names and commits keep it as they change; what has to be passed on is
-//! passed on by [`step::step`], a bounded number of rows at a time, together with what quotas count.
+//! **The invariant.**
+//! - A subdirectory inherits its parent's policy, or the parent has an [`UncountedRow`]. Entries
+//!   after that row's cursor still await propagation.
+//! - A block satisfies the requirement of each of its files, or that file has such a row. Blocks
+//!   after the cursor still await propagation.
 //!
-//! A block may want more than its files do: what wants less is found out for those that an
-//! [`AmpleRow`] names, when all files have been looked at.
+//! Namespace operations and commits maintain the invariant. [`step::step`] propagates policies and
+//! quotas together, a bounded number of rows at a time. A block may require more than its files do.
+//! Blocks with an [`AmpleRow`] are lowered once propagation is complete.
 //!
-//! A file with names in directories of different policies is under that of the name that it got last
-//! (made, linked or moved), or of the one of which a policy was changed last.
+//! A file with links under different policies follows the latest event: its newest name (created,
+//! linked or moved), or the most recently changed policy.
 //!
 //! [`Wants`]: crate::tables::rows::Wants
 //! [`UncountedRow`]: crate::tables::rows::UncountedRow

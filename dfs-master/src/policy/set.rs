@@ -1,4 +1,4 @@
-//! A directory gets a policy, another one, or none of its own any more.
+//! Sets, changes and removes a directory's replication policy.
 
 use super::inherit;
 use crate::{
@@ -17,7 +17,7 @@ use dfs_proto::{
     id::InodeId,
 };
 
-/// Gives a directory a policy. What is there follows in steps.
+/// Sets a directory's policy. It propagates to existing content in steps.
 pub fn set(txn: &mut Txn<'_>, directory: InodeId, copies: Copies) -> Result<(), FsError> {
     check(copies)?;
     let row = directory_row(txn, directory)?;
@@ -25,7 +25,7 @@ pub fn set(txn: &mut Txn<'_>, directory: InodeId, copies: Copies) -> Result<(), 
     put_under(txn, directory, row, Some(copies))
 }
 
-/// Takes the policy of a directory away: that of the one above counts again.
+/// Removes a directory's own policy, so that it inherits its parent's again.
 pub fn remove(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     let row = directory_row(txn, directory)?;
     if !txn.has::<PolicyRow>(directory)? {
@@ -42,8 +42,8 @@ pub fn remove(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     put_under(txn, directory, row, above.and_then(|above| above.policy))
 }
 
-/// Has a directory be counted, and be under a policy, as it should be by its own rules and by the
-/// directory above it, whatever it says. Where quotas lead nowhere it is left as it is.
+/// Recomputes a directory's effective quota and policy from its own settings and its parent. Does
+/// nothing if a quota chain is broken.
 pub fn settle(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     let row = txn.row::<InodeRow>(directory)?;
     let Some(mut row) = row.filter(|row| row.is_directory() && row.links > 0) else {
@@ -75,7 +75,7 @@ pub fn settle(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     shift.book(txn, Growth::Counted)
 }
 
-/// A directory goes for good, and its policy with it.
+/// Deletes the policy of a deleted directory.
 pub fn forget(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     if txn.has::<PolicyRow>(directory)? {
         txn.delete::<PolicyRow>(directory);

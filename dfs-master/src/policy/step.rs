@@ -1,4 +1,4 @@
-//! Has what is in a directory follow it, in bounded steps: into its quota, and under its policy.
+//! Propagates quotas and replication policies down directory trees in bounded steps.
 
 use super::{blocks, inherit::inherit};
 use crate::{
@@ -14,8 +14,8 @@ use crate::{
 };
 use dfs_proto::{error::FsError, id::InodeId, view::Cookie};
 
-/// Has at most `budget` entries be counted as their directories are and be under their policy, and
-/// blocks want what their files want; says how many of the budget are left.
+/// Propagates quota and policy to at most `budget` entries or extents. Returns the remaining
+/// budget.
 pub fn step(txn: &mut Txn<'_>, budget: u32) -> Result<u32, FsError> {
     let mut left = budget;
     while left > 0 {
@@ -31,16 +31,16 @@ pub fn step(txn: &mut Txn<'_>, budget: u32) -> Result<u32, FsError> {
             return Ok(blocks::judge(txn, left)?);
         };
         let Some(row) = txn.row::<InodeRow>(inode)? else {
-            // What contradicts itself must not keep the others from being looked at.
+            // An inconsistent row must not block propagation to other inodes.
             txn.delete::<UncountedRow>(inode);
             left = left.saturating_sub(1);
             continue;
         };
         let limit = usize::try_from(left).expect("32 bits");
         let mut shift = Shift::default();
-        let (looked_at, more) = match row.is_directory() {
+        let (scanned, more) = match row.is_directory() {
             true => entries(txn, &mut shift, (inode, &row), (after, policy), limit)?,
-            false => blocks::tell(txn, (inode, &row), after, limit)?,
+            false => blocks::propagate(txn, (inode, &row), after, limit)?,
         };
         match more {
             Some(after) => txn.put(inode, &UncountedRow { after, policy }),
@@ -50,14 +50,15 @@ pub fn step(txn: &mut Txn<'_>, budget: u32) -> Result<u32, FsError> {
             }
         }
         shift.book(txn, Growth::Counted)?;
-        // What had nothing to look at has cost something too.
-        let spent = u32::try_from(looked_at).expect("within the budget").max(1);
+        // Charge at least one unit, even if there was nothing to scan.
+        let spent = u32::try_from(scanned).expect("within the budget").max(1);
         left = left.saturating_sub(spent);
     }
     Ok(0)
 }
 
-/// Looks at entries of a directory after a cookie: how many, and up to which one if there are more.
+/// Propagates to a directory's entries after a cookie. Returns their number and, if more may
+/// remain, the cookie to resume after.
 fn entries(
     txn: &mut Txn<'_>,
     shift: &mut Shift,
@@ -81,7 +82,7 @@ fn entries(
     Ok((page.len(), last.filter(|_| page.len() == limit)))
 }
 
-/// Has an entry be counted as its directory is, and be under the same policy: a file with several names
+/// Gives an entry its directory's quota and policy. A file with several links inherits the policy
 /// only if that has changed.
 fn follow(
     txn: &mut Txn<'_>,
@@ -91,16 +92,16 @@ fn follow(
     policy: bool,
 ) -> Result<(), FsError> {
     let Some(mut row) = txn.row::<InodeRow>(inode)? else {
-        // As above.
+        // A dangling entry must not block propagation.
         return Ok(());
     };
-    // What contradicts itself is left for the check.
+    // Leave broken quota chains to the audit.
     if !account::leads_up(txn, above.quota)? || !account::leads_up(txn, row.quota)? {
         return Ok(());
     }
     let was = (row.quota, row.policy);
     if row.quota == Some(inode) {
-        // Its own. Where it cannot be put below this one, the directory will be counted again.
+        // The entry has its own quota. If it cannot be nested yet, the directory will be recounted.
         if let Some(own) = txn.row::<QuotaRow>(inode)? {
             count::put_below(txn, shift, inode, own, above.quota)?;
         }

@@ -1,6 +1,6 @@
-//! The accounts: how what is counted in quotas changes, and whether their limits allow it.
+//! Quota accounting: applies usage changes to nested quotas and enforces their limits.
 //!
-//! What grows nothing is always allowed, also where more is counted already than the limit says.
+//! A change that adds no usage is always allowed, even if the quota is already exceeded.
 
 use crate::tables::{
     damage::Damage,
@@ -10,22 +10,22 @@ use crate::tables::{
 use dfs_proto::{error::FsError, id::InodeId};
 use std::collections::BTreeMap;
 
-/// The quotas that what is counted in `quota` is counted in, the nearest first.
+/// Returns `quota` and its enclosing quotas, nearest first.
 pub fn chain(read: &impl Rows, quota: Option<InodeId>) -> Result<Vec<InodeId>, Damage> {
     match upwards(read, quota)? {
         (chain, None) => Ok(chain),
         (_, Some(at)) => Err(Damage::Contradiction(format!(
-            "the quotas above each other from {quota:?} on lead nowhere at that of directory {at}"
+            "the quota chain from {quota:?} is broken at directory {at}"
         ))),
     }
 }
 
-/// Whether all quotas from this one upwards are there.
+/// Whether the chain of enclosing quotas is intact.
 pub fn leads_up(read: &impl Rows, quota: Option<InodeId>) -> Result<bool, Damage> {
     Ok(upwards(read, quota)?.1.is_none())
 }
 
-/// The quotas above each other as far as they lead, and where they lead nowhere, or back.
+/// Returns the intact part of a quota chain, and the missing or repeated quota that breaks it.
 pub(super) fn upwards(
     read: &impl Rows,
     quota: Option<InodeId>,
@@ -43,12 +43,12 @@ pub(super) fn upwards(
     Ok((chain, None))
 }
 
-/// Whether the limits count.
+/// Whether limits are enforced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Growth {
-    /// What grows beyond a limit is refused.
+    /// Growth beyond a limit is rejected.
     Limited,
-    /// What is there is counted, whatever it is.
+    /// Usage is recorded regardless of limits.
     Counted,
 }
 
@@ -59,12 +59,12 @@ struct Delta {
     uncounted: i128,
 }
 
-/// Changes of several quotas that belong together: what leaves a quota and comes back is no change.
+/// A batch of usage changes, netted per quota: usage that leaves and re-enters cancels out.
 #[derive(Debug, Default)]
 pub struct Shift(BTreeMap<InodeId, Delta>);
 
 impl Shift {
-    /// Counts `what` in `quota`, and in those above it.
+    /// Adds usage to `quota` and its enclosing quotas.
     pub fn add(
         &mut self,
         read: &impl Rows,
@@ -75,8 +75,8 @@ impl Shift {
         Ok(())
     }
 
-    /// Counts `what` no more in `quota`, and in those above it, as far as they lead: whatever the
-    /// tables say, what goes can go.
+    /// Subtracts usage from `quota` and its enclosing quotas. Tolerates a broken chain, so that
+    /// deletion always works.
     pub fn take(
         &mut self,
         read: &impl Rows,
@@ -97,7 +97,7 @@ impl Shift {
         }
     }
 
-    /// What is counted in a quota once this is booked.
+    /// Returns a quota's usage once this shift is booked.
     pub fn then(&self, quota: InodeId, now: Counted) -> Counted {
         let delta = self.0.get(&quota).copied().unwrap_or_default();
         Counted {
@@ -107,7 +107,8 @@ impl Shift {
         }
     }
 
-    /// Writes it down. A quota that was taken away goes with the last that is counted in it.
+    /// Writes the changes to the quota rows. A removed quota is deleted when its usage reaches
+    /// zero.
     pub fn book(self, txn: &mut Txn<'_>, growth: Growth) -> Result<(), FsError> {
         for (directory, delta) in &self.0 {
             if *delta == Delta::default() {
@@ -115,7 +116,7 @@ impl Shift {
             }
             let Some(mut row) = txn.row::<QuotaRow>(*directory)? else {
                 return Err(FsError::Contradictory(format!(
-                    "directory {directory} has no quota, and something is counted in it"
+                    "directory {directory} has no quota, but usage is charged to it"
                 )));
             };
             let counted = self.then(*directory, row.counted);
@@ -155,7 +156,7 @@ fn allowed(
     }
 }
 
-/// One inode that stores so much.
+/// The usage of one inode with `stored` bytes.
 pub fn one(stored: u64) -> Counted {
     Counted {
         inodes: 1,
@@ -164,7 +165,7 @@ pub fn one(stored: u64) -> Counted {
     }
 }
 
-/// A new inode is counted in `quota`.
+/// Charges a new inode to `quota`.
 pub fn made(txn: &mut Txn<'_>, quota: Option<InodeId>, stored: u64) -> Result<(), FsError> {
     if quota.is_none() {
         return Ok(());
@@ -174,7 +175,7 @@ pub fn made(txn: &mut Txn<'_>, quota: Option<InodeId>, stored: u64) -> Result<()
     shift.book(txn, Growth::Limited)
 }
 
-/// An inode that is counted in `quota` stores `to` bytes instead of `from`.
+/// Updates `quota` after an inode's stored bytes changed from `from` to `to`.
 pub fn resized(
     txn: &mut Txn<'_>,
     quota: Option<InodeId>,
@@ -197,7 +198,7 @@ pub fn resized(
     shift.book(txn, growth)
 }
 
-/// An inode that was counted in `quota` is no more.
+/// Releases a deleted inode's usage from `quota`.
 pub fn dropped(txn: &mut Txn<'_>, quota: Option<InodeId>, stored: u64) -> Result<(), FsError> {
     if quota.is_none() {
         return Ok(());

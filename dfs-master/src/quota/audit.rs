@@ -1,4 +1,4 @@
-//! Looks whether quotas count what is there: each rule from outside, slowly, over all rows.
+//! Verifies the invariants of quotas by a slow, independent scan of all rows.
 
 use super::account;
 use crate::tables::{
@@ -11,10 +11,10 @@ use crate::tables::{
 use dfs_proto::id::InodeId;
 use std::{collections::BTreeMap, ops::ControlFlow};
 
-/// Rows by their inodes.
+/// Rows keyed by inode.
 type Of<R> = BTreeMap<InodeId, R>;
 
-/// All rules that do not hold.
+/// Returns all violations.
 pub fn audit(read: &impl Rows) -> Result<Vec<String>, Damage> {
     let inodes: Of<InodeRow> = rows(read, all::inodes(), |key| match key {
         Key::Inode(inode) => Some(inode),
@@ -44,7 +44,7 @@ pub fn audit(read: &impl Rows) -> Result<Vec<String>, Damage> {
     }
     for directory in uncounted.keys().filter(|id| !inodes.contains_key(id)) {
         found.push(format!(
-            "directory {directory} is to be counted and not there"
+            "directory {directory} awaits counting but does not exist"
         ));
     }
     if uncounted.is_empty() {
@@ -53,7 +53,7 @@ pub fn audit(read: &impl Rows) -> Result<Vec<String>, Damage> {
     Ok(found)
 }
 
-/// Each quota counts what says that it is counted there, and in those below.
+/// Checks that each quota's usage is the sum of the inodes charged to it or to nested quotas.
 fn sums(
     read: &impl Rows,
     inodes: &Of<InodeRow>,
@@ -93,15 +93,15 @@ fn sums(
         }
         if row.removed && sum == Counted::default() {
             found.push(format!(
-                "the quota of directory {directory} was taken away and is still there"
+                "the quota of directory {directory} is removed and unused, but its row remains"
             ));
         }
     }
     Ok(())
 }
 
-/// With nothing left to count, every directory is counted as the one above it. Of files this cannot
-/// be said from their rows: one may have had names on both sides of a border.
+/// Checks, once propagation is complete, that every directory is charged to its parent's quota.
+/// Files cannot be checked, because they may have had links on both sides of a quota boundary.
 fn places(
     read: &impl Rows,
     inodes: &Of<InodeRow>,

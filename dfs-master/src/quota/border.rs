@@ -1,8 +1,8 @@
-//! Names that move between directories that are counted otherwise.
+//! Handles renames and hard links across quota boundaries.
 //!
-//! One inode is counted anew at once; what has more to it (a directory with entries, a file with
-//! other names) would have to be counted first, and is refused: who moves it copies instead, as
-//! between file systems. A directory with a quota of its own is known as a whole, and moves.
+//! A single inode is recharged at once. A non-empty directory or a file with other links would need
+//! a scan first, so its move is rejected. The application then copies, as between file systems. A
+//! directory with its own quota can move, because its total usage is known.
 
 use super::{account::Shift, count, set::check_depth};
 use crate::tables::{
@@ -14,8 +14,8 @@ use crate::tables::{
 use dfs_proto::{error::FsError, id::InodeId};
 use std::ops::ControlFlow;
 
-/// The directory whose quota what is in `directory` should be counted in: the nearest that has one,
-/// from itself upwards. What it is counted in may be another while that is being counted.
+/// Returns the nearest directory with a quota, from `directory` upwards. During propagation its
+/// entries may still be charged elsewhere.
 fn home(read: &impl Rows, directory: InodeId) -> Result<Option<InodeId>, Damage> {
     ancestors(read, directory, |at| {
         let quota = read.row::<QuotaRow>(at)?;
@@ -26,8 +26,8 @@ fn home(read: &impl Rows, directory: InodeId) -> Result<Option<InodeId>, Damage>
     })
 }
 
-/// An entry of directory `from` becomes one of directory `to`, which is counted in `quota`. The
-/// caller writes its row and books the shift.
+/// Recharges an entry that moves from directory `from` to directory `to`, which is charged to
+/// `quota`. The caller writes its row and books the shift.
 pub fn moved(
     txn: &mut Txn<'_>,
     shift: &mut Shift,
@@ -61,8 +61,8 @@ pub fn moved(
     Ok(())
 }
 
-/// An inode gets another name, in directory `to`, which is counted in `quota`. Refused across a
-/// border; while one of the two sides is still being counted it is not known whether there is one.
+/// Handles a new link in directory `to`, which is charged to `quota`. Rejects a link across a quota
+/// boundary. While either side is being counted, the boundary is unknown and the link is allowed.
 pub fn linked(
     txn: &mut Txn<'_>,
     shift: &mut Shift,
@@ -81,7 +81,7 @@ pub fn linked(
     Ok(())
 }
 
-/// Whether inodes may still say that they are counted elsewhere, or here and are not.
+/// Whether propagation into or out of this quota is unfinished.
 fn is_counting(read: &impl Rows, quota: Option<InodeId>) -> Result<bool, Damage> {
     let Some(quota) = quota else {
         return Ok(false);

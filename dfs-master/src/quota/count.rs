@@ -1,5 +1,4 @@
-//! Has inodes be counted as their directories are: at once where a name moves, and in bounded steps,
-//! which are noted here, where a whole directory comes to be counted otherwise.
+//! Moves inodes between quotas: one inode at once, a directory's content by queued propagation.
 
 use super::account::{self, Growth, Shift};
 use crate::tables::{
@@ -9,15 +8,15 @@ use crate::tables::{
 };
 use dfs_proto::{error::FsError, id::InodeId};
 
-/// An inode of which something is still to be looked at.
+/// The usage delta of one inode that awaits propagation.
 pub const UNCOUNTED: Counted = Counted {
     inodes: 0,
     bytes: 0,
     uncounted: 1,
 };
 
-/// Has an inode be counted in `quota`; the caller writes its row and books the shift. What is in a
-/// directory follows in steps.
+/// Charges an inode to `quota` and queues a directory's entries for propagation. The caller writes
+/// its row and books the shift.
 pub fn recount(
     txn: &mut Txn<'_>,
     shift: &mut Shift,
@@ -37,8 +36,8 @@ pub fn recount(
     Ok(())
 }
 
-/// Has all that is in an inode counted in `quota` be looked at, from the first on: what was before is
-/// of what the inode was then. Whether a `policy` is passed on, and not only counted.
+/// Restarts propagation for an inode charged to `quota`; earlier progress reflects its old state.
+/// With `policy`, a policy change is propagated too.
 pub fn again(
     txn: &mut Txn<'_>,
     shift: &mut Shift,
@@ -58,9 +57,11 @@ pub fn again(
     Ok(())
 }
 
-/// Has all that is counted in the quota of a directory be counted in the quota `above` too, instead
-/// of in the one above it before. Answers `false`, and changes nothing, where that would lead in a
-/// ring: directories that are not counted yet may still say what they were counted in.
+/// Nests a directory's quota under `above`, and moves its usage there from the previous enclosing
+/// quota.
+///
+/// Returns `false` and changes nothing if that would create a cycle. This can happen while
+/// uncounted directories still point at their former quota.
 pub fn put_below(
     txn: &mut Txn<'_>,
     shift: &mut Shift,
@@ -82,7 +83,7 @@ pub fn put_below(
     Ok(true)
 }
 
-/// An inode goes for good, and with it what was to be looked at of it.
+/// Cancels pending propagation for a deleted inode.
 pub fn forget(txn: &mut Txn<'_>, inode: InodeId, quota: Option<InodeId>) -> Result<(), FsError> {
     if txn.has::<UncountedRow>(inode)? {
         txn.delete::<UncountedRow>(inode);
@@ -93,7 +94,7 @@ pub fn forget(txn: &mut Txn<'_>, inode: InodeId, quota: Option<InodeId>) -> Resu
     Ok(())
 }
 
-/// A directory goes for good, and its quota with it.
+/// Marks the quota of a deleted directory as removed.
 pub fn forget_quota(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     if let Some(mut row) = txn.row::<QuotaRow>(directory)? {
         row.removed = true;

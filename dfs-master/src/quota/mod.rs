@@ -1,16 +1,16 @@
-//! Quotas: what a directory and all below it may take.
+//! Directory quotas: limits on the bytes and inodes of a subtree.
 //!
-//! Each inode says in which quota it is counted (`InodeRow::quota`): what its directory says, unless
-//! it is a directory with a quota of its own. Each quota counts what is counted in it and in those
-//! that have it above them, so that a change touches one row for each quota around it, however much
-//! is below.
+//! Each inode stores the quota that it is charged to (`InodeRow::quota`): its parent's, unless it
+//! is a directory with its own. A quota's usage includes that of nested quotas. A change thus
+//! updates one row per enclosing quota, whatever the size of the subtree.
 //!
-//! **The invariant.** An entry is counted as its directory is, or its directory has an [`UncountedRow`]:
-//! then the entries from there on are still to be looked at. Names keep it as they change; where a
-//! directory comes to be counted otherwise (a quota is set or taken away), it gets such a row, and
-//! [`step`] passes it on, a bounded number of entries at a time. With no such row left, every
-//! directory is counted where it should be. An inode with names on both sides of a border, from before
-//! there was one, is counted in one of them.
+//! **The invariant.** An entry is charged to its directory's quota, or the directory has an
+//! [`UncountedRow`]. Entries after that row's cursor still await propagation. Namespace operations
+//! maintain the invariant.
+//!
+//! Setting or removing a quota creates such a row, and [`step`] propagates it a bounded number of
+//! entries at a time. Once no such row remains, every directory is charged correctly. An inode that
+//! already had links on both sides of a new boundary is charged to one side.
 //!
 //! [`step`]: crate::policy::step::step
 //! [`UncountedRow`]: crate::tables::rows::UncountedRow

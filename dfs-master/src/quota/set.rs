@@ -1,4 +1,4 @@
-//! A directory gets a quota, another limit, or none any more.
+//! Sets, changes and removes a directory's quota.
 
 use super::{
     account::{self, Growth, Shift},
@@ -10,10 +10,11 @@ use crate::tables::{
 };
 use dfs_proto::{error::FsError, id::InodeId, view::Limits};
 
-/// Quotas that may be above one, when it is set or moved: each costs a row for each change below.
+/// Maximum nesting of quotas, checked when one is set or moved. Each level costs one row update per
+/// change below it.
 pub const ABOVE_MAX: usize = 8;
 
-/// Refuses to put a quota below `above` where too many are above each other already.
+/// Rejects nesting a quota under `above` if that exceeds the maximum depth.
 pub fn check_depth(read: &impl Rows, above: Option<InodeId>) -> Result<(), FsError> {
     match account::chain(read, above)?.len() < ABOVE_MAX {
         true => Ok(()),
@@ -23,7 +24,7 @@ pub fn check_depth(read: &impl Rows, above: Option<InodeId>) -> Result<(), FsErr
     }
 }
 
-/// Gives a directory a quota, or another limit. What is there is counted from now on, in steps.
+/// Sets a directory's quota or changes its limits. Existing content is counted in steps.
 pub fn set(txn: &mut Txn<'_>, directory: InodeId, limits: Limits) -> Result<(), FsError> {
     let row = txn.row::<InodeRow>(directory)?;
     let Some(mut row) = row.filter(|row| row.links > 0) else {
@@ -39,8 +40,8 @@ pub fn set(txn: &mut Txn<'_>, directory: InodeId, limits: Limits) -> Result<(), 
         return Ok(());
     }
     if known.is_none() && row.quota == Some(directory) {
-        // It has lost the quota that it had, and gets one below that of the directory above. What is in it
-        // says that it is counted here already: the check puts the sum right.
+        // The quota row was lost; recreate it under the parent's quota. The content already points
+        // at it, and the audit will fix the sum.
         row.quota = match directory {
             InodeId::ROOT => None,
             _ => txn
@@ -57,10 +58,10 @@ pub fn set(txn: &mut Txn<'_>, directory: InodeId, limits: Limits) -> Result<(), 
     quota.limits = limits;
     quota.removed = false;
     txn.put(directory, &quota);
-    // One that was taken away before, and of which something is left.
+    // A previously removed quota may still have usage.
     if !count::put_below(txn, &mut shift, directory, quota, row.quota)? {
         return Err(FsError::Unavailable(
-            "the quota that this directory had is still being taken away".to_owned(),
+            "this directory's previous quota is still being removed; retry later".to_owned(),
         ));
     }
     count::recount(txn, &mut shift, (directory, &mut row), Some(directory))?;
@@ -68,7 +69,7 @@ pub fn set(txn: &mut Txn<'_>, directory: InodeId, limits: Limits) -> Result<(), 
     shift.book(txn, Growth::Counted)
 }
 
-/// Takes the quota of a directory away.
+/// Removes a directory's quota.
 pub fn remove(txn: &mut Txn<'_>, directory: InodeId) -> Result<(), FsError> {
     let quota = txn.row::<QuotaRow>(directory)?;
     let row = txn.row::<InodeRow>(directory)?;

@@ -1,4 +1,4 @@
-//! What quotas allow and what is counted in them, for who asks.
+//! Read-only queries of quota limits and usage.
 
 use super::account;
 use crate::tables::{
@@ -10,7 +10,7 @@ use crate::tables::{
 use dfs_proto::{error::FsError, id::InodeId, view::Space};
 use std::ops::ControlFlow;
 
-/// The quotas that an inode is counted in, the nearest first, as far as they lead.
+/// Returns the quotas that an inode is charged to, nearest first, up to any break in the chain.
 pub fn of(read: &impl Rows, inode: InodeId) -> Result<Vec<(InodeId, QuotaRow)>, FsError> {
     let row = read.row::<InodeRow>(inode)?;
     let row = row.ok_or(FsError::Stale(inode))?;
@@ -47,13 +47,13 @@ pub fn page(
     Ok(page)
 }
 
-/// Whether something is still to be counted, or to get its policy.
+/// Whether quota or policy propagation is pending.
 pub fn is_counting(read: &impl Rows) -> Result<bool, Damage> {
     Ok(read.any(all::uncounted().prefix())? || read.any(all::ample().prefix())?)
 }
 
-/// What of `space` quotas, the nearest first, leave. The nearest with a limit is the whole, and what
-/// is counted in it is what is taken of it; less fits where one above it, or the space, ends first.
+/// Restricts `space` to `quotas`, given nearest first. The nearest quota with a limit supplies the
+/// total and the usage. Free space is the minimum over all quotas and the file system.
 pub fn within(space: Space, quotas: &[(InodeId, QuotaRow)]) -> Space {
     let mut within = space;
     let mut nearest = true;
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_limit_is_the_whole_and_the_least_is_what_is_left() {
+    fn the_nearest_limit_sets_the_total_and_the_tightest_the_free_space() {
         let space = Space {
             bytes_total: 1000,
             bytes_free: 500,
