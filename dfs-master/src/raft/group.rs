@@ -1,5 +1,6 @@
-//! The door to the replicated log: commands go in, outcomes come out, in order, once they are
-//! logged as the mode of syncing demands and applied.
+//! The facade of the Raft log: accepts commands and returns their outcomes in order.
+//!
+//! An outcome is returned once its command is applied and as durable as the sync mode requires.
 
 use super::{
     fault::LogError,
@@ -38,21 +39,21 @@ use tokio::sync::watch;
 
 /// This master's number in its group.
 const NODE: u32 = 1;
-/// How long a group of one may take until it leads.
+/// How long a single-member group may take to elect itself.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why the group does not take or answer a command.
+/// Why the group cannot accept or complete a command.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
     /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// It has stopped, for the reason given.
+    /// The group has stopped for the given reason.
     #[error("the log has stopped: {0}")]
     Stopped(String),
 }
 
-/// What a group is made of.
+/// The parameters for opening a group.
 pub struct Opening {
     /// The disk with the log.
     pub disk: Arc<dyn Disk>,
@@ -60,7 +61,7 @@ pub struct Opening {
     pub machine: Machine,
     /// The file system.
     pub filesystem: FilesystemId,
-    /// Whether the log is to be made: the folder has none, and must not have one.
+    /// Whether to create a new log. The folder must not contain one.
     pub fresh: bool,
     /// When the log is synced.
     pub sync: SyncMode,
@@ -70,10 +71,10 @@ pub struct Opening {
     pub metrics: Arc<Metrics>,
 }
 
-/// The commands of one entry with what is called when they were applied.
+/// A callback that receives an entry's index and outcomes once it is applied.
 pub type Answered = Box<dyn FnOnce(Result<(u64, Vec<Outcome>), GroupError>) + Send>;
 
-/// The group, from the view of the one master in it.
+/// The Raft group, as seen by its only member.
 pub struct Group {
     raft: Raft<TypeConfig, Tables>,
     journal: Journal,
@@ -88,7 +89,7 @@ fn stopped(why: impl std::fmt::Display) -> GroupError {
 }
 
 impl Group {
-    /// Opens the log, leads, and applies what the tables have not seen.
+    /// Opens the log, becomes leader and replays the entries that the tables lack.
     pub async fn open(opening: Opening) -> Result<Group, GroupError> {
         let Opening {
             disk,
@@ -120,7 +121,7 @@ impl Group {
             cluster_name: "dfs".to_owned(),
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: 0,
-            // A group of one has nobody to tell that it lives, and nobody to hear it from.
+            // A single-member group has no peers to exchange heartbeats with.
             enable_heartbeat: false,
             ..Config::default()
         };
@@ -147,12 +148,12 @@ impl Group {
         })
     }
 
-    /// Logs and applies commands as one entry. `answered` is called where they were applied, so it
-    /// must be short; when one of them must be synced, after that, on the thread that syncs.
+    /// Logs and applies commands as one entry. `answered` runs in the applier, so it must be short.
+    /// If a command must be durable, it runs after the sync, on the sync thread.
     pub async fn submit(&self, commands: Vec<Command>, answered: Answered) {
         let waits = self.sync == SyncMode::Group && commands.iter().any(Command::must_sync);
         let journal = waits.then(|| self.journal.clone());
-        let told = move |result: ClientWriteResult<TypeConfig>| match (result, journal) {
+        let notify = move |result: ClientWriteResult<TypeConfig>| match (result, journal) {
             (Err(error), _) => answered(Err(stopped(error))),
             (Ok(done), None) => answered(Ok((our_index(done.log_id.index), done.data.outcomes))),
             (Ok(done), Some(journal)) => {
@@ -167,23 +168,23 @@ impl Group {
         let packet = Packet {
             commands: Arc::new(commands),
         };
-        // If Raft has stopped, it drops the answer, and who waits for it is told by that.
+        // A stopped Raft drops the callback, which signals the failure to the waiter.
         let _ = self
             .raft
-            .client_write_ff(packet, Some(Answer(Box::new(told))))
+            .client_write_ff(packet, Some(Answer(Box::new(notify))))
             .await;
     }
 
-    /// The last index that is synced, as it grows.
+    /// Watches the last synced index.
     pub fn synced(&self) -> watch::Receiver<u64> {
         self.journal.synced()
     }
 
-    /// Waits until the log is synced up to `index`, and sees to it that it is.
+    /// Requests a sync up to `index` and waits for it.
     pub async fn sync_upto(&self, index: u64) -> Result<(), GroupError> {
-        let (told, synced) = tokio::sync::oneshot::channel();
+        let (notify, synced) = tokio::sync::oneshot::channel();
         let done = move |done| {
-            let _ = told.send(done);
+            let _ = notify.send(done);
         };
         self.journal.when_synced(index, Box::new(done));
         // The sender is dropped only when the log has stopped.
@@ -196,7 +197,7 @@ impl Group {
         self.journal.failure()
     }
 
-    /// The last index of the log; `None` when that has stopped.
+    /// The last index of the log, or `None` if the log has stopped.
     pub fn last(&self) -> Option<u64> {
         let last = self
             .journal
@@ -213,8 +214,8 @@ impl Group {
         )
     }
 
-    /// The last command that the log had when it was opened: what a session saw beyond that, and
-    /// not from this leader, is lost (N6).
+    /// The index of the last command in the log when it was opened. Any later entry that a session
+    /// saw from an earlier leader is lost (N6).
     pub fn recovered(&self) -> u64 {
         self.recovered
     }
@@ -231,7 +232,7 @@ impl Group {
         self.reader.clone()
     }
 
-    /// What a copy of a log is to this one.
+    /// Compares a standby copy with this log.
     pub fn kinship(&self, copy: &Kept) -> Result<Kinship, GroupError> {
         let Kept {
             end, chain, index, ..
@@ -240,8 +241,8 @@ impl Group {
         kinship.map_err(stopped)
     }
 
-    /// At most `most` bytes of the synced log from `from` on, and where they are; `None` if there are
-    /// none, yet or any more.
+    /// Reads at most `most` synced bytes at `from`, and returns them with their position. Returns
+    /// `None` if they are not yet synced or already purged.
     pub async fn stretch(
         &self,
         from: Spot,
@@ -256,7 +257,7 @@ impl Group {
             let read = file.read_at(&mut part, u64::from(at.offset));
             read.map(|read| (read == part.len()).then_some(part))
         };
-        // A segment of long ago may have to come from the disk.
+        // An old segment may not be in the page cache.
         let read = threads::blocking(read).await.map_err(stopped)?;
         let Some(part) = read.map_err(stopped)? else {
             return Ok(None);
@@ -271,7 +272,7 @@ impl Group {
         found.map_err(stopped)
     }
 
-    /// Has segments from `from` on stay, 64 MiB of them at the most, for those who keep a copy.
+    /// Retains segments from `from` on for standby minions, up to 64 MiB.
     pub fn hold(&self, from: u32) -> Result<(), GroupError> {
         let held = self.journal.with(|log| {
             log.hold(from);
@@ -280,11 +281,10 @@ impl Group {
         held.map_err(stopped)
     }
 
-    /// Begins a checkpoint of the tables, and gives the log back what earlier ones made
-    /// unnecessary.
+    /// Starts a checkpoint of the tables and purges the entries that earlier checkpoints cover.
     pub async fn checkpoint(&self) -> Result<(), GroupError> {
         self.journal.sync_soon();
-        // Before: its syncs would wait for all that the checkpoint writes, and everybody for them.
+        // Purge first: its syncs would queue behind the checkpoint's writes and stall all requests.
         self.purge().await?;
         self.machine.lock().checkpoint().map_err(stopped)?;
         Ok(())

@@ -1,5 +1,6 @@
-//! What a disk may say of the log, as a function from bytes to a verdict, for tests and for
-//! cargo-fuzz: it asserts what must hold of a log that is opened.
+//! Fuzz target for log recovery: opens arbitrary log files and asserts the log's invariants.
+//!
+//! Both tests and cargo-fuzz use it.
 
 use super::{
     fault::LogError,
@@ -15,15 +16,15 @@ use dfs_proto::{
 };
 use std::sync::Arc;
 
-/// The file system that all bytes claim to be of.
+/// The file system id that all inputs use.
 pub(crate) const FILESYSTEM: FilesystemId = FilesystemId(7);
 /// Bytes of a new segment.
 pub(crate) const SEGMENT: u32 = 4096;
 
-/// The files of a log: a byte of flags (1: checksums, chains and lengths of files are put right), and
-/// each with its length (2 bytes) before it: the anchor, segments 1, 2 and 3.
+/// Opens a log built from `bytes`: a flag byte, then the anchor and segments 1 to 3, each with a
+/// 2-byte length prefix. Flag 1 corrects checksums, chains and file lengths first.
 pub(crate) fn log(bytes: &[u8]) -> Result<(), String> {
-    let (flags, mut rest) = bytes.split_first().ok_or("nothing is there")?;
+    let (flags, mut rest) = bytes.split_first().ok_or("empty input")?;
     let mut files = Vec::new();
     while files.len() < 4
         && let Some((len, behind)) = rest.split_first_chunk()
@@ -37,31 +38,31 @@ pub(crate) fn log(bytes: &[u8]) -> Result<(), String> {
         with_checksums(&mut files);
     }
     let disk = SimulatedDisk::new(1, 64 << 20);
-    disk.create_folder(FOLDER).expect("room");
+    disk.create_folder(FOLDER).expect("disk has space");
     for (number, file) in (0..).zip(&files) {
         let name = match number {
             0 => format!("{FOLDER}/anchor"),
             segment => segment_name(segment),
         };
-        let there = disk.create(&name).expect("room");
-        there.write_at(&[file], 0).expect("room");
-        there.sync().expect("room");
+        let there = disk.create(&name).expect("disk has space");
+        there.write_at(&[file], 0).expect("disk has space");
+        there.sync().expect("disk has space");
     }
     opened(&disk).map_err(|error| {
-        let said = error.to_string();
-        assert!(said.contains("log/"), "no file is named: {said}");
-        said
+        let message = error.to_string();
+        assert!(message.contains("log/"), "no file is named: {message}");
+        message
     })
 }
 
-/// A log that opens says the same at the next look, and goes on.
+/// Asserts that a log that opens reopens unchanged and accepts appends.
 fn opened(disk: &Arc<SimulatedDisk>) -> Result<(), LogError> {
     let open = || Log::open(Arc::clone(disk) as Arc<dyn Disk>, FILESYSTEM, SEGMENT);
     let mut log = open()?;
-    let entries = log.read(..).expect("what was opened can be read");
+    let entries = log.read(..).expect("an open log is readable");
     let purged = log.purged();
     let last = log.last().or(purged);
-    let again = open().expect("what was opened opens again");
+    let again = open().expect("the log reopens");
     assert_eq!(again.read(..).expect("reads"), entries);
     assert_eq!((again.vote(), again.purged()), (log.vote(), purged));
     let first = purged.map_or(1, |place| place.index + 1);
@@ -70,7 +71,7 @@ fn opened(disk: &Arc<SimulatedDisk>) -> Result<(), LogError> {
         if let Ok(entry) = entry(have) {
             let kept = stored(&entry).expect("serialises");
             assert_eq!((kept.kind, kept.place), (have.kind, have.place));
-            let back = self::entry(&kept).expect("what was written reads back");
+            let back = self::entry(&kept).expect("an encoded entry decodes");
             assert_eq!(stored(&back).expect("serialises"), kept);
         }
     }
@@ -89,9 +90,10 @@ fn opened(disk: &Arc<SimulatedDisk>) -> Result<(), LogError> {
         place,
         payload: Vec::new(),
     };
-    log.append(std::slice::from_ref(&next)).expect("goes on");
-    log.sync().expect("goes on");
-    let again = open().expect("opens after it went on");
+    log.append(std::slice::from_ref(&next))
+        .expect("is writable");
+    log.sync().expect("is writable");
+    let again = open().expect("reopens after an append");
     assert_eq!(again.read(place.index..).expect("reads"), [next]);
     Ok(())
 }
@@ -119,7 +121,7 @@ fn with_checksums(files: &mut [Vec<u8>]) {
     }
 }
 
-/// Puts a segment right, which follows `chain`; answers the checksum of its last record.
+/// Corrects the checksums of a segment that follows `chain`. Returns that of its last record.
 fn with_chain(segment: &mut [u8], chain: u32) -> u32 {
     let len = u32::try_from(segment.len()).expect("short");
     put(segment, 20, len);
@@ -146,7 +148,7 @@ fn with_chain(segment: &mut [u8], chain: u32) -> u32 {
     chain
 }
 
-/// Valid inputs of [`log`]: the files of logs that were used.
+/// Valid inputs of [`log`], taken from logs in use.
 #[cfg(test)]
 pub(crate) fn seeds(commands: &[u8]) -> Vec<Vec<u8>> {
     use super::segment::Vote;
@@ -170,29 +172,30 @@ pub(crate) fn seeds(commands: &[u8]) -> Vec<Vec<u8>> {
                 _ => vec![1, 1, 1, 1, 1, 0],
             },
         });
-        log.append(&entries.collect::<Vec<_>>()).expect("room");
-        log.sync().expect("room");
-        log.mark().expect("room");
+        log.append(&entries.collect::<Vec<_>>())
+            .expect("disk has space");
+        log.sync().expect("disk has space");
+        log.mark().expect("disk has space");
         if round == 1 {
             let (term, node) = (2, 1);
-            log.truncate_after(20).expect("room");
+            log.truncate_after(20).expect("disk has space");
             let again = Stored {
                 kind: Kind::Blank,
                 place: place(21),
                 payload: Vec::new(),
             };
-            log.append(&[again]).expect("room");
+            log.append(&[again]).expect("disk has space");
             log.save_vote(Vote {
                 term,
                 node,
                 committed: true,
             })
-            .expect("room");
+            .expect("disk has space");
             break;
         }
         kept.push(files(&disk));
     }
-    log.sync_all().expect("room");
+    log.sync_all().expect("disk has space");
     kept.push(files(&disk));
     let as_they_are = kept.iter().map(|files| [&[0][..], files].concat());
     let fixed = kept.iter().map(|files| [&[1][..], files].concat());

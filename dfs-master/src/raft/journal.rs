@@ -1,8 +1,10 @@
-//! The log with a thread of its own for syncing, so that the next entries are appended while the
-//! ones before are synced, and one sync serves all that came meanwhile.
+//! Group commit for the log: a dedicated thread syncs while callers keep appending.
 //!
-//! Who appends says when that must be synced ([`Due`]), and may be told. A sync that fails stops the journal for good: the kernel may have dropped what it
-//! could not write, so nothing is appended or acknowledged after it.
+//! One sync covers all entries appended since the previous one. Each append states its urgency
+//! ([`Due`]) and may request a callback.
+//!
+//! A failed sync stops the journal permanently, because the kernel may have dropped the unwritten
+//! pages. Nothing is appended or acknowledged afterwards.
 
 use super::{
     fault::LogError,
@@ -21,31 +23,31 @@ use tokio::sync::watch;
 
 /// The longest that an acknowledged entry waits until its sync begins.
 const GROUP_WAIT: Duration = Duration::from_millis(40);
-/// How long the log rests before a mark says so, and between attempts to make a spare segment.
+/// Idle time before a mark is written, and between attempts to prepare a spare segment.
 const REST: Duration = Duration::from_secs(1);
 
-/// Called when the log is synced, or cannot be.
+/// Called when a sync completes or fails.
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// When entries that are appended are to be synced.
+/// When appended entries must be synced.
 pub(crate) enum Due {
     /// Within [`GROUP_WAIT`].
     InTime,
-    /// As soon as the disk can.
+    /// Immediately.
     Now,
-    /// As soon as the disk can, and then this is to be called.
-    Told(Done),
+    /// Immediately, with a callback on completion.
+    Notify(Done),
 }
 
 struct State {
     log: Log,
-    /// To be called when the log is synced up to an index.
+    /// Callbacks, each waiting for the sync of an index.
     pending: Vec<(u64, Done)>,
-    /// The last index that the sync under way, or the last one, covers.
+    /// The last index covered by the current or latest sync.
     covered: u64,
-    /// Something waits for a sync that has not begun.
+    /// An immediate sync was requested and has not begun.
     urgent: bool,
-    /// Something is to be synced within [`GROUP_WAIT`].
+    /// Entries must be synced within [`GROUP_WAIT`].
     dirty: bool,
     /// Nothing was appended since the last mark.
     marked: bool,
@@ -56,14 +58,14 @@ struct State {
 
 struct Shared {
     state: Mutex<State>,
-    /// Who syncs; there from the start on, but for its own first step.
+    /// The sync thread. It can be unset only during that thread's first step.
     syncer: OnceLock<Stepper>,
     synced: watch::Sender<u64>,
     failure: watch::Sender<Option<String>>,
     metrics: Arc<Metrics>,
 }
 
-/// A log that is appended to and synced by several. Cheap to clone.
+/// A shared handle for appending to and syncing the log. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Journal {
     shared: Arc<Shared>,
@@ -74,7 +76,7 @@ fn stopped(state: &State) -> Option<LogError> {
 }
 
 impl Journal {
-    /// Starts the thread.
+    /// Starts the sync thread.
     pub(crate) fn start(log: Log, metrics: Arc<Metrics>) -> io::Result<Journal> {
         let last = log.last().map_or(0, |place| place.index);
         let state = State {
@@ -101,8 +103,8 @@ impl Journal {
         Ok(Journal { shared })
     }
 
-    /// Appends. One wake-up of the thread that syncs, at the most: a second one would only make it
-    /// wait for the lock that the caller still holds.
+    /// Appends entries. Wakes the sync thread at most once: a second wake-up would only make it
+    /// wait for the caller's lock.
     pub(crate) fn append(&self, entries: &[Stored], due: Due) -> io::Result<()> {
         let mut state = self.shared.state.lock();
         if let Some(stopped) = stopped(&state) {
@@ -115,7 +117,7 @@ impl Journal {
         let wake = match due {
             Due::InTime => !std::mem::replace(&mut state.dirty, true),
             Due::Now => !std::mem::replace(&mut state.urgent, true),
-            Due::Told(done) => {
+            Due::Notify(done) => {
                 let last = state.last();
                 state.pending.push((last, done));
                 !std::mem::replace(&mut state.urgent, true)
@@ -128,7 +130,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Calls `done` when the log is synced up to `index`, and sees to it that it is.
+    /// Requests a sync up to `index` and calls `done` when it completes.
     pub(crate) fn when_synced(&self, index: u64, done: Done) {
         let mut state = self.shared.state.lock();
         if *self.shared.synced.borrow() >= index {
@@ -140,7 +142,7 @@ impl Journal {
             return done(Err(stopped.into()));
         }
         state.pending.push((index, done));
-        // Who is covered by a sync under way is called at its end.
+        // If the running sync covers the index, its completion runs the callback.
         let wake = state.covered < index && !std::mem::replace(&mut state.urgent, true);
         drop(state);
         if wake {
@@ -166,17 +168,17 @@ impl Journal {
         act(&mut state.log).map_err(|error| self.shared.fail(&mut state, error))
     }
 
-    /// Remembers a vote, durably.
+    /// Saves a vote durably.
     pub(crate) fn save_vote(&self, vote: Vote) -> io::Result<()> {
         self.with(|log| log.save_vote(vote))
     }
 
-    /// The last index that is synced, as it grows.
+    /// Watches the last synced index.
     pub(crate) fn synced(&self) -> watch::Receiver<u64> {
         self.shared.synced.subscribe()
     }
 
-    /// Stops the journal, for what it is the log of cannot go on.
+    /// Stops the journal because the state machine has failed.
     pub(crate) fn fail(&self, why: &str) {
         let mut state = self.shared.state.lock();
         if state.failed.is_none() {
@@ -210,7 +212,7 @@ impl State {
 impl Shared {
     fn fail(&self, state: &mut State, error: LogError) -> io::Error {
         let why = error.to_string();
-        tracing::error!("the log stops: {why}; restart the master when the disk is well again");
+        tracing::error!("the log stops: {why}; restart the master once the disk is repaired");
         self.stop(state, why);
         error.into()
     }
@@ -251,7 +253,7 @@ impl Shared {
         Rest::Not
     }
 
-    /// One sync of everything appended so far, and the calls of those who wait for it.
+    /// Syncs everything appended so far and runs the waiting callbacks.
     fn sync_once(&self) {
         let mut state = self.state.lock();
         state.urgent = false;
@@ -285,10 +287,10 @@ impl Shared {
             grown
         });
         let pending = std::mem::take(&mut state.pending);
-        let (told, wait) = pending.into_iter().partition(|(index, _)| *index <= last);
+        let (ready, wait) = pending.into_iter().partition(|(index, _)| *index <= last);
         state.pending = wait;
         drop(state);
-        for (_, done) in Vec::into_iter(told) {
+        for (_, done) in Vec::into_iter(ready) {
             done(Ok(()));
         }
     }
@@ -302,7 +304,7 @@ impl Shared {
         drop(state);
         let shared = Arc::clone(self);
         let begun = threads::start("log-spare", move || {
-            // A full disk is noticed by who watches space; the log tries again at the next sync.
+            // The space monitor reports a full disk. The log retries at the next sync.
             if let Err(error) = preparation() {
                 tracing::debug!("no spare log segment: {error}");
             }

@@ -1,13 +1,13 @@
-//! The log: entries in checksummed records, in segments, appended and synced.
+//! The write-ahead log: appends and syncs checksummed records in segment files.
 //!
-//! One owner calls it; [`super::journal`] puts a thread and a lock around it. What it keeps: after a
-//! crash at any moment the log is a prefix of what was appended, with everything that was synced in
-//! it; a vote that was saved is never forgotten; and it never opens with less than that, but says
-//! which file is damaged and where.
+//! The log has a single owner; [`super::journal`] adds a thread and a lock. It guarantees:
+//! - After any crash the log is a prefix of the appended entries that includes all synced ones.
+//! - A saved vote is never lost.
+//! - If either cannot hold, opening fails and reports the damaged file and offset.
 //!
-//! A record that is not good is a torn tail if nothing says that the log was once synced beyond it,
-//! and damage otherwise. Every record tells how far the log was synced when it was written, and a
-//! mark, which is nothing but such a record, is written when the log comes to rest.
+//! An invalid record is damage if there is evidence that the log was synced beyond it, and a torn
+//! tail otherwise. As evidence, every record stores the synced position at the time of its write. A
+//! mark is an empty record, written for that purpose when the log goes idle.
 
 use super::{
     fault::LogError,
@@ -31,7 +31,7 @@ use std::{
     sync::Arc,
 };
 
-/// Bytes of segments that stay for those who keep a copy and are behind.
+/// Maximum segment bytes retained for lagging standby minions.
 const HELD_BYTES_MAX: u32 = 64 << 20;
 /// Bytes of a mark.
 const MARK_BYTES: u32 = 56;
@@ -41,13 +41,13 @@ const MARK_BYTES: u32 = 56;
 pub(crate) struct Stored {
     /// `Blank`, `Commands` or `Membership`.
     pub(crate) kind: Kind,
-    /// Which.
+    /// The entry's id.
     pub(crate) place: Place,
-    /// Its bytes.
+    /// The encoded content.
     pub(crate) payload: Vec<u8>,
 }
 
-/// Where an entry is.
+/// The location of an entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Located {
     pub(super) place: Place,
@@ -59,11 +59,11 @@ pub(super) struct Located {
 /// An open segment.
 pub(super) struct Segment {
     pub(super) sequence: u32,
-    /// What its records are known by.
+    /// Identifies the records written in this use of the file.
     pub(super) life: Life,
     pub(super) bytes: u32,
     pub(super) file: Arc<dyn DiskFile>,
-    /// Where its records end, once another one has begun.
+    /// The end of its records, set when the next segment begins.
     pub(super) end: Option<u32>,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Log {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) segment_bytes: u32,
     pub(super) anchor: Anchor,
-    /// All of them, oldest first; never empty.
+    /// All segments, oldest first; never empty.
     pub(super) segments: VecDeque<Segment>,
     /// The entries after the purged ones.
     pub(super) entries: VecDeque<Located>,
@@ -86,15 +86,14 @@ pub(crate) struct Log {
     resting: Option<Spot>,
     /// Memberships after the one in the anchor, oldest first.
     pub(super) memberships: Vec<(Place, Vec<u8>)>,
-    /// Segments from here on stay, as long as they are not too many: somebody keeps a copy and has
-    /// not had them yet.
+    /// The first segment that a standby minion still needs. Retention is bounded.
     pub(super) held_from: u32,
-    /// Held by who makes, takes or gives back the spare segment: whether there is known to be one.
+    /// Whether a spare segment is known to exist. Locked while one is created, taken or recycled.
     spare: Arc<Mutex<bool>>,
     buffer: Vec<u8>,
 }
 
-/// What has to be synced, and how far the log is then.
+/// A pending sync: the file and the position that it makes durable.
 pub(crate) struct Unsynced {
     /// The file.
     pub(crate) file: Arc<dyn DiskFile>,
@@ -103,7 +102,7 @@ pub(crate) struct Unsynced {
 }
 
 impl Log {
-    /// Makes a new log, for this file system, in a folder that has none.
+    /// Creates a log for this file system in a folder that has none.
     pub(crate) fn create(
         disk: Arc<dyn Disk>,
         filesystem: FilesystemId,
@@ -181,8 +180,8 @@ impl Log {
             .or(self.anchor.purged)
     }
 
-    /// The index of the last entry with commands, or of the last one purged: what is above was
-    /// never told to anyone.
+    /// The index of the last entry with commands, or of the last one purged. No later entry in this
+    /// log was ever exposed to a client.
     pub(crate) fn last_commands(&self) -> u64 {
         let mut commands = self.entries.iter().rev();
         let last = commands.find(|entry| matches!(entry.kind, Kind::Commands));
@@ -240,12 +239,12 @@ impl Log {
         let mut from = 0;
         while from < entries.len() {
             // A mark must always fit behind the last entry.
-            let room = (self.newest().bytes - self.tail).saturating_sub(MARK_BYTES);
+            let free = (self.newest().bytes - self.tail).saturating_sub(MARK_BYTES);
             let mut taken = 0usize;
             let mut upto = from;
             while let Some(next) = entries.get(upto) {
                 let bytes = record_bytes(next.payload.len());
-                if taken + bytes > usize::try_from(room).expect("32 bits") {
+                if taken + bytes > usize::try_from(free).expect("32 bits") {
                     break;
                 }
                 taken += bytes;
@@ -304,7 +303,7 @@ impl Log {
         Ok(())
     }
 
-    /// Takes a record that is in the file into what is known of the log.
+    /// Adds a written record to the in-memory index.
     pub(super) fn note(&mut self, at: Located, payload: &[u8]) {
         match at.kind {
             Kind::Truncate => {
@@ -327,8 +326,8 @@ impl Log {
         }
     }
 
-    /// Starts a new segment with room for a record of `record` bytes. The one before is synced
-    /// first, so that only the newest can have a torn tail.
+    /// Starts a segment that fits a record of `record` bytes. The previous one is synced first, so
+    /// that only the newest can have a torn tail.
     fn roll(&mut self, record: usize) -> Result<(), LogError> {
         let old = self.newest();
         let old_name = segment_name(old.sequence);
@@ -377,20 +376,20 @@ impl Log {
             .map_err(|source| LogError::io("replace", "log/anchor", source))
     }
 
-    /// What has to be synced so that everything appended is; `None` if it is.
+    /// Returns the sync that would make all appended entries durable, or `None` if they are.
     pub(crate) fn unsynced(&self) -> Option<Unsynced> {
         let upto = self.end();
         let file = Arc::clone(&self.newest().file);
         (self.synced < upto && self.resting != Some(upto)).then_some(Unsynced { file, upto })
     }
 
-    /// The file of an [`Unsynced`] has been synced.
+    /// Records that the file of an [`Unsynced`] has been synced.
     pub(crate) fn note_synced(&mut self, upto: Spot) {
         self.synced = self.synced.max(upto);
     }
 
-    /// Writes down, un-synced, that everything before is synced: so that later damage of the last
-    /// entry is not taken for a torn tail.
+    /// Appends an unsynced mark with the synced position. Later damage to the last entry is then
+    /// not mistaken for a torn tail.
     pub(crate) fn mark(&mut self) -> Result<(), LogError> {
         let place = self.last().unwrap_or(Place {
             term: 0,
@@ -402,13 +401,13 @@ impl Log {
             place,
             payload: Vec::new(),
         };
-        let room = self.newest().bytes - self.tail;
-        if room < MARK_BYTES {
+        let free = self.newest().bytes - self.tail;
+        if free < MARK_BYTES {
             return Ok(());
         }
         let resting = self.unsynced().is_none();
         self.write(&[mark])?;
-        // A mark that is lost loses nothing: it asks for no sync.
+        // Losing a mark loses no data, so it needs no sync.
         self.resting = resting.then(|| self.end());
         Ok(())
     }
@@ -448,23 +447,23 @@ impl Log {
         self.sync()
     }
 
-    /// Remembers a vote, durably.
+    /// Saves a vote durably.
     pub(crate) fn save_vote(&mut self, vote: Vote) -> Result<(), LogError> {
         self.anchor.vote = Some(vote);
         self.anchor.synced = self.synced;
         self.save_anchor()
     }
 
-    /// Forgets the entries up to `place`, which a checkpoint has made unnecessary (also where the
-    /// log ends before it, because a power cut took the end that the tables had). Segments that
-    /// hold nothing else are kept for re-use or given back.
+    /// Drops the entries up to `place`, which a checkpoint covers, and recycles or deletes emptied
+    /// segments. `place` may lie beyond the log's end, if a power cut lost entries that the tables
+    /// have.
     pub(crate) fn purge(&mut self, place: Place) -> Result<(), LogError> {
         if self.anchor.purged.is_some_and(|purged| purged >= place) {
             return Ok(());
         }
         let jumps = self.last().is_some_and(|last| last.index < place.index);
         if jumps {
-            // The tables know more than the log: what comes next does not follow its last record.
+            // The tables are ahead of the log, so the next entry will not follow the last record.
             self.roll(0)?;
         }
         let membership = self.membership_at(place.index).cloned();
@@ -490,12 +489,12 @@ impl Log {
         if oldest == self.anchor.oldest {
             return Ok(());
         }
-        // What the anchor says to be purged must not be more than what is on the disk.
+        // The anchor's purged position must not exceed the durable log.
         self.sync()?;
         let before = std::mem::replace(&mut self.anchor.oldest, oldest);
         self.anchor.synced = self.synced;
         match self.save_anchor() {
-            // Room may come, and the log goes on without what this would give back.
+            // Space may become free later. The log continues without releasing these segments.
             Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {
                 self.anchor.oldest = before;
                 return Ok(());
@@ -518,19 +517,19 @@ impl Log {
         Ok(())
     }
 
-    /// The oldest segment that is kept for others.
+    /// The oldest segment that may be retained for standby minions.
     fn least_held(&self) -> u32 {
         let most = (HELD_BYTES_MAX / self.segment_bytes).max(1);
         self.newest().sequence.saturating_sub(most)
     }
 
-    /// Has segments from `from` on stay for those who keep a copy.
+    /// Retains segments from `from` on for standby minions.
     pub(crate) fn hold(&mut self, from: u32) {
         self.held_from = from;
     }
 
-    /// What makes sure, on another thread, that the next segment can begin without asking the disk
-    /// for space; `None` where it can, or will not be needed soon.
+    /// Returns a job for another thread that preallocates the next segment. Returns `None` if a
+    /// spare exists or is not needed soon.
     pub(crate) fn preparation(
         &self,
     ) -> Option<impl FnOnce() -> Result<(), LogError> + Send + 'static> {
@@ -548,7 +547,7 @@ impl Log {
         })
     }
 
-    /// The entries in `range`, as far as they are there.
+    /// Reads the retained entries in `range`.
     pub(crate) fn read(&self, range: impl RangeBounds<u64>) -> Result<Vec<Stored>, LogError> {
         let first = self.entries.front().map_or(0, |entry| entry.place.index);
         let from = match range.start_bound() {
@@ -579,7 +578,7 @@ impl Log {
             .filter(|found| found.header.place == entry.place)
             .ok_or_else(|| {
                 let at = u64::from(entry.at.offset);
-                LogError::damaged(&name, at, "a record that was good is not any more")
+                LogError::damaged(&name, at, "a previously valid record is corrupt")
             })?;
         Ok(Stored {
             kind: entry.kind,

@@ -1,4 +1,4 @@
-//! The log on a disk that loses power at random moments, and under every kind of damage.
+//! Tests log recovery after random power cuts and every kind of file damage.
 
 use super::{
     fault::LogError,
@@ -47,7 +47,7 @@ fn create(disk: &Arc<SimulatedDisk>) -> Result<Log, LogError> {
     Log::create(Arc::clone(disk) as Arc<dyn Disk>, FILESYSTEM, SEGMENT)
 }
 
-/// What was asked of a log, and how much of it was acknowledged as durable.
+/// The operations issued to a log, and how many were acknowledged as durable.
 #[derive(Default)]
 struct Model {
     steps: Vec<Step>,
@@ -75,8 +75,8 @@ impl Model {
         entries
     }
 
-    /// The log must be one of the states between the last durable one and the last attempted.
-    /// Goes on from the one that it is.
+    /// Asserts that the log is in a state between the last durable and the last attempted one. The
+    /// model continues from that state.
     fn settle(&mut self, log: &Log) {
         let have = log.read(..).expect("readable");
         let purged = log.purged().map_or(0, |place| place.index);
@@ -104,7 +104,7 @@ impl Model {
         self.vote = vote;
         self.vote_attempted = vote;
         self.steps.truncate(state);
-        // Opening synced what it found.
+        // Opening synced the recovered entries.
         self.durable = state;
         let entries = self.entries(state);
         let memberships = || entries.iter().filter(|e| e.kind == Kind::Membership);
@@ -149,7 +149,7 @@ impl Model {
                 let first = log.read(..)?.first().map_or(last, |e| e.place.index);
                 if last > first {
                     let upto = rng.random_range(first..last);
-                    // As the master does it: what the tables have, the log has on disk.
+                    // Sync before purging, as the master does.
                     log.sync()?;
                     self.durable = self.steps.len();
                     log.purge(log.place_at(upto).expect("there"))?;
@@ -175,7 +175,7 @@ impl Model {
     }
 }
 
-/// One log through several lives, each ended by a power cut at a random call.
+/// Runs one log through several restarts, each after a power cut at a random call.
 fn lives(seed: u64) -> u32 {
     let mut rng = StdRng::seed_from_u64(seed);
     let disk = SimulatedDisk::new(seed, 64 << 20);
@@ -196,7 +196,7 @@ fn lives(seed: u64) -> u32 {
         };
         disk.crash(how);
         cuts += 1;
-        // Power may go while it opens, too.
+        // Power may also fail during recovery.
         disk.fail_after(rng.random_range(1..6), Fault::PowerCut);
         log = match open(&disk) {
             Ok(log) => log,
@@ -225,7 +225,7 @@ fn power_cuts_lose_nothing_that_was_synced() {
     assert!(cuts >= 3000, "only {cuts} power cuts");
 }
 
-/// A log of several segments that was closed in order.
+/// A cleanly closed log of several segments.
 fn closed() -> (Arc<SimulatedDisk>, Vec<Stored>) {
     let disk = SimulatedDisk::new(1, 64 << 20);
     let mut log = create(&disk).expect("a new log");
@@ -255,7 +255,7 @@ fn files(disk: &Arc<SimulatedDisk>) -> Vec<String> {
         .collect()
 }
 
-/// Opening gives all entries or refuses with the file's name; never less.
+/// Asserts that opening yields all entries or fails with a file name.
 fn whole_or_refused(disk: &Arc<SimulatedDisk>, entries: &[Stored], file: &str, what: &str) -> bool {
     match open(disk) {
         Ok(log) => {
@@ -279,7 +279,7 @@ fn whole_or_refused(disk: &Arc<SimulatedDisk>, entries: &[Stored], file: &str, w
         }
         Err(refused) => {
             let text = refused.to_string();
-            // The file before may be named where the first record of one does not follow.
+            // The error may name the previous file if the chain breaks at a segment boundary.
             assert!(text.contains("log/"), "{what} of {file}: {text}");
             assert!(
                 !matches!(refused, LogError::Io { .. }),
@@ -370,7 +370,7 @@ fn a_failed_sync_loses_nothing_that_was_acknowledged() {
 }
 
 #[test]
-fn what_a_failed_sync_left_in_memory_is_not_taken_for_synced() {
+fn pages_cached_after_a_failed_sync_do_not_count_as_synced() {
     for seed in 0..50 {
         let disk = SimulatedDisk::new(seed, 64 << 20);
         let mut log = create(&disk).expect("a new log");
@@ -378,7 +378,7 @@ fn what_a_failed_sync_left_in_memory_is_not_taken_for_synced() {
         disk.fail_after(1, Fault::SyncError);
         assert!(log.sync().is_err());
         drop(log);
-        // The machine goes on, and so does what the kernel remembers.
+        // Only the process dies, so the page cache survives.
         disk.crash(Crash::Kill);
         let mut log = open(&disk).expect("opens");
         let next = log.last().map_or(1, |last| last.index + 1);

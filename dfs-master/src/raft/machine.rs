@@ -1,4 +1,4 @@
-//! The tables as openraft's state machine.
+//! Implements openraft's state machine on the tables.
 
 use super::{
     journal::Journal,
@@ -23,14 +23,14 @@ use openraft::{
 use parking_lot::Mutex;
 use std::{io, sync::Arc};
 
-/// All rows, on their way to or from another master.
+/// A snapshot in transit to or from another master.
 pub(super) enum Export {
-    /// Of this master's tables.
+    /// Taken from this master's tables.
     Ours(Rows),
-    /// Received.
+    /// Received from another master.
     #[expect(
         dead_code,
-        reason = "made by the network between masters, which comes with them"
+        reason = "constructed only once masters replicate to each other"
     )]
     Received(Box<dyn io::Read + Send + Sync>),
 }
@@ -42,12 +42,12 @@ type TakenSnapshot = Snapshot<
     Export,
 >;
 
-/// The state machine over a [`Machine`], which others read and checkpoint meanwhile.
+/// The state machine over a [`Machine`], which is read and checkpointed concurrently.
 pub(super) struct Tables {
     machine: Arc<Mutex<Machine>>,
     reader: Reader,
     recent: Recent,
-    /// Stops with the tables: a master that cannot apply its log is none.
+    /// Stopped if the tables fail: a master that cannot apply its log must not continue.
     journal: Journal,
     applied: Option<Place>,
     membership: Option<(Place, Vec<u8>)>,
@@ -58,7 +58,7 @@ fn damaged(damage: Damage) -> io::Error {
 }
 
 impl Tables {
-    /// Goes on from where the machine is.
+    /// Resumes from the machine's applied position.
     pub(super) fn of(
         machine: Arc<Mutex<Machine>>,
         recent: Recent,
@@ -130,7 +130,7 @@ impl RaftStateMachine<TypeConfig> for Tables {
             };
             let to = position(at, self.membership.as_ref())?;
             if self.reader.is_overfull() {
-                // Who only reads is answered meanwhile, and heard.
+                // Wait off the runtime, so that read-only requests are still received and served.
                 let reader = self.reader.clone();
                 threads::blocking(move || reader.await_checkpoint()).await?;
             }
@@ -188,7 +188,7 @@ impl RaftStateMachine<TypeConfig> for Tables {
     }
 }
 
-/// Takes snapshots: a checkpoint is one, so there is nothing to build.
+/// Provides snapshots. A checkpoint already is one, so there is nothing to build.
 pub(super) struct Builder {
     reader: Reader,
 }

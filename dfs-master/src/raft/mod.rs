@@ -1,8 +1,8 @@
-//! The log and the group that agrees on it: openraft behind one door.
+//! The master's write-ahead log and its Raft group, with openraft behind a facade.
 //!
-//! `segment`, `log`, `recover`, `kept` and `journal` keep the entries on a disk and know nothing
-//! of Raft but its words; `types`, `store`, `machine` and `network` are what openraft asks for;
-//! `group` is the door, and no type of openraft passes it.
+//! - `segment`, `log`, `recover`, `kept` and `journal` store entries and use only Raft's terms.
+//! - `types`, `store`, `machine` and `network` implement openraft's traits.
+//! - `group` is the facade. It exposes no openraft type.
 
 mod fault;
 mod group;

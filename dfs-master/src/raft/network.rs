@@ -1,5 +1,6 @@
-//! The seam for the connections between masters. A group of one never asks for any; what stands
-//! here answers "unreachable" should it ever be asked, which Raft is made for.
+//! A stub of openraft's network layer for a single-member group.
+//!
+//! Such a group never connects to a peer. Any call returns "unreachable", which Raft tolerates.
 
 use super::{
     machine::Export,
@@ -16,10 +17,10 @@ use openraft::{
 };
 use std::{future::Future, io};
 
-/// Connections to the other masters of a group of one: there are none.
+/// The connection factory of a group without peers.
 pub(super) struct Alone;
 
-/// The way to one other master.
+/// A connection on which every call fails.
 pub(super) struct Nowhere;
 
 fn unreachable() -> Unreachable<TypeConfig> {

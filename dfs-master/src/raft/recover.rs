@@ -1,4 +1,4 @@
-//! Opening a log: which of its bytes are the log, which are a torn tail, and which are damage.
+//! Recovers the log at start-up: scans its segments, cuts a torn tail and reports damage.
 
 use super::{
     fault::LogError,
@@ -16,7 +16,7 @@ use dfs_proto::{
 use std::sync::Arc;
 
 impl Log {
-    /// Opens the log of this file system; cuts a torn tail; refuses damage.
+    /// Opens this file system's log. Cuts a torn tail and fails on damage.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         filesystem: FilesystemId,
@@ -34,12 +34,12 @@ impl Log {
                 file: "log/anchor".to_owned(),
             });
         }
-        // The anchor that is read here may be one whose name is not on disk yet: nothing may be
-        // built on it, or removed because of it, before it is.
+        // The anchor's rename may not be durable yet. Sync it before appending or removing anything
+        // on its basis.
         disk.sync_folder(FOLDER)
             .map_err(|source| LogError::io("sync", FOLDER, source))?;
         if !is_possible(&anchor) {
-            let why = "it names an entry or a segment that cannot be";
+            let why = "it has an invalid entry id or segment number";
             return Err(LogError::damaged("log/anchor", 16, why));
         }
         remove_leftovers(&*disk, &anchor)?;
@@ -85,24 +85,26 @@ impl Log {
             ));
         }
         drop_purged(&mut log)?;
-        // What is here may not be on disk yet: the process may have died and the machine not.
+        // After a process crash, the recovered records may exist only in the page cache.
         log.synced = known_synced;
         log.sync()?;
         Ok(log)
     }
 }
 
-/// Whether an anchor with a right checksum can be one: there is a segment, and always a next one.
+/// Whether an anchor's entry ids are valid and its segment sequence can still grow.
 fn is_possible(anchor: &Anchor) -> bool {
     let membership = anchor.membership.as_ref().map(|(place, _)| place);
     let mut places = anchor.purged.iter().chain(membership);
     places.all(Place::is_possible) && anchor.newest < u32::MAX
 }
 
-/// Entries before the purged one are still in the oldest segment; the next one must be the first.
+/// Drops purged entries that remain in the oldest segment, and checks that the rest follow without
+/// a gap.
 fn drop_purged(log: &mut Log) -> Result<(), LogError> {
     let purged = log.anchor.purged.map_or(0, |purged| purged.index);
-    // Who purges more than there is begins a segment first: what is appended here would not follow.
+    // A purge beyond the log's end starts a new segment, so this is damage. Appending would leave a
+    // gap.
     if let Some(last) = log.entries.back().filter(|last| last.place.index < purged) {
         let name = segment_name(last.at.segment);
         let why = format!(
@@ -122,19 +124,14 @@ fn drop_purged(log: &mut Log) -> Result<(), LogError> {
     match log.entries.front() {
         Some(first) if first.place.index != purged + 1 => {
             let name = segment_name(first.at.segment);
-            let why = format!(
-                "entry {} stands where {} should",
-                first.place.index,
-                purged + 1
-            );
+            let why = format!("found entry {}, expected {}", first.place.index, purged + 1);
             Err(LogError::damaged(&name, first.at.offset.into(), &why))
         }
         _ => Ok(()),
     }
 }
 
-/// Files that a crash left between two steps: segments that are not in the anchor, half-made spares
-/// and anchors.
+/// Removes crash leftovers: segments outside the anchor's range, and unfinished spares and anchors.
 fn remove_leftovers(disk: &dyn Disk, anchor: &Anchor) -> Result<(), LogError> {
     let names = disk
         .list(FOLDER)
@@ -153,7 +150,7 @@ fn remove_leftovers(disk: &dyn Disk, anchor: &Anchor) -> Result<(), LogError> {
 
 type Opened = (Segment, SegmentHeader, u32, Vec<u8>);
 
-/// Opens a segment and reads all of it; `in_doubt`, where a sync of it may have failed.
+/// Opens and reads a whole segment. `in_doubt` means that an earlier sync of it may have failed.
 fn open_segment(
     disk: &dyn Disk,
     sequence: u32,
@@ -169,8 +166,8 @@ fn open_segment(
         Err(source) => return Err(LogError::io("open", &name, source)),
     };
     if in_doubt {
-        // A sync that failed before this process began may have left records in memory that are not
-        // on the disk, and look as if they were: what is read is to be what is there.
+        // A failed sync in an earlier process may have left clean cached pages that never reached
+        // the disk. Drop the cache to read the disk's real content.
         let from_here_on = file.sync().and_then(|()| file.len());
         let length = from_here_on.map_err(|source| LogError::io("sync", &name, source))?;
         file.forget_cached(0, length);
@@ -189,9 +186,9 @@ fn open_segment(
         let why = format!("it has {} bytes instead of {}", bytes.len(), header.bytes);
         return Err(LogError::damaged(&name, bytes.len() as u64, &why));
     }
-    // Records are aligned, and so is the end of each: none goes beyond the end of its segment.
+    // Records are padded to 8 bytes, and the padding must not cross the segment's end.
     if !header.bytes.is_multiple_of(8) {
-        let why = format!("a segment of {} bytes cannot be", header.bytes);
+        let why = format!("invalid segment size of {} bytes", header.bytes);
         return Err(LogError::damaged(&name, 20, &why));
     }
     Ok((
@@ -208,8 +205,8 @@ fn open_segment(
     ))
 }
 
-/// Takes in the records of a segment up to the first that does not belong; answers how far any
-/// good record of it, also one beyond that, says that the log was synced.
+/// Indexes a segment's records up to the first invalid or unchained one. Returns the highest synced
+/// position stored in any valid record, including those beyond that point.
 fn replay(log: &mut Log, sequence: u32, bytes: &[u8]) -> Result<Spot, LogError> {
     let mut synced = Spot {
         segment: 0,
@@ -226,11 +223,11 @@ fn replay(log: &mut Log, sequence: u32, bytes: &[u8]) -> Result<Spot, LogError> 
         let kind = found.header.kind;
         let expected = log.entries.back().map(|last| last.place.index + 1);
         if kind.is_entry() && !place.is_possible() {
-            let why = format!("there cannot be an entry {}", place.index);
+            let why = format!("invalid entry index {}", place.index);
             return Err(LogError::damaged(&segment_name(sequence), at as u64, &why));
         }
         if kind.is_entry() && expected.is_some_and(|expected| expected != place.index) {
-            let why = format!("entry {} stands where {expected:?} should", place.index);
+            let why = format!("found entry {}, expected {expected:?}", place.index);
             return Err(LogError::damaged(&segment_name(sequence), at as u64, &why));
         }
         let payload_bytes = u32::try_from(found.payload.len()).expect("inside a segment");

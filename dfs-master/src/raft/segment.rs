@@ -1,11 +1,11 @@
-//! Segments: the files that the log is cut into, and the anchor that says which of them there are.
+//! The log's files: preallocated segments, and the anchor that lists them.
 //!
-//! A segment `log/0000002a.seg` has its full size and its blocks written before it is used, because
-//! a synced append into written space costs half of one into a growing file. What is purged is
-//! kept as `log/spare` and becomes the next one. The header of a segment (64 bytes, golden bytes
-//! below) goes before its records. `log/anchor` is replaced as a whole and synced when a vote, the
-//! membership behind the purged part, or the set of segments changes; it makes a lost segment
-//! noticed.
+//! A segment such as `log/0000002a.seg` is written to its full size before use. A synced append
+//! into written space costs half as much as one that grows the file. A purged segment is recycled
+//! as `log/spare` and becomes the next one. A 64-byte header precedes a segment's records.
+//!
+//! `log/anchor` makes a lost segment detectable. It is atomically replaced and synced when the
+//! vote, the last purged membership or the set of segments changes.
 
 use super::fault::LogError;
 use dfs_host::disk::{self, Disk, DiskFile};
@@ -23,12 +23,12 @@ const SPARE_NEW: &str = "log/spare.new";
 const ANCHOR: &str = "log/anchor";
 const ANCHOR_NEW: &str = "log/anchor.new";
 const ANCHOR_MAGIC: [u8; 8] = *b"dfsAnch1";
-/// A spare is filled in steps of so much. What is written at once is kept by the page cache in one folio,
-/// and ext4 goes over all of a folio's blocks for each record that is put into it: with steps of 1 MiB
-/// an append of 450 bytes took 3.4 us, with these it takes 1.4.
+/// Write size for filling a spare. The page cache holds each write in one folio, and ext4 visits
+/// all of a folio's blocks on every append. A 450-byte append took 3.4 us with 1 MiB writes, and
+/// takes 1.4 us with these.
 const FILL_BYTES: usize = 64 << 10;
 
-/// A vote, as Raft demands it to be remembered.
+/// A vote, which Raft requires to be durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Vote {
     pub(crate) term: u64,
@@ -36,7 +36,7 @@ pub(crate) struct Vote {
     pub(crate) committed: bool,
 }
 
-/// What stands beside the segments.
+/// The log's metadata file.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Anchor {
     /// The file system, so that a foreign log is recognised.
@@ -51,7 +51,7 @@ pub(crate) struct Anchor {
     pub(crate) purged: Option<Place>,
     /// The last membership at or before it, encoded.
     pub(crate) membership: Option<(Place, Vec<u8>)>,
-    /// Up to where the log was synced when this was written.
+    /// The synced position when this anchor was written.
     pub(crate) synced: Spot,
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn segment_of(name: &str) -> Option<u32> {
     u32::from_str_radix(digits, 16).ok()
 }
 
-/// Makes sure that there is a spare file of at least `bytes`, all of it written, and synced.
+/// Ensures that a fully written and synced spare file of size `bytes` exists.
 pub(crate) fn prepare_spare(disk: &dyn Disk, bytes: u32) -> io::Result<()> {
     if let Ok(file) = disk.open(SPARE)
         && file.len()? == u64::from(bytes)
@@ -93,12 +93,12 @@ pub(crate) fn prepare_spare(disk: &dyn Disk, bytes: u32) -> io::Result<()> {
     disk.sync_folder(FOLDER)
 }
 
-/// Whether a spare is there.
+/// Whether a spare exists.
 pub(crate) fn has_spare(disk: &dyn Disk) -> bool {
     disk.open(SPARE).is_ok()
 }
 
-/// Turns the spare into a segment, header written and all of it synced.
+/// Turns the spare into a segment: writes the header and syncs the file and its name.
 pub(crate) fn begin_segment(
     disk: &dyn Disk,
     header: &SegmentHeader,
@@ -113,7 +113,7 @@ pub(crate) fn begin_segment(
     Ok((file, crc))
 }
 
-/// Keeps a segment that is needed no more as the spare, or removes it where there is one already.
+/// Turns an obsolete segment into the spare, or removes it if a spare exists.
 pub(crate) fn recycle(disk: &dyn Disk, sequence: u32) -> io::Result<()> {
     let name = segment_name(sequence);
     if has_spare(disk) {

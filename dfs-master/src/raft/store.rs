@@ -1,8 +1,8 @@
-//! The journal as openraft's log storage.
+//! Implements openraft's log storage on the journal.
 
 use super::{
     journal::{Due, Journal},
-    segment::Vote as KeptVote,
+    segment::Vote as StoredVote,
     types::{Entry, EntryId, TypeConfig, Vote, entry, entry_id, our_index, place, stored},
 };
 use crate::{config::SyncMode, metrics::Metrics};
@@ -27,9 +27,9 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Whether an entry must be synced before Raft counts it as flushed. In group mode only what
-    /// Raft itself needs to remember; that a durable command is synced before its outcome is told
-    /// is seen to by who answers.
+    /// Whether entries must be synced before Raft counts them as flushed. In group mode only
+    /// membership changes must. For a durable command, the group delays the reply until the sync
+    /// instead.
     fn synced_first(&self, entries: &[Entry]) -> bool {
         self.sync == SyncMode::Always
             || entries
@@ -104,7 +104,7 @@ impl RaftLogStorage<TypeConfig> for Store {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.journal.save_vote(KeptVote {
+        self.journal.save_vote(StoredVote {
             term: vote.leader_id.term,
             node: vote.leader_id.node_id,
             committed: vote.committed,
@@ -125,11 +125,11 @@ impl RaftLogStorage<TypeConfig> for Store {
         Metrics::add(&self.metrics.log_entries, entries.len());
         let synced_first = self.synced_first(&entries);
         let synced_soon = Store::synced_soon(&entries);
-        // Readable before anyone is told that they are flushed.
+        // Entries must be readable before they are reported as flushed.
         self.recent.lock().extend(entries);
         if synced_first {
             let done = Box::new(move |synced| callback.io_completed(synced));
-            return self.journal.append(&records, Due::Told(done));
+            return self.journal.append(&records, Due::Notify(done));
         }
         let due = if synced_soon { Due::Now } else { Due::InTime };
         self.journal.append(&records, due)?;

@@ -1,4 +1,4 @@
-//! The types that openraft is to use, and how ours and its are turned into each other.
+//! The openraft type configuration, and conversions between its types and the log's.
 
 use super::log::Stored;
 use crate::engine::command::{Command, Outcome, Position};
@@ -25,14 +25,14 @@ impl fmt::Display for Packet {
     }
 }
 
-/// What came of the commands of one entry; never leaves the process.
+/// The outcomes of one entry's commands. They never leave the process.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Applied {
     #[serde(skip)]
     pub(super) outcomes: Vec<Outcome>,
 }
 
-/// Calls who waits for an entry, right where it was applied.
+/// A responder that runs its callback directly in the applier.
 pub(super) struct Answer<T>(pub(super) Box<dyn FnOnce(T) + Send>);
 
 impl<T: Send + 'static> Responder<TypeConfig, T> for Answer<T> {
@@ -41,7 +41,7 @@ impl<T: Send + 'static> Responder<TypeConfig, T> for Answer<T> {
     }
 }
 
-/// openraft with our types.
+/// The type configuration for openraft.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
 pub(super) struct TypeConfig;
 
@@ -73,12 +73,12 @@ pub(super) type Members = Membership<u32, BasicNode>;
 pub(super) type StoredMembers = StoredMembership<LeaderId<u64, u32>, u32, BasicNode>;
 pub(super) type Vote = openraft::impls::Vote<LeaderId<u64, u32>>;
 
-/// openraft counts entries from 0, we from 1, so that 0 is before the first.
+/// Converts openraft's 0-based index to the log's 1-based index, where 0 means no entry.
 pub(super) fn our_index(raft_index: u64) -> u64 {
     raft_index + 1
 }
 
-/// The other way round.
+/// Converts a log entry's id to openraft's.
 pub(super) fn entry_id(place: Place) -> EntryId {
     LogId {
         leader_id: LeaderId {
@@ -97,7 +97,7 @@ pub(super) fn place(id: &EntryId) -> Place {
     }
 }
 
-/// An entry as the log keeps it.
+/// Encodes an entry for the log.
 pub(super) fn stored(entry: &Entry) -> io::Result<Stored> {
     let (kind, payload) = match &entry.payload {
         EntryPayload::Blank => (Kind::Blank, Vec::new()),
@@ -111,7 +111,7 @@ pub(super) fn stored(entry: &Entry) -> io::Result<Stored> {
     })
 }
 
-/// An entry from what the log kept.
+/// Decodes an entry from the log.
 pub(super) fn entry(stored: &Stored) -> io::Result<Entry> {
     let payload = match stored.kind {
         Kind::Commands => EntryPayload::Normal(Packet {
@@ -126,7 +126,7 @@ pub(super) fn entry(stored: &Stored) -> io::Result<Entry> {
     })
 }
 
-/// What stands beside the tables, so that the log can go on from there.
+/// Raft state stored with the tables, from which the log resumes.
 #[derive(Serialize, Deserialize)]
 struct Mark {
     term: u64,
@@ -150,7 +150,7 @@ pub(super) fn position(at: Place, membership: Option<&(Place, Vec<u8>)>) -> io::
 /// Entry and membership of a position; `None` before the first entry.
 pub(super) type Known = Option<(Place, Option<(Place, Vec<u8>)>)>;
 
-/// What [`position`] wrote down.
+/// Decodes the result of [`position`].
 pub(super) fn known(position: &Position) -> io::Result<Known> {
     if position.index == 0 {
         return Ok(None);
@@ -159,7 +159,7 @@ pub(super) fn known(position: &Position) -> io::Result<Known> {
     let members = mark.membership.as_ref().map(|(place, _)| place);
     if members.is_some_and(|place| !place.is_possible()) {
         return Err(io::Error::other(
-            "the tables name a membership by an entry that cannot be",
+            "the membership in the tables has an invalid entry id",
         ));
     }
     let at = Place {
@@ -170,7 +170,7 @@ pub(super) fn known(position: &Position) -> io::Result<Known> {
     Ok(Some((at, mark.membership)))
 }
 
-/// A membership as openraft wants it.
+/// Decodes a membership into openraft's type.
 pub(super) fn stored_members(membership: Option<&(Place, Vec<u8>)>) -> io::Result<StoredMembers> {
     match membership {
         None => Ok(StoredMembers::default()),

@@ -1,4 +1,4 @@
-//! The log for others: as those who keep a copy are sent it, and made anew of such a copy.
+//! Standby copies of the log: serves synced bytes to minions, and rebuilds a log from a copy.
 
 mod rebuild;
 mod stretch;

@@ -1,6 +1,6 @@
-//! A log made of a copy: the segments as they were kept, behind an anchor that fits them.
+//! Rebuilds a log from a standby copy: the copied segments plus a matching anchor.
 //!
-//! What was kept is verified by opening it, as at any start: damage is refused with file and offset.
+//! The copy is verified by opening it, as at any start. Damage is reported with file and offset.
 
 use crate::engine::command::Position;
 use crate::raft::{
@@ -16,17 +16,17 @@ use dfs_proto::{
 };
 use std::{io, sync::Arc};
 
-/// Segments of a copy that are in their place.
+/// The copied segments that have been placed in the log folder.
 #[derive(Clone, Copy, Debug)]
 pub struct Copied {
-    /// The oldest of them.
+    /// The oldest segment.
     pub oldest: u32,
-    /// The copy has every record before this.
+    /// The copy has every record before this position.
     pub end: Spot,
 }
 
-/// Makes the file of a segment, of which these are the first bytes, as long as it says that it is;
-/// `None` if they are not those of a segment. The rest is to be written to it.
+/// Creates a segment file from its first bytes, at the size that its header states. Returns `None`
+/// if the header is invalid. The caller writes the rest.
 pub fn place_segment(
     disk: &dyn Disk,
     sequence: u32,
@@ -42,8 +42,8 @@ pub fn place_segment(
     Ok(Some(file))
 }
 
-/// Makes the log that follows tables as of `at`: of what was copied, or of nothing. Answers the index
-/// of its last entry.
+/// Builds the log that continues tables at position `at`, from copied segments or empty. Returns
+/// the index of its last entry.
 pub fn rebuild(
     disk: Arc<dyn Disk>,
     filesystem: FilesystemId,
@@ -85,7 +85,7 @@ pub fn rebuild(
     let mut log = Log::open(disk, filesystem, segment_bytes)?;
     let last = log.last();
     if let Some(last) = last {
-        // Who logged the last entry led then, and leads on.
+        // The master that logged the last entry remains the leader.
         log.save_vote(Vote {
             term: last.term,
             node: last.node,

@@ -1,8 +1,8 @@
-//! The synced log as it stands in its files, for those who keep a copy of it.
+//! Serves raw synced log bytes to standby minions, and detects diverged standby copies.
 //!
-//! Bytes before the place up to which the log is synced never change while their segment is there,
-//! so they are read without the lock of the journal. A segment may be re-used meanwhile: who has
-//! read asks afterwards whether it is still the one.
+//! Synced bytes never change while their segment exists, so they are read without the journal's
+//! lock. The segment may be recycled during a read, so the reader must check afterwards that it
+//! still exists.
 
 use crate::raft::{
     fault::LogError,
@@ -13,24 +13,25 @@ use dfs_host::disk::DiskFile;
 use dfs_proto::log::record::{SEGMENT_HEADER_BYTES, SegmentHeader, Spot};
 use std::sync::Arc;
 
-/// Bytes of the log that are synced.
+/// A synced byte range of one segment.
 pub(crate) struct Stretch {
-    /// Where they begin; at offset 0 with the header of a segment.
+    /// The start position. Offset 0 includes the segment header.
     pub(crate) at: Spot,
-    /// How many there are in this segment.
+    /// The length within this segment.
     pub(crate) bytes: u32,
     /// The segment's file.
     pub(crate) file: Arc<dyn DiskFile>,
 }
 
-/// What a copy that ends with a certain record is of this log.
+/// How a standby copy relates to this log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kinship {
-    /// It goes on with what is still here.
+    /// The copy matches and can continue from the retained segments.
     GoesOn,
-    /// It may be older than all that is still here.
+    /// The copy may end before the oldest retained segment.
     Older,
-    /// It has what is not here, though only what is synced is copied.
+    /// The copy has diverged: it has records that this log lacks, although only synced records are
+    /// copied.
     Stranger,
 }
 
@@ -50,7 +51,7 @@ impl Log {
         }
     }
 
-    /// Whether a segment is still there.
+    /// Whether a segment is still retained.
     pub(crate) fn has_segment(&self, sequence: u32) -> bool {
         self.segment(sequence).is_some()
     }
@@ -63,13 +64,13 @@ impl Log {
         first.map_or(newest.sequence, |entry| entry.at.segment)
     }
 
-    /// What a copy of a log is to this one that ends with a record at `at` with this checksum, and has the
-    /// entries up to `index`.
+    /// Classifies a copy whose last record ends at `at` with checksum `chain`, and whose last entry
+    /// is `index`.
     pub(crate) fn kinship(&self, at: Spot, chain: u32, index: u64) -> Result<Kinship, LogError> {
         let oldest = self.segments.front().map_or(0, |oldest| oldest.sequence);
         if at.segment < oldest || at.offset < SEGMENT_HEADER_BYTES {
-            // What is not here any more was purged. A log that ended before its tables begins anew after
-            // them, and lacks what followed.
+            // Missing segments were purged. A log that ended before its tables restarts after them,
+            // and lacks any later entries.
             let purged = self.purged().map_or(0, |purged| purged.index);
             return Ok(match index > purged {
                 true => Kinship::Stranger,
@@ -93,7 +94,8 @@ impl Log {
         })
     }
 
-    /// The checksum of the record that ends at `at` in a segment that is synced up to `end`, if one does.
+    /// Returns the checksum of the record that ends at `at`, if any. The segment is synced up to
+    /// `end`.
     fn checksum_before(
         &self,
         segment: &Segment,
@@ -101,7 +103,7 @@ impl Log {
         end: u32,
     ) -> Result<Option<u32>, LogError> {
         let next = self.segment(at.segment + 1);
-        // The checksum stands in what follows: the next record, or the next segment.
+        // The next record or segment header stores the checksum.
         let (file, offset) = match next {
             Some(next) if at.offset == end => (next, 0),
             _ if at.offset == self.tail && next.is_none() => return Ok(Some(self.chain)),
@@ -119,7 +121,7 @@ impl Log {
         })
     }
 
-    /// Makes all segments durable, whoever wrote them.
+    /// Syncs all segments, including those that this log did not write.
     pub(crate) fn sync_segments(&self) -> Result<(), LogError> {
         for segment in &self.segments {
             let name = segment_name(segment.sequence);
@@ -129,7 +131,7 @@ impl Log {
         Ok(())
     }
 
-    /// What of the synced log follows `from`; `None` if nothing does yet, or not any more.
+    /// Returns the synced range at `from`, or `None` if it is not yet synced or already purged.
     pub(crate) fn stretch(&self, from: Spot) -> Option<Stretch> {
         let segment = self.segment(from.segment)?;
         let end = self.synced_end(segment);
@@ -184,10 +186,10 @@ mod tests {
     fn log() -> (Arc<SimulatedDisk>, Log) {
         let disk = SimulatedDisk::new(1, 4 << 20);
         let log = Log::create(Arc::clone(&disk) as Arc<dyn Disk>, FILESYSTEM, 4096);
-        (disk, log.expect("room"))
+        (disk, log.expect("disk has space"))
     }
 
-    /// A copy: its segments, and where it ends.
+    /// A standby copy: its segments and its end.
     #[derive(Default)]
     struct StandbyMinion {
         segments: Vec<(u32, Vec<u8>)>,
@@ -240,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_what_is_synced_becomes_the_same_log() {
+    fn a_standby_copy_rebuilds_the_synced_log() {
         let (_, mut log) = log();
         let mut standby_minion = StandbyMinion {
             end: Spot {
@@ -250,7 +252,7 @@ mod tests {
             ..StandbyMinion::default()
         };
         for index in 1..=60 {
-            log.append(&[entry(index)]).expect("room");
+            log.append(&[entry(index)]).expect("disk has space");
             if index % 7 == 0 {
                 log.sync().expect("syncs");
                 standby_minion.follow(&log);
@@ -259,9 +261,9 @@ mod tests {
         assert!(standby_minion.segments.len() > 2, "several segments");
         let disk = SimulatedDisk::new(1, 4 << 20);
         for (sequence, bytes) in &standby_minion.segments {
-            let placed = place_segment(&*disk, *sequence, &bytes[..100]).expect("room");
+            let placed = place_segment(&*disk, *sequence, &bytes[..100]).expect("disk has space");
             let rest = placed.expect("a header").write_at(&[&bytes[100..]], 100);
-            rest.expect("room");
+            rest.expect("disk has space");
         }
         let before = position(place(4), None).expect("encodes");
         let copied = Copied {
@@ -270,15 +272,15 @@ mod tests {
         };
         let there = Arc::clone(&disk) as Arc<dyn Disk>;
         let last = rebuild(there, FILESYSTEM, &before, Some(copied), 4096).expect("whole");
-        assert_eq!(last, 56, "what was synced");
+        assert_eq!(last, 56, "the last synced index");
         let there = Arc::clone(&disk) as Arc<dyn Disk>;
         let mut again = Log::open(there, FILESYSTEM, 4096).expect("whole");
         assert_eq!(
             again.read(..).expect("reads"),
             log.read(5..=56).expect("reads")
         );
-        // The new master goes on, and who has followed the old one to the same end goes on with it.
-        again.append(&[entry(57)]).expect("room");
+        // The new master appends. A standby that reached the same end can follow it.
+        again.append(&[entry(57)]).expect("disk has space");
         again.sync().expect("syncs");
         assert_eq!(standby_minion.kinship(&again), Kinship::GoesOn);
         log.sync().expect("syncs");
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_has_forgotten_is_known_by_what_was_copied_of_it() {
+    fn a_standby_copy_detects_a_rolled_back_log() {
         let (disk, mut log) = log();
         let mut standby_minion = StandbyMinion {
             end: Spot {
@@ -296,28 +298,32 @@ mod tests {
             },
             ..StandbyMinion::default()
         };
-        log.append(&[entry(1)]).expect("room");
+        log.append(&[entry(1)]).expect("disk has space");
         log.sync().expect("syncs");
         standby_minion.follow(&log);
-        let early = (standby_minion.end, standby_minion.chain, standby_minion.index);
+        let early = (
+            standby_minion.end,
+            standby_minion.chain,
+            standby_minion.index,
+        );
         let before = disk.open(&segment_name(1)).expect("there");
         let mut bytes = vec![0; 4096];
         before.read_at(&mut bytes, 0).expect("reads");
-        log.append(&[entry(2)]).expect("room");
+        log.append(&[entry(2)]).expect("disk has space");
         log.sync().expect("syncs");
         standby_minion.follow(&log);
         drop(log);
-        // Its file as it was before, as after a snapshot of the machine was brought back.
+        // Roll the file back, as restoring a machine snapshot would.
         before.write_at(&[&bytes], 0).expect("writes");
         let there = Arc::clone(&disk) as Arc<dyn Disk>;
-        let mut log = Log::open(there, FILESYSTEM, 4096).expect("whole, as far as it knows");
+        let mut log = Log::open(there, FILESYSTEM, 4096).expect("the rolled-back log opens");
         assert_eq!(standby_minion.kinship(&log), Kinship::Stranger);
-        // Also when it has grown since.
+        // Divergence is still detected after the log has grown.
         let other = Stored {
             payload: vec![b'q'; entry(2).payload.len()],
             ..entry(2)
         };
-        log.append(&[other, entry(3)]).expect("room");
+        log.append(&[other, entry(3)]).expect("disk has space");
         log.sync().expect("syncs");
         assert_eq!(standby_minion.kinship(&log), Kinship::Stranger);
         assert_eq!(
@@ -327,20 +333,20 @@ mod tests {
     }
 
     #[test]
-    fn segments_that_a_keeper_has_not_had_stay_and_not_for_ever() {
+    fn segments_are_retained_for_a_standby_until_released() {
         let (_, mut log) = log();
         let mut index = 0;
         let mut fill = |log: &mut Log, many: u64| {
             for _ in 0..many {
                 index += 1;
-                log.append(&[entry(index)]).expect("room");
+                log.append(&[entry(index)]).expect("disk has space");
             }
             log.sync().expect("syncs");
             log.purge(place(index)).expect("purges");
         };
         fill(&mut log, 40);
-        assert!(!log.has_segment(1), "nobody has it held");
-        // Who has followed that far may be older, and who has more cannot have it from here.
+        assert!(!log.has_segment(1), "no standby needs the segment");
+        // A copy up to the purged index may just be old. One with more entries has diverged.
         let at = Spot {
             segment: 1,
             offset: SEGMENT_HEADER_BYTES,
