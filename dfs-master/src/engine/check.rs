@@ -1,7 +1,6 @@
-//! Looks whether the rows fit together: every rule that the operations keep, checked from outside.
+//! Slow reference check of all metadata invariants, used as an oracle in tests.
 //!
-//! Slow and obvious: each rule goes over all rows that it speaks of. For tests after many
-//! operations; people ask `audit`.
+//! Each rule scans all rows that it covers. A running master uses `audit` instead.
 
 use crate::namespace::acl::List;
 use crate::tables::{
@@ -9,9 +8,9 @@ use crate::tables::{
     key::{Key, KeyBytes, all},
     row::Row,
     rows::{
-        BlockRow, BlockState, Body, DirentRow, ExtentRow, HolesRow, InlineRow, InodeRow,
-        ListingRow, LockRow, LockedRow, OpenRow, SessionRow, TotalsRow, TrimRow, UnusedRow, UseRow,
-        FragmentedRow, WritingRow, XattrRow,
+        BlockRow, BlockState, Body, DirentRow, ExtentRow, FragmentedRow, HolesRow, InlineRow,
+        InodeRow, ListingRow, LockRow, LockedRow, OpenRow, SessionRow, TotalsRow, TrimRow,
+        UnusedRow, UseRow, WritingRow, XattrRow,
     },
     txn::{Direction, Rows},
 };
@@ -32,7 +31,7 @@ use std::{
     ops::ControlFlow,
 };
 
-/// A rule that does not hold, and where.
+/// A violated invariant and its location.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation(pub String);
 
@@ -42,7 +41,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Every row, by its meaning.
+/// All rows, decoded.
 #[derive(Default)]
 struct World {
     inodes: BTreeMap<InodeId, InodeRow>,
@@ -212,7 +211,7 @@ fn each<R: Row>(
     })
 }
 
-/// All rules that do not hold.
+/// Returns all violations.
 pub fn check(read: &impl Rows) -> Result<Vec<Violation>, Damage> {
     let world = load(read)?;
     let mut found = Vec::new();
@@ -230,7 +229,7 @@ pub fn check(read: &impl Rows) -> Result<Vec<Violation>, Damage> {
     Ok(found)
 }
 
-fn say(found: &mut Vec<Violation>, holds: bool, what: impl FnOnce() -> String) {
+fn require(found: &mut Vec<Violation>, holds: bool, what: impl FnOnce() -> String) {
     if !holds {
         found.push(Violation(what()));
     }
@@ -240,7 +239,7 @@ fn is_gone(row: &InodeRow) -> bool {
     row.links == 0 && row.opens == 0
 }
 
-/// Every directory but the root is an entry of its parent, once, and every walk upwards ends there.
+/// Each directory but the root has exactly one entry, in its parent, and descends from the root.
 fn tree(world: &World, found: &mut Vec<Violation>) {
     for (id, row) in world.inodes.iter().filter(|(_, row)| row.is_directory()) {
         if row.links == 0 {
@@ -253,7 +252,7 @@ fn tree(world: &World, found: &mut Vec<Violation>) {
             at = parent.unwrap_or(InodeId::ROOT);
             steps += 1;
         }
-        say(found, at == InodeId::ROOT, || {
+        require(found, at == InodeId::ROOT, || {
             format!("directory {id} is not below the root")
         });
         let names = world
@@ -265,14 +264,13 @@ fn tree(world: &World, found: &mut Vec<Violation>) {
             InodeId::ROOT => Vec::new(),
             _ => vec![row.parent],
         };
-        say(found, parents == expected, || {
+        require(found, parents == expected, || {
             format!("directory {id} is in {parents:?}, not in {expected:?}")
         });
     }
 }
 
-/// Names and listings say the same; counts of links and entries are exact; cookies are below the
-/// next one.
+/// Entries match listing rows, link and entry counts are exact, and cookies precede the next one.
 fn entries(world: &World, found: &mut Vec<Violation>) {
     let mut names: BTreeMap<InodeId, u32> = BTreeMap::new();
     let mut subdirectories: BTreeMap<InodeId, u32> = BTreeMap::new();
@@ -290,20 +288,20 @@ fn entries(world: &World, found: &mut Vec<Violation>) {
                 && listed.inode == dirent.inode
                 && listed.kind == inode.kind
         });
-        say(found, same, || {
+        require(found, same, || {
             format!(
                 "entry {:?} of {parent} is {dirent:?}, listed as {listed:?}",
                 name.escape_ascii().to_string()
             )
         });
         let above = world.inodes.get(parent);
-        say(
+        require(
             found,
             above.is_some_and(|row| row.links > 0 && dirent.cookie < row.next_cookie),
             || format!("entry {dirent:?} of {parent}, which is {above:?}"),
         );
     }
-    say(found, world.listings.len() == world.dirents.len(), || {
+    require(found, world.listings.len() == world.dirents.len(), || {
         "there are listings without entries".to_owned()
     });
     for (id, row) in &world.inodes {
@@ -313,19 +311,19 @@ fn entries(world: &World, found: &mut Vec<Violation>) {
             (true, _) => 2 + of(&subdirectories),
             (false, _) => of(&names),
         };
-        say(found, row.links == links, || {
-            format!("inode {id} has {links} links and says {}", row.links)
+        require(found, row.links == links, || {
+            format!("inode {id} has {links} links but records {}", row.links)
         });
         if row.is_directory() {
             let size = sizes.get(id).copied().unwrap_or(0);
-            say(found, row.size == size, || {
-                format!("directory {id} has {size} entries and says {}", row.size)
+            require(found, row.size == size, || {
+                format!("directory {id} has {size} entries but records {}", row.size)
             });
         }
     }
 }
 
-/// Bytes are where the inode says, and as many; attributes are as many.
+/// Each inode's body type, size and counters match its data and xattr rows.
 fn bytes(world: &World, found: &mut Vec<Violation>) {
     for (id, row) in &world.inodes {
         let inline = world.inlines.get(id).copied();
@@ -344,7 +342,7 @@ fn bytes(world: &World, found: &mut Vec<Violation>) {
             }
             Body::Extents => inline.is_none() && !extents.is_empty(),
         };
-        say(found, right, || {
+        require(found, right, || {
             format!(
                 "inode {id}: {:?} with {inline:?} and {} extents",
                 row.body,
@@ -354,12 +352,12 @@ fn bytes(world: &World, found: &mut Vec<Violation>) {
         if is_gone(row) {
             continue;
         }
-        say(
+        require(
             found,
             stored == row.stored && extents.len() == row.extents as usize,
             || {
                 format!(
-                    "inode {id} stores {stored} in {} extents and says {} in {}",
+                    "inode {id} stores {stored} in {} extents but records {} in {}",
                     extents.len(),
                     row.stored,
                     row.extents
@@ -367,50 +365,52 @@ fn bytes(world: &World, found: &mut Vec<Violation>) {
             },
         );
         let end = extents.last().map_or(0, |extent| extent.range().end);
-        say(found, row.is_directory() || end <= row.size, || {
+        require(found, row.is_directory() || end <= row.size, || {
             format!("inode {id} ends at {} and has bytes up to {end}", row.size)
         });
         let link = row.kind != FileKind::Symlink || inline == Some(row.size);
-        say(found, link, || format!("link {id} has lost its target"));
+        require(found, link, || format!("link {id} has lost its target"));
         let xattrs = world.xattrs.get(id).copied().unwrap_or(0);
-        say(found, xattrs == row.xattrs, || {
-            format!("inode {id} has {xattrs} attributes and says {}", row.xattrs)
+        require(found, xattrs == row.xattrs, || {
+            format!(
+                "inode {id} has {xattrs} attributes but records {}",
+                row.xattrs
+            )
         });
     }
     acls(world, found);
     let owners = world.inlines.keys().chain(world.xattrs.keys());
     for id in owners.filter(|id| !world.inodes.contains_key(id)) {
         found.push(Violation(format!(
-            "bytes of inode {id}, which is not there"
+            "bytes of inode {id}, which does not exist"
         )));
     }
 }
 
-/// Lists are valid and where the inode says; an access list says more than the mode, and no other.
+/// ACLs are valid and match the inode's flags. An access ACL matches the mode and extends it.
 fn acls(world: &World, found: &mut Vec<Violation>) {
     for (id, row) in &world.inodes {
         let list = |kind| world.acls.get(&(*id, kind));
         let (access, default) = (list(AclKind::Access), list(AclKind::Default));
         let there = (access.is_some(), default.is_some());
-        say(found, there == (row.acls.access, row.acls.default), || {
-            format!("inode {id} has lists {there:?} and says {:?}", row.acls)
+        require(found, there == (row.acls.access, row.acls.default), || {
+            format!("inode {id} has lists {there:?} but records {:?}", row.acls)
         });
         let fits = |list: &Option<List>| {
             let list = list.as_ref().filter(|list| !list.is_mode());
             list.is_some_and(|list| list.mode() == row.mode & 0o777)
         };
-        say(found, access.is_none_or(fits), || {
+        require(found, access.is_none_or(fits), || {
             format!("inode {id} has mode {:o} and list {access:?}", row.mode)
         });
         let fits = |list: &Option<List>| list.is_some() && row.is_directory();
-        say(found, default.is_none_or(fits), || {
+        require(found, default.is_none_or(fits), || {
             format!("inode {id} is {:?}, its default list {default:?}", row.kind)
         });
     }
 }
 
-/// Extents do not overlap and are joined where they can be; each has its reverse row, and its block
-/// has its bytes.
+/// Extents do not overlap, have reverse rows, and lie within their blocks.
 fn maps(world: &World, found: &mut Vec<Violation>) {
     let mut uses = BTreeSet::new();
     let mut last: Option<(InodeId, u32, Extent)> = None;
@@ -426,7 +426,7 @@ fn maps(world: &World, found: &mut Vec<Violation>) {
         if let Some((before, of, other)) = last
             && (before, of) == (*inode, *generation)
         {
-            say(found, other.range().end <= *offset, || {
+            require(found, other.range().end <= *offset, || {
                 format!("inode {inode}: {other:?} and {extent:?} overlap")
             });
         }
@@ -436,14 +436,14 @@ fn maps(world: &World, found: &mut Vec<Violation>) {
                 .is_none_or(|length| extent.block_end() <= length);
             within && block.state != BlockState::Collecting
         });
-        say(found, fits, || {
+        require(found, fits, || {
             format!("inode {inode}: {extent:?} is not in its block")
         });
         let current = world.inodes.get(inode).is_some_and(|row| {
             row.generation == *generation && !is_gone(row) || world.trims.contains(inode)
         });
-        say(found, current, || {
-            format!("inode {inode}: {extent:?} belongs to nothing")
+        require(found, current, || {
+            format!("inode {inode}: {extent:?} is orphaned")
         });
         last = Some((*inode, *generation, *extent));
     }
@@ -454,7 +454,7 @@ fn maps(world: &World, found: &mut Vec<Violation>) {
     }
 }
 
-/// Unsettled and unused blocks are noted as such.
+/// Unsettled and unused blocks have their markers.
 fn blocks(world: &World, found: &mut Vec<Violation>) {
     for (id, row) in &world.blocks {
         let used = world
@@ -463,10 +463,10 @@ fn blocks(world: &World, found: &mut Vec<Violation>) {
             .next()
             .is_some_and(|(block, ..)| block == id);
         let unsettled = row.state != BlockState::Collecting && !row.is_settled();
-        say(
+        require(
             found,
             unsettled == world.writing.contains(&(row.session, *id)),
-            || format!("block {id} is noted wrongly as unsettled, or not: {row:?}"),
+            || format!("block {id} has a wrong unsettled marker: {row:?}"),
         );
         let unused = world.unused.get(id);
         let right = match row.state {
@@ -475,91 +475,91 @@ fn blocks(world: &World, found: &mut Vec<Violation>) {
             BlockState::Sealed(_) => unused.is_some_and(|unused| !unused.collecting),
             BlockState::Collecting => !used && unused.is_some_and(|unused| unused.collecting),
         };
-        say(found, right, || {
-            format!("block {id} is noted wrongly as unused: {row:?}, {unused:?}")
+        require(found, right, || {
+            format!("block {id} has a wrong unused marker: {row:?}, {unused:?}")
         });
         let ends = row.sealed().is_none_or(|length| row.synced <= length);
-        say(found, ends, || {
+        require(found, ends, || {
             format!("block {id} is synced above its end")
         });
     }
     let noted = world.writing.iter().map(|(_, block)| block);
     for block in noted.chain(world.unused.keys()) {
-        say(found, world.blocks.contains_key(block), || {
-            format!("block {block} is noted and not there")
+        require(found, world.blocks.contains_key(block), || {
+            format!("block {block} is marked but does not exist")
         });
     }
 }
 
-/// Nothing names what was given up, and of sealed blocks only something is.
+/// No extent references punched bytes, and only sealed blocks are punched.
 fn holes(world: &World, found: &mut Vec<Violation>) {
     for (id, row) in &world.blocks {
         let holes = world.holes.get(id);
         let known = holes.is_some() == (row.punched > 0);
         let sealed = holes.is_none() || row.state != BlockState::Open;
-        say(found, known && sealed, || {
+        require(found, known && sealed, || {
             format!("block {id} was punched {} times: {holes:?}", row.punched)
         });
         let uses = world.uses.range((*id, 0, InodeId(0), 0, 0, 0)..);
         for (_, start, inode, _, at, len) in uses.take_while(|(block, ..)| block == id) {
             let mut ranges = holes.iter().flat_map(|row| &row.ranges);
             let gone = ranges.any(|(from, to)| start < to && *from < start + len);
-            say(found, !gone, || {
-                format!("inode {inode} names bytes of block {id} at {at} that were given up")
+            require(found, !gone, || {
+                format!("inode {inode} names bytes of block {id} at {at} that were punched")
             });
         }
     }
     for (block, fragmented) in &world.fragmented {
         let row = world.blocks.get(block);
         let sealed = row.is_some_and(|row| row.sealed().is_some());
-        say(found, sealed, || {
-            format!("block {block} is noted as worn and is {row:?}: {fragmented:?}")
+        require(found, sealed, || {
+            format!("block {block} is marked fragmented but is {row:?}: {fragmented:?}")
         });
     }
     for block in world.holes.keys() {
-        say(found, world.blocks.contains_key(block), || {
-            format!("block {block} has holes and is not there")
+        require(found, world.blocks.contains_key(block), || {
+            format!("block {block} has holes but does not exist")
         });
     }
 }
 
-/// Handles are counted, and what nobody holds or names is gone.
+/// Handle counts are exact, and unreachable inodes are queued for deletion.
 fn handles(world: &World, found: &mut Vec<Violation>) {
     let mut opens: BTreeMap<InodeId, u32> = BTreeMap::new();
     for (session, inode) in &world.opens {
         *opens.entry(*inode).or_default() += 1;
-        say(found, world.inodes.contains_key(inode), || {
-            format!("inode {inode} is open and not there")
+        require(found, world.inodes.contains_key(inode), || {
+            format!("inode {inode} is open but does not exist")
         });
-        say(found, world.sessions.contains_key(session), || {
-            format!("session {session} holds {inode} and is not there")
+        require(found, world.sessions.contains_key(session), || {
+            format!("session {session} holds {inode} but does not exist")
         });
     }
     for (id, row) in &world.inodes {
         let count = opens.get(id).copied().unwrap_or(0);
-        say(found, count == row.opens, || {
-            format!("inode {id} is open {count} times and says {}", row.opens)
+        require(found, count == row.opens, || {
+            format!("inode {id} is open {count} times but records {}", row.opens)
         });
-        say(found, !is_gone(row) || world.trims.contains(id), || {
-            format!("inode {id} has no name, is not open, and is there")
+        require(found, !is_gone(row) || world.trims.contains(id), || {
+            format!("inode {id} has no name, is not open, but still exists")
         });
     }
 }
 
-/// Who has locks holds the inode open, no two that shut each other out are held, and they are counted.
+/// Lock owners hold their inodes open, no locks conflict, and lock counts are exact.
 fn locks(world: &World, found: &mut Vec<Violation>) {
     let mut locked: BTreeMap<(SessionId, InodeId), u32> = BTreeMap::new();
     for ((inode, owner), spans) in &world.locks {
         let (session, open) = (owner.session, &world.opens);
-        say(found, open.contains(&(session, *inode)), || {
+        require(found, open.contains(&(session, *inode)), || {
             format!("{owner:?} has locked inode {inode}, which it does not hold open")
         });
         let apart = spans.windows(2).all(|pair| {
-            let touch = pair[0].range.end == pair[1].range.start && pair[0].kind == pair[1].kind;
-            pair[0].range.end <= pair[1].range.start && !touch
+            let joins = pair[0].range.end == pair[1].range.start && pair[0].kind == pair[1].kind;
+            pair[0].range.end <= pair[1].range.start && !joins
         });
         let full = !spans.is_empty() && spans.iter().all(|span| !span.range.is_empty());
-        say(found, apart && full, || {
+        require(found, apart && full, || {
             format!("{owner:?} has locked inode {inode} in a wrong form: {spans:?}")
         });
         let ranges = u32::try_from(spans.len()).unwrap_or(u32::MAX);
@@ -571,12 +571,12 @@ fn locks(world: &World, found: &mut Vec<Violation>) {
                 .iter()
                 .flat_map(|a| theirs.iter().map(move |b| (a, b)));
             let clash = both.any(|(a, b)| conflict((a.range, a.kind), (b.range, b.kind)));
-            say(found, !clash, || {
-                format!("{owner:?} and {other:?} shut each other out of inode {inode}")
+            require(found, !clash, || {
+                format!("{owner:?} and {other:?} hold conflicting locks on inode {inode}")
             });
         }
     }
-    say(found, locked == world.locked, || {
+    require(found, locked == world.locked, || {
         format!("locks are counted as {:?}, not {locked:?}", world.locked)
     });
 }
@@ -590,7 +590,7 @@ fn totals(world: &World, found: &mut Vec<Violation>) {
         blocks: count(world.blocks.len()),
         sessions: count(world.sessions.values().filter(|row| !row.ended).count()),
     };
-    say(found, world.totals == expected, || {
+    require(found, world.totals == expected, || {
         format!(
             "the totals are {:?} and should be {expected:?}",
             world.totals

@@ -1,5 +1,7 @@
-//! A small file system with one of each, each kind of damage done to it in turn: it is found and named, by
-//! the slow oracle as well, and what can be put right is, and then all fits again.
+//! Tests that the audit detects and repairs each kind of metadata damage.
+//!
+//! Each damage is applied to a small sample file system. The slow oracle must detect it too, and
+//! repairable tables must end up consistent.
 
 #[path = "contradiction_tests.rs"]
 mod contradiction_tests;
@@ -20,9 +22,9 @@ use crate::{
         key::{Key, KeyRange},
         row::Row,
         rows::{
-            BlockRow, BlockState, Body, DirentRow, ExtentId, ExtentRow, HolesRow, InlineRow,
-            InodeRow, ListingRow, OpenRow, QuotaRow, TotalsRow, TrimRow, UncountedRow, UnusedRow,
-            UseId, UseRow, Wants, FragmentedRow, WritingRow, XattrRow,
+            BlockRow, BlockState, Body, DirentRow, ExtentId, ExtentRow, FragmentedRow, HolesRow,
+            InlineRow, InodeRow, ListingRow, OpenRow, QuotaRow, TotalsRow, TrimRow, UncountedRow,
+            UnusedRow, UseId, UseRow, Wants, WritingRow, XattrRow,
         },
         txn::{Direction, Read, Rows, Txn},
     },
@@ -48,7 +50,7 @@ const INNER: InodeId = InodeId(21);
 const LARGE: InodeId = InodeId(22);
 const SMALL: InodeId = InodeId(23);
 const LINK: InodeId = InodeId(24);
-/// In the root, with inline bytes.
+/// A file in the root directory with inline bytes.
 const NOTE: InodeId = InodeId(25);
 const BLOCK: BlockId = BlockId(5);
 const EMPTY_BLOCK: BlockId = BlockId(6);
@@ -91,7 +93,7 @@ impl Bench {
         applied.expect("applies").remove(0)
     }
 
-    /// Makes a change; why it was refused, if it was.
+    /// Applies a change and returns its error, if any.
     fn try_change(&mut self, change: Change, grant: Grant) -> Option<FsError> {
         self.sequence += 1;
         let ticket = Ticket {
@@ -230,7 +232,7 @@ impl Bench {
         bench
     }
 
-    /// A directory has rules of its own.
+    /// Gives `FOLDER` a policy and a quota.
     fn rule(&mut self) {
         self.act(Act::Policy {
             directory: FOLDER,
@@ -248,7 +250,7 @@ impl Bench {
         });
     }
 
-    /// As time passes.
+    /// Runs the background count to completion.
     fn count(&mut self) {
         while !matches!(
             self.act(Act::Count { entries_max: 100 }),
@@ -269,13 +271,13 @@ impl Bench {
         audit(&view, &mut |_| true).expect("it is read")
     }
 
-    /// What can be put right.
+    /// Returns the fixes that an audit proposes.
     fn fixes(&mut self) -> Vec<Fix> {
-        let fixes = self.audit().told.into_iter().filter_map(|one| one.fix);
+        let fixes = self.audit().listed.into_iter().filter_map(|one| one.fix);
         with_place(fixes.collect(), || InodeId(1000 + self.index))
     }
 
-    /// Puts right what can be, as often as that finds something; what is left.
+    /// Audits and fixes until no fix is left, at most five times. Returns the remaining faults.
     fn fixed(&mut self) -> Faults {
         for _ in 0..5 {
             let fixes = self.fixes();
@@ -288,7 +290,7 @@ impl Bench {
         self.audit()
     }
 
-    /// Every row but those of which nobody could miss one: keys and values.
+    /// Returns all rows as keys and values.
     fn rows(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let mut rows = BTreeMap::new();
         let view = self.machine.tables().view();
@@ -305,12 +307,12 @@ impl Bench {
     }
 }
 
-/// What somebody could miss: the inodes that there are, whatever they say, and all bytes and attributes.
+/// Returns the rows that a repair must preserve: inodes (keys only), file data and xattrs.
 fn precious(rows: &BTreeMap<Vec<u8>, Vec<u8>>) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
     let mut precious = Vec::new();
     for (key, value) in rows {
         match Key::parse(key).expect("a key") {
-            // This one was made without a name, and goes.
+            // This inode was created without a name, so the repair deletes it.
             Key::Inode(InodeId(96)) => {}
             Key::Inode(_) => precious.push((key.clone(), None)),
             Key::Extent { .. } | Key::Inline(_) | Key::Xattr { .. } => {
@@ -335,25 +337,25 @@ fn assert_nothing_is_lost(before: &BTreeMap<Vec<u8>, Vec<u8>>, bench: &Bench) {
 }
 
 #[test]
-fn each_damage_is_found_and_named_and_put_right_if_it_can_be() {
+fn each_damage_is_reported_and_repaired_if_possible() {
     for (what, fate, damage) in DAMAGES {
         let mut bench = Bench::new();
         assert_eq!(bench.audit(), Faults::default());
         bench.damage(damage);
         let damaged = bench.rows();
         let found = bench.audit();
-        let named = found.told.iter().find(|fault| fault.what.contains(what));
+        let named = found.listed.iter().find(|fault| fault.what.contains(what));
         let named = named.unwrap_or_else(|| panic!("\"{what}\" is not in {found:#?}"));
-        // Of what cannot be put right altogether, something may be.
+        // Unrepairable damage may still have a partial fix.
         let fixable = named.fix.is_some();
         let expected = *fate == Fate::Fixed;
-        assert!(fixable == expected || *fate == Fate::Told, "{named:#?}");
+        assert!(fixable == expected || *fate == Fate::Reported, "{named:#?}");
         let oracle = check(&bench.machine.tables().view()).expect("reads");
         assert_ne!(oracle, [], "the oracle overlooks \"{what}\"");
         let left = bench.fixed();
         let oracle = check(&bench.machine.tables().view()).expect("reads");
         match fate {
-            Fate::Told => assert!(!left.told.is_empty() && !oracle.is_empty(), "{what}"),
+            Fate::Reported => assert!(!left.listed.is_empty() && !oracle.is_empty(), "{what}"),
             Fate::Fixed | Fate::Follows => {
                 assert_eq!((left, oracle), (Faults::default(), Vec::new()), "{what}");
             }
@@ -363,7 +365,7 @@ fn each_damage_is_found_and_named_and_put_right_if_it_can_be() {
 }
 
 #[test]
-fn what_has_changed_since_is_left_alone() {
+fn a_fix_skips_a_row_changed_since_the_audit() {
     let mut bench = Bench::new();
     bench.damage(|txn| inode(txn, SMALL, |row| row.links = 5));
     let fixes = bench.fixes();
@@ -380,7 +382,7 @@ fn what_has_changed_since_is_left_alone() {
         .expect("is there")
         .answer
         .links;
-    assert_eq!(links, 4, "the damage is as it was, and one name less");
+    assert_eq!(links, 4, "only the unlink changed the count");
     assert_eq!(bench.fixed(), Faults::default());
     let links = bench
         .machine
@@ -393,7 +395,7 @@ fn what_has_changed_since_is_left_alone() {
 }
 
 #[test]
-fn an_audit_ends_when_it_is_told_to() {
+fn an_audit_can_be_cancelled() {
     let bench = Bench::new();
     bench.damage(|txn| {
         for n in 0..5000 {

@@ -1,9 +1,11 @@
-//! Blocks: noted as unsettled, unused or worn if they are, named only where their bytes are still there,
-//! and nothing noted of one that is not there.
+//! Audits block rows against their markers and reverse extents.
+//!
+//! The unsettled, unused and fragmented markers must match the block's state. No extent may
+//! reference punched bytes, and no marker a missing block.
 
 use super::{
-    holders::Seen,
     fix::Fix,
+    holders::Seen,
     pass::{Ended, Pass},
 };
 use crate::policy;
@@ -11,8 +13,8 @@ use crate::tables::{
     damage::Damage,
     key::{Key, all},
     rows::{
-        BlockRow, BlockState, ExtentId, ExtentRow, HolesRow, InodeRow, UnusedRow, UseRow, Wants,
-        FragmentedRow, WritingRow,
+        BlockRow, BlockState, ExtentId, ExtentRow, FragmentedRow, HolesRow, InodeRow, UnusedRow,
+        UseRow, Wants, WritingRow,
     },
     txn::{Direction, Rows},
 };
@@ -20,8 +22,8 @@ use dfs_proto::{extent::Extent, id::BlockId};
 use std::ops::ControlFlow;
 
 pub(super) fn check<R: Rows>(pass: &mut Pass<'_, R>, seen: &mut Seen) -> Result<(), Ended> {
-    // Until then blocks want what their files wanted before.
-    let all_told = seen.all_counted();
+    // Until the background count ends, blocks may still reflect an earlier policy.
+    let counted = seen.all_counted();
     pass.each(all::blocks(), |pass, key, row: BlockRow| {
         let Key::Block(block) = key else {
             return Ok(());
@@ -34,17 +36,17 @@ pub(super) fn check<R: Rows>(pass: &mut Pass<'_, R>, seen: &mut Seen) -> Result<
             format!("block {block} was punched {} times: {holes:?}", row.punched)
         });
         let (used, wants) = uses(pass, block, &holes.unwrap_or_default())?;
-        if all_told && row.wants.and(wants) != row.wants {
+        if counted && row.wants.and(wants) != row.wants {
             let what = policy::audit::too_few(block, row.wants, wants);
             pass.faults.add(what, Some(Fix::Wants(block, wants)));
         }
-        notes(pass, block, &row, used)
+        markers(pass, block, &row, used)
     })?;
     strays(pass)
 }
 
-/// How a block is noted.
-fn notes<R: Rows>(
+/// Checks a block's unsettled and unused markers and its synced length.
+fn markers<R: Rows>(
     pass: &mut Pass<'_, R>,
     block: BlockId,
     row: &BlockRow,
@@ -53,14 +55,14 @@ fn notes<R: Rows>(
     let unsettled = row.state != BlockState::Collecting && !row.is_settled();
     let noted = pass.read.has::<WritingRow>((row.session, block))?;
     if unsettled != noted {
-        let what = format!("block {block} is noted wrongly as unsettled, or not");
+        let what = format!("block {block} has a wrong unsettled marker");
         pass.faults.add(what, Some(Fix::Block(block)));
     }
     let unused = pass.read.row::<UnusedRow>(block)?;
     let collecting = unused.as_ref().map(|unused| unused.collecting);
     match (row.state, used) {
         (BlockState::Sealed(_), false) if collecting.is_none() => {
-            let what = format!("block {block} is unused, and not noted as that");
+            let what = format!("block {block} is unused, but not marked unused");
             pass.faults.add(what, Some(Fix::Block(block)));
         }
         (BlockState::Sealed(_), false) | (BlockState::Collecting, _) => {
@@ -68,17 +70,17 @@ fn notes<R: Rows>(
             let lost = goes && used;
             if collecting != Some(goes) || lost {
                 let what = format!(
-                    "block {block} is noted wrongly as unused: {:?}, {unused:?}",
+                    "block {block} has a wrong unused marker: {:?}, {unused:?}",
                     row.state
                 );
-                // Whether minions have dropped one that goes is not known.
+                // Minions may already have dropped a block that is being collected.
                 pass.faults.add(what, (!lost).then_some(Fix::Block(block)));
             }
         }
         (BlockState::Sealed(_), true) | (BlockState::Open, _) => {
             if collecting == Some(true) {
                 let what = format!(
-                    "block {block} is noted as one that goes, and is {:?}",
+                    "block {block} is marked for garbage collection, but is {:?}",
                     row.state
                 );
                 pass.faults.add(what, Some(Fix::Block(block)));
@@ -91,8 +93,8 @@ fn notes<R: Rows>(
     Ok(())
 }
 
-/// Each use of a block has its extent, and names nothing that was given up. Whether there is one, and
-/// what the files want.
+/// Checks that each reverse extent of a block has its extent and overlaps no punched range. Returns
+/// whether the block is used, and the copies that its files want.
 fn uses<R: Rows>(
     pass: &mut Pass<'_, R>,
     block: BlockId,
@@ -149,7 +151,8 @@ fn one_use<R: Rows>(
     })?;
     if there.map(|there| there.at(file_offset)) != Some(extent) {
         let what = format!(
-            "block {block} says that inode {inode} has {} of its bytes at {file_offset}, which it has not",
+            "block {block} records that inode {inode} has {} of its bytes at {file_offset}, \
+             but no such extent exists",
             row.len
         );
         pass.faults.add(
@@ -165,17 +168,17 @@ fn one_use<R: Rows>(
     let mut ranges = holes.ranges.iter();
     let gone = ranges.any(|(from, to)| block_offset < *to && *from < extent.block_end());
     pass.faults.unless(!gone, || {
-        format!("inode {inode} has bytes of block {block} at {file_offset} that were given up")
+        format!("inode {inode} has bytes of block {block} at {file_offset} that were punched")
     });
     Ok(wants)
 }
 
-/// What is noted of blocks that are not there.
+/// Finds markers and reverse extents of missing blocks.
 fn strays<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
     let there = |pass: &mut Pass<'_, R>, block: BlockId, what: &str, fix: Option<Fix>| {
         let row = pass.read.row::<BlockRow>(block)?;
         if row.is_none() {
-            let what = format!("block {block} is {what} and is not there");
+            let what = format!("block {block} is {what} but does not exist");
             pass.faults.add(what, fix);
         }
         Ok::<Option<BlockRow>, Damage>(row)
@@ -184,32 +187,32 @@ fn strays<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
     pass.each(all::unsettled(), |pass, key, _: WritingRow| match key {
         Key::Writing { session, block } => {
             let fix = Some(Fix::Unsettled { session, block });
-            there(pass, block, "noted as unsettled", fix).map(drop)
+            there(pass, block, "marked as unsettled", fix).map(drop)
         }
         _ => Ok(()),
     })?;
     pass.each(all::unused(), |pass, key, _: UnusedRow| match key {
-        Key::Unused(block) => there(pass, block, "noted as unused", noted(block)).map(drop),
+        Key::Unused(block) => there(pass, block, "marked as unused", noted(block)).map(drop),
         _ => Ok(()),
     })?;
     pass.each(all::fragmented(), |pass, key, _: FragmentedRow| {
         if let Key::Fragmented(block) = key
-            && let Some(row) = there(pass, block, "noted as worn", noted(block))?
+            && let Some(row) = there(pass, block, "marked fragmented", noted(block))?
             && row.sealed().is_none()
         {
-            let what = format!("block {block} is noted as worn and is {:?}", row.state);
+            let what = format!("block {block} is marked fragmented but is {:?}", row.state);
             pass.faults.add(what, noted(block));
         }
         Ok(())
     })?;
     pass.each(all::every_hole(), |pass, key, _: HolesRow| match key {
-        Key::Holes(block) => there(pass, block, "noted as having holes", noted(block)).map(drop),
+        Key::Holes(block) => there(pass, block, "marked as having holes", noted(block)).map(drop),
         _ => Ok(()),
     })?;
-    let nobody = all::blocks();
+    let no_owner = all::blocks();
     pass.owners(all::every_use(), |pass, key| {
         let Key::Use { block, .. } = key else {
-            return Ok(nobody);
+            return Ok(no_owner);
         };
         there(pass, block, "used", None)?;
         Ok(all::uses(block))

@@ -1,9 +1,11 @@
-//! Bytes: where an inode says that they are, and as many; extents apart from each other, in blocks that
-//! have them, with their reverse; attributes as many as the inode says; and nothing that is nobody's.
+//! Audits each inode against its inline bytes, extents and xattrs.
+//!
+//! The inode's counters must match its rows. Extents must not overlap, must lie within their blocks
+//! and must have reverse rows. Every row must belong to an inode.
 
 use super::{
-    holders::Seen,
     fix::Fix,
+    holders::Seen,
     names::Named,
     pass::{Ended, Pass},
 };
@@ -26,7 +28,7 @@ use dfs_proto::{
 };
 use std::ops::ControlFlow;
 
-/// What an inode turns out to have.
+/// The totals of an inode's actual rows.
 #[derive(Default)]
 struct Has {
     inline: Option<u64>,
@@ -55,7 +57,9 @@ pub(super) fn check<R: Rows>(
         if row.is_gone() {
             let goes = has.inline.is_none() && pass.read.has::<TrimRow>(inode)?;
             if !goes {
-                let what = format!("inode {inode} has no name, is not open, and is not to go");
+                let what = format!(
+                    "inode {inode} has no name, is not open, and is not queued for deletion"
+                );
                 let nameless = named.of(inode, &row) == 0;
                 let fix = gone(pass, inode, row, nameless, seen.opens(inode))?;
                 pass.faults.add(what, fix);
@@ -70,8 +74,9 @@ pub(super) fn check<R: Rows>(
     strays(pass)
 }
 
-/// What becomes of an inode that says that nobody can reach it: that is so, or it has handles, or a name
-/// or entries, by which it gets its links back.
+/// Chooses the fix for an inode that records no links and no handles. Restores the handle count if
+/// it is open, or deletes it if it is unreachable. If it has a name or entries, the name audit
+/// restores its links.
 fn gone<R: Rows>(
     pass: &mut Pass<'_, R>,
     inode: InodeId,
@@ -91,8 +96,8 @@ fn gone<R: Rows>(
     Ok((nameless && empty).then_some(Fix::Gone { inode, found }))
 }
 
-/// Notes that a row does not hold, and goes on with what it becomes: who puts several things of it right
-/// finds it as the one before has left it.
+/// Records a fault and updates `row` to its fixed state. Each further fix of the inode then expects
+/// the result of the previous one.
 fn becomes<R>(
     pass: &mut Pass<'_, R>,
     inode: InodeId,
@@ -124,13 +129,18 @@ fn compare<R>(pass: &mut Pass<'_, R>, inode: InodeId, mut row: InodeRow, opens: 
             row.stored, row.extents, row.xattrs, row.opens
         )
     };
-    let what = format!("inode {inode} has {}, and says {}", of(&counted), of(&row));
-    // One that nobody holds or names would have to go as well, and who holds it may only be forgotten.
+    let what = format!(
+        "inode {inode} has {}, but records {}",
+        of(&counted),
+        of(&row)
+    );
+    // Zero links and handles would require deleting the inode, yet a handle row may merely be lost.
     let stays = counted.links > 0 || counted.opens > 0;
     becomes(pass, inode, &mut row, what, stays.then_some(counted));
 }
 
-/// Its bytes are where the inode says. Where they are in two places, or gone, nobody knows what is right.
+/// Checks the inode's body type. There is no fix if the data is missing, or both inline and in
+/// extents.
 fn body<R>(pass: &mut Pass<'_, R>, inode: InodeId, row: &mut InodeRow, has: &Has) {
     let inline = has.inline;
     let right = match row.body {
@@ -143,7 +153,7 @@ fn body<R>(pass: &mut Pass<'_, R>, inode: InodeId, row: &mut InodeRow, has: &Has
     }
     let (extents, says) = (has.extents, row.body);
     let what = format!(
-        "inode {inode} has {inline:?} inline bytes and {extents} extents, and says {says:?}"
+        "inode {inode} has {inline:?} inline bytes and {extents} extents, but records {says:?}"
     );
     let is = match (inline, extents, row.kind) {
         (Some(1..), 0, FileKind::File | FileKind::Symlink) => Some(Body::Inline),
@@ -158,7 +168,7 @@ fn body<R>(pass: &mut Pass<'_, R>, inode: InodeId, row: &mut InodeRow, has: &Has
     becomes(pass, inode, row, what, right);
 }
 
-/// An inode does not end below its bytes, and a link with its target.
+/// Checks that a file's size covers its data, and that a symlink's size is its target's length.
 fn size<R>(pass: &mut Pass<'_, R>, inode: InodeId, row: &mut InodeRow, has: &Has) {
     let inline = has.inline.unwrap_or(0);
     let (what, end) = match row.kind {
@@ -198,7 +208,7 @@ fn extents<R: Rows>(
         if let Key::Extent { offset, .. } = key {
             let extent = row.at(offset);
             pass.faults.unless(has.end <= offset, || {
-                format!("inode {inode}: its bytes at {offset} are at two places")
+                format!("inode {inode}: its bytes at {offset} are mapped twice")
             });
             has.end = has.end.max(extent.range().end);
             has.extents += 1;
@@ -228,7 +238,7 @@ fn one_extent<R: Rows>(
     pass.faults.unless(fits, || {
         let (at, of) = (extent.file_offset, extent.block);
         let why = match &block {
-            None => "is not there".to_owned(),
+            None => "does not exist".to_owned(),
             Some(row) => format!("is {:?}", row.state),
         };
         format!(
@@ -248,7 +258,7 @@ fn one_extent<R: Rows>(
     })?;
     if reverse != Some(UseRow { len: extent.len }) {
         let what = format!(
-            "inode {inode}: block {} does not know of its bytes at {offset}",
+            "inode {inode}: block {} lacks the reverse extent at {offset}",
             extent.block
         );
         let extent = *extent;
@@ -264,7 +274,7 @@ fn one_extent<R: Rows>(
     Ok(())
 }
 
-/// Attributes, and lists among them, which are valid, and the access list more than the mode.
+/// Counts xattrs and validates ACLs. An access ACL must match the mode and extend it.
 fn attributes<R: Rows>(
     pass: &mut Pass<'_, R>,
     inode: InodeId,
@@ -299,33 +309,33 @@ fn attributes<R: Rows>(
                 }
             };
             pass.faults.unless(fits, || {
-                format!("inode {inode} has an access-control list that does not fit it: {kind:?}")
+                format!("inode {inode} has an access-control list that is invalid for it: {kind:?}")
             });
             ControlFlow::Continue(())
         },
     )
 }
 
-/// Rows of inodes that are not there, or of theirs before.
+/// Finds rows of missing inodes or of earlier generations.
 fn strays<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
     let inode = |pass: &mut Pass<'_, R>, inode: InodeId, what: &str| {
         let there = pass.read.has::<InodeRow>(inode)?;
         pass.faults.unless(there, || {
-            format!("{what} of inode {inode}, which is not there")
+            format!("{what} of inode {inode}, which does not exist")
         });
         Ok::<(), Damage>(())
     };
-    let nobody: KeyBytes = all::inodes();
+    let no_owner: KeyBytes = all::inodes();
     pass.owners(all::inlines(), |pass, key| {
         let Key::Inline(of) = key else {
-            return Ok(nobody);
+            return Ok(no_owner);
         };
         inode(pass, of, "bytes")?;
         Ok(all::inline(of))
     })?;
     pass.owners(all::every_xattr(), |pass, key| {
         let Key::Xattr { inode: of, .. } = key else {
-            return Ok(nobody);
+            return Ok(no_owner);
         };
         inode(pass, of, "attributes")?;
         Ok(all::xattrs(of))
@@ -335,14 +345,14 @@ fn strays<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
             inode, generation, ..
         } = key
         else {
-            return Ok(nobody);
+            return Ok(no_owner);
         };
         let row = pass.read.row::<InodeRow>(inode)?;
         let current =
             row.is_some_and(|row| row.generation == generation && (row.links > 0 || row.opens > 0));
         let fits = current || pass.read.has::<TrimRow>(inode)?;
         pass.faults.unless(fits, || {
-            format!("extents of inode {inode}, generation {generation}, belong to nothing")
+            format!("extents of inode {inode}, generation {generation}, are orphaned")
         });
         Ok(all::extents(inode, generation))
     })

@@ -1,5 +1,6 @@
-//! Tables whose rows contradict each other, each in its way, and everything that can be asked of them: it
-//! is done or refused, and the master goes on. It never stops, and never runs in a circle.
+//! Tests that inconsistent tables never stop the master or make it loop.
+//!
+//! Every operation runs against every kind of damage, and must succeed or be refused.
 
 use super::damages::claim;
 use super::*;
@@ -214,8 +215,8 @@ fn acts() -> Vec<Act> {
 }
 
 impl Bench {
-    /// All rows but the answers to sessions.
-    fn told(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    /// Returns all rows except the reply cache.
+    fn rows_but_replies(&self) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let mut rows = self.rows();
         rows.retain(|key, _| {
             let key = Key::parse(key).expect("a key");
@@ -224,15 +225,15 @@ impl Bench {
         rows
     }
 
-    /// What happens by itself, and what anybody reads.
-    fn goes_on(&mut self) {
+    /// Runs the background work, the reads and a repair.
+    fn assert_still_works(&mut self) {
         for round in 0.. {
-            assert!(round < 100, "it counts in a circle");
+            assert!(round < 100, "the count never ends");
             let counted = self.act(Act::Count { entries_max: 100 });
             match counted {
                 Outcome::Counted { more: true } => {}
                 Outcome::Counted { more: false } => break,
-                other => panic!("it does not count: {other:?}"),
+                other => panic!("the count failed: {other:?}"),
             }
         }
         let ended = self.act(Act::EndSession { session: SESSION });
@@ -243,12 +244,12 @@ impl Bench {
             rows_max: 1000,
         };
         for round in 0.. {
-            assert!(round < 100, "it reclaims in a circle");
+            assert!(round < 100, "garbage collection never ends");
             let collected = self.act(collect_garbage.clone());
             match collected {
                 Outcome::Collected { more: true, .. } => {}
                 Outcome::Collected { more: false, .. } => break,
-                other => panic!("it does not reclaim: {other:?}"),
+                other => panic!("garbage collection failed: {other:?}"),
             }
         }
         let reader = self.machine.reader();
@@ -271,14 +272,14 @@ impl Bench {
     }
 }
 
-/// In the short form each change meets every sixteenth damage, not the same ones.
+/// Without `DFS_LONG`, each change runs against a different sixteenth of the damages.
 fn is_chosen(damage: usize, change: usize) -> bool {
     let long = std::env::var_os("DFS_LONG").is_some_and(|long| !long.is_empty());
     long || (damage + change).is_multiple_of(16)
 }
 
 #[test]
-fn nothing_that_contradicts_itself_stops_the_master() {
+fn inconsistent_rows_never_stop_the_master() {
     let mut refused = 0;
     for (d, (what, _, damage)) in DAMAGES.iter().enumerate() {
         let changes = changes().into_iter().enumerate();
@@ -286,28 +287,32 @@ fn nothing_that_contradicts_itself_stops_the_master() {
             let mut bench = Bench::new();
             bench.damage(damage);
             let said = format!("{what}: {change:?}");
-            let before = bench.told();
+            let before = bench.rows_but_replies();
             let error = bench.try_change(change, grant);
             if let Some(FsError::Contradictory(why)) = &error {
                 refused += 1;
                 assert!(!why.is_empty(), "{said}");
-                assert_eq!(bench.told(), before, "{said} has changed something");
+                assert_eq!(
+                    bench.rows_but_replies(),
+                    before,
+                    "{said} has changed something"
+                );
             }
-            bench.goes_on();
+            bench.assert_still_works();
         }
         let acts = acts().into_iter().enumerate();
         for (_, act) in acts.filter(|(a, _)| is_chosen(d, *a)) {
             let mut bench = Bench::new();
             bench.damage(damage);
             bench.act(act);
-            bench.goes_on();
+            bench.assert_still_works();
         }
     }
     assert!(refused > 0, "{refused} were refused");
 }
 
 #[test]
-fn what_a_block_says_of_a_file_takes_nothing_from_it() {
+fn a_stray_reverse_extent_does_not_truncate_a_file() {
     for inode in [LARGE, NOTE] {
         let mut bench = Bench::new();
         bench.damage(|txn| {
@@ -329,7 +334,7 @@ fn what_a_block_says_of_a_file_takes_nothing_from_it() {
 }
 
 #[test]
-fn a_file_that_says_it_has_no_bytes_keeps_those_it_has() {
+fn a_commit_preserves_extents_despite_a_zero_extent_count() {
     let mut bench = Bench::new();
     bench.damage(|txn| inode(txn, LARGE, |row| row.extents = 0));
     let extent = Extent {

@@ -1,4 +1,4 @@
-//! Each kind of damage that an audit is to find.
+//! Test cases: each kind of metadata damage that the audit must detect.
 
 use super::*;
 
@@ -8,7 +8,7 @@ pub(super) fn inode(txn: &mut Txn<'_>, inode: InodeId, change: impl FnOnce(&mut 
     txn.put(inode, &row);
 }
 
-/// Takes an entry away, and its listing.
+/// Deletes a directory entry and its listing row.
 pub(super) fn lose(txn: &mut Txn<'_>, parent: InodeId, text: &str) {
     let row = txn.row::<DirentRow>((parent, &name(text)));
     let row = row.expect("reads").expect("there");
@@ -16,7 +16,7 @@ pub(super) fn lose(txn: &mut Txn<'_>, parent: InodeId, text: &str) {
     txn.delete::<ListingRow>((parent, row.cookie));
 }
 
-/// Has the block say that a file has some of its bytes.
+/// Adds a reverse extent that has no extent.
 pub(super) fn claim(txn: &mut Txn<'_>, inode: InodeId, offset: u64, block_offset: u32) {
     let extent = ExtentId {
         inode,
@@ -31,7 +31,7 @@ pub(super) fn claim(txn: &mut Txn<'_>, inode: InodeId, offset: u64, block_offset
     txn.put(id, &UseRow { len: 77 });
 }
 
-/// Lists something.
+/// Adds a listing row.
 pub(super) fn list(
     txn: &mut Txn<'_>,
     at: (InodeId, u64),
@@ -45,47 +45,48 @@ pub(super) fn list(
 
 pub(super) type Damaging = fn(&mut Txn<'_>);
 
-/// What becomes of damage.
+/// The expected result of a repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fate {
-    /// It is put right.
+    /// The fault has a fix.
     Fixed,
-    /// Putting something else right that is told of puts it right.
+    /// The fix of another reported fault repairs this one too.
     Follows,
-    /// It is only told.
-    Told,
+    /// The fault is reported and remains.
+    Reported,
 }
 
-use Fate::{Follows, Fixed, Told};
+use Fate::{Fixed, Follows, Reported};
 
-/// Damage, what is said of it, and what becomes of it.
+/// The expected message, the expected result, and the function that causes the damage.
 pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
     (
-        "directory 20 has 3 entries and 3 links, and says 4 and 3",
+        "directory 20 has 3 entries and 3 links, but records 4 and 3",
         Fixed,
         |txn| {
             inode(txn, FOLDER, |row| row.size = 4);
         },
     ),
     (
-        "directory 21 has 2 entries and 2 links, and says 2 and 3",
+        "directory 21 has 2 entries and 2 links, but records 2 and 3",
         Fixed,
         |txn| {
             inode(txn, INNER, |row| row.links = 3);
         },
     ),
-    ("inode 23 has 2 names and says 5", Fixed, |txn| {
+    ("inode 23 has 2 names but records 5", Fixed, |txn| {
         inode(txn, SMALL, |row| row.links = 5);
     }),
     (
-        "inode 22 has 1000 bytes, 1 extents, 0 attributes, 1 handles, and says 999 bytes",
+        "inode 22 has 1000 bytes, 1 extents, 0 attributes, 1 handles, but records 999 bytes",
         Fixed,
         |txn| {
             inode(txn, LARGE, |row| row.stored = 999);
         },
     ),
     (
-        "inode 22 has 1000 bytes, 1 extents, 0 attributes, 1 handles, and says 1000 bytes, 4 extents",
+        "inode 22 has 1000 bytes, 1 extents, 0 attributes, 1 handles, but records 1000 bytes, \
+         4 extents",
         Fixed,
         |txn| {
             inode(txn, LARGE, |row| row.extents = 4);
@@ -95,7 +96,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         inode(txn, LARGE, |row| row.opens = 2)
     }),
     (
-        "1 attributes, 0 handles, and says 0 bytes, 0 extents, 3 attributes",
+        "1 attributes, 0 handles, but records 0 bytes, 0 extents, 3 attributes",
         Fixed,
         |txn| {
             inode(txn, SMALL, |row| row.xattrs = 3);
@@ -110,27 +111,23 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         };
         txn.put((), &totals);
     }),
-    (
-        "the quota of directory 20 counts 99 inodes",
-        Fixed,
-        |txn| {
-            let mut row = txn.row::<QuotaRow>(FOLDER).expect("reads").expect("there");
-            (row.counted.inodes, row.counted.bytes) = (99, 7);
-            txn.put(FOLDER, &row);
-        },
-    ),
-    ("block 5 does not know of its bytes at 0", Fixed, |txn| {
+    ("the quota of directory 20 counts 99 inodes", Fixed, |txn| {
+        let mut row = txn.row::<QuotaRow>(FOLDER).expect("reads").expect("there");
+        (row.counted.inodes, row.counted.bytes) = (99, 7);
+        txn.put(FOLDER, &row);
+    }),
+    ("block 5 lacks the reverse extent at 0", Fixed, |txn| {
         txn.delete::<UseRow>(use_id())
     }),
     (
-        "block 5 says that inode 23 has 77 of its bytes at 0, which it has not",
+        "block 5 records that inode 23 has 77 of its bytes at 0, but no such extent exists",
         Fixed,
         |txn| claim(txn, SMALL, 0, 100),
     ),
-    ("block 5 is noted wrongly as unsettled", Fixed, |txn| {
+    ("block 5 has a wrong unsettled marker", Fixed, |txn| {
         txn.delete::<WritingRow>((SESSION, BLOCK));
     }),
-    ("block 6 is unused, and not noted", Fixed, |txn| {
+    ("block 6 is unused, but not marked", Fixed, |txn| {
         let mut row = txn
             .row::<BlockRow>(EMPTY_BLOCK)
             .expect("reads")
@@ -138,7 +135,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         row.state = BlockState::Sealed(0);
         txn.put(EMPTY_BLOCK, &row);
     }),
-    ("block 6 is noted wrongly as unused", Fixed, |txn| {
+    ("block 6 has a wrong unused marker", Fixed, |txn| {
         let mut row = txn
             .row::<BlockRow>(EMPTY_BLOCK)
             .expect("reads")
@@ -154,7 +151,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         );
     }),
     (
-        "block 9 is noted as unused and is not there",
+        "block 9 is marked as unused but does not exist",
         Fixed,
         |txn| {
             txn.put(
@@ -166,7 +163,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
             );
         },
     ),
-    ("block 5 is noted as worn and is Open", Fixed, |txn| {
+    ("block 5 is marked fragmented but is Open", Fixed, |txn| {
         txn.put(
             BLOCK,
             &FragmentedRow {
@@ -175,7 +172,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
             },
         );
     }),
-    ("block 5 was punched 0 times", Told, |txn| {
+    ("block 5 was punched 0 times", Reported, |txn| {
         txn.put(
             BLOCK,
             &HolesRow {
@@ -184,15 +181,15 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         );
     }),
     (
-        "inode 22: its 1000 bytes at 0 are in block 5, which is not there",
-        Told,
+        "inode 22: its 1000 bytes at 0 are in block 5, which does not exist",
+        Reported,
         |txn| {
             txn.delete::<BlockRow>(BLOCK);
         },
     ),
     (
         "inode 22: its 1000 bytes at 0 are in block 5, which is Sealed(500)",
-        Told,
+        Reported,
         |txn| {
             let mut row = txn.row::<BlockRow>(BLOCK).expect("reads").expect("there");
             (row.state, row.synced) = (BlockState::Sealed(500), 0);
@@ -200,8 +197,8 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         },
     ),
     (
-        "inode 22: its bytes at 900 are at two places",
-        Told,
+        "inode 22: its bytes at 900 are mapped twice",
+        Reported,
         |txn| {
             let id = ExtentId {
                 offset: 900,
@@ -218,8 +215,8 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         },
     ),
     (
-        "extents of inode 99, generation 0, belong to nothing",
-        Told,
+        "extents of inode 99, generation 0, are orphaned",
+        Reported,
         |txn| {
             let id = ExtentId {
                 inode: InodeId(99),
@@ -235,20 +232,24 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
             );
         },
     ),
-    ("bytes of inode 99, which is not there", Told, |txn| {
+    ("bytes of inode 99, which does not exist", Reported, |txn| {
         txn.put(InodeId(99), &InlineRow(Bytes::from("x")));
     }),
-    ("attributes of inode 99, which is not there", Told, |txn| {
-        txn.put((InodeId(99), &b"user.x"[..]), &XattrRow(Bytes::from("x")));
-    }),
     (
-        "entry \"large\" of directory 21 names inode 22, which is not there",
-        Told,
+        "attributes of inode 99, which does not exist",
+        Reported,
+        |txn| {
+            txn.put((InodeId(99), &b"user.x"[..]), &XattrRow(Bytes::from("x")));
+        },
+    ),
+    (
+        "entry \"large\" of directory 21 names inode 22, which does not exist",
+        Reported,
         |txn| {
             txn.delete::<InodeRow>(LARGE);
         },
     ),
-    ("inode 24 has 0 names and says 1", Fixed, |txn| {
+    ("inode 24 has 0 names but records 1", Fixed, |txn| {
         let row = txn
             .row::<DirentRow>((FOLDER, &name("link")))
             .expect("reads")
@@ -257,14 +258,14 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         txn.delete::<ListingRow>((FOLDER, row.cookie));
     }),
     (
-        "directory 20 lists \"link\", which is no entry of it",
+        "directory 20 lists \"link\", which has no entry",
         Fixed,
         |txn| {
             txn.delete::<DirentRow>((FOLDER, &name("link")));
         },
     ),
     (
-        "entry \"small\" of directory 21 is not listed as what it is",
+        "entry \"small\" of directory 21 has no matching listing row",
         Fixed,
         |txn| {
             let row = txn
@@ -280,7 +281,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         },
     ),
     (
-        "directory 21 is in directory 20, and says that it is in 1",
+        "directory 21 is in directory 20, but records parent 1",
         Fixed,
         |txn| {
             inode(txn, INNER, |row| row.parent = InodeId::ROOT);
@@ -290,7 +291,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         inode(txn, FOLDER, |row| row.parent = INNER);
     }),
     (
-        "there are entries of directory 98, which is not there",
+        "there are entries of directory 98, which does not exist",
         Fixed,
         |txn| {
             let row = DirentRow {
@@ -300,12 +301,12 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
             txn.put((InodeId(98), &name("a")), &row);
         },
     ),
-    ("link 24 has lost its target", Told, |txn| {
+    ("link 24 has lost its target", Reported, |txn| {
         txn.delete::<InlineRow>(LINK)
     }),
     (
-        "inode 24 has None inline bytes and 0 extents, and says Inline",
-        Told,
+        "inode 24 has None inline bytes and 0 extents, but records Inline",
+        Reported,
         |txn| {
             txn.delete::<InlineRow>(LINK);
         },
@@ -317,11 +318,11 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
             inode(txn, LARGE, |row| row.size = 10);
         },
     ),
-    ("inode 97 is open and not there", Fixed, |txn| {
+    ("inode 97 is open but does not exist", Fixed, |txn| {
         txn.put((SESSION, InodeId(97)), &OpenRow::default())
     }),
     (
-        "inode 96 has no name, is not open, and is not to go",
+        "inode 96 has no name, is not open, and is not queued for deletion",
         Fixed,
         |txn| {
             let row = InodeRow::new(FileKind::File, 0, (0, 0), Timestamp::EPOCH);
@@ -362,7 +363,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         },
     ),
     (
-        "entry \"ghost\" of directory 20 names inode 95, which is not there",
+        "entry \"ghost\" of directory 20 names inode 95, which does not exist",
         Fixed,
         |txn| {
             let row = DirentRow {
@@ -373,7 +374,7 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         },
     ),
     (
-        "entry \"second\" of directory 20 is not listed as what it is",
+        "entry \"second\" of directory 20 has no matching listing row",
         Fixed,
         |txn| {
             let row = txn.row::<DirentRow>((FOLDER, &name("second")));
@@ -382,10 +383,10 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         },
     ),
     (
-        "entry \"small\" of directory 21 is not listed as what it is",
+        "entry \"small\" of directory 21 has no matching listing row",
         Fixed,
         |txn| {
-            // The place in the listing is another entry's.
+            // The cookie belongs to another entry.
             let large = txn.row::<DirentRow>((INNER, &name("large")));
             let cookie = large.expect("reads").expect("there").cookie;
             let row = DirentRow {
@@ -396,24 +397,24 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         },
     ),
     (
-        "directory 21 has a listing 2 and would give 1 to the next",
+        "directory 21 has a listing 2 but its next cookie is 1",
         Fixed,
         |txn| {
             inode(txn, INNER, |row| row.next_cookie = 1);
         },
     ),
     (
-        "directory 20 lists \"old\", which is no entry of it",
+        "directory 20 lists \"old\", which has no entry",
         Fixed,
         |txn| list(txn, (FOLDER, 60), "old", SMALL, FileKind::File),
     ),
     (
-        "directory 20 lists \"nothing\", which is no entry of it",
+        "directory 20 lists \"nothing\", which has no entry",
         Fixed,
         |txn| list(txn, (FOLDER, 60), "nothing", InodeId(95), FileKind::File),
     ),
     (
-        "directory 93 lists \"small\", which is no entry of it",
+        "directory 93 lists \"small\", which has no entry",
         Fixed,
         |txn| list(txn, (InodeId(93), 1), "small", SMALL, FileKind::File),
     ),
@@ -421,21 +422,21 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         lose(txn, InodeId::ROOT, "folder");
     }),
     (
-        "there are entries of directory 21, which is not there",
+        "there are entries of directory 21, which does not exist",
         Fixed,
         |txn| txn.delete::<InodeRow>(INNER),
     ),
     (
-        "there are entries of directory 20, which is not there",
+        "there are entries of directory 20, which does not exist",
         Fixed,
         |txn| txn.delete::<InodeRow>(FOLDER),
     ),
     (
-        "there are entries of directory 21, which is not there",
+        "there are entries of directory 21, which does not exist",
         Fixed,
         |txn| inode(txn, INNER, |row| row.links = 0),
     ),
-    ("directory 21 has 2 names", Told, |txn| {
+    ("directory 21 has 2 names", Reported, |txn| {
         let row = DirentRow {
             inode: INNER,
             cookie: 60,
@@ -449,29 +450,29 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
             FileKind::Directory,
         );
     }),
-    ("inode 23 has 2 names and says 0", Fixed, |txn| {
+    ("inode 23 has 2 names but records 0", Fixed, |txn| {
         inode(txn, SMALL, |row| row.links = 0);
     }),
     (
-        "inode 22 has None inline bytes and 1 extents, and says Empty",
+        "inode 22 has None inline bytes and 1 extents, but records Empty",
         Fixed,
         |txn| inode(txn, LARGE, |row| row.body = Body::Empty),
     ),
     (
-        "inode 24 has Some(5) inline bytes and 0 extents, and says Extents",
+        "inode 24 has Some(5) inline bytes and 0 extents, but records Extents",
         Fixed,
         |txn| inode(txn, LINK, |row| row.body = Body::Extents),
     ),
     (
-        "inode 22 has Some(1) inline bytes and 1 extents, and says Extents",
-        Told,
+        "inode 22 has Some(1) inline bytes and 1 extents, but records Extents",
+        Reported,
         |txn| txn.put(LARGE, &InlineRow(Bytes::from("x"))),
     ),
     ("link 24 has lost its target", Fixed, |txn| {
         inode(txn, LINK, |row| row.size = 3);
     }),
     (
-        "session 50 holds inode 23 and is not there",
+        "session 50 holds inode 23 but does not exist",
         Fixed,
         |txn| {
             txn.put((SessionId(50), SMALL), &OpenRow::default());
@@ -479,36 +480,40 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         },
     ),
     (
-        "block 9 is noted as unsettled and is not there",
+        "block 9 is marked as unsettled but does not exist",
         Fixed,
         |txn| txn.put((SESSION, BlockId(9)), &WritingRow),
     ),
     (
-        "block 9 is noted as having holes and is not there",
+        "block 9 is marked as having holes but does not exist",
         Fixed,
         |txn| {
             let ranges = vec![(0, 4096)];
             txn.put(BlockId(9), &HolesRow { ranges });
         },
     ),
-    ("block 9 is noted as worn and is not there", Fixed, |txn| {
-        let since = Timestamp::EPOCH;
-        let decided = false;
-        txn.put(BlockId(9), &FragmentedRow { since, decided });
-    }),
-    ("block 6 is noted wrongly as unused", Fixed, |txn| {
+    (
+        "block 9 is marked fragmented but does not exist",
+        Fixed,
+        |txn| {
+            let since = Timestamp::EPOCH;
+            let decided = false;
+            txn.put(BlockId(9), &FragmentedRow { since, decided });
+        },
+    ),
+    ("block 6 has a wrong unused marker", Fixed, |txn| {
         let row = txn.row::<BlockRow>(EMPTY_BLOCK);
         let mut row = row.expect("reads").expect("there");
         row.state = BlockState::Collecting;
         txn.put(EMPTY_BLOCK, &row);
     }),
-    ("block 5 is noted wrongly as unused", Told, |txn| {
+    ("block 5 has a wrong unused marker", Reported, |txn| {
         let mut row = txn.row::<BlockRow>(BLOCK).expect("reads").expect("there");
         row.state = BlockState::Collecting;
         txn.put(BLOCK, &row);
     }),
     (
-        "directory 94 is to be counted and not there",
+        "directory 94 awaits counting but does not exist",
         Fixed,
         |txn| txn.put(InodeId(94), &UncountedRow::default()),
     ),
@@ -518,13 +523,13 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         |txn| inode(txn, FOLDER, |row| row.quota = None),
     ),
     (
-        "inodes are counted in the quota of directory 20, which leads nowhere",
-        Told,
+        "inodes are counted in the quota of directory 20, whose quota chain is broken",
+        Reported,
         |txn| txn.delete::<QuotaRow>(FOLDER),
     ),
     (
-        "inodes are counted in the quota of directory 20, which leads nowhere",
-        Told,
+        "inodes are counted in the quota of directory 20, whose quota chain is broken",
+        Reported,
         |txn| {
             let mut row = txn.row::<QuotaRow>(FOLDER).expect("reads").expect("there");
             row.above = Some(FOLDER);
@@ -535,12 +540,12 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         txn.put(NOTE, &InlineRow(Bytes::from(vec![7; 40])));
     }),
     (
-        "block 5 says that inode 25 has 77 of its bytes at 0, which it has not",
+        "block 5 records that inode 25 has 77 of its bytes at 0, but no such extent exists",
         Fixed,
         |txn| claim(txn, NOTE, 0, 900),
     ),
     (
-        "block 5 is noted as one that goes, and is Open",
+        "block 5 is marked for garbage collection, but is Open",
         Fixed,
         |txn| {
             let (since, collecting) = (Timestamp::EPOCH, true);
@@ -548,23 +553,24 @@ pub(super) const DAMAGES: &[(&str, Fate, Damaging)] = &[
         },
     ),
     (
-        "inode 22 has 1000 bytes, 1 extents, 0 attributes, 1 handles, and says 1000 bytes, 0 extents",
+        "inode 22 has 1000 bytes, 1 extents, 0 attributes, 1 handles, but records 1000 bytes, \
+         0 extents",
         Fixed,
         |txn| inode(txn, LARGE, |row| row.extents = 0),
     ),
     (
-        "directory 21 has 2 entries and 2 links, and says 0 and 2",
+        "directory 21 has 2 entries and 2 links, but records 0 and 2",
         Fixed,
         |txn| inode(txn, INNER, |row| row.size = 0),
     ),
     (
-        "block 5 says that inode 22 has 77 of its bytes at 10, which it has not",
+        "block 5 records that inode 22 has 77 of its bytes at 10, but no such extent exists",
         Fixed,
         |txn| claim(txn, LARGE, 10, 2000),
     ),
     (
-        "inode 22 has bytes of block 5 at 0 that were given up",
-        Told,
+        "inode 22 has bytes of block 5 at 0 that were punched",
+        Reported,
         |txn| {
             let mut row = txn.row::<BlockRow>(BLOCK).expect("reads").expect("there");
             (row.state, row.punched) = (BlockState::Sealed(2000), 1);

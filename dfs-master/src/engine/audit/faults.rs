@@ -1,48 +1,48 @@
-//! What was found, with a limit: tables that fit nowhere are not told of row by row.
+//! The bounded list of inconsistencies that an audit reports.
 
 use super::fix::Fix;
 
-/// Faults that are told of, at the most.
+/// Maximum faults in one report.
 const FAULTS_MAX: usize = 1000;
 
-/// Something that does not fit.
+/// One inconsistency in the tables.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// What, in one sentence.
+    /// A one-sentence description.
     pub what: String,
-    /// How it is put right, if it can be.
+    /// The correction, if one is known.
     pub fix: Option<Fix>,
 }
 
-/// What was found.
+/// The result of an audit.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Faults {
-    /// In the order in which they were found.
-    pub told: Vec<Fault>,
-    /// There were more.
+    /// The faults, in order of discovery.
+    pub listed: Vec<Fault>,
+    /// Whether further faults were omitted.
     pub more: bool,
 }
 
 impl Faults {
-    /// Notes what does not hold.
+    /// Records a fault without a fix, unless `holds`.
     pub(super) fn unless(&mut self, holds: bool, what: impl FnOnce() -> String) {
         if !holds {
             self.add(what(), None);
         }
     }
 
-    /// Notes a fault; its number, if it is told of.
+    /// Records a fault and returns its index, or `None` if the list is full.
     pub(super) fn add(&mut self, what: String, fix: Option<Fix>) -> Option<usize> {
-        if self.told.len() == FAULTS_MAX {
+        if self.listed.len() == FAULTS_MAX {
             self.more = true;
             return None;
         }
-        self.told.push(Fault { what, fix });
-        Some(self.told.len() - 1)
+        self.listed.push(Fault { what, fix });
+        Some(self.listed.len() - 1)
     }
 
-    /// How a fault is put right that was told of before that was known.
+    /// Attaches a fix to a fault recorded earlier.
     pub(super) fn decide(&mut self, number: usize, fix: Fix) {
-        self.told[number].fix = Some(fix);
+        self.listed[number].fix = Some(fix);
     }
 }

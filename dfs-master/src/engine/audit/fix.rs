@@ -1,5 +1,7 @@
-//! Putting right what an audit found. Each mend says what it was found for, and does nothing where that
-//! is not so any more: the next audit looks again.
+//! Corrections of the metadata faults that an audit finds.
+//!
+//! Each fix carries the state that the audit saw, and does nothing if that state has changed. The
+//! next audit checks again.
 
 use crate::{
     blocks::collect_garbage::{drop_forgotten, note_anew},
@@ -26,125 +28,125 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-/// How one thing is put right. New variants go at the end: the log counts them.
+/// One correction. Add new variants at the end: the log stores the variant index.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Fix {
-    /// Counts of an inode, unless anything of it has changed.
+    /// Replaces an inode row, unless it has changed.
     Inode {
-        /// Which.
+        /// The inode.
         inode: InodeId,
-        /// As it was found.
+        /// The row that the audit saw.
         found: Box<InodeRow>,
-        /// As it should be.
+        /// The corrected row.
         right: Box<InodeRow>,
     },
-    /// The reverse of an extent, which is there or is not.
+    /// Creates or deletes a reverse extent to match the extent.
     Use {
-        /// Whose extent.
+        /// The extent's inode.
         inode: InodeId,
-        /// Of which generation.
+        /// The inode's generation.
         generation: u32,
-        /// The extent, or what the reverse says that there is.
+        /// The extent, actual or as the reverse row describes it.
         extent: Extent,
     },
-    /// A block is noted as what it is: unsettled, unused, worn.
+    /// Recomputes a block's unsettled, unused and fragmented markers.
     Block(BlockId),
-    /// The totals are off by so much. All changes of them go by differences, so that this holds
-    /// whatever has changed since.
+    /// Adjusts the totals. All updates of the totals are deltas, so the fix stays valid after later
+    /// changes.
     Totals {
-        /// Inodes too few.
+        /// Inodes to add.
         inodes: i64,
-        /// Stored bytes too few.
+        /// Stored bytes to add.
         stored: i64,
-        /// Blocks too few.
+        /// Blocks to add.
         blocks: i64,
-        /// Sessions too few.
+        /// Sessions to add.
         sessions: i64,
     },
-    /// The count of a quota is off by so much; as with the totals.
+    /// Adjusts a quota's usage by deltas, like `Totals`.
     Quota {
-        /// Whose quota.
+        /// The quota's directory.
         directory: InodeId,
-        /// Inodes too few.
+        /// Inodes to add.
         inodes: i64,
-        /// Bytes too few.
+        /// Bytes to add.
         bytes: i64,
-        /// Directories still to be counted too few.
+        /// Uncounted directories to add.
         uncounted: i64,
     },
-    /// Files with bytes in a block want so many copies.
+    /// Raises a block's wanted copies to those of its files.
     Wants(BlockId, Wants),
-    /// An entry is listed as what it is, or goes if it names what is not there.
+    /// Restores an entry's listing row, or deletes the entry if its inode is missing.
     Entry {
-        /// In which directory.
+        /// The directory.
         parent: InodeId,
-        /// Under which name.
+        /// The entry's name.
         name: Name,
-        /// As it was found.
+        /// The row that the audit saw.
         found: DirentRow,
     },
-    /// A listing has its entry, or goes; its directory does not give its cookie to another.
+    /// Restores a listing row's entry or deletes the row, and prevents reuse of its cookie.
     Listing {
-        /// Of which directory.
+        /// The directory.
         parent: InodeId,
-        /// Where in it.
+        /// The position in the listing.
         cookie: u64,
-        /// As it was found.
+        /// The row that the audit saw.
         found: ListingRow,
-        /// The entry is put back, if what it names says that it has so many links.
+        /// The entry is restored only if its inode still has this link count.
         links: Option<u32>,
     },
-    /// There is a directory for what is lost, with this id if it has to be made.
+    /// Ensures that `lost+found` exists, creating it with this id if needed.
     Place(InodeId),
-    /// An inode without a name gets one there, if it says that it has so many links.
+    /// Links a nameless inode into `lost+found`, unless its link count has changed.
     Name {
-        /// Which.
+        /// The inode.
         inode: InodeId,
-        /// As it was found.
+        /// The link count that the audit saw.
         links: u32,
     },
-    /// A directory of which only entries are left is made again.
+    /// Recreates a missing directory inode whose entries remain.
     Directory(InodeId),
-    /// A directory is in the one that has its only name.
+    /// Sets a directory's parent to the directory that holds its only entry.
     Parent {
-        /// Which.
+        /// The directory.
         directory: InodeId,
-        /// Where it says that it is.
+        /// The recorded parent.
         found: InodeId,
-        /// Where it is.
+        /// The actual parent.
         parent: InodeId,
-        /// Under which name.
+        /// The directory's name in the actual parent.
         name: Name,
     },
-    /// An inode that nobody can reach goes, unless anything of it has changed.
+    /// Deletes an unreachable inode, unless it has changed.
     Gone {
-        /// Which.
+        /// The inode.
         inode: InodeId,
-        /// As it was found.
+        /// The row that the audit saw.
         found: Box<InodeRow>,
     },
-    /// A directory is counted where it should be, and under its policy.
+    /// Recomputes the quota and the policy that apply to a directory.
     Rules(InodeId),
-    /// A handle of a session, or on an inode, that is not there.
+    /// Drops a handle whose session or inode is missing.
     Open {
-        /// Whose.
+        /// The session.
         session: SessionId,
-        /// On what.
+        /// The inode.
         inode: InodeId,
     },
-    /// The note that a block is unsettled which is not there.
+    /// Drops the unsettled marker of a missing block.
     Unsettled {
-        /// Whose block.
+        /// The block's session.
         session: SessionId,
-        /// Which.
+        /// The block.
         block: BlockId,
     },
-    /// The note that something of an inode is to be counted which is not there.
+    /// Drops the uncounted marker of a missing inode.
     Uncounted(InodeId),
 }
 
 impl Fix {
-    /// An inode as it should be, unless anything of it has changed since it was found.
+    /// Builds a fix that replaces the row `found` with `right`.
     pub(super) fn inode(inode: InodeId, found: InodeRow, right: InodeRow) -> Fix {
         Fix::Inode {
             inode,
@@ -153,7 +155,8 @@ impl Fix {
         }
     }
 
-    /// The inodes that it may change and someone may keep, each with the name in it that may change.
+    /// Returns the fix's footprint: the cacheable inodes that it may change, each with the affected
+    /// entry name.
     pub fn touches(&self, read: &impl Rows) -> Result<Vec<(InodeId, Option<Name>)>, FsError> {
         Ok(match self {
             Fix::Inode { inode, .. } => vec![(*inode, None)],
@@ -178,7 +181,7 @@ impl Fix {
             | Fix::Totals { .. }
             | Fix::Quota { .. }
             | Fix::Wants(..)
-            // Nobody can have been told of these.
+            // These fixes affect nothing that a session can have cached.
             | Fix::Directory(_)
             | Fix::Gone { .. }
             | Fix::Open { .. }
@@ -188,7 +191,7 @@ impl Fix {
     }
 }
 
-/// Mends with what a leader adds to them: an id for the directory in which some give names.
+/// Prepends a fix that creates `lost+found` with a new id, if any fix needs that directory.
 pub fn with_place(mut fixes: Vec<Fix>, id: impl FnOnce() -> InodeId) -> Vec<Fix> {
     if fixes.iter().any(|fix| matches!(fix, Fix::Name { .. })) {
         fixes.insert(0, Fix::Place(id()));
@@ -196,12 +199,12 @@ pub fn with_place(mut fixes: Vec<Fix>, id: impl FnOnce() -> InodeId) -> Vec<Fix>
     fixes
 }
 
-/// By how much `found` is too small.
+/// Returns the delta from `found` to `right`.
 pub(super) fn off(found: u64, right: u64) -> i64 {
     right.wrapping_sub(found).cast_signed()
 }
 
-/// Puts one thing right.
+/// Applies one fix.
 pub fn fix(txn: &mut Txn<'_>, now: Timestamp, fix: &Fix) -> Result<(), FsError> {
     match fix {
         Fix::Inode {
@@ -269,7 +272,7 @@ pub fn fix(txn: &mut Txn<'_>, now: Timestamp, fix: &Fix) -> Result<(), FsError> 
     Ok(())
 }
 
-/// The count of a quota is off by so many inodes, bytes and directories still to be counted.
+/// Adjusts a quota's usage by deltas of inodes, bytes and uncounted directories.
 fn recount(txn: &mut Txn<'_>, directory: InodeId, off: [i64; 3]) -> Result<(), FsError> {
     let Some(row) = txn.row::<QuotaRow>(directory)? else {
         return Ok(());
@@ -284,7 +287,7 @@ fn recount(txn: &mut Txn<'_>, directory: InodeId, off: [i64; 3]) -> Result<(), F
     Ok(())
 }
 
-/// Names, and notes of what is not there.
+/// Applies the fixes of names and of stray markers.
 fn fix_names(txn: &mut Txn<'_>, now: Timestamp, fix: &Fix) -> Result<(), FsError> {
     match fix {
         Fix::Entry {
@@ -314,7 +317,7 @@ fn fix_names(txn: &mut Txn<'_>, now: Timestamp, fix: &Fix) -> Result<(), FsError
             }
         }
         Fix::Rules(directory) => settle(txn, *directory)?,
-        Fix::Open { session, inode } => let_go(txn, *session, *inode)?,
+        Fix::Open { session, inode } => drop_stray_handle(txn, *session, *inode)?,
         Fix::Unsettled { session, block } => {
             if !txn.has::<BlockRow>(*block)? {
                 txn.delete::<WritingRow>((*session, *block));
@@ -325,14 +328,14 @@ fn fix_names(txn: &mut Txn<'_>, now: Timestamp, fix: &Fix) -> Result<(), FsError
                 txn.delete::<UncountedRow>(*inode);
             }
         }
-        _ => unreachable!("the caller has carried out all others"),
+        _ => unreachable!("the caller handles all other fixes"),
     }
     Ok(())
 }
 
-/// Lets go of a handle that nobody has, or on nothing. What has no name and is not open any more then
-/// goes when the next audit has seen that it is so.
-fn let_go(txn: &mut Txn<'_>, session: SessionId, inode: InodeId) -> Result<(), FsError> {
+/// Drops a handle whose session or inode is missing. If the inode becomes unreachable, the next
+/// audit finds and deletes it.
+fn drop_stray_handle(txn: &mut Txn<'_>, session: SessionId, inode: InodeId) -> Result<(), FsError> {
     let row = txn.row::<InodeRow>(inode)?;
     let held = txn.has::<SessionRow>(session)? && row.is_some();
     if held || !txn.has::<OpenRow>((session, inode))? {
@@ -347,7 +350,7 @@ fn let_go(txn: &mut Txn<'_>, session: SessionId, inode: InodeId) -> Result<(), F
     Ok(())
 }
 
-/// Puts the reverse of an extent where it is to be: beside the extent, or nowhere.
+/// Writes the reverse row if the extent exists, and deletes it otherwise.
 fn reverse(txn: &mut Txn<'_>, id: ExtentId, extent: &Extent) -> Result<(), FsError> {
     let there = txn.row::<ExtentRow>(id)?;
     let there = there.map(|row| row.at(extent.file_offset)) == Some(*extent);

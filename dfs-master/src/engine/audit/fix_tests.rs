@@ -1,4 +1,4 @@
-//! What is put right: nothing is lost or overwritten on the way, and what has changed since is left alone.
+//! Tests that audit fixes lose nothing, overwrite nothing, and skip rows changed since the audit.
 
 use super::damages::{list, lose};
 use super::*;
@@ -8,7 +8,7 @@ use dfs_proto::{
     view::{Content, Layout},
 };
 
-fn fits(bench: &Bench) {
+fn assert_consistent(bench: &Bench) {
     let oracle = check(&bench.machine.tables().view()).expect("reads");
     assert_eq!((bench.audit(), oracle), (Faults::default(), Vec::new()));
 }
@@ -19,16 +19,16 @@ impl Bench {
         found.ok().map(|found| found.answer.inode)
     }
 
-    /// Puts all right, and has nothing lost.
-    fn heal(&mut self) {
+    /// Repairs all faults and asserts that nothing is lost.
+    fn repair(&mut self) {
         let damaged = self.rows();
         assert_eq!(self.fixed(), Faults::default());
-        fits(self);
+        assert_consistent(self);
         assert_nothing_is_lost(&damaged, self);
     }
 
-    /// Applies what was found before something changed: that changes nothing.
-    fn comes_too_late(&mut self, fixes: Vec<Fix>) {
+    /// Applies outdated fixes and asserts that they change nothing.
+    fn assert_no_effect(&mut self, fixes: Vec<Fix>) {
         assert_ne!(fixes, []);
         let before = self.rows();
         assert_eq!(self.act(Act::Fix(fixes)), Outcome::Done);
@@ -37,10 +37,10 @@ impl Bench {
 }
 
 #[test]
-fn a_file_that_has_lost_its_name_is_found_again_with_its_bytes() {
+fn an_orphaned_file_moves_to_lost_and_found_with_its_data() {
     let mut bench = Bench::new();
     bench.damage(|txn| lose(txn, INNER, "large"));
-    bench.heal();
+    bench.repair();
     let place = bench.lookup(InodeId::ROOT, "lost+found").expect("made");
     assert_eq!(bench.lookup(place, "#22"), Some(LARGE));
     let row: InodeRow = bench.row(place).expect("there");
@@ -55,17 +55,17 @@ fn a_file_that_has_lost_its_name_is_found_again_with_its_bytes() {
         panic!("{view:?}");
     };
     assert_eq!(extents.len(), 1);
-    // The next one is put beside it.
+    // The next orphan goes into the same directory.
     bench.damage(|txn| lose(txn, FOLDER, "link"));
-    bench.heal();
+    bench.repair();
     assert_eq!(bench.lookup(place, "#24"), Some(LINK));
 }
 
 #[test]
-fn a_directory_that_has_lost_its_name_keeps_what_is_in_it() {
+fn an_orphaned_directory_retains_its_contents() {
     let mut bench = Bench::new();
     bench.damage(|txn| lose(txn, InodeId::ROOT, "folder"));
-    bench.heal();
+    bench.repair();
     let place = bench.lookup(InodeId::ROOT, "lost+found").expect("made");
     assert_eq!(bench.lookup(place, "#20"), Some(FOLDER));
     let row: InodeRow = bench.row(FOLDER).expect("there");
@@ -73,16 +73,16 @@ fn a_directory_that_has_lost_its_name_keeps_what_is_in_it() {
     assert!(row.policy.is_some());
     assert_eq!(bench.lookup(FOLDER, "inner"), Some(INNER));
     assert_eq!(bench.lookup(INNER, "small"), Some(SMALL));
-    // One in a quota that comes to be counted elsewhere.
+    // A directory moved to `lost+found` leaves its former quota.
     bench.damage(|txn| lose(txn, FOLDER, "inner"));
-    bench.heal();
+    bench.repair();
     assert_eq!(bench.lookup(place, "#21"), Some(INNER));
     let row: InodeRow = bench.row(INNER).expect("there");
     assert_eq!((row.quota, row.policy), (None, None));
 }
 
 #[test]
-fn several_lost_names_are_given_beside_those_that_are_taken() {
+fn orphans_get_names_that_avoid_existing_ones() {
     let mut bench = Bench::new();
     let file = || Make::File { open: false };
     bench.make(InodeId::ROOT, "lost+found", file(), InodeId(30));
@@ -94,7 +94,7 @@ fn several_lost_names_are_given_beside_those_that_are_taken() {
         lose(txn, INNER, "small");
         lose(txn, FOLDER, "inner");
     });
-    bench.heal();
+    bench.repair();
     let place = InodeId(31);
     assert_eq!(bench.lookup(InodeId::ROOT, "lost+found"), Some(InodeId(30)));
     assert_eq!(bench.lookup(place, "#24"), Some(InodeId(32)));
@@ -106,7 +106,7 @@ fn several_lost_names_are_given_beside_those_that_are_taken() {
 }
 
 #[test]
-fn entries_come_back_where_they_are_listed_still() {
+fn entries_are_restored_from_listing_rows() {
     let mut bench = Bench::new();
     bench.damage(|txn| {
         for (parent, text) in [
@@ -117,19 +117,19 @@ fn entries_come_back_where_they_are_listed_still() {
             txn.delete::<DirentRow>((parent, &name(text)));
         }
     });
-    bench.heal();
+    bench.repair();
     assert_eq!(bench.lookup(InodeId::ROOT, "folder"), Some(FOLDER));
     assert_eq!(bench.lookup(INNER, "small"), Some(SMALL));
     assert_eq!(bench.lookup(FOLDER, "second"), Some(SMALL));
     assert_eq!(bench.lookup(InodeId::ROOT, "lost+found"), None);
-    // What is listed in vain is no name more.
+    // A stray listing row does not become an additional name.
     bench.damage(|txn| list(txn, (FOLDER, 60), "old", SMALL, FileKind::File));
-    bench.heal();
+    bench.repair();
     assert_eq!(bench.lookup(FOLDER, "old"), None);
 }
 
 #[test]
-fn an_entry_that_names_nothing_comes_back_as_what_its_listing_names() {
+fn a_dangling_entry_is_restored_from_its_listing_row() {
     let mut bench = Bench::new();
     bench.damage(|txn| {
         let row = txn.row::<DirentRow>((FOLDER, &name("link")));
@@ -137,18 +137,18 @@ fn an_entry_that_names_nothing_comes_back_as_what_its_listing_names() {
         let inode = InodeId(95);
         txn.put((FOLDER, &name("link")), &DirentRow { inode, cookie });
     });
-    bench.heal();
+    bench.repair();
     assert_eq!(bench.lookup(FOLDER, "link"), Some(LINK));
 }
 
 #[test]
-fn a_directory_that_is_lost_itself_is_made_again_for_its_entries() {
+fn a_missing_directory_is_recreated_for_its_entries() {
     let mut bench = Bench::new();
     bench.damage(|txn| {
         txn.delete::<InodeRow>(INNER);
         lose(txn, FOLDER, "inner");
     });
-    bench.heal();
+    bench.repair();
     let place = bench.lookup(InodeId::ROOT, "lost+found").expect("made");
     assert_eq!(bench.lookup(place, "#21"), Some(INNER));
     assert_eq!(bench.lookup(INNER, "large"), Some(LARGE));
@@ -157,12 +157,12 @@ fn a_directory_that_is_lost_itself_is_made_again_for_its_entries() {
 }
 
 #[test]
-fn what_nobody_can_reach_goes_as_at_the_last_close() {
+fn an_unreachable_inode_is_deleted_as_at_the_last_close() {
     let mut bench = Bench::new();
     bench.damage(|txn| {
         lose(txn, INNER, "large");
         inode(txn, LARGE, |row| row.links = 0);
-        // A session that has ended long ago held it.
+        // Only a session that ended long ago holds the file open.
         txn.delete::<OpenRow>((SESSION, LARGE));
         txn.put((SessionId(50), LARGE), &OpenRow::default());
     });
@@ -176,11 +176,11 @@ fn what_nobody_can_reach_goes_as_at_the_last_close() {
     assert_eq!(bench.row::<InodeRow>(LARGE), None);
     assert_eq!(bench.row::<ExtentRow>(extent_id()), None);
     assert_eq!(bench.row::<UseRow>(use_id()), None);
-    fits(&bench);
+    assert_consistent(&bench);
 }
 
 #[test]
-fn a_size_becomes_the_end_of_the_bytes() {
+fn a_short_size_is_raised_to_the_end_of_the_data() {
     let mut bench = Bench::new();
     bench.damage(|txn| {
         inode(txn, LARGE, |row| {
@@ -197,13 +197,13 @@ fn a_size_becomes_the_end_of_the_bytes() {
     );
     assert!(
         row.data_version > before.data_version,
-        "who keeps it has to know"
+        "cached data must become invalid"
     );
-    bench.heal();
+    bench.repair();
 }
 
 #[test]
-fn nothing_is_followed_that_leads_nowhere() {
+fn a_recount_waits_until_dangling_references_are_fixed() {
     let mut bench = Bench::new();
     bench.damage(|txn| {
         inode(txn, INNER, |row| row.policy = None);
@@ -215,8 +215,8 @@ fn nothing_is_followed_that_leads_nowhere() {
     bench.act(Act::Fix(fixes));
     let fixes = bench.fixes();
     assert!(rules(&fixes), "{fixes:?}");
-    bench.heal();
-    // Nor is a quota that is not there.
+    bench.repair();
+    // A missing quota defers the recount too.
     bench.damage(|txn| {
         inode(txn, INNER, |row| row.policy = None);
         inode(txn, SMALL, |row| row.quota = Some(InodeId(95)));
@@ -225,7 +225,7 @@ fn nothing_is_followed_that_leads_nowhere() {
 }
 
 #[test]
-fn more_than_is_told_at_once_is_put_right_at_last() {
+fn faults_beyond_the_report_limit_are_fixed_in_later_rounds() {
     let mut bench = Bench::new();
     bench.damage(|txn| {
         for n in 0..1500 {
@@ -235,29 +235,26 @@ fn more_than_is_told_at_once_is_put_right_at_last() {
         }
     });
     let found = bench.audit();
-    assert!(found.more && found.told.len() == 1000);
-    bench.heal();
+    assert!(found.more && found.listed.len() == 1000);
+    bench.repair();
     let place = bench.lookup(InodeId::ROOT, "lost+found").expect("made");
     let row: InodeRow = bench.row(place).expect("there");
     assert_eq!(row.size, 1500);
 }
 
-/// But for sums, which are off by as much whatever happens, and notes of the moment.
-fn names_what_it_found(fix: &Fix) -> bool {
-    !matches!(
-        fix,
-        Fix::Totals { .. } | Fix::Quota { .. } | Fix::Block(_)
-    )
+/// Whether a fix is idempotent. Deltas and timestamped markers are not.
+fn is_idempotent(fix: &Fix) -> bool {
+    !matches!(fix, Fix::Totals { .. } | Fix::Quota { .. } | Fix::Block(_))
 }
 
 #[test]
-fn what_was_put_right_is_left_alone_by_the_same_again() {
+fn fixes_are_idempotent() {
     for (what, _, damage) in DAMAGES {
         let mut bench = Bench::new();
         bench.damage(damage);
         let mut fixes = bench.fixes();
-        fixes.retain(names_what_it_found);
-        // Some are made possible by others.
+        fixes.retain(is_idempotent);
+        // Some fixes take effect only after other fixes.
         bench.act(Act::Fix(fixes.clone()));
         bench.act(Act::Fix(fixes.clone()));
         let before = bench.rows();
@@ -274,8 +271,8 @@ fn a_name_that_was_taken_meanwhile_is_not_overwritten() {
     let put_back = |fix: &&Fix| matches!(fix, Fix::Listing { .. });
     let fixes = fixes.iter().filter(put_back).cloned().collect();
     bench.make(FOLDER, "link", Make::Fifo, InodeId(40));
-    bench.comes_too_late(fixes);
-    bench.heal();
+    bench.assert_no_effect(fixes);
+    bench.repair();
     assert_eq!(bench.lookup(FOLDER, "link"), Some(InodeId(40)));
     let place = bench.lookup(InodeId::ROOT, "lost+found").expect("made");
     assert_eq!(bench.lookup(place, "#24"), Some(LINK));
@@ -287,21 +284,21 @@ fn a_file_that_got_a_name_meanwhile_gets_no_other() {
     bench.damage(|txn| lose(txn, INNER, "large"));
     let named = |fix: &&Fix| matches!(fix, Fix::Name { .. });
     let fixes: Vec<Fix> = bench.fixes().iter().filter(named).cloned().collect();
-    // It is open.
+    // The file is open, so it can still be linked.
     let link = Change::Link {
         inode: LARGE,
         parent: FOLDER,
         name: name("kept"),
     };
     bench.change(link, Grant::Nothing);
-    bench.comes_too_late(fixes);
-    bench.heal();
+    bench.assert_no_effect(fixes);
+    bench.repair();
     let row: InodeRow = bench.row(LARGE).expect("there");
     assert_eq!((row.links, bench.lookup(FOLDER, "kept")), (1, Some(LARGE)));
 }
 
 #[test]
-fn a_directory_that_was_moved_meanwhile_is_where_it_was_moved_to() {
+fn a_fix_does_not_undo_a_later_rename() {
     let mut bench = Bench::new();
     bench.make(FOLDER, "other", Make::Directory, InodeId(40));
     bench.damage(|txn| inode(txn, INNER, |row| row.parent = InodeId::ROOT));
@@ -315,28 +312,28 @@ fn a_directory_that_was_moved_meanwhile_is_where_it_was_moved_to() {
         mode: RenameMode::Replace,
     };
     bench.change(rename, Grant::Nothing);
-    bench.comes_too_late(fixes);
-    bench.heal();
+    bench.assert_no_effect(fixes);
+    bench.repair();
 }
 
 #[test]
-fn a_directory_is_put_into_none_below_it() {
+fn a_fix_never_creates_a_directory_cycle() {
     let mut bench = Bench::new();
     bench.damage(|txn| {
-        // Its only name is in itself.
+        // The directory's only entry is inside the directory itself.
         let row = txn.row::<DirentRow>((FOLDER, &name("inner")));
         let row = row.expect("reads").expect("there");
         lose(txn, FOLDER, "inner");
         txn.put((INNER, &name("inner")), &DirentRow { cookie: 9, ..row });
         list(txn, (INNER, 9), "inner", INNER, FileKind::Directory);
     });
-    assert_ne!(bench.fixed().told, []);
+    assert_ne!(bench.fixed().listed, []);
     let row: InodeRow = bench.row(INNER).expect("there");
     assert_eq!(row.parent, FOLDER, "a walk upwards would not end");
 }
 
 #[test]
-fn a_file_that_was_cut_meanwhile_is_as_long_as_it_was_cut() {
+fn a_fix_does_not_undo_a_later_truncate() {
     let mut bench = Bench::new();
     bench.damage(|txn| inode(txn, LARGE, |row| row.size = 10));
     let fixes = bench.fixes();
@@ -346,8 +343,8 @@ fn a_file_that_was_cut_meanwhile_is_as_long_as_it_was_cut() {
     };
     let longer = Change::SetAttr { inode: LARGE, set };
     bench.change(longer, Grant::Nothing);
-    bench.comes_too_late(fixes);
-    fits(&bench);
+    bench.assert_no_effect(fixes);
+    assert_consistent(&bench);
 }
 
 #[test]
@@ -363,13 +360,13 @@ fn an_entry_that_names_something_else_meanwhile_stays() {
     let named = |fix: &&Fix| matches!(fix, Fix::Entry { .. });
     let fixes: Vec<Fix> = bench.fixes().iter().filter(named).cloned().collect();
     bench.damage(ghost(SMALL));
-    bench.comes_too_late(fixes);
-    bench.heal();
+    bench.assert_no_effect(fixes);
+    bench.repair();
     assert_eq!(bench.lookup(FOLDER, "ghost"), Some(SMALL));
 }
 
 #[test]
-fn who_is_there_meanwhile_keeps_what_is_noted() {
+fn a_stray_marker_stays_if_its_owner_appears_before_the_fix() {
     let mut bench = Bench::new();
     bench.damage(|txn| {
         txn.put((SessionId(50), SMALL), &OpenRow::default());
@@ -393,5 +390,5 @@ fn who_is_there_meanwhile_keeps_what_is_noted() {
         txn.put(InodeId(94), &row);
         inode(txn, InodeId(96), |row| row.uid = 7);
     });
-    bench.comes_too_late(fixes);
+    bench.assert_no_effect(fixes);
 }

@@ -1,4 +1,4 @@
-//! Who holds what, and what it all comes to: handles, totals, quotas.
+//! Audits open handles, file system totals, quotas and policies.
 
 use super::{
     fix::{Fix, off},
@@ -18,12 +18,13 @@ use crate::{
 use dfs_proto::id::InodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is summed up on the way. Handles, quotas and directories that are still to be counted are few.
+/// Sums collected during the pass. Handles, quotas and uncounted directories are few enough to fit
+/// in memory.
 #[derive(Default)]
 pub(super) struct Seen {
     opens: BTreeMap<InodeId, u32>,
     uncounted: BTreeSet<InodeId>,
-    /// By the quota that inodes name themselves.
+    /// Usage by the quota that each inode references directly.
     quotas: BTreeMap<InodeId, Counted>,
     totals: TotalsRow,
     pub(super) blocks: u64,
@@ -37,11 +38,11 @@ impl Seen {
                 *seen.opens.entry(inode).or_default() += 1;
                 let goes = Fix::Open { session, inode };
                 if !pass.read.has::<InodeRow>(inode)? {
-                    let what = format!("inode {inode} is open and not there");
+                    let what = format!("inode {inode} is open but does not exist");
                     pass.faults.add(what, Some(goes.clone()));
                 }
                 if !pass.read.has::<SessionRow>(session)? {
-                    let what = format!("session {session} holds inode {inode} and is not there");
+                    let what = format!("session {session} holds inode {inode} but does not exist");
                     pass.faults.add(what, Some(goes));
                 }
             }
@@ -56,17 +57,17 @@ impl Seen {
         Ok(seen)
     }
 
-    /// Whether nothing is left to be looked at.
+    /// Whether the background count has finished.
     pub(super) fn all_counted(&self) -> bool {
         self.uncounted.is_empty()
     }
 
-    /// How often an inode is open.
+    /// Returns the number of sessions that hold an inode open.
     pub(super) fn opens(&self, inode: InodeId) -> u32 {
         self.opens.get(&inode).copied().unwrap_or(0)
     }
 
-    /// Sums up an inode, as it says of itself.
+    /// Adds an inode's recorded usage to the sums.
     pub(super) fn inode(&mut self, inode: InodeId, row: &InodeRow) {
         if row.links == 0 && row.opens == 0 {
             return;
@@ -108,7 +109,7 @@ pub(super) fn check<R: Rows>(pass: &mut Pass<'_, R>, seen: &Seen) -> Result<(), 
     policies(pass)
 }
 
-/// Who has a policy is under it.
+/// Checks that each directory with a policy is under that policy.
 fn policies<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
     pass.each(all::policies(), |pass, key, row: PolicyRow| {
         let Key::Policy(directory) = key else {
@@ -128,15 +129,15 @@ fn policies<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
     })
 }
 
-/// Each quota counts what says that it is counted there, and in those below.
+/// Checks that each quota's usage is the sum of its inodes and its nested quotas.
 fn quotas<R: Rows>(pass: &mut Pass<'_, R>, seen: &Seen) -> Result<(), Ended> {
     let mut sums: BTreeMap<InodeId, Counted> = BTreeMap::new();
     for (quota, counted) in &seen.quotas {
         let Ok(chain) = account::chain(pass.read, Some(*quota)) else {
             let what = format!(
-                "inodes are counted in the quota of directory {quota}, which leads nowhere"
+                "inodes are counted in the quota of directory {quota}, whose quota chain is broken"
             );
-            pass.leads_nowhere = true;
+            pass.dangling = true;
             pass.faults.add(what, None);
             continue;
         };
@@ -155,7 +156,8 @@ fn quotas<R: Rows>(pass: &mut Pass<'_, R>, seen: &Seen) -> Result<(), Ended> {
         let found = row.counted;
         if found != right {
             let what = format!(
-                "the quota of directory {directory} counts {} inodes and {} bytes, and {} and {} are there",
+                "the quota of directory {directory} counts {} inodes and {} bytes, but should \
+                 count {} and {}",
                 found.inodes, found.bytes, right.inodes, right.bytes
             );
             let fix = Fix::Quota {
@@ -166,9 +168,10 @@ fn quotas<R: Rows>(pass: &mut Pass<'_, R>, seen: &Seen) -> Result<(), Ended> {
             };
             pass.faults.add(what, Some(fix));
         }
-        pass.faults.unless(!row.removed || right != Counted::default(), || {
-            format!("the quota of directory {directory} was taken away and is still there")
-        });
+        pass.faults
+            .unless(!row.removed || right != Counted::default(), || {
+                format!("the quota of directory {directory} was removed but still has a row")
+            });
         if !row.removed {
             let inode = pass.read.row::<InodeRow>(directory)?;
             let own = inode.and_then(|inode| inode.quota);
@@ -181,8 +184,8 @@ fn quotas<R: Rows>(pass: &mut Pass<'_, R>, seen: &Seen) -> Result<(), Ended> {
     for directory in &seen.uncounted {
         let there = pass.read.has::<InodeRow>(*directory).map_err(Ended::from)?;
         if !there {
-            pass.leads_nowhere = true;
-            let what = format!("directory {directory} is to be counted and not there");
+            pass.dangling = true;
+            let what = format!("directory {directory} awaits counting but does not exist");
             pass.faults.add(what, Some(Fix::Uncounted(*directory)));
         }
     }

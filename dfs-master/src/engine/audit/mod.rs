@@ -1,14 +1,14 @@
-//! Whether everything in the tables fits together, for a running system: one pass over the rows as of
-//! a checkpoint, in bounded memory, while changes go on above it; and what can be put right.
+//! Online consistency check and repair of the metadata tables.
 //!
-//! What each rule says is written down once more in `engine/check`, slowly and obviously: the tests
-//! damage tables and compare what both find.
+//! The audit scans a checkpoint in one pass and in bounded memory, while changes continue in the
+//! overlay. `engine/check` implements the same rules slowly and simply. Tests damage the tables and
+//! compare the findings of both.
 
 mod blocks;
 mod bytes;
 mod faults;
-mod holders;
 mod fix;
+mod holders;
 mod names;
 mod pass;
 mod rules;

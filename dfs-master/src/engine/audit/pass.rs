@@ -1,4 +1,4 @@
-//! Going over rows, of one kind after the other, until all were seen or nobody waits for it any more.
+//! The audit's cancellable scan over the rows, one kind at a time.
 
 use super::{faults::Faults, fix::Fix};
 use crate::tables::{
@@ -10,49 +10,48 @@ use crate::tables::{
 use dfs_proto::id::InodeId;
 use std::ops::ControlFlow;
 
-/// Rows between two looks at whether to go on.
+/// Rows between two checks for cancellation.
 const PULSE: u64 = 1024;
 
-/// Why an audit ended before its end.
+/// The reason that an audit ended early.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Ended {
     /// Rows cannot be read.
     #[error(transparent)]
     Damage(#[from] Damage),
-    /// It was told to.
-    #[error("the check was ended: nobody asked for it any more")]
+    /// The audit was cancelled.
+    #[error("the check ended early: its client stopped polling, or the master is stopping")]
     Stopped,
 }
 
-/// What the rules have to read with, and where they say what they find.
+/// The state that all rules share: the rows and the faults found.
 pub(super) struct Pass<'a, R> {
     pub(super) read: &'a R,
     pub(super) faults: Faults,
-    /// Directories that are not counted, or not under the policy, as they should be, with the numbers of
-    /// the faults.
+    /// Directories under a wrong quota or policy, each with its fault index.
     pub(super) unruled: Vec<(usize, InodeId)>,
-    /// Something leads nowhere that would be followed if directories were counted anew.
-    pub(super) leads_nowhere: bool,
+    /// Whether a recount of directories would follow a dangling reference.
+    pub(super) dangling: bool,
     rows: u64,
-    goes_on: &'a mut dyn FnMut(u64) -> bool,
+    proceed: &'a mut dyn FnMut(u64) -> bool,
     stopped: bool,
 }
 
 impl<'a, R: Rows> Pass<'a, R> {
-    /// Before the first row.
-    pub(super) fn new(read: &'a R, goes_on: &'a mut dyn FnMut(u64) -> bool) -> Pass<'a, R> {
+    /// Starts a pass.
+    pub(super) fn new(read: &'a R, proceed: &'a mut dyn FnMut(u64) -> bool) -> Pass<'a, R> {
         Pass {
             read,
             faults: Faults::default(),
             unruled: Vec::new(),
-            leads_nowhere: false,
+            dangling: false,
             rows: 0,
-            goes_on,
+            proceed,
             stopped: false,
         }
     }
 
-    /// Calls `with` with each row that begins with `beginning`.
+    /// Calls `with` for each row whose key has the prefix `beginning`.
     pub(super) fn each<W: Row>(
         &mut self,
         beginning: KeyBytes,
@@ -76,8 +75,8 @@ impl<'a, R: Rows> Pass<'a, R> {
         }
     }
 
-    /// Calls `with` once for each owner of rows that begin with `beginning`: with the first key that it
-    /// has. The range behind the owner is what it answers.
+    /// Calls `with` on the first key of each owner of rows under the prefix `beginning`. `with`
+    /// returns the owner's prefix, and the scan skips past it.
     pub(super) fn owners(
         &mut self,
         beginning: KeyBytes,
@@ -107,27 +106,27 @@ impl<'a, R: Rows> Pass<'a, R> {
         }
     }
 
-    /// Notes that a directory is not as its own rules and the directory above it say, unless it is.
+    /// Records that a directory is under a wrong quota or policy, unless `holds`.
     pub(super) fn ruled(&mut self, holds: bool, directory: InodeId, what: impl FnOnce() -> String) {
         if !holds && let Some(number) = self.faults.add(what(), None) {
             self.unruled.push((number, directory));
         }
     }
 
-    /// All rows were seen: what was found.
+    /// Finishes the pass and returns the faults.
     pub(super) fn end(mut self) -> Faults {
-        (self.goes_on)(self.rows);
-        // What is in such a directory follows it in steps, which must find what they are led to.
-        for (number, directory) in self.unruled.into_iter().filter(|_| !self.leads_nowhere) {
+        (self.proceed)(self.rows);
+        // This fix starts a background recount, which must not meet dangling references.
+        for (number, directory) in self.unruled.into_iter().filter(|_| !self.dangling) {
             self.faults.decide(number, Fix::Rules(directory));
         }
         self.faults
     }
 
-    /// Counts a row; whether to go on.
+    /// Counts a row and returns whether to continue.
     pub(super) fn pulse(&mut self) -> bool {
         self.rows += 1;
-        if self.rows.is_multiple_of(PULSE) && !(self.goes_on)(self.rows) {
+        if self.rows.is_multiple_of(PULSE) && !(self.proceed)(self.rows) {
             self.stopped = true;
         }
         !self.stopped

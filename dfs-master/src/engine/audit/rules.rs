@@ -1,4 +1,4 @@
-//! All rules, one after the other.
+//! The audit's entry point: runs all consistency rules in order.
 
 use super::{
     blocks, bytes,
@@ -8,10 +8,10 @@ use super::{
 };
 use crate::tables::txn::Rows;
 
-/// Everything that does not fit. `goes_on` is called now and then with the rows seen so far; it may take
-/// its time, and says whether to go on.
-pub fn audit<R: Rows>(read: &R, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<Faults, Ended> {
-    let mut pass = Pass::new(read, goes_on);
+/// Returns the inconsistencies in the tables. `proceed` is called periodically with the number of
+/// rows scanned. It may block, and returns whether to continue.
+pub fn audit<R: Rows>(read: &R, proceed: &mut dyn FnMut(u64) -> bool) -> Result<Faults, Ended> {
+    let mut pass = Pass::new(read, proceed);
     let mut seen = holders::Seen::load(&mut pass)?;
     let named = names::check(&mut pass)?;
     bytes::check(&mut pass, &mut seen, &named)?;

@@ -1,5 +1,6 @@
-//! Checks of the tables in the background: at most one at a time, on a thread of its own, which makes way
-//! for others, and ends when nobody asks for it any more.
+//! Runs audits in the background, one at a time, on a throttled thread.
+//!
+//! A run is cancelled when no client polls it any more.
 
 use super::{faults::Fault, fix::Fix, pass::Ended, rules::audit};
 use crate::engine::reader::Reader;
@@ -8,37 +9,37 @@ use dfs_proto::service::{TableFault, TablesCheck};
 use parking_lot::{Condvar, Mutex};
 use std::{sync::Arc, time::Duration};
 
-/// Who does not ask for so long does not wait for it.
+/// A run that is not polled for this long is cancelled.
 const ABANDONED: Duration = Duration::from_secs(30);
-/// It rests for as long as it has worked, at most so long at once.
+/// Maximum length of one pause. A run pauses for as long as it has worked.
 const REST_MAX: Duration = Duration::from_millis(20);
 
-/// One run.
+/// One audit run.
 pub struct Run {
-    /// Asks are told by it apart.
+    /// Identifies the run in polls.
     number: u64,
     state: Mutex<State>,
-    /// Told when it is over.
+    /// Notified when the run ends.
     over: Condvar,
     clock: Arc<dyn Clock>,
 }
 
 struct State {
-    told: TablesCheck,
+    report: TablesCheck,
     asked: Duration,
     stopped: bool,
-    /// Somebody wants what it finds to be put right.
+    /// Whether a client has requested repair.
     repair: bool,
-    /// Whether that is done is decided.
+    /// Whether `repair` is final.
     decided: bool,
 }
 
-/// The runs of a leader: the last one.
+/// A leader's latest audit run.
 #[derive(Default)]
 pub struct Runs(Mutex<Option<Arc<Run>>>);
 
 impl Runs {
-    /// The master stops, and waits for no run.
+    /// Cancels the current run, so that shutdown does not wait for it.
     pub fn stop(&self) {
         if let Some(run) = &*self.0.lock() {
             run.state.lock().stopped = true;
@@ -46,21 +47,21 @@ impl Runs {
         }
     }
 
-    /// The run of this number, if it is the last; asked for now.
+    /// Returns the latest run if it has this number.
     pub fn get(&self, number: u64) -> Option<Arc<Run>> {
         let last = self.0.lock().clone();
         last.filter(|run| run.number == number)
     }
 
-    /// The one that is under way, or a new one, and whether it is new: then it is to be carried out. One that is
-    /// too far to `repair` is not joined for that.
+    /// Joins the current run or creates one. Returns `true` with a new run, which the caller must
+    /// execute. A `repair` request does not join a run that has already decided against repair.
     pub fn begin(&self, of: u64, clock: &Arc<dyn Clock>, repair: bool) -> (Arc<Run>, bool) {
         let mut last = self.0.lock();
         let number = last.as_ref().map_or(0, |run| run.number) + 1;
         match &*last {
             Some(run) if run.join(repair) => (Arc::clone(run), false),
             _ => {
-                let told = TablesCheck {
+                let report = TablesCheck {
                     run: number,
                     of,
                     ..TablesCheck::default()
@@ -69,7 +70,7 @@ impl Runs {
                 let run = Arc::new(Run {
                     number,
                     state: Mutex::new(State {
-                        told,
+                        report,
                         asked,
                         stopped: false,
                         repair,
@@ -86,32 +87,31 @@ impl Runs {
 }
 
 impl Run {
-    /// Whether who asks may wait for this one.
+    /// Joins this run if it can still serve the request.
     fn join(&self, repair: bool) -> bool {
         let mut state = self.state.lock();
-        if state.told.ended || repair && state.decided && !state.repair {
+        if state.report.ended || repair && state.decided && !state.repair {
             return false;
         }
         state.repair |= repair;
         true
     }
 
-    /// Whether what was found is to be put right, as it is wished by now. Later wishes come too late.
+    /// Returns whether to repair. Later requests cannot change the decision.
     pub fn decide_repair(&self) -> bool {
         let mut state = self.state.lock();
         state.decided = true;
         state.repair
     }
 
-    /// Carries it out on the tables as of their last checkpoint, and gives what can be put right. Blocks
-    /// for as long as it takes.
+    /// Audits the last checkpoint and returns the fixes. Blocks until done.
     pub fn carry_out(&self, reader: &Reader, hurry: bool) -> Vec<Fix> {
         let mut since = self.clock.monotonic();
-        let mut goes_on = |rows| {
+        let mut proceed = |rows| {
             let now = self.clock.monotonic();
             let rest = now.saturating_sub(since).min(REST_MAX);
             let mut state = self.state.lock();
-            state.told.rows = rows;
+            state.report.rows = rows;
             let wanted = !state.stopped && now.saturating_sub(state.asked) < ABANDONED;
             if wanted && !hurry {
                 self.over.wait_for(&mut state, rest);
@@ -120,47 +120,47 @@ impl Run {
             wanted
         };
         let stored = reader.stored().map_err(Ended::from);
-        let found = stored.and_then(|stored| audit(&stored, &mut goes_on));
+        let found = stored.and_then(|stored| audit(&stored, &mut proceed));
         let mut state = self.state.lock();
         match found {
             Ok(faults) => {
-                let tell = |fault: &Fault| TableFault {
+                let describe = |fault: &Fault| TableFault {
                     what: fault.what.clone(),
                     fixable: fault.fix.is_some(),
                 };
-                state.told.faults = faults.told.iter().map(tell).collect();
-                state.told.more = faults.more;
-                let fixes = faults.told.into_iter().filter_map(|fault| fault.fix);
+                state.report.faults = faults.listed.iter().map(describe).collect();
+                state.report.more = faults.more;
+                let fixes = faults.listed.into_iter().filter_map(|fault| fault.fix);
                 fixes.collect()
             }
             Err(error) => {
-                state.told.failure = Some(error.to_string());
+                state.report.failure = Some(error.to_string());
                 Vec::new()
             }
         }
     }
 
-    /// It is over: so much was put right, or could not be.
+    /// Ends the run with the number of fixes applied, or an error.
     pub fn end(&self, fixed: Result<u64, String>) {
         let mut state = self.state.lock();
         match fixed {
-            Ok(fixed) => state.told.fixed = fixed,
-            Err(why) => state.told.failure = Some(why),
+            Ok(fixed) => state.report.fixed = fixed,
+            Err(why) => state.report.failure = Some(why),
         }
-        state.told.ended = true;
+        state.report.ended = true;
         drop(state);
         self.over.notify_all();
     }
 
-    /// How far it is; waits until it is over, `patience` at the most. Blocks.
+    /// Blocks until the run ends or `patience` elapses, then returns its progress.
     pub fn ask(&self, patience: Duration) -> TablesCheck {
         let mut state = self.state.lock();
         state.asked = self.clock.monotonic();
-        if !state.told.ended {
+        if !state.report.ended {
             self.over.wait_for(&mut state, patience);
             state.asked = self.clock.monotonic();
         }
-        state.told.clone()
+        state.report.clone()
     }
 }
 
@@ -173,7 +173,7 @@ mod tests {
     use dfs_proto::{attr::FileKind, id::InodeId, time::Timestamp};
 
     #[test]
-    fn one_at_a_time_and_the_next_when_it_is_over() {
+    fn only_one_audit_runs_at_a_time() {
         let clock: Arc<dyn Clock> = Arc::new(ManualClock::default());
         let runs = Runs::default();
         let (first, fresh) = runs.begin(7, &clock, false);
@@ -184,9 +184,9 @@ mod tests {
         assert_eq!(first.carry_out(&Reader::of(tables), true), []);
         assert!(!first.ask(Duration::ZERO).ended);
         first.end(Ok(3));
-        let told = first.ask(Duration::ZERO);
+        let report = first.ask(Duration::ZERO);
         assert_eq!(
-            (told.run, told.of, told.ended, told.fixed),
+            (report.run, report.of, report.ended, report.fixed),
             (1, 7, true, 3)
         );
         let (second, fresh) = runs.begin(7, &clock, false);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn who_wants_repairs_joins_a_check_as_long_as_they_can_be_made() {
+    fn a_repair_request_joins_a_run_until_repair_is_decided() {
         let clock: Arc<dyn Clock> = Arc::new(ManualClock::default());
         let runs = Runs::default();
         let (first, _) = runs.begin(7, &clock, false);
@@ -225,7 +225,7 @@ mod tests {
         let (run, _) = runs.begin(7, &clock, false);
         runs.stop();
         assert_eq!(run.carry_out(&Reader::of(tables), true), []);
-        let told = run.ask(Duration::ZERO);
-        assert!(told.failure.expect("it was ended").contains("ended"));
+        let report = run.ask(Duration::ZERO);
+        assert!(report.failure.expect("it was ended").contains("ended"));
     }
 }

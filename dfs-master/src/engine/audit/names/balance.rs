@@ -1,15 +1,16 @@
-//! Names against counts of links, in memory that does not grow with the file system: sums in buckets,
-//! which come to nothing where all is well. Only of the inodes in a bucket that does not is every name
-//! counted, in another pass.
+//! Compares directory entries with link counts in constant memory.
+//!
+//! Inodes hash into buckets whose sums are zero if all counts match. A second pass counts names
+//! exactly, but only for inodes in non-zero buckets.
 
 use dfs_proto::id::InodeId;
 
 const BUCKETS: usize = 1 << 16;
 
-/// What the names of the inodes in each bucket come to, less what their links should.
+/// Actual minus expected names for each bucket, as a count and a hash-weighted sum.
 pub(super) struct Balance(Vec<(i64, i64)>);
 
-/// Inodes whose names do not come to what their links say are among these.
+/// The buckets that contain an inode with a wrong link count.
 pub(super) struct Suspects(Vec<bool>);
 
 impl Balance {
@@ -17,11 +18,11 @@ impl Balance {
         Balance(vec![(0, 0); BUCKETS])
     }
 
-    /// So many more names, or so many fewer, of one inode.
+    /// Adds `names`, which may be negative, to the inode's bucket.
     pub(super) fn add(&mut self, inode: InodeId, names: i64) {
         let (count, sum) = &mut self.0[bucket(inode)];
         *count = count.wrapping_add(names);
-        // One too many of one inode does not make up for one too few of another.
+        // The weight prevents errors of two inodes from cancelling out.
         *sum = sum.wrapping_add(names.wrapping_mul(mixed(inode).cast_signed()));
     }
 
@@ -41,7 +42,7 @@ fn bucket(inode: InodeId) -> usize {
     usize::try_from(mixed(inode) >> 48).expect("16 bits")
 }
 
-/// SplitMix64: inodes count up by one.
+/// SplitMix64, to spread sequential inode ids.
 fn mixed(inode: InodeId) -> u64 {
     let mixed = inode.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_come_to_nothing_is_suspected_and_little_else() {
+    fn unbalanced_inodes_are_suspected_with_few_false_positives() {
         let mut balance = Balance::new();
         for inode in 1..100_000 {
             balance.add(InodeId(inode), 2);
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn one_too_many_does_not_make_up_for_one_too_few() {
+    fn opposite_errors_in_one_bucket_do_not_cancel() {
         let mut balance = Balance::new();
         let first = InodeId(5);
         let same = (6..)

@@ -1,9 +1,11 @@
-//! Names: entries of directories against listings and inodes, counts of entries, and that directories make
-//! one tree. What follows from how many names there are is judged at the end (`links`).
+//! Audits directory entries against listing rows, inodes and entry counts, and checks that
+//! directories form one tree.
+//!
+//! Fixes that depend on an inode's number of names are chosen afterwards, in `links`.
 
 use super::{
     balance::Balance,
-    links::{self, Named, Undecided, names_nothing, names_wanted},
+    links::{self, Named, Undecided, is_dangling, names_wanted},
 };
 use crate::{
     engine::audit::{
@@ -21,10 +23,10 @@ use crate::{
 use dfs_proto::{id::InodeId, name::Name};
 use std::collections::HashSet;
 
-/// Directories that are remembered to be below the root, at the most.
+/// Maximum directories cached as reachable from the root.
 const BELOW_MAX: usize = 1 << 20;
 
-/// What the entries of a directory come to.
+/// The actual counts of one directory.
 #[derive(Default)]
 struct Entries {
     entries: u64,
@@ -44,7 +46,7 @@ pub(in crate::engine::audit) fn check<R: Rows>(pass: &mut Pass<'_, R>) -> Result
         }
         Ok(())
     })?;
-    // While there is something to count, directories are counted as it was before.
+    // Until the background count ends, directories may still have their earlier quota or policy.
     let all_counted = !pass
         .read
         .any(all::uncounted().prefix())
@@ -100,7 +102,7 @@ fn is_below_root<R: Rows>(
     Ok(())
 }
 
-/// One entry against its listing and its inode; whether it is a directory.
+/// Checks an entry against its listing row and inode. Returns whether it is a directory.
 fn entry<R: Rows>(
     pass: &mut Pass<'_, R>,
     undecided: &mut Undecided,
@@ -130,8 +132,7 @@ fn entry<R: Rows>(
     }
     if inode.parent != parent {
         let (is, says) = (row.inode, inode.parent);
-        let what =
-            format!("directory {is} is in directory {parent}, and says that it is in {says}");
+        let what = format!("directory {is} is in directory {parent}, but records parent {says}");
         if let (Some(number), Ok(name)) = (pass.faults.add(what, None), Name::new(name)) {
             undecided.parents.push((number, is, (parent, name)));
         }
@@ -139,7 +140,7 @@ fn entry<R: Rows>(
     Ok(true)
 }
 
-/// Whether an entry is listed as what it is.
+/// Checks that an entry has a matching listing row.
 fn listed<R: Rows>(
     pass: &mut Pass<'_, R>,
     (parent, name): (InodeId, &[u8]),
@@ -157,13 +158,13 @@ fn listed<R: Rows>(
     let text = name.escape_ascii();
     let what = match inode {
         None => format!(
-            "entry \"{text}\" of directory {parent} names inode {}, which is not there",
+            "entry \"{text}\" of directory {parent} names inode {}, which does not exist",
             row.inode
         ),
-        Some(_) => format!("entry \"{text}\" of directory {parent} is not listed as what it is"),
+        Some(_) => format!("entry \"{text}\" of directory {parent} has no matching listing row"),
     };
-    pass.leads_nowhere |= inode.is_none();
-    let fixable = inode.is_some() || names_nothing(pass, row)?;
+    pass.dangling |= inode.is_none();
+    let fixable = inode.is_some() || is_dangling(pass, row)?;
     let name = Name::new(name).ok().filter(|_| fixable);
     let fix = name.map(|name| Fix::Entry {
         parent,
@@ -174,7 +175,7 @@ fn listed<R: Rows>(
     Ok(())
 }
 
-/// All entries of a directory were seen.
+/// Checks a directory's inode after its last entry.
 fn end_directory<R: Rows>(
     pass: &mut Pass<'_, R>,
     ended: Option<(InodeId, Entries)>,
@@ -183,7 +184,7 @@ fn end_directory<R: Rows>(
         return Ok(());
     };
     let row = pass.read.row::<InodeRow>(directory)?;
-    let gone = || format!("there are entries of directory {directory}, which is not there");
+    let gone = || format!("there are entries of directory {directory}, which does not exist");
     match row {
         None => {
             pass.faults.add(gone(), Some(Fix::Directory(directory)));
@@ -213,7 +214,7 @@ fn counts<R>(pass: &mut Pass<'_, R>, directory: InodeId, row: InodeRow, is: &Ent
     let right = counted(&row, is);
     if right != row {
         let what = format!(
-            "directory {directory} has {} entries and {} links, and says {} and {}",
+            "directory {directory} has {} entries and {} links, but records {} and {}",
             right.size, right.links, row.size, row.links
         );
         pass.faults
@@ -221,7 +222,7 @@ fn counts<R>(pass: &mut Pass<'_, R>, directory: InodeId, row: InodeRow, is: &Ent
     }
 }
 
-/// Directories without an entry, which do not come up among the entries.
+/// Checks empty directories, which the scan of entries misses.
 fn empty_directories<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
     pass.each(all::inodes(), |pass, key, row: InodeRow| {
         let Key::Inode(directory) = key else {
@@ -235,7 +236,7 @@ fn empty_directories<R: Rows>(pass: &mut Pass<'_, R>) -> Result<(), Ended> {
     })
 }
 
-/// Each listing has its entry.
+/// Checks that each listing row has its entry.
 fn listings<R: Rows>(pass: &mut Pass<'_, R>, undecided: &mut Undecided) -> Result<(), Ended> {
     pass.each(all::listings(), |pass, key, row: ListingRow| {
         let Key::Listing { parent, cookie } = key else {
@@ -243,14 +244,14 @@ fn listings<R: Rows>(pass: &mut Pass<'_, R>, undecided: &mut Undecided) -> Resul
         };
         let entry = pass.read.row::<DirentRow>((parent, &row.name))?;
         let same = entry.is_some_and(|entry| entry.inode == row.inode);
-        pass.leads_nowhere |= !same && !pass.read.has::<InodeRow>(row.inode)?;
+        pass.dangling |= !same && !pass.read.has::<InodeRow>(row.inode)?;
         let right = match entry.filter(|entry| entry.cookie == cookie) {
-            Some(entry) => same || !names_nothing(pass, entry)?,
+            Some(entry) => same || !is_dangling(pass, entry)?,
             None => false,
         };
         if !right {
             let name = row.name.as_bytes().escape_ascii();
-            let what = format!("directory {parent} lists \"{name}\", which is no entry of it");
+            let what = format!("directory {parent} lists \"{name}\", which has no entry");
             if let Some(number) = pass.faults.add(what, None) {
                 let row = row.clone();
                 undecided.listings.push((number, parent, cookie, row));
@@ -261,10 +262,9 @@ fn listings<R: Rows>(pass: &mut Pass<'_, R>, undecided: &mut Undecided) -> Resul
             .map(|above| above.next_cookie)
             .filter(|n| *n <= cookie)
         {
-            let what = format!(
-                "directory {parent} has a listing {cookie} and would give {next} to the next"
-            );
-            // With its entry, the cookie of one that has none is above it, too.
+            let what =
+                format!("directory {parent} has a listing {cookie} but its next cookie is {next}");
+            // For a row without an entry, restoring the entry also advances the next cookie.
             let fix = right.then_some(Fix::Listing {
                 parent,
                 cookie,

@@ -1,5 +1,6 @@
-//! Names against counts of links, and what becomes of what can only be judged when the names are counted:
-//! what has lost one gets it back where that is listed, and else another where it has none left.
+//! Audits link counts, and chooses the fixes that depend on an inode's number of names.
+//!
+//! A lost entry is restored from its listing row. An inode with no name left moves to `lost+found`.
 
 use super::balance::Suspects;
 use crate::{
@@ -17,22 +18,23 @@ use crate::{
 use dfs_proto::{id::InodeId, name::Name};
 use std::collections::BTreeMap;
 
-/// Faults, by their numbers, that are judged when names are counted.
+/// Faults, by index, whose fixes are chosen after names are counted.
 #[derive(Default)]
 pub(super) struct Undecided {
-    /// Directories that say that they are in another one than the one in which they have this name.
+    /// Directories with a wrong parent pointer, each with its actual parent and name.
     pub(super) parents: Vec<(usize, InodeId, (InodeId, Name))>,
-    /// Listings of directories, with their cookies, without an entry.
+    /// Listing rows without an entry, each with its directory and cookie.
     pub(super) listings: Vec<(usize, InodeId, u64, ListingRow)>,
 }
 
-/// How many names inodes have.
+/// The number of names of each inode.
 pub(in crate::engine::audit) struct Named {
     suspects: Option<Suspects>,
     names: BTreeMap<InodeId, u32>,
 }
 
-/// How many names an inode should have: a directory that has one counts itself and those below.
+/// Returns the expected number of names. A directory's link count includes `.` and its
+/// subdirectories, but it has only one name.
 pub(super) fn names_wanted(inode: InodeId, row: &InodeRow) -> i64 {
     match row.is_directory() {
         true => i64::from(row.links > 0 && inode != InodeId::ROOT),
@@ -40,9 +42,9 @@ pub(super) fn names_wanted(inode: InodeId, row: &InodeRow) -> i64 {
     }
 }
 
-/// Whether an entry names what is not there. A directory that has entries is made again, and then has its
-/// name.
-pub(super) fn names_nothing<R: Rows>(pass: &Pass<'_, R>, entry: DirentRow) -> Result<bool, Damage> {
+/// Whether an entry is dangling. A missing directory that still has entries does not count, because
+/// it will be recreated under this name.
+pub(super) fn is_dangling<R: Rows>(pass: &Pass<'_, R>, entry: DirentRow) -> Result<bool, Damage> {
     let there = pass.read.has::<InodeRow>(entry.inode)?;
     Ok(!there && !pass.read.any(all::entries(entry.inode).prefix())?)
 }
@@ -70,7 +72,7 @@ impl Named {
         suspects.any(|suspects| suspects.contains(inode))
     }
 
-    /// How many an inode has.
+    /// Returns the inode's actual number of names.
     pub(in crate::engine::audit) fn of(&self, inode: InodeId, row: &InodeRow) -> i64 {
         match self.is_suspect(inode) {
             true => i64::from(self.names.get(&inode).copied().unwrap_or(0)),
@@ -79,7 +81,7 @@ impl Named {
     }
 }
 
-/// Judges what was undecided, and compares names and links.
+/// Chooses the deferred fixes, then compares names with link counts.
 pub(super) fn check<R: Rows>(
     pass: &mut Pass<'_, R>,
     named: &Named,
@@ -87,7 +89,7 @@ pub(super) fn check<R: Rows>(
 ) -> Result<(), Ended> {
     for (number, directory, (parent, name)) in undecided.parents {
         let row = pass.read.row::<InodeRow>(directory)?;
-        // Of two names nobody knows which is right.
+        // With two names, the correct parent is unknown.
         if let Some(row) = row.filter(|row| named.of(directory, row) == 1) {
             let fix = Fix::Parent {
                 directory,
@@ -115,7 +117,8 @@ pub(super) fn check<R: Rows>(
     }
 }
 
-/// Whether the entry of a listing is put back: for what names are lacking of, and has so many links.
+/// Returns the inode's link count if the listing row's entry should be restored. That requires the
+/// inode to lack a name.
 fn put_back<R: Rows>(
     pass: &mut Pass<'_, R>,
     named: &Named,
@@ -130,8 +133,8 @@ fn put_back<R: Rows>(
     let above = pass.read.row::<InodeRow>(parent)?;
     let above = above.filter(|above| above.is_directory() && above.links > 0);
     let taken = match pass.read.row::<DirentRow>((parent, &found.name))? {
-        // That one goes.
-        Some(entry) => !names_nothing(pass, entry)?,
+        // A dangling entry will be deleted, which frees the name.
+        Some(entry) => !is_dangling(pass, entry)?,
         None => false,
     };
     let comes_back = back.get(&inode).copied().unwrap_or(0);
@@ -161,7 +164,7 @@ fn links<R: Rows>(
         let says = row.links;
         let what = match row.is_directory() {
             true => format!("directory {inode} has {has} names"),
-            false => format!("inode {inode} has {has} names and says {says}"),
+            false => format!("inode {inode} has {has} names but records {says}"),
         };
         let going = says == 0 && pass.read.has::<TrimRow>(inode)?;
         let names = has + back.get(&inode).copied().unwrap_or(0);
@@ -174,10 +177,10 @@ fn links<R: Rows>(
     })
 }
 
-/// What makes the links of an inode right that comes to have so many names.
+/// Returns the fix for the link count of an inode that will have `names` names.
 fn with_names(inode: InodeId, row: InodeRow, names: u32) -> Option<Fix> {
     let links = match (row.is_directory(), row.links, names) {
-        // To take its last link would be to remove it.
+        // A link count of zero would delete the inode.
         (_, links, 0) => return Some(Fix::Name { inode, links }),
         (true, 0, 1) => 2,
         (true, ..) => return None,

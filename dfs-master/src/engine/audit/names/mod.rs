@@ -1,4 +1,4 @@
-//! Names: what entries, listings and inodes say of each other, and how many names inodes have.
+//! Audits the namespace: directory entries, listing rows, inodes and link counts.
 
 mod balance;
 mod entries;
