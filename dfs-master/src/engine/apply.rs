@@ -1,18 +1,18 @@
-//! The only writer of the tables: applies the log's entries, in order, each once.
+//! The metadata state machine: applies each log entry to the tables once, in order.
 //!
-//! The same commands lead to the same tables on every machine and in every run (N1). A command that
-//! is refused leaves no trace but its answer. Between two entries the tables are whole, and only
-//! there a checkpoint begins.
+//! This is the only writer of the tables. The same commands produce the same tables on every
+//! machine and in every run (N1). A refused command leaves only its reply. Checkpoints start only
+//! between entries, where the tables are consistent.
 
 pub use crate::tables::{
     damage::Damage,
     txn::{MemoryTables, Settings, Storage},
 };
 use crate::{
-    blocks::{collect_garbage, replicas, seal, space, fragmentation},
+    blocks::{collect_garbage, fragmentation, replicas, seal, space},
     engine::{
         audit::fix,
-        command::{Act, Command, Outcome, Position, CompactionStep},
+        command::{Act, Command, CompactionStep, Outcome, Position},
         operate::operate,
         reader::Reader,
         replies::{self, Admission},
@@ -42,13 +42,12 @@ use std::ops::ControlFlow;
 #[derive(Debug)]
 pub struct Machine {
     tables: Tables,
-    /// What stopped it: the last entry was not applied as a whole, and nothing of it may be kept.
+    /// The damage that stopped the machine. The last entry is partly applied and must not persist.
     stopped: Option<Damage>,
 }
 
 impl Machine {
-    /// Opens the tables as their last checkpoint left them; the log goes on after
-    /// [`Machine::position`].
+    /// Opens the tables at their last checkpoint. Log replay resumes after [`Machine::position`].
     pub fn open(storage: &Storage, settings: Settings) -> Result<Machine, Damage> {
         let tables = Tables::open(storage, settings)?;
         let stopped = None;
@@ -65,11 +64,12 @@ impl Machine {
         self.tables.index()
     }
 
-    /// Applies the commands of one log entry, and gives their outcomes in the same order. Entries
-    /// come in the order of the log; one without commands (a blank, a membership) comes with none.
-    /// On damage the master must stop: nothing it would say from then on could be relied on.
+    /// Applies the commands of one log entry and returns their outcomes in the same order.
+    ///
+    /// Entries must arrive in log order. Blank and membership entries have no commands. On damage
+    /// the master must stop, because its replies would be unreliable.
     pub fn apply(&mut self, at: Position, commands: &[Command]) -> Result<Vec<Outcome>, Damage> {
-        self.goes_on()?;
+        self.ensure_running()?;
         let applied = self.tables.index();
         if at.index <= applied {
             return Err(Damage::Content(format!(
@@ -92,12 +92,12 @@ impl Machine {
         Ok(outcomes)
     }
 
-    fn goes_on(&self) -> Result<(), Damage> {
+    fn ensure_running(&self) -> Result<(), Damage> {
         self.stopped.clone().map_or(Ok(()), Err)
     }
 
-    /// Only damage is an error here; what is refused is an outcome, rows that contradict each other too:
-    /// each master and each replay refuses the same.
+    /// Applies one command and fails only on damage. A refusal is an outcome, even for inconsistent
+    /// rows: every master and every replay refuses alike.
     fn apply_one(&self, index: u64, command: &Command) -> Result<Outcome, FsError> {
         let now = command.now;
         self.tables.transact(|txn| {
@@ -124,22 +124,22 @@ impl Machine {
         })
     }
 
-    /// Begins to write a checkpoint of what was applied, in the background; `false` when one is
-    /// being written, or nothing changed. Apply does so by itself when the changes in memory grow
-    /// large; call this every few seconds.
+    /// Starts a background checkpoint. Returns `false` if one is running or nothing changed.
+    ///
+    /// Call this every few seconds. `apply` also starts one when the overlay grows large.
     pub fn checkpoint(&mut self) -> Result<bool, Damage> {
-        self.goes_on()?;
+        self.ensure_running()?;
         Ok(self.tables.checkpoint())
     }
 
-    /// Waits until everything applied so far is in the tables' file, synced.
+    /// Waits until all applied entries are synced to the tables' file.
     pub fn checkpoint_now(&mut self) -> Result<Position, Damage> {
-        self.goes_on()?;
+        self.ensure_running()?;
         self.tables.checkpoint_now()
     }
 
-    /// Replaces everything by the rows of a snapshot ([`Reader::snapshot`]), synced. On an error
-    /// nothing has changed.
+    /// Replaces all rows with a snapshot ([`Reader::snapshot`]) and syncs. An error changes
+    /// nothing.
     pub fn install(&mut self, rows: &mut dyn std::io::Read) -> Result<Position, Damage> {
         let installed = self.tables.install(rows)?;
         self.stopped = None;
@@ -152,20 +152,20 @@ impl Machine {
         &self.tables
     }
 
-    /// The other side: reads what was applied, from any thread.
+    /// Returns a reader of the applied state, usable from any thread.
     pub fn reader(&self) -> Reader {
         Reader::of(self.tables.clone())
     }
 }
 
 impl Drop for Machine {
-    /// A checkpoint that is being written is let finish: its thread holds the tables' file.
+    /// Waits for a running checkpoint, because its thread holds the tables' file.
     fn drop(&mut self) {
         self.tables.settle();
     }
 }
 
-/// Carries out a session's change unless that was done before, and remembers the answer.
+/// Applies a session's change at most once, and stores the result in the reply cache.
 fn once(
     txn: &mut Txn<'_>,
     ticket: dfs_proto::change::Ticket,
@@ -176,7 +176,7 @@ fn once(
     let progress = match replies::admit(txn, ticket)? {
         Admission::New(progress) => progress,
         Admission::Again((index, answer)) => return Ok(Outcome::Changed { index, answer }),
-        // The end of a session takes its answers with it: asked again, it has ended.
+        // Ending a session drops its reply cache, so a retry finds the session already ended.
         Admission::Refused(FsError::SessionEnded(_)) if *change == Change::EndSession => {
             let answer = Ok(Changed::Done);
             return Ok(Outcome::Changed { index, answer });
@@ -198,7 +198,7 @@ fn once(
     Ok(Outcome::Changed { index, answer })
 }
 
-/// Carries out what is no session's change.
+/// Applies any act other than a session's change.
 fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError> {
     match act {
         Act::Format {
@@ -262,11 +262,11 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         } => compaction(txn, now, (*session, *block), step),
         Act::Overtaken(opens, mark) => each(opens, |one| open::set_overtaken(txn, *one, *mark)),
         Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),
-        Act::Change { .. } => unreachable!("changes of sessions are carried out once, elsewhere"),
+        Act::Change { .. } => unreachable!("apply_one handles session changes"),
     }
 }
 
-/// A directory gets a rule for what is in it, or loses it.
+/// Sets or removes a directory's quota or policy.
 fn rule(txn: &mut Txn<'_>, act: &Act) -> Result<(), FsError> {
     match act {
         Act::Quota { directory, limits } => match limits {
@@ -277,7 +277,7 @@ fn rule(txn: &mut Txn<'_>, act: &Act) -> Result<(), FsError> {
             Some(copies) => policy::set::set(txn, *directory, *copies),
             None => policy::set::remove(txn, *directory),
         },
-        _ => unreachable!("the caller sends only rules of directories"),
+        _ => unreachable!("the caller sends only quotas and policies"),
     }
 }
 
@@ -303,7 +303,7 @@ fn epoch(txn: &mut Txn<'_>, log_end: u64) -> Result<Outcome, FsError> {
     Ok(Outcome::EpochBegun(numbers.epoch))
 }
 
-/// A start after which nothing is given out that may have been given out before.
+/// Begins an epoch after recovery, skipping all ids that the lost log tail may have allocated.
 fn recover(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -356,7 +356,7 @@ fn compaction(
     Ok(Outcome::Swapped(files))
 }
 
-/// Makes an empty file system, unless this is it already.
+/// Creates an empty file system. Does nothing if it already exists with this id.
 fn format(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -385,7 +385,7 @@ fn format(
     Ok(Outcome::Done)
 }
 
-/// The next number that no minion has, whatever was noted as the last one.
+/// Returns the first unused minion id after `last`, even if that counter is too low.
 fn free_number(txn: &Txn<'_>, last: u32) -> Result<MinionId, Damage> {
     let mut minion = MinionId(last.saturating_add(1));
     while txn.has::<MinionRow>(minion)? {
@@ -394,8 +394,8 @@ fn free_number(txn: &Txn<'_>, last: u32) -> Result<MinionId, Damage> {
     Ok(minion)
 }
 
-/// Notes a minion, and numbers it if it is new. One that lost the answer to its first registration
-/// is known by its disks.
+/// Registers a minion and assigns an id to a new one. A minion that missed the reply to its first
+/// registration is recognized by its disks.
 fn register(txn: &mut Txn<'_>, registration: &Registration) -> Result<Outcome, FsError> {
     if let (Some(theirs), Some(row)) = (registration.filesystem, txn.row::<FilesystemRow>(())?)
         && theirs != row.filesystem
@@ -413,7 +413,7 @@ fn register(txn: &mut Txn<'_>, registration: &Registration) -> Result<Outcome, F
             None => free_number(txn, numbers.minion)?,
         },
     };
-    // A number that these tables have not given out comes from a log tail that was lost.
+    // An id above the counter was assigned in a lost log tail.
     numbers.minion = numbers.minion.max(minion.0);
     txn.put((), &numbers);
     let before = txn.row::<MinionRow>(minion)?;
@@ -430,7 +430,7 @@ fn register(txn: &mut Txn<'_>, registration: &Registration) -> Result<Outcome, F
     })
 }
 
-/// Has a minion drained, or not any more; or forgets it.
+/// Starts or stops draining a minion; `None` removes the minion.
 fn drain(txn: &mut Txn<'_>, minion: MinionId, drains: Option<bool>) -> Result<Outcome, FsError> {
     let row = txn.row::<MinionRow>(minion)?;
     let row = row.ok_or(FsError::UnknownMinion(minion))?;

@@ -1,4 +1,4 @@
-//! The machine as its users see it: commands in, outcomes out.
+//! Tests of the state machine through its commands and outcomes.
 
 use super::*;
 use crate::engine::{check::check, command::Grant};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 const SESSION: SessionId = SessionId(77);
 
-/// A machine with one session, whose requests number themselves.
+/// A machine with one session and automatic request sequence numbers.
 struct Bench {
     machine: Machine,
     index: u64,
@@ -106,12 +106,12 @@ fn create(name: &str) -> Change {
 }
 
 #[test]
-fn a_request_that_comes_again_gets_the_answer_that_it_got_before() {
+fn a_retried_request_gets_the_cached_reply() {
     let mut bench = Bench::new(&Storage::Memory(Arc::default()));
     let ticket = bench.next();
     let first = bench.ask(ticket, create("a"), Grant::Inode(InodeId(10)));
     assert!(first.1.is_ok());
-    // The leader grants another id to the repeat; it is not used.
+    // The retry carries a different inode id, which stays unused.
     assert_eq!(
         bench.ask(ticket, create("a"), Grant::Inode(InodeId(11))),
         first
@@ -125,7 +125,7 @@ fn a_request_that_comes_again_gets_the_answer_that_it_got_before() {
 }
 
 #[test]
-fn answers_are_dropped_when_they_have_arrived_and_not_before() {
+fn replies_are_cached_until_acknowledged() {
     let mut bench = Bench::new(&Storage::Memory(Arc::default()));
     let ticket = |sequence, all_below| Ticket {
         session: SESSION,
@@ -151,7 +151,7 @@ fn answers_are_dropped_when_they_have_arrived_and_not_before() {
 }
 
 #[test]
-fn a_session_that_has_ended_is_told_so() {
+fn requests_of_an_ended_session_are_refused() {
     let mut bench = Bench::new(&Storage::Memory(Arc::default()));
     let ticket = bench.next();
     let _ = bench.ask(ticket, create("a"), Grant::Inode(InodeId(10)));
@@ -168,10 +168,16 @@ fn a_session_that_has_ended_is_told_so() {
 }
 
 #[test]
-fn boots_and_minions_are_numbered() {
+fn epochs_and_minions_are_numbered() {
     let mut bench = Bench::new(&Storage::Memory(Arc::default()));
-    assert_eq!(bench.act(Act::BeginEpoch { log_end: 0 }), Outcome::EpochBegun(1));
-    assert_eq!(bench.act(Act::BeginEpoch { log_end: 0 }), Outcome::EpochBegun(2));
+    assert_eq!(
+        bench.act(Act::BeginEpoch { log_end: 0 }),
+        Outcome::EpochBegun(1)
+    );
+    assert_eq!(
+        bench.act(Act::BeginEpoch { log_end: 0 }),
+        Outcome::EpochBegun(2)
+    );
     let disk = |disk| dfs_proto::minion::DiskState {
         disk: dfs_proto::id::DiskId(disk),
         path: String::new(),
@@ -201,7 +207,7 @@ fn boots_and_minions_are_numbered() {
     assert_eq!(
         register(Some(9), 7),
         registered(9, 1),
-        "of a log tail that was lost"
+        "an id from a lost log tail"
     );
     assert_eq!(register(None, 8), registered(10, 1));
     let foreign = Registration {
@@ -255,8 +261,8 @@ fn unlock(inode: u64, owner: u64, start: u64, len: u64) -> Change {
     }
 }
 
-/// Has the session lock as many ranges of an inode as there may be, past the log: one by one they
-/// would look at each other for long.
+/// Locks the maximum number of ranges of an inode by writing the rows directly. Locking them one by
+/// one would take quadratic time.
 fn fill(bench: &Bench, inode: InodeId) {
     use crate::{
         locks::held::INODE_RANGES_MAX as RANGES,
@@ -289,7 +295,7 @@ fn fill(bench: &Bench, inode: InodeId) {
 }
 
 #[test]
-fn locks_have_a_bound_and_letting_go_makes_room() {
+fn locks_are_limited_and_unlocking_frees_capacity() {
     use crate::locks::held::{INODE_RANGES_MAX, SESSION_RANGES_MAX};
     let mut bench = Bench::new(&Storage::Memory(Arc::default()));
     let full = u64::from(SESSION_RANGES_MAX / INODE_RANGES_MAX);
@@ -308,7 +314,7 @@ fn locks_have_a_bound_and_letting_go_makes_room() {
     };
     let refused = |answer| matches!(answer, Err(FsError::NoLocks(_)));
     let end = u64::from(INODE_RANGES_MAX) * 4;
-    // One more of an inode, of the session, and one that comes of a split.
+    // Exceed the inode's limit, then the session's, then the limit by splitting a range.
     assert!(refused(ask(lock(10, 0, end, 1))));
     assert!(refused(ask(lock(10 + full, 0, 0, 1))));
     assert_eq!(ask(lock(10, 0, 0, 3)), Ok(()));
@@ -317,7 +323,7 @@ fn locks_have_a_bound_and_letting_go_makes_room() {
     assert_eq!(ask(lock(10 + full, 0, 0, 1)), Ok(()));
     let found = check(&bench.machine.reader().view_tables());
     assert_eq!(found, Ok(Vec::new()));
-    // The end of the session takes them all, in the same step.
+    // Ending the session releases all its locks in the same command.
     bench.act(Act::EndSession { session: SESSION });
     let reader = bench.machine.reader();
     for file in 10..=10 + full {
@@ -327,7 +333,7 @@ fn locks_have_a_bound_and_letting_go_makes_room() {
 }
 
 #[test]
-fn a_lock_that_comes_again_is_locked_once() {
+fn a_retried_lock_is_applied_once() {
     let mut bench = Bench::new(&Storage::Memory(Arc::default()));
     let ticket = bench.next();
     let made = bench.ask(ticket, create("a"), Grant::Inode(InodeId(10)));
@@ -349,7 +355,7 @@ fn a_lock_that_comes_again_is_locked_once() {
 }
 
 #[test]
-fn an_access_moves_the_access_time_on_and_nothing_else() {
+fn an_access_advances_only_the_atime() {
     let mut bench = Bench::new(&Storage::Memory(Arc::default()));
     let inode = InodeId(10);
     let ticket = bench.next();
@@ -364,7 +370,7 @@ fn an_access_moves_the_access_time_on_and_nothing_else() {
             atime,
             ctime,
         };
-        // Of what is not there, too: the rest counts all the same.
+        // A missing inode does not affect the rest of the batch.
         let accesses = vec![of(InodeId(99)), of(inode)];
         let ticket = bench.next();
         let (_, answer) = bench.ask(ticket, Change::Access { accesses }, Grant::Nothing);
@@ -379,7 +385,7 @@ fn an_access_moves_the_access_time_on_and_nothing_else() {
     assert_eq!(read, expected);
     assert_eq!(access(&mut bench, later(300), before.ctime), expected);
     assert_eq!(access(&mut bench, later(900), later(-1)), expected);
-    // What was set after the read stays, also where it is older.
+    // An atime set explicitly after the read wins, even if it is older.
     let set = SetAttr {
         atime: Some(SetTime::At(later(-700))),
         ..SetAttr::default()
@@ -389,7 +395,7 @@ fn an_access_moves_the_access_time_on_and_nothing_else() {
     assert!(answer.is_ok());
     let late = access(&mut bench, later(900), before.ctime);
     assert_eq!((late.atime, late.mtime), (later(-700), before.mtime));
-    // A clock that is ahead does not take the access time into the future.
+    // A fast client clock cannot move the atime into the future.
     let ahead = access(&mut bench, later(1 << 60), late.ctime);
     assert_eq!(
         ahead.atime,

@@ -1,11 +1,11 @@
-//! Every change that the log can carry, as one enum.
+//! The commands that the master's log carries, and their outcomes.
 //!
-//! A command says everything that applying it needs: the moment, the new ids and the minions that
-//! the leader chose are in it, and nothing is read from a clock or a random source while it is
-//! applied (N1). New variants go at the end: the log counts them.
+//! A command contains the time, the new ids and the minions that the leader chose. Applying it
+//! reads no clock and no random source (N1). Add new variants at the end: the log stores the
+//! variant index.
 
 pub use crate::{
-    blocks::{replicas::ReplicaNews, seal::Measured, fragmentation::Move},
+    blocks::{fragmentation::Move, replicas::ReplicaNews, seal::Measured},
     engine::audit::Fix,
     tables::rows::{PositionRow as Position, Wants},
 };
@@ -20,45 +20,45 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-/// One change, with the moment at which the leader accepted it.
+/// One operation with its timestamp.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Command {
     /// The leader's clock when it accepted the change.
     pub now: Timestamp,
-    /// What is to happen.
+    /// The operation.
     pub act: Act,
 }
 
-/// What the leader adds to a client's change.
+/// The ids and decisions that the leader adds to a client's change.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Grant {
     /// Nothing is needed.
     #[default]
     Nothing,
-    /// The id of the inode that `Make` makes; never given out before.
+    /// A fresh id for the inode that `Make` creates.
     Inode(InodeId),
-    /// The block that `Allocate` makes.
+    /// The block that `Allocate` creates.
     Block {
-        /// Its id; never given out before.
+        /// A fresh block id.
         block: BlockId,
-        /// The minions that are to have it, in write order.
+        /// The chain of minions, in write order.
         replicas: Vec<MinionId>,
-        /// The copies that there should be of it as it stands.
+        /// The copy counts that currently apply to the block.
         copies: Copies,
-        /// What the files want that it is for.
+        /// The copies that the block's files want.
         wants: Wants,
     },
     /// The `Commit` refills a truncated file, and may exceed quota limits.
     Refill,
 }
 
-/// What is to happen.
+/// An operation on the tables.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Act {
-    /// Makes an empty file system, with a root directory; the first command of a log. Answered
-    /// with `Done`, also when it is applied to a file system that is this one already.
+    /// Creates an empty file system with a root directory; the first command of a log. Returns
+    /// `Done`, also if this file system already exists.
     Format {
-        /// Its id.
+        /// The file system's id.
         filesystem: FilesystemId,
         /// Owner of the root directory.
         uid: u32,
@@ -67,193 +67,191 @@ pub enum Act {
         /// Permission bits of the root directory.
         mode: u16,
     },
-    /// Counts a start of a leader; the ids that it gives out begin with the count (N6). Answered
-    /// with `EpochBegun`.
+    /// Increments the epoch, which prefixes the ids that the new leader allocates (N6). Returns
+    /// `EpochBegun`.
     BeginEpoch {
-        /// The last command that the log had when it was opened.
+        /// The index of the log's last command at startup.
         log_end: u64,
     },
-    /// A change of a session. Answered with `Changed`.
+    /// Applies a session's change. Returns `Changed`.
     Change {
-        /// Which request of which session.
+        /// Identifies the session and the request.
         ticket: Ticket,
-        /// What is asked for.
+        /// The requested change.
         change: Change,
-        /// What the leader adds.
+        /// The leader's additions.
         grant: Grant,
     },
-    /// Begins a session. Answered with `Done`.
+    /// Opens a session. Returns `Done`.
     OpenSession {
-        /// Its id; never given out before.
+        /// A fresh session id.
         session: SessionId,
-        /// The machine it runs on, for people.
+        /// The client's host, for display.
         host: String,
-        /// What it is, for people.
+        /// The client's purpose, for display.
         purpose: String,
     },
-    /// Ends a session that did not renew, or was fenced: what it held open is let go, its open
-    /// blocks wait for `SealMeasured`. A session that is unknown is passed over. Answered with
-    /// `Done`.
+    /// Ends an expired or fenced session and closes its handles. Its open blocks wait for
+    /// `SealMeasured`. Ignores an unknown session. Returns `Done`.
     EndSession {
-        /// Which.
+        /// The session.
         session: SessionId,
     },
-    /// A minion introduces itself. Answered with `Registered`.
+    /// Registers a minion. Returns `Registered`.
     RegisterMinion(Registration),
-    /// Ends a block whose writer is gone, or whose seal no replica can keep, by what its replicas
-    /// have. Answered with `Sealed`.
+    /// Seals a block from its replicas' measured lengths, if its writer is gone or no replica
+    /// reaches its sealed length. Returns `Sealed`.
     SealMeasured {
-        /// Which block.
+        /// The block.
         block: BlockId,
-        /// What the replicas have that answered.
+        /// The lengths of the replicas that responded.
         measured: Vec<Measured>,
-        /// Whether the others have been waited for long enough: they count as lost.
+        /// Whether the remaining replicas have timed out and count as lost.
         waited: bool,
     },
-    /// What became of replicas. Unknown ones are passed over. Answered with `Done`.
+    /// Records changes of replica state, ignoring unknown replicas. Returns `Done`.
     Replicas(Vec<(BlockId, MinionId, ReplicaNews)>),
-    /// Takes back, in bounded steps, what nothing names: rows of removed files, and blocks that
-    /// have been unused since before a moment. Answered with `Collected`.
+    /// Runs one bounded step of garbage collection on rows of removed files and on unused blocks.
+    /// Returns `Collected`.
     CollectGarbage {
-        /// Blocks that became unused after this moment are left alone, for readers that have just
-        /// located them.
+        /// Blocks that became unused after this time stay, because readers may have just located
+        /// them.
         before: Timestamp,
-        /// Blocks to decide on, at the most.
+        /// Maximum blocks to process.
         blocks_max: u32,
-        /// Extent, handle and answer rows to remove, at the most.
+        /// Maximum extent, handle and reply rows to delete.
         rows_max: u32,
     },
-    /// Gives a directory a quota or other limits, or takes its quota away. Answered with `Done`.
+    /// Sets, changes or removes a directory's quota. Returns `Done`.
     Quota {
-        /// Which directory.
+        /// The directory.
         directory: InodeId,
-        /// What it may take; `None` takes the quota away.
+        /// The limits; `None` removes the quota.
         limits: Option<Limits>,
     },
-    /// Counts, in bounded steps, what was there before a quota was set or taken away, and passes
-    /// policies on. Answered with `Counted`.
+    /// Runs one bounded step of recounting after a quota change, and of propagating policies.
+    /// Returns `Counted`.
     Count {
-        /// Entries of directories, and extents of files, to look at, at the most.
+        /// Maximum directory entries and file extents to visit.
         entries_max: u32,
     },
-    /// Judges blocks of which some bytes may be dead, and decides which bytes are given up. Those
-    /// that are not worn, or not settled, are passed over. Answered with `Done`.
+    /// Decides which dead ranges of blocks to punch. Skips blocks that are unsettled or not
+    /// fragmented. Returns `Done`.
     Punch {
-        /// Which; they have been worn for long enough.
+        /// Blocks that have been fragmented for long enough.
         blocks: Vec<BlockId>,
     },
-    /// Minions have given up what was decided, by the count of decisions. Answered with `Done`.
+    /// Records that minions have punched each block up to this decision number. Returns `Done`.
     Punched(Vec<(BlockId, u32)>),
-    /// A step in moving what is alive of worn blocks to a new one. Answered with `Swapped`.
+    /// Runs one step of moving the live bytes of fragmented blocks to a new block. Returns
+    /// `Swapped`.
     Compaction {
         /// The new block.
         block: BlockId,
-        /// The session that it is allocated to: an id that no client has.
+        /// The session that owns the new block; no client has this id.
         session: SessionId,
-        /// Which step.
+        /// The step.
         step: CompactionStep,
     },
-    /// A minion is drained from now on, or no more. Answered with `Done`.
+    /// Starts or stops draining a minion. Returns `Done`.
     DrainMinion {
-        /// Which.
+        /// The minion.
         minion: MinionId,
-        /// Whether it is.
+        /// Whether to drain it.
         drains: bool,
     },
-    /// A minion is forgotten; replicas that name it count for nothing. Answered with `Done`.
+    /// Removes a minion; its replicas no longer count. Returns `Done`.
     RemoveMinion {
-        /// Which.
+        /// The minion.
         minion: MinionId,
     },
-    /// Puts right what a check of the tables found; what is not so any more is passed over. Answered
-    /// with `Done`.
+    /// Applies an audit's fixes, skipping outdated ones. Returns `Done`.
     Fix(Vec<Fix>),
-    /// The first command after the log was recovered from a copy that may lack the end of it: what
-    /// was given out after that is not given out again. Answered with `EpochBegun`.
+    /// The first command after recovery from a copy that may lack the log's tail. Skips all ids
+    /// that the tail may have allocated. Returns `EpochBegun`.
     Recover {
-        /// The last command that the copy has.
+        /// The index of the copy's last command.
         log_end: u64,
-        /// Starts that are passed over: more than there can have been since.
+        /// Epochs to skip: more than can have begun since the copy.
         epochs: u64,
-        /// Numbers of minions that are passed over.
+        /// Minion ids to skip.
         minions: u32,
     },
-    /// Gives a directory a policy, or takes its own away. Answered with `Done`.
+    /// Sets or removes a directory's own policy. Returns `Done`.
     Policy {
-        /// Which directory.
+        /// The directory.
         directory: InodeId,
-        /// The copies of what is in and below it; `None` takes its policy away.
+        /// The copy counts for the subtree; `None` removes the policy.
         copies: Option<Copies>,
     },
     /// Marks open files as overtaken by another session's writes (`true`), or clears the mark.
-    /// Answered with `Done`.
+    /// Returns `Done`.
     Overtaken(Vec<(SessionId, InodeId)>, bool),
-    /// Reserves 32-bit inode ids for this leader; later leaders skip them (N6). Answered with `Done`.
+    /// Reserves 32-bit inode ids for this leader; later leaders skip them (N6). Returns `Done`.
     ReserveInodes {
         /// The first id that stays unreserved.
         until: u64,
     },
 }
 
-/// A step of a rewrite.
+/// A step of a compaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CompactionStep {
-    /// Makes the block on these minions, in write order, for bytes of which so many copies are wanted.
+    /// Allocates the new block on this chain, with these wanted copies.
     Begin(Vec<MinionId>, Wants),
-    /// All is copied: ends it at this length.
+    /// Seals the new block at this length once all bytes are copied.
     End(u32),
-    /// It is whole on every replica: whoever names these bytes of other blocks names them there.
+    /// Points extents at the new block once every replica is whole.
     Swap(Vec<Move>),
 }
 
-/// What came of a command.
+/// The result of applying a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "nearly all of them are the large variant, and none lives long"
+    reason = "outcomes are short-lived, and nearly all are the large variant"
 )]
 pub enum Outcome {
-    /// Nothing to tell.
+    /// Success without a value.
     Done,
-    /// The number of this start: the upper part of the ids that its leader gives out.
+    /// The new epoch: the upper bits of the ids that its leader allocates.
     EpochBegun(u64),
-    /// The answer to a session's change.
+    /// The reply to a session's change.
     Changed {
-        /// The log entry that made it true: of the first time, when the request was a repeat.
+        /// The log entry that applied the change; for a retry, the original entry.
         index: u64,
-        /// The answer.
+        /// The reply.
         answer: Result<Changed, FsError>,
     },
-    /// A minion's number and the count of its registrations.
+    /// The minion is registered.
     Registered {
-        /// Its number.
+        /// The minion's id.
         minion: MinionId,
-        /// The count of its registrations.
+        /// The number of times that the minion has registered.
         incarnation: u64,
     },
     /// The length at which the block is sealed now; `None` when it still waits for replicas.
     Sealed(Option<u32>),
-    /// The files whose bytes are elsewhere now.
+    /// The files whose extents moved.
     Swapped(Vec<InodeId>),
-    /// What was taken back.
+    /// The result of a garbage collection step.
     Collected {
-        /// Blocks that are to be dropped by their minions now.
+        /// Blocks that minions must now drop.
         blocks: Vec<BlockId>,
-        /// Whether the bound was reached: there is more.
+        /// Whether the step reached its limit, so that work remains.
         more: bool,
     },
-    /// Whether there is more to be counted, perhaps.
+    /// The result of a counting step.
     Counted {
-        /// The bound was reached.
+        /// Whether the step reached its limit, so that work may remain.
         more: bool,
     },
-    /// The command cannot be carried out (it names another file system, say).
+    /// The command was refused, for example because it names another file system.
     Refused(FsError),
 }
 
 impl Command {
-    /// Whether the log must be synced up to this command before its outcome is told, whatever the
-    /// mode of syncing.
+    /// Whether the log must be synced before this command is acknowledged, in every sync mode.
     pub fn must_sync(&self) -> bool {
         match &self.act {
             Act::Format { .. }

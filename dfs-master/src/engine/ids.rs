@@ -1,7 +1,7 @@
-//! The ids that a leader gives out: its boot, and a count since.
+//! Allocates inode, block and session ids from the leader's epoch and a counter.
 //!
-//! Inode ids fit in 32 bits while such ids last, because 32-bit programs get EOVERFLOW for larger ones.
-//! The leader reserves them in batches, and syncs each reservation before using it (N6).
+//! Inode ids fit in 32 bits while such ids last, because 32-bit programs get EOVERFLOW for larger
+//! ones. The leader reserves them in batches, and syncs each reservation before using it (N6).
 
 use dfs_proto::id::{BlockId, InodeId, SessionId};
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ const BATCH: u64 = 1 << 16;
 /// The end of the small inode ids. FUSE uses this value for an unknown inode.
 const SMALL_END: u64 = 0xffff_ffff;
 
-/// New ids of one leader.
+/// One leader's id allocator.
 #[derive(Debug)]
 pub struct Ids {
     epoch: u64,
@@ -27,7 +27,7 @@ pub struct Ids {
 }
 
 impl Ids {
-    /// The ids of the leader of this boot. It must be logged, synced, before the first is given out
+    /// Creates the allocator for `epoch`, which must be synced to the log before any id is used
     /// (N6). `reserved` is the end of earlier reservations; if it is unknown, no small id is safe.
     pub fn of(epoch: u64, reserved: Option<u64>) -> Ids {
         let next = reserved.map_or(SMALL_END, |until| until.max(BATCH));
@@ -41,7 +41,7 @@ impl Ids {
         }
     }
 
-    /// The count of this leader's start.
+    /// This leader's epoch.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -69,12 +69,12 @@ impl Ids {
         self.small_inode().unwrap_or_else(large)
     }
 
-    /// A new block's.
+    /// A new block id.
     pub fn block(&self) -> BlockId {
         BlockId::of(self.epoch, self.blocks.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// A new session's.
+    /// A new session id.
     pub fn session(&self) -> SessionId {
         SessionId::of(self.epoch, self.sessions.fetch_add(1, Ordering::Relaxed))
     }

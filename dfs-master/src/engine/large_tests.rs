@@ -1,4 +1,5 @@
-//! Files cut in very many extents: truncated and removed at once, taken apart in bounded steps.
+//! Tests that files with very many extents are truncated and unlinked at once, then collected in
+//! bounded steps.
 
 use super::*;
 use crate::{
@@ -62,14 +63,14 @@ impl Bench {
         }
     }
 
-    fn is_right(&self) {
+    fn assert_consistent(&self) {
         let reader = self.machine.reader();
         assert_eq!(check(&reader.view_tables()), Ok(Vec::new()));
         let audited = audit(&reader.view_tables(), &mut |_| true);
         assert_eq!(audited, Ok(Faults::default()));
     }
 
-    /// A file of many extents that cannot be joined, of one byte each, 10 bytes apart.
+    /// Creates a file of many one-byte extents, 10 bytes apart so that they cannot merge.
     fn new() -> Bench {
         let storage = Storage::Memory(Arc::default());
         let mut bench = Bench {
@@ -183,7 +184,7 @@ impl Bench {
         rows
     }
 
-    /// Reclaims in steps, each of which is bounded, until nothing is left to reclaim.
+    /// Collects all garbage, asserts that each step is bounded, and returns the number of steps.
     fn collect_garbage(&mut self) -> u32 {
         let mut steps = 0;
         loop {
@@ -197,7 +198,7 @@ impl Bench {
                 panic!("{outcome:?}");
             };
             assert!(before - self.rows(all::every_extent()) <= 500);
-            self.is_right();
+            self.assert_consistent();
             steps += 1;
             if !more {
                 assert_eq!(self.machine.reader().has_garbage_rows(), Ok(false));
@@ -208,10 +209,10 @@ impl Bench {
 }
 
 #[test]
-fn a_large_file_is_emptied_at_once_and_taken_apart_in_steps() {
+fn a_large_file_is_emptied_at_once_and_collected_in_steps() {
     let mut bench = Bench::new();
     bench.truncate(0);
-    bench.is_right();
+    bench.assert_consistent();
     let attr = bench
         .machine
         .reader()
@@ -219,9 +220,9 @@ fn a_large_file_is_emptied_at_once_and_taken_apart_in_steps() {
         .expect("it is there")
         .answer;
     assert_eq!((attr.size, attr.stored), (0, 0));
-    // What is written meanwhile is not mixed up with what was there.
+    // New extents stay separate from those that await collection.
     bench.commit(vec![(10, EXTENTS)]);
-    bench.is_right();
+    bench.assert_consistent();
     let layout = bench
         .machine
         .reader()
@@ -241,9 +242,9 @@ fn a_large_file_is_emptied_at_once_and_taken_apart_in_steps() {
 }
 
 #[test]
-fn a_part_that_is_about_to_be_read_is_told_at_once() {
+fn a_view_returns_all_extents_of_the_requested_range() {
     let mut bench = Bench::new();
-    let told = |bench: &Bench, start, end| {
+    let located = |bench: &Bench, start, end| {
         let part = FileRange { start, end };
         let view = lookup::view_part(&bench.machine.reader().view_tables(), FILE, part);
         match view.expect("reads").content {
@@ -251,24 +252,24 @@ fn a_part_that_is_about_to_be_read_is_told_at_once() {
             Content::Inline(_) => panic!("it has extents"),
         }
     };
-    assert_eq!(told(&bench, 10_000, 20_000), (1000, 10_000, 20_000));
+    assert_eq!(located(&bench, 10_000, 20_000), (1000, 10_000, 20_000));
     let few = EXTENTS_PER_ANSWER_MAX;
     assert_eq!(
-        told(&bench, 10_000, 10_010),
+        located(&bench, 10_000, 10_010),
         (few, 10_000, 10_000 + few as u64 * 10)
     );
-    // Few are told whole, wherever who asks reads.
+    // A small layout is returned whole, regardless of the requested range.
     bench.truncate(0);
     bench.commit(vec![(10, EXTENTS)]);
-    assert_eq!(told(&bench, 10_000, 20_000), (1, 0, u64::MAX));
+    assert_eq!(located(&bench, 10_000, 20_000), (1, 0, u64::MAX));
 }
 
 #[test]
-fn what_is_below_a_cut_stays() {
+fn truncate_preserves_extents_below_the_new_size() {
     for kept in [1, AT_ONCE_MAX - 1, AT_ONCE_MAX + 100, EXTENTS - 1] {
         let mut bench = Bench::new();
         bench.truncate(u64::from(kept) * 10);
-        bench.is_right();
+        bench.assert_consistent();
         let attr = bench
             .machine
             .reader()
@@ -282,7 +283,7 @@ fn what_is_below_a_cut_stays() {
     }
 }
 
-/// A punch, one command after the other; how many there were.
+/// Punches a range and returns the number of commands needed.
 fn punch(bench: &mut Bench, range: FileRange) -> u32 {
     let mut rest = range;
     let mut commands = 0;
@@ -295,11 +296,11 @@ fn punch(bench: &mut Bench, range: FileRange) -> u32 {
             kill_privileges: false,
         };
         let Changed::Ranged { until, .. } = bench.change(punch, Grant::Nothing) else {
-            panic!("another answer");
+            panic!("unexpected reply");
         };
         assert!(until > rest.start);
         assert!(before - bench.rows(all::every_extent()) <= AT_ONCE_MAX as usize);
-        bench.is_right();
+        bench.assert_consistent();
         rest.start = until;
         commands += 1;
     }
@@ -359,10 +360,10 @@ fn a_large_file_is_cloned_in_bounded_steps_and_its_block_outlives_it() {
             kill_privileges: false,
         };
         let Changed::Cloned { bytes, .. } = bench.change(clone, Grant::Nothing) else {
-            panic!("another answer");
+            panic!("unexpected reply");
         };
         assert!(bench.rows(all::every_use()) - before <= AT_ONCE_MAX as usize);
-        bench.is_right();
+        bench.assert_consistent();
         if bytes == 0 {
             break;
         }
@@ -377,7 +378,7 @@ fn a_large_file_is_cloned_in_bounded_steps_and_its_block_outlives_it() {
     assert_eq!(clone.answer.attr.stored, source.answer.attr.stored);
     assert_eq!(reader.live_bytes(BlockId(5)), Ok(EXTENTS));
 
-    // The writer's session has its block open still; then it ends it, and removes the source.
+    // Remove the source while the writer's block is open, then seal the block.
     bench.unlink();
     bench.collect_garbage();
     let seal = Change::Seal {
@@ -392,14 +393,14 @@ fn a_large_file_is_cloned_in_bounded_steps_and_its_block_outlives_it() {
 }
 
 #[test]
-fn a_large_file_that_is_removed_cannot_be_reached_while_it_is_taken_apart() {
+fn an_unlinked_large_file_is_unreachable_during_collection() {
     for truncated in [false, true] {
         let mut bench = Bench::new();
         if truncated {
             bench.truncate(0);
         }
         bench.unlink();
-        bench.is_right();
+        bench.assert_consistent();
         let reader = bench.machine.reader();
         assert_eq!(reader.getattr(FILE), Err(FsError::Stale(FILE)));
         assert_eq!(
@@ -422,7 +423,8 @@ fn a_large_file_that_is_removed_cannot_be_reached_while_it_is_taken_apart() {
             .expect("reads")
             .expect("it is there");
         assert_eq!(block.state, crate::engine::reader::BlockState::Collecting);
-        // Nothing can be committed to it any more (D5), and its minion's word ends it.
+        // The block accepts no more commits (D5). Its row is deleted when the minion reports the
+        // drop.
         bench.act(Act::Replicas(vec![(
             BlockId(5),
             MinionId(1),
@@ -431,6 +433,6 @@ fn a_large_file_that_is_removed_cannot_be_reached_while_it_is_taken_apart() {
             },
         )]));
         assert_eq!(reader.block(BlockId(5)), Ok(None));
-        bench.is_right();
+        bench.assert_consistent();
     }
 }

@@ -1,12 +1,11 @@
-//! Everything that a leader holds beside the log and the tables: who is there, who was told what,
-//! what is ordered, how full its disk is. Soft state, gone with the leader.
+//! The leader's in-memory state: minions, sessions, leases, orders and disk space.
 //!
-//! Services ask and change it, [`super::ticks`] lets time pass over it. Locks are held for a moment
-//! each, never two at once (but the leases inside a view of the tables, while an answer is lent), and
-//! never across an await.
+//! This is soft state, lost when the leader stops. Services read and update it, and
+//! [`super::ticks`] runs its timers. Locks are held briefly and never across an await. They nest
+//! only where documented, and when a lease is granted inside a view of the tables.
 
 use crate::{
-    cluster::{StandbyCandidate, Grants, Standbys, Patience, Roster, copies, total_and_free},
+    cluster::{Grants, Patience, Roster, StandbyCandidate, Standbys, copies, total_and_free},
     engine::{
         audit::Runs,
         command::{Act, Outcome},
@@ -16,12 +15,12 @@ use crate::{
         space::Reserve,
     },
     folder::Outdated,
-    standby::Outgoing,
-    lease::{Leases, Lend, Moments, SessionTable, ClaimQueues},
+    lease::{ClaimQueues, Leases, Lend, Moments, SessionTable},
     locks::WaitQueues,
     metrics::Metrics,
     raft::Group,
-    repair::{OrderQueue, Replications, Measures, Punches, Compactions, Survey},
+    repair::{Compactions, Measures, OrderQueue, Punches, Replications, Survey},
+    standby::Outgoing,
 };
 use dfs_host::{clock::Clock, disk::Disk};
 use dfs_proto::{
@@ -38,96 +37,95 @@ use tokio::{
     time::timeout,
 };
 
-/// Damaged replicas that are remembered, at the most.
+/// Maximum damaged replicas tracked, and likewise spared ones.
 const DAMAGED_MAX: usize = 100_000;
-/// A master that began so recently drops no blocks because it does not know them.
+/// For this long after startup, the master drops no unknown block.
 const YOUNG: Duration = Duration::from_secs(10);
-/// How long is waited for a keeper.
-const KEPT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Bytes of a master's disk that an inode with its name takes, for statfs.
+/// Maximum wait for a standby minion to catch up.
+const STANDBY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Bytes of the master's disk per inode and its name, for statfs.
 const INODE_BYTES: u64 = 300;
 
-/// What a leader is made of.
+/// The state that a leader's services and ticks share.
 pub struct Leader {
     /// The file system.
     pub filesystem: FilesystemId,
-    /// Names this build, for people.
+    /// The build version, for display.
     pub build: String,
     /// Clocks.
     pub clock: Arc<dyn Clock>,
     /// The log.
     pub group: Arc<Group>,
-    /// The way into it.
+    /// Submits commands to the log.
     pub proposer: Proposer,
     /// The tables.
     pub reader: Reader,
-    /// New ids.
+    /// The id allocator.
     pub ids: Ids,
-    /// What sessions are told as places in the log.
+    /// Converts log indexes to the positions that sessions see.
     pub moments: Moments,
-    /// Copies and least copies, as set.
+    /// The configured wanted and minimum copies.
     pub copies: (Option<u32>, Option<u32>),
-    /// How much silence of a minion means what.
+    /// The heartbeat timeouts of minions.
     pub patience: Patience,
     /// The master's disk.
     pub disk: Arc<dyn Disk>,
     /// Counters.
     pub metrics: Arc<Metrics>,
-    /// When this leader began.
+    /// This leader's start time.
     pub since: Duration,
     /// The minions.
     pub roster: Mutex<Roster>,
     /// The sessions.
     pub session_table: Mutex<SessionTable>,
-    /// What they may keep.
+    /// The sessions' leases.
     pub leases: Mutex<Leases>,
-    /// A change has ended, and given back what it held of them.
+    /// Notified when a change ends and releases its hold on leases.
     pub eased: Notify,
-    /// Who claims write leases, and who reads what those write that take them from each other.
+    /// Wait queues for write leases, and for reads of files with competing writers.
     pub claim_queues: ClaimQueues,
-    /// Who waits for locks. The tables are read while it is held, never the other way round.
+    /// Wait queues for file locks. Locked before the tables, never after.
     pub wait_queues: Mutex<WaitQueues>,
     /// Space granted to sessions. Locked before the tables, the roster and the reserve.
     pub grants: Mutex<Grants>,
-    /// The orders.
+    /// Pending orders for minions.
     pub order_queue: Mutex<OrderQueue>,
-    /// What replicas without a writer have.
+    /// Measured replica lengths of blocks without a writer.
     pub measures: Mutex<Measures>,
-    /// Who has given up what it was to.
+    /// The punches that each minion has completed.
     pub punches: Mutex<Punches>,
-    /// The rewrites under way.
+    /// Compactions in progress.
     pub compactions: Mutex<Compactions>,
-    /// The blocks that want copies, and the copies under way.
+    /// Under-replicated blocks and copies in progress.
     pub replications: Mutex<Replications>,
-    /// Checks of the tables.
+    /// Audit runs.
     pub checks: Runs,
-    /// The survey.
+    /// The background scan of replication health.
     pub survey: Mutex<Survey>,
     /// The reserve of the master's disk.
     pub reserve: Mutex<Reserve>,
     /// Replicas that are known to be damaged.
     pub damaged: Mutex<BTreeSet<(BlockId, MinionId)>>,
-    /// Open blocks that are to be ended soon, since the last tick.
+    /// Open blocks marked for early sealing since the last tick.
     pub ending: Mutex<BTreeSet<BlockId>>,
-    /// Who keeps a copy of this master.
+    /// The standby minions.
     pub standbys: Mutex<Standbys>,
-    /// Snapshots on their way to them, and into backups.
+    /// Snapshots being sent to standby minions and backups.
     pub outgoing: Outgoing,
-    /// A keeper has said what it has.
-    pub told: Notify,
-    /// Why this master is not to go on, as a keeper tells.
+    /// Notified when a standby minion reports its position.
+    pub standby_progress: Notify,
+    /// Set when a standby minion shows that this master is outdated and must stop.
     pub outdated: watch::Sender<Option<Outdated>>,
-    /// When the log was recovered from a copy, if it ever was, and how long blocks are left alone
-    /// after that of which nothing is known.
+    /// The last recovery from a copy, if any, and how long unknown blocks are spared after it.
     pub recovered: Option<(Recovered, Duration)>,
-    /// Replicas that are left alone, because the tables may lack something of their blocks.
+    /// Replicas spared because the tables may lack changes to their blocks.
     pub spared: Mutex<BTreeSet<(BlockId, MinionId)>>,
-    /// Blocks without a writer that cannot be ended, and sessions that are fenced while they have
-    /// open blocks, as of the last tick.
+    /// Writerless blocks that cannot be sealed, and fenced sessions with open blocks, as of the
+    /// last tick.
     pub unsettled: Mutex<Unsettled>,
 }
 
-/// What the last look at open blocks found.
+/// The result of the last scan of open blocks.
 #[derive(Clone, Default, Debug)]
 pub struct Unsettled {
     /// Blocks without a writer that wait for minions.
@@ -137,12 +135,12 @@ pub struct Unsettled {
 }
 
 impl Leader {
-    /// Moment on the monotonic clock.
+    /// The monotonic time.
     pub fn now(&self) -> Duration {
         self.clock.monotonic()
     }
 
-    /// The copies that a new block gets now of files under this policy.
+    /// Returns the copy counts for a new block under this policy.
     pub fn copies(&self, policy: Option<Copies>) -> Copies {
         let minions = self.roster.lock().staying();
         match policy {
@@ -151,8 +149,8 @@ impl Leader {
         }
     }
 
-    /// Has a session keep what it is told of these inodes, if it may; also the bytes of a file, if it
-    /// says up to which event it has `heard`.
+    /// Grants a session read leases on these inodes, if possible. File data is covered too if the
+    /// session passes `heard`, the last event that it has processed.
     pub fn lend(
         &self,
         session: SessionId,
@@ -163,7 +161,7 @@ impl Leader {
         self.leases.lock().grant(session, inodes, heard, now)
     }
 
-    /// Proposes an act of the leader's own, for which there is nothing to tell but that it is done.
+    /// Proposes one of the leader's own acts, and turns a refusal into an error.
     pub async fn act(&self, act: Act) -> Result<Outcome, FsError> {
         match self.proposer.propose(act).await? {
             (_, Outcome::Refused(error)) => Err(error),
@@ -171,7 +169,7 @@ impl Leader {
         }
     }
 
-    /// Ends a session for its client: it did not renew, or cannot be served any more.
+    /// Ends a session that has expired or can no longer be served.
     pub async fn end_session(&self, session: SessionId) -> Result<(), FsError> {
         self.session_table.lock().end(session);
         let ended = self.act(Act::EndSession { session }).await.map(drop);
@@ -179,40 +177,41 @@ impl Leader {
         ended
     }
 
-    /// Tells all sessions who the minions are now.
+    /// Sends the current roster to all sessions.
     pub fn tell_roster(&self) {
         let entries = self.roster.lock().entries();
         self.session_table.lock().tell_all(&Event::Roster(entries));
     }
 
-    /// Waits until everything applied so far is synced. Where it never will be, nothing is ordered any
-    /// more.
+    /// Waits until all applied entries are synced. After an error the caller must issue no orders.
     pub async fn settled(&self) -> Result<(), FsError> {
         let applied = self.reader.applied();
         let synced = self.group.sync_upto(applied).await;
         synced.map_err(|error| FsError::Unavailable(error.to_string()))
     }
 
-    /// Whether a keeper, if one follows, has everything applied so far; waits for that, 0.5 s at the
-    /// most. Nothing that a master knows of is destroyed before: one that is recovered from a copy
-    /// would miss it.
+    /// Waits up to 0.5 s for a standby minion to hold all applied entries. Returns `true` if one
+    /// does, or if none follows.
+    ///
+    /// Known data must not be destroyed earlier: a master recovered from the copy would still
+    /// reference it.
     pub async fn kept(&self) -> bool {
         let applied = self.reader.applied();
         let has = || self.standbys.lock().has(applied, self.now());
         let waiting = async {
             loop {
-                let told = self.told.notified();
+                let reported = self.standby_progress.notified();
                 if has() {
                     return;
                 }
-                told.await;
+                reported.await;
             }
         };
-        // Also where nobody tells anything any more, it is as has() says in the end.
-        timeout(KEPT_TIMEOUT, waiting).await.is_ok() || has()
+        // Check again after the timeout: a silent standby minion may have stopped following.
+        timeout(STANDBY_TIMEOUT, waiting).await.is_ok() || has()
     }
 
-    /// The minions that could keep a copy of this master.
+    /// Returns the minions that could hold a standby copy.
     pub fn standby_candidates(&self) -> Vec<StandbyCandidate> {
         let roster = self.roster.lock();
         let stay = roster.iter().filter(|(_, member)| !member.drains);
@@ -248,12 +247,14 @@ impl Leader {
         }
     }
 
-    /// Whether a block of which nothing is known here is left alone: it may be of what a copy lacked
-    /// that the log was recovered from; or this master has just begun, and may hear yet that a later
-    /// one has taken its place, whose block it is, as the block's id may say itself.
+    /// Whether an unknown block must be spared. That holds in three cases:
+    ///
+    /// - This master has just started, and may yet learn that a later one replaced it.
+    /// - The block's id is from a later epoch.
+    /// - The block may belong to the log tail that a recent recovery lost.
     pub fn may_be_lost(&self, block: BlockId) -> bool {
         let young = self.now() < self.since + YOUNG;
-        // Ids begin with the boot of the master that gave them out.
+        // An id's upper bits are the epoch that allocated it.
         let is_of_a_later_one = block.0 >> COUNTER_BITS > self.ids.epoch();
         young
             || is_of_a_later_one
@@ -271,12 +272,14 @@ impl Leader {
         let recalls = grants.take_recalls();
         drop(grants);
         for session in recalls {
-            self.session_table.lock().tell(session, Event::ReturnSpace);
+            self.session_table
+                .lock()
+                .send_event(session, Event::ReturnSpace);
         }
         result
     }
 
-    /// Space for what is under a policy, and inodes.
+    /// Returns the space and inode statistics for files under a policy.
     pub fn space(&self, policy: Option<Copies>) -> Result<Space, FsError> {
         let copies = self.copies(policy).wanted;
         let (bytes_total, free) = total_and_free(&self.roster.lock(), copies);
@@ -298,7 +301,7 @@ impl Leader {
         })
     }
 
-    /// What a minion has of a block is left alone.
+    /// Marks a replica as spared.
     pub fn spare(&self, block: BlockId, minion: MinionId) {
         let mut spared = self.spared.lock();
         if spared.len() < DAMAGED_MAX {
@@ -306,25 +309,25 @@ impl Leader {
         }
     }
 
-    /// Whether what some minion has of a block is left alone.
+    /// Whether any replica of the block is spared.
     pub fn is_spared(&self, block: BlockId) -> bool {
         let spared = self.spared.lock();
         let mut of_it = spared.range((block, MinionId(0))..=(block, MinionId(u32::MAX)));
         of_it.next().is_some()
     }
 
-    /// Whether a minion that is alive, and has told this master what it has, has the block whole, and no
-    /// damage of it is known.
+    /// Whether another live minion has reported to this master and holds a whole replica with no
+    /// known damage.
     pub fn is_whole_beside(&self, block: BlockId, row: &BlockRow, minion: MinionId) -> bool {
         let (roster, damaged) = (self.roster.lock(), self.damaged.lock());
         row.replicas.iter().any(|(of, health)| {
-            let told = roster.get(*of).is_some_and(|of| !of.report_wanted);
+            let reported = roster.get(*of).is_some_and(|of| !of.report_wanted);
             let counts = *of != minion && *health == ReplicaHealth::Whole;
-            counts && told && roster.is_alive(*of) && !damaged.contains(&(block, *of))
+            counts && reported && roster.is_alive(*of) && !damaged.contains(&(block, *of))
         })
     }
 
-    /// A replica was found damaged.
+    /// Records a damaged replica.
     pub fn note_damaged(&self, block: BlockId, minion: MinionId) {
         let mut damaged = self.damaged.lock();
         if damaged.len() < DAMAGED_MAX {
@@ -333,9 +336,9 @@ impl Leader {
     }
 }
 
-/// An outcome that does not fit its command: the tables and the engine disagree.
+/// Returns the error for an outcome that does not match its command.
 pub fn unexpected(outcome: &Outcome) -> FsError {
     FsError::Damaged(format!(
-        "the tables answered {outcome:?}, which was not asked"
+        "the tables returned {outcome:?}, which does not match the command"
     ))
 }

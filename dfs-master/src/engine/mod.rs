@@ -1,4 +1,4 @@
-//! The engine: every change as a command, applied in order by one owner.
+//! The metadata engine: logs every change as a command and applies it in order through one writer.
 
 pub mod apply;
 pub mod audit;

@@ -1,4 +1,4 @@
-//! Which function carries out which change.
+//! Dispatches each client change to the function that applies it.
 
 use crate::{
     blocks::{allocate, commit, range, seal},
@@ -21,7 +21,7 @@ use dfs_proto::{
     time::Timestamp,
 };
 
-/// Carries out a change of a session. On an error the transaction is to be dropped.
+/// Applies a session's change. On an error the caller must discard the transaction.
 pub fn operate(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -72,7 +72,8 @@ pub fn operate(
                 wants,
             } => {
                 let place = allocate::allocate(txn, session, *block, replicas, *wants)?;
-                // It may have changed since that was granted. One that is gone gets no more bytes.
+                // The file's policy may have changed since the grant. A deleted file gets no more
+                // bytes.
                 if let Some(row) = txn.row::<InodeRow>(*inode)? {
                     want(txn, *block, row.policy)?;
                 }
@@ -97,7 +98,7 @@ pub fn operate(
     }
 }
 
-/// The changes of names.
+/// Applies namespace changes.
 fn names(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -164,7 +165,7 @@ fn names(
     }
 }
 
-/// The changes of ranges that move no bytes.
+/// Applies range changes that move no data.
 fn ranges(
     txn: &mut Txn<'_>,
     now: Timestamp,
@@ -201,7 +202,7 @@ fn ranges(
     }
 }
 
-/// The changes of locks.
+/// Applies lock changes.
 fn locks(txn: &mut Txn<'_>, session: SessionId, change: &Change) -> Result<Changed, FsError> {
     match change {
         Change::Lock { inode, wish, known } => {

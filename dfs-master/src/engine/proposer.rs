@@ -1,8 +1,8 @@
-//! The one task that packs what waits into log entries.
+//! Batches proposed commands into log entries (group commit).
 //!
-//! A change gets its moment here, in the order in which it goes into the log, so that times never
-//! run against that order. While earlier entries are on their way the next one collects what
-//! arrives: one hand-over and one sync for all of it.
+//! One task timestamps commands in log order, so timestamps never decrease along the log. While
+//! earlier entries are in flight, new commands collect in the next entry and share one submission
+//! and one sync.
 
 use crate::{
     engine::command::{Act, Command, Outcome},
@@ -19,16 +19,16 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Commands in one entry, at the most.
+/// Maximum commands in one entry.
 const ENTRY_COMMANDS_MAX: usize = 512;
-/// Commands that wait, at the most; more wait in their callers.
+/// Maximum queued commands; further callers block.
 const WAITING_MAX: usize = 8192;
-/// Entries on their way, at the most: more would only make them smaller.
+/// Maximum entries in flight; more would only shrink the batches.
 const ENTRIES_MAX: usize = 8;
-/// How long a caller waits for an outcome, or for a place among those that wait.
+/// Maximum wait for an outcome or a queue slot.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What came of a proposal: the index of its entry, and the outcome.
+/// A proposal's log index and outcome.
 pub type Proposed = Result<(u64, Outcome), FsError>;
 
 struct Waiting {
@@ -36,30 +36,30 @@ struct Waiting {
     answer: oneshot::Sender<Proposed>,
 }
 
-/// An act that was proposed: it is in the log, or on its way there.
+/// A proposed act that is queued or already logged.
 pub struct OnItsWay {
     outcome: oneshot::Receiver<Proposed>,
 }
 
 impl OnItsWay {
-    /// Waits until it is known what became of it, however long that takes: what is held for an act
-    /// has to be held as long as it may be applied. An error says that this leader will never know,
-    /// because its log has stopped, and it with that.
+    /// Waits for the outcome without a deadline, because guards must be held while the act may
+    /// still be applied. An error means that the log and this leader have stopped, and the outcome
+    /// is unknown.
     pub async fn outcome(self) -> Proposed {
         let outcome = self.outcome.await;
         outcome.unwrap_or_else(|_| Err(unavailable("the log has stopped")))
     }
 }
 
-/// The time of commands. It never goes back: where the clock was set back, it goes on at half the speed
-/// until that has come up to it, so that what is to be a while ago is that some time.
+/// The clock for command timestamps, which never goes back. If the wall clock is set back, this one
+/// runs at half speed until they meet, so delays still expire.
 #[derive(Debug, Default)]
-struct Onward {
+struct CommandClock {
     latest: Timestamp,
     at: Duration,
 }
 
-impl Onward {
+impl CommandClock {
     fn now(&mut self, wall: Timestamp, monotonic: Duration) -> Timestamp {
         let gone = monotonic.saturating_sub(self.at) / 2;
         let gone = i128::try_from(gone.as_nanos()).unwrap_or(0);
@@ -69,12 +69,12 @@ impl Onward {
     }
 }
 
-/// Where proposals go in. Cheap to clone.
+/// A handle for submitting proposals. Cheap to clone.
 #[derive(Clone)]
 pub struct Proposer {
     waiting: mpsc::Sender<Waiting>,
     clock: Arc<dyn Clock>,
-    time: Arc<Mutex<Onward>>,
+    time: Arc<Mutex<CommandClock>>,
 }
 
 fn unavailable(why: &str) -> FsError {
@@ -90,7 +90,7 @@ impl Proposer {
         shutdown: CancellationToken,
     ) -> Proposer {
         let (waiting, proposals) = mpsc::channel(WAITING_MAX);
-        let time = Arc::<Mutex<Onward>>::default();
+        let time = Arc::<Mutex<CommandClock>>::default();
         let proposer = Proposer {
             waiting,
             clock,
@@ -107,39 +107,39 @@ impl Proposer {
         now(&*self.clock, &self.time)
     }
 
-    /// Has an act logged and applied. An error says that it never will be.
+    /// Queues an act for the log. After an error the act will never be applied.
     pub async fn submit(&self, act: Act) -> Result<OnItsWay, FsError> {
         let (answer, outcome) = oneshot::channel();
         let place = timeout(ANSWER_TIMEOUT, self.waiting.reserve()).await;
-        let place = place.map_err(|_| unavailable("the log has more to take than it can"))?;
+        let place = place.map_err(|_| unavailable("the master's log queue is full"))?;
         let place = place.map_err(|_| unavailable("the master is going down"))?;
         place.send(Waiting { act, answer });
         Ok(OnItsWay { outcome })
     }
 
-    /// Logs and applies an act; waits for its outcome. If that takes too long, the act may still
-    /// happen.
+    /// Logs and applies an act, and returns its outcome. After a timeout the act may still be
+    /// applied.
     pub async fn propose(&self, act: Act) -> Proposed {
         let proposed = async { self.submit(act).await?.outcome().await };
         let proposed = timeout(ANSWER_TIMEOUT, proposed).await;
-        proposed.unwrap_or_else(|_| Err(unavailable("the log did not take the change in time")))
+        proposed.unwrap_or_else(|_| Err(unavailable("logging the change timed out")))
     }
 }
 
-fn now(clock: &dyn Clock, time: &Mutex<Onward>) -> Timestamp {
+fn now(clock: &dyn Clock, time: &Mutex<CommandClock>) -> Timestamp {
     time.lock().now(clock.wall(), clock.monotonic())
 }
 
 async fn pack(
     group: Arc<Group>,
-    (clock, time): (Arc<dyn Clock>, Arc<Mutex<Onward>>),
+    (clock, time): (Arc<dyn Clock>, Arc<Mutex<CommandClock>>),
     metrics: Arc<Metrics>,
     mut proposals: mpsc::Receiver<Waiting>,
 ) {
-    let on_their_way = Arc::new(Semaphore::new(ENTRIES_MAX));
+    let in_flight = Arc::new(Semaphore::new(ENTRIES_MAX));
     let mut batch = Vec::with_capacity(ENTRY_COMMANDS_MAX);
     loop {
-        let Ok(permit) = Arc::clone(&on_their_way).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else {
             return;
         };
         if proposals.recv_many(&mut batch, ENTRY_COMMANDS_MAX).await == 0 {
@@ -155,17 +155,20 @@ async fn pack(
         }
         let answered = move |result: Result<(u64, Vec<Outcome>), GroupError>| {
             drop(permit);
-            tell(answers, result);
+            send_outcomes(answers, result);
         };
         group.submit(commands, Box::new(answered)).await;
     }
 }
 
-fn tell(answers: Vec<oneshot::Sender<Proposed>>, result: Result<(u64, Vec<Outcome>), GroupError>) {
+fn send_outcomes(
+    answers: Vec<oneshot::Sender<Proposed>>,
+    result: Result<(u64, Vec<Outcome>), GroupError>,
+) {
     match result {
         Ok((index, outcomes)) => {
             for (answer, outcome) in answers.into_iter().zip(outcomes) {
-                // Who gave up has nobody to tell.
+                // The caller may have stopped waiting.
                 let _ = answer.send(Ok((index, outcome)));
             }
         }
@@ -190,28 +193,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_not_taken_will_never_be_applied() {
+    async fn an_act_that_was_not_queued_is_never_applied() {
         let (waiting, mut proposals) = mpsc::channel(1);
         let proposer = Proposer {
             waiting,
             clock: Arc::new(SystemClock),
             time: Arc::default(),
         };
-        let first = proposer.submit(act()).await.expect("there is room");
+        let first = proposer.submit(act()).await.expect("a slot is free");
         let mut second = Box::pin(proposer.submit(act()));
-        assert!(futures::poll!(&mut second).is_pending(), "there is none");
+        assert!(
+            futures::poll!(&mut second).is_pending(),
+            "the queue is full"
+        );
         drop(second);
         let Waiting { answer, .. } = proposals.recv().await.expect("the first");
         assert!(proposals.try_recv().is_err(), "and nothing else");
         drop((answer, proposals));
-        assert!(first.outcome().await.is_err(), "nobody will ever tell");
+        assert!(first.outcome().await.is_err(), "the log has stopped");
         assert!(proposer.submit(act()).await.is_err());
     }
 
     #[test]
-    fn time_goes_on_where_the_clock_was_set_back() {
+    fn command_time_advances_after_the_clock_is_set_back() {
         let at = |seconds| Timestamp { seconds, nanos: 0 };
-        let mut time = Onward::default();
+        let mut time = CommandClock::default();
         let mut now = |wall, monotonic| time.now(at(wall), Duration::from_secs(monotonic));
         assert_eq!(now(1000, 5), at(1000));
         assert_eq!(now(1600, 6), at(1600), "set forward");

@@ -1,7 +1,7 @@
-//! Reads what was applied, from any thread, without passing the log.
+//! Read-only queries on the applied metadata, from any thread and without the log.
 //!
-//! Each call sees the tables as of one moment between two commands. It holds off the applier while
-//! it runs, so all of them are short; what may be long comes in pages.
+//! Each call sees the tables between two commands. It blocks the applier while it runs, so calls
+//! are short and long results are paged.
 
 pub use crate::tables::rows::{
     BlockRow, BlockState, MinionRow, QuotaRow, RecoveredRow as Recovered, ReplicaHealth,
@@ -16,8 +16,8 @@ pub use crate::{
 };
 use crate::{
     blocks::{
-        space,
         fragmentation::{self, judge},
+        space,
     },
     engine::command::Position,
     locks::held,
@@ -27,8 +27,8 @@ use crate::{
         damage::Damage,
         key::{Key, KeyRange, all},
         rows::{
-            EpochsRow, DirentRow, FilesystemRow, HolesRow, InodeRow, OpenRow, PolicyRow, ReplyRow,
-            TotalsRow, UnusedRow, UseRow, FragmentedRow, WritingRow,
+            DirentRow, EpochsRow, FilesystemRow, FragmentedRow, HolesRow, InodeRow, OpenRow,
+            PolicyRow, ReplyRow, TotalsRow, UnusedRow, UseRow, WritingRow,
         },
         txn::{Direction, Rows, Tables, View as TablesView},
     },
@@ -51,10 +51,10 @@ use std::{
     ops::ControlFlow,
 };
 
-/// Entries that one look at a directory takes.
+/// Directory entries read under one view of the tables.
 const ENTRIES_AT_ONCE: usize = 256;
 
-/// Names between two questions whether to go on.
+/// Names scanned between two checks for cancellation.
 const NAMES_AT_ONCE: usize = 1024;
 
 /// A handle to the tables; cheap to clone.
@@ -76,8 +76,8 @@ impl Reader {
         self.lent(read, |_| false)
     }
 
-    /// Reads, and has `lend` say whether the answer may be kept. Nothing is applied between the
-    /// two: a change that `lend` does not know of yet will find who keeps it.
+    /// Runs `read`, then lets `lend` decide whether the result is leased. Nothing is applied in
+    /// between, so any change unknown to `lend` will find the new holder.
     pub fn lent<T>(
         &self,
         read: impl FnOnce(&TablesView<'_>) -> Result<T, FsError>,
@@ -96,7 +96,7 @@ impl Reader {
         })
     }
 
-    /// The tables as of now. Nothing is applied while it is held: let go of it soon.
+    /// Returns a view of the current tables. It blocks the applier, so drop it soon.
     pub fn view_tables(&self) -> TablesView<'_> {
         self.tables.view()
     }
@@ -111,7 +111,7 @@ impl Reader {
         self.tables.checkpointed()
     }
 
-    /// Why the last checkpoint could not be written, if it could not.
+    /// The error of the last checkpoint, if it failed.
     pub fn checkpoint_failure(&self) -> Option<Damage> {
         self.tables.checkpoint_failure()
     }
@@ -121,12 +121,12 @@ impl Reader {
         Ok(self.tables.snapshot()?)
     }
 
-    /// Whether so much has changed since the checkpoint that is being written that it has to be waited for.
+    /// Whether the overlay has grown so large that changes must wait for the running checkpoint.
     pub fn is_overfull(&self) -> bool {
         self.tables.is_overfull()
     }
 
-    /// Whether a request was answered before.
+    /// Whether the reply cache has this request.
     pub fn has_answered(&self, ticket: Ticket) -> Result<bool, FsError> {
         let answer = (ticket.session, ticket.sequence);
         Ok(self.tables.view().has::<ReplyRow>(answer)?)
@@ -137,7 +137,7 @@ impl Reader {
         self.tables.settle();
     }
 
-    /// The tables as of their last checkpoint, for whoever reads all of them.
+    /// The tables as of their last checkpoint, for full scans.
     pub fn stored(&self) -> Result<Stored, Damage> {
         self.tables.stored()
     }
@@ -160,7 +160,7 @@ impl Reader {
         Ok(self.recovered()?.is_none().then_some(until))
     }
 
-    /// Counters of the whole.
+    /// The file system's totals.
     pub fn totals(&self) -> Result<Totals, FsError> {
         Ok(self.tables.view().row::<TotalsRow>(())?.unwrap_or_default())
     }
@@ -170,7 +170,7 @@ impl Reader {
         self.logged(|view| lookup::lookup(view, parent, name))
     }
 
-    /// The directory above directory `inode`; the root is above itself.
+    /// The parent of directory `inode`; the root is its own parent.
     pub fn parent(&self, inode: InodeId) -> Result<Logged<Attr>, FsError> {
         self.logged(|view| lookup::parent(view, inode))
     }
@@ -185,7 +185,7 @@ impl Reader {
         self.logged(|view| lookup::view(view, inode))
     }
 
-    /// Where the bytes from `from` on are.
+    /// The file's layout from offset `from`.
     pub fn locate(&self, inode: InodeId, from: u64) -> Result<Logged<Layout>, FsError> {
         self.logged(|view| lookup::locate(view, inode, from))
     }
@@ -212,7 +212,8 @@ impl Reader {
                 |view| readdir::readdir(view, inode, after, most, attrs),
                 &lend,
             )?;
-            // Parts of different moments are of none: what is said of the first holds for all.
+            // The listing has its first part's index, and is leased only if all parts share that
+            // index.
             let index = *first.get_or_insert(part.index);
             let next = *next.get_or_insert(part.answer.next);
             leased &= part.leased && part.index == index;
@@ -270,17 +271,17 @@ impl Reader {
             })?)
     }
 
-    /// Bytes of a block that some file consists of.
+    /// The number of bytes of a block that files reference.
     pub fn live_bytes(&self, block: BlockId) -> Result<u32, FsError> {
         Ok(space::live_bytes(&self.tables.view(), block)?)
     }
 
-    /// The end of the last byte of a block that some file consists of.
+    /// The end offset of a block's last referenced byte.
     pub fn named_end(&self, block: BlockId) -> Result<u32, FsError> {
         Ok(space::named_end(&self.tables.view(), block)?)
     }
 
-    /// Some of the files that consist of bytes of a block.
+    /// Up to `limit` files that reference a block.
     pub fn users(&self, block: BlockId, limit: usize) -> Result<Vec<InodeId>, FsError> {
         let range = all::uses(block).prefix();
         let view = self.tables.view();
@@ -293,28 +294,28 @@ impl Reader {
         Ok(inodes)
     }
 
-    /// What is alive of a block, in the order in which it is to stand in a new one.
+    /// A block's live ranges, in their order for the compacted block.
     pub fn alive(&self, block: BlockId) -> Result<Vec<BlockRange>, FsError> {
         Ok(fragmentation::alive(&self.tables.view(), block)?)
     }
 
-    /// The stretch of a file that most extents of a block belong to, if it is cut into very many.
+    /// The file range that holds most of a block's extents, if that range is heavily fragmented.
     pub fn cut(&self, block: BlockId) -> Result<Option<Cut>, FsError> {
         Ok(fragmentation::cut(&self.tables.view(), block)?)
     }
 
-    /// Whether so much of a sealed block is dead, here and there, that it is worth rewriting.
+    /// Whether a sealed block has enough scattered dead bytes to justify compaction.
     pub fn is_wasteful(&self, block: BlockId, row: &BlockRow) -> Result<bool, FsError> {
         let view = self.tables.view();
         let live = space::live_bytes(&view, block)?;
         let holes = view.row::<HolesRow>(block)?.unwrap_or_default();
-        let given_up = judge::bytes(&holes.ranges);
+        let punched_bytes = judge::bytes(&holes.ranges);
         let length = row.sealed().unwrap_or(0);
-        Ok(live > 0 && judge::is_wasteful(length, live, given_up))
+        Ok(live > 0 && judge::is_wasteful(length, live, punched_bytes))
     }
 
-    /// A page of the blocks that are not settled (open, or sealed and not known to be so on every
-    /// replica), by their sessions.
+    /// A page of unsettled blocks, by session. These are open, or not confirmed as sealed on every
+    /// replica.
     pub fn unsettled(
         &self,
         after: (SessionId, BlockId),
@@ -329,7 +330,7 @@ impl Reader {
         })?)
     }
 
-    /// A page of the blocks that nothing names: since when, and whether it is decided that they go.
+    /// A page of unreferenced blocks: since when, and whether their collection is decided.
     pub fn unused(
         &self,
         after: BlockId,
@@ -345,8 +346,7 @@ impl Reader {
             })?)
     }
 
-    /// A page of the blocks of which some bytes may be dead: since when, and whether it is decided
-    /// which of them go.
+    /// A page of blocks that may have dead bytes: since when, and whether a punch is decided.
     pub fn fragmented(
         &self,
         after: BlockId,
@@ -358,23 +358,22 @@ impl Reader {
             .view()
             .page(range, limit, |key, row: FragmentedRow| match key {
                 Key::Fragmented(block) => (block, row.since, row.decided),
-                _ => unreachable!("the range is of worn blocks"),
+                _ => unreachable!("the range is of fragmented blocks"),
             })?)
     }
 
-    /// Whether it is decided on dead bytes of a block and minions have not carried it out.
+    /// Whether a punch of the block is decided but not yet completed by its minions.
     pub fn has_pending_punch(&self, block: BlockId) -> Result<bool, FsError> {
         let row = self.tables.view().row::<FragmentedRow>(block)?;
         Ok(row.is_some_and(|row| row.decided))
     }
 
-    /// Whether a file has bytes of a block.
+    /// Whether any file references a block.
     pub fn is_used(&self, block: BlockId) -> Result<bool, FsError> {
         Ok(space::is_used(&self.tables.view(), block)?)
     }
 
-    /// What was given up of a block; `None` where nothing was, or where that cannot be because files
-    /// have bytes there.
+    /// A block's punched ranges; `None` if it has none, or if they overlap live bytes.
     pub fn holes(&self, block: BlockId) -> Result<Option<Holes>, FsError> {
         let view = self.tables.view();
         let count = view.row::<BlockRow>(block)?.map_or(0, |row| row.punched);
@@ -423,12 +422,12 @@ impl Reader {
         Ok(tell::page(&self.tables.view(), after, limit)?)
     }
 
-    /// A name of each of these inodes that had one at the last checkpoint, with the directory that it is
-    /// in. Blocks for as long as it takes to go over all names, or until it is told not to go on.
+    /// Finds one parent and name for each inode, as of the last checkpoint. Blocks while it scans
+    /// all entries, or until `proceed` returns `false`.
     pub fn names_of(
         &self,
         inodes: &BTreeSet<InodeId>,
-        goes_on: impl Fn() -> bool,
+        proceed: impl Fn() -> bool,
     ) -> Result<BTreeMap<InodeId, (InodeId, Vec<u8>)>, FsError> {
         let mut named = BTreeMap::new();
         let mut seen = 0usize;
@@ -443,7 +442,7 @@ impl Reader {
                 }
                 seen += 1;
                 match named.len() < inodes.len()
-                    && (!seen.is_multiple_of(NAMES_AT_ONCE) || goes_on())
+                    && (!seen.is_multiple_of(NAMES_AT_ONCE) || proceed())
                 {
                     true => ControlFlow::Continue(()),
                     false => ControlFlow::Break(()),
@@ -478,7 +477,7 @@ impl Reader {
         Ok(tell::is_counting(&self.tables.view())?)
     }
 
-    /// The last boots, with the last index that was left of the log when each began; ascending.
+    /// The recent epochs in ascending order, each with the log's last index at its start.
     pub fn epochs(&self) -> Result<Vec<(u64, u64)>, FsError> {
         let row = self.tables.view().row::<EpochsRow>(())?;
         Ok(row.unwrap_or_default().epochs)
@@ -506,7 +505,7 @@ impl Reader {
             })?)
     }
 
-    /// A page of what a session holds open.
+    /// A page of the inodes that a session holds open.
     pub fn opens(
         &self,
         session: SessionId,
@@ -530,12 +529,12 @@ impl Reader {
         Ok(self.tables.view().has::<OpenRow>((session, inode))?)
     }
 
-    /// Everything that is locked of an inode.
+    /// All locks on an inode.
     pub fn locks(&self, inode: InodeId) -> Result<Vec<LockHeld>, FsError> {
         Ok(held::all_of(&self.tables.view(), inode)?)
     }
 
-    /// The lock of another owner that stands in the way of a wish.
+    /// Another owner's lock that conflicts with the request.
     pub fn lock_in_the_way(
         &self,
         inode: InodeId,
@@ -552,7 +551,7 @@ impl Reader {
         })
     }
 
-    /// All minions that ever registered.
+    /// All registered minions.
     pub fn minions(&self) -> Result<Vec<(MinionId, MinionRow)>, FsError> {
         let range = all::minions().prefix();
         let view = self.tables.view();

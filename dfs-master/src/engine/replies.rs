@@ -1,8 +1,7 @@
-//! Exactly once: a request that was applied is not applied again, however often it arrives (N2).
+//! The reply cache, which makes a retried request take effect exactly once (N2).
 //!
-//! A session numbers its requests, and says with each that all answers below some number have
-//! arrived. Until then they are kept here, and a request that comes again gets the answer that it
-//! got before.
+//! A session numbers its requests, and each request acknowledges all replies below some number.
+//! Replies stay cached until then, and a retry gets the cached reply.
 
 use crate::{
     namespace::{lookup, session},
@@ -17,25 +16,22 @@ use dfs_proto::{
     error::FsError,
 };
 
-/// An answer and the log entry that made it true.
+/// The index of the log entry that applied a request, and its reply.
 pub type Answered = (u64, Result<Changed, FsError>);
 
-/// Whether a request is to be carried out.
+/// Whether to apply a request.
 #[derive(Debug)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "nearly all of them are the large variant, and none lives long"
-)]
+#[expect(clippy::large_enum_variant, reason = "admissions are short-lived")]
 pub enum Admission {
-    /// It is new; the progress of its session is to be written with its answer.
+    /// The request is new. The session's progress must be stored with the reply.
     New(ProgressRow),
-    /// It was answered before.
+    /// The request is a retry with a cached reply.
     Again(Answered),
-    /// It is refused, and that is not remembered: under this ticket it stays what it was.
+    /// The request is refused. The refusal is not cached, so the ticket's state is unchanged.
     Refused(FsError),
 }
 
-/// Looks whether a request is to be carried out. Changes nothing.
+/// Decides whether to apply a request. Changes nothing.
 pub fn admit(txn: &Txn<'_>, ticket: Ticket) -> Result<Admission, FsError> {
     let Ticket {
         session, sequence, ..
@@ -51,7 +47,7 @@ pub fn admit(txn: &Txn<'_>, ticket: Ticket) -> Result<Admission, FsError> {
     if sequence - all_below >= OUTSTANDING_MAX {
         return Ok(Admission::Refused(FsError::TooManyOutstanding));
     }
-    // A sequence above all others cannot have an answer yet.
+    // A sequence above the highest one cannot have a reply yet.
     if sequence <= progress.highest
         && let Some(reply) = txn.row::<ReplyRow>((session, sequence))?
     {
@@ -64,7 +60,7 @@ pub fn admit(txn: &Txn<'_>, ticket: Ticket) -> Result<Admission, FsError> {
     Ok(Admission::New(progress))
 }
 
-/// Keeps the answer to a new request, and drops those that have arrived.
+/// Caches the reply to a new request, and drops the acknowledged replies.
 pub fn remember(
     txn: &mut Txn<'_>,
     ticket: Ticket,

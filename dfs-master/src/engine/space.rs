@@ -1,14 +1,14 @@
-//! What a filling disk of the master means: a pure decider, and the reserve that it gives back.
+//! Handles a full master disk: switches to read-only mode and releases a reserve file in steps.
 //!
 //! ```text
 //!           free < low                     free < low again
 //! Plenty ----------------> read-only ------------------------> read-only, a quarter of the
-//!    ^                        |                                reserve given back, and so on
-//!    '--- free and what was given back of the reserve exceed the reserve and twice low
+//!    ^                        |                                reserve released, and so on
+//!    '--- free space covers the released part of the reserve plus twice low
 //! ```
 //!
-//! `low` is what a log segment and a checkpoint may need at once. While the file system is
-//! read-only, what frees space goes on: it may use what the reserve gives back.
+//! `low` is the space that a log segment and a checkpoint may need together. Changes that free
+//! space still run in read-only mode, and may use the released reserve.
 
 use dfs_host::disk::Disk;
 use std::io;
@@ -16,12 +16,12 @@ use std::io;
 const RESERVE: &str = "reserve";
 const MIB: u64 = 1 << 20;
 
-/// What is to be.
+/// The target mode and reserve size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Verdict {
-    /// Only what frees space is accepted.
+    /// Whether only changes that free space are accepted.
     pub read_only: bool,
-    /// Bytes that the reserve is to have.
+    /// The reserve's target size in bytes.
     pub reserve: u64,
 }
 
@@ -30,7 +30,7 @@ pub fn low_water(reserve: u64) -> u64 {
     (reserve / 4).clamp(MIB / 4, 64 * MIB)
 }
 
-/// What is to be, with so much free space, the reserve as it is, and as it should be.
+/// Decides the mode and reserve size from the free space and the reserve's current and full sizes.
 pub fn judge(free: u64, held: u64, full: u64, read_only: bool) -> Verdict {
     let low = low_water(full);
     if free < low {
@@ -80,17 +80,17 @@ impl Reserve {
         })
     }
 
-    /// Whether only what frees space is accepted.
+    /// Whether only changes that free space are accepted.
     pub fn read_only(&self) -> bool {
         self.read_only
     }
 
-    /// Bytes held, and bytes that should be.
+    /// The reserve's current and full sizes.
     pub fn held(&self) -> (u64, u64) {
         (self.held, self.full)
     }
 
-    /// Looks at the disk, and makes the reserve what it is to be. Blocks.
+    /// Measures the free space, then updates the mode and resizes the reserve. Blocks.
     pub fn watch(&mut self, disk: &dyn Disk) -> io::Result<()> {
         let free = disk.space()?.free;
         let verdict = judge(free, self.held, self.full, self.read_only);

@@ -1,13 +1,15 @@
-//! What a leader does as time passes: judging minions, ending sessions, settling and reclaiming
-//! blocks, surveying, checkpoints, watching its disk. Everything in bounded steps, once a tick.
+//! The leader's periodic housekeeping, run in bounded steps once per tick.
+//!
+//! It covers minion liveness, session expiry, block sealing, garbage collection, compaction,
+//! re-replication, checkpoints and the master's disk space.
 
 mod awaited;
 mod awake;
-mod count;
-mod replicate;
 mod compaction;
-mod space;
+mod count;
 mod fragmentation;
+mod replicate;
+mod space;
 
 pub use self::count::count_at_once;
 
@@ -37,45 +39,44 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Between two ticks.
+/// The interval between ticks.
 pub const TICK: Duration = Duration::from_millis(500);
-/// Between two checkpoints.
+/// The interval between checkpoints.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the bytes of a block that nothing names stay readable.
+/// How long an unreferenced block stays readable.
 const GARBAGE_GRACE: Duration = Duration::from_secs(10);
-/// An open block may have fewer copies than it should for so long, while there is a minion for one more: its
-/// writer may have left out one that was slow, and will try it again.
+/// How long an open block may stay under-replicated while another minion is available. Its writer
+/// may have avoided a slow minion, and will try it again.
 const UNDER_REPLICATED_MAX: Duration = Duration::from_secs(20);
-/// Rows looked at in one step.
+/// Rows read in one step.
 const PAGE: usize = 1024;
-/// Steps of one kind in one tick.
+/// Maximum steps of one kind in one tick.
 const STEPS_MAX: usize = 16;
 const GARBAGE_BLOCKS_MAX: u32 = 512;
 const GARBAGE_ROWS_MAX: u32 = 4096;
 
-/// What ticks remember of each other.
+/// The state carried from one tick to the next.
 #[derive(Debug, Default)]
 pub struct Ticks {
-    /// A tick may take long, on a slow disk, while everybody is heard.
+    /// Detects stalls separately: on a slow disk a tick runs long while heartbeats still arrive.
     awake: Awake,
     checkpointed: Duration,
-    /// Blocks of which nothing is known are left alone.
+    /// Whether unknown blocks are currently spared.
     spares: bool,
-    told_to_seal: BTreeSet<BlockId>,
+    asked_to_seal: BTreeSet<BlockId>,
     settling: Round,
-    /// Sessions that are open, and nobody watches over, and since when.
+    /// Sessions that are open in the tables but have no session entry, and since when.
     unwatched: BTreeMap<SessionId, Duration>,
     /// Open blocks that could have more copies, and since when.
     under_replicated: BTreeMap<BlockId, Duration>,
     fragmentation: fragmentation::Round,
 }
 
-/// How far the blocks that are not settled have been gone over, and what was found so far. Where there are
-/// very many it takes several ticks.
+/// The cursor and findings of a scan of unsettled blocks, which may span several ticks.
 #[derive(Debug, Default)]
 struct Round {
     after: Option<(SessionId, BlockId)>,
-    /// Those that were to be ended when it began.
+    /// Blocks marked for early sealing when the scan began.
     ending: BTreeSet<BlockId>,
     found: Unsettled,
     soon: BTreeSet<(SessionId, BlockId)>,
@@ -96,14 +97,12 @@ pub async fn run(leader: Arc<Leader>, shutdown: CancellationToken) {
         loop {
             interval.tick().await;
             let failed = ticks.tick(&leader).await;
-            // Once for each reason.
+            // Log a persistent error only once.
             for (part, error) in failed
                 .iter()
                 .filter(|(part, error)| known.get(*part) != Some(*error))
             {
-                tracing::warn!(
-                    "a part of the master's housekeeping did not succeed, {part}: {error}"
-                );
+                tracing::warn!("housekeeping failed and will be retried: {part}: {error}");
             }
             known = failed;
         }
@@ -112,13 +111,13 @@ pub async fn run(leader: Arc<Leader>, shutdown: CancellationToken) {
 }
 
 impl Ticks {
-    /// One tick. A part that fails is tried again with the next; the others go on.
+    /// Runs one tick. A failed part is retried in the next tick and does not stop the other parts.
     pub async fn tick(&mut self, leader: &Leader) -> Failed {
         let now = leader.now();
-        let unseen = self.awake.unseen(now);
-        if !unseen.is_zero() {
-            tracing::info!("the clock went on by {unseen:?} unseen: everyone gets a full term");
-            leader.roster.lock().forgive(unseen, now);
+        let stalled = self.awake.stalled(now);
+        if !stalled.is_zero() {
+            tracing::info!("master stalled for {stalled:?}; all sessions renewed");
+            leader.roster.lock().forgive(stalled, now);
             leader.session_table.lock().renew_all(now);
         }
         let mut failed = Failed::new();
@@ -127,34 +126,33 @@ impl Ticks {
                 failed.insert(part, error);
             }
         };
-        note("the watch over its disk", space::watch_disk(leader));
+        note("disk space check", space::watch_disk(leader));
         space::review_grants(leader, now);
         judge(leader, now);
-        note("the choice of keepers", standbys(leader, now));
+        note("standby selection", standbys(leader, now));
         self.grace_ends(leader);
-        note("the end of sessions", expire(leader, now).await);
+        note("session expiry", expire(leader, now).await);
         let unwatched = self.end_unwatched(leader, now).await;
-        note("the end of sessions that nobody watches over", unwatched);
+        note("orphaned session cleanup", unwatched);
         sweep_leases(leader, now);
         leader.wait_queues.lock().lapse(now);
-        note("the end of blocks", self.settle(leader).await);
-        note("reclaiming", collect_garbage(leader).await);
+        note("block sealing", self.settle(leader).await);
+        note("garbage collection", collect_garbage(leader).await);
         note("counting", count(leader).await);
-        note("rewriting", compaction::go_on(leader).await);
-        note("the search for worn blocks", self.fragmentation.step(leader).await);
-        note("the survey of blocks", survey(leader).await);
-        note("healing", replicate::go_on(leader).await);
+        note("compaction", compaction::advance(leader).await);
+        note("fragmentation scan", self.fragmentation.step(leader).await);
+        note("block survey", survey(leader).await);
+        note("re-replication", replicate::advance(leader).await);
         if now.saturating_sub(self.checkpointed) >= CHECKPOINT_INTERVAL {
             self.checkpointed = now;
             let done = leader.group.checkpoint().await;
             let done = done.map_err(|error| FsError::Unavailable(error.to_string()));
-            note("the checkpoint", done);
+            note("checkpoint", done);
         }
         failed
     }
 
-    /// When blocks of which nothing is known are not left alone any more, all minions say once more
-    /// what they hold.
+    /// Requests new block reports from all minions when unknown blocks stop being spared.
     fn grace_ends(&mut self, leader: &Leader) {
         let spared = leader.may_be_lost(BlockId(0));
         if std::mem::replace(&mut self.spares, spared) && !spared {
@@ -165,7 +163,7 @@ impl Ticks {
         }
     }
 
-    /// Goes over the blocks that are not settled, and takes the next step with each.
+    /// Scans unsettled blocks and advances each by one step.
     async fn settle(&mut self, leader: &Leader) -> Result<(), FsError> {
         let mut round = std::mem::take(&mut self.settling);
         if round.after.is_none() {
@@ -195,16 +193,16 @@ impl Ticks {
                     && (self.is_under_replicated(leader, block, &row, &mut round.under_replicated)
                         || round.ending.contains(&block)
                         || space::needs_seal(leader, &row)
-                        || is_better_ended(leader, block, &row))
+                        || should_seal_early(leader, block, &row))
                 {
                     round.soon.insert((session, block));
                 }
-                let told = leader.measures.lock().of(block);
+                let lengths = leader.measures.lock().of(block);
                 let is_unused =
                     gone && row.state == BlockState::Open && !leader.reader.is_used(block)?;
                 let roster = leader.roster.lock();
-                match next(&row, gone, &told, |minion| roster.liveness(minion)) {
-                    // Those who had it may never come back.
+                match next(&row, gone, &lengths, |minion| roster.liveness(minion)) {
+                    // The block's minions may never return.
                     Settling::Wait if is_unused => {
                         let (measured, waited) = (Vec::new(), true);
                         steps.push((block, Settling::Seal { measured, waited }));
@@ -215,14 +213,14 @@ impl Ticks {
             }
         }
         match is_over {
-            true => self.has_gone_round(leader, round),
+            true => self.finish_round(leader, round),
             false => self.settling = round,
         }
         if !steps.is_empty() {
-            // Orders follow only what a power cut cannot take back.
+            // Orders may depend only on synced log entries.
             leader.settled().await?;
         }
-        // One that cannot be ended does not keep the others from it.
+        // A block that cannot be sealed must not hold up the rest.
         let mut first = Ok(());
         for (block, step) in steps {
             let taken = take(leader, block, step).await;
@@ -234,8 +232,8 @@ impl Ticks {
         first
     }
 
-    /// All blocks that are not settled have been looked at.
-    fn has_gone_round(&mut self, leader: &Leader, round: Round) {
+    /// Publishes a finished scan's findings and asks writers to seal.
+    fn finish_round(&mut self, leader: &Leader, round: Round) {
         let Round {
             ending,
             mut found,
@@ -244,20 +242,23 @@ impl Ticks {
             ..
         } = round;
         for (session, block) in &soon {
-            if !self.told_to_seal.contains(block) {
-                leader.session_table.lock().tell(*session, Event::SealSoon(*block));
+            if !self.asked_to_seal.contains(block) {
+                leader
+                    .session_table
+                    .lock()
+                    .send_event(*session, Event::SealSoon(*block));
             }
         }
         self.under_replicated = under_replicated;
         leader.ending.lock().retain(|block| !ending.contains(block));
-        self.told_to_seal = soon.into_iter().map(|(_, block)| block).collect();
+        self.asked_to_seal = soon.into_iter().map(|(_, block)| block).collect();
         found.fenced.dedup();
         *leader.unsettled.lock() = found;
     }
 
-    /// Ends sessions that are open and that nobody has watched over for a term: that is what an opening
-    /// leaves whose caller hung up, and an end that was not logged. One that is just being opened waits
-    /// for the log, however long that takes to sync.
+    /// Ends open sessions that have had no session entry for a term. These remain when a caller
+    /// disconnects during the open, or when an end was not logged. The delay protects a session
+    /// whose open still waits for a slow log sync.
     async fn end_unwatched(&mut self, leader: &Leader, now: Duration) -> Result<(), FsError> {
         let before = std::mem::take(&mut self.unwatched);
         let open = leader.reader.totals()?.sessions;
@@ -279,13 +280,13 @@ impl Ticks {
         let late = self.unwatched.iter();
         let late = late.filter(|(_, since)| now.saturating_sub(**since) > TERM);
         for session in late.map(|(session, _)| *session).collect::<Vec<_>>() {
-            tracing::info!(%session, "nobody watches over the session: it ends");
+            tracing::info!(%session, "ending an orphaned session");
             leader.end_session(session).await?;
         }
         Ok(())
     }
 
-    /// Whether an open block has had fewer copies than it could for too long; notes since when.
+    /// Whether an open block has been under-replicated for too long. Records when that began.
     fn is_under_replicated(
         &self,
         leader: &Leader,
@@ -303,10 +304,10 @@ impl Ticks {
     }
 }
 
-/// Whether an open block is to be ended soon: because a minion that has it is silent or leaves, or because
-/// a replica is lost or damaged, or policies want more or fewer than there are: only then can some be
-/// made or given up.
-fn is_better_ended(leader: &Leader, block: BlockId, row: &BlockRow) -> bool {
+/// Whether an open block should be sealed early, since only sealed blocks can gain or drop
+/// replicas. The reasons are a silent or draining minion, a lost or damaged replica, or a changed
+/// policy.
+fn should_seal_early(leader: &Leader, block: BlockId, row: &BlockRow) -> bool {
     let minions = || row.replicas.iter().map(|(minion, _)| *minion);
     if row.counting().count() < row.replicas.len() {
         return true;
@@ -318,7 +319,8 @@ fn is_better_ended(leader: &Leader, block: BlockId, row: &BlockRow) -> bool {
     is_damaged || on_shaky_minion(leader, row) || has_other_copies(leader, row)
 }
 
-/// Whether a block has more replicas than it should; or fewer, because it was placed when it wanted less.
+/// Whether a block has too many replicas, or too few because its wanted copies rose after
+/// placement.
 fn has_other_copies(leader: &Leader, row: &BlockRow) -> bool {
     row.replicas.len() > wanted_copies(leader, row) || row.outgrown && lacks_copies(leader, row)
 }
@@ -333,9 +335,9 @@ fn lacks_copies(leader: &Leader, row: &BlockRow) -> bool {
     if row.replicas.len() >= wanted_copies(leader, row) {
         return false;
     }
-    let room = u64::from(BLOCK_BYTES_MAX);
+    let block_bytes = u64::from(BLOCK_BYTES_MAX);
     let has = |minion| row.replicas.iter().any(|(of, _)| *of == minion);
-    let takes = |one: &Candidate| one.liveness == Liveness::Alive && one.free >= room;
+    let takes = |one: &Candidate| one.liveness == Liveness::Alive && one.free >= block_bytes;
     let candidates = leader.roster.lock().candidates();
     candidates.iter().any(|one| takes(one) && !has(one.minion))
 }
@@ -366,8 +368,8 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
                 })
                 .await?;
             if let Outcome::Sealed(Some(length)) = outcome {
-                tracing::info!(%block, length, "ended a block whose writer is gone");
-                // Files may have become shorter: who keeps their sizes is not known.
+                tracing::info!(%block, length, "sealed a block whose writer is gone");
+                // Files may have shrunk, and the sessions that cache their sizes are unknown.
                 leader.session_table.lock().tell_all(&Event::ForgetAll);
                 leader.measures.lock().forget_from(block, length);
             }
@@ -376,7 +378,7 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
     Ok(())
 }
 
-/// Sees to it that somebody keeps a copy of this master.
+/// Chooses the standby minions and retains the log segments that they need.
 fn standbys(leader: &Leader, now: Duration) -> Result<(), FsError> {
     let all = leader.standby_candidates();
     let synced = leader.group.progress().2;
@@ -402,7 +404,7 @@ fn judge(leader: &Leader, now: Duration) {
         match liveness {
             Liveness::Alive => tracing::info!(%minion, "minion is alive"),
             Liveness::Suspect => {
-                tracing::warn!(%minion, "minion has not been heard of for {:?}", patience.suspect);
+                tracing::warn!(%minion, "minion is suspect: no heartbeat for {:?}", patience.suspect);
             }
             Liveness::Dead => {
                 tracing::warn!(%minion, "minion is dead: silent for {:?}", patience.dead);
@@ -410,7 +412,8 @@ fn judge(leader: &Leader, now: Duration) {
             }
         }
     }
-    // One that misses a beat now and then must not keep a count from its end for ever.
+    // Restart only on a death, or occasional missed heartbeats could prevent the survey from
+    // finishing.
     if changed
         .iter()
         .any(|(_, liveness)| *liveness == Liveness::Dead)
@@ -421,7 +424,7 @@ fn judge(leader: &Leader, now: Duration) {
 }
 
 fn sweep_leases(leader: &Leader, now: Duration) {
-    // The holders first: who opens and is leased something meanwhile is not among them.
+    // List the holders first, so that a session that opens meanwhile is not taken for ended.
     let mut gone = leader.leases.lock().holders_to_sweep();
     gone.retain(|session| !leader.session_table.lock().is_open(*session));
     leader
@@ -439,9 +442,11 @@ async fn expire(leader: &Leader, now: Duration) -> Result<(), FsError> {
     Ok(())
 }
 
-/// What was so at the first of these moments every reader knows; the second is now. `None` as long as
-/// nothing is certain to have been so for as long: what an earlier leader noted by a clock that was set
-/// back since lies in the future.
+/// Returns the grace period's cutoff and the current time. Every reader knows of changes before the
+/// cutoff.
+///
+/// Returns `None` until this leader has run for a full grace period. If the clock was set back, an
+/// earlier leader's timestamps lie in the future.
 fn grace_ago(leader: &Leader) -> Option<(Timestamp, Timestamp)> {
     if leader.now() < leader.since + GARBAGE_GRACE {
         return None;
@@ -473,8 +478,8 @@ async fn collect_garbage(leader: &Leader) -> Result<(), FsError> {
     drop_decided(leader).await
 }
 
-/// Whether a block has been unused for long enough, and is not decided on. Those that are stand among the
-/// others until their minions have dropped them.
+/// Whether an undecided block has been unused for long enough. Decided blocks stay in the same list
+/// until their minions drop them.
 fn has_due(leader: &Leader, moments: (Timestamp, Timestamp)) -> Result<bool, FsError> {
     let mut after = BlockId(0);
     for _ in 0..STEPS_MAX {
@@ -491,12 +496,12 @@ fn has_due(leader: &Leader, moments: (Timestamp, Timestamp)) -> Result<bool, FsE
     Ok(false)
 }
 
-/// Orders the replicas of blocks that are decided to go to be dropped. What a dead minion has is not waited
-/// for, nor what counts for lost where its minion is not there: who comes back is told what to drop.
+/// Orders minions to drop the replicas of collected blocks. Does not wait for dead minions, or for
+/// lost replicas on absent ones: a returning minion gets its drop orders then.
 async fn drop_decided(leader: &Leader) -> Result<(), FsError> {
     let mut after = BlockId(0);
     let mut settled = false;
-    let mut given_up = Vec::new();
+    let mut dropped = Vec::new();
     for _ in 0..STEPS_MAX {
         let page = leader.reader.unused(after, PAGE)?;
         let Some((last, _, _)) = page.last() else {
@@ -511,7 +516,7 @@ async fn drop_decided(leader: &Leader) -> Result<(), FsError> {
                 }
                 settled = true;
             }
-            // Whatever is noted: only what says so itself goes, and nothing that a file names.
+            // Do not trust the marker alone: the block must be `Collecting` and unreferenced.
             let row = leader.reader.block(*block)?;
             let Some(row) = row.filter(|row| row.state == BlockState::Collecting) else {
                 continue;
@@ -523,19 +528,20 @@ async fn drop_decided(leader: &Leader) -> Result<(), FsError> {
             let mut order_queue = leader.order_queue.lock();
             let placement = row.placement;
             for (minion, health) in &row.replicas {
-                // What a recovered master does not know it spares, though it be told of it.
+                // Retain the row while unknown blocks are spared, or a reported replica would be
+                // spared too.
                 let is_gone = roster.get(*minion).is_none()
                     || roster.liveness(*minion) == Liveness::Dead && !leader.may_be_lost(*block);
                 if is_gone || *health == ReplicaHealth::Lost && !roster.is_alive(*minion) {
-                    given_up.push((*block, *minion, ReplicaNews::Dropped { placement }));
+                    dropped.push((*block, *minion, ReplicaNews::Dropped { placement }));
                 } else {
                     order_queue.issue(*minion, *block, Task::Drop { placement });
                 }
             }
         }
     }
-    if !given_up.is_empty() {
-        leader.act(Act::Replicas(given_up)).await?;
+    if !dropped.is_empty() {
+        leader.act(Act::Replicas(dropped)).await?;
     }
     Ok(())
 }

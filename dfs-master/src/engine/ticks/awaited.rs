@@ -1,15 +1,15 @@
-//! Whether somebody who is silent may have more of a block than those who answered.
+//! Delays sealing a block while a silent minion may hold a longer replica.
 
 use crate::engine::{command::Measured, leader::Leader, reader::BlockRow};
 use dfs_proto::{error::FsError, id::BlockId, minion::Liveness};
 use std::time::Duration;
 
-/// For so long a minion that is silent is waited for, where it may have more of a block than others: bytes that
-/// nobody synced, which are not worth that the rest has too few copies for ever.
+/// Maximum wait for such a minion. The extra bytes were never synced, and do not justify leaving
+/// the block under-replicated forever.
 const AWAITED: Duration = Duration::from_secs(3600);
 
-/// Whether files name more of a block than was measured, and somebody who has not answered may have that: it is
-/// not cut off as long as that minion is one of ours, and may come back.
+/// Whether files reference bytes beyond the measured lengths, and a silent minion may hold them.
+/// The block is not truncated while that minion is registered and may return.
 pub(super) fn may_be_longer(
     leader: &Leader,
     block: BlockId,
@@ -27,8 +27,8 @@ pub(super) fn may_be_longer(
         let member = roster.get(*minion).filter(|_| !answered(*minion));
         member.is_some_and(|member| now < member.heard + AWAITED)
     });
-    // The tables may be those of a backup: others may have what was copied to them since.
+    // The tables may come from a backup, so other minions may hold replicas made since.
     let mut others = roster.iter();
-    let may_tell = others.any(|(_, one)| one.report_wanted && one.liveness != Liveness::Dead);
-    Ok(is_awaited || may_tell || leader.is_spared(block))
+    let may_report = others.any(|(_, one)| one.report_wanted && one.liveness != Liveness::Dead);
+    Ok(is_awaited || may_report || leader.is_spared(block))
 }

@@ -1,56 +1,56 @@
-//! Whether this process has run all the time: who looks at the clock much later than he would has not, and
-//! nobody could be heard meanwhile.
+//! Detects stalls of the master process, during which no heartbeat or renewal could arrive.
 //!
-//! A tick that takes long is no sign of that: on a slow disk the master waits, and everybody is heard.
+//! A separate task samples the clock, and a late sample indicates a stall. A long tick does not:
+//! the master still receives heartbeats while it waits for a slow disk.
 
 use dfs_host::clock::Clock;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(500);
-/// So much later.
+/// The interval between clock samples.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// A sample delayed by more than this indicates a stall.
 const LATE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-struct Looks {
+struct Samples {
     last: Option<Duration>,
-    unseen: Duration,
+    stalled: Duration,
 }
 
-impl Looks {
-    fn look(&mut self, now: Duration) {
+impl Samples {
+    fn sample(&mut self, now: Duration) {
         let since = now.saturating_sub(self.last.unwrap_or(now));
-        let late = since.saturating_sub(LOOK);
+        let late = since.saturating_sub(INTERVAL);
         self.last = Some(now);
         if late > LATE {
-            self.unseen += late;
+            self.stalled += late;
         }
     }
 }
 
-/// Looks at the clock, a [`LOOK`] apart.
+/// Samples the clock every [`INTERVAL`].
 #[derive(Debug, Default)]
-pub(super) struct Awake(Arc<Mutex<Looks>>);
+pub(super) struct Awake(Arc<Mutex<Samples>>);
 
 impl Awake {
-    /// Goes on looking until what is returned is dropped.
+    /// Samples until the returned handle is dropped.
     pub(super) fn watch(&self, clock: &Arc<dyn Clock>) -> AbortOnDropHandle<()> {
-        let (looks, clock) = (Arc::clone(&self.0), Arc::clone(clock));
+        let (samples, clock) = (Arc::clone(&self.0), Arc::clone(clock));
         AbortOnDropHandle::new(tokio::spawn(async move {
             loop {
-                tokio::time::sleep(LOOK).await;
-                looks.lock().look(clock.monotonic());
+                tokio::time::sleep(INTERVAL).await;
+                samples.lock().sample(clock.monotonic());
             }
         }))
     }
 
-    /// For how long the clock went on and nobody looked, since this was asked last.
-    pub(super) fn unseen(&self, now: Duration) -> Duration {
-        let mut looks = self.0.lock();
-        looks.look(now);
-        std::mem::take(&mut looks.unseen)
+    /// Returns the time spent stalled since the last call.
+    pub(super) fn stalled(&self, now: Duration) -> Duration {
+        let mut samples = self.0.lock();
+        samples.sample(now);
+        std::mem::take(&mut samples.stalled)
     }
 }
 
@@ -59,18 +59,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_tick_is_no_sleep_and_a_sleep_in_it_counts() {
+    fn a_long_tick_is_no_stall_but_a_stall_during_it_counts() {
         let at = Duration::from_secs;
         let awake = Awake::default();
-        assert_eq!(awake.unseen(at(100)), Duration::ZERO);
+        assert_eq!(awake.stalled(at(100)), Duration::ZERO);
         for second in 101..110 {
-            awake.0.lock().look(at(second));
+            awake.0.lock().sample(at(second));
         }
-        assert_eq!(awake.unseen(at(110)), Duration::ZERO, "somebody looked");
+        assert_eq!(awake.stalled(at(110)), Duration::ZERO, "sampled on time");
         for second in [111, 141, 142] {
-            awake.0.lock().look(at(second));
+            awake.0.lock().sample(at(second));
         }
-        assert_eq!(awake.unseen(at(143)), at(30) - LOOK);
-        assert_eq!(awake.unseen(at(144)), Duration::ZERO, "once");
+        assert_eq!(awake.stalled(at(143)), at(30) - INTERVAL);
+        assert_eq!(awake.stalled(at(144)), Duration::ZERO, "once");
     }
 }

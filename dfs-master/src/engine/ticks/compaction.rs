@@ -1,9 +1,10 @@
-//! Rewriting worn blocks: a minion copies, its copy is sealed, and then it takes the old one's place.
+//! Drives compaction: a minion copies live bytes to a new block, which is sealed and replaces the
+//! old one.
 
 use crate::{
     cluster::{Member, Wish, choose},
     engine::{
-        command::{Act, Outcome, CompactionStep},
+        command::{Act, CompactionStep, Outcome},
         leader::Leader,
         reader::{BlockRow, Wants, moves},
     },
@@ -22,23 +23,23 @@ use std::{
     time::Duration,
 };
 
-/// A minion may copy for so long, and replicas may take so long to be sealed.
+/// The timeout of each stage, copying and sealing.
 const STAGE_MAX: Duration = Duration::from_secs(500);
-/// Ranges of one rewrite: an answer takes four times as many.
+/// Maximum ranges in one compaction; a heartbeat reply holds four times as many.
 const RANGES_MAX: usize = 32_768;
-/// Ranges that take their new place in one step.
+/// Ranges swapped in one command.
 const MOVES_AT_ONCE: usize = 512;
 
-/// What came of the wish to rewrite a block.
+/// The result of trying to start a compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Begun {
-    /// It is under way, or will be when a minion has time.
+    /// The compaction is running, or waits for an idle minion.
     Soon,
-    /// It cannot be done now: too few minions, too little space.
+    /// The compaction is impossible now, for example for lack of minions or space.
     NotNow,
 }
 
-/// Begins to rewrite a worn block, if a minion that has it is free.
+/// Starts compacting a fragmented block if one of its minions is idle.
 pub(super) async fn begin(
     leader: &Leader,
     source: BlockId,
@@ -60,8 +61,8 @@ pub(super) async fn begin(
     copy(leader, by, copies, (source, None), sources).await
 }
 
-/// Begins to copy the stretch of a file that most extents of a block belong to, if it is cut into very
-/// many, and a minion is free that has the most of it.
+/// Starts defragmenting the file range that holds most of a block's extents. The range must be
+/// heavily fragmented, and an idle minion must hold most of it.
 pub(super) async fn defragment(
     leader: &Leader,
     source: BlockId,
@@ -107,10 +108,10 @@ pub(super) async fn defragment(
     copy(leader, by, copies, (source, Some(cut.inode)), sources).await
 }
 
-/// A minion that has a block and does not copy already.
+/// Chooses a minion that holds the block and is not already compacting.
 fn free(leader: &Leader, source: BlockId, row: &BlockRow) -> Result<MinionId, Begun> {
     let fit = |minion: &MinionId| {
-        // The new block begins on it.
+        // This minion heads the new block's chain.
         let takes = {
             let roster = leader.roster.lock();
             let room = roster.get(*minion).map_or(0, Member::largest_free);
@@ -128,7 +129,7 @@ fn free(leader: &Leader, source: BlockId, row: &BlockRow) -> Result<MinionId, Be
     }
 }
 
-/// Makes the new block, and orders a minion to copy.
+/// Allocates the new block and orders a minion to copy.
 async fn copy(
     leader: &Leader,
     by: MinionId,
@@ -137,7 +138,7 @@ async fn copy(
     mut sources: Vec<BlockRange>,
 ) -> Result<Begun, FsError> {
     let now = leader.now();
-    // What is left is for the next time: an order has to fit into an answer.
+    // An order must fit in a heartbeat reply. A later compaction moves the rest.
     sources.truncate(RANGES_MAX);
     let block = leader.ids.block();
     let Some(replicas) = place(leader, block, by, copies) else {
@@ -157,7 +158,7 @@ async fn copy(
         stage: Stage::Copying,
         since: now,
     };
-    // Before the block is there: it is not one whose writer is gone.
+    // Register before allocating, so that the block never appears to have lost its writer.
     leader.compactions.lock().begin(block, compaction);
     let begun = step(
         leader,
@@ -170,7 +171,7 @@ async fn copy(
         leader.compactions.lock().give_up(block, now);
         return Err(error);
     }
-    tracing::debug!(%source, %block, %by, ?file, "rewriting a worn block, or a file");
+    tracing::debug!(%source, %block, %by, ?file, "compaction started");
     let chain = {
         let roster = leader.roster.lock();
         let others = replicas.iter().filter(|minion| **minion != by);
@@ -190,8 +191,8 @@ async fn copy(
     Ok(Begun::Soon)
 }
 
-/// Minions for the new block, as many as are wanted and as have the old one at the least, the one that
-/// copies first.
+/// Chooses the new block's chain, headed by the copying minion. It aims for the wanted copies, and
+/// never has fewer than the old block.
 fn place(
     leader: &Leader,
     block: BlockId,
@@ -217,8 +218,8 @@ fn place(
     (chosen.first() == Some(&by) && chosen.len() >= copies).then_some(chosen)
 }
 
-/// The next step of each rewrite under way.
-pub(super) async fn go_on(leader: &Leader) -> Result<(), FsError> {
+/// Advances each running compaction by one step.
+pub(super) async fn advance(leader: &Leader) -> Result<(), FsError> {
     let stages = leader.compactions.lock().stages();
     for (block, by, stage, since) in stages {
         let now = leader.now();
@@ -242,10 +243,10 @@ pub(super) async fn go_on(leader: &Leader) -> Result<(), FsError> {
                 let is_whole = |row: &BlockRow| row.whole() == row.replicas.len();
                 match row.filter(|row| row.sealed().is_some()) {
                     Some(row) if row.is_settled() && is_whole(&row) => {
-                        take_place(leader, block).await?;
+                        swap_in(leader, block).await?;
                     }
                     Some(_) => {}
-                    // Nothing named it for too long, and it was reclaimed.
+                    // The new block was unreferenced for too long and has been collected.
                     None => leader.compactions.lock().give_up(block, now),
                 }
             }
@@ -257,9 +258,9 @@ pub(super) async fn go_on(leader: &Leader) -> Result<(), FsError> {
     Ok(())
 }
 
-/// Points files at the new block, and tells who knows where their bytes were. Nobody is waited for:
-/// the old block stays for longer than anyone uses what he was told.
-async fn take_place(leader: &Leader, block: BlockId) -> Result<(), FsError> {
+/// Points files at the new block and notifies their lease holders. Does not wait: the old block
+/// outlives every cached layout.
+async fn swap_in(leader: &Leader, block: BlockId) -> Result<(), FsError> {
     let Some(compaction) = leader.compactions.lock().end(block, leader.now()) else {
         return Ok(());
     };
@@ -271,12 +272,12 @@ async fn take_place(leader: &Leader, block: BlockId) -> Result<(), FsError> {
         recall(leader, changed);
     }
     let source = compaction.source;
-    tracing::debug!(%source, %block, files, "a worn block was rewritten");
+    tracing::debug!(%source, %block, files, "compaction finished");
     Ok(())
 }
 
-/// Has those who know where the bytes were ask again. What the files are has not changed, so nobody is
-/// waited for and leases stay.
+/// Makes lease holders refetch the layouts. File contents are unchanged, so leases stay and no
+/// acknowledgement is awaited.
 fn recall(leader: &Leader, files: Vec<InodeId>) {
     for inode in files {
         let holders = leader.leases.lock().holders(inode);
@@ -288,7 +289,10 @@ fn recall(leader: &Leader, files: Vec<InodeId>) {
                 content: false,
                 writes: None,
             };
-            leader.session_table.lock().tell(session, Event::Recall(recall));
+            leader
+                .session_table
+                .lock()
+                .send_event(session, Event::Recall(recall));
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Counting what was there before a quota was set or taken away, and passing policies on: in steps, beside all
-//! else.
+//! Recounts directories after a quota change and propagates policies, in background steps.
 
 use crate::engine::{
     command::{Act, Outcome},
@@ -7,12 +6,12 @@ use crate::engine::{
 };
 use dfs_proto::error::FsError;
 
-/// Entries that one step counts: nothing else is applied meanwhile.
+/// Entries per step. A step blocks all other commands.
 const COUNT_ENTRIES_MAX: u32 = 1024;
-/// Steps of counting in one tick: 65,000 entries a second at the most, with others in between.
+/// Steps per tick: at most 65,000 entries a second, interleaved with other commands.
 const COUNT_STEPS_MAX: usize = 32;
 
-/// Counts some of what was there before a quota was set or taken away, and passes policies on.
+/// Runs one tick's share of recounting and policy propagation.
 pub(super) async fn count(leader: &Leader) -> Result<(), FsError> {
     for _ in 0..COUNT_STEPS_MAX {
         if !leader.reader.is_counting()? || leader.reserve.lock().read_only() {
@@ -27,9 +26,9 @@ pub(super) async fn count(leader: &Leader) -> Result<(), FsError> {
     Ok(())
 }
 
-/// Counts at once what is little. What cannot be counted now is left to the ticks.
+/// Counts a small tree immediately, and leaves any remainder to the ticks.
 pub async fn count_at_once(leader: &Leader) {
     if let Err(error) = count(leader).await {
-        tracing::warn!("it is counted later: {error}");
+        tracing::warn!("quota or policy recount failed and will be retried: {error}");
     }
 }

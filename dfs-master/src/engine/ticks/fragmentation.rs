@@ -1,7 +1,8 @@
-//! Space of blocks that are dead in part comes back: they are judged when readers have had their
-//! time, and what was decided is ordered when readers have had theirs again.
+//! Frees the space of partly dead blocks by punching holes or starting compactions.
+//!
+//! One grace period for readers precedes the decision to punch, and another precedes the order.
 
-use super::{PAGE, grace_ago, compaction};
+use super::{PAGE, compaction, grace_ago};
 use crate::engine::{
     command::Act,
     leader::Leader,
@@ -13,21 +14,21 @@ use dfs_proto::{
     minion::{Liveness, Task},
 };
 
-/// Blocks that one decision judges.
+/// Maximum blocks in one `Punch` command.
 const JUDGED_MAX: usize = 16;
-/// Worn blocks that one tick looks at: each may be named by thousands of extents.
-const LOOKED_AT_MAX: usize = 16;
-/// Decisions that are ordered at the same time: each order may take some tens of kilobytes.
+/// Maximum fragmented blocks examined per tick; each may have thousands of extents.
+const EXAMINED_MAX: usize = 16;
+/// Maximum punches ordered at once; each order may take tens of kilobytes.
 const ORDERED_MAX: usize = 64;
 
-/// A round over the worn blocks that goes on for ever.
+/// The cursor of a cyclic scan over fragmented blocks.
 #[derive(Debug, Default)]
 pub(super) struct Round {
     after: Option<BlockId>,
 }
 
 impl Round {
-    /// One page of worn blocks.
+    /// Processes one page of fragmented blocks.
     pub(super) async fn step(&mut self, leader: &Leader) -> Result<(), FsError> {
         let Some(moments) = grace_ago(leader) else {
             return Ok(());
@@ -35,9 +36,9 @@ impl Round {
         let after = self.after.take().unwrap_or(BlockId(0));
         let page = leader.reader.fragmented(after, PAGE)?;
         let due = page.iter().filter(|(_, since, _)| is_due(*since, moments));
-        let due: Vec<_> = due.take(LOOKED_AT_MAX).collect();
-        // The next tick goes on behind what this one has looked at.
-        self.after = match due.len() == LOOKED_AT_MAX {
+        let due: Vec<_> = due.take(EXAMINED_MAX).collect();
+        // The next tick resumes after the last block examined.
+        self.after = match due.len() == EXAMINED_MAX {
             true => due.last().map(|(block, ..)| *block),
             false => (page.last().filter(|_| page.len() == PAGE)).map(|(block, ..)| *block),
         };
@@ -67,7 +68,7 @@ impl Round {
     }
 }
 
-/// Whether a worn block is rewritten, or the file that it belongs to, or will be.
+/// Tries to compact the block or defragment its file. Returns whether that is running or pending.
 async fn is_compacted(leader: &Leader, block: BlockId, row: &BlockRow) -> Result<bool, FsError> {
     let begun = match leader.reader.is_wasteful(block, row)? {
         true => compaction::begin(leader, block, row).await?,
@@ -76,12 +77,12 @@ async fn is_compacted(leader: &Leader, block: BlockId, row: &BlockRow) -> Result
     Ok(begun == compaction::Begun::Soon)
 }
 
-/// Has minions carry out what was decided; notes what all have.
+/// Orders the decided punches, and logs those that all minions have completed.
 async fn order(leader: &Leader, decided: Vec<BlockId>) -> Result<(), FsError> {
     if decided.is_empty() {
         return Ok(());
     }
-    // Orders follow only what a power cut cannot take back, nor the loss of the master's machine.
+    // Orders may depend only on log entries that are synced and in a standby copy.
     leader.settled().await?;
     if !leader.kept().await {
         return Ok(());
@@ -112,8 +113,8 @@ async fn order(leader: &Leader, decided: Vec<BlockId>) -> Result<(), FsError> {
     Ok(())
 }
 
-/// The minions that are to carry it out: those with a replica that counts. One that is dead is told
-/// when it comes back and reports what it holds, one that copies the block when it has.
+/// Returns the minions that must punch: those with a valid replica. A dead minion gets the order
+/// after its next report, and a copying minion after its copy.
 fn expected(leader: &Leader, block: BlockId, row: &BlockRow) -> Vec<MinionId> {
     let (roster, order_queue) = (leader.roster.lock(), leader.order_queue.lock());
     let there = |minion: &MinionId| {

@@ -1,4 +1,4 @@
-//! Healing: blocks with too few good copies get more, and those with too many fewer.
+//! Re-replicates under-replicated blocks and drops surplus replicas.
 
 use crate::{
     engine::{
@@ -6,7 +6,7 @@ use crate::{
         leader::Leader,
         reader::BlockRow,
     },
-    repair::{ReplicaPlan, RepairMinion, Wanted, replica_plan},
+    repair::{RepairMinion, ReplicaPlan, Wanted, replica_plan},
 };
 use dfs_proto::{
     error::FsError,
@@ -15,21 +15,21 @@ use dfs_proto::{
     minion::{Liveness, Task},
 };
 
-/// Blocks of the queue that are looked at in one tick.
-const LOOKED_AT: usize = 256;
-/// Copies that are given up in one tick.
-const GIVEN_UP: usize = 256;
+/// Maximum queued blocks examined per tick.
+const EXAMINED_MAX: usize = 256;
+/// Maximum replicas dropped per tick.
+const DROPPED_MAX: usize = 256;
 
-/// What the survey's look at some blocks means for them.
+/// The replicas that a survey step has selected for removal.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// Copies to give up.
+    /// Replicas to mark as surplus.
     give_up: Vec<(BlockId, MinionId, u32)>,
-    /// Remains to remove.
+    /// Leftover replicas to delete from their minions.
     remove: Vec<(BlockId, Vec<MinionId>, u32)>,
 }
 
-/// The minions as the care for blocks sees them, and what is wished.
+/// Returns the inputs of repair planning: the minions' state and the replication targets.
 pub(super) fn repair_minions(leader: &Leader) -> (Vec<RepairMinion>, Wanted) {
     let copies = leader.copies(None);
     let count = |copies: u32| usize::try_from(copies).unwrap_or(usize::MAX);
@@ -40,8 +40,8 @@ pub(super) fn repair_minions(leader: &Leader) -> (Vec<RepairMinion>, Wanted) {
         host: member.registration.host.clone(),
         rack: member.registration.rack.clone(),
         liveness: match member.liveness {
-            // It has yet to say that it has what the tables say, to this master or since it was dead: nothing
-            // is given up for that.
+            // The minion has not reported since this master started or since it was dead. Drop no
+            // other replica on the strength of its unconfirmed ones.
             Liveness::Alive if member.report_wanted => Liveness::Suspect,
             liveness => liveness,
         },
@@ -62,7 +62,7 @@ pub(super) fn repair_minions(leader: &Leader) -> (Vec<RepairMinion>, Wanted) {
 }
 
 impl Found {
-    /// Looks at blocks.
+    /// Plans the repair of a page of blocks.
     pub(super) fn look(
         &mut self,
         leader: &Leader,
@@ -78,13 +78,13 @@ impl Found {
                 ReplicaPlan::Nothing => replications.unwant(*block),
                 ReplicaPlan::GiveUp(minion) => {
                     replications.unwant(*block);
-                    if self.give_up.len() < GIVEN_UP {
+                    if self.give_up.len() < DROPPED_MAX {
                         self.give_up.push((*block, minion, row.placement));
                     }
                 }
                 ReplicaPlan::Remove(minions) => {
                     replications.unwant(*block);
-                    if self.remove.len() < GIVEN_UP {
+                    if self.remove.len() < DROPPED_MAX {
                         self.remove.push((*block, minions, row.placement));
                     }
                 }
@@ -92,12 +92,12 @@ impl Found {
         }
     }
 
-    /// Gives up what is to be given up.
+    /// Logs the surplus replicas and orders the deletions.
     pub(super) async fn act(self, leader: &Leader) -> Result<(), FsError> {
         let Found { give_up, remove } = self;
         if !give_up.is_empty() {
             let news = give_up.into_iter().map(|(block, minion, placement)| {
-                tracing::debug!(%block, %minion, "a copy is given up");
+                tracing::debug!(%block, %minion, "dropping a surplus replica");
                 (block, minion, ReplicaNews::Surplus { placement })
             });
             leader.act(Act::Replicas(news.collect())).await?;
@@ -113,8 +113,8 @@ impl Found {
     }
 }
 
-/// Orders remains to be removed; answers those whose minion was removed, which are gone. What counts
-/// again meanwhile stays, and what is just looked at.
+/// Orders leftover replicas deleted, and returns those on removed minions as dropped. Skips
+/// replicas whose placement has changed or that have a copy order pending.
 fn order_removal(
     leader: &Leader,
     remove: Vec<(BlockId, Vec<MinionId>, u32)>,
@@ -138,19 +138,24 @@ fn order_removal(
     Ok(gone)
 }
 
-/// Orders copies of the most endangered blocks from minions that have time.
-pub(super) async fn go_on(leader: &Leader) -> Result<(), FsError> {
+/// Orders idle minions to copy the blocks with the fewest replicas.
+pub(super) async fn advance(leader: &Leader) -> Result<(), FsError> {
     let now = leader.now();
-    let given_up = {
+    let timed_out = {
         let roster = leader.roster.lock();
         let mut replications = leader.replications.lock();
         replications.give_up(now, |minion| !roster.is_alive(minion))
     };
-    for (block, minion) in given_up {
-        tracing::info!(%block, %minion, "a copy was not made in time");
+    for (block, minion) in timed_out {
+        tracing::info!(%block, %minion, "re-replication timed out and will be retried");
         leader.order_queue.lock().withdraw(minion, block);
     }
-    let next: Vec<BlockId> = leader.replications.lock().next(now).take(LOOKED_AT).collect();
+    let next: Vec<BlockId> = leader
+        .replications
+        .lock()
+        .next(now)
+        .take(EXAMINED_MAX)
+        .collect();
     if next.is_empty() {
         return Ok(());
     }
@@ -159,16 +164,20 @@ pub(super) async fn go_on(leader: &Leader) -> Result<(), FsError> {
     for block in next {
         let row = leader.reader.block(block)?;
         let damaged = |minion| leader.damaged.lock().contains(&(block, minion));
-        let found = row.as_ref().map(|row| replica_plan(row, wanted, &repair_minions, damaged));
+        let found = row
+            .as_ref()
+            .map(|row| replica_plan(row, wanted, &repair_minions, damaged));
         let (Some(row), Some(ReplicaPlan::Copy { left, to, from })) = (&row, found) else {
             leader.replications.lock().unwant(block);
             continue;
         };
         let to = {
-            let (replications, order_queue) = (leader.replications.lock(), leader.order_queue.lock());
-            // An order to drop what is there may be on its way, and would find the copy.
-            let free =
-                |minion: &&MinionId| !replications.is_busy(**minion) && !order_queue.waits(**minion, block);
+            let (replications, order_queue) =
+                (leader.replications.lock(), leader.order_queue.lock());
+            // A pending drop order would delete the new copy.
+            let free = |minion: &&MinionId| {
+                !replications.is_busy(**minion) && !order_queue.waits(**minion, block)
+            };
             let free = to.iter().filter(free);
             free.min_by_key(|minion| replications.failures(block, **minion))
                 .copied()
@@ -177,7 +186,7 @@ pub(super) async fn go_on(leader: &Leader) -> Result<(), FsError> {
             continue;
         };
         if !settled {
-            // Orders follow only what a power cut cannot take back.
+            // Orders may depend only on synced log entries.
             leader.settled().await?;
             settled = true;
         }
@@ -204,7 +213,7 @@ fn order(
             .map(|minion| (*minion, addresses(minion)))
             .collect()
     };
-    tracing::debug!(%block, %to, ?from, "a copy is to be made");
+    tracing::debug!(%block, %to, ?from, "ordering re-replication");
     let task = Task::Copy {
         session: row.session,
         length,
