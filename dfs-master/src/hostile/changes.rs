@@ -1,4 +1,4 @@
-//! Changes of a client that knows the protocol and means no good, and commands as the log has them.
+//! Fuzz targets for well-formed but malicious client changes, and for log commands.
 
 use super::Verdict;
 use crate::engine::{
@@ -25,8 +25,8 @@ use dfs_proto::{
 };
 use std::sync::Arc;
 
-/// Changes of one session, one after the other. Each is carried out or refused, the rows fit together
-/// after the last, and nothing that a client says is damage of the tables.
+/// Applies a sequence of changes from one session. Each must succeed or be rejected, without being
+/// reported as table damage. The tables must be consistent afterwards.
 pub fn changes(bytes: &[u8]) -> Verdict {
     let mut bench = Bench::used();
     let (mut rest, mut refused) = (bytes, None);
@@ -49,7 +49,7 @@ pub fn changes(bytes: &[u8]) -> Verdict {
     }
 }
 
-/// The commands of one entry of the log.
+/// Decodes the commands of one log entry.
 pub fn commands(bytes: &[u8]) -> Verdict {
     let commands = postcard::from_bytes::<Vec<Command>>(bytes).map_err(|e| e.to_string())?;
     let again = postcard::to_stdvec(&commands).expect("serialises");
@@ -57,7 +57,7 @@ pub fn commands(bytes: &[u8]) -> Verdict {
     Ok(())
 }
 
-/// A machine with one session, whose requests number themselves.
+/// A state machine with one session, whose requests are numbered automatically.
 pub(crate) struct Bench {
     pub(crate) machine: Machine,
     index: u64,
@@ -112,7 +112,7 @@ impl Bench {
         outcomes.expect("no damage").pop().expect("one outcome")
     }
 
-    /// Makes a change with what a leader would add: inodes 101, 102 ..., blocks 201, 202 ...
+    /// Applies a change with the ids that a leader would grant: inodes from 101, blocks from 201.
     pub(crate) fn change(&mut self, change: Change) -> Result<(), FsError> {
         self.sequence += 1;
         let ticket = Ticket {

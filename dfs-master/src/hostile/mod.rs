@@ -1,5 +1,6 @@
-//! What disks and clients may say to a master, as functions from bytes to a verdict, for tests and
-//! for cargo-fuzz: each asserts what must hold of what it accepts.
+//! Fuzz targets for the master's untrusted input from disks and clients, for tests and cargo-fuzz.
+//!
+//! Each target maps bytes to a verdict and asserts the invariants of the input that it accepts.
 
 mod changes;
 mod tables;
@@ -9,10 +10,10 @@ pub(crate) use changes::Bench;
 pub use changes::{changes, commands};
 pub use tables::{acl, marker, rows, settings, snapshot};
 
-/// Taken, or refused and why.
+/// Accepted, or rejected with a reason.
 pub type Verdict = Result<(), String>;
 
-/// What makes one of bytes.
+/// A fuzz target: maps bytes to a verdict.
 pub type Parser = fn(&[u8]) -> Verdict;
 
 /// All parsers of this crate, by the names of their targets.
@@ -27,7 +28,7 @@ pub const PARSERS: &[(&str, Parser)] = &[
     ("master_settings", settings),
 ];
 
-/// The files of the log.
+/// Parses the log's files.
 pub fn log(bytes: &[u8]) -> Verdict {
     crate::raft::hostile::log(bytes)
 }

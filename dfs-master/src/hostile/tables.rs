@@ -1,4 +1,4 @@
-//! Rows, streams of rows, and the small files and values beside them.
+//! Fuzz targets for rows, snapshots, ACLs, the folder marker and settings.
 
 use super::Verdict;
 use crate::{
@@ -14,11 +14,11 @@ use crate::{
         key::{Counter, Key},
         row::{self, Row},
         rows::{
-            AmpleRow, BlockRow, EpochsRow, DirentRow, ExtentRow, FilesystemRow, HolesRow, InlineRow,
-            InodeRow, ListingRow, LockRow, LockedRow, MinionRow, NumbersRow, OpenRow, PolicyRow,
-            PositionRow, ProgressRow, QuotaRow, RecoveredRow, ReplyRow, ReservedInodesRow,
-            SessionRow, TotalsRow, TrimRow, UncountedRow, UnusedRow, UseRow, FragmentedRow, WritingRow,
-            XattrRow,
+            AmpleRow, BlockRow, DirentRow, EpochsRow, ExtentRow, FilesystemRow, FragmentedRow,
+            HolesRow, InlineRow, InodeRow, ListingRow, LockRow, LockedRow, MinionRow, NumbersRow,
+            OpenRow, PolicyRow, PositionRow, ProgressRow, QuotaRow, RecoveredRow, ReplyRow,
+            ReservedInodesRow, SessionRow, TotalsRow, TrimRow, UncountedRow, UnusedRow, UseRow,
+            WritingRow, XattrRow,
         },
     },
 };
@@ -29,12 +29,12 @@ use dfs_host::{
 use dfs_proto::{checksum::Crc32c, id::FilesystemId};
 use std::{path::Path, sync::Arc};
 
-/// A key, with its length (1 byte) before it, and the row under it.
+/// Parses a key length (1 byte), a key and its row.
 pub fn rows(bytes: &[u8]) -> Verdict {
-    let (len, rest) = bytes.split_first().ok_or("nothing is there")?;
+    let (len, rest) = bytes.split_first().ok_or("empty input")?;
     let (key, value) = rest
         .split_at_checked(usize::from(*len))
-        .ok_or("no whole key")?;
+        .ok_or("truncated key")?;
     let parsed = Key::parse(key).map_err(|damage| damage.to_string())?;
     assert_eq!(&*parsed.bytes(), key);
     match parsed {
@@ -75,17 +75,17 @@ pub fn rows(bytes: &[u8]) -> Verdict {
 fn row<R: Row>(key: &[u8], value: &[u8]) -> Verdict {
     let row: R = row::decode(key, value).map_err(|damage| damage.to_string())?;
     let again = row::encode(&row, Vec::new());
-    let back: R = row::decode(key, &again).expect("what was written reads back");
+    let back: R = row::decode(key, &again).expect("an encoded row decodes");
     assert_eq!(row::encode(&back, Vec::new()), again);
     Ok(())
 }
 
-/// All rows as a stream. In the first byte: whether its end is put right.
+/// Installs a snapshot stream. The first byte selects whether its trailer is corrected first.
 pub fn snapshot(bytes: &[u8]) -> Verdict {
-    let (fix, stream) = bytes.split_first().ok_or("nothing is there")?;
+    let (fix, stream) = bytes.split_first().ok_or("empty input")?;
     let mut stream = stream.to_vec();
     if *fix >= 128 {
-        with_end(&mut stream);
+        fix_trailer(&mut stream);
     }
     let mut machine = machine();
     let before = machine.position();
@@ -94,21 +94,25 @@ pub fn snapshot(bytes: &[u8]) -> Verdict {
     if let Err(damage) = installed {
         assert_eq!(machine.position(), before);
         let left = written(&machine);
-        assert_eq!(left, written(&self::machine()), "a refused one left rows");
+        assert_eq!(
+            left,
+            written(&self::machine()),
+            "a rejected snapshot left rows"
+        );
         return Err(damage.to_string());
     }
     let first = written(&machine);
     let mut other = self::machine();
     other
         .install(&mut first.as_slice())
-        .expect("what was written is whole");
+        .expect("a written snapshot installs");
     assert_eq!(written(&other), first);
-    // Rows that do not fit together are told, whatever they say.
-    let told = audit(&reader.view_tables(), &mut |_| true);
+    // The audit must report inconsistent rows, whatever they contain.
+    let audited = audit(&reader.view_tables(), &mut |_| true);
     let found = check(&reader.view_tables()).map_err(|damage| damage.to_string())?;
-    let told = told.map_err(|ended| ended.to_string())?;
+    let audited = audited.map_err(|ended| ended.to_string())?;
     let but_locks = found.iter().filter(|rule| !rule.0.contains("lock"));
-    let overlooked = told.told.is_empty() && but_locks.count() > 0;
+    let overlooked = audited.told.is_empty() && but_locks.count() > 0;
     assert!(!overlooked, "{found:?}");
     Ok(())
 }
@@ -121,12 +125,14 @@ fn machine() -> Machine {
 fn written(machine: &Machine) -> Vec<u8> {
     let mut bytes = Vec::new();
     let snapshot = machine.reader().snapshot().expect("readable");
-    snapshot.write_to(&mut bytes).expect("memory takes it");
+    snapshot
+        .write_to(&mut bytes)
+        .expect("writing to memory succeeds");
     bytes
 }
 
-/// Puts the number of rows and the checksum right behind the rows that are whole.
-fn with_end(stream: &mut Vec<u8>) {
+/// Cuts the stream after the last complete row and appends a correct row count and checksum.
+fn fix_trailer(stream: &mut Vec<u8>) {
     let (mut at, mut rows) = (13, 0u64);
     while let Some(head) = stream.get(at..at + 6) {
         let key = usize::from(u16::from_le_bytes([head[0], head[1]]));
@@ -165,12 +171,12 @@ pub fn acl(bytes: &[u8]) -> Verdict {
 /// The marker of a master's folder.
 pub fn marker(bytes: &[u8]) -> Verdict {
     let disk = SimulatedDisk::new(1, 1 << 20);
-    let file = disk.create("dfs-master").expect("room");
-    file.write_at(&[bytes], 0).expect("room");
+    let file = disk.create("dfs-master").expect("the disk has space");
+    file.write_at(&[bytes], 0).expect("the disk has space");
     let new = || unreachable!("a folder with a marker is not made anew");
     let home = folder::open(&*disk, new).map_err(|error| error.to_string())?;
-    folder::made(&*disk, home).expect("room");
-    let again = folder::open(&*disk, || FilesystemId(0)).expect("our own");
+    folder::made(&*disk, home).expect("the disk has space");
+    let again = folder::open(&*disk, || FilesystemId(0)).expect("the rewritten marker parses");
     assert_eq!(again.filesystem, home.filesystem);
     Ok(())
 }
@@ -180,8 +186,11 @@ pub fn settings(bytes: &[u8]) -> Verdict {
     let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
     let loaded = try_load_text::<Settings>(["dfs-master".into()], Path::new("its.toml"), text);
     loaded.map(drop).map_err(|error| {
-        let said = error.to_string();
-        assert!(said.contains("its.toml"), "the file is not named: {said}");
-        said
+        let message = error.to_string();
+        assert!(
+            message.contains("its.toml"),
+            "the file is not named: {message}"
+        );
+        message
     })
 }

@@ -1,19 +1,17 @@
-//! The way from a directory up to the root. Rows that lead to nothing, or round in a circle, are told
-//! of: who follows them blindly would never come back.
+//! Walks from a directory up to the root, reporting missing parents and cycles instead of looping.
 
 use super::{damage::Damage, rows::InodeRow, txn::Rows};
 use dfs_proto::id::InodeId;
 use std::ops::ControlFlow;
 
-/// Calls `at` with a directory, with the one that it is in, and so on up to the root, until it breaks;
-/// what it broke with.
+/// Calls `at` with a directory and each of its ancestors until it breaks. Returns the break value.
 pub fn ancestors<T>(
     read: &impl Rows,
     from: InodeId,
     mut at: impl FnMut(InodeId) -> Result<ControlFlow<T>, Damage>,
 ) -> Result<Option<T>, Damage> {
     let mut here = from;
-    // Where it was after the last power of two of steps (Brent): who meets that again goes in a circle.
+    // Brent's cycle detection: `mark` is the position after the last power of two of steps.
     let (mut mark, mut steps, mut until) = (from, 0u64, 1u64);
     loop {
         if let ControlFlow::Break(found) = at(here)? {
@@ -30,7 +28,7 @@ pub fn ancestors<T>(
         here = row.parent;
         if here == mark {
             return Err(Damage::Contradiction(format!(
-                "directory {from} is in directories that are below each other, {here} among them"
+                "the ancestors of directory {from} form a cycle that includes {here}"
             )));
         }
         steps += 1;
@@ -54,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn every_way_ends() {
+    fn every_walk_terminates() {
         let storage = Storage::Memory(Arc::default());
         let tables = Tables::open(&storage, Settings::default()).expect("opens");
         let done: Result<(), Damage> = tables.transact(|txn| {
@@ -78,7 +76,7 @@ mod tests {
             assert_eq!((ended, seen), (Ok(None), (1..=30).rev().collect()));
             let (ended, seen) = way(txn, 45);
             assert_eq!((ended, seen), (Ok(Some(())), (40..=45).rev().collect()));
-            // A circle of each length, entered from outside and from within.
+            // Cycles of every length, entered from outside and from within.
             for back in 3..=30 {
                 put(txn, 2, back);
                 for from in [2, back, 39] {

@@ -1,19 +1,19 @@
-//! What can be wrong with the tables themselves, as opposed to what was asked of them.
+//! Errors of the tables themselves: disk failures, corruption and inconsistent rows.
 
 use dfs_proto::error::FsError;
 
-/// Something is wrong with the tables. Where it is their file or its disk, the master must not go on as
-/// if it were not: what it would say or write next would be made up.
+/// A fault in the tables. After a disk failure or corruption the master must stop, because its
+/// further replies and writes could be wrong.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
-    /// The disk refused; says what was done to which file, and what can be done.
+    /// A disk operation failed. The message gives the operation, file and remedy.
     #[error("{0}")]
     Disk(String),
-    /// What is stored cannot be what was stored; says where, and what can be done.
+    /// Stored data is corrupt. The message gives the location and remedy.
     #[error("{0}")]
     Content(String),
-    /// Rows that were stored rightly do not fit each other: what was asked of them is refused, and the
-    /// rest of the tables is as good as before.
+    /// Intact rows contradict each other. The request fails, but the rest of the tables stays
+    /// usable.
     #[error("{0}")]
     Contradiction(String),
 }

@@ -1,9 +1,9 @@
-//! The schema: every kind of key there is, and how it is spelled.
+//! The key schema of the tables: every kind of key and its encoding.
 //!
-//! A key is one letter for its kind, then its parts, big-endian, so that the order of the bytes is
-//! the order of the parts and a range of keys is an operation: the entries of a directory, the
-//! extents of a file, the uses of a block. The letters and widths are on disk: they never change,
-//! and a letter that is given up is not given out again.
+//! A key is one letter for its kind, followed by big-endian parts. Byte order thus equals the order
+//! of the parts. One range scan yields a directory's entries, a file's extents or a block's
+//! references. Letters and widths are on-disk format: they never change, and a retired letter is
+//! never reused.
 
 pub mod all;
 
@@ -14,22 +14,21 @@ use std::ops::{Bound, Deref};
 /// The longest key: a directory entry or attribute with a name of 255 bytes.
 pub const KEY_BYTES_MAX: usize = 1 + 8 + 255;
 
-/// A key, by its meaning.
+/// A decoded key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Key<'a> {
-    /// `I inode`: what stat(2) tells of an inode, and what the master keeps beside that.
+    /// `I inode`: an inode's stat(2) attributes and internal state.
     Inode(InodeId),
     /// `F inode`: the bytes of a small file, or the target of a symbolic link.
     Inline(InodeId),
-    /// `D parent name`: what a name in a directory names.
+    /// `D parent name`: a directory entry, by name.
     Dirent {
         /// The directory.
         parent: InodeId,
         /// The name.
         name: &'a [u8],
     },
-    /// `N parent cookie`: the entries of a directory in the order in which they were made, which
-    /// is the order of listings.
+    /// `N parent cookie`: a directory entry, in creation order, which is the listing order.
     Listing {
         /// The directory.
         parent: InodeId,
@@ -38,14 +37,14 @@ pub enum Key<'a> {
     },
     /// `X inode name`: an extended attribute.
     Xattr {
-        /// Whose.
+        /// The inode.
         inode: InodeId,
-        /// Its name.
+        /// The attribute's name.
         name: &'a [u8],
     },
-    /// `E inode generation offset`: where the bytes of a file from `offset` on are. Only extents
-    /// of the inode's current generation are its content; a truncation of a file with very many
-    /// extents begins a new generation, and those of the old one are removed in bounded steps.
+    /// `E inode generation offset`: the extent that starts at `offset`. Only the inode's current
+    /// generation is its content. Truncating a file with very many extents starts a new generation,
+    /// and the old one is removed in bounded steps.
     Extent {
         /// The file.
         inode: InodeId,
@@ -54,7 +53,7 @@ pub enum Key<'a> {
         /// Offset in the file.
         offset: u64,
     },
-    /// `B block`: whose a block is, who has it, how far it goes.
+    /// `B block`: a block's writer, replicas and state.
     Block(BlockId),
     /// `U block block-offset inode generation file-offset`: the reverse of an extent.
     Use {
@@ -69,30 +68,30 @@ pub enum Key<'a> {
         /// Offset in the file.
         file_offset: u64,
     },
-    /// `W session block`: a block that is not settled, because its session writes it, or its seal
-    /// is not yet known to be kept by every replica.
+    /// `W session block`: an unsettled block. It is still open, or some replica has not confirmed
+    /// its seal.
     Writing {
         /// The session that it was allocated to.
         session: SessionId,
         /// The block.
         block: BlockId,
     },
-    /// `G block`: a sealed block that nothing names.
+    /// `G block`: a sealed block that no extent references.
     Unused(BlockId),
-    /// `Y block`: a sealed block of which some bytes may be dead.
+    /// `Y block`: a sealed block that may contain dead bytes.
     Fragmented(BlockId),
-    /// `H block`: which bytes of a block were given up.
+    /// `H block`: the punched ranges of a block.
     Holes(BlockId),
     /// `S session`: a session.
     Session(SessionId),
     /// `O session inode`: an inode that a session holds open.
     Open {
-        /// Who holds it.
+        /// The session.
         session: SessionId,
-        /// What.
+        /// The open inode.
         inode: InodeId,
     },
-    /// `L inode session owner`: what an owner of locks has locked of an inode.
+    /// `L inode session owner`: one owner's locks on an inode.
     Lock {
         /// The inode.
         inode: InodeId,
@@ -101,52 +100,52 @@ pub enum Key<'a> {
         /// The owner's number in its session.
         owner: u64,
     },
-    /// `K session inode`: how many ranges a session has locked of an inode; at inode 0, of all.
+    /// `K session inode`: a session's count of locked ranges on an inode. Inode 0 holds its total.
     Locked {
         /// The session.
         session: SessionId,
         /// The inode.
         inode: InodeId,
     },
-    /// `R session sequence`: the answer to a request, kept until the session has it; at sequence 0,
-    /// how far the session has come.
+    /// `R session sequence`: a reply, cached until the session acknowledges it. Sequence 0 holds
+    /// the session's progress.
     Reply {
-        /// Who asked.
+        /// The requesting session.
         session: SessionId,
-        /// Its count of requests, from 1.
+        /// The request's sequence number, from 1.
         sequence: u64,
     },
     /// `M minion`: a minion.
     Minion(MinionId),
-    /// `T inode`: an inode with extents that are to be removed in bounded steps: those of old
-    /// generations, and all of an inode that has no name and is not open.
+    /// `T inode`: an inode with extents to remove in bounded steps: old generations, or all extents
+    /// once it is unlinked and closed.
     Trim(InodeId),
     /// `Q directory`: the quota of a directory.
     Quota(InodeId),
-    /// `Z inode`: an inode of which entries or blocks are still to be counted, or to get its policy.
+    /// `Z inode`: an inode whose entries or blocks await quota or policy propagation.
     Uncounted(InodeId),
     /// `P directory`: the policy of a directory.
     Policy(InodeId),
-    /// `J block`: a block that may have more copies than the files want whose bytes it has.
+    /// `J block`: a block that may have more replicas than its files require.
     Ample(BlockId),
-    /// `C counter`: the few things of which there is one.
+    /// `C counter`: a singleton row.
     Counter(Counter),
 }
 
-/// The few things of which there is one.
+/// The singleton rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Counter {
-    /// `C f`: which file system this is.
+    /// `C f`: the file system's identity.
     Filesystem,
-    /// `C n`: the numbers that were given out last.
+    /// `C n`: the last epoch and minion id issued.
     Numbers,
-    /// `C b`: where the log ended when the last leaders began.
+    /// `C b`: the log's end at the start of each recent epoch.
     Epochs,
-    /// `C t`: what it all comes to.
+    /// `C t`: the file system's totals.
     Totals,
-    /// `C p`: the log entry that a checkpoint is as of.
+    /// `C p`: the last log entry that a checkpoint includes.
     Position,
-    /// `C r`: when the log was recovered from a copy, last.
+    /// `C r`: the last recovery of the log from a copy.
     Recovered,
     /// `C i`: the end of the reserved 32-bit inode ids.
     ReservedInodes,
@@ -191,7 +190,7 @@ impl KeyBytes {
     /// The bounds of the keys that begin with these bytes.
     pub fn prefix(&self) -> KeyRange {
         let mut end = *self;
-        // No letter is 0xff, so there is a byte that can be counted up.
+        // No letter is 0xff, so some byte can be incremented.
         while end.bytes[end.len - 1] == 0xff {
             end.len -= 1;
         }
@@ -206,9 +205,9 @@ impl KeyBytes {
 /// A range of keys.
 #[derive(Clone, Copy)]
 pub struct KeyRange {
-    /// Where it begins.
+    /// The lower bound.
     pub from: Bound<KeyBytes>,
-    /// Where it ends.
+    /// The upper bound.
     pub to: Bound<KeyBytes>,
 }
 
@@ -253,7 +252,7 @@ impl KeyRange {
         )
     }
 
-    /// Whether no key can be in it.
+    /// Whether the range can contain no key.
     pub fn is_empty(&self) -> bool {
         match self.bounds() {
             (Bound::Included(from), Bound::Included(to)) => from > to,
@@ -265,7 +264,7 @@ impl KeyRange {
 }
 
 impl Key<'_> {
-    /// How the key is spelled.
+    /// Encodes the key.
     pub fn bytes(&self) -> KeyBytes {
         let of = KeyBytes::of;
         match *self {
@@ -323,7 +322,7 @@ impl Key<'_> {
         }
     }
 
-    /// Reads a key.
+    /// Decodes a key.
     pub fn parse(bytes: &[u8]) -> Result<Key<'_>, Damage> {
         let mut parts = Parts(bytes);
         let unknown = || {
@@ -385,7 +384,7 @@ impl Key<'_> {
     }
 }
 
-/// What of a key is still to be read.
+/// The unparsed remainder of a key.
 struct Parts<'a>(&'a [u8]);
 
 impl<'a> Parts<'a> {

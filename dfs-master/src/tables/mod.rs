@@ -1,7 +1,7 @@
-//! The tables: every row that the master keeps, in one ordered map of bytes.
+//! The master's metadata store: all rows in one ordered key-value map.
 //!
-//! [`key`] is the whole schema; [`rows`] has one file for each type of row; [`txn`] stores them:
-//! changes in memory above a checkpoint on disk. Nothing here knows what a row means.
+//! [`key`] defines the schema, and [`rows`] has one file per row type. [`txn`] stores rows in an
+//! in-memory overlay above an on-disk checkpoint. This module contains no file system logic.
 
 pub mod ancestors;
 pub mod damage;

@@ -1,26 +1,26 @@
-//! How a row becomes bytes: a version byte, then postcard.
+//! Row encoding: a version byte followed by postcard.
 //!
-//! Each type of row has its own version; what an older build wrote is read by the type's own
-//! [`Row::upgrade`], and what a newer one wrote is refused by name.
+//! Each row type has its own version. [`Row::upgrade`] decodes older versions. A newer version is
+//! rejected with an error that names the row.
 
 use crate::tables::{damage::Damage, key::Key};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// A type of row.
 pub trait Row: Serialize + DeserializeOwned {
-    /// What its key is made of.
+    /// The parts of the row's key.
     type Id<'a>: Copy;
 
     /// The version that this build writes.
     const VERSION: u8 = 1;
 
-    /// What it is, for messages.
+    /// The row type's name, for messages.
     const WHAT: &'static str;
 
-    /// Its key.
+    /// Builds the row's key.
     fn key<'a>(id: Self::Id<'a>) -> Key<'a>;
 
-    /// Reads what version `version` wrote, an older one than [`Row::VERSION`].
+    /// Decodes a row whose `version` is older than [`Row::VERSION`].
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
         let _ = (version, bytes);
         None
@@ -31,10 +31,10 @@ pub trait Row: Serialize + DeserializeOwned {
 pub fn encode<R: Row>(row: &R, into: Vec<u8>) -> Vec<u8> {
     let mut into = into;
     into.push(R::VERSION);
-    postcard::to_extend(row, into).expect("rows are plain values, and memory takes any of them")
+    postcard::to_extend(row, into).expect("encoding a row into memory cannot fail")
 }
 
-/// Reads what an older build wrote, to which newer ones append a field: with `end` as that.
+/// Decodes an older row by appending `end`, the encoding of the fields added since.
 pub fn with_end<R: Row>(bytes: &[u8], end: &[u8]) -> Option<R> {
     whole(&[bytes, end].concat())
 }
@@ -44,7 +44,7 @@ fn whole<R: Row>(bytes: &[u8]) -> Option<R> {
     rest.is_empty().then_some(row)
 }
 
-/// Reads a row; `key` is for the message.
+/// Decodes a row. `key` is used only in error messages.
 pub fn decode<R: Row>(key: &[u8], bytes: &[u8]) -> Result<R, Damage> {
     let row = match bytes.split_first() {
         Some((version, rest)) if *version == R::VERSION => whole(rest),

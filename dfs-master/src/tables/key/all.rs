@@ -1,4 +1,4 @@
-//! The beginnings that keys of one kind share, for ranges over them.
+//! Key prefixes for range scans over the tables.
 
 use super::KeyBytes;
 use dfs_proto::id::{BlockId, InodeId, SessionId};
@@ -71,15 +71,15 @@ pub fn unsettled() -> KeyBytes {
 pub fn written_by(session: SessionId) -> KeyBytes {
     KeyBytes::of(b'W').u64(session.0)
 }
-/// All blocks that nothing names.
+/// All unreferenced blocks.
 pub fn unused() -> KeyBytes {
     KeyBytes::of(b'G')
 }
-/// All blocks of which some bytes may be dead.
+/// All blocks that may contain dead bytes.
 pub fn fragmented() -> KeyBytes {
     KeyBytes::of(b'Y')
 }
-/// What was given up of all blocks.
+/// The punched ranges of all blocks.
 pub fn every_hole() -> KeyBytes {
     KeyBytes::of(b'H')
 }
@@ -87,11 +87,11 @@ pub fn every_hole() -> KeyBytes {
 pub fn sessions() -> KeyBytes {
     KeyBytes::of(b'S')
 }
-/// What all sessions hold open.
+/// The open inodes of all sessions.
 pub fn every_open() -> KeyBytes {
     KeyBytes::of(b'O')
 }
-/// What one session holds open.
+/// The open inodes of one session.
 pub fn opens(session: SessionId) -> KeyBytes {
     KeyBytes::of(b'O').u64(session.0)
 }
@@ -103,19 +103,19 @@ pub fn every_lock() -> KeyBytes {
 pub fn locks(inode: InodeId) -> KeyBytes {
     KeyBytes::of(b'L').u64(inode.0)
 }
-/// The locks of one inode that one session has.
+/// One session's locks on one inode.
 pub fn locks_of(inode: InodeId, session: SessionId) -> KeyBytes {
     KeyBytes::of(b'L').u64(inode.0).u64(session.0)
 }
-/// How much all sessions have locked.
+/// The lock counts of all sessions.
 pub fn every_locked() -> KeyBytes {
     KeyBytes::of(b'K')
 }
-/// How much one session has locked of each inode.
+/// One session's lock counts, by inode.
 pub fn locked_by(session: SessionId) -> KeyBytes {
     KeyBytes::of(b'K').u64(session.0)
 }
-/// The answers kept for one session.
+/// The reply cache of one session.
 pub fn replies(session: SessionId) -> KeyBytes {
     KeyBytes::of(b'R').u64(session.0)
 }
@@ -131,7 +131,7 @@ pub fn trims() -> KeyBytes {
 pub fn quotas() -> KeyBytes {
     KeyBytes::of(b'Q')
 }
-/// All inodes of which something is still to be counted.
+/// All inodes that await quota or policy propagation.
 pub fn uncounted() -> KeyBytes {
     KeyBytes::of(b'Z')
 }
@@ -139,7 +139,7 @@ pub fn uncounted() -> KeyBytes {
 pub fn policies() -> KeyBytes {
     KeyBytes::of(b'P')
 }
-/// All blocks that may have more copies than is wanted.
+/// All blocks that may have more replicas than required.
 pub fn ample() -> KeyBytes {
     KeyBytes::of(b'J')
 }

@@ -1,6 +1,11 @@
-//! `B block`: a block; `W session block`: that it is not settled; `G block`: that it is unused;
-//! `Y block`: that a part of it may be; `H block`: which of its bytes were given up; `J block`: that it
-//! may have more copies than is wanted.
+//! Rows that describe blocks and mark them for background work.
+//!
+//! - `B block`: the block itself.
+//! - `W session block`: it is unsettled.
+//! - `G block`: it is unreferenced.
+//! - `Y block`: it may be partly dead.
+//! - `H block`: its punched ranges.
+//! - `J block`: it may have more replicas than required.
 
 use crate::tables::{
     key::Key,
@@ -13,45 +18,46 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-/// How far a block is.
+/// A block's life cycle.
 ///
 /// ```text
-/// Open --(its writer seals | measured)--> Sealed --(unused, and so decided)--> Reclaiming --> gone
+/// Open --(its writer seals | measured)--> Sealed --(unused, and so decided)--> Collecting --> gone
 /// ```
-/// A sealed block whose seal no replica can keep may be measured again and sealed shorter, down to
+///
+/// If no replica can satisfy a seal, the block may be measured again and sealed shorter, down to
 /// its synced length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum BlockState {
-    /// Its session appends to it; or, when that is gone, its replicas are to be measured.
+    /// The block's session may append. If that has ended, the replicas await measurement.
     Open,
-    /// Ended at this length.
+    /// Sealed at this length.
     Sealed(u32),
-    /// Nothing names it: its minions are to drop it, then it is forgotten.
+    /// Under garbage collection: minions drop the replicas, then the row is deleted.
     Collecting,
 }
 
-/// What is known of one replica.
+/// The known state of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ReplicaHealth {
-    /// It is being written, or not yet known to be sealed.
+    /// Being written, or not yet confirmed as sealed.
     Writing,
     /// Sealed at the block's length, whole and synced.
     Whole,
-    /// Worthless or gone; the minion may be told to drop what is left.
+    /// Unusable or missing. The minion may be ordered to drop any remains.
     Lost,
 }
 
-/// The copies that files want: as many as the one of them that wants the most.
+/// The replica requirement of a set of files: the maximum over their policies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Wants {
-    /// Some file is under the policy of the cluster, whatever that is.
+    /// Whether any file uses the cluster's default policy.
     pub usual: bool,
-    /// The most that a policy of a directory says; 0 if none does.
+    /// The highest replica count of any directory policy; 0 if there is none.
     pub most: u32,
 }
 
 impl Wants {
-    /// What a file under this policy wants.
+    /// The requirement of a file with this policy.
     pub fn of(policy: Option<Copies>) -> Wants {
         Wants {
             usual: policy.is_none(),
@@ -59,7 +65,7 @@ impl Wants {
         }
     }
 
-    /// What is wanted by who wants this and who wants that.
+    /// Combines two requirements.
     pub fn and(self, other: Wants) -> Wants {
         Wants {
             usual: self.usual || other.usual,
@@ -67,11 +73,12 @@ impl Wants {
         }
     }
 
-    /// How many copies that are, where it is `usual` to have so many, and so many minions stay.
+    /// Returns the replica count, given the cluster default `usual` and the number of remaining
+    /// minions.
     pub fn copies(self, usual: usize, minions: usize) -> usize {
         let most = usize::try_from(self.most).unwrap_or(usize::MAX);
         let by_policy = most.min(minions.max(1));
-        // What nobody names any more is as it is usual.
+        // An unreferenced block uses the default.
         match self.usual || self.most == 0 {
             true => usual.max(by_policy),
             false => by_policy,
@@ -82,27 +89,26 @@ impl Wants {
 /// A block.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BlockRow {
-    /// Who may append to it and commit its bytes.
+    /// The session that may append to the block and commit its bytes.
     pub session: SessionId,
     /// Its replicas, in write order.
     pub replicas: Vec<(MinionId, ReplicaHealth)>,
-    /// Counts the changes of the replicas.
+    /// The placement version, incremented when the replica set changes.
     pub placement: u32,
-    /// How far it is.
+    /// The life cycle state.
     pub state: BlockState,
-    /// Bytes known to be synced on every replica that counts.
+    /// Bytes known to be synced on every replica that is not lost.
     pub synced: u32,
-    /// Counts the decisions to give up dead bytes of it; from the first on its writer cannot name
-    /// any more of it.
+    /// The number of punch decisions. After the first, the writer cannot commit more of the block.
     pub punched: u32,
-    /// The copies that the files want whose bytes it has.
+    /// The replica requirement of the files that reference the block.
     pub wants: Wants,
-    /// It came to want more when it had been placed and was open.
+    /// Whether the requirement rose after placement, while the block was open.
     pub outgrown: bool,
 }
 
 impl BlockRow {
-    /// Whether a replica is whole: its length is for good.
+    /// Whether any replica is whole, which makes the length final.
     pub fn is_kept(&self) -> bool {
         let mut healths = self.replicas.iter().map(|(_, health)| *health);
         healths.any(|health| health == ReplicaHealth::Whole)
@@ -122,7 +128,7 @@ impl BlockRow {
         others.any(|(_, health)| *health == ReplicaHealth::Whole)
     }
 
-    /// Its length for good, once it is sealed.
+    /// The sealed length, if the block is sealed.
     pub fn sealed(&self) -> Option<u32> {
         match self.state {
             BlockState::Sealed(length) => Some(length),
@@ -136,7 +142,7 @@ impl BlockRow {
         self.synced >= end.min(self.sealed().unwrap_or(u32::MAX))
     }
 
-    /// Files that want this have bytes in it; whether that is more than it wanted.
+    /// Raises the requirement to include `wants`. Returns whether it changed.
     pub fn want(&mut self, wants: Wants) -> bool {
         let wants = self.wants.and(wants);
         let more = wants != self.wants;
@@ -145,15 +151,15 @@ impl BlockRow {
         more
     }
 
-    /// The replicas that count: those that are not lost.
+    /// The replicas that are not lost.
     pub fn counting(&self) -> impl Iterator<Item = &(MinionId, ReplicaHealth)> {
         self.replicas
             .iter()
             .filter(|(_, health)| *health != ReplicaHealth::Lost)
     }
 
-    /// Whether it is sealed and every replica that counts, of which there is one at least, is known
-    /// to be whole.
+    /// Whether the block is sealed, at least one replica is whole, and all others are whole or
+    /// lost.
     pub fn is_settled(&self) -> bool {
         let mut counting = self.counting().peekable();
         self.sealed().is_some()
@@ -161,7 +167,7 @@ impl BlockRow {
             && counting.all(|(_, health)| *health == ReplicaHealth::Whole)
     }
 
-    /// As clients are told of it: the replicas that count, or all when none does.
+    /// The block's location for clients. Lost replicas are listed only if no others exist.
     pub fn place(&self, block: BlockId) -> BlockPlace {
         let mut replicas: Vec<MinionId> = self.counting().map(|(minion, _)| *minion).collect();
         if replicas.is_empty() {
@@ -187,14 +193,14 @@ impl Row for BlockRow {
     }
 
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        // Of builds that knew the policy of the cluster only.
+        // Version 1 predates directory policies.
         (version == 1)
             .then(|| row::with_end(bytes, &[1, 0, 0]))
             .flatten()
     }
 }
 
-/// That a block may have more copies than is wanted.
+/// Marks a block that may have more replicas than required.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AmpleRow;
 
@@ -207,7 +213,7 @@ impl Row for AmpleRow {
     }
 }
 
-/// That a block is not settled.
+/// Marks an unsettled block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WritingRow;
 
@@ -220,12 +226,12 @@ impl Row for WritingRow {
     }
 }
 
-/// That nothing names a sealed block.
+/// Marks a sealed block that no extent references.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UnusedRow {
-    /// Since when.
+    /// When the block became unreferenced.
     pub since: Timestamp,
-    /// Whether it is decided that it goes.
+    /// Whether the decision to collect it is logged.
     pub collecting: bool,
 }
 
@@ -238,28 +244,28 @@ impl Row for UnusedRow {
     }
 }
 
-/// That a sealed block has bytes that nothing names, perhaps, and others that something does.
+/// Marks a sealed, referenced block that may contain dead bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FragmentedRow {
-    /// Since when, or when it was decided.
+    /// When the block was marked, or the punch was decided.
     pub since: Timestamp,
-    /// Whether it is decided to give up more of them, and minions are to carry that out.
+    /// Whether a punch is decided and awaits execution by the minions.
     pub decided: bool,
 }
 
 impl Row for FragmentedRow {
     type Id<'a> = BlockId;
-    const WHAT: &'static str = "worn block";
+    const WHAT: &'static str = "fragmented block";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
         Key::Fragmented(id)
     }
 }
 
-/// Bytes of a block that were given up: nothing names them, and nothing can any more.
+/// The punched ranges of a block. No extent references them or ever can again.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct HolesRow {
-    /// Ranges of its payload `[start, end)`, in order, apart from each other.
+    /// Sorted, disjoint payload ranges `[start, end)`.
     pub ranges: Vec<(u32, u32)>,
 }
 
@@ -306,7 +312,7 @@ mod tests {
             "420000000000000009",
             "0205030101020203000201e807f40300010201",
         );
-        // What an older build wrote.
+        // A version 1 row.
         let mut old = row::encode(&row(), Vec::new());
         old.truncate(old.len() - 3);
         old[0] = 1;
@@ -367,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_block_that_comes_to_want_more_is_outgrown() {
+    fn an_open_block_is_outgrown_when_its_requirement_rises() {
         let more = Wants::of(Some(Copies {
             wanted: 4,
             least: 1,
@@ -385,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seal_cuts_off_what_was_to_be_synced() {
+    fn bytes_beyond_the_seal_need_no_sync() {
         let row = row();
         assert!(row.has_synced(500) && !row.has_synced(501));
         let row = BlockRow {

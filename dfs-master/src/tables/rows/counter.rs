@@ -1,4 +1,4 @@
-//! `C counter`: the few things of which there is one.
+//! Singleton rows (`C counter`): file system identity, id counters, totals and log position.
 
 use crate::tables::{
     key::{Counter, Key},
@@ -8,36 +8,36 @@ use bytes::Bytes;
 use dfs_proto::{id::FilesystemId, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Which file system this is.
+/// The file system's identity.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FilesystemRow {
-    /// Its id.
+    /// The file system's id.
     pub filesystem: FilesystemId,
-    /// When it was made.
+    /// The creation time.
     pub created: Timestamp,
 }
 
-/// The numbers that were given out last.
+/// The last numbers issued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NumbersRow {
-    /// Starts of leaders.
+    /// The latest epoch. Each leader start begins a new one.
     pub epoch: u64,
-    /// Minions.
+    /// The latest minion id.
     pub minion: u32,
 }
 
-/// Boots that are remembered, at the most: a session from before those is not believed.
+/// Maximum epochs recorded. A session from an earlier epoch is not trusted.
 const EPOCHS_MAX: usize = 256;
 
-/// Where the log ended when the last leaders began.
+/// The log's end at the start of each recent epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct EpochsRow {
-    /// Boots with the last index that was left of the log, ascending.
+    /// Epochs in ascending order, each with the last log index that survived into it.
     pub epochs: Vec<(u64, u64)>,
 }
 
 impl EpochsRow {
-    /// Another leader begins.
+    /// Records the start of an epoch.
     pub fn begin(&mut self, epoch: u64, log_end: u64) {
         let spare = (self.epochs.len() + 1).saturating_sub(EPOCHS_MAX);
         self.epochs.drain(..spare);
@@ -45,7 +45,7 @@ impl EpochsRow {
     }
 }
 
-/// What it all comes to.
+/// The file system's totals.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TotalsRow {
     /// Inodes, those without a name included.
@@ -58,12 +58,12 @@ pub struct TotalsRow {
     pub sessions: u64,
 }
 
-/// The log entry that a checkpoint is as of.
+/// The last log entry that a checkpoint includes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct PositionRow {
     /// Index of the last entry applied; 0 before the first.
     pub index: u64,
-    /// What the log keeps beside it.
+    /// Opaque Raft state at that entry.
     pub mark: Bytes,
 }
 
@@ -74,13 +74,13 @@ pub struct ReservedInodesRow {
     pub until: u64,
 }
 
-/// When the log was recovered from a copy, last. What minions have of before and is not known here may
-/// belong to what the copy lacked.
+/// The last recovery of the log from a copy. Unknown older blocks on minions may belong to entries
+/// that the copy lacked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RecoveredRow {
-    /// When.
+    /// The time of the recovery.
     pub at: Timestamp,
-    /// The first boot after it: ids of earlier ones may be of what is lacking.
+    /// The first epoch after the recovery. Ids of earlier epochs may belong to lost entries.
     pub epoch: u64,
 }
 
@@ -99,7 +99,7 @@ macro_rules! counter {
 
 counter!(FilesystemRow, Filesystem, "file system");
 counter!(NumbersRow, Numbers, "numbers");
-counter!(EpochsRow, Epochs, "boots");
+counter!(EpochsRow, Epochs, "epochs");
 counter!(TotalsRow, Totals, "totals");
 counter!(PositionRow, Position, "position");
 counter!(RecoveredRow, Recovered, "recovery");

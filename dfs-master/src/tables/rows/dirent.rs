@@ -1,15 +1,15 @@
-//! `D parent name` and `N parent cookie`: a directory entry, found by name and listed in order.
+//! Directory entry rows: `D parent name` for lookups and `N parent cookie` for listings.
 
 use crate::tables::{key::Key, row::Row};
 use dfs_proto::{attr::FileKind, id::InodeId, name::Name};
 use serde::{Deserialize, Serialize};
 
-/// What a name names.
+/// A directory entry, keyed by name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DirentRow {
     /// The inode.
     pub inode: InodeId,
-    /// Where the entry stands in listings.
+    /// The entry's position in listings.
     pub cookie: u64,
 }
 
@@ -25,15 +25,15 @@ impl Row for DirentRow {
     }
 }
 
-/// The same entry in the order of listings. It repeats what a listing tells, so that listing a
-/// directory is one range scan.
+/// A directory entry, keyed by cookie. It duplicates the listed fields, so that readdir is one
+/// range scan.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ListingRow {
     /// The name.
     pub name: Name,
     /// The inode.
     pub inode: InodeId,
-    /// What that is.
+    /// The inode's kind.
     pub kind: FileKind,
 }
 

@@ -1,5 +1,8 @@
-//! `E inode generation offset` and `U block block-offset inode generation file-offset`: an extent,
-//! found by file and found by block; `T inode`: that there are extents to remove.
+//! Extent rows, their reverse index by block, and the trim queue.
+//!
+//! - `E inode generation offset`: an extent, by file.
+//! - `U block block-offset inode generation file-offset`: the same extent, by block.
+//! - `T inode`: the inode has extents to remove.
 
 use crate::tables::{key::Key, row::Row};
 use dfs_proto::{
@@ -8,7 +11,7 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Where an extent stands in a file.
+/// An extent's position in a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ExtentId {
     /// The file.
@@ -19,14 +22,14 @@ pub struct ExtentId {
     pub offset: u64,
 }
 
-/// Where the bytes of an extent are.
+/// The location of an extent's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ExtentRow {
-    /// How many; at least 1.
+    /// The length in bytes; at least 1.
     pub len: u32,
-    /// The block that has them.
+    /// The block that holds the data.
     pub block: BlockId,
-    /// Offset in the block of the first.
+    /// Offset in the block of the first byte.
     pub block_offset: u32,
 }
 
@@ -55,7 +58,7 @@ impl Row for ExtentRow {
     }
 }
 
-/// An extent from the block's side.
+/// The key of an extent's reverse row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UseId {
     /// The block.
@@ -66,10 +69,10 @@ pub struct UseId {
     pub extent: ExtentId,
 }
 
-/// How many bytes of the block the extent names.
+/// An extent's reverse row: one reference to a block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UseRow {
-    /// As in the extent.
+    /// The extent's length.
     pub len: u32,
 }
 
@@ -88,7 +91,7 @@ impl Row for UseRow {
     }
 }
 
-/// That an inode has extents to be removed.
+/// Marks an inode that has extents to remove.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TrimRow;
 

@@ -1,4 +1,4 @@
-//! `F inode`: the bytes of a small file, or the target of a symbolic link.
+//! The inline data row (`F inode`): a small file's content or a symlink's target.
 
 use crate::tables::{key::Key, row::Row};
 use bytes::Bytes;

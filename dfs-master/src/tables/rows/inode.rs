@@ -1,4 +1,4 @@
-//! `I inode`: an inode.
+//! The inode row (`I inode`): attributes, storage state, quota and policy.
 
 use crate::tables::{
     key::Key,
@@ -12,21 +12,21 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Where the bytes of an inode are. Never in two places.
+/// Where an inode's data is stored. It is never in two places.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Body {
-    /// It has none: all that its size covers reads as zeros.
+    /// No data: the whole file reads as zeros.
     Empty,
-    /// In an inline row; shorter than the size where the rest is zeros.
+    /// In an inline row. Bytes between its end and the file size read as zeros.
     Inline,
-    /// In extents; what none covers reads as zeros.
+    /// In extents. Holes read as zeros.
     Extents,
 }
 
 /// An inode.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InodeRow {
-    /// What it is.
+    /// The file type.
     pub kind: FileKind,
     /// Permission bits.
     pub mode: u16,
@@ -34,48 +34,48 @@ pub struct InodeRow {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Names of it; a directory counts itself and its sub-directories too. 0 once it has no name.
+    /// The link count; 0 once unlinked. A directory also counts itself and its subdirectories.
     pub links: u32,
-    /// Bytes of a file, of a link's target; entries of a directory.
+    /// The length of a file or symlink target, or a directory's number of entries.
     pub size: u64,
-    /// Bytes of its inline row, or of the extents of its generation.
+    /// Bytes in the inline row, or in the extents of the current generation.
     pub stored: u64,
     /// Device number of a device.
     pub rdev: u32,
-    /// Last read.
+    /// Last access.
     pub atime: Timestamp,
     /// Last change of the content.
     pub mtime: Timestamp,
     /// Last change of anything; never goes backwards.
     pub ctime: Timestamp,
-    /// When it was made.
+    /// Creation time.
     pub btime: Timestamp,
-    /// Extended attributes.
+    /// The number of extended attributes.
     pub xattrs: u32,
-    /// Which access-control lists are among them.
+    /// Which ACLs are among the extended attributes.
     pub acls: Acls,
     /// Counts the changes of content.
     pub data_version: u64,
     /// Counts the truncations.
     pub truncations: u32,
-    /// The directory that a directory is in; of others, 0.
+    /// A directory's parent; 0 for other inodes.
     pub parent: InodeId,
     /// The cookie that a directory gives to its next entry.
     pub next_cookie: u64,
-    /// Sessions that hold it open.
+    /// The number of sessions that hold the inode open.
     pub opens: u32,
-    /// Where its bytes are.
+    /// Where the data is stored.
     pub body: Body,
-    /// The generation of its extents.
+    /// The current generation of extents.
     pub generation: u32,
-    /// Extents of its generation.
+    /// The number of extents in the current generation.
     pub extents: u32,
-    /// Ends of block ranges that its extents named before they were known to be synced. An entry is
-    /// settled when its block's `synced` has reached it; settled ones go at the next commit.
+    /// Ends of block ranges that were committed before they were known to be synced. An entry is
+    /// obsolete once its block's `synced` reaches it, and the next commit removes it.
     pub unsynced: Vec<(BlockId, u32)>,
-    /// The directory whose quota it is counted in, itself perhaps.
+    /// The directory whose quota the inode is charged to, possibly itself.
     pub quota: Option<InodeId>,
-    /// The policy that it is under, its own perhaps.
+    /// The effective replication policy, own or inherited.
     pub policy: Option<Copies>,
 }
 
@@ -111,7 +111,7 @@ impl InodeRow {
         }
     }
 
-    /// What stat(2) tells of it.
+    /// Returns the attributes for stat(2).
     pub fn attr(&self, inode: InodeId) -> Attr {
         Attr {
             inode,
@@ -135,7 +135,7 @@ impl InodeRow {
         }
     }
 
-    /// Whether nobody can reach it any more: it has no name, and is not open.
+    /// Whether the inode is unreachable: unlinked and not open.
     pub fn is_gone(&self) -> bool {
         self.links == 0 && self.opens == 0
     }
@@ -145,19 +145,18 @@ impl InodeRow {
         self.kind == FileKind::Directory
     }
 
-    /// The moment to write down for a change that happens at `now`: later than what the master's
-    /// clock has written here before, if that clock was set back (N7). `ctime` holds the latest,
-    /// because no user can set it.
+    /// Returns the timestamp for a change at `now`. It never precedes an earlier change, even if
+    /// the clock was set back (N7). `ctime` is the lower bound, because no user can set it.
     pub fn moment(&self, now: Timestamp) -> Timestamp {
         now.max(self.ctime)
     }
 
-    /// Notes a change of attributes.
+    /// Records a change of attributes.
     pub fn touch(&mut self, now: Timestamp) {
         self.ctime = self.moment(now);
     }
 
-    /// Notes a change of content.
+    /// Records a change of content.
     pub fn modify(&mut self, now: Timestamp) {
         self.touch(now);
         self.mtime = self.ctime;
@@ -175,7 +174,7 @@ impl Row for InodeRow {
     }
 
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        // Without a policy at its end.
+        // Version 1 has no policy field.
         (version == 1).then(|| row::with_end(bytes, &[0])).flatten()
     }
 }
@@ -211,7 +210,7 @@ mod tests {
             "490000000000000002",
             "0200a403e8076401ac02ac020080c49fd50c0580c49fd50c0580c49fd50c0580c49fd50c0500000000000001000200010109ac0201ac02010402",
         );
-        // What an older build wrote.
+        // A version 1 row.
         let mut old = row::encode(&row, Vec::new());
         old.truncate(old.len() - 3);
         old[0] = 1;

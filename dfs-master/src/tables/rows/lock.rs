@@ -1,5 +1,5 @@
-//! `L inode session owner`: what an owner has locked of an inode; `K session inode`: how many
-//! ranges a session has locked of it.
+//! Lock rows: an owner's ranges (`L inode session owner`) and a session's counts (`K session
+//! inode`).
 
 use crate::tables::{key::Key, row::Row};
 use dfs_proto::{
@@ -8,10 +8,10 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What an owner has locked of an inode; never nothing.
+/// One owner's locks on an inode; never empty.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LockRow {
-    /// Ascending, apart from each other, joined where they touch and are of one kind.
+    /// Sorted and disjoint. Adjacent spans of the same kind are merged.
     pub spans: Vec<Span>,
 }
 
@@ -28,10 +28,10 @@ impl Row for LockRow {
     }
 }
 
-/// How many ranges a session has locked of an inode, or at inode 0 of all; never none.
+/// A session's count of locked ranges on an inode, or its total at inode 0; never zero.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LockedRow {
-    /// Ranges.
+    /// The number of ranges.
     pub ranges: u32,
 }
 

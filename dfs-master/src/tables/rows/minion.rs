@@ -1,4 +1,4 @@
-//! `M minion`: a minion, as it introduced itself last.
+//! The minion row (`M minion`): its latest registration and drain state.
 
 use crate::tables::{key::Key, row::Row};
 use dfs_proto::{id::MinionId, minion::Registration};
@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 /// A minion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MinionRow {
-    /// What it said of itself last.
+    /// The latest registration.
     pub registration: Registration,
     /// Counts its registrations.
     pub incarnation: u64,
-    /// It is being drained.
+    /// Whether the minion is being drained.
     pub drains: bool,
 }
 
-/// As builds wrote it that could not drain.
+/// The row format before draining was added.
 #[derive(Deserialize)]
 struct Version1 {
     registration: Registration,
@@ -82,7 +82,7 @@ mod tests {
             "4d00000001",
             "02010201010103613a3101680001300102017003020104000301",
         );
-        // What an older build wrote.
+        // A version 1 row.
         let mut old = row::encode(&row, Vec::new());
         old.pop();
         old[0] = 1;

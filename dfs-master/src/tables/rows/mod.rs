@@ -1,4 +1,4 @@
-//! The rows, one file for each type: what it holds, and its golden bytes.
+//! The row types of the tables, each with a golden test of its on-disk encoding.
 
 mod block;
 mod counter;
@@ -14,7 +14,8 @@ mod session;
 mod xattr;
 
 pub use block::{
-    AmpleRow, BlockRow, BlockState, HolesRow, ReplicaHealth, UnusedRow, Wants, FragmentedRow, WritingRow,
+    AmpleRow, BlockRow, BlockState, FragmentedRow, HolesRow, ReplicaHealth, UnusedRow, Wants,
+    WritingRow,
 };
 pub use counter::{
     EpochsRow, FilesystemRow, NumbersRow, PositionRow, RecoveredRow, ReservedInodesRow, TotalsRow,
@@ -30,7 +31,7 @@ pub use reply::{ProgressRow, Remembered, ReplyRow};
 pub use session::{OpenRow, SessionRow};
 pub use xattr::XattrRow;
 
-/// Golden bytes: what a row has looked like on disk since its version was given out.
+/// Golden tests, which pin each row version's on-disk bytes.
 #[cfg(test)]
 mod golden {
     use crate::tables::row::{self, Row};

@@ -1,5 +1,4 @@
-//! `Q directory`: the quota of a directory; `P directory`: its policy; `Z inode`: one of which something
-//! is still to be counted as it is.
+//! Rows for quotas (`Q directory`), policies (`P directory`) and their propagation (`Z inode`).
 
 use crate::tables::{
     key::Key,
@@ -12,27 +11,27 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What is counted in a quota.
+/// A quota's usage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Counted {
     /// Inodes, those without a name included.
     pub inodes: u64,
-    /// Bytes that they store, in one copy.
+    /// Stored bytes, before replication.
     pub bytes: u64,
-    /// Directories among them of which some entries are still to be counted.
+    /// Inodes whose entries or blocks await propagation.
     pub uncounted: u64,
 }
 
 /// The quota of a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct QuotaRow {
-    /// What it allows.
+    /// The limits.
     pub limits: Limits,
-    /// What is counted in it, and in those that have it above them.
+    /// The usage, including that of nested quotas.
     pub counted: Counted,
-    /// The directory whose quota is above it, in which all of it is counted too.
+    /// The directory of the enclosing quota, which is charged too.
     pub above: Option<InodeId>,
-    /// It was taken away, and stays without limits until nothing is counted in it any more.
+    /// Whether the quota was removed. The row remains, without limits, until its usage is zero.
     pub removed: bool,
 }
 
@@ -48,7 +47,7 @@ impl Row for QuotaRow {
 /// The policy of a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PolicyRow {
-    /// The copies of what is in and below it.
+    /// The replica counts for the subtree.
     pub copies: Copies,
 }
 
@@ -61,13 +60,13 @@ impl Row for PolicyRow {
     }
 }
 
-/// How far the entries of a directory are counted as it is, and have its policy; or the blocks of a
-/// file have its.
+/// A propagation cursor: of quota and policy over a directory's entries, or of policy over a file's
+/// blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct UncountedRow {
-    /// The cookie of the last entry that is; the offset in the file up to which they have it.
+    /// The cookie of the last entry processed, or the file offset reached.
     pub after: Cookie,
-    /// Whether a policy is passed on, and not only counted.
+    /// Whether a policy change is propagated as well as the quota.
     pub policy: bool,
 }
 
@@ -81,7 +80,7 @@ impl Row for UncountedRow {
     }
 
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        // Of builds that only counted.
+        // Version 1 propagated only quotas.
         (version == 1).then(|| row::with_end(bytes, &[0])).flatten()
     }
 }
@@ -121,7 +120,7 @@ mod tests {
             "5a0000000000000005",
             "02ac0201",
         );
-        // What an older build wrote.
+        // A version 1 row.
         let upgraded = row::decode(b"Z", &[1, 0xac, 2]);
         let after = 300;
         let policy = false;

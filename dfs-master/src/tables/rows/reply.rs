@@ -1,4 +1,4 @@
-//! `R session sequence`: the answer to a request; at sequence 0, how far the session has come.
+//! Reply cache rows (`R session sequence`). Sequence 0 holds the session's progress.
 
 use crate::tables::{key::Key, row::Row};
 use dfs_proto::{
@@ -8,26 +8,26 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-/// An answer as it is kept.
+/// The content of a cached reply.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[expect(
     clippy::large_enum_variant,
     reason = "nearly all of them are the large variant, and none lives long"
 )]
 pub enum Remembered {
-    /// Word for word.
+    /// The verbatim reply.
     Answer(Result<Changed, FsError>),
-    /// The view of an inode that was opened: long, and as right when it is looked at again, because
-    /// the session still holds it open.
+    /// The reply to an open. Its view is large, so a retry rebuilds it. That is safe because the
+    /// session still holds the inode open.
     Opened(InodeId),
 }
 
-/// The answer to a request.
+/// The cached reply to a request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplyRow {
-    /// The log entry that made it true.
+    /// The log entry that applied the request.
     pub index: u64,
-    /// The answer.
+    /// The reply.
     pub answer: Remembered,
 }
 
@@ -40,10 +40,10 @@ impl Row for ReplyRow {
     }
 }
 
-/// How far a session has come.
+/// A session's progress through its request sequence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ProgressRow {
-    /// Every sequence below this was answered, and the answer has arrived.
+    /// The session has received the replies to all sequences below this.
     pub all_below: u64,
     /// The largest sequence that was applied.
     pub highest: u64,

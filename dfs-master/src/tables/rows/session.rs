@@ -1,4 +1,4 @@
-//! `S session`: a session; `O session inode`: what it holds open.
+//! Rows for sessions (`S session`) and their open inodes (`O session inode`).
 
 use crate::tables::{
     key::Key,
@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 /// A session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SessionRow {
-    /// The machine it runs on, for people.
+    /// The client's host, for display.
     pub host: String,
-    /// What it is, for people.
+    /// The client's purpose, for display.
     pub purpose: String,
-    /// When it began.
+    /// When the session began.
     pub opened: Timestamp,
-    /// Whether it has ended, and only its rows are still to be removed.
+    /// Whether the session has ended and its rows await removal.
     pub ended: bool,
 }
 
@@ -32,7 +32,7 @@ impl Row for SessionRow {
     }
 }
 
-/// That a session holds an inode open.
+/// Records that a session holds an inode open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct OpenRow {
     /// Another session wrote to the file while this one was unreachable after a master restart.

@@ -1,4 +1,4 @@
-//! `X inode name`: an extended attribute.
+//! The extended attribute row (`X inode name`).
 
 use crate::tables::{key::Key, row::Row};
 use bytes::Bytes;

@@ -1,4 +1,6 @@
-//! The base: a whole, consistent map as of one checkpoint, of either engine.
+//! The checkpoint store: dispatches to LMDB or to an in-memory map.
+//!
+//! This base layer always holds a complete, consistent map as of one checkpoint.
 
 use crate::tables::{
     damage::Damage,
@@ -14,9 +16,9 @@ use crate::tables::{
 };
 use std::sync::Arc;
 
-/// What checkpoints are written to.
+/// The store that receives checkpoints.
 pub(super) enum Base {
-    /// A file.
+    /// An LMDB file.
     Lmdb(LmdbBase),
     /// A map in memory.
     Memory(Arc<MemoryTables>),
@@ -31,7 +33,7 @@ pub(super) enum BaseView {
 }
 
 impl Base {
-    /// The base as it is now; stays so.
+    /// Returns an immutable view of the current state.
     pub(super) fn view(&self) -> Result<BaseView, Damage> {
         match self {
             Base::Lmdb(base) => base.view().map(BaseView::Lmdb),
@@ -39,8 +41,7 @@ impl Base {
         }
     }
 
-    /// Writes changes, and the log position that they lead to, in one step: after a crash, both are
-    /// there or neither is. When it returns, they are synced.
+    /// Atomically writes changes and their log position. Both are durable on return.
     pub(super) fn write(&self, changes: &Overlay, position: &PositionRow) -> Result<(), Damage> {
         match self {
             Base::Lmdb(base) => base.write(changes, position),
@@ -51,7 +52,7 @@ impl Base {
         }
     }
 
-    /// Replaces everything by these rows, in one step.
+    /// Atomically replaces all rows.
     pub(super) fn replace(&self, rows: &mut OwnedPairs<'_>) -> Result<(), Damage> {
         match self {
             Base::Lmdb(base) => base.replace(rows),
@@ -69,7 +70,7 @@ impl BaseView {
         }
     }
 
-    /// The pairs in a range that is not empty.
+    /// Iterates over a range, whose bounds must not be empty.
     pub(super) fn range(
         &self,
         range: &KeyRange,

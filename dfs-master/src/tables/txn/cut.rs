@@ -1,9 +1,10 @@
-//! Whether the file of the tables lacks anything: LMDB maps it, and to read a page behind its end would kill the
+//! Detects a truncated LMDB file before it is mapped, where reading past its end would kill the
 //! process.
 //!
-//! A file may be shorter than the pages that it speaks of and whole all the same: what one transaction takes at the
-//! end and gives back is not written. Then its pages are gone over, from the roots of both trees, and each that is
-//! named has to be there. The layout is that of LMDB 0.9 (`mdb.c`, `MDB_page`, `MDB_node`, `MDB_meta`).
+//! An intact file may be shorter than its meta page states. LMDB does not write trailing pages that
+//! one transaction both allocates and frees. For a short file, both trees are therefore walked to
+//! check that every referenced page exists. The layout is that of LMDB 0.9 (`mdb.c`, `MDB_page`,
+//! `MDB_node`, `MDB_meta`).
 
 use crate::tables::damage::Damage;
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
@@ -11,23 +12,23 @@ use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
 /// Bytes of the header of a page.
 const HEADER: usize = 16;
 const MAGIC: u32 = 0xbeef_c0de;
-/// Flags of a page.
+/// Flag of a branch page.
 const BRANCH: u16 = 1;
-/// Flag of a node whose value has pages of its own.
+/// Flag of a node whose value is on overflow pages.
 const BIG: u16 = 1;
 /// The root of an empty tree.
 const NOTHING: u64 = u64::MAX;
 
-/// What the file says of itself, in the newer of its first two pages.
-struct Description {
+/// The content of the newer of the two meta pages.
+struct Meta {
     page_bytes: u64,
     last_page: u64,
-    /// Of the tree of free pages, and of that of the rows.
+    /// The roots of the free-page tree and the row tree.
     roots: [u64; 2],
     transaction: u64,
 }
 
-/// The numbers in a page.
+/// A raw page.
 struct Page(Vec<u8>);
 
 impl Page {
@@ -55,8 +56,9 @@ impl Page {
         Ok(u64::from_ne_bytes(self.part(at)?))
     }
 
-    /// The pages that a page of a tree names: whether they are of the tree as well, and where they begin.
-    fn names(&self) -> io::Result<Vec<(bool, u64)>> {
+    /// Returns the pages that a tree page references: `true` for a child, `false` for the start of
+    /// an overflow run.
+    fn references(&self) -> io::Result<Vec<(bool, u64)>> {
         let is_branch = self.u16(10)? & BRANCH != 0;
         let count = usize::from(self.u16(12)?).saturating_sub(HEADER) / 2;
         let mut named = Vec::new();
@@ -75,10 +77,11 @@ impl Page {
     }
 }
 
-impl Description {
-    /// `None` where there is none: LMDB begins such a file anew if it is empty, and refuses it if it is not.
-    fn of(file: &File) -> io::Result<Option<Description>> {
-        let mut newest: Option<Description> = None;
+impl Meta {
+    /// Returns `None` without a meta page. LMDB initialises such a file if it is empty, and rejects
+    /// it otherwise.
+    fn of(file: &File) -> io::Result<Option<Meta>> {
+        let mut newest: Option<Meta> = None;
         let mut page_bytes = 4096;
         for number in 0..2 {
             let page = match Page::read(file, number, page_bytes) {
@@ -91,7 +94,7 @@ impl Description {
             // Magic, version, address, map size; two trees of 48 bytes, which begin with the page size and end
             // with the root; last page, transaction.
             page_bytes = u64::from(page.u32(HEADER + 24)?.max(512));
-            let description = Description {
+            let meta = Meta {
                 page_bytes,
                 last_page: page.u64(HEADER + 120)?,
                 roots: [page.u64(HEADER + 64)?, page.u64(HEADER + 112)?],
@@ -99,22 +102,22 @@ impl Description {
             };
             if newest
                 .as_ref()
-                .is_none_or(|other| description.transaction >= other.transaction)
+                .is_none_or(|other| meta.transaction >= other.transaction)
             {
-                newest = Some(description);
+                newest = Some(meta);
             }
         }
         Ok(newest)
     }
 
-    /// How long the file is if it has all pages that it speaks of.
+    /// The file's length if all allocated pages are present.
     fn bytes(&self) -> u64 {
         self.last_page
             .saturating_add(1)
             .saturating_mul(self.page_bytes)
     }
 
-    /// Whether a file of so many bytes has every page that is named.
+    /// Whether every referenced page lies within the first `bytes` of the file.
     fn has_all(&self, file: &File, bytes: u64) -> io::Result<bool> {
         let pages = bytes / self.page_bytes;
         let mut named: Vec<u64> = self
@@ -125,11 +128,11 @@ impl Description {
         let mut seen = 0;
         while let Some(number) = named.pop() {
             seen += 1;
-            // More than there are: they name each other.
+            // Visiting more pages than exist means a cycle.
             if number >= pages || seen > pages {
                 return Ok(false);
             }
-            for (of_tree, number) in Page::read(file, number, self.page_bytes)?.names()? {
+            for (of_tree, number) in Page::read(file, number, self.page_bytes)?.references()? {
                 if of_tree {
                     named.push(number);
                     continue;
@@ -148,7 +151,7 @@ impl Description {
     }
 }
 
-/// Refuses a file that lacks something.
+/// Fails if the file lacks a referenced page.
 pub(super) fn refuse(path: &Path) -> Result<(), Damage> {
     let unreadable =
         |error: io::Error| Damage::Disk(format!("reading {}: {error}", path.display()));
@@ -157,12 +160,12 @@ pub(super) fn refuse(path: &Path) -> Result<(), Damage> {
         file => file.map_err(unreadable)?,
     };
     let has = file.metadata().map_err(unreadable)?.len();
-    let Some(description) = Description::of(&file).map_err(unreadable)? else {
+    let Some(meta) = Meta::of(&file).map_err(unreadable)? else {
         return Ok(());
     };
-    let should = description.bytes();
-    // What cannot be gone over is not whole either.
-    if has >= should || description.has_all(&file, has).unwrap_or(false) {
+    let should = meta.bytes();
+    // A file that cannot be walked counts as truncated.
+    if has >= should || meta.has_all(&file, has).unwrap_or(false) {
         return Ok(());
     }
     Err(Damage::Content(format!(
@@ -172,27 +175,25 @@ pub(super) fn refuse(path: &Path) -> Result<(), Damage> {
     )))
 }
 
-/// Has a file that is whole be as long as it says, so that nobody has to go over it. What fails is left to the next
-/// start.
+/// Extends an intact file to its stated length, so that the next start can skip the walk. A failure
+/// only leaves that walk necessary.
 pub(super) fn lengthen(path: &Path) {
     let lengthened = || {
         let file = File::options().read(true).write(true).open(path)?;
-        match Description::of(&file)? {
-            Some(description) if file.metadata()?.len() < description.bytes() => {
-                file.set_len(description.bytes())
-            }
+        match Meta::of(&file)? {
+            Some(meta) if file.metadata()?.len() < meta.bytes() => file.set_len(meta.bytes()),
             _ => Ok(()),
         }
     };
     if let Err(error) = lengthened() {
-        tracing::debug!("{}: {error}", path.display());
+        tracing::debug!("cannot extend {}: {error}", path.display());
     }
 }
 
-/// Whether a file is shorter than the pages that it speaks of.
+/// Whether a file is shorter than its meta page states.
 #[cfg(test)]
 pub(super) fn is_short(path: &Path) -> bool {
     let file = File::open(path).expect("is there");
-    let description = Description::of(&file).expect("is read").expect("is there");
-    file.metadata().expect("is there").len() < description.bytes()
+    let meta = Meta::of(&file).expect("is read").expect("is there");
+    file.metadata().expect("is there").len() < meta.bytes()
 }

@@ -1,9 +1,9 @@
-//! The base on disk: one LMDB file, `tables.mdb`, written by nothing but checkpoints.
+//! Stores checkpoints in one LMDB file, `tables.mdb`, which nothing else writes.
 //!
-//! LMDB is opened in its safest mode: every commit writes new pages beside the old ones, syncs them,
-//! then syncs the page that makes them valid. A crash at any moment leaves the last checkpoint or
-//! the one before it. The address space for the largest file is reserved at the start, so that the
-//! map never has to grow while it is read; the file itself is as large as its rows need.
+//! LMDB runs in its safest mode: a commit writes new pages beside the old ones, syncs them, then
+//! syncs the meta page. Any crash leaves the last checkpoint or the one before it. Address space
+//! for the maximum size is reserved at start, so the map never grows under a reader. The file
+//! itself is only as large as its rows need.
 
 use crate::tables::{
     damage::Damage,
@@ -27,7 +27,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Readers at a time. Each has a slot in the lock file.
+/// Maximum concurrent readers. Each has a slot in the lock file.
 const READERS_MAX: u32 = 2048;
 
 /// A failure to map this many bytes is final.
@@ -38,7 +38,7 @@ const FILE: &str = "tables.mdb";
 
 type Map = Database<'static, Bytes, Bytes>;
 
-/// What came of a change: the engine failed, or what was to be written was not whole.
+/// The result of a write. The outer error is LMDB's; the inner one means damaged input.
 type Changed = Result<Result<(), Damage>, heed::Error>;
 
 /// The file.
@@ -55,7 +55,7 @@ pub(super) struct LmdbView {
     path: PathBuf,
 }
 
-/// What went wrong with the file, and what a person can do.
+/// Converts an LMDB error into a message with a remedy.
 fn damage(path: &Path, what: &str, error: &heed::Error) -> Damage {
     let file = path.display();
     match error {
@@ -66,7 +66,7 @@ fn damage(path: &Path, what: &str, error: &heed::Error) -> Damage {
         // LMDB rejects every transaction after one failed write of a meta page.
         heed::Error::Mdb(MdbError::Panic) => Damage::Disk(format!(
             "{what} {file}: an earlier write to the disk failed (MDB_PANIC); the file is intact: \
-             restart the master when the disk is well"
+             restart the master once the disk is repaired"
         )),
         heed::Error::Mdb(
             MdbError::Corrupted
@@ -84,7 +84,7 @@ fn damage(path: &Path, what: &str, error: &heed::Error) -> Damage {
     }
 }
 
-/// Makes the folder of the file, if it is not there, and its name durable.
+/// Creates the folder if it is missing, and makes its name durable.
 fn make_folder(folder: &Path) -> Result<(), Damage> {
     if folder.is_dir() {
         return Ok(());
@@ -105,9 +105,9 @@ fn sync_folder(folder: &Path) -> Result<(), Damage> {
 fn open_env(path: &Path, map_bytes: usize) -> Result<Env<WithoutTls>, heed::Error> {
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     options.map_size(map_bytes).max_readers(READERS_MAX);
-    // SAFETY: NO_SUB_DIR only names the file itself. The file is mapped: nobody else changes it
-    // under us, because the daemon holds the lock of its folder and opens it once, and no
-    // network file system is to be used for the folder. No flag that weakens syncing is set.
+    // SAFETY: NO_SUB_DIR only makes the path name the file itself. No other process changes the
+    // mapped file: the daemon holds the folder's lock and opens the file once, and the folder must
+    // not be on a network file system. No flag that weakens syncing is set.
     unsafe {
         options.flags(EnvFlags::NO_SUB_DIR);
         options.open(path)
@@ -138,15 +138,15 @@ fn open_fitting(path: &Path, map_bytes: usize) -> Result<Env<WithoutTls>, heed::
 }
 
 impl LmdbBase {
-    /// Opens the file in `folder`, or makes it. `map_bytes` is the largest that it may become.
+    /// Opens or creates the file in `folder`. `map_bytes` is its maximum size.
     pub(super) fn open(folder: &Path, map_bytes: usize) -> Result<LmdbBase, Damage> {
         let path = folder.join(FILE);
         make_folder(folder)?;
         cut::refuse(&path)?;
         let env = open_fitting(&path, map_bytes);
         let env = env.map_err(|error| damage(&path, "opening", &error))?;
-        // LMDB makes a new file without syncing it, and a torn one is refused at the next start. The
-        // log is purged behind a checkpoint: its file must not lose its name either.
+        // LMDB does not sync a new file, and the next start would reject a torn one. The name must
+        // be durable too, because the log is purged after a checkpoint.
         env.force_sync()
             .map_err(|error| damage(&path, "syncing", &error))?;
         sync_folder(folder)?;
@@ -164,20 +164,23 @@ impl LmdbBase {
         })
     }
 
-    /// Writes changes and the position that they lead to in one synced transaction.
+    /// Writes changes and their log position in one synced transaction.
     pub(super) fn write(&self, changes: &Overlay, position: &PositionRow) -> Result<(), Damage> {
         let mut scratch = Vec::new();
         self.checkpoint(&mut |txn| {
             for (key, slot) in changes.iter() {
                 match slot.value() {
-                    Some(value) => self.map.put(txn, key, sealed(key, value, &mut scratch))?,
+                    Some(value) => {
+                        self.map
+                            .put(txn, key, with_checksum(key, value, &mut scratch))?
+                    }
                     None => drop(self.map.delete(txn, key)?),
                 }
             }
             let key = PositionRow::key(()).bytes();
             let value = row::encode(position, Vec::new());
             self.map
-                .put(txn, &key, sealed(&key, &value, &mut scratch))?;
+                .put(txn, &key, with_checksum(&key, &value, &mut scratch))?;
             Ok(Ok(()))
         })
     }
@@ -191,7 +194,7 @@ impl LmdbBase {
                 match row {
                     Ok((key, value)) => {
                         self.map
-                            .put(txn, &key, sealed(&key, &value, &mut scratch))?;
+                            .put(txn, &key, with_checksum(&key, &value, &mut scratch))?;
                     }
                     Err(damage) => return Ok(Err(damage)),
                 }
@@ -200,7 +203,7 @@ impl LmdbBase {
         })
     }
 
-    /// Makes the changes of a checkpoint.
+    /// Commits a checkpoint and extends the file to its stated length.
     fn checkpoint(&self, change: &mut dyn FnMut(&mut RwTxn<'_>) -> Changed) -> Result<(), Damage> {
         self.in_one_step(change)?;
         cut::lengthen(&self.path);
@@ -221,22 +224,22 @@ impl LmdbBase {
     }
 }
 
-/// A value with the checksum of it and its key, as it is in the file: LMDB has none of its own.
-fn sealed<'a>(key: &[u8], value: &[u8], scratch: &'a mut Vec<u8>) -> &'a [u8] {
+/// Appends a checksum of key and value to the value. LMDB has no checksums of its own.
+fn with_checksum<'a>(key: &[u8], value: &[u8], scratch: &'a mut Vec<u8>) -> &'a [u8] {
     scratch.clear();
     scratch.extend_from_slice(value);
     scratch.extend_from_slice(&Crc32c::of_parts([key, value]).0.to_le_bytes());
     scratch
 }
 
-/// The value without its checksum, if that is right.
-fn unsealed<'a>(path: &Path, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Damage> {
+/// Verifies and strips a value's checksum.
+fn verified<'a>(path: &Path, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Damage> {
     let parts = stored.split_last_chunk();
     let right = parts
         .filter(|(value, crc)| Crc32c::of_parts([key, value]) == Crc32c(u32::from_le_bytes(**crc)));
     right.map(|(value, _)| value).ok_or_else(|| {
         Damage::Content(format!(
-            "{}: the row at {} is not what was written; restore the master's folder from a copy, \
+            "{}: the row at {} fails its checksum; restore the master's folder from a copy, \
              together with its log",
             path.display(),
             key.escape_ascii()
@@ -244,7 +247,7 @@ fn unsealed<'a>(path: &Path, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], D
     })
 }
 
-/// The map inside the file, made if it is not there.
+/// Opens the file's database, creating it if needed.
 fn open_map(env: &Env<WithoutTls>) -> Result<Map, heed::Error> {
     let txn = env.write_txn()?;
     let opened = env.create_databases_and_commit(txn, |opener, txn| {
@@ -260,11 +263,11 @@ impl LmdbView {
         let stored = self.map.get(&self.txn, key);
         stored
             .map_err(|error| damage(&self.path, "reading", &error))?
-            .map(|stored| unsealed(&self.path, key, stored))
+            .map(|stored| verified(&self.path, key, stored))
             .transpose()
     }
 
-    /// The pairs in a range that is not empty.
+    /// Iterates over a range, whose bounds must not be empty.
     pub(super) fn range(
         &self,
         range: &KeyRange,
@@ -286,7 +289,7 @@ impl LmdbView {
 
     fn checked<'a>(&self, pair: Result<Pair<'a>, heed::Error>) -> Result<Pair<'a>, Damage> {
         let (key, stored) = pair.map_err(|error| damage(&self.path, "reading", &error))?;
-        Ok((key, unsealed(&self.path, key, stored)?))
+        Ok((key, verified(&self.path, key, stored)?))
     }
 }
 
@@ -296,9 +299,9 @@ mod tests {
     use rand::{RngExt, SeedableRng, rngs::StdRng};
     use std::collections::BTreeMap;
 
-    /// What one checkpoint takes and gives back at the end of the file is not written.
+    /// LMDB does not write trailing pages that one checkpoint both allocates and frees.
     #[test]
-    fn a_file_without_pages_that_nobody_needs_is_whole() {
+    fn a_file_that_lacks_only_free_pages_is_intact() {
         let folder = tempfile::tempdir().expect("a folder");
         let base = LmdbBase::open(folder.path(), 1 << 30).expect("opens");
         let mut random = StdRng::seed_from_u64(7);
@@ -313,7 +316,7 @@ mod tests {
                     if random.random_bool(0.5) {
                         let len = random.random_range(1..9000);
                         let value = vec![7; len];
-                        let value = sealed(&key, &value, &mut Vec::new()).to_vec();
+                        let value = with_checksum(&key, &value, &mut Vec::new()).to_vec();
                         base.map.put(txn, &key, &value)?;
                         rows.insert(key, len);
                     } else {

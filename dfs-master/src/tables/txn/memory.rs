@@ -1,4 +1,4 @@
-//! A base in memory, for simulation and tests: an ordered map, shared until it is changed.
+//! An in-memory checkpoint store for simulation and tests: a copy-on-write ordered map.
 
 use crate::tables::{
     damage::Damage,

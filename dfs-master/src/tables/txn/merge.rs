@@ -1,4 +1,4 @@
-//! One ordered sequence out of several layers of changes and a base below them.
+//! Merges overlays and the base into one ordered range scan.
 
 use crate::tables::{
     damage::Damage,
@@ -38,8 +38,8 @@ impl<'a> Head<'a> {
     }
 }
 
-/// Calls `each` with the keys and values in `range`, in order: of each key what the topmost layer
-/// says that has it, else the base. `layers` are topmost first.
+/// Calls `each` with the keys and values in `range`, in order. The topmost layer that has a key
+/// wins, and the base comes last. `layers` are topmost first.
 pub(super) fn visit(
     layers: &[&Overlay],
     base: &BaseView,
@@ -71,7 +71,7 @@ pub(super) fn visit(
                     best
                 }
             });
-        // Of equal keys `reduce` keeps the topmost layer's; the base gives way to any layer.
+        // For equal keys, `reduce` picks the topmost layer, and any layer shadows the base.
         let order = match (top, bottom) {
             (None, None) => return Ok(()),
             (None, Some(_)) => Ordering::Greater,

@@ -1,13 +1,14 @@
-//! The store below the rows: an ordered map of bytes, changed in memory, checkpointed to disk.
+//! A transactional ordered key-value store, modified in memory and checkpointed to disk.
 //!
 //! ```text
-//! transaction   changes of one command         thrown away when it fails
+//! transaction   changes of one command         discarded when it fails
 //! overlay       since the last checkpoint      in memory
 //! frozen        being written by a checkpoint  in memory, until the base has it
 //! base          as of the last checkpoint      LMDB, or a map in memory for simulation
 //! ```
-//! A reader sees the four as one map ([`merge`]). What is lost in a crash is the memory, and the log
-//! has that. `lmdb.rs` is the only file of the project that names the engine.
+//!
+//! A reader sees the four layers as one map ([`merge`]). A crash loses the in-memory layers, which
+//! the log restores. Only `lmdb.rs` calls the storage engine.
 
 mod base;
 mod cut;

@@ -1,26 +1,26 @@
-//! Changes in memory, in the order of their keys, above something that has the rest.
+//! The overlay: a sorted in-memory write buffer with tombstones, above a lower layer.
 
 use std::{
     collections::{BTreeMap, btree_map},
     ops::Bound,
 };
 
-/// What allocators and the tree add to the bytes of a change, about.
+/// Approximate allocator and tree overhead per change.
 const CHANGE_OVERHEAD_BYTES: usize = 80;
 
-/// What became of a key.
+/// The change to one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Slot {
-    /// It has this value, and nothing below has the key: when it is removed again, nothing stays.
+    /// A value for a key that no lower layer has. Deleting it needs no tombstone.
     New(Box<[u8]>),
-    /// It has this value, whatever is below.
+    /// A value that shadows lower layers.
     Put(Box<[u8]>),
-    /// It is gone, whatever is below.
+    /// A tombstone that shadows lower layers.
     Gone,
 }
 
 impl Slot {
-    /// The value, unless it is gone.
+    /// The value, or `None` for a tombstone.
     pub(super) fn value(&self) -> Option<&[u8]> {
         match self {
             Slot::New(value) | Slot::Put(value) => Some(value),
@@ -41,7 +41,7 @@ pub(super) struct Overlay {
 }
 
 impl Overlay {
-    /// What became of a key; `None` where it is as below.
+    /// The change to a key, or `None` if this layer has none.
     pub(super) fn get(&self, key: &[u8]) -> Option<&Slot> {
         self.slots.get(key)
     }
@@ -54,8 +54,8 @@ impl Overlay {
         self.slots.range::<[u8], _>(bounds)
     }
 
-    /// Puts a change above what is here already. `New` over a removal becomes `Put`, because the
-    /// removal hides something below; a removal of `New` leaves nothing.
+    /// Applies a change. `New` over a tombstone becomes `Put`, because a lower layer may have the
+    /// key. Deleting a `New` value leaves nothing.
     pub(super) fn apply(&mut self, key: Box<[u8]>, slot: Slot) {
         let size = key.len() + slot.bytes() + CHANGE_OVERHEAD_BYTES;
         match self.slots.entry(key) {
@@ -82,7 +82,7 @@ impl Overlay {
         }
     }
 
-    /// Puts all changes of `above` above those here.
+    /// Applies all changes of `above`.
     pub(super) fn absorb(&mut self, above: Overlay) {
         for (key, slot) in above.slots {
             self.apply(key, slot);
@@ -94,12 +94,12 @@ impl Overlay {
         self.slots.iter()
     }
 
-    /// Bytes of memory that the changes take, about.
+    /// Approximate memory use in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether there are none.
+    /// Whether there are no changes.
     pub(super) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_and_went_leaves_nothing() {
+    fn deleting_a_new_key_leaves_no_tombstone() {
         let mut overlay = Overlay::default();
         overlay.apply(key(), Slot::New(value()));
         overlay.apply(key(), Slot::Put(value()));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_goes_on_hiding_what_is_below() {
+    fn a_deleted_key_keeps_shadowing_lower_layers() {
         let mut overlay = Overlay::default();
         overlay.apply(key(), Slot::Gone);
         overlay.apply(key(), Slot::New(value()));

@@ -1,4 +1,4 @@
-//! Keys with their values, lent or handed over, in order.
+//! Type aliases for borrowed and owned key-value pairs and their iterators.
 
 use crate::tables::damage::Damage;
 
@@ -8,8 +8,8 @@ pub(super) type Pair<'a> = (&'a [u8], &'a [u8]);
 /// Pairs in order.
 pub(super) type Pairs<'a> = Box<dyn Iterator<Item = Result<Pair<'a>, Damage>> + 'a>;
 
-/// Pairs that are handed over, in order.
+/// Owned pairs in order.
 pub(super) type OwnedPairs<'a> = dyn Iterator<Item = Result<OwnedPair, Damage>> + 'a;
 
-/// A key and its value, handed over.
+/// An owned key and value.
 pub(super) type OwnedPair = (Vec<u8>, Vec<u8>);

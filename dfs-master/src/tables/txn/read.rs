@@ -1,4 +1,4 @@
-//! Reading rows, wherever they are: a view of what was applied, or a transaction above it.
+//! Traits for reading raw values and typed rows from a view or a transaction.
 
 use crate::tables::{
     damage::Damage,
@@ -7,16 +7,16 @@ use crate::tables::{
 };
 use std::ops::ControlFlow;
 
-/// Which way to go through a range.
+/// The direction of a range scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Direction {
-    /// From the smallest key on.
+    /// Ascending key order.
     Up,
-    /// From the largest key on.
+    /// Descending key order.
     Down,
 }
 
-/// What is called with each key and value of a range, until it breaks off.
+/// A scan callback, called with each key and value until it breaks.
 pub type Each<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Damage> + 'a;
 
 /// An ordered map of bytes.
@@ -33,9 +33,9 @@ pub trait Read {
     ) -> Result<(), Damage>;
 }
 
-/// Rows out of bytes.
+/// Typed row access on top of [`Read`].
 pub trait Rows: Read {
-    /// A row.
+    /// Reads a row.
     fn row<R: Row>(&self, id: R::Id<'_>) -> Result<Option<R>, Damage> {
         let key = R::key(id).bytes();
         self.value(&key)?
@@ -48,7 +48,7 @@ pub trait Rows: Read {
         Ok(self.value(&R::key(id).bytes())?.is_some())
     }
 
-    /// Calls `each` with the rows in a range, all of one type, until it breaks off.
+    /// Calls `each` with the rows in a range, all of one type, until it breaks.
     fn each<R: Row>(
         &self,
         range: KeyRange,
@@ -61,7 +61,7 @@ pub trait Rows: Read {
         })
     }
 
-    /// At most `limit` rows of a range, each as `pick` makes it.
+    /// Returns at most `limit` rows of a range, mapped through `pick`.
     fn page<R: Row, T>(
         &self,
         range: KeyRange,

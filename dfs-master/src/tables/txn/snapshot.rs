@@ -1,10 +1,11 @@
-//! Everything as of one checkpoint as a stream of rows, for a follower, a backup or another engine.
+//! Streams a checkpoint's rows as a snapshot, for a follower, a backup or another engine.
 //!
 //! ```text
 //! "dfs tables 1\n"   then rows: key length u16 LE, value length u32 LE, key, value
 //!                    then 0 u16, number of rows u64 LE, CRC-32C of all bytes before u32 LE
 //! ```
-//! Rows come in the order of their keys. A stream that was cut or changed is refused as a whole.
+//!
+//! Rows are in key order. A truncated or corrupt stream is rejected as a whole.
 
 use crate::tables::{
     damage::Damage,
@@ -16,10 +17,10 @@ use std::io::{self, Read, Write};
 
 const MAGIC: &[u8] = b"dfs tables 1\n";
 
-/// Longest value that a stream may bring: an extended attribute and its frame.
+/// Maximum value length in a stream. It must cover an extended attribute and its framing.
 const VALUE_BYTES_MAX: usize = 1 << 24;
 
-/// Everything as of one checkpoint; stays so while changes go on.
+/// All rows as of one checkpoint, unaffected by later changes.
 pub struct Snapshot {
     base: BaseView,
     position: PositionRow,
@@ -30,12 +31,12 @@ impl Snapshot {
         Snapshot { base, position }
     }
 
-    /// The log entry that it is as of.
+    /// The last log entry that the snapshot includes.
     pub fn position(&self) -> PositionRow {
         self.position.clone()
     }
 
-    /// Writes the stream; says how many rows there were.
+    /// Writes the stream and returns the number of rows.
     pub fn write_to(&self, into: &mut dyn Write) -> Result<u64, Damage> {
         let failed = |error: io::Error| Damage::Disk(format!("writing a snapshot: {error}"));
         let mut sum = Summed::new(into);
@@ -61,7 +62,7 @@ impl Snapshot {
     }
 }
 
-/// Passes bytes on and sums them up.
+/// A reader or writer that checksums the bytes passing through.
 struct Summed<T> {
     inner: T,
     digest: crc_fast::Digest,
@@ -98,7 +99,7 @@ impl Read for Summed<&mut dyn Read> {
     }
 }
 
-/// The rows of a stream. The last item is an error unless the stream was whole.
+/// Iterates over a stream's rows. The last item is an error unless the stream is intact.
 pub struct SnapshotRows<'a> {
     from: Summed<&'a mut dyn Read>,
     rows: u64,
@@ -107,17 +108,17 @@ pub struct SnapshotRows<'a> {
 
 fn not_whole(why: impl std::fmt::Display) -> Damage {
     Damage::Content(format!(
-        "the snapshot is not whole ({why}); nothing was changed: get it again"
+        "the snapshot is damaged or incomplete ({why}); nothing was changed: fetch it again"
     ))
 }
 
 impl<'a> SnapshotRows<'a> {
-    /// Checks the beginning of a stream.
+    /// Checks the stream's header.
     pub fn new(from: &'a mut dyn Read) -> Result<SnapshotRows<'a>, Damage> {
         let mut from = Summed::new(from);
         let magic: [u8; MAGIC.len()] = array(&mut from)?;
         if magic != *MAGIC {
-            return Err(not_whole("it does not begin as snapshots of version 1 do"));
+            return Err(not_whole("it has no version 1 header"));
         }
         Ok(SnapshotRows {
             from,
@@ -140,7 +141,7 @@ impl<'a> SnapshotRows<'a> {
         let value_len = u32::from_le_bytes(array(&mut self.from)?);
         let value_len = usize::try_from(value_len).map_err(not_whole)?;
         if key_len > crate::tables::key::KEY_BYTES_MAX || value_len > VALUE_BYTES_MAX {
-            return Err(not_whole("a length in it is impossible"));
+            return Err(not_whole("a key or value is too long"));
         }
         let key = self.bytes(key_len)?;
         let value = self.bytes(value_len)?;
@@ -150,14 +151,14 @@ impl<'a> SnapshotRows<'a> {
 }
 
 impl SnapshotRows<'_> {
-    /// So many bytes; memory is taken as they come, not as they are announced.
+    /// Reads `len` bytes. Allocates as data arrives, because the length is untrusted.
     fn bytes(&mut self, len: usize) -> Result<Vec<u8>, Damage> {
         let mut bytes = Vec::new();
         let mut part = Read::take(&mut self.from, len as u64);
         let read = part.read_to_end(&mut bytes).map_err(not_whole)?;
         match read == len {
             true => Ok(bytes),
-            false => Err(not_whole("it ends in a row")),
+            false => Err(not_whole("its last row is truncated")),
         }
     }
 }

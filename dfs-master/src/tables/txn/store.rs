@@ -1,9 +1,9 @@
-//! The tables as one owner changes them and many threads read them, and their checkpoints.
+//! The single-writer, multi-reader table store and its background checkpoints.
 //!
-//! Only [`Tables::transact`] changes them, and only the applier calls it. A checkpoint freezes the
-//! changes so far, and a thread writes them to the base together with the log position that they
-//! lead to; meanwhile a new overlay takes the changes. The frozen ones go when the base has them:
-//! at every moment, overlay over frozen over base is everything that was applied.
+//! Only [`Tables::transact`] changes the tables, and only the applier calls it. A checkpoint
+//! freezes the overlay, and a thread writes it to the base with its log position. A new overlay
+//! takes changes meanwhile. The frozen layer is dropped once the base has it. Overlay, frozen layer
+//! and base together always hold the whole applied state.
 
 use crate::tables::{
     damage::Damage,
@@ -25,23 +25,22 @@ use dfs_host::threads;
 use parking_lot::{Condvar, Mutex, RwLock, RwLockReadGuard};
 use std::{cell::OnceCell, io, path::PathBuf, sync::Arc, thread::JoinHandle};
 
-/// Where the tables are kept.
+/// Where checkpoints are stored.
 #[derive(Clone)]
 pub enum Storage {
     /// In this folder of a real disk.
     Folder(PathBuf),
-    /// In memory that outlives the tables, for simulation and tests: what a checkpoint wrote is
-    /// there when they are opened again.
+    /// In memory, for simulation and tests. Checkpoints survive reopening the tables.
     Memory(Arc<MemoryTables>),
 }
 
-/// How the tables are kept.
+/// Size limits of the tables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// Bytes of changes in memory at which a checkpoint begins by itself. While one is written, as
-    /// much again may gather; then changes wait for it.
+    /// Overlay size that triggers a checkpoint. If the overlay reaches twice this size during a
+    /// checkpoint, changes wait for it.
     pub overlay_bytes_max: usize,
-    /// Address space reserved for the tables' file: the largest that it can become.
+    /// Address space reserved for the tables' file, which is its maximum size.
     pub map_bytes: usize,
 }
 
@@ -60,14 +59,14 @@ struct Frozen {
     position: PositionRow,
 }
 
-/// What was applied and is not in the base.
+/// Applied changes that are not yet in the base.
 struct Layers {
     active: Overlay,
     frozen: Option<Arc<Frozen>>,
     position: PositionRow,
 }
 
-/// How the checkpoints are doing.
+/// The state of checkpointing.
 struct Progress {
     writing: bool,
     thread: Option<JoinHandle<()>>,
@@ -79,7 +78,7 @@ struct Shared {
     base: Base,
     layers: RwLock<Layers>,
     progress: Mutex<Progress>,
-    /// Told when a checkpoint ends, well or not.
+    /// Notified when a checkpoint succeeds or fails.
     ended: Condvar,
     settings: Settings,
 }
@@ -114,7 +113,7 @@ impl Tables {
         })))
     }
 
-    /// What was applied until now. Nothing is applied while it is held: let go of it soon.
+    /// Returns a view of the applied state. It blocks the applier, so drop it soon.
     pub fn view(&self) -> View<'_> {
         View {
             shared: &self.0,
@@ -123,7 +122,7 @@ impl Tables {
         }
     }
 
-    /// Runs `change`, and applies what it did unless it fails.
+    /// Runs `change` in a transaction, and applies it on success.
     pub fn transact<T, E>(
         &self,
         change: impl FnOnce(&mut Txn<'_>) -> Result<T, E>,
@@ -137,7 +136,7 @@ impl Tables {
         Ok(result)
     }
 
-    /// Notes that all of the log up to `position` is applied.
+    /// Records that the log is applied up to `position`.
     pub fn advance(&self, position: PositionRow) {
         self.0.layers.write().position = position;
     }
@@ -157,13 +156,13 @@ impl Tables {
         self.0.progress.lock().done.clone()
     }
 
-    /// Why the last checkpoint could not be written, if it could not.
+    /// The error of the last checkpoint, if it failed.
     pub fn checkpoint_failure(&self) -> Option<Damage> {
         self.0.progress.lock().failure.clone()
     }
 
-    /// Begins a checkpoint of what is applied, in the background; `false` when one is being written
-    /// already, or nothing was applied since the last. One that failed is tried again.
+    /// Starts a background checkpoint, or retries a failed one. Returns `false` if one is running
+    /// or nothing was applied since the last.
     pub fn checkpoint(&self) -> bool {
         let mut progress = self.0.progress.lock();
         if progress.writing {
@@ -201,8 +200,8 @@ impl Tables {
         true
     }
 
-    /// Begins a checkpoint if the changes in memory have grown large, and waits for the one before
-    /// it if they have grown much too large.
+    /// Starts a checkpoint if the overlay has reached its limit. If it is overfull, waits for the
+    /// running checkpoint first.
     pub fn checkpoint_if_large(&self) {
         let bytes = self.0.layers.read().active.bytes();
         if bytes < self.0.settings.overlay_bytes_max {
@@ -214,7 +213,7 @@ impl Tables {
         self.checkpoint();
     }
 
-    /// Whether the changes in memory have grown much too large.
+    /// Whether the overlay has reached twice its limit.
     pub fn is_overfull(&self) -> bool {
         let max = self.0.settings.overlay_bytes_max;
         self.0.layers.read().active.bytes() >= max.saturating_mul(2)
@@ -228,7 +227,7 @@ impl Tables {
             .wait_while(&mut progress, |progress| progress.writing);
         let thread = progress.thread.take();
         drop(progress);
-        // It has nothing left to do but to let go of the file.
+        // The thread only has to release the file, so the join is brief.
         if let Some(thread) = thread
             && thread.join().is_err()
         {
@@ -239,7 +238,7 @@ impl Tables {
 
     /// Waits until everything that is applied now is in the base, synced.
     pub fn checkpoint_now(&self) -> Result<PositionRow, Damage> {
-        // The first may have been begun before the last changes.
+        // The first checkpoint may predate the latest changes.
         for _ in 0..2 {
             self.settle();
             self.checkpoint();
@@ -252,26 +251,26 @@ impl Tables {
         }
     }
 
-    /// Everything as of the last checkpoint.
+    /// Returns a snapshot of the last checkpoint.
     pub fn snapshot(&self) -> Result<Snapshot, Damage> {
         let view = self.0.base.view()?;
         let position = position_of(&view)?;
         Ok(Snapshot::new(view, position))
     }
 
-    /// Everything as of the last checkpoint, to be read for as long as it takes: changes go on above
-    /// it, and checkpoints beside it, in a file that grows meanwhile.
+    /// Returns a view of the last checkpoint for long scans. It blocks neither changes nor
+    /// checkpoints, but the file grows while it is held.
     pub fn stored(&self) -> Result<Stored, Damage> {
         self.0.base.view().map(Stored)
     }
 
-    /// Replaces everything by the rows of a snapshot, and gives the position that it is as of. On
-    /// an error, nothing has changed.
+    /// Replaces all rows with those of a snapshot, and returns its position. An error changes
+    /// nothing.
     pub fn install(&self, from: &mut dyn io::Read) -> Result<PositionRow, Damage> {
         self.settle();
         let mut layers = self.0.layers.write();
         let key = PositionRow::key(()).bytes();
-        // Read before anything is replaced: a stream without a place in the log is refused as a whole.
+        // Decode the position before committing, so that an invalid one rejects the whole stream.
         let mut rows = SnapshotRows::new(from)?.map(|row| {
             let (name, value) = row?;
             if *name == *key {
@@ -309,7 +308,7 @@ impl Shared {
         if done.is_some() {
             self.layers.write().frozen = None;
         }
-        // The memory of the changes is given back before the next ones may be frozen.
+        // Free this layer's memory before the next one can be frozen.
         drop(frozen);
         let mut progress = self.progress.lock();
         progress.writing = false;
@@ -321,7 +320,7 @@ impl Shared {
     }
 }
 
-/// What was applied, as of one moment.
+/// A consistent view of the applied state.
 pub struct View<'a> {
     shared: &'a Shared,
     layers: RwLockReadGuard<'a, Layers>,
@@ -329,7 +328,7 @@ pub struct View<'a> {
 }
 
 impl View<'_> {
-    /// The log entry that this is as of.
+    /// The last log entry that the view includes.
     pub fn index(&self) -> u64 {
         self.layers.position.index
     }
@@ -340,9 +339,8 @@ impl View<'_> {
         std::iter::once(&self.layers.active).chain(frozen.map(|frozen| &frozen.changes))
     }
 
-    /// What is below them. Opened when it is first needed, which is right at any time while the
-    /// layers are held: a checkpoint that ends meanwhile puts into the base what the frozen layer,
-    /// which stays, says as well.
+    /// Returns the base, opened lazily. That is safe while the layers are locked: a checkpoint that
+    /// completes meanwhile only duplicates the frozen layer, which remains.
     pub(super) fn base(&self) -> Result<&BaseView, Damage> {
         match self.base.get() {
             Some(base) => Ok(base),
@@ -375,7 +373,7 @@ impl Read for View<'_> {
     }
 }
 
-/// What was applied, as of a checkpoint.
+/// A read-only view of one checkpoint.
 pub struct Stored(BaseView);
 
 impl Read for Stored {

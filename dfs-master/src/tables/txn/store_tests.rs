@@ -1,4 +1,4 @@
-//! The tables against a plain map: whatever is changed, checkpointed, reopened or read, in one order.
+//! Tests the table store against a plain map, and its checkpoints, snapshots and damage detection.
 
 use super::*;
 use crate::tables::{
@@ -139,7 +139,7 @@ fn fill(tables: &Tables, keys: std::ops::Range<u64>, index: u64) {
 }
 
 #[test]
-fn what_was_not_checkpointed_is_lost_with_its_position() {
+fn reopening_restores_the_rows_and_position_of_the_last_checkpoint() {
     let storage = Storage::Memory(Arc::default());
     let tables = Tables::open(&storage, Settings::default()).expect("opens");
     fill(&tables, 0..5, 7);
@@ -168,7 +168,7 @@ fn a_failed_change_leaves_nothing() {
 }
 
 #[test]
-fn a_snapshot_moves_everything_to_another_engine_or_nothing() {
+fn a_snapshot_installs_atomically_into_another_engine() {
     let folder = tempfile::tempdir().expect("a folder");
     let storage = Storage::Folder(folder.path().to_owned());
     let tables = Tables::open(&storage, Settings::default()).expect("opens");
@@ -203,7 +203,7 @@ fn a_snapshot_moves_everything_to_another_engine_or_nothing() {
 }
 
 #[test]
-fn a_file_that_was_cut_or_is_no_file_of_ours_is_refused_by_name() {
+fn a_truncated_or_foreign_file_is_rejected_by_name() {
     let folder = tempfile::tempdir().expect("a folder");
     let storage = Storage::Folder(folder.path().to_owned());
     let tables = Tables::open(&storage, Settings::default()).expect("opens");

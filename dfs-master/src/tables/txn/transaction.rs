@@ -1,4 +1,4 @@
-//! The changes of one command above what was applied: all of them are taken, or none.
+//! A transaction: buffers one command's changes so that they apply atomically.
 
 use crate::tables::{
     damage::Damage,
@@ -20,7 +20,7 @@ pub struct Txn<'v> {
 }
 
 impl<'v> Txn<'v> {
-    /// A transaction without changes yet.
+    /// Begins an empty transaction.
     pub fn above(below: &'v View<'v>) -> Txn<'v> {
         Txn {
             below,
@@ -29,15 +29,15 @@ impl<'v> Txn<'v> {
         }
     }
 
-    /// Writes a row, whether or not there is one.
+    /// Inserts or overwrites a row.
     pub fn put<R: Row>(&mut self, id: R::Id<'_>, row: &R) {
         let value = self.encoded(row);
         self.changes
             .apply(Box::from(&*R::key(id).bytes()), Slot::Put(value));
     }
 
-    /// Writes a row of which the caller knows that there is none. Cheaper in the end than `put` for
-    /// rows that soon go again: they never reach the disk.
+    /// Inserts a row that must not exist. Cheaper than `put` for short-lived rows, which then never
+    /// reach the disk.
     pub fn insert<R: Row>(&mut self, id: R::Id<'_>, row: &R) {
         let key = R::key(id).bytes();
         debug_assert!(
@@ -55,7 +55,7 @@ impl<'v> Txn<'v> {
             .apply(Box::from(&*R::key(id).bytes()), Slot::Gone);
     }
 
-    /// Takes back every change.
+    /// Rolls back every change.
     pub fn forget(&mut self) {
         self.changes = Overlay::default();
     }
