@@ -1,49 +1,48 @@
-//! One at a time for each file, in the order of arrival: who claims the write lease on it, and who wants to
-//! read what those who take that from each other have written.
+//! Per-file FIFO queues for write lease claims, and for reads of files with competing writers.
 
 use dfs_proto::id::InodeId;
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
-use tokio::sync::{Mutex as Line, OwnedMutexGuard};
+use tokio::sync::{Mutex as Queue, OwnedMutexGuard};
 
-/// The files that somebody has his turn at, or waits for it.
+/// The wait queues of all files that have a holder or a waiter.
 #[derive(Debug, Default)]
 pub struct ClaimQueues {
-    lines: Mutex<HashMap<InodeId, Arc<Line<()>>>>,
+    queues: Mutex<HashMap<InodeId, Arc<Queue<()>>>>,
 }
 
-/// A place in the line of a file, and the turn once it has come. Given back when it is dropped.
+/// A position in a file's wait queue, exclusive once it is first. Released on drop.
 #[derive(Debug)]
 pub struct Turn<'a> {
     claim_queues: &'a ClaimQueues,
     inode: InodeId,
-    line: Option<Arc<Line<()>>>,
+    queue: Option<Arc<Queue<()>>>,
     held: Option<OwnedMutexGuard<()>>,
 }
 
 impl ClaimQueues {
-    /// Waits for the turn at a file. Who is dropped while it waits leaves the line.
+    /// Waits to be first in a file's queue. Dropping the future leaves the queue.
     pub async fn next(&self, inode: InodeId) -> Turn<'_> {
-        let line = self.lines.lock().entry(inode).or_default().clone();
-        let mut turn = Turn {
+        let queue = self.queues.lock().entry(inode).or_default().clone();
+        let mut guard = Turn {
             claim_queues: self,
             inode,
-            line: Some(Arc::clone(&line)),
+            queue: Some(Arc::clone(&queue)),
             held: None,
         };
-        turn.held = Some(line.lock_owned().await);
-        turn
+        guard.held = Some(queue.lock_owned().await);
+        guard
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         self.held = None;
-        let mut lines = self.claim_queues.lines.lock();
-        self.line = None;
-        // Nobody else is in the line, nor can come or go while the table is held.
-        if (lines.get(&self.inode)).is_some_and(|line| Arc::strong_count(line) == 1) {
-            lines.remove(&self.inode);
+        let mut queues = self.claim_queues.queues.lock();
+        self.queue = None;
+        // Remove an empty queue. No task can join or leave it while the map is locked.
+        if (queues.get(&self.inode)).is_some_and(|queue| Arc::strong_count(queue) == 1) {
+            queues.remove(&self.inode);
         }
     }
 }
@@ -55,7 +54,7 @@ mod tests {
     use std::pin::pin;
 
     #[tokio::test]
-    async fn turns_come_in_the_order_of_arrival_and_nothing_is_left_of_them() {
+    async fn claims_are_served_in_order_and_empty_queues_are_removed() {
         let (claim_queues, file) = (ClaimQueues::default(), InodeId(7));
         let first = claim_queues.next(file).await;
         let mut second = pin!(claim_queues.next(file));
@@ -75,6 +74,6 @@ mod tests {
         drop(third);
         drop(second);
         drop(fourth.await);
-        assert!(claim_queues.lines.lock().is_empty());
+        assert!(claim_queues.queues.lock().is_empty());
     }
 }

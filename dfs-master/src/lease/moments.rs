@@ -1,47 +1,47 @@
-//! What sessions are told as places in the log (N6): the boot of the leader, and the entries since
-//! it began, in one number that only grows.
+//! Epoch-qualified log positions, which reveal whether a session saw entries that were later lost
+//! (N6).
 //!
-//! An index alone would not do. After a power cut took the end of the log, other entries get the
-//! indices of those that were lost; a session that saw the lost ones, and was away meanwhile, could
-//! not tell. With the boot it can be told for every boot, because the tables remember where the log
-//! ended when each of the last ones began.
+//! A position packs the leader's epoch and the entries since its start into one increasing number.
+//! A plain index is not enough: after a power cut loses the log's tail, new entries reuse its
+//! indexes. The tables record where the log ended when each recent epoch began, so positions of all
+//! those epochs can be checked.
 
 use dfs_proto::id::COUNTER_BITS;
 
-/// The places of this leader's log, and where those of earlier leaders ended. Pure.
+/// Converts and checks the log positions of recent epochs. Pure.
 #[derive(Clone, Debug)]
 pub struct Moments {
-    /// Boots, with the last index that was left of the log when each began; ascending, this
-    /// leader's own last.
+    /// The epochs in ascending order, each with the log's last index at its start. This leader's is
+    /// last.
     epochs: Vec<(u64, u64)>,
 }
 
 impl Moments {
-    /// Of the leader whose boot is the last of these.
+    /// Creates the mapping for the leader of the last of these epochs.
     pub fn of(epochs: Vec<(u64, u64)>) -> Moments {
         Moments { epochs }
     }
 
-    /// What a session is told in place of `index`, which is of an earlier leader where a change is
-    /// answered again.
-    pub fn tell(&self, index: u64) -> u64 {
+    /// Returns the position of `index`. The index of a cached reply may belong to an earlier epoch.
+    pub fn position(&self, index: u64) -> u64 {
         let mut before = self.epochs.iter().rev();
         let by = before.find(|(_, base)| *base < index);
         by.map_or(0, |(epoch, base)| epoch << COUNTER_BITS | (index - base))
     }
 
-    /// Whether a log that ends at index `last` has all that a session saw up to `told`.
-    pub fn has(&self, told: u64, last: u64) -> bool {
-        if told == 0 {
+    /// Whether a log that ends at index `last` contains all entries up to the position `upto`.
+    pub fn has(&self, upto: u64, last: u64) -> bool {
+        if upto == 0 {
             return true;
         }
-        let (epoch, count) = (told >> COUNTER_BITS, told & ((1 << COUNTER_BITS) - 1));
+        let (epoch, count) = (upto >> COUNTER_BITS, upto & ((1 << COUNTER_BITS) - 1));
         let mut known = self.epochs.iter();
         let Some((_, base)) = known.find(|(one, _)| *one == epoch) else {
-            // Longer ago than is remembered, or not yet.
+            // The epoch is too old to be recorded, or lies in the future.
             return false;
         };
-        // What was left when the next leader began is never lost: its boot was synced above it.
+        // Entries present when the next epoch began are durable: its first entry was synced after
+        // them.
         let end = known.next().map_or(last, |(_, end)| *end);
         base + count <= end
     }
@@ -53,28 +53,32 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_a_power_cut_took_is_noticed_however_many_leaders_came_since() {
+    fn a_lost_log_tail_is_detected_several_epochs_later() {
         let first = Moments::of(vec![(1, 0)]);
-        let (kept, lost) = (first.tell(90), first.tell(91));
-        // A cut left 90 entries; the next leader went on to 150, the one after that to 300.
+        let (kept, lost) = (first.position(90), first.position(91));
+        // A power cut left 90 entries. The second leader reached 150, the third 300.
         let third = Moments::of(vec![(1, 0), (2, 90), (3, 150)]);
         assert!(third.has(kept, 300));
         assert!(!third.has(lost, 300));
         let second = Moments::of(vec![(1, 0), (2, 90)]);
-        assert!(third.has(second.tell(150), 300));
-        assert!(!third.has(second.tell(151), 300));
-        assert!(third.has(third.tell(300), 300));
-        assert!(!third.has(third.tell(301), 300));
+        assert!(third.has(second.position(150), 300));
+        assert!(!third.has(second.position(151), 300));
+        assert!(third.has(third.position(300), 300));
+        assert!(!third.has(third.position(301), 300));
         assert!(third.has(0, 0));
-        assert_eq!(third.tell(90), kept, "an old answer is as old as it was");
+        assert_eq!(
+            third.position(90),
+            kept,
+            "a cached reply retains its position"
+        );
         let forgetful = Moments::of(vec![(2, 90), (3, 150)]);
         assert!(!forgetful.has(kept, 300));
     }
 
     proptest! {
-        /// The oracle keeps every entry that was ever logged, by who logged it.
+        /// The oracle records every entry ever logged, with its epoch.
         #[test]
-        fn a_session_is_believed_exactly_if_the_log_has_what_it_saw(
+        fn a_position_is_accepted_exactly_if_its_entry_survived(
             leaders in prop::collection::vec((1u64..20, 0u64..25), 1..6),
         ) {
             let mut log: Vec<(u64, u64)> = Vec::new();
@@ -82,21 +86,21 @@ mod tests {
             let mut seen: Vec<(u64, (u64, u64))> = Vec::new();
             for (number, (logged, lost)) in (1u64..).zip(leaders) {
                 epochs.push((number, log.len() as u64));
-                // Its boot is synced: a cut takes nothing of what was before.
+                // The epoch's first entry is synced, so a power cut loses nothing before it.
                 log.push((number, 0));
                 let synced = log.len();
                 let now = Moments::of(epochs.clone());
                 for entry in 1..=logged {
                     log.push((number, entry));
-                    seen.push((now.tell(log.len() as u64), (number, entry)));
+                    seen.push((now.position(log.len() as u64), (number, entry)));
                 }
                 log.truncate(synced.max(log.len().saturating_sub(usize::try_from(lost).unwrap())));
             }
             epochs.push((epochs.len() as u64 + 1, log.len() as u64));
             log.push((epochs.len() as u64, 0));
             let last = Moments::of(epochs);
-            for (told, entry) in seen {
-                prop_assert_eq!(last.has(told, log.len() as u64), log.contains(&entry));
+            for (upto, entry) in seen {
+                prop_assert_eq!(last.has(upto, log.len() as u64), log.contains(&entry));
             }
         }
     }

@@ -1,7 +1,8 @@
-//! The seats of the sessions: renewals, expiry, and the events that each has yet to be told.
+//! Tracks each open session's renewals, expiry and undelivered events.
 //!
-//! A session acknowledges events by asking for those after them. Numbers begin with the boot of the
-//! leader, so that a session which counts from before it acknowledges nothing.
+//! A session acknowledges events by polling for later ones. Event numbers begin with the leader's
+//! epoch, so a number from an earlier epoch acknowledges nothing. An *inherited* session is one
+//! that was opened under an earlier leader.
 
 use dfs_proto::{
     id::{COUNTER_BITS, InodeId, SessionId},
@@ -15,70 +16,70 @@ use tokio::sync::watch;
 
 /// Time without a renewal after which a session is fenced.
 pub const TERM: Duration = Duration::from_secs(30);
-/// For so long after a renewal a session may use what was leased to it.
+/// How long a session may use its leases after a renewal.
 pub const LEASE_TERM: Duration = Duration::from_secs(8);
-/// Clocks of two machines may differ by so much in that time.
+/// The clock drift allowed between two machines over one lease term.
 const LEASE_SLACK: Duration = Duration::from_millis(500);
-/// Events that wait for one session, at the most; beyond that it forgets everything instead.
+/// Maximum queued events per session; on overflow the session invalidates its whole cache instead.
 const EVENTS_MAX: usize = 10_000;
 
 struct SessionEntry {
     renewed: Duration,
-    /// Whether the session has told this leader what it saw of the log, or has never seen one.
+    /// Whether the session is new, or has reported its log position to this leader.
     known: watch::Sender<bool>,
-    /// Whether it has committed what it wrote under an earlier leader.
+    /// Whether the session has committed its writes from earlier epochs.
     committed: bool,
-    /// Files that others have begun to write to since, though it had not.
+    /// Files that other sessions began to write before this one had committed.
     overtaken: BTreeSet<InodeId>,
-    /// Whether it has, besides, forgotten what an earlier leader leased to it.
+    /// Whether the session has also invalidated its cache from earlier epochs.
     confirmed: bool,
-    /// With their numbers, oldest first.
+    /// Unacknowledged events with their numbers, oldest first.
     events: VecDeque<(u64, Event)>,
     last: watch::Sender<u64>,
-    /// The last event that it acknowledged.
+    /// The last event acknowledged.
     heard: watch::Sender<u64>,
 }
 
 /// Whether a session has acknowledged an event.
 #[derive(Debug)]
 pub enum Heard {
-    /// It has, or it has ended.
+    /// The session has acknowledged the event, or has ended.
     Yes,
-    /// It has not, and may not use what it keeps any more. What it wrote it may have still.
+    /// The session's leases expired without an acknowledgement. It may still buffer writes.
     Silent,
-    /// Not yet: look again when this changes, or at this moment.
+    /// Pending: check again when the receiver changes, or at this time.
     NotYet(watch::Receiver<u64>, Duration),
 }
 
-/// What a session is told.
+/// The events to deliver to a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Told {
+pub struct EventBatch {
     /// The number of the last event.
     pub last: u64,
     /// The events.
     pub events: Vec<Event>,
 }
 
-/// How many sessions from before this leader have yet to do what they were told.
+/// Counts of inherited sessions that have not finished reconnecting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Yet {
-    /// To commit what they had written.
+    /// Sessions that must still commit their writes.
     pub commit: usize,
-    /// And to forget what they keep.
+    /// Sessions that must still invalidate their caches.
     pub confirm: usize,
 }
 
-/// One seat for each session that is open.
+/// One entry for each open session.
 pub struct SessionTable {
     session_table: HashMap<SessionId, SessionEntry>,
     /// Events are numbered from here.
     base: u64,
-    /// What those from before this leader have yet to do.
+    /// The counts of pending inherited sessions.
     yet: watch::Sender<Yet>,
 }
 
 impl SessionTable {
-    /// None yet, for the leader of this boot.
+    /// Creates an empty table for this epoch.
     pub fn of(epoch: u64) -> SessionTable {
         SessionTable {
             session_table: HashMap::new(),
@@ -87,52 +88,58 @@ impl SessionTable {
         }
     }
 
-    /// A session begins.
+    /// Adds a new session.
     pub fn open(&mut self, session: SessionId, now: Duration) {
         self.session_entry(session, now, true);
     }
 
-    /// A session is known from before this leader. It may have seen what a power cut took, and is not
-    /// served before it has told that; and it keeps what it was leased, and is told to forget that.
+    /// Adds an inherited session and asks it to invalidate its cache. It may have seen entries lost
+    /// in a power cut, so it is served only after reporting its log position.
     pub fn keep(&mut self, session: SessionId, now: Duration) {
         self.session_entry(session, now, false);
-        self.tell(session, Event::ForgetAll);
+        self.send_event(session, Event::ForgetAll);
         self.count();
     }
 
-    /// How many sessions from before this leader are waited for; those that end are not.
+    /// Subscribes to the counts of pending inherited sessions. Ended sessions do not count.
     pub fn yet(&self) -> watch::Receiver<Yet> {
         self.yet.subscribe()
     }
 
-    /// Which have not confirmed.
+    /// The inherited sessions that have not invalidated their caches.
     pub fn are_unconfirmed(&self) -> Vec<SessionId> {
         let session_table = self.session_table.iter();
         let waits = session_table.filter(|(_, session_entry)| !session_entry.confirmed);
         waits.map(|(session, _)| *session).collect()
     }
 
-    /// Which have not even committed what they wrote.
+    /// The inherited sessions that have not committed their writes.
     pub fn are_uncommitted(&self) -> Vec<SessionId> {
-        let session_table = self.session_table.iter().filter(|(_, session_entry)| !session_entry.committed);
+        let session_table = self
+            .session_table
+            .iter()
+            .filter(|(_, session_entry)| !session_entry.committed);
         session_table.map(|(session, _)| *session).collect()
     }
 
-    /// Others write to a file that a session from before had open, without what that wrote to it.
+    /// Records that another session writes to a file ahead of this session's uncommitted writes.
     pub fn overtake(&mut self, session: SessionId, inode: InodeId) {
         let session_entry = self.session_table.get_mut(&session);
-        if let Some(session_entry) = session_entry.filter(|session_entry| !session_entry.committed) {
+        if let Some(session_entry) = session_entry.filter(|session_entry| !session_entry.committed)
+        {
             session_entry.overtaken.insert(inode);
         }
     }
 
-    /// Whether what a session commits to a file is older than what others have written there.
+    /// Whether a session's pending writes to a file are older than another session's.
     pub fn is_overtaken(&self, session: SessionId, inode: InodeId) -> bool {
         let session_entry = self.session_table.get(&session);
-        session_entry.is_some_and(|session_entry| !session_entry.committed && session_entry.overtaken.contains(&inode))
+        session_entry.is_some_and(|session_entry| {
+            !session_entry.committed && session_entry.overtaken.contains(&inode)
+        })
     }
 
-    /// The number of the first event of all, by which those from before are told to forget.
+    /// The number of the first event, which makes inherited sessions invalidate their caches.
     pub fn first(&self) -> u64 {
         self.base + 1
     }
@@ -143,7 +150,7 @@ impl SessionTable {
         session_entry.is_some_and(|session_entry| !session_entry.committed)
     }
 
-    /// A session has committed what it had written when it was told event `number`.
+    /// Records that a session has committed all writes made before it received event `number`.
     pub fn committed(&mut self, session: SessionId, number: u64) {
         let session_entry = self.session_table.get_mut(&session);
         if let Some(session_entry) = session_entry.filter(|_| number > self.base) {
@@ -155,8 +162,12 @@ impl SessionTable {
     fn count(&self) {
         let session_table = || self.session_table.values();
         let yet = Yet {
-            commit: session_table().filter(|session_entry| !session_entry.committed).count(),
-            confirm: session_table().filter(|session_entry| !session_entry.confirmed).count(),
+            commit: session_table()
+                .filter(|session_entry| !session_entry.committed)
+                .count(),
+            confirm: session_table()
+                .filter(|session_entry| !session_entry.confirmed)
+                .count(),
         };
         self.yet.send_replace(yet);
     }
@@ -178,46 +189,52 @@ impl SessionTable {
         );
     }
 
-    /// A session has ended; who hangs for its events is woken.
+    /// Removes a session and wakes its event poll.
     pub fn end(&mut self, session: SessionId) {
         self.session_table.remove(&session);
         self.count();
     }
 
-    /// Whether it is open.
+    /// Whether the session is open.
     pub fn is_open(&self, session: SessionId) -> bool {
         self.session_table.contains_key(&session)
     }
 
-    /// Whether it keeps nothing from before this leader; `None` if it is not open.
+    /// Whether the session caches nothing from earlier epochs; `None` if it is not open.
     pub fn is_confirmed(&self, session: SessionId) -> Option<bool> {
-        self.session_table.get(&session).map(|session_entry| session_entry.confirmed)
+        self.session_table
+            .get(&session)
+            .map(|session_entry| session_entry.confirmed)
     }
 
-    /// It has told what it saw, and the log has it.
+    /// Records that the session has reported a log position that the log contains.
     pub fn note_known(&self, session: SessionId) {
         if let Some(session_entry) = self.session_table.get(&session) {
-            session_entry.known
+            session_entry
+                .known
                 .send_if_modified(|known| !std::mem::replace(known, true));
         }
     }
 
-    /// Becomes true when the session has told what it saw, and closes when it ends.
+    /// Returns a watch that turns true when the session reports its log position, and closes when
+    /// it ends.
     pub fn acquaintance(&self, session: SessionId) -> Option<watch::Receiver<bool>> {
-        self.session_table.get(&session).map(|session_entry| session_entry.known.subscribe())
+        self.session_table
+            .get(&session)
+            .map(|session_entry| session_entry.known.subscribe())
     }
 
-    /// How many are open.
+    /// The number of open sessions.
     pub fn len(&self) -> usize {
         self.session_table.len()
     }
 
-    /// Whether none is open.
+    /// Whether no session is open.
     pub fn is_empty(&self) -> bool {
         self.session_table.is_empty()
     }
 
-    /// A sign of life; `false` if there is no such session.
+    /// Renews a session; `false` if it is not open.
     pub fn renew(&mut self, session: SessionId, now: Duration) -> bool {
         match self.session_table.get_mut(&session) {
             Some(session_entry) => {
@@ -228,21 +245,21 @@ impl SessionTable {
         }
     }
 
-    /// How long ago it was renewed.
+    /// The time since the session's last renewal.
     pub fn silence(&self, session: SessionId, now: Duration) -> Option<Duration> {
         self.session_table
             .get(&session)
             .map(|session_entry| now.saturating_sub(session_entry.renewed))
     }
 
-    /// Everyone gets a full term from now on: this leader is new, or did not listen for a while.
+    /// Gives every session a full term, after this leader has started or stalled.
     pub fn renew_all(&mut self, now: Duration) {
         for session_entry in self.session_table.values_mut() {
             session_entry.renewed = session_entry.renewed.max(now);
         }
     }
 
-    /// Those that did not renew within their term.
+    /// The sessions that did not renew within their term.
     pub fn expired(&self, now: Duration) -> Vec<SessionId> {
         let late = self
             .session_table
@@ -253,9 +270,11 @@ impl SessionTable {
         late
     }
 
-    /// Tells one session; the number of the event, if there is such a session.
-    pub fn tell(&mut self, session: SessionId, event: Event) -> Option<u64> {
-        self.session_table.get_mut(&session).map(|session_entry| session_entry.push(event))
+    /// Queues an event and returns its number, or `None` if the session is not open.
+    pub fn send_event(&mut self, session: SessionId, event: Event) -> Option<u64> {
+        self.session_table
+            .get_mut(&session)
+            .map(|session_entry| session_entry.push(event))
     }
 
     /// Whether a session has acknowledged the event of this number.
@@ -271,24 +290,31 @@ impl SessionTable {
         }
     }
 
-    /// Tells all of them.
+    /// Queues an event for every session.
     pub fn tell_all(&mut self, event: &Event) {
         for session_entry in self.session_table.values_mut() {
             session_entry.push(event.clone());
         }
     }
 
-    /// What happened after event `after`, which acknowledges everything up to it; `None` if there
-    /// is no such session. A session from before this leader is confirmed when it has forgotten
-    /// what it was told to forget.
-    pub fn after(&mut self, session: SessionId, after: u64) -> Option<Told> {
+    /// Acknowledges events up to `after` and returns the later ones; `None` if the session is not
+    /// open. An inherited session becomes confirmed when it acknowledges the invalidation.
+    pub fn after(&mut self, session: SessionId, after: u64) -> Option<EventBatch> {
         let session_entry = self.session_table.get_mut(&session)?;
         let last = *session_entry.last.borrow();
         let after = after.clamp(self.base, last);
-        while session_entry.events.pop_front_if(|(n, _)| *n <= after).is_some() {}
-        let told = Told {
+        while session_entry
+            .events
+            .pop_front_if(|(n, _)| *n <= after)
+            .is_some()
+        {}
+        let sent = EventBatch {
             last,
-            events: session_entry.events.iter().map(|(_, event)| event.clone()).collect(),
+            events: session_entry
+                .events
+                .iter()
+                .map(|(_, event)| event.clone())
+                .collect(),
         };
         session_entry.heard.send_if_modified(|heard| {
             let more = *heard < after;
@@ -301,12 +327,14 @@ impl SessionTable {
             session_entry.confirmed = true;
             self.count();
         }
-        Some(told)
+        Some(sent)
     }
 
-    /// Changes when there is something new to tell, or closes when the session ends.
+    /// Returns a watch that changes with each new event, and closes when the session ends.
     pub fn watch(&self, session: SessionId) -> Option<watch::Receiver<u64>> {
-        self.session_table.get(&session).map(|session_entry| session_entry.last.subscribe())
+        self.session_table
+            .get(&session)
+            .map(|session_entry| session_entry.last.subscribe())
     }
 }
 
@@ -317,7 +345,7 @@ impl SessionEntry {
             self.events.clear();
             self.events.push_back((number, Event::ForgetAll));
         }
-        // Of the rosters only the newest matters.
+        // Only the newest roster matters.
         if let (Event::Roster(_), Some((_, Event::Roster(_)))) = (&event, self.events.back()) {
             self.events.pop_back();
         }
@@ -352,13 +380,13 @@ mod tests {
     }
 
     #[test]
-    fn events_are_told_until_they_are_acknowledged() {
+    fn events_are_redelivered_until_acknowledged() {
         let mut session_table = SessionTable::of(0);
         session_table.open(SESSION, Duration::ZERO);
         let soon = |n| Event::SealSoon(BlockId(n));
-        session_table.tell(SESSION, soon(1));
+        session_table.send_event(SESSION, soon(1));
         session_table.tell_all(&soon(2));
-        let all = Told {
+        let all = EventBatch {
             last: 2,
             events: vec![soon(1), soon(2)],
         };
@@ -366,26 +394,26 @@ mod tests {
         assert_eq!(session_table.after(SESSION, 0), Some(all));
         assert_eq!(
             session_table.after(SESSION, 1),
-            Some(Told {
+            Some(EventBatch {
                 last: 2,
                 events: vec![soon(2)]
             })
         );
         assert_eq!(
             session_table.after(SESSION, 2),
-            Some(Told {
+            Some(EventBatch {
                 last: 2,
                 events: vec![]
             })
         );
-        session_table.tell(SESSION, Event::Roster(Vec::new()));
-        session_table.tell(SESSION, Event::Roster(Vec::new()));
-        let told = session_table.after(SESSION, 2).expect("there");
-        assert_eq!((told.last, told.events.len()), (4, 1));
+        session_table.send_event(SESSION, Event::Roster(Vec::new()));
+        session_table.send_event(SESSION, Event::Roster(Vec::new()));
+        let sent = session_table.after(SESSION, 2).expect("there");
+        assert_eq!((sent.last, sent.events.len()), (4, 1));
     }
 
     #[test]
-    fn a_session_of_an_earlier_leader_is_served_when_it_has_forgotten() {
+    fn an_inherited_session_is_confirmed_after_invalidating() {
         let mut session_table = SessionTable::of(2);
         let base = 2 << COUNTER_BITS;
         session_table.keep(SESSION, Duration::ZERO);
@@ -393,59 +421,77 @@ mod tests {
         let mut waiting = session_table.yet();
         assert_eq!(*waiting.borrow_and_update(), of(1, 1));
         for before in [0, 70, 1 << COUNTER_BITS | 9] {
-            let told = session_table.after(SESSION, before).expect("there");
-            assert_eq!((told.last, told.events), (base + 1, vec![Event::ForgetAll]));
+            let sent = session_table.after(SESSION, before).expect("there");
+            assert_eq!((sent.last, sent.events), (base + 1, vec![Event::ForgetAll]));
             assert_eq!(session_table.is_confirmed(SESSION), Some(false));
         }
         session_table.committed(SESSION, 70);
-        assert!(session_table.is_uncommitted(SESSION), "that was another leader");
+        assert!(
+            session_table.is_uncommitted(SESSION),
+            "that was another leader"
+        );
         session_table.overtake(SESSION, InodeId(5));
         assert!(
-            session_table.is_overtaken(SESSION, InodeId(5)) && !session_table.is_overtaken(SESSION, InodeId(6))
+            session_table.is_overtaken(SESSION, InodeId(5))
+                && !session_table.is_overtaken(SESSION, InodeId(6))
         );
         session_table.committed(SESSION, base + 1);
-        assert!(!session_table.is_uncommitted(SESSION) && !session_table.is_overtaken(SESSION, InodeId(5)));
+        assert!(
+            !session_table.is_uncommitted(SESSION)
+                && !session_table.is_overtaken(SESSION, InodeId(5))
+        );
         assert_eq!(*waiting.borrow_and_update(), of(0, 1));
-        let told = session_table.after(SESSION, base + 1).expect("there");
-        assert_eq!((told.last, told.events.len()), (base + 1, 0));
+        let sent = session_table.after(SESSION, base + 1).expect("there");
+        assert_eq!((sent.last, sent.events.len()), (base + 1, 0));
         assert_eq!(session_table.is_confirmed(SESSION), Some(true));
         assert_eq!(*waiting.borrow_and_update(), of(0, 0));
     }
 
     #[test]
-    fn who_was_told_is_waited_for_until_it_has_forgotten_or_may_not_use_what_it_has() {
+    fn an_event_is_pending_until_acknowledged_or_the_lease_expires() {
         let at = Duration::from_secs;
         let mut session_table = SessionTable::of(0);
         session_table.open(SESSION, at(10));
-        let told = session_table
-            .tell(SESSION, Event::SealSoon(BlockId(1)))
+        let sent = session_table
+            .send_event(SESSION, Event::SealSoon(BlockId(1)))
             .expect("there");
-        let Heard::NotYet(_, until) = session_table.heard(SESSION, told, at(12)) else {
+        let Heard::NotYet(_, until) = session_table.heard(SESSION, sent, at(12)) else {
             panic!("nothing was acknowledged");
         };
         assert_eq!(until, at(18) + LEASE_SLACK);
-        assert!(matches!(session_table.heard(SESSION, told, until), Heard::Silent));
+        assert!(matches!(
+            session_table.heard(SESSION, sent, until),
+            Heard::Silent
+        ));
         session_table.renew(SESSION, at(13));
         assert!(matches!(
-            session_table.heard(SESSION, told, until),
+            session_table.heard(SESSION, sent, until),
             Heard::NotYet(..)
         ));
-        session_table.after(SESSION, told);
-        assert!(matches!(session_table.heard(SESSION, told, at(14)), Heard::Yes));
-        let next = session_table.tell(SESSION, Event::ForgetAll).expect("there");
+        session_table.after(SESSION, sent);
+        assert!(matches!(
+            session_table.heard(SESSION, sent, at(14)),
+            Heard::Yes
+        ));
+        let next = session_table
+            .send_event(SESSION, Event::ForgetAll)
+            .expect("there");
         session_table.end(SESSION);
-        assert!(matches!(session_table.heard(SESSION, next, at(14)), Heard::Yes));
+        assert!(matches!(
+            session_table.heard(SESSION, next, at(14)),
+            Heard::Yes
+        ));
     }
 
     #[test]
-    fn an_endless_queue_becomes_one_forget() {
+    fn an_overflowing_queue_becomes_one_full_invalidation() {
         let mut session_table = SessionTable::of(0);
         session_table.open(SESSION, Duration::ZERO);
         for n in 0..=(EVENTS_MAX as u64) {
-            session_table.tell(SESSION, Event::SealSoon(BlockId(n)));
+            session_table.send_event(SESSION, Event::SealSoon(BlockId(n)));
         }
-        let told = session_table.after(SESSION, 0).expect("there");
-        assert_eq!(told.events.len(), 2);
-        assert_eq!(told.events[0], Event::ForgetAll);
+        let sent = session_table.after(SESSION, 0).expect("there");
+        assert_eq!(sent.events.len(), 2);
+        assert_eq!(sent.events[0], Event::ForgetAll);
     }
 }

@@ -1,21 +1,23 @@
-//! Who may keep what they were told, and who may write without telling: read and write leases, and
-//! the changes that end them. Pure.
+//! The table of read and write leases, which determines the recalls that each change needs. Pure.
 //!
-//! A session that is answered about an inode may keep the answer until it is told that the inode
-//! changes: it holds a read lease. A change marks what it touches, is told who else holds it, waits
-//! until they have forgotten (elsewhere), is applied, and takes its marks back. While an inode is
-//! marked nobody else gets a lease on it, so that no answer from before the change is kept after it.
+//! A **read lease** lets a session cache an inode until a recall. A change marks its affected
+//! inodes and gets the list of other holders. The caller waits for them to invalidate, applies the
+//! change and removes the marks. No other session gets a lease on a marked inode, so no stale reply
+//! stays cached.
 //!
-//! A lease on a directory covers its names, those that are absent too. A change of one name takes
-//! back that name and the attributes, and leaves the rest; any other lease is gone when it was
-//! recalled, but for a file whose attributes alone change: what is kept of its bytes is still right,
-//! and whoever keeps them will have to be told when they change. A directory that several sessions keep fighting over is hot for a while: nobody holds
-//! it, and nobody has to be waited for.
+//! A recall ends the lease, with two exceptions:
 //!
-//! A session that was left alone with a file by a change of its own may hold the write lease: then
-//! nobody else is answered about the file before the writer has shared what it wrote (elsewhere). The
-//! writer holds a read lease, too, and both do not age: they end with a recall, the close, or the
-//! session.
+//! - A directory lease covers all names, including absent ones. Changing one name recalls only that
+//!   name and the attributes.
+//! - Changing only a file's attributes leaves its cached data valid, so holders stay registered for
+//!   later recalls.
+//!
+//! A contended directory is *hot* for a while: it is not leased, so its changes need no recalls.
+//!
+//! A session may take the **write lease** if its own change leaves it as a file's only holder.
+//! Other sessions get no reply about the file until the writer has *shared*, that is, committed its
+//! writes. The writer also holds a read lease. Neither ages: both last until a recall, the close or
+//! the session's end.
 
 use dfs_proto::{
     id::{COUNTER_BITS, InodeId, SessionId},
@@ -27,30 +29,31 @@ use std::{
     time::Duration,
 };
 
-/// A lease is good for so long after it was last given.
+/// How long a lease stays valid after it was last granted.
 pub const LEASE_AGE: Duration = Duration::from_secs(300);
-/// What the client's clock and the way of the answer may add to that.
+/// The allowance for the client's clock drift and the reply's latency.
 const AGE_SLACK: Duration = Duration::from_secs(30);
-/// Inodes with leases; beyond that none is given to sessions that have many.
+/// Soft limit of leased inodes; beyond it, sessions with many leases get no more.
 const INODES_MAX: usize = 1_000_000;
-/// Beyond so many none is given to anybody.
+/// Hard limit of leased inodes, for all sessions.
 const ALL_INODES_MAX: usize = 4 * INODES_MAX;
-/// So many are not many: who goes over all there is must not take from others what they work with.
+/// Leases per session that are exempt from the soft limit, so that a full scan cannot starve other
+/// sessions.
 const FEW: usize = INODES_MAX / 16;
 /// Recalls of one inode, each within [`HEAT_GAP`] of the one before, that make it hot.
 const HEAT_RECALLS: u32 = 4;
 const HEAT_GAP: Duration = Duration::from_secs(1);
-/// How long it stays hot.
+/// How long a directory stays hot.
 const HEAT_TIME: Duration = Duration::from_secs(2);
-/// The table is swept in so many parts.
+/// The number of shards; each sweep covers one.
 const SHARDS: usize = 64;
-/// Whose changes those are that no session will be answered about.
+/// The owner of changes whose reply goes to no session.
 pub const NOBODY: SessionId = SessionId(0);
 
-/// What a change touches of one inode.
+/// A change's footprint on one inode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Touched {
-    /// Which.
+    /// The inode.
     pub inode: InodeId,
     /// Whether it is a directory.
     pub directory: bool,
@@ -60,16 +63,16 @@ pub struct Touched {
     pub content: bool,
 }
 
-/// What becomes of an answer about some inodes.
+/// The result of a request for read leases.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Lend {
-    /// It may be kept.
+    /// The reply may be cached.
     Kept,
-    /// It may be given, and not be kept.
+    /// The reply may be sent but not cached.
     NotKept,
-    /// It may be older than what others have written to these inodes.
+    /// The reply may be stale: other sessions hold write leases on these inodes.
     Written(Vec<InodeId>),
-    /// A change of another session is under way, and to be waited for by who wants to keep bytes.
+    /// Another session's change is in progress. A caller that wants to cache data must wait.
     Changing,
 }
 
@@ -77,27 +80,26 @@ pub enum Lend {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Begun {
     session: SessionId,
-    /// The inodes, each with its turn (none, if a change of another session was under way, which
-    /// may be applied after this one) and whether its leases end altogether.
+    /// Each marked inode, its generation, and whether its leases end entirely. The generation is
+    /// `None` if another session's change was in progress and may be applied after this one.
     marks: Vec<(InodeId, Option<u64>, bool)>,
-    /// Who has to forget what before it may be applied.
+    /// The recalls to complete before the change is applied.
     pub recalls: Vec<(SessionId, Recall)>,
-    /// The session was recalled by a change that is under way: if it makes this one in order to
-    /// answer, it must not wait for others to forget, who may be in the same position.
+    /// Whether a pending change has recalled this session. If this change responds to that recall,
+    /// it must not wait for other sessions, which may be doing the same.
     pub answers: bool,
-    /// Those of the recalled that hold write leases: what they wrote has to be waited for.
+    /// The recalled sessions that hold write leases. The change must wait for their commits.
     pub writers: Vec<SessionId>,
 }
 
-/// Who holds the write lease on a file.
+/// The holder of a file's write lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Writer {
-    /// Which session.
+    /// The session.
     pub session: SessionId,
-    /// Tells this lease from an earlier one of the same session.
+    /// Distinguishes this lease from the session's earlier ones.
     pub claim: u64,
-    /// The number, among the events of its session, of the one by which it was asked to share, if it
-    /// was.
+    /// The number of the session's event that asked it to share, if any.
     pub asked: Option<u64>,
 }
 
@@ -105,14 +107,13 @@ pub struct Writer {
 struct Held {
     writer: Option<Writer>,
     holders: Vec<(SessionId, Duration)>,
-    /// Sessions that were recalled by changes that are under way, each with the number of the event
-    /// once that is told.
+    /// Sessions recalled by pending changes, each with its event number once the recall is sent.
     recalled_from: Vec<(SessionId, Option<u64>)>,
     /// The sessions whose changes are under way, once for each.
     changers: Vec<SessionId>,
     last_changer: Option<SessionId>,
-    /// Counts each time that a change of another session than the one before begins.
-    turn: u64,
+    /// Incremented when a change begins from a different session than the previous one.
+    generation: u64,
     recalls: u32,
     recalled: Duration,
     hot_until: Duration,
@@ -125,14 +126,14 @@ pub struct Leases {
     swept: usize,
     /// How many inodes each session held in the part that was swept last.
     shares: HashMap<SessionId, usize>,
-    /// Names whose changes are under way: one at a time for each.
+    /// Names locked by pending changes, one change per name.
     names: BTreeSet<(InodeId, Name)>,
-    /// Write leases given so far.
+    /// The number of the last write lease.
     claimed: u64,
 }
 
 impl Leases {
-    /// None yet, for the leader of this boot: write leases are numbered from it on.
+    /// Creates an empty table. Write lease numbers begin with `epoch`.
     pub fn of(epoch: u64) -> Leases {
         Leases {
             shards: (0..SHARDS).map(|_| HashMap::new()).collect(),
@@ -176,14 +177,14 @@ impl Held {
         self.holders.iter().any(|(one, _)| *one == session)
     }
 
-    /// Forgets holders whose leases are too old. That of the writer does not age.
+    /// Drops holders whose leases have expired. The writer's lease does not age.
     fn age(&mut self, now: Duration) {
         let writer = self.writer.map(|writer| writer.session);
         self.holders
             .retain(|(one, since)| !is_over(*since, now) || writer == Some(*one));
     }
 
-    fn let_go(&mut self, gone: impl Fn(SessionId) -> bool) {
+    fn release(&mut self, gone: impl Fn(SessionId) -> bool) {
         self.holders.retain(|(one, _)| !gone(*one));
         self.writer = self.writer.filter(|writer| !gone(writer.session));
     }
@@ -199,20 +200,21 @@ impl Leases {
         &mut self.shards[at]
     }
 
-    /// How many inodes it knows something about.
+    /// The number of tracked inodes.
     pub fn len(&self) -> usize {
         self.shards.iter().map(HashMap::len).sum()
     }
 
-    /// Whether it knows nothing.
+    /// Whether no inode is tracked.
     pub fn is_empty(&self) -> bool {
         self.shards.iter().all(HashMap::is_empty)
     }
 
-    /// Gives `session` leases on these inodes, whose rows it is being answered from and which
-    /// cannot be changed meanwhile: on all, if the answer is [`Lend::Kept`]. Who wants to keep bytes
-    /// says up to which event it has `heard`, and has to wait for changes of others, but for those
-    /// that wait for it.
+    /// Grants `session` read leases on these inodes; [`Lend::Kept`] means on all of them. The
+    /// caller must prevent the rows from changing meanwhile.
+    ///
+    /// A session that wants to cache data passes its last processed event as `heard`. It must then
+    /// wait for other sessions' changes, except those that wait for it.
     pub fn grant(
         &mut self,
         session: SessionId,
@@ -255,20 +257,20 @@ impl Leases {
         }
     }
 
-    /// Whether a change of a file waits for a session to forget it, which has acknowledged events up to
+    /// Whether a change of the file waits for this session, which has acknowledged events up to
     /// `heard`.
     pub fn waits_for(&mut self, session: SessionId, inode: InodeId, heard: u64) -> bool {
         let held = self.shard(inode).get(&inode);
         held.is_some_and(|held| held.waits_for(session, heard))
     }
 
-    /// Who holds the write lease on a file, if that is not `session`.
+    /// The holder of a file's write lease, unless it is `session`.
     pub fn writer(&mut self, inode: InodeId, session: SessionId) -> Option<Writer> {
         let writer = self.shard(inode).get(&inode)?.writer;
         writer.filter(|writer| writer.session != session)
     }
 
-    /// This writer was asked to share by the event of this number.
+    /// Records the number of the event that asked this writer to share.
     pub fn asked(&mut self, inode: InodeId, claim: u64, number: u64) {
         let held = self.shard(inode).get_mut(&inode);
         let writer = held.and_then(|held| held.writer.as_mut());
@@ -277,22 +279,22 @@ impl Leases {
         }
     }
 
-    /// The writer has shared what it wrote under this claim, as it was asked to. Not told by the
-    /// number of the event: that of another session's may be the same.
+    /// Ends a write lease after its holder has shared. The claim identifies the lease, because
+    /// event numbers repeat across sessions.
     pub fn shared(&mut self, inode: InodeId, claim: u64) {
         if let Some(held) = self.shard(inode).get_mut(&inode) {
             held.writer = held.writer.filter(|writer| writer.claim != claim);
         }
     }
 
-    /// Who holds leases on an inode.
+    /// The sessions that hold leases on an inode.
     pub fn holders(&mut self, inode: InodeId) -> Vec<SessionId> {
         let held = self.shard(inode).get(&inode);
         let holders = held.map(|held| held.holders.iter().map(|(one, _)| *one).collect());
         holders.unwrap_or_default()
     }
 
-    /// A session holds these files open no more, or has ended.
+    /// Releases a session's write leases on these files, after a close or the session's end.
     pub fn closed(&mut self, session: SessionId, inodes: &[InodeId]) {
         for inode in inodes {
             if let Some(held) = self.shard(*inode).get_mut(inode) {
@@ -301,18 +303,18 @@ impl Leases {
         }
     }
 
-    /// A session was told of the recall of an inode by the event of this number.
-    pub fn told(&mut self, inode: InodeId, session: SessionId, number: u64) {
+    /// Records the event number of a recall sent to a session.
+    pub fn recall_sent(&mut self, inode: InodeId, session: SessionId, number: u64) {
         if let Some(held) = self.shard(inode).get_mut(&inode) {
-            let untold =
-                |(one, told): &&mut (SessionId, Option<u64>)| *one == session && told.is_none();
-            if let Some((_, told)) = held.recalled_from.iter_mut().find(untold) {
-                *told = Some(number);
+            let unsent =
+                |(one, sent): &&mut (SessionId, Option<u64>)| *one == session && sent.is_none();
+            if let Some((_, sent)) = held.recalled_from.iter_mut().find(unsent) {
+                *sent = Some(number);
             }
         }
     }
 
-    /// Takes these names for a change, unless one of them is taken.
+    /// Locks these names for a change. Returns `false` and locks none if any is taken.
     pub fn take_names(&mut self, names: &[(InodeId, Name)]) -> bool {
         let free = names.iter().all(|name| !self.names.contains(name));
         if free {
@@ -321,14 +323,14 @@ impl Leases {
         free
     }
 
-    /// Gives names back.
+    /// Unlocks names.
     pub fn give_back(&mut self, names: &[(InodeId, Name)]) {
         for name in names {
             self.names.remove(name);
         }
     }
 
-    /// A change of `session` begins.
+    /// Marks the footprint of a change by `session`, and returns the recalls that it needs.
     pub fn begin(&mut self, session: SessionId, touched: Vec<Touched>, now: Duration) -> Begun {
         let mut marks = Vec::with_capacity(touched.len());
         let mut recalls = Vec::new();
@@ -344,7 +346,7 @@ impl Leases {
             let held = self.shard(inode).entry(inode).or_default();
             if held.last_changer != Some(session) {
                 held.last_changer = Some(session);
-                held.turn += 1;
+                held.generation += 1;
             }
             let foreign = held.is_changed_by_others(session);
             answers |= foreign && content && held.holds(session);
@@ -377,8 +379,8 @@ impl Leases {
             held.recalled_from
                 .extend(others.iter().map(|other| (*other, None)));
             recalls.extend(others.into_iter().map(|other| (other, recall_of(other))));
-            let turn = (!foreign).then_some(held.turn);
-            marks.push((inode, turn, hot || (!directory && content)));
+            let generation = (!foreign).then_some(held.generation);
+            marks.push((inode, generation, hot || (!directory && content)));
         }
         Begun {
             session,
@@ -389,14 +391,15 @@ impl Leases {
         }
     }
 
-    /// A change that may yet be applied will be answered to nobody: until it has ended, its session
-    /// keeps what it touches as little as others do. Answers what it is to be recalled; nobody waits
-    /// for that, so that it counts as a holder still.
+    /// Detaches a pending change from its session, which will not receive the reply. Until the
+    /// change ends, that session may not cache the affected inodes either.
+    ///
+    /// Returns the recalls for that session. They are not awaited, so it remains a holder.
     pub fn disown(&mut self, begun: &mut Begun) -> Vec<(SessionId, Recall)> {
         let session = std::mem::replace(&mut begun.session, NOBODY);
         let mut recalls = Vec::new();
-        for (inode, turn, _) in &mut begun.marks {
-            *turn = None;
+        for (inode, generation, _) in &mut begun.marks {
+            *generation = None;
             let Some(held) = self.shard(*inode).get_mut(inode) else {
                 continue;
             };
@@ -405,7 +408,7 @@ impl Leases {
                 *ours = NOBODY;
             }
             held.last_changer = Some(NOBODY);
-            held.turn += 1;
+            held.generation += 1;
             if held.holds(session) {
                 let writer = held.writer.filter(|writer| writer.session == session);
                 let recall = Recall {
@@ -422,12 +425,12 @@ impl Leases {
         recalls
     }
 
-    /// The change was applied, or will not be, and those who were to forget have. Where `told`, its
-    /// answer is kept by who made it; answers whether it may be.
-    pub fn end(&mut self, begun: &Begun, told: bool, now: Duration) -> bool {
+    /// Ends a change that was applied or never will be, after its recalls have completed. `replied`
+    /// says that its session gets the reply. Returns whether that reply may be cached.
+    pub fn end(&mut self, begun: &Begun, replied: bool, now: Duration) -> bool {
         let session = begun.session;
-        let mut all = told;
-        for (inode, turn, whole) in &begun.marks {
+        let mut all = replied;
+        for (inode, generation, whole) in &begun.marks {
             let shard = self.shard(*inode);
             let Some(held) = shard.get_mut(inode) else {
                 continue;
@@ -444,13 +447,13 @@ impl Leases {
                 all.any(|(other, recall)| *other == one && recall.inode == *inode)
             };
             if *whole {
-                held.let_go(recalled);
+                held.release(recalled);
             } else {
-                // Whoever wrote has committed that, and was told to ask again.
+                // A recalled writer has committed, and must claim the lease again.
                 held.writer = held.writer.filter(|writer| !recalled(writer.session));
             }
-            let undisturbed = *turn == Some(held.turn) && now >= held.hot_until;
-            if told && undisturbed {
+            let undisturbed = *generation == Some(held.generation) && now >= held.hot_until;
+            if replied && undisturbed {
                 held.hold(session, now);
             }
             all &= undisturbed;
@@ -461,8 +464,8 @@ impl Leases {
         all
     }
 
-    /// After a change of `session` whose answer it keeps: it holds the write lease on this file
-    /// from then on, if nobody else holds anything of it.
+    /// Grants the write lease after a change by `session` with a cacheable reply, if it is the
+    /// file's only holder.
     pub fn claim(&mut self, session: SessionId, inode: InodeId) -> Option<u64> {
         self.claimed += 1;
         let claim = self.claimed;
@@ -479,8 +482,8 @@ impl Leases {
         alone.then_some(claim)
     }
 
-    /// As [`Leases::claim`], for a session that may hold it already. It is given no other then; and
-    /// none where it is asked for.
+    /// Like [`Leases::claim`], but returns the session's existing write lease if it has one.
+    /// Returns `None` if that lease is being recalled.
     pub fn claim_or_keep(&mut self, session: SessionId, inode: InodeId) -> Option<u64> {
         let held = self.shard(inode).get(&inode)?;
         match held.writer.filter(|writer| writer.session == session) {
@@ -492,7 +495,7 @@ impl Leases {
         }
     }
 
-    /// The sessions that hold something in the part of the table that is swept next.
+    /// Advances to the next shard and returns its lease holders.
     pub fn holders_to_sweep(&mut self) -> BTreeSet<SessionId> {
         self.swept = (self.swept + 1) % SHARDS;
         let held = self.shards[self.swept].values();
@@ -501,12 +504,12 @@ impl Leases {
             .collect()
     }
 
-    /// Time has passed: forgets, in that part, what is over.
+    /// Drops the current shard's expired leases and those of ended sessions.
     pub fn sweep(&mut self, now: Duration, is_open: impl Fn(SessionId) -> bool) {
         self.shares.clear();
         self.shards[self.swept].retain(|_, held| {
             held.age(now);
-            held.let_go(|session| !is_open(session));
+            held.release(|session| !is_open(session));
             for (holder, _) in &held.holders {
                 *self.shares.entry(*holder).or_default() += 1;
             }

@@ -1,4 +1,4 @@
-//! The table of leases against an oracle that remembers every answer that anybody may still keep.
+//! Tests of the lease table, including a model check against all replies that sessions may cache.
 
 use super::*;
 use proptest::prelude::*;
@@ -40,7 +40,7 @@ fn entry(text: &str) -> Vec<Touched> {
 }
 
 #[test]
-fn whoever_holds_a_file_is_recalled_once_and_has_to_ask_again() {
+fn a_content_change_recalls_and_ends_a_file_lease() {
     let mut leases = Leases::of(0);
     assert!(lent(&mut leases, A, [FILE], at(0)) && lent(&mut leases, B, [FILE], at(0)));
     let begun = leases.begin(A, file(), at(1));
@@ -62,17 +62,17 @@ fn whoever_holds_a_file_is_recalled_once_and_has_to_ask_again() {
     assert_eq!(
         other.recalls.len(),
         1,
-        "the answer to its own change is kept"
+        "A caches the reply to its own change"
     );
 }
 
 #[test]
-fn who_keeps_all_there_is_takes_nothing_from_others() {
+fn a_session_at_the_lease_limit_does_not_starve_another() {
     let mut leases = Leases::of(0);
     let shards = SHARDS as u64;
     let mut of_a = (1..).map(|n| InodeId(n * shards));
     while lent(&mut leases, A, [of_a.next().unwrap()], at(0)) {
-        // Until it is swept nobody knows who has how many.
+        // Per-session lease counts are known only after a sweep.
         if leases.len() > INODES_MAX / SHARDS && leases.shares.is_empty() {
             (0..SHARDS).for_each(|_| drop(leases.holders_to_sweep()));
             leases.sweep(at(0), |_| true);
@@ -84,28 +84,28 @@ fn who_keeps_all_there_is_takes_nothing_from_others() {
 }
 
 #[test]
-fn a_directory_loses_the_name_and_keeps_the_rest() {
+fn a_name_change_recalls_only_that_name() {
     let mut leases = Leases::of(0);
     assert!(lent(&mut leases, B, [DIR], at(0)));
     for (second, text) in [(2, "one"), (4, "two")] {
         let begun = leases.begin(A, entry(text), at(second));
-        let (who, recall) = &begun.recalls[0];
-        assert_eq!((*who, recall.whole), (B, false));
+        let (holder, recall) = &begun.recalls[0];
+        assert_eq!((*holder, recall.whole), (B, false));
         assert_eq!(recall.names, [name(text)]);
         leases.end(&begun, true, at(second));
     }
 }
 
 #[test]
-fn what_is_fought_over_is_held_by_nobody_for_a_while() {
+fn a_contended_directory_is_not_leased_for_a_while() {
     let mut leases = Leases::of(0);
     let mut whole = 0;
-    for turn in 0..100 {
-        let now = Duration::from_millis(turn * 10);
+    for round in 0..100 {
+        let now = Duration::from_millis(round * 10);
         lent(&mut leases, B, [DIR], now);
         let begun = leases.begin(A, entry("x"), now);
         whole += begun.recalls.iter().filter(|(_, r)| r.whole).count();
-        assert!(turn < 4 || begun.recalls.is_empty());
+        assert!(round < 4 || begun.recalls.is_empty());
         leases.end(&begun, true, now);
     }
     assert_eq!(whole, 1);
@@ -114,7 +114,7 @@ fn what_is_fought_over_is_held_by_nobody_for_a_while() {
 }
 
 #[test]
-fn an_answer_from_before_the_change_of_another_is_not_kept() {
+fn replies_to_concurrent_changes_are_not_cached() {
     let mut leases = Leases::of(0);
     let ours = leases.begin(A, file(), at(0));
     let theirs = leases.begin(B, file(), at(0));
@@ -122,10 +122,7 @@ fn an_answer_from_before_the_change_of_another_is_not_kept() {
         !leases.end(&theirs, true, at(0)),
         "another may be applied after it"
     );
-    assert!(
-        !leases.end(&ours, true, at(0)),
-        "it may be as it was before"
-    );
+    assert!(!leases.end(&ours, true, at(0)), "the reply may be stale");
 }
 
 #[test]
@@ -140,7 +137,7 @@ fn names_are_changed_one_at_a_time() {
 }
 
 #[test]
-fn what_is_over_is_swept_away() {
+fn expired_leases_are_swept() {
     let mut leases = Leases::of(0);
     assert_eq!(
         leases.grant(A, (0..1000).map(InodeId), None, at(0)),
@@ -157,12 +154,12 @@ fn what_is_over_is_swept_away() {
         leases.holders_to_sweep();
         leases.sweep(at(331), |_| true);
     }
-    assert_eq!(leases.len(), 1, "what changes is not");
+    assert_eq!(leases.len(), 1, "a marked inode stays");
     leases.end(&unfinished, false, at(331));
     assert!(leases.is_empty());
 }
 
-/// Has A write to the file.
+/// Returns a table in which A holds the file's write lease.
 fn written() -> Leases {
     let mut leases = Leases::of(0);
     let begun = leases.begin(A, file(), at(0));
@@ -171,7 +168,7 @@ fn written() -> Leases {
 }
 
 #[test]
-fn nobody_is_answered_about_a_file_before_its_writer_has_shared() {
+fn readers_wait_until_the_writer_has_shared() {
     let mut leases = written();
     assert!(lent(&mut leases, A, [FILE], at(1)), "the writer itself");
     assert_eq!(
@@ -186,7 +183,7 @@ fn nobody_is_answered_about_a_file_before_its_writer_has_shared() {
     leases.shared(FILE, writer.claim);
     assert_eq!(leases.writer(FILE, B), None);
     assert!(lent(&mut leases, B, [FILE], at(1)));
-    assert!(leases.claim(A, FILE).is_none(), "B keeps what it was told");
+    assert!(leases.claim(A, FILE).is_none(), "B holds a read lease");
     let again = leases.begin(A, file(), at(2));
     assert_eq!((again.recalls.len(), again.writers.len()), (1, 0));
     assert!(leases.end(&again, true, at(2)) && leases.claim(A, FILE).is_some());
@@ -194,17 +191,17 @@ fn nobody_is_answered_about_a_file_before_its_writer_has_shared() {
     assert_eq!(leases.writer(FILE, B).expect("anew").asked, None);
 }
 
-/// Two readers wait for a writer, and the next one writes before the second of them has noticed that
-/// the first has shared.
+/// Two readers wait for a writer. A second writer takes the lease before the slower reader sees
+/// that the first has shared.
 #[test]
-fn who_waited_for_an_earlier_writer_does_not_speak_for_the_next() {
+fn a_late_share_does_not_end_the_next_write_lease() {
     let mut leases = written();
     let first = leases.writer(FILE, C).expect("A writes").claim;
     leases.asked(FILE, first, 7);
     leases.shared(FILE, first);
     let begun = leases.begin(B, file(), at(1));
     assert!(leases.end(&begun, true, at(1)));
-    let second = leases.claim(B, FILE).expect("nobody else holds it");
+    let second = leases.claim(B, FILE).expect("the only holder");
     // Each session counts its own events.
     leases.asked(FILE, second, 7);
     leases.shared(FILE, first);
@@ -214,15 +211,15 @@ fn who_waited_for_an_earlier_writer_does_not_speak_for_the_next() {
 }
 
 #[test]
-fn who_writes_already_is_told_the_same_lease_unless_it_is_asked_for() {
+fn a_writer_gets_the_same_lease_unless_it_is_being_recalled() {
     let mut leases = written();
     let writer = leases.writer(FILE, B).expect("A writes");
     assert_eq!(leases.claim_or_keep(A, FILE), Some(writer.claim));
     assert_eq!(leases.claim_or_keep(B, FILE), None, "A holds it");
     leases.asked(FILE, writer.claim, 7);
-    assert_eq!(leases.claim_or_keep(A, FILE), None, "it is on its way back");
+    assert_eq!(leases.claim_or_keep(A, FILE), None, "being recalled");
     leases.shared(FILE, writer.claim);
-    let next = leases.claim_or_keep(A, FILE).expect("nobody else holds it");
+    let next = leases.claim_or_keep(A, FILE).expect("the only holder");
     assert!(next > writer.claim);
     let begun = leases.begin(B, file(), at(1));
     assert_eq!(leases.claim_or_keep(A, FILE), None, "B changes it");
@@ -243,7 +240,7 @@ fn a_writer_is_recalled_by_any_change_of_the_file_and_does_not_age() {
 }
 
 #[test]
-fn a_closed_file_is_written_by_nobody() {
+fn close_releases_the_write_lease() {
     let mut leases = written();
     leases.closed(B, &[FILE]);
     assert!(leases.writer(FILE, B).is_some());
@@ -252,7 +249,7 @@ fn a_closed_file_is_written_by_nobody() {
 }
 
 #[test]
-fn who_wants_bytes_waits_for_a_change_unless_it_is_waited_for() {
+fn a_data_read_waits_for_a_change_unless_that_would_deadlock() {
     let mut leases = Leases::of(0);
     assert!(lent(&mut leases, B, [FILE], at(0)));
     let begun = leases.begin(A, file(), at(1));
@@ -260,8 +257,8 @@ fn who_wants_bytes_waits_for_a_change_unless_it_is_waited_for() {
     let bytes =
         |leases: &mut Leases, session, heard| leases.grant(session, [FILE], Some(heard), at(1));
     assert_eq!(bytes(&mut leases, third, 9), Lend::Changing);
-    assert_eq!(bytes(&mut leases, B, 9), Lend::NotKept, "not told yet");
-    leases.told(FILE, B, 7);
+    assert_eq!(bytes(&mut leases, B, 9), Lend::NotKept, "recall not sent");
+    leases.recall_sent(FILE, B, 7);
     assert_eq!(bytes(&mut leases, B, 6), Lend::NotKept, "waited for");
     assert_eq!(bytes(&mut leases, B, 7), Lend::Changing, "it has answered");
     let answer = leases.begin(B, file(), at(1));
@@ -272,7 +269,7 @@ fn who_wants_bytes_waits_for_a_change_unless_it_is_waited_for() {
 }
 
 #[test]
-fn who_will_not_hear_of_its_change_is_told_as_little_as_others() {
+fn a_disowned_change_blocks_leases_for_its_own_session_too() {
     let mut leases = written();
     let mut lost = leases.begin(A, file(), at(1));
     let another = leases.begin(A, file(), at(1));
@@ -285,7 +282,7 @@ fn who_will_not_hear_of_its_change_is_told_as_little_as_others() {
         writes: Some(1),
     };
     assert_eq!(recalls, [(A, recall)]);
-    leases.told(FILE, A, 7);
+    leases.recall_sent(FILE, A, 7);
     for session in [A, B] {
         assert!(!lent(&mut leases, session, [FILE], at(1)));
     }
@@ -294,7 +291,7 @@ fn who_will_not_hear_of_its_change_is_told_as_little_as_others() {
         "the lost one may be applied after it"
     );
     leases.end(&lost, false, at(1));
-    assert_eq!(leases.holders(FILE), [A], "nobody has waited for it");
+    assert_eq!(leases.holders(FILE), [A], "the recall was not awaited");
     leases.closed(A, &[FILE]);
     assert!(lent(&mut leases, B, [FILE], at(1)));
 }
@@ -327,19 +324,20 @@ struct Under {
     session: u64,
     inode: u64,
     begun: Begun,
-    /// Its session has given up, and does not use what it kept.
+    /// The session has abandoned the request and no longer uses its cached copy.
     is_disowned: bool,
-    /// The version that it made.
+    /// The version that the change created.
     applied: Option<u64>,
 }
 
 proptest! {
-    /// Nobody ever keeps a version of an inode that is not the newest, but the one who is about
-    /// to be told so. The oracle is a version for each inode, and for each session the version
-    /// that it keeps, and the newest that it has heard of, below which it keeps nothing; and for
-    /// each inode the session that writes to it, telling nobody, which makes a version each time.
+    /// No session caches a stale version, unless the reply to its own change is pending.
+    ///
+    /// The model has a version and an optional writer for each inode; every buffered write creates
+    /// a version. Each session has a cached version and a newest seen version, below which it
+    /// caches nothing.
     #[test]
-    fn nobody_keeps_what_has_changed(steps in steps()) {
+    fn no_session_caches_a_stale_version(steps in steps()) {
         let mut leases = Leases::of(0);
         let mut versions = [0u64; 3];
         let mut kept: HashMap<(u64, u64), u64> = HashMap::new();
@@ -415,7 +413,7 @@ proptest! {
                         *version += 1;
                         one.applied = Some(*version);
                         if !one.is_disowned {
-                            // Its own answer is on its way and wins by its place in the log.
+                            // The session's own reply is in flight and wins by its log position.
                             kept.remove(&(one.session, one.inode));
                         }
                     }
@@ -434,13 +432,13 @@ proptest! {
                         *newest = version.max(*newest);
                         let whose = (one.session, one.inode);
                         let file = InodeId(one.inode);
-                        let told = leases.end(&one.begun, true, now);
-                        if told && one.inode != 0 && leases.claim(SessionId(one.session), file).is_some() {
+                        let leased = leases.end(&one.begun, true, now);
+                        if leased && one.inode != 0 && leases.claim(SessionId(one.session), file).is_some() {
                             writers.insert(one.inode, one.session);
                         }
-                        match told {
+                        match leased {
                             true if is_news => kept.insert(whose, version),
-                            // It takes the place of what was kept, and is not.
+                            // The reply evicts the cached version without being cached itself.
                             false if is_news => kept.remove(&whose),
                             _ => None,
                         };
@@ -450,13 +448,13 @@ proptest! {
             }
             for (inode, writer) in &writers {
                 let others = kept.keys().any(|(one, of)| of == inode && one != writer);
-                prop_assert!(!others, "{inode} is written by {writer} and kept by others");
+                prop_assert!(!others, "{inode} is written by {writer} and cached elsewhere");
             }
             for ((session, inode), version) in &kept {
                 let mut own = under.iter().filter(|u| !u.is_disowned);
                 let mine = own.any(|u| u.session == *session && u.inode == *inode);
                 let newest = versions[usize::try_from(*inode).unwrap()];
-                prop_assert!(mine || *version == newest, "{session} keeps {version} of {newest}");
+                prop_assert!(mine || *version == newest, "{session} caches {version} of {newest}");
             }
         }
     }

@@ -1,10 +1,10 @@
-//! Under a new leader: what sessions from before may still keep, and have written.
+//! The grace period after a master restart, while inherited sessions may still use old leases.
 //!
-//! An earlier leader's leases are not known. A session from before says when it has forgotten what
-//! it kept and committed what it wrote; who does not say so may not use what it keeps any more when a
-//! lease has lasted without a renewal. Until then nothing changes, and nobody is told what such a
-//! session may have written: that is in files that it holds open, because a write lease ends with the
-//! close at the latest. What is open is in the tables.
+//! A new leader does not know the earlier leases. Each inherited session *confirms* once it has
+//! committed its writes and invalidated its cache. A silent session's leases expire after one lease
+//! term. Until then changes wait, and so do reads of files that such a session may have written.
+//! Those are its open files, which the tables record, because a write lease ends at close at the
+//! latest.
 //!
 //! A file is *overtaken* when another session writes to it before such a session has committed. The
 //! mark is logged ahead of the newer write, so it survives every restart that the write survives.
@@ -27,32 +27,32 @@ use dfs_proto::{
 use std::{ops::ControlFlow, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
-/// Clocks of two machines may differ by so much in the time that a lease lasts.
+/// The clock drift allowed between two machines over one lease term.
 const SLACK: Duration = Duration::from_millis(500);
 
-/// How long who lives may take to commit what it had written: clients give it up earlier.
+/// Maximum wait for a live session to commit its writes; clients time out earlier.
 const COMMIT_MAX: Duration = Duration::from_secs(30);
 
-/// Until it is looked again who lives.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// The interval between checks of session liveness.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of marks in one log entry.
 const MARKS_MAX: usize = 1024;
 
-/// Sessions from before that have yet to say what they have forgotten and committed.
+/// A snapshot of the inherited sessions that have not confirmed.
 pub(super) struct Before {
-    /// In the moment that this is of; none if all have, or none can use a lease any more.
+    /// The sessions; empty once all have confirmed or their leases have expired.
     sessions: Vec<SessionId>,
-    /// How many they were, who asks among them.
+    /// The counts at the time of the snapshot, including the caller's session.
     count: Yet,
-    /// How many.
+    /// The current counts.
     waits: watch::Receiver<Yet>,
-    /// For so long they may use what they keep.
+    /// The time until the old leases expire.
     left: Duration,
 }
 
 impl Before {
-    /// Whether one of them may have written to one of these.
+    /// Whether any of the sessions may have written to one of these inodes.
     pub(super) fn may_have_written(
         &self,
         view: &TablesView<'_>,
@@ -71,27 +71,28 @@ impl Before {
         Ok(false)
     }
 
-    /// Which.
+    /// The sessions.
     pub(super) fn sessions(&self) -> &[SessionId] {
         &self.sessions
     }
 
-    /// Who are left beside this one, which knows what it wrote itself.
+    /// Excludes a session, which already knows its own writes.
     pub(super) fn beside(mut self, session: SessionId) -> Before {
         self.sessions.retain(|one| *one != session);
         self
     }
 
-    /// Who are left of them that have not even committed what they wrote: for whom others may wait to be
-    /// answered, because forgetting can wait for an answer.
+    /// Retains only the sessions that have not committed. A reply may safely wait for their
+    /// commits, whereas an invalidation may itself wait for a reply.
     pub(super) fn uncommitted(mut self, leader: &Leader) -> Before {
         let session_table = leader.session_table.lock();
-        self.sessions.retain(|one| session_table.is_uncommitted(*one));
+        self.sessions
+            .retain(|one| session_table.is_uncommitted(*one));
         drop(session_table);
         self
     }
 
-    /// Waits until there is one less, or none that matters.
+    /// Waits until a count changes or the old leases expire.
     pub(super) async fn changes(mut self) {
         let now = *self.waits.borrow_and_update();
         if now == self.count {
@@ -101,7 +102,7 @@ impl Before {
 }
 
 impl Leader {
-    /// Waits until no session from before may have written to this file.
+    /// Waits until no inherited session may have uncommitted writes to this file.
     pub(super) async fn wait_until_shared_since_before(
         &self,
         inode: InodeId,
@@ -115,9 +116,10 @@ impl Leader {
         }
     }
 
-    /// Others are about to write to a file. Sessions from before that have it open, and live, commit what they
-    /// have written to it first, however long ago a lease of an earlier leader ended; who is silent is not
-    /// waited for, and must not commit it later: it would go over what is newer.
+    /// Prepares a write by `session` to a file that inherited sessions may hold open.
+    ///
+    /// Live sessions commit their writes first, even if their old leases have expired. Silent
+    /// sessions are marked as overtaken instead: their later commit would overwrite newer data.
     pub(super) async fn overtake(&self, session: SessionId, inode: InodeId) -> Result<(), FsError> {
         if !self.session_table.lock().is_uncommitted(session) {
             // The session's next writes are the newest, so its own mark is obsolete.
@@ -138,7 +140,7 @@ impl Leader {
                 let opens = others.into_iter().map(|other| (other, inode));
                 return self.log_overtaken(opens, true).await;
             }
-            let _ = timeout(LOOK_AGAIN, waits.changed()).await;
+            let _ = timeout(POLL_INTERVAL, waits.changed()).await;
         }
     }
 
@@ -180,7 +182,7 @@ impl Leader {
         self.log_overtaken(marked, false).await
     }
 
-    /// Sessions from before that have a file open, and have yet to commit what they wrote.
+    /// The other inherited sessions that hold the file open and have not committed.
     fn may_commit(&self, session: SessionId, inode: InodeId) -> Result<Vec<SessionId>, FsError> {
         let late = self.session_table.lock().are_uncommitted();
         let view = self.reader.view_tables();
@@ -195,11 +197,13 @@ impl Leader {
 
     fn any_lives(&self, sessions: &[SessionId]) -> bool {
         let (now, session_table) = (self.now(), self.session_table.lock());
-        let silences = sessions.iter().filter_map(|one| session_table.silence(*one, now));
+        let silences = sessions
+            .iter()
+            .filter_map(|one| session_table.silence(*one, now));
         silences.min().is_some_and(|silence| silence < LEASE_TERM)
     }
 
-    /// Ends a session that commits what others have overtaken.
+    /// Fences a session that commits to a file on which it was overtaken.
     pub(super) async fn fence_if_overtaken(
         &self,
         session: SessionId,
@@ -214,14 +218,14 @@ impl Leader {
             late |= self.is_marked((session, file.inode))?;
         }
         if late {
-            tracing::info!(%session, "session commits what others have written to since it was silent: fenced");
+            tracing::info!(%session, "session's late commit would overwrite newer writes: fenced");
             self.end_session(session).await?;
             return Err(FsError::SessionEnded(session));
         }
         Ok(())
     }
 
-    /// Whether one of them may have written to one of these, as of now.
+    /// Whether any of the sessions may have written to one of these inodes, by the current tables.
     pub(super) fn was_written_before(
         &self,
         before: &Before,
@@ -233,7 +237,7 @@ impl Leader {
         Ok(before.may_have_written(&self.reader.view_tables(), inodes)?)
     }
 
-    /// Who is left of them now.
+    /// Returns the inherited sessions that have not confirmed yet.
     pub(super) fn before(&self) -> Before {
         let session_table = self.session_table.lock();
         let waits = session_table.yet();
@@ -251,13 +255,13 @@ impl Leader {
         }
     }
 
-    /// Waits until nobody uses what an earlier leader leased.
+    /// Waits until no session uses an earlier leader's leases.
     pub(super) async fn everyone_is_confirmed(&self) {
         self.all_are_confirmed_beside(NOBODY).await;
     }
 
-    /// Waits until nobody but this session does. What it keeps itself it knows to be changed by it, and it
-    /// may have to be answered in order to forget.
+    /// Waits until no other session uses an earlier leader's leases. This session knows its own
+    /// changes, and may need the reply before it can invalidate.
     pub(super) async fn all_are_confirmed_beside(&self, session: SessionId) {
         loop {
             let before = self.before().beside(session);

@@ -1,5 +1,5 @@
-//! A session's change: completed with what a leader adds, announced to those who keep what it touches,
-//! and proposed.
+//! The path of a client's change: allocate ids and minions, recall leases, then propose it to the
+//! log.
 
 use super::locks::Unlocking;
 use crate::{
@@ -22,15 +22,15 @@ use dfs_proto::{
 use tokio_util::sync::CancellationToken;
 
 impl Leader {
-    /// Makes a session's change, with what a leader adds to it; returns when it is known whether it
-    /// is made. Once whoever asked is `gone` the answer will not be heard.
+    /// Completes and applies a session's change, and returns once its outcome is known. `gone` is
+    /// cancelled when the caller can no longer receive the reply.
     pub async fn change(
         &self,
         ticket: Ticket,
         change: Change,
         gone: CancellationToken,
     ) -> Result<Logged<Changed>, FsError> {
-        self.has_room(ticket, &change)?;
+        self.check_space(ticket, &change)?;
         self.account_before(ticket, &change).await?;
         let session = ticket.session;
         let attempt = self.attempt(session, &change).await?;
@@ -44,7 +44,7 @@ impl Leader {
             }
             _ => false,
         };
-        self.comes_after_those_before(session, &change).await?;
+        self.order_after_inherited_writes(session, &change).await?;
         let alone = left_alone(&change, made);
         let closed = closed(&change);
         let mut touch = self.touch(session, &change, made).await?;
@@ -54,10 +54,10 @@ impl Leader {
             grant,
         };
         let submitted = self.proposer.submit(act).await;
-        let on_its_way = submitted.inspect_err(|_| {
+        let pending = submitted.inspect_err(|_| {
             self.touched(&touch, false);
         })?;
-        let known = self.outcome(&mut touch, on_its_way, &gone).await;
+        let known = self.outcome(&mut touch, pending, &gone).await;
         let (entry, outcome) = known.inspect_err(|_| self.abandon(&touch))?;
         if ends {
             self.session_table.lock().end(session);
@@ -69,8 +69,8 @@ impl Leader {
                 other => unexpected(&other),
             });
         };
-        unlocking.tell(&mut self.wait_queues.lock(), answer.as_ref().err());
-        // An answer that was given before is of then, and may have changed since.
+        unlocking.wake(&mut self.wait_queues.lock(), answer.as_ref().err());
+        // A reply from the reply cache may be stale.
         let fresh = answer.is_ok() && index == entry && !touch.is_disowned;
         let kept = self.touched(&touch, fresh) || opens;
         let leased = kept && fresh;
@@ -87,7 +87,7 @@ impl Leader {
             self.account_after(session, &answer);
         }
         Ok(Logged {
-            index: self.moments.tell(index),
+            index: self.moments.position(index),
             leased,
             writes,
             quota: writes
@@ -97,8 +97,8 @@ impl Leader {
         })
     }
 
-    /// What sessions wrote under an earlier leader goes over nothing that is newer.
-    async fn comes_after_those_before(
+    /// Prevents writes buffered under an earlier leader from overwriting newer data.
+    async fn order_after_inherited_writes(
         &self,
         session: SessionId,
         change: &Change,
@@ -127,7 +127,7 @@ impl Leader {
             Change::Make { .. } | Change::MakeUnnamed { .. } => {
                 Grant::Inode(self.new_inode().await?)
             }
-            // One that is asked for again has its block, even if there is no place for one any more.
+            // A retry already has its block, even if placement would now fail.
             Change::Allocate { .. } if self.reader.has_answered(ticket)? => Grant::Nothing,
             Change::Allocate {
                 inode,
@@ -140,12 +140,12 @@ impl Leader {
         })
     }
 
-    fn has_room(&self, ticket: Ticket, change: &Change) -> Result<(), FsError> {
+    fn check_space(&self, ticket: Ticket, change: &Change) -> Result<(), FsError> {
         let full = self.reserve.lock().read_only() && !frees_space(change);
         // Writes that were accepted under a grant must still be stored.
         let stores = matches!(change, Change::Allocate { .. } | Change::Commit { .. });
         let full = full && !(stores && self.grants.lock().holds(ticket.session));
-        // What was done before the disk was full is done.
+        // A retry of a change applied before the disk filled still gets its reply.
         match full && !self.reader.has_answered(ticket)? {
             false => Ok(()),
             true => Err(FsError::ReadOnly(
@@ -154,7 +154,7 @@ impl Leader {
         }
     }
 
-    /// Has a session keep what it will be told of a file that it opens.
+    /// Tries to grant a read lease on a file that the session opens.
     async fn lend_opened(&self, session: SessionId, inode: InodeId) -> Result<bool, FsError> {
         if !self.keeps_nothing(session) {
             return Ok(false);
@@ -166,14 +166,14 @@ impl Leader {
 
     fn place(
         &self,
-        (inode, told): (InodeId, Option<Copies>),
+        (inode, client_policy): (InodeId, Option<Copies>),
         avoid: &[MinionId],
         near: Option<MinionId>,
     ) -> Result<Grant, FsError> {
         let block = self.ids.block();
-        // The client puts bytes of files under the policy that it knows into it as well.
+        // The client also fills the block with other files under the policy that it sent.
         let policy = self.reader.policy(inode)?;
-        let (known, asked) = (self.copies(policy), self.copies(told));
+        let (known, asked) = (self.copies(policy), self.copies(client_policy));
         let copies = Copies {
             wanted: known.wanted.max(asked.wanted),
             least: known.least.max(asked.least),
@@ -202,7 +202,7 @@ impl Leader {
             block,
             replicas,
             copies,
-            wants: Wants::of(policy).and(Wants::of(told)),
+            wants: Wants::of(policy).and(Wants::of(client_policy)),
         })
     }
 }
@@ -227,7 +227,7 @@ fn leased_file(answer: &Changed) -> Option<InodeId> {
     }
 }
 
-/// The files that a change lets go of.
+/// The files that a change closes.
 fn closed(change: &Change) -> Vec<InodeId> {
     match change {
         Change::Close { inodes } => inodes.clone(),
@@ -235,7 +235,7 @@ fn closed(change: &Change) -> Vec<InodeId> {
     }
 }
 
-/// The file that a session which makes a change is left alone with: one that it makes or empties.
+/// The file that a change creates or empties, for which the session may get the write lease.
 fn left_alone(change: &Change, made: Option<(InodeId, bool)>) -> Option<InodeId> {
     match change {
         Change::Open {

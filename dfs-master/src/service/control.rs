@@ -1,4 +1,5 @@
-//! Minion -> master.
+//! The master's RPC service for minions: registration, heartbeats, block reports and standby
+//! copies.
 
 use crate::{
     cluster::{Admission, Rejection},
@@ -15,16 +16,16 @@ use dfs_proto::{
     error::FsError,
     id::{BlockId, MinionId},
     log::{Keep, Keeping},
-    minion::{Heartbeat, HeartbeatAnswer, Finished, Registered, Registration, Report, Task},
+    minion::{Finished, Heartbeat, HeartbeatAnswer, Registered, Registration, Report, Task},
     service::Control,
 };
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
 use tarpc::context::Context;
 
-/// So often in a row a replica could not be ended: a minute each where its disk does not answer.
+/// Consecutive failed seals after which a replica is stuck. Each takes a minute on a hung disk.
 const SEALS_MAX: u32 = 3;
-/// Such replicas that are known at the most.
+/// Maximum replicas whose failed seals are counted.
 const SEALS_KNOWN_MAX: usize = 65_536;
 /// Rows compared with a report at a time.
 const PAGE: usize = 1024;
@@ -34,11 +35,11 @@ pub(super) type News = Vec<(BlockId, MinionId, ReplicaNews)>;
 /// The service that minions call.
 #[derive(Clone)]
 pub struct ControlService {
-    /// Who answers.
+    /// The leader's state.
     pub leader: Arc<Leader>,
-    /// Where the report of each minion is: number of the next page, last block named.
+    /// Each minion's report cursor: the next page number and the last block listed.
     pub reports: Arc<Mutex<HashMap<MinionId, (u32, BlockId)>>>,
-    /// How often replicas could not be ended.
+    /// The number of failed seals of each replica.
     pub seals: Arc<Mutex<HashMap<(BlockId, MinionId), u32>>>,
     admission: Arc<Mutex<Admission>>,
 }
@@ -77,15 +78,15 @@ impl ControlService {
         })
     }
 
-    pub(super) async fn tell(&self, news: News) -> Result<(), FsError> {
+    pub(super) async fn log_news(&self, news: News) -> Result<(), FsError> {
         if news.is_empty() {
             return Ok(());
         }
         self.leader.act(Act::Replicas(news)).await.map(drop)
     }
 
-    /// Takes in what became of an order; a failure is logged, and the order given anew when the
-    /// block comes round again.
+    /// Processes an order's result. A failure is logged, and the next scan of the block reissues
+    /// the order.
     fn finish(&self, minion: MinionId, finished: &Finished, news: &mut News) {
         let Some(order) = self.leader.order_queue.lock().finish(minion, finished) else {
             return;
@@ -97,7 +98,7 @@ impl ControlService {
                 self.leader.compactions.lock().fail(block);
                 let now = self.leader.now();
                 self.leader.replications.lock().fail(block, minion, now);
-                tracing::warn!(%block, %minion, task = order.task.name(), "order not carried out: {why}");
+                tracing::warn!(%block, %minion, task = order.task.name(), "order failed: {why}");
                 if matches!(order.task, Task::Seal { .. }) && self.is_stuck(block, minion) {
                     news.push((block, minion, ReplicaNews::Worthless));
                 }
@@ -108,12 +109,13 @@ impl ControlService {
             (Task::Seal { length }, Some(state)) if state.sealed && state.length == *length => {
                 let length = *length;
                 self.seals.lock().remove(&(block, minion));
-                // What others have, who could not keep it, decides nothing any more.
+                // One replica is whole, so the lengths of shorter ones no longer matter.
                 self.leader.measures.lock().forget(block);
                 news.push((block, minion, ReplicaNews::Sealed { length }));
             }
             (Task::Seal { length: 1.. }, state) if self.may_be_the_best(block) => {
-                // Perhaps no replica can keep the seal. Nothing can be kept without a replica, too.
+                // Possibly no replica reaches the sealed length. Record this one, even if it is
+                // missing.
                 let length = state.as_ref().map(|state| state.length);
                 self.leader.measures.lock().tell(block, minion, length);
             }
@@ -140,7 +142,10 @@ impl ControlService {
                 let length = *length;
                 self.leader.damaged.lock().remove(&(block, minion));
                 let now = self.leader.now();
-                self.leader.replications.lock().end(block, minion, length, now);
+                self.leader
+                    .replications
+                    .lock()
+                    .end(block, minion, length, now);
                 news.push((block, minion, ReplicaNews::Copied { length }));
             }
             (Task::Copy { .. }, _) => {
@@ -157,8 +162,8 @@ impl ControlService {
         }
     }
 
-    /// Whether a minion could not end a replica again and again, while one that is alive has the block
-    /// whole. As long as it is being ended somewhere the block gets no copies.
+    /// Counts a failed seal. Returns whether the replica keeps failing while a live minion holds a
+    /// whole one. A pending seal blocks re-replication.
     fn is_stuck(&self, block: BlockId, minion: MinionId) -> bool {
         let mut seals = self.seals.lock();
         if seals.len() > SEALS_KNOWN_MAX {
@@ -178,8 +183,8 @@ impl ControlService {
         })
     }
 
-    /// Whether nobody has the block whole: then what was cut off it may be decided by what there is. A row
-    /// that cannot be read says no more than a block that is gone: news of either change nothing.
+    /// Whether no replica is whole, so that measured lengths may decide the block's length. An
+    /// unreadable row counts as a missing block: replica news changes neither.
     fn may_be_the_best(&self, block: BlockId) -> bool {
         let row = self.leader.reader.block(block).ok().flatten();
         row.is_some_and(|row| !row.is_kept())
@@ -198,7 +203,8 @@ impl ControlService {
             Remedy::Tell(what) => news.push((block, minion, what)),
             Remedy::Order(task) => {
                 let mut order_queue = self.leader.order_queue.lock();
-                // What a copy leaves unfinished its minion removes, and what is finished is compared then.
+                // The minion deletes an unfinished copy itself, and a finished one is compared on
+                // completion.
                 let is_copied = order_queue.copies(minion, block);
                 let goes = !is_copied || !matches!(task, Task::Drop { .. });
                 if goes {
@@ -209,14 +215,18 @@ impl ControlService {
                 self.leader.ending.lock().insert(block);
             }
             Remedy::Punch => {
-                // What is decided and has not waited for readers yet is ordered in its time.
+                // The ticks order a pending punch after the readers' grace period.
                 let holes = self.leader.reader.holes(block)?;
                 let due = !self.leader.reader.has_pending_punch(block)?;
                 let mut order_queue = self.leader.order_queue.lock();
-                // A copy that is under way is compared when it is there.
+                // A running copy is compared on completion.
                 let due = due && !order_queue.copies(minion, block);
                 if let Some(Holes { count, ranges }) = holes.filter(|_| due) {
-                    order_queue.issue_or_have_reported(minion, block, Task::Punch { count, ranges });
+                    order_queue.issue_or_have_reported(
+                        minion,
+                        block,
+                        Task::Punch { count, ranges },
+                    );
                 }
             }
         }
@@ -238,7 +248,7 @@ impl ControlService {
                 .as_ref()
                 .is_none_or(|row| row.state == BlockState::Collecting);
             let may_be_lost = row.is_none() && self.leader.may_be_lost(held.block);
-            // What a file names is not dropped, whatever is said of its block.
+            // Never drop a block that a file references, regardless of its row.
             if may_be_lost || goes && self.leader.reader.is_used(held.block)? {
                 self.leader.spare(held.block, minion);
                 continue;
@@ -248,7 +258,7 @@ impl ControlService {
                 && !goes
                 && !self.leader.is_whole_beside(held.block, row, minion)
             {
-                // Whatever it is worth, it may be all that is left.
+                // Even a bad replica may be the last one.
                 continue;
             }
             self.act_on(minion, held.block, remedy, news)?;
@@ -256,7 +266,8 @@ impl ControlService {
         Ok(())
     }
 
-    /// What was copied may have changed meanwhile: more was given up of it, or nothing names it any more.
+    /// Compares finished copies with the tables: the block may have been punched or become garbage
+    /// meanwhile.
     async fn compare_copied(&self, minion: MinionId, finished: &[Finished]) -> Result<(), FsError> {
         let copied = finished
             .iter()
@@ -264,10 +275,10 @@ impl ControlService {
         let sealed: Vec<ReplicaState> = copied.filter(|state| state.sealed).collect();
         let mut news = Vec::new();
         self.compare(minion, &sealed, &mut news)?;
-        self.tell(news).await
+        self.log_news(news).await
     }
 
-    /// Looks for blocks in `(from, to]` that the minion should have and did not name.
+    /// Finds blocks in `(from, to]` that the minion should hold but did not report.
     async fn find_missing(
         &self,
         minion: MinionId,
@@ -296,8 +307,9 @@ impl ControlService {
                 self.act_on(minion, *block, missing(minion, row), news)?;
             }
             if news.len() >= PAGE {
-                // A whole disk may be gone, and others wait while one change is applied.
-                self.tell(std::mem::take(news)).await?;
+                // Log in batches: a whole disk may be gone, and one large command would block the
+                // applier.
+                self.log_news(std::mem::take(news)).await?;
             }
             if after >= to {
                 return Ok(());
@@ -347,7 +359,8 @@ impl Control for ControlService {
         Ok(Registered {
             filesystem,
             minion,
-            heartbeat_interval_ms: u32::try_from(leader.patience.heartbeat.as_millis()).unwrap_or(u32::MAX),
+            heartbeat_interval_ms: u32::try_from(leader.patience.heartbeat.as_millis())
+                .unwrap_or(u32::MAX),
             incarnation,
         })
     }
@@ -387,7 +400,7 @@ impl Control for ControlService {
             lost.into_iter()
                 .map(|block| (block, minion, ReplicaNews::Lost)),
         );
-        self.tell(news).await?;
+        self.log_news(news).await?;
         self.compare_copied(minion, &finished).await?;
         let orders = leader.order_queue.lock().for_minion(minion);
         let fenced = leader.unsettled.lock().fenced.clone();
@@ -438,12 +451,12 @@ impl Control for ControlService {
         let named_to = replicas.last().map_or(from, |held| held.block);
         let to = if last { BlockId(u64::MAX) } else { named_to };
         let mut news = Vec::new();
-        // Orders follow only what a power cut cannot take back.
+        // Orders may depend only on synced log entries.
         leader.settled().await?;
         self.compare(minion, &replicas, &mut news)?;
         self.find_missing(minion, from, to, &replicas, &mut news)
             .await?;
-        self.tell(news).await?;
+        self.log_news(news).await?;
         if last {
             self.reports.lock().remove(&minion);
             if let Some(member) = leader.roster.lock().current(minion, incarnation) {

@@ -1,4 +1,4 @@
-//! Counts what sessions ask, by what it is.
+//! Counts client requests by session and operation, for metrics.
 
 use crate::metrics::Metrics;
 use dfs_proto::{change::Change, id::SessionId, service::MasterRequest};
@@ -8,7 +8,7 @@ use tarpc::{ServerError, context::Context, server::request_hook::BeforeRequest};
 /// Runs before each request of a client.
 #[derive(Clone, Debug)]
 pub struct Counted {
-    /// Where it is counted.
+    /// The counters.
     pub metrics: Arc<Metrics>,
 }
 
@@ -21,7 +21,7 @@ impl BeforeRequest<MasterRequest> for Counted {
     }
 }
 
-/// Whose a request is, and what: the name of the call, or that of the change.
+/// Returns a request's session and the name of its call or change.
 fn call(asked: &MasterRequest) -> Option<(SessionId, &'static str)> {
     use MasterRequest as Asked;
     Some(match asked {
@@ -47,7 +47,7 @@ fn call(asked: &MasterRequest) -> Option<(SessionId, &'static str)> {
     })
 }
 
-/// What a change is called where it is counted.
+/// Returns a change's name in the metrics.
 fn name(change: &Change) -> &'static str {
     match change {
         Change::Make { .. } | Change::MakeUnnamed { .. } => "make",

@@ -1,12 +1,12 @@
-//! Waiting for locks: calls that hang while something is in the way.
+//! Serves file lock requests: blocking waits, conflict tests and fair ordering.
 //!
-//! Who waits stands in a line in the leader's memory; a lock itself is a change like any other. A
-//! call that is cancelled, or whose link breaks, leaves the line at once.
+//! Waiters queue in the leader's memory; taking the lock is an ordinary logged change. A cancelled
+//! or disconnected call leaves the wait queue immediately.
 
 use crate::{
     engine::leader::Leader,
     lease::Heard,
-    locks::{WaitQueues, Place, Verdict, held, judge},
+    locks::{Place, Verdict, WaitQueues, held, judge},
 };
 use dfs_proto::{
     change::{Change, Logged},
@@ -17,21 +17,21 @@ use dfs_proto::{
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The longest that a call hangs.
+/// Maximum duration of one waiting call.
 const HANG: Duration = Duration::from_secs(10);
-/// Between two looks whether it would be granted now, at the most.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Maximum interval between checks of whether the lock is free.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum wait for holders to release the locks of closed handles.
 const RELEASE_WAIT: Duration = Duration::from_secs(1);
 
-/// A place in a line that is left when the call ends in any way but [`Standing::keep`].
-struct Standing<'a> {
+/// A position in a wait queue, released on drop unless [`Waiter::keep`] is called.
+struct Waiter<'a> {
     leader: &'a Leader,
     place: Place,
     kept: bool,
 }
 
-impl Standing<'_> {
+impl Waiter<'_> {
     fn keep(mut self) {
         self.kept = true;
         let now = self.leader.now();
@@ -39,7 +39,7 @@ impl Standing<'_> {
     }
 }
 
-impl Drop for Standing<'_> {
+impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         if !self.kept {
             self.leader.wait_queues.lock().leave(self.place);
@@ -62,14 +62,17 @@ pub(super) async fn wait(
     let until = Instant::now() + HANG;
     let (place, mut news) = {
         let mut wait_queues = leader.wait_queues.lock();
-        (wait_queues.join(inode, owner, wish)?, wait_queues.news(inode))
+        (
+            wait_queues.join(inode, owner, wish)?,
+            wait_queues.news(inode),
+        )
     };
-    let standing = Standing {
+    let waiter = Waiter {
         leader,
         place,
         kept: false,
     };
-    // As long as somebody waits nobody keeps them.
+    // No session manages the file's locks locally while there is a waiter.
     leader.collect_locks(session, inode).await?;
     loop {
         if !leader.session_table.lock().is_open(session) {
@@ -78,29 +81,29 @@ pub(super) async fn wait(
         news.borrow_and_update();
         match leader.judge_lock((inode, owner), &wish, Some(place))? {
             Verdict::Free => {
-                standing.keep();
+                waiter.keep();
                 return Ok(true);
             }
             Verdict::Deadlock => return Err(FsError::Deadlock),
             Verdict::Blocked => {}
         }
-        let soon = until.min(Instant::now() + LOOK_AGAIN);
+        let soon = until.min(Instant::now() + POLL_INTERVAL);
         match timeout_at(soon, news.changed()).await {
             Ok(Ok(())) => {}
-            // What others wait for elsewhere decides, too, and nobody in this line is told of it.
+            // Waits on other files also affect the verdict, and do not wake this queue.
             Err(_) if Instant::now() < until => {}
-            // The line is gone, and the place with it: somebody locked for the same owner, or the
-            // session has ended. To ask again says which.
+            // The queue is gone: the same owner took the lock, or the session ended. A retry shows
+            // which.
             Ok(Err(_)) => return Ok(false),
             Err(_) => {
-                standing.keep();
+                waiter.keep();
                 return Ok(false);
             }
         }
     }
 }
 
-/// An attempt to lock, until it ends.
+/// A guard for a lock attempt in progress.
 pub(super) struct Attempt<'a> {
     leader: &'a Leader,
     session: SessionId,
@@ -114,10 +117,10 @@ impl Drop for Attempt<'_> {
 }
 
 impl Attempt<'_> {
-    /// The number of the write lease under which the session keeps the locks of the file itself
-    /// from now on, if nobody else has or wants any, or keeps anything else of it.
+    /// Delegates the file's locks to the session, and returns the write lease's number. Requires
+    /// that no other session holds or wants a lock, or caches the file.
     pub(super) fn keeps_locks(&self) -> Result<Option<u64>, FsError> {
-        // Who tries or waits after this has them collected before it is judged.
+        // Any later attempt or waiter recalls the delegated locks before its conflict check.
         let wait_queues = self.leader.wait_queues.lock();
         if !wait_queues.are_quiet(self.inode)
             || self.leader.are_locked_by_others(self.session, self.inode)?
@@ -129,8 +132,8 @@ impl Attempt<'_> {
     }
 }
 
-/// A lock in the way of a wish. Processes are named only to their own machine: elsewhere the number
-/// would be somebody else's.
+/// Returns a lock that conflicts with the request. The holder's pid is reported only on its own
+/// host, since elsewhere it would name another process.
 pub(super) async fn test(
     leader: &Leader,
     session: SessionId,
@@ -169,18 +172,24 @@ impl Leader {
     /// Sends [`Event::LockContended`] and waits for the acknowledgement. Skips a holder whose lease
     /// has expired. The caller sets the deadline.
     async fn report_contention(&self, holder: SessionId, inode: InodeId) {
-        let next = self.session_table.lock().heard(holder, u64::MAX, self.now());
+        let next = self
+            .session_table
+            .lock()
+            .heard(holder, u64::MAX, self.now());
         let Heard::NotYet(mut acknowledged, _) = next else {
             return;
         };
-        let number = self.session_table.lock().tell(holder, Event::LockContended(inode));
+        let number = self
+            .session_table
+            .lock()
+            .send_event(holder, Event::LockContended(inode));
         if let Some(number) = number {
             // An error means that the session has ended.
             let _ = acknowledged.wait_for(|last| *last >= number).await;
         }
     }
 
-    /// Judges what an owner wants to lock of an inode, in its place in the line or as the last.
+    /// Decides a lock request at its position in the wait queue, or else at the tail.
     fn judge_lock(
         &self,
         (inode, owner): (InodeId, LockOwner),
@@ -192,8 +201,8 @@ impl Leader {
         judge(&wait_queues, &held, inode, owner, wish, place)
     }
 
-    /// Begins an attempt, if a change is one to lock: refuses a lock for which others have waited
-    /// longer; and one that cannot be had now, which then costs nothing in the log.
+    /// Begins an attempt if the change takes a lock. Refuses it without logging if it conflicts
+    /// with a held lock or an earlier waiter.
     pub(super) async fn attempt(
         &self,
         session: SessionId,
@@ -209,29 +218,29 @@ impl Leader {
             inode,
         };
         self.collect_locks(session, inode).await?;
-        self.check_turn(session, inode, &wish)?;
+        self.check_grantable(session, inode, &wish)?;
         Ok(Some(attempt))
     }
 
-    /// Has what is locked of a file by others stand in the tables. A session that has locked
-    /// something of it may keep what it locks and unlocks itself, as long as nobody asks.
+    /// Recalls other sessions' delegated locks on a file into the tables. A lock holder may lock
+    /// and unlock locally until another session asks.
     async fn collect_locks(&self, session: SessionId, inode: InodeId) -> Result<(), FsError> {
         loop {
             let before = self.before();
             if self
-                .who_locked(before.sessions(), session, inode)?
+                .lock_holders(before.sessions(), session, inode)?
                 .is_empty()
             {
                 break;
             }
             before.changes().await;
         }
-        // Those of an earlier leader who have not said so within the time that a lease lasts: as every
-        // writer, who does not answer ends.
+        // Treat inherited sessions that have not confirmed within a lease term like writers: fence
+        // them unless they respond.
         let silent = self.session_table.lock().are_unconfirmed();
-        for other in self.who_locked(&silent, session, inode)? {
-            let told = self.session_table.lock().first();
-            self.wait_until_shared(other, told).await;
+        for other in self.lock_holders(&silent, session, inode)? {
+            let event = self.session_table.lock().first();
+            self.wait_until_shared(other, event).await;
         }
         if self.are_locked_by_others(session, inode)? {
             self.share(session, &[inode]).await;
@@ -239,8 +248,8 @@ impl Leader {
         Ok(())
     }
 
-    /// Those of these sessions, other than `session`, that have locked something of an inode.
-    fn who_locked(
+    /// Returns those of `sessions`, except `session`, that hold a lock on the inode.
+    fn lock_holders(
         &self,
         sessions: &[SessionId],
         session: SessionId,
@@ -262,7 +271,7 @@ impl Leader {
         Ok(held.iter().any(|lock| lock.owner.session != session))
     }
 
-    fn check_turn(
+    fn check_grantable(
         &self,
         session: SessionId,
         inode: InodeId,
@@ -280,10 +289,10 @@ impl Leader {
     }
 }
 
-/// Whose turn may have come when a change has been made.
+/// The lock waiters that a change may unblock.
 pub(super) enum Unlocking {
-    Nobody,
-    /// An owner has what it wanted of an inode, or will never have it.
+    Nothing,
+    /// An owner's request was granted or has failed permanently.
     Served(InodeId, LockOwner, LockWish),
     Inodes(Vec<InodeId>),
     Session(SessionId),
@@ -301,22 +310,24 @@ impl Unlocking {
             }
             Change::Close { inodes } => Unlocking::Inodes(inodes.clone()),
             Change::EndSession => Unlocking::Session(session),
-            _ => Unlocking::Nobody,
+            _ => Unlocking::Nothing,
         }
     }
 
-    pub(super) fn tell(self, wait_queues: &mut WaitQueues, refused: Option<&FsError>) {
+    pub(super) fn wake(self, wait_queues: &mut WaitQueues, refused: Option<&FsError>) {
         match self {
-            // It lost a race, and goes on waiting.
+            // Another owner took the lock first, so this one stays queued.
             Unlocking::Served(..) if refused == Some(&FsError::Locked) => {}
             Unlocking::Served(inode, owner, wish) => {
                 wait_queues.served(inode, owner, &wish);
-                // What it had locked before may be locked less now.
+                // The new lock may have downgraded an earlier one.
                 wait_queues.wake(inode);
             }
-            Unlocking::Inodes(inodes) => inodes.into_iter().for_each(|inode| wait_queues.wake(inode)),
+            Unlocking::Inodes(inodes) => {
+                inodes.into_iter().for_each(|inode| wait_queues.wake(inode))
+            }
             Unlocking::Session(session) => wait_queues.end(session),
-            Unlocking::Nobody => {}
+            Unlocking::Nothing => {}
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Client -> master.
+//! The master's RPC service for clients: sessions, events, metadata reads and changes.
 
 use super::locks;
 use crate::{
@@ -29,23 +29,22 @@ use tarpc::context::Context;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
-/// How long a session from before this leader may take to tell what it saw.
+/// Maximum wait for an inherited session to report its log position.
 const KNOWN_WAIT: Duration = Duration::from_secs(5);
-/// How often the writers of files in a listing are asked to share, at the most.
+/// Maximum attempts of a listing whose files have active writers.
 const SHARE_ROUNDS: u32 = 3;
-/// The longest that `events` hangs.
+/// Maximum duration of an `events` long poll.
 const HANG: Duration = Duration::from_millis(2500);
 
 /// The service that clients call.
 #[derive(Clone)]
 pub struct MasterService {
-    /// Who answers.
+    /// The leader's state.
     pub leader: Arc<Leader>,
 }
 
 impl MasterService {
-    /// What the tables answer to a session, which holds leases on the inodes that `of` names from
-    /// then on, if it can.
+    /// Reads for a session, and grants it leases on the inodes that `of` returns, if possible.
     async fn read<T, Inodes: IntoIterator<Item = InodeId>>(
         &self,
         session: SessionId,
@@ -54,16 +53,16 @@ impl MasterService {
     ) -> Result<Logged<T>, FsError> {
         self.check(session).await?;
         let read = self.leader.read(session, None, read, of);
-        read.await.map(|l| self.told(l))
+        read.await.map(|l| self.with_position(l))
     }
 
-    /// An answer as sessions are told it.
-    fn told<T>(&self, logged: Logged<T>) -> Logged<T> {
-        let index = self.leader.moments.tell(logged.index);
+    /// Replaces a reply's log index with its epoch-qualified position.
+    fn with_position<T>(&self, logged: Logged<T>) -> Logged<T> {
+        let index = self.leader.moments.position(logged.index);
         Logged { index, ..logged }
     }
 
-    /// A session that has told what it saw is served; one that has yet to is waited for.
+    /// Checks that the session is open, and waits until it has reported its log position.
     async fn check(&self, session: SessionId) -> Result<(), FsError> {
         let ended = || FsError::SessionEnded(session);
         let acquaintance = self.leader.session_table.lock().acquaintance(session);
@@ -76,7 +75,7 @@ impl MasterService {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ended()),
             Err(_) => {
-                let why = "the master was started anew and waits for this session's `events`";
+                let why = "the master has restarted and waits for this session's `events`";
                 Err(FsError::Unavailable(why.to_owned()))
             }
         }
@@ -127,11 +126,11 @@ impl Master for MasterService {
         if !leader.session_table.lock().renew(session, leader.now()) {
             return Err(ended());
         }
-        // A log that has stopped ends this master, and no session.
+        // A stopped log ends this master, but must not end the session.
         let last = leader.group.last();
         let last = last.ok_or_else(|| FsError::Unavailable("the log has stopped".to_owned()))?;
         if !leader.moments.has(seen, last) {
-            tracing::warn!(%session, seen, "it saw changes that a power cut took: it ends");
+            tracing::warn!(%session, seen, "session ended: it saw changes lost in a power cut");
             leader.end_session(session).await?;
             return Err(ended());
         }
@@ -139,7 +138,7 @@ impl Master for MasterService {
             let mut session_table = leader.session_table.lock();
             session_table.note_known(session);
             let before = session_table.is_confirmed(session);
-            // Forgets what was acknowledged.
+            // Drops the acknowledged events.
             session_table.after(session, after).ok_or_else(ended)?;
             let confirms = before != session_table.is_confirmed(session);
             (confirms, session_table.watch(session).ok_or_else(ended)?)
@@ -147,20 +146,20 @@ impl Master for MasterService {
         if confirms {
             leader.clear_overtaken(session).await?;
         }
-        // The time-out is not an error: a renewal is an answer, too. Who was confirmed just now has
-        // waited for that.
+        // A timeout is no error: the reply still renews the session. A newly confirmed session is
+        // waiting for that reply, so it gets one immediately.
         let hang = if confirms { Duration::ZERO } else { HANG };
         let _ = tokio::time::timeout(hang, news.wait_for(|last| *last > after)).await;
-        let told = {
+        let batch = {
             let mut session_table = leader.session_table.lock();
             session_table.renew(session, leader.now());
             session_table.after(session, after).ok_or_else(ended)?
         };
         Ok(Events {
-            last: told.last,
-            synced_index: leader.moments.tell(*leader.group.synced().borrow()),
+            last: batch.last,
+            synced_index: leader.moments.position(*leader.group.synced().borrow()),
             now: leader.proposer.now(),
-            events: told.events,
+            events: batch.events,
         })
     }
 
@@ -176,8 +175,7 @@ impl Master for MasterService {
         change: Change,
     ) -> Result<Logged<Changed>, FsError> {
         self.check(ticket.session).await?;
-        // In a task of its own, which goes on until it is known what became of the change, whenever
-        // the request ends: who gives up does not take back what was begun.
+        // A separate task runs the change to its outcome, even if the request is cancelled.
         let leader = self.leader;
         let gone = CancellationToken::new();
         let _until_this_ends = gone.clone().drop_guard();
@@ -236,7 +234,7 @@ impl Master for MasterService {
         self.check(session).await?;
         let view = |view: &TablesView<'_>| lookup::view_part(view, inode, part);
         let read = self.leader.read(session, Some(heard), view, |_| [inode]);
-        read.await.map(|viewed| self.told(viewed))
+        read.await.map(|viewed| self.with_position(viewed))
     }
 
     async fn claim(
@@ -246,12 +244,12 @@ impl Master for MasterService {
         inode: InodeId,
     ) -> Result<Logged<View>, FsError> {
         self.check(session).await?;
-        // In a task of its own: who gives up does not take back what was begun.
+        // A separate task finishes the claim, even if the request is cancelled.
         let leader = self.leader.clone();
         let claiming = tokio::spawn(async move { leader.claim(session, inode).await });
         let claimed = claiming.await.map_err(unfinished)??;
         let quota = self.leader.quota_of(inode)?;
-        Ok(self.told(Logged { quota, ..claimed }))
+        Ok(self.with_position(Logged { quota, ..claimed }))
     }
 
     async fn grant_space(
@@ -288,11 +286,11 @@ impl Master for MasterService {
         _: Context,
         session: SessionId,
         inode: InodeId,
-        told: Vec<(BlockId, u32)>,
+        reported: Vec<(BlockId, u32)>,
     ) -> Result<Logged<Vec<(BlockId, u32)>>, FsError> {
         let policy = self.leader.reader.policy(inode)?;
         let least = usize::try_from(self.leader.copies(policy).least).unwrap_or(usize::MAX);
-        let read = |view: &TablesView<'_>| lookup::unsynced(view, inode, &told, least);
+        let read = |view: &TablesView<'_>| lookup::unsynced(view, inode, &reported, least);
         self.read(session, read, |_| []).await
     }
 
@@ -309,7 +307,7 @@ impl Master for MasterService {
         self.check(session).await?;
         let leader = &self.leader;
         let lends = leader.keeps_nothing(session);
-        // Who goes on writing is not asked for ever: then nothing of the listing is kept.
+        // The rounds are bounded: if writers continue, the listing is returned without a lease.
         let mut rounds = 0;
         loop {
             let before = leader.before();
@@ -327,15 +325,15 @@ impl Master for MasterService {
                 }
             };
             let listing = leader.reader.readdir(inode, after, limit, attrs, lend)?;
-            let told = listing.answer.entries.iter().filter(|_| attrs && lends);
-            if leader.was_written_before(&before, told.map(|entry| entry.inode))? {
+            let listed = listing.answer.entries.iter().filter(|_| attrs && lends);
+            if leader.was_written_before(&before, listed.map(|entry| entry.inode))? {
                 before.changes().await;
                 continue;
             }
             let written = written.into_inner();
             rounds += 1;
             if written.is_empty() || rounds == SHARE_ROUNDS {
-                return Ok(self.told(listing));
+                return Ok(self.with_position(listing));
             }
             leader.share(session, &written).await;
         }
@@ -374,7 +372,7 @@ impl Master for MasterService {
 
     async fn statfs(self, _: Context, inode: InodeId) -> Result<Space, FsError> {
         let quotas = match self.leader.reader.quotas_of(inode) {
-            // Who still stands in what is gone may ask too.
+            // A process may call statfs from a removed directory.
             Err(FsError::Stale(_)) => Vec::new(),
             quotas => quotas?,
         };
@@ -415,7 +413,7 @@ impl Master for MasterService {
     ) -> Result<Logged<Option<LockHeld>>, FsError> {
         self.check(session).await?;
         let found = locks::test(&self.leader, session, inode, &wish).await;
-        found.map(|found| self.told(found))
+        found.map(|found| self.with_position(found))
     }
 
     async fn await_lock(

@@ -1,15 +1,15 @@
-//! The three services of a master over the wire: check, submit, translate.
+//! The master's three RPC services, for clients, minions and administration.
 
 mod admin;
 mod before;
 mod change;
 mod control;
 mod counted;
-mod standby;
 mod locks;
 mod master;
 mod share;
 mod space;
+mod standby;
 mod touch;
 
 pub use admin::AdminService;

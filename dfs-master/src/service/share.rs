@@ -1,9 +1,8 @@
-//! Write leases: asked for by who is about to write, and shared with who wants to know what was
-//! written.
+//! Grants write leases, and recalls them when another session reads the file.
 //!
-//! A session with the write lease on a file answers for it alone. Before anybody else is told
-//! anything of the file, the writer is asked to commit what it has; who does not answer is fenced, and
-//! what it had not committed is lost with its session.
+//! The holder of a write lease alone knows the file's current state. It must commit before any
+//! other session gets a reply about the file. An unresponsive writer is fenced, and its uncommitted
+//! writes are lost with its session.
 
 use crate::{
     engine::leader::Leader,
@@ -24,23 +23,24 @@ use dfs_proto::{
 use std::{pin::pin, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-/// How long a claim waits for those before it.
+/// Maximum wait of a claim for earlier claims.
 const CLAIMS_WAIT: Duration = Duration::from_secs(60);
-/// How often a claim is tried, at the most, before its session has to ask again.
+/// Maximum attempts of a claim before the session must retry.
 const CLAIM_ROUNDS: u32 = 8;
-/// So long a question that is asked in order to read bytes waits for a moment without a writer.
+/// Maximum wait of a data read for a gap between writers.
 const LEASED_WAIT: Duration = Duration::from_secs(1);
-/// How long who wants to keep bytes waits for the changes of others.
+/// Maximum wait of a data read for other sessions' changes.
 const CHANGES_WAIT: Duration = Duration::from_secs(10);
-/// How long who may be in the way of others waits for them.
+/// Maximum wait of an unconfirmed session for the commits of other sessions, which it may be
+/// blocking.
 const COMMITS_WAIT: Duration = Duration::from_secs(3);
-/// How long a writer that renews its session may take to commit what it has.
+/// Maximum time for a writer to commit while it still renews its session.
 const SHARE_MAX: Duration = Duration::from_secs(60);
-/// Who was silent before it was asked has so long to answer: it may be this master that stood still, and has
-/// yet to read what came meanwhile.
+/// The response time given to a writer that was already silent. The master itself may have stalled,
+/// with renewals still unread.
 const NOTICE: Duration = Duration::from_secs(1);
 
-/// An answer with something beside it, which is not told.
+/// Separates a reply from an accompanying value that is not sent.
 fn split<T, Beside>(logged: Logged<(T, Beside)>) -> (Logged<T>, Beside) {
     let Logged {
         index,
@@ -60,8 +60,8 @@ fn split<T, Beside>(logged: Logged<(T, Beside)>) -> (Logged<T>, Beside) {
 }
 
 impl Leader {
-    /// What the tables answer to a session, which holds leases on the inodes that `of` names from
-    /// then on, if it can. Others that write to them share that before.
+    /// Reads for a session, and grants it leases on the inodes that `of` returns, if possible.
+    /// Other writers of those inodes commit first.
     pub(super) async fn read<T, Inodes: IntoIterator<Item = InodeId>>(
         &self,
         session: SessionId,
@@ -73,10 +73,11 @@ impl Leader {
         let patience = Instant::now() + COMMITS_WAIT;
         let kept = Instant::now() + LEASED_WAIT;
         let mut shared: Vec<InodeId> = Vec::new();
-        let (mut turn, mut is_last) = (None, false);
+        let (mut guard, mut is_last) = (None, false);
         loop {
-            // Who has yet to forget what an earlier leader leased to it may be waiting for the answer in
-            // order to forget, and others for that: it waits for what they write, and not for what they keep.
+            // An unconfirmed session may need this reply before it can invalidate, while other
+            // sessions wait for that. It therefore waits only for their commits, not for their
+            // invalidations.
             let lends = self.keeps_nothing(session);
             let eased = self.eased.notified();
             tokio::pin!(eased);
@@ -100,8 +101,8 @@ impl Leader {
                 lend == Lend::Kept
             })?;
             let (answer, waits) = split(answer);
-            // Those who are waited for below may themselves wait for a turn.
-            drop(turn.take());
+            // The sessions awaited below may themselves be in this wait queue.
+            drop(guard.take());
             if waits {
                 let changes = before.changes();
                 match lends {
@@ -112,16 +113,17 @@ impl Leader {
             }
             match lend {
                 Lend::Kept | Lend::NotKept => return Ok(answer),
-                // All that had returned when this was asked is committed, whoever writes now: where several do
-                // without pause there is always somebody. Who asks in order to read bytes, which others read with
-                // him from the kernel's pages, had better be told of the next change.
+                // Every write that returned before this request is committed, so the reply is valid
+                // despite a new writer. Continuous writers may never leave a gap. A data read still
+                // tries for a lease, because other processes share its pages in the kernel.
                 Lend::Written(written) if written.iter().all(|one| shared.contains(one)) => {
                     let Some(heard) = heard.filter(|_| !is_last) else {
                         return Ok(answer);
                     };
-                    turn = self.turn_to_read(session, &written, heard, kept).await;
-                    // Others may have come to wait for the same pages, and know more than this answer by now.
-                    is_last = turn.is_none();
+                    guard = self.queue_to_read(session, &written, heard, kept).await;
+                    // Read once more: processes now waiting on the same pages may know of newer
+                    // writes.
+                    is_last = guard.is_none();
                     self.share(session, &written).await;
                 }
                 Lend::Written(written) => {
@@ -137,10 +139,12 @@ impl Leader {
         }
     }
 
-    /// The turn of who wants to keep bytes of a file that several take from each other to write to it: while it
-    /// lasts none of them can claim it. There is none for who comes to no turn `until` then, or is waited for by one
-    /// of them: it may have to be answered in order to forget.
-    async fn turn_to_read(
+    /// Queues a data read among a file's competing writers. No writer can claim the file while the
+    /// guard is held.
+    ///
+    /// Returns `None` at `until`, or if a writer waits for this session, which may need the reply
+    /// before it can invalidate.
+    async fn queue_to_read(
         &self,
         session: SessionId,
         written: &[InodeId],
@@ -150,7 +154,7 @@ impl Leader {
         let [inode] = written else {
             return None;
         };
-        let mut turn = pin!(self.claim_queues.next(*inode));
+        let mut guard = pin!(self.claim_queues.next(*inode));
         loop {
             let mut eased = pin!(self.eased.notified());
             eased.as_mut().enable();
@@ -160,16 +164,15 @@ impl Leader {
             tokio::select! {
                 biased;
                 () = sleep_until(until) => return None,
-                turn = &mut turn => return Some(turn),
+                guard = &mut guard => return Some(guard),
                 () = eased => {}
             }
         }
     }
 
-    /// Has the writers of these files commit what they have; afterwards they are writers no more,
-    /// unless they ask again.
+    /// Makes the writers of these files commit and release their write leases.
     pub(super) async fn share(&self, session: SessionId, written: &[InodeId]) {
-        let mut told = Vec::with_capacity(written.len());
+        let mut pending = Vec::with_capacity(written.len());
         for inode in written {
             let writer = self.leases.lock().writer(*inode, session);
             let Some(Writer {
@@ -183,16 +186,19 @@ impl Leader {
             let number = match asked {
                 Some(number) => Some(number),
                 None => {
-                    let number = self.session_table.lock().tell(writer, Event::Share(*inode, claim));
+                    let number = self
+                        .session_table
+                        .lock()
+                        .send_event(writer, Event::Share(*inode, claim));
                     if let Some(number) = number {
                         self.leases.lock().asked(*inode, claim, number);
                     }
                     number
                 }
             };
-            told.push((*inode, writer, claim, number));
+            pending.push((*inode, writer, claim, number));
         }
-        for (inode, writer, claim, number) in told {
+        for (inode, writer, claim, number) in pending {
             match number {
                 Some(number) => {
                     self.wait_until_shared(writer, number).await;
@@ -203,8 +209,8 @@ impl Leader {
         }
     }
 
-    /// Waits until a writer has acknowledged an event, having committed what it had before; fences
-    /// it if it is silent, or takes too long.
+    /// Waits until a writer has committed and acknowledged an event. Fences a silent or slow
+    /// writer.
     pub(super) async fn wait_until_shared(&self, writer: SessionId, number: u64) {
         let (soon, late) = (self.now() + NOTICE, self.now() + SHARE_MAX);
         loop {
@@ -220,18 +226,17 @@ impl Leader {
                 Heard::Silent | Heard::NotYet(..) => {
                     tracing::info!(
                         session = %writer,
-                        "session wrote what others ask for, and does not answer: fenced"
+                        "session did not answer a write lease recall: fenced"
                     );
                     if let Err(error) = self.end_session(writer).await {
-                        tracing::warn!(session = %writer, "could not be fenced: {error}");
+                        tracing::warn!(session = %writer, "session could not be fenced: {error}");
                     }
                 }
             }
         }
     }
 
-    /// Gives a session the write lease on a file, if nobody came in between, and answers what the
-    /// file is.
+    /// Returns the file's view, with the write lease unless another session intervened.
     pub(super) async fn claim(
         &self,
         session: SessionId,
@@ -240,12 +245,12 @@ impl Leader {
         match timeout(CLAIMS_WAIT, self.claim_queues.next(inode)).await {
             Ok(_turn) => self.claim_next(session, inode).await,
             Err(_) => Err(FsError::Unavailable(
-                "earlier writers of the file".to_owned(),
+                "timed out waiting for earlier writers of the file".to_owned(),
             )),
         }
     }
 
-    /// Where a writer has to commit what it had, that comes in between: then it is tried again.
+    /// Retries the claim, because the previous writer's commit counts as an intervening change.
     async fn claim_next(
         &self,
         session: SessionId,

@@ -47,13 +47,13 @@ impl Leader {
             let demand = self.demand(session, inode, range)?;
             let copies = self.copies(demand.scope.policy);
             let read_only = self.reserve.lock().read_only();
-            let room = |tier| match read_only && tier != Tier::Refill {
+            let free_space = |tier| match read_only && tier != Tier::Refill {
                 true => 0,
                 false => writable(&self.roster.lock(), copies, tier),
             };
             // A new leader has the free space of each minion's last registration only.
             let is_stale = self.now() < self.since + self.patience.suspect;
-            match grants.decide(&demand, room, self.now()) {
+            match grants.decide(&demand, free_space, self.now()) {
                 Err(FsError::NoSpace(_)) if read_only => Err(FsError::NoSpace(
                     "the master's disk is full; free space on that disk".to_owned(),
                 )),

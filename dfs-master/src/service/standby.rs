@@ -1,34 +1,34 @@
-//! What keepers and backups are sent.
+//! Streams the master's log and snapshots to standby minions, and snapshots to backups.
 
 use crate::{
     cluster::wants_snapshot,
     engine::leader::Leader,
     folder::Outdated,
-    standby::Whom,
     raft::{GroupError, Kinship},
+    standby::Whom,
 };
 use dfs_proto::{
     error::FsError,
     id::MinionId,
     log::{
-        BackupPart, STANDBY_PART_MAX, Keep, Keeping, Kept, SnapshotPart, StreamSpot, record::Spot,
+        BackupPart, Keep, Keeping, Kept, STANDBY_PART_MAX, SnapshotPart, StreamSpot, record::Spot,
     },
     payload::Payload,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-/// How long a question hangs while there is nothing new.
+/// Maximum duration of a standby minion's long poll.
 const HANG: Duration = Duration::from_millis(2500);
-/// How long a backup waits for the checkpoint that it is made of, and between two looks at that.
+/// Maximum wait of a backup for its checkpoint.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn stopped(error: GroupError) -> FsError {
     FsError::Unavailable(error.to_string())
 }
 
-/// What comes next for a minion, after what it has.
+/// Returns the next part of a minion's standby copy, given its current position.
 pub(super) async fn keep(leader: &Leader, keep: Keep) -> Result<Keeping, FsError> {
     let Keep {
         minion,
@@ -47,13 +47,13 @@ pub(super) async fn keep(leader: &Leader, keep: Keep) -> Result<Keeping, FsError
             .outdated
             .send_replace(Some(Outdated::Replaced(later)));
         return Err(FsError::Unavailable(
-            "a later master has taken its place".to_owned(),
+            "a later master has replaced this one".to_owned(),
         ));
     }
     if let Some(have) = have
-        && has_forgotten(leader, &have)?
+        && has_lost_entries(leader, &have)?
     {
-        tracing::error!(%minion, "a keeper has more of the log than this master: it was set back");
+        tracing::error!(%minion, "a standby copy is ahead of this master's log: the log was rolled back");
         leader.outdated.send_replace(Some(Outdated::Forgetful));
         return Err(FsError::Unavailable(
             "this master has lost a part of its log".to_owned(),
@@ -64,7 +64,7 @@ pub(super) async fn keep(leader: &Leader, keep: Keep) -> Result<Keeping, FsError
         standbys.hear(minion, have, leader.now());
         (standbys.is_chosen(minion), standbys.suffice())
     };
-    leader.told.notify_waiters();
+    leader.standby_progress.notify_waiters();
     if !chosen && have.is_some() && suffice {
         return Ok(Keeping::Others);
     }
@@ -85,9 +85,9 @@ pub(super) async fn keep(leader: &Leader, keep: Keep) -> Result<Keeping, FsError
     }
 }
 
-/// Whether a keeper has of the log what is not in it any more, though only what is synced is copied.
-/// One that was made of another copy lacks what that had not.
-fn has_forgotten(leader: &Leader, have: &Kept) -> Result<bool, FsError> {
+/// Whether a standby copy has entries that this log has lost, although only synced entries are
+/// copied. Copies from before a recovery do not count: the recovery may have used a shorter one.
+fn has_lost_entries(leader: &Leader, have: &Kept) -> Result<bool, FsError> {
     let since = leader.recovered.map_or(0, |(recovered, _)| recovered.epoch);
     let kinship = leader.group.kinship(have);
     Ok(kinship.map_err(stopped)? == Kinship::Stranger && have.epoch >= since)
@@ -120,7 +120,7 @@ async fn next(
     };
     let log = group.stretch(from, STANDBY_PART_MAX).await;
     let log = log.map_err(stopped)?;
-    // Log and snapshot take turns, so that neither holds up the other.
+    // Log and snapshot parts alternate, so that neither starves.
     let turn = log.is_none() || leader.standbys.lock().take_turn(minion);
     if let Some(have) = have.filter(|_| usable && turn)
         && let Some(part) = snapshot(leader, minion, &have).await?
@@ -135,15 +135,15 @@ async fn next(
     }))
 }
 
-/// The next part of the snapshot that a keeper is to have, if it is to have one.
+/// Returns the next snapshot part for a standby minion, if it needs a snapshot.
 async fn snapshot(
     leader: &Leader,
     minion: MinionId,
     have: &Kept,
 ) -> Result<Option<SnapshotPart>, FsError> {
-    let (now, whom) = (leader.now(), Whom::StandbyMinion(minion));
+    let (now, recipient) = (leader.now(), Whom::StandbyMinion(minion));
     if let Some(at) = have.arriving
-        && let Some(part) = leader.outgoing.part(whom, at, now).await?
+        && let Some(part) = leader.outgoing.part(recipient, at, now).await?
     {
         return Ok(Some(part));
     }
@@ -153,12 +153,12 @@ async fn snapshot(
     let rows = leader.reader.snapshot()?;
     let index = rows.position().index;
     let oldest = leader.group.segment_after(index).map_err(stopped)?;
-    let (whom, at) = leader.outgoing.begin(Some(minion), rows, oldest, now)?;
-    tracing::info!(%minion, index, "a snapshot goes to the keeper");
-    leader.outgoing.part(whom, at, now).await
+    let (recipient, at) = leader.outgoing.begin(Some(minion), rows, oldest, now)?;
+    tracing::info!(%minion, index, "sending a snapshot to a standby minion");
+    leader.outgoing.part(recipient, at, now).await
 }
 
-/// A part of a backup; the first one begins it, as of now.
+/// Returns a part of a backup. The first request starts a backup of the current state.
 pub(super) async fn backup(leader: &Leader, at: Option<StreamSpot>) -> Result<BackupPart, FsError> {
     let begun = match at {
         Some(at) => (Whom::Backup(at.stream), at),
@@ -187,7 +187,7 @@ async fn begin_backup(leader: &Leader) -> Result<(Whom, StreamSpot), FsError> {
             ));
         }
         leader.group.checkpoint().await.map_err(stopped)?;
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
     let rows = leader.reader.snapshot()?;
     let oldest = leader.group.segment_after(rows.position().index);

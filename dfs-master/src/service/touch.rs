@@ -1,12 +1,11 @@
-//! Around a change: who may keep what it touches is told, and waited for, before it is proposed.
+//! Computes a change's footprint and recalls the leases on it before the change is proposed.
 //!
-//! Names are changed one at a time each, so that what a name names, as it was looked up to know
-//! whom to tell, is still so when the change is applied. The rest of an inode is not held: several
-//! changes of one inode are under way at once.
+//! Each name is locked for one change at a time. It therefore still resolves to the recalled inode
+//! when the change is applied. Inodes are not locked, so several changes of one inode can be in
+//! flight.
 //!
-//! What a change has marked stays so until it is known what became of the change, whether anybody
-//! still waits for that or not: as long as it may be applied, nobody may be told to keep what it
-//! changes.
+//! A change's marks stay until its outcome is known, even if the caller has gone. No lease on the
+//! affected inodes may be granted while the change can still be applied.
 
 use crate::{
     engine::{
@@ -28,51 +27,53 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// How long a change waits for those of the same names before it.
+/// Maximum wait for earlier changes of the same names.
 const NAMES_WAIT: Duration = Duration::from_secs(60);
 
-/// A change under way: the names that it holds, and the marks on what it touches.
+/// A pending change's locked names and marked inodes.
 #[derive(Debug, Default)]
-pub(super) struct Touch {
+pub(super) struct PendingChange {
     names: Vec<(InodeId, Name)>,
     begun: Option<Begun>,
-    /// Nobody will be answered.
+    /// Whether the caller has gone and will get no reply.
     pub(super) is_disowned: bool,
 }
 
 impl Leader {
-    /// Begins a change: when this returns, nobody but `session` keeps anything that it touches.
-    /// What was begun must be ended ([`Leader::touched`]), but not before it is known whether the change
-    /// is made ([`Leader::outcome`]).
-    /// `made` is the inode that it makes, if it does, and whether that is a directory.
+    /// Begins a change. On return, only `session` may still cache the affected inodes.
+    ///
+    /// The caller must call [`Leader::touched`], but only after [`Leader::outcome`] has returned.
+    /// `made` is the inode that the change creates, if any, and whether it is a directory.
     pub(super) async fn touch(
         &self,
         session: SessionId,
         change: &Change,
         made: Option<(InodeId, bool)>,
-    ) -> Result<Touch, FsError> {
+    ) -> Result<PendingChange, FsError> {
         let names = names_of(change);
         let taken = timeout(NAMES_WAIT, self.take_names(&names)).await;
-        taken.map_err(|_| FsError::Unavailable("an earlier change of the name".to_owned()))?;
+        taken.map_err(|_| {
+            FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
+        })?;
         let touched = self.resolve(change, &names, made);
         if touched.is_empty() {
-            return Ok(Touch::default());
+            return Ok(PendingChange::default());
         }
-        // What was written under an earlier leader has to be committed before it is forgotten.
+        // An inherited session must commit before it can confirm, so its commits do not wait.
         let commits = matches!(change, Change::Commit { .. });
         if !commits || self.keeps_nothing(session) {
             self.all_are_confirmed_beside(session).await;
         }
         let begun = Some(self.begin(session, touched, commits).await);
-        Ok(Touch {
+        Ok(PendingChange {
             names,
             begun,
             is_disowned: false,
         })
     }
 
-    /// Begins what a check puts right, which is the change of no session: nobody keeps anything of it.
-    pub(super) async fn recall_for_fixes(&self, fixes: &[Fix]) -> Result<Touch, FsError> {
+    /// Begins an audit's fixes. They belong to no session, so all holders are recalled.
+    pub(super) async fn recall_for_fixes(&self, fixes: &[Fix]) -> Result<PendingChange, FsError> {
         let changed = || -> Result<Vec<_>, FsError> {
             let view = self.reader.view_tables();
             let mut changed = Vec::new();
@@ -87,7 +88,9 @@ impl Leader {
         names.sort_unstable();
         names.dedup();
         let taken = timeout(NAMES_WAIT, self.take_names(&names)).await;
-        taken.map_err(|_| FsError::Unavailable("an earlier change of the name".to_owned()))?;
+        taken.map_err(|_| {
+            FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
+        })?;
         let mut touched: BTreeMap<InodeId, Touched> = BTreeMap::new();
         for (inode, name) in changed().inspect_err(|_| self.give_back(&names))? {
             let kind = self.reader.getattr(inode).map(|found| found.answer.kind);
@@ -102,15 +105,16 @@ impl Leader {
         }
         self.everyone_is_confirmed().await;
         let begun = self.begin(NOBODY, touched.into_values().collect(), false);
-        Ok(Touch {
+        Ok(PendingChange {
             names,
             begun: Some(begun.await),
             is_disowned: false,
         })
     }
 
-    /// Marks what a change touches, and has it forgotten by everybody else.
-    /// Who `commits` because it was recalled itself waits for nobody.
+    /// Marks the affected inodes and waits for all other sessions to invalidate them.
+    ///
+    /// A session that `commits` in response to a recall does not wait.
     pub(super) async fn begin(
         &self,
         session: SessionId,
@@ -118,15 +122,15 @@ impl Leader {
         commits: bool,
     ) -> Begun {
         let begun = self.leases.lock().begin(session, touched, self.now());
-        let told = self.recall(&begun.recalls);
-        if !told.is_empty() {
-            // Who is recalled now and waits for an earlier change may have to be answered first.
+        let sent = self.recall(&begun.recalls);
+        if !sent.is_empty() {
+            // A recalled session may be waiting for an earlier change, and need that reply first.
             self.eased.notify_waiters();
         }
         if begun.answers && commits {
             return begun;
         }
-        for (other, number) in told {
+        for (other, number) in sent {
             match begun.writers.contains(&other) {
                 true => self.wait_until_shared(other, number).await,
                 false => self.wait_until_heard(other, number).await,
@@ -135,25 +139,25 @@ impl Leader {
         begun
     }
 
-    /// Has sessions forget; answers which are told so, each with the number of the event.
+    /// Sends recalls, and returns each recipient with its event number.
     fn recall(&self, recalls: &[(SessionId, Recall)]) -> Vec<(SessionId, u64)> {
-        let mut told = Vec::with_capacity(recalls.len());
+        let mut sent = Vec::with_capacity(recalls.len());
         for (other, recall) in recalls {
             let event = Event::Recall(recall.clone());
-            let number = self.session_table.lock().tell(*other, event);
+            let number = self.session_table.lock().send_event(*other, event);
             if let Some(number) = number {
-                self.leases.lock().told(recall.inode, *other, number);
-                told.push((*other, number));
+                self.leases.lock().recall_sent(recall.inode, *other, number);
+                sent.push((*other, number));
             }
         }
-        told
+        sent
     }
 
-    /// Waits until it is known what became of a change. When whoever asked for it is `gone` before
-    /// that, its session is told no more of what the change touches than all others are.
+    /// Waits for a change's outcome. If the caller is `gone` earlier, its session is recalled like
+    /// any other holder.
     pub(super) async fn outcome(
         &self,
-        touch: &mut Touch,
+        touch: &mut PendingChange,
         change: OnItsWay,
         gone: &CancellationToken,
     ) -> Proposed {
@@ -167,7 +171,7 @@ impl Leader {
         outcome.await
     }
 
-    fn disown(&self, touch: &mut Touch) {
+    fn disown(&self, touch: &mut PendingChange) {
         touch.is_disowned = true;
         if let Some(begun) = &mut touch.begun {
             let recalls = self.leases.lock().disown(begun);
@@ -175,36 +179,36 @@ impl Leader {
         }
     }
 
-    /// Ends a change. Where it was applied (`told`), its session keeps the answer; answers whether
-    /// it may.
-    pub(super) fn touched(&self, touch: &Touch, told: bool) -> bool {
+    /// Ends a change. `replied` says that it was applied and its session gets the reply. Returns
+    /// whether that reply may be cached.
+    pub(super) fn touched(&self, touch: &PendingChange, replied: bool) -> bool {
         let begun = touch.begun.as_ref();
-        let kept = begun.is_some_and(|begun| self.leases.lock().end(begun, told, self.now()));
+        let kept = begun.is_some_and(|begun| self.leases.lock().end(begun, replied, self.now()));
         self.give_back(&touch.names);
         kept
     }
 
-    /// Whether a session keeps nothing from before this leader.
+    /// Whether a session caches nothing from earlier epochs.
     pub(super) fn keeps_nothing(&self, session: SessionId) -> bool {
         self.session_table.lock().is_confirmed(session) != Some(false)
     }
 
-    /// This leader will never know what became of a change, because it leads no more: its marks stay
-    /// for as long as it answers anybody. Who waits for the names is told the same.
-    pub(super) fn abandon(&self, touch: &Touch) {
+    /// Abandons a change whose outcome is unknown because leadership was lost. Its marks stay for
+    /// the rest of this leader's life. Its names are unlocked, so that waiters get the same error.
+    pub(super) fn abandon(&self, touch: &PendingChange) {
         self.give_back(&touch.names);
     }
 
-    /// Waits until an event was acknowledged, or whoever should cannot use its leases any more.
+    /// Waits until the session acknowledges an event or its leases expire.
     async fn wait_until_heard(&self, session: SessionId, number: u64) {
         loop {
             let now = self.now();
             let heard = self.session_table.lock().heard(session, number, now);
-            // Who is silent does not use what it keeps.
+            // A silent session no longer uses its cache.
             let Heard::NotYet(mut change, until) = heard else {
                 return;
             };
-            // Whatever comes first: it is looked at anew.
+            // Check again after either an acknowledgement or the timeout.
             let _ = timeout(until.saturating_sub(now), change.changed()).await;
         }
     }
@@ -229,7 +233,7 @@ impl Leader {
         self.eased.notify_waiters();
     }
 
-    /// What a change touches, as things are now.
+    /// Returns a change's footprint in the current tables.
     fn resolve(
         &self,
         change: &Change,
@@ -253,7 +257,7 @@ impl Leader {
         }
         if removes(change) {
             for (directory, name) in names {
-                // What is not there is refused when the change is applied, not here.
+                // The applier refuses a missing name later.
                 if let Ok(found) = self.reader.lookup(*directory, name) {
                     let attr = found.answer;
                     inode(attr.inode, attr.kind == FileKind::Directory);
@@ -275,7 +279,7 @@ impl Leader {
                 truncate,
                 kill_privileges,
             } if *truncate || *kill_privileges => inode(*file, false),
-            // Of a clone, the source stays what it is.
+            // A clone leaves its source unchanged.
             Change::Fallocate { inode: file, .. } | Change::CloneRange { inode: file, .. } => {
                 inode(*file, false);
             }
@@ -291,12 +295,12 @@ impl Leader {
             | Change::Seal { .. }
             | Change::Sync
             | Change::EndSession
-            // Who waits for a lock is told otherwise.
+            // The wait queues notify lock waiters.
             | Change::Lock { .. }
             | Change::Unlock { .. }
             | Change::Locks { .. }
-            // Who keeps an older access time may go on with it: else each reader of a file would
-            // take the file's attributes from all others.
+            // A stale atime may stay cached. Otherwise each read would recall the file's attributes
+            // from all other sessions.
             | Change::Access { .. } => {}
         }
         touched
@@ -320,7 +324,7 @@ fn directories_of(names: &[(InodeId, Name)]) -> Vec<Touched> {
     touched
 }
 
-/// Whether names that a change changes may name something else, or nothing, after it.
+/// Whether a change can remove or replace an existing entry.
 fn removes(change: &Change) -> bool {
     matches!(
         change,
@@ -328,7 +332,7 @@ fn removes(change: &Change) -> bool {
     )
 }
 
-/// Whether bytes or size of the files that it touches are others after a change.
+/// Whether a change modifies file data or size.
 fn changes_content(change: &Change) -> bool {
     match change {
         Change::SetAttr { set, .. } => set.size.is_some(),
@@ -338,7 +342,7 @@ fn changes_content(change: &Change) -> bool {
     }
 }
 
-/// The names that a change changes; each once.
+/// The distinct names that a change modifies.
 fn names_of(change: &Change) -> Vec<(InodeId, Name)> {
     match change {
         Change::Make { parent, name, .. }

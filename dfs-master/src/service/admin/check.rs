@@ -1,5 +1,4 @@
-//! What `dfs check` asks: the blocks as they should be, care for replicas that are not, and whether the
-//! tables fit together.
+//! Serves `dfs check`: lists block records, repairs bad replicas and audits the tables.
 
 use crate::{
     engine::{
@@ -24,17 +23,17 @@ use dfs_proto::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// Files that are named of each block.
+/// Maximum files listed per block.
 const INODES: usize = 4;
-/// Blocks between two pauses for others.
+/// Blocks between two yields to other tasks.
 const AT_ONCE: usize = 16;
-/// What one command puts right.
+/// Maximum fixes in one command.
 const FIXES: usize = 256;
-/// An answer comes after so long, whether there is news or not.
+/// Maximum duration of a progress poll.
 const HANG: Duration = Duration::from_secs(1);
 
 fn many(what: &str, most: u32) -> FsError {
-    FsError::Invalid(format!("too many {what} at once: {most} at the most"))
+    FsError::Invalid(format!("too many {what} at once: the limit is {most}"))
 }
 
 /// A page of all blocks.
@@ -55,7 +54,7 @@ pub(super) async fn blocks(
     Ok(records)
 }
 
-/// These blocks, as far as they are there.
+/// The records of these blocks, omitting missing ones.
 pub(super) async fn blocks_of(
     leader: &Leader,
     blocks: Vec<BlockId>,
@@ -80,7 +79,7 @@ fn record(leader: &Leader, block: BlockId, row: &BlockRow) -> Result<BlockRecord
         BlockState::Open => leader.reader.named_end(block)?,
         BlockState::Sealed(_) | BlockState::Collecting => 0,
     };
-    // What was there went with a minion that was removed.
+    // Omit replicas on removed minions.
     let replicas = row.replicas.iter();
     let replicas = replicas.filter(|(minion, _)| leader.roster.lock().get(*minion).is_some());
     let replicas: Vec<ReplicaRecord> = replicas
@@ -110,7 +109,7 @@ fn record(leader: &Leader, block: BlockId, row: &BlockRow) -> Result<BlockRecord
     })
 }
 
-/// Replicas that are not what they should be are looked after, as if their minions had told.
+/// Schedules the repair of bad replicas, as if their minions had reported them.
 pub(super) async fn heal(leader: &Arc<Leader>, bad: Vec<BadReplica>) -> Result<(), FsError> {
     if bad.len() > BLOCKS_PER_ANSWER_MAX as usize {
         return Err(many("replicas", BLOCKS_PER_ANSWER_MAX));
@@ -134,16 +133,16 @@ pub(super) async fn heal(leader: &Arc<Leader>, bad: Vec<BadReplica>) -> Result<(
         } else if row.state == BlockState::Open {
             leader.ending.lock().insert(block);
         } else if !leader.order_queue.lock().waits(minion, block) {
-            tracing::warn!(%block, %minion, "a check missed a replica: {why}");
+            tracing::warn!(%block, %minion, "a check found a replica missing: {why}");
             control.act_on(minion, block, missing(minion, &row), &mut news)?;
         }
         let left = row.counting().count().saturating_sub(1);
         leader.replications.lock().want(block, left);
     }
-    control.tell(news).await
+    control.log_news(news).await
 }
 
-/// What a minion holds is compared, but for what it is working on.
+/// Compares a minion's replicas with the tables, except those with pending orders.
 pub(super) async fn compare(
     leader: &Arc<Leader>,
     minion: MinionId,
@@ -160,10 +159,10 @@ pub(super) async fn compare(
     let control = ControlService::of(Arc::clone(leader));
     let mut news = Vec::new();
     control.compare(minion, &held, &mut news)?;
-    control.tell(news).await
+    control.log_news(news).await
 }
 
-/// Begins a check of the tables, or joins the one that is under way; how far it is.
+/// Starts an audit or joins the running one, and returns its progress.
 pub(super) async fn tables(leader: &Arc<Leader>, wish: TablesWish) -> Result<TablesCheck, FsError> {
     let run = match wish.run {
         Some(number) => leader.checks.get(number).ok_or_else(|| {
@@ -193,7 +192,7 @@ async fn check_and_fix(
     run: &Arc<Run>,
     wish: TablesWish,
 ) -> Result<u64, FsError> {
-    // The first may have been begun before what is asked about.
+    // Checkpoint twice: the first one may have started before this request.
     for _ in 0..2 {
         let begun = leader.group.checkpoint().await;
         begun.map_err(|error| FsError::Unavailable(error.to_string()))?;
@@ -218,14 +217,14 @@ async fn check_and_fix(
     Ok(fixed)
 }
 
-/// Puts right what is so still; whoever keeps anything of it has forgotten it before.
+/// Recalls the affected leases, then applies the fixes that are still valid.
 async fn fix(leader: &Leader, part: &[Fix]) -> Result<(), FsError> {
     let touch = leader.recall_for_fixes(part).await?;
     let submitted = leader.proposer.submit(Act::Fix(part.to_vec())).await;
-    let on_its_way = submitted.inspect_err(|_| {
+    let pending = submitted.inspect_err(|_| {
         leader.touched(&touch, false);
     })?;
-    let known = on_its_way.outcome().await;
+    let known = pending.outcome().await;
     let (_, outcome) = known.inspect_err(|_| leader.abandon(&touch))?;
     leader.touched(&touch, false);
     match outcome {

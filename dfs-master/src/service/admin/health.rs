@@ -1,4 +1,4 @@
-//! What a person should know about: a pure function of what the leader sees.
+//! Derives the alarms of `dfs status` from the leader's state. Pure.
 
 use dfs_proto::{
     block::Copies,
@@ -6,7 +6,7 @@ use dfs_proto::{
     service::{Alarm, MinionStatus},
 };
 
-/// What the leader sees.
+/// The state from which alarms are derived.
 pub(super) struct Health<'a> {
     /// Copies wanted by the settings, and copies that are possible now.
     pub(super) copies: (u32, Copies),
@@ -20,13 +20,13 @@ pub(super) struct Health<'a> {
     pub(super) waiting: usize,
     /// The master's disk is full.
     pub(super) read_only: bool,
-    /// Bytes held in reserve, and bytes that should be.
+    /// The reserve's current and full sizes.
     pub(super) reserve: (u64, u64),
-    /// Minions that should have a copy of this master and have none.
+    /// The number of missing standby copies.
     pub(super) missing_standbys: usize,
     /// Directories whose policy demands more copies than there are minions for.
     pub(super) unwritable: usize,
-    /// Replicas of blocks of which nothing is known since this master was recovered.
+    /// Replicas of unknown blocks, spared since this master's recovery.
     pub(super) spared: u64,
     /// Why the last checkpoint failed, if it did.
     pub(super) checkpoint_failure: Option<String>,
@@ -74,17 +74,17 @@ fn of_master(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
         );
         alarms.push(alarm(
             what,
-            "Look into the logs of the minions, whether there is room on their disks.",
+            "Check the minions' logs and the free space on their disks.",
         ));
     }
     if health.spared > 0 {
         let what = format!(
-            "{} replicas are of blocks that nothing is known of since this master was recovered.",
+            "{} replicas belong to blocks that are unknown since this master was recovered.",
             health.spared
         );
         alarms.push(alarm(
             what,
-            "What was written last before the old master was lost may be in them; they are dropped \
+            "They may hold the last writes before the old master was lost; they are dropped \
              after --spare-unknown-for.",
         ));
     }
@@ -92,7 +92,7 @@ fn of_master(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
         let what = format!("The master could not write its tables: {why}.");
         alarms.push(alarm(
             what,
-            "Look after the disk with the master's data; nothing is lost yet.",
+            "Check the disk with the master's data; nothing is lost yet.",
         ));
     }
 }
@@ -133,17 +133,17 @@ fn of_minions(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
                     "Minion {} on {} has been silent for some seconds.",
                     minion.minion, minion.host
                 ),
-                "Look whether it is running and can be reached.",
+                "Check that it is running and reachable.",
             )),
             Liveness::Dead => alarms.push(alarm(
                 format!("Minion {} on {} is dead.", minion.minion, minion.host),
-                "Start it again, or take it out for good.",
+                "Start it again, or remove it with `dfs minion remove`.",
             )),
         }
         let days = minion.scrub_late_ms / (24 * 3_600_000);
         if minion.liveness == Liveness::Alive && days > 0 {
             let what = format!(
-                "Minion {} on {} is late by {days} d to read again what it has: rot may go unnoticed.",
+                "Minion {} on {} is {days} d behind with scrubbing: bit rot may go unnoticed.",
                 minion.minion, minion.host
             );
             let remedy = "It catches up by itself; if it does not, raise its --background-rate.";
@@ -157,8 +157,9 @@ fn of_minions(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
             match &disk.failed {
                 Some(why) => alarms.push(alarm(
                     format!("Disk {at} is out of service: {why}."),
-                    "What it held is copied from the others. Mend it, or put an empty one in its place \
-                     (--accept-new-disks), and restart the minion; or take it out of --data.",
+                    "Its blocks are re-replicated from other minions. Repair it or replace it \
+                     with an empty disk (--accept-new-disks), and restart the minion; or take \
+                     it out of --data.",
                 )),
                 None if disk.bytes_free < u64::from(dfs_proto::extent::BLOCK_BYTES_MAX) => {
                     let remedy = "Delete files, or add disks or minions.";
@@ -178,7 +179,7 @@ fn of_blocks(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
         );
         alarms.push(alarm(
             what,
-            "Look after the disks of the minions that reported them.",
+            "Check the disks of the minions that reported them.",
         ));
     }
     if let Some(lost) = health.under_replicated.first().filter(|lost| **lost > 0) {
@@ -187,7 +188,7 @@ fn of_blocks(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
     }
     if health.waiting > 0 {
         let what = format!(
-            "{} blocks without a writer wait for minions to be ended.",
+            "{} blocks without a writer cannot be sealed until their minions respond.",
             health.waiting
         );
         alarms.push(alarm(what, "Start the missing minions."));
@@ -213,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lonely_master_says_so_and_a_full_one_first_of_all() {
+    fn every_alarm_has_a_remedy_and_a_full_master_comes_first() {
         let health = Health {
             copies: (
                 3,

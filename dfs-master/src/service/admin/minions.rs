@@ -1,4 +1,4 @@
-//! Minions, as people take them out: drained first, then forgotten.
+//! Admin requests that drain and remove minions.
 
 use crate::{
     cluster::{self, Roster},
@@ -7,16 +7,16 @@ use crate::{
 };
 use dfs_proto::{error::FsError, id::MinionId, minion::Liveness};
 
-/// Drains a minion, or does so no more.
+/// Starts or stops draining a minion.
 pub(super) async fn drain(leader: &Leader, minion: MinionId, drains: bool) -> Result<(), FsError> {
     if drains {
         may_drain(&leader.roster.lock(), minion, leader.copies)?;
     }
     leader.act(Act::DrainMinion { minion, drains }).await?;
     leader.roster.lock().drain(minion, drains);
-    // What was counted before may lack a block that was placed there just now.
+    // The previous survey may have missed a block just placed on this minion.
     *leader.survey.lock() = Survey::default();
-    tracing::info!(%minion, drains, "minion is drained, or no more");
+    tracing::info!(%minion, drains, "minion drain state changed");
     Ok(())
 }
 
@@ -43,7 +43,7 @@ fn may_drain(
     }
 }
 
-/// Forgets a minion.
+/// Removes a minion from the cluster.
 pub(super) async fn remove(leader: &Leader, minion: MinionId, lose: bool) -> Result<(), FsError> {
     may_remove(&leader.roster.lock(), &leader.survey.lock(), minion, lose)?;
     leader.act(Act::RemoveMinion { minion }).await?;
@@ -66,25 +66,26 @@ fn may_remove(
     };
     let refuse = |why: &str| Err(FsError::Invalid(why.to_owned()));
     let Some(tally) = survey.last() else {
-        return refuse("the master is still counting what minions have: try again soon");
+        return refuse("the master is still counting replicas: try again soon");
     };
     let replicas = tally.replicas.get(&minion).copied().unwrap_or(0);
     let drained = member.drains && replicas == 0;
     match member.liveness {
         Liveness::Alive if drained => refuse(
-            "it is drained, and runs or did so seconds ago: stop it first, and try again after a few seconds",
+            "the minion is drained but was running seconds ago: stop it first, and try again \
+             after a few seconds",
         ),
         Liveness::Alive => refuse(&format!(
-            "it runs and has {replicas} replicas: `dfs minion drain {minion}` first"
+            "the minion is running and has {replicas} replicas: `dfs minion drain {minion}` first"
         )),
         _ if drained || lose => Ok(()),
         Liveness::Suspect => {
-            refuse("it is not known to be dead yet: wait, or start it and drain it")
+            refuse("the minion is not known to be dead yet: wait, or start it and drain it")
         }
         Liveness::Dead => match tally.under_replicated.first() {
             Some(blocks) if *blocks > 0 => refuse(&format!(
-                "{blocks} blocks have no copy on the other minions: start it again, or give them up with \
-                 --lose-blocks"
+                "{blocks} blocks have no copy on the other minions: start it again, or accept \
+                 their loss with --lose-blocks"
             )),
             _ => Ok(()),
         },
@@ -127,7 +128,7 @@ mod tests {
         roster
     }
 
-    /// What a survey found of one block on these minions.
+    /// Returns a finished survey of one block with replicas on these minions.
     fn survey(roster: &Roster, on: &[u32]) -> Survey {
         let replicas = on.iter().map(|n| (MinionId(*n), ReplicaHealth::Whole));
         let row = BlockRow {
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_stay_as_new_blocks_need() {
+    fn a_drain_must_leave_enough_minions_for_new_blocks() {
         let mut roster = roster(3);
         assert_eq!(may_drain(&roster, ONE, (None, None)), Ok(()));
         roster.drain(ONE, true);
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_is_gone_and_not_needed_is_removed() {
+    fn only_a_stopped_and_unneeded_minion_can_be_removed() {
         let mut roster = roster(3);
         let remove = |roster: &Roster, survey: &Survey, lose| may_remove(roster, survey, ONE, lose);
         let said = refusal(remove(&roster, &Survey::default(), true));

@@ -1,4 +1,4 @@
-//! `dfs` -> master.
+//! The master's admin RPC service, called by the `dfs` command.
 
 mod check;
 mod health;
@@ -17,7 +17,7 @@ use dfs_proto::{
     log::{BackupPart, StreamSpot},
     name::Name,
     service::{
-        Admin, BlockRecord, RepairProgress, MinionStatus, PolicyStatus, QuotaStatus, SessionStatus,
+        Admin, BlockRecord, MinionStatus, PolicyStatus, QuotaStatus, RepairProgress, SessionStatus,
         Status, TablesCheck, TablesWish,
     },
     session::BadReplica,
@@ -27,15 +27,15 @@ use health::{Health, alarms};
 use std::{sync::Arc, time::Duration};
 use tarpc::context::Context;
 
-/// Sessions that are shown, at the most.
+/// Maximum sessions listed in the status.
 const SESSIONS_MAX: usize = 1000;
-/// Open inodes that are counted for a session, at the most.
+/// Maximum open inodes counted per session.
 const OPENS_MAX: usize = 100_000;
 
-/// The service that people call.
+/// The service that the `dfs` command calls.
 #[derive(Clone)]
 pub struct AdminService {
-    /// Who answers.
+    /// The leader's state.
     pub leader: Arc<Leader>,
 }
 
@@ -56,7 +56,10 @@ fn repairs(leader: &Leader) -> RepairProgress {
         bytes,
         failures,
         bytes_per_s: replications.rate.bytes(now),
-        left_ms: replications.rate.left((wanting + moving) as u64, now).map(millis),
+        left_ms: replications
+            .rate
+            .left((wanting + moving) as u64, now)
+            .map(millis),
     }
 }
 

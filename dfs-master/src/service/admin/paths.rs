@@ -1,8 +1,8 @@
-//! Where inodes are, for people.
+//! Resolves inode ids to paths, for display.
 //!
-//! A directory knows the one above it and not its name there: paths are found by going over listings,
-//! each once for all that is looked for in it. A file does not know where its names are: all there are
-//! have to be gone over. Only people ask for them.
+//! A directory stores its parent but not its name, so each parent's listing is scanned once for all
+//! wanted children. A file stores neither, so all entries must be scanned. Only admin requests need
+//! this.
 
 use crate::engine::{leader::Leader, reader::Reader};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-/// Going over all names may take so long; what was found by then is told.
+/// The time limit for scanning all entries; after it the result is partial.
 const PATHS_MAX: Duration = Duration::from_secs(60);
 
 /// A path of each of these inodes that has one.
@@ -29,12 +29,12 @@ pub(super) async fn of(
 ) -> Result<Vec<(InodeId, Bytes)>, FsError> {
     if inodes.len() > INODES_PER_QUESTION_MAX as usize {
         return Err(FsError::Invalid(format!(
-            "too many inodes at once: {INODES_PER_QUESTION_MAX} at the most"
+            "too many inodes at once: the limit is {INODES_PER_QUESTION_MAX}"
         )));
     }
     let asked: BTreeSet<InodeId> = inodes.into_iter().collect();
     let clock = Arc::clone(&leader.clock);
-    look(leader, move |reader| {
+    scan(leader, move |reader| {
         let until = clock.monotonic() + PATHS_MAX;
         let named = reader.names_of(&asked, || clock.monotonic() < until)?;
         let directories = named.values().map(|(parent, _)| *parent).collect();
@@ -49,16 +49,16 @@ pub(super) async fn of(
     .await
 }
 
-/// Where directories are. One that has no name, or moves just now, is left out.
+/// Returns the paths of directories, omitting any that is unlinked or being moved.
 pub(super) async fn of_directories(
     leader: &Leader,
     directories: Vec<InodeId>,
 ) -> Result<BTreeMap<InodeId, Bytes>, FsError> {
-    look(leader, move |reader| paths(reader, directories)).await
+    scan(leader, move |reader| paths(reader, directories)).await
 }
 
-/// Goes over listings beside everybody else.
-async fn look<T: Send + 'static>(
+/// Runs a scan on a blocking thread.
+async fn scan<T: Send + 'static>(
     leader: &Leader,
     work: impl FnOnce(&Reader) -> Result<T, FsError> + Send + 'static,
 ) -> Result<T, FsError> {
@@ -68,7 +68,7 @@ async fn look<T: Send + 'static>(
 }
 
 fn paths(reader: &Reader, directories: Vec<InodeId>) -> Result<BTreeMap<InodeId, Bytes>, FsError> {
-    // Each with the one above it, and what is looked for in each.
+    // Each directory's parent, and the children to find in each parent.
     let mut above: BTreeMap<InodeId, InodeId> = BTreeMap::new();
     let mut inside: BTreeMap<InodeId, BTreeSet<InodeId>> = BTreeMap::new();
     for directory in &directories {

@@ -1,4 +1,4 @@
-//! Policies, as people set them and look at them: by directories that have paths.
+//! Admin requests that set and list the replication policies of directories.
 
 use super::paths;
 use crate::engine::{command::Act, leader::Leader, ticks};
@@ -10,15 +10,15 @@ use dfs_proto::{
     service::{POLICIES_PER_ANSWER_MAX, PolicyStatus},
 };
 
-/// Gives a directory a policy, or takes its own away. What is there follows at once if that is little,
-/// and in the background if not; copies are made and given up as the survey comes by.
+/// Sets or removes a directory's own policy. A small tree is updated immediately, a large one in
+/// the background. The survey then adds or drops replicas.
 pub(super) async fn set(
     leader: &Leader,
     directory: InodeId,
     copies: Option<Copies>,
 ) -> Result<(), FsError> {
     leader.act(Act::Policy { directory, copies }).await?;
-    tracing::info!(%directory, ?copies, "a policy was set, or taken away");
+    tracing::info!(%directory, ?copies, "a policy was changed");
     ticks::count_at_once(leader).await;
     leader.survey.lock().restart();
     Ok(())
@@ -51,8 +51,7 @@ pub(super) async fn page(
     Ok(status.collect())
 }
 
-/// How many directories have a policy that demands more copies than there are minions for, of the first
-/// ones.
+/// Counts the policies, on the first page only, whose minimum copies exceed the live minions.
 pub(super) fn unwritable(leader: &Leader) -> Result<usize, FsError> {
     let limit = usize::try_from(POLICIES_PER_ANSWER_MAX).expect("32 bits");
     let policies = leader.reader.policies(InodeId(0), limit)?;

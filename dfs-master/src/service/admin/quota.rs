@@ -1,4 +1,4 @@
-//! Quotas, as people set them and look at them: by directories that have paths.
+//! Admin requests that set, remove and list directory quotas.
 
 use super::paths;
 use crate::engine::{command::Act, leader::Leader, reader::QuotaRow, ticks};
@@ -9,7 +9,7 @@ use dfs_proto::{
     view::Limits,
 };
 
-/// Sets a quota. What is there is counted at once if that is little, and in the background if not.
+/// Sets a quota. A small tree is counted immediately, a large one in the background.
 pub(super) async fn set(
     leader: &Leader,
     directory: InodeId,
@@ -26,15 +26,15 @@ pub(super) async fn set(
     let own = quotas
         .into_iter()
         .find(|quota| quota.directory == directory);
-    // Another call may have taken it away in between.
+    // A concurrent call may have removed the quota.
     own.ok_or(FsError::NotFound)
 }
 
-/// Takes a quota away.
+/// Removes a quota.
 pub(super) async fn remove(leader: &Leader, directory: InodeId) -> Result<(), FsError> {
     let limits = None;
     leader.act(Act::Quota { directory, limits }).await?;
-    tracing::info!(%directory, "a quota was taken away");
+    tracing::info!(%directory, "a quota was removed");
     ticks::count_at_once(leader).await;
     Ok(())
 }
