@@ -1,7 +1,7 @@
-//! Where the bytes of one file are, as far as it is known here.
+//! Partial cache of one file's extent map.
 //!
-//! Right for the data version that it came with; whoever holds it drops it when that moves in ways
-//! they did not cause. Pure: no locks, no waiting.
+//! The map is valid for one data version. The owner drops it when another writer changes that
+//! version. Pure: no locks, no waiting.
 
 use dfs_proto::{
     block::BlockPlace,
@@ -14,22 +14,23 @@ use std::{
     sync::Arc,
 };
 
-/// Extents kept for one file, in some 25 MB; above it a part is forgotten and asked for again.
+/// Maximum cached extents per file (about 25 MB). Beyond it, a part is evicted and fetched again on
+/// demand.
 const EXTENTS_MAX: usize = 400_000;
 
-/// A part of a file as the layout has it.
+/// A file range, classified by the cached layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// These bytes of a block.
+    /// Data in a block.
     Stored(Extent),
     /// Zeros.
     Hole(FileRange),
-    /// Not known: ask the master.
+    /// Not cached: ask the master.
     Unknown(FileRange),
 }
 
 impl Part {
-    /// The bytes of the file that it is about.
+    /// Returns the file range.
     pub(crate) fn range(&self) -> FileRange {
         match self {
             Part::Stored(extent) => extent.range(),
@@ -42,15 +43,15 @@ impl Part {
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Extents {
     by_offset: BTreeMap<u64, Extent>,
-    /// Ranges (start -> end) that are known, without overlap or touching.
+    /// The cached ranges (start -> end), neither overlapping nor adjacent.
     known: BTreeMap<u64, u64>,
     places: HashMap<BlockId, Arc<BlockPlace>>,
-    /// Where the next part to be forgotten begins.
+    /// The offset at which the next eviction starts.
     hand: u64,
 }
 
 impl Extents {
-    /// Of a file that has no bytes in blocks.
+    /// Returns the map of a file without data in blocks.
     pub(crate) fn none() -> Extents {
         let mut extents = Extents::default();
         extents.mark_known(FileRange {
@@ -60,12 +61,12 @@ impl Extents {
         extents
     }
 
-    /// Takes in an answer of the master.
+    /// Caches a layout from the master.
     pub(crate) fn learn(&mut self, layout: Layout) {
         while !self.by_offset.is_empty()
             && self.by_offset.len() + layout.extents.len() > EXTENTS_MAX
         {
-            self.make_room();
+            self.evict();
         }
         let range = FileRange {
             start: layout.from,
@@ -97,13 +98,13 @@ impl Extents {
             }
         }
         if self.by_offset.len() > EXTENTS_MAX {
-            self.make_room();
+            self.evict();
         }
     }
 
-    /// Forgets about a quarter of the extents, another one each time, and the blocks that nothing else
-    /// is in; answers which range.
-    fn make_room(&mut self) -> FileRange {
+    /// Evicts about a quarter of the extents, round robin, and the places of unreferenced blocks.
+    /// Returns the evicted range.
+    fn evict(&mut self) -> FileRange {
         if self.by_offset.range(self.hand..).next().is_none() {
             self.hand = 0;
         }
@@ -120,7 +121,7 @@ impl Extents {
         range
     }
 
-    /// Cuts at `size`; what is beyond reads as zeros from now on.
+    /// Truncates to `size`; the rest reads as zeros.
     pub(crate) fn cut(&mut self, size: u64) {
         self.punch(FileRange {
             start: size,
@@ -128,24 +129,24 @@ impl Extents {
         });
     }
 
-    /// Has a range read as zeros from now on.
+    /// Turns a range into a hole.
     pub(crate) fn punch(&mut self, range: FileRange) {
         self.clear(range);
         self.mark_known(range);
     }
 
-    /// The place of a block that was learned with the extents.
+    /// Returns the cached place of a block.
     pub(crate) fn place(&self, block: BlockId) -> Option<&Arc<BlockPlace>> {
         self.places.get(&block)
     }
 
-    /// The extent that has the byte at `at`, if one is known to.
+    /// Returns the cached extent that contains offset `at`.
     pub(crate) fn at(&self, at: u64) -> Option<Extent> {
         let (_, extent) = self.by_offset.range(..=at).next_back()?;
         (extent.range().end > at).then_some(*extent)
     }
 
-    /// What `range` is made of, in order, without gaps.
+    /// Splits `range` into parts, in order and without gaps.
     pub(crate) fn parts(&self, range: FileRange) -> Vec<Part> {
         let mut parts = Vec::new();
         let mut at = range.start;
@@ -157,7 +158,7 @@ impl Extents {
         parts
     }
 
-    /// What begins at `at`, as far as it goes, and up to `end` at the most.
+    /// Returns the part that starts at `at`, clipped to `end`.
     pub(crate) fn part(&self, at: u64, end: u64) -> Part {
         let Some(known_until) = self.known_until(at) else {
             let next = self.known.range(at..).next().map_or(u64::MAX, |(s, _)| *s);
@@ -175,7 +176,7 @@ impl Extents {
         Part::Hole(FileRange { start: at, end })
     }
 
-    /// Whether all that an answer tells is known.
+    /// Whether the whole range of `layout` is cached.
     pub(crate) fn covers(&self, layout: &Layout) -> bool {
         self.known_until(layout.from)
             .is_some_and(|end| end >= layout.until)
@@ -260,7 +261,7 @@ mod tests {
         Cut(u64),
         Punch(u64, u64),
         Learn(u64, u64, Vec<(u64, u32)>),
-        MakeRoom,
+        Evict,
     }
 
     fn step() -> impl Strategy<Value = Step> {
@@ -274,11 +275,11 @@ mod tests {
                 prop::collection::vec((0u64..40, 1u32..30), 0..4)
             )
                 .prop_map(|(a, b, c)| Step::Learn(a, b, c)),
-            Just(Step::MakeRoom),
+            Just(Step::Evict),
         ]
     }
 
-    /// The oracle: for each byte of the file what it is.
+    /// The oracle: the mapping of each byte of the file.
     type Bytes = Vec<Option<Option<(BlockId, u32)>>>;
 
     fn stored(e: &Extent, oracle: &mut Bytes, end: u64) {
@@ -311,11 +312,11 @@ mod tests {
                         let (at, len) = (usize::try_from(at).unwrap(), usize::try_from(len).unwrap());
                         oracle[at..at + len].fill(Some(None));
                     }
-                    Step::MakeRoom => {
+                    Step::Evict => {
                         let before = extents.by_offset.len();
-                        let range = extents.make_room();
+                        let range = extents.evict();
                         let fewer = before == 0 || extents.by_offset.len() < before;
-                        // One that goes on beyond the part is cut.
+                        // An extent that reaches beyond the evicted range is clipped.
                         prop_assert!(fewer || range.end < 400, "{range:?}");
                         let index = |at: u64| usize::try_from(at.min(400)).unwrap();
                         oracle[index(range.start)..index(range.end)].fill(None);

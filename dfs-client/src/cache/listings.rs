@@ -1,7 +1,7 @@
-//! Directories that were listed, as far as they were, from the beginning.
+//! Cache of directory listings, each complete or a prefix.
 //!
-//! A listing is of one version of its directory, and is asked for only while the directory's
-//! attributes are leased, and so its version is the one that holds.
+//! A listing belongs to one data version of its directory. Callers use it only while the
+//! directory's attributes are leased, so that the version is current.
 
 use dfs_proto::{
     attr::Attr,
@@ -11,7 +11,7 @@ use dfs_proto::{
 use lru::LruCache;
 use parking_lot::Mutex;
 
-/// Entries of all directories, above which the one used longest ago is given up.
+/// Maximum entries over all directories; beyond it, the least recently used listing is evicted.
 const ENTRIES_MAX: usize = 262_144;
 
 #[derive(Debug, Default)]
@@ -24,18 +24,18 @@ struct Listed {
 }
 
 #[derive(Debug)]
-struct World {
+struct State {
     directories: LruCache<InodeId, Listed>,
     entries: usize,
 }
 
 /// The listings.
 #[derive(Debug)]
-pub(crate) struct Listings(Mutex<World>);
+pub(crate) struct Listings(Mutex<State>);
 
 impl Default for Listings {
     fn default() -> Listings {
-        Listings(Mutex::new(World {
+        Listings(Mutex::new(State {
             directories: LruCache::unbounded(),
             entries: 0,
         }))
@@ -43,11 +43,11 @@ impl Default for Listings {
 }
 
 impl Listings {
-    /// At most `limit` entries after a cookie, of a directory that is so now; `None` if none is
-    /// known and there may be some.
+    /// Returns up to `limit` entries after a cookie, for this version of the directory. Returns
+    /// `None` on a miss.
     pub(crate) fn part(&self, directory: &Attr, after: Cookie, limit: usize) -> Option<Listing> {
-        let mut world = self.0.lock();
-        let listed = world.directories.get(&directory.inode)?;
+        let mut state = self.0.lock();
+        let listed = state.directories.get(&directory.inode)?;
         if listed.version != directory.data_version {
             return None;
         }
@@ -62,18 +62,18 @@ impl Listings {
         })
     }
 
-    /// Forgets all of them.
+    /// Invalidates all listings.
     pub(crate) fn forget_all(&self) {
-        let mut world = self.0.lock();
-        world.directories.clear();
-        world.entries = 0;
+        let mut state = self.0.lock();
+        state.directories.clear();
+        state.entries = 0;
     }
 
-    /// Takes in what a directory of this version was told to have after a cookie.
-    pub(crate) fn learn(&self, directory: &Attr, after: Cookie, told: &Listing) {
-        let mut world = self.0.lock();
+    /// Caches the entries after a cookie, for this version of the directory.
+    pub(crate) fn learn(&self, directory: &Attr, after: Cookie, reply: &Listing) {
+        let mut state = self.0.lock();
         let inode = directory.inode;
-        let known = world.directories.get(&inode);
+        let known = state.directories.get(&inode);
         let goes_on = known.is_some_and(|listed| {
             let last = listed.entries.last().map_or(0, |last| last.cookie);
             listed.version == directory.data_version && last == after
@@ -84,24 +84,24 @@ impl Listings {
             }
             let fresh = Listed {
                 version: directory.data_version,
-                next: told.next,
+                next: reply.next,
                 ..Listed::default()
             };
-            let gone = world.directories.put(inode, fresh);
-            world.entries -= gone.map_or(0, |listed| listed.entries.len());
+            let gone = state.directories.put(inode, fresh);
+            state.entries -= gone.map_or(0, |listed| listed.entries.len());
         }
-        world.entries += told.entries.len();
-        if let Some(listed) = world.directories.get_mut(&inode) {
-            let bare = told.entries.iter().map(|entry| Entry {
+        state.entries += reply.entries.len();
+        if let Some(listed) = state.directories.get_mut(&inode) {
+            let bare = reply.entries.iter().map(|entry| Entry {
                 attr: None,
                 ..entry.clone()
             });
             listed.entries.extend(bare);
-            listed.complete = told.complete;
+            listed.complete = reply.complete;
         }
-        while world.entries > ENTRIES_MAX {
-            let gone = world.directories.pop_lru();
-            world.entries -= gone.map_or(0, |(_, listed)| listed.entries.len());
+        while state.entries > ENTRIES_MAX {
+            let gone = state.directories.pop_lru();
+            state.entries -= gone.map_or(0, |(_, listed)| listed.entries.len());
         }
     }
 }
@@ -123,7 +123,7 @@ mod tests {
         }
     }
 
-    /// What the master would tell: the oracle.
+    /// The oracle: the master's reply.
     fn part(all: &[Entry], after: Cookie, limit: usize) -> Listing {
         let rest: Vec<Entry> = all.iter().filter(|e| e.cookie > after).cloned().collect();
         Listing {
@@ -134,10 +134,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever was learned in whatever parts, what is told is what the master would tell, or
-        /// the beginning of it.
+        /// However it was filled, the cache returns the master's reply or a prefix of it.
         #[test]
-        fn a_listing_is_told_as_the_master_would(
+        fn a_cached_listing_matches_the_masters(
             cookies in prop::collection::btree_set(1_u64..200, 0..60),
             asked in prop::collection::vec((0_u64..200, 1_usize..20), 1..40),
         ) {
@@ -146,9 +145,9 @@ mod tests {
             let directory = attr(7, 0);
             let mut next = 0;
             for (after, limit) in asked {
-                let told = part(&all, next, limit);
-                listings.learn(&directory, next, &told);
-                next = told.entries.last().map_or(next, |last| last.cookie);
+                let reply = part(&all, next, limit);
+                listings.learn(&directory, next, &reply);
+                next = reply.entries.last().map_or(next, |last| last.cookie);
                 prop_assert!(listings.part(&attr(8, 0), after, limit).is_none());
                 if let Some(found) = listings.part(&directory, after, limit) {
                     let wanted = part(&all, after, limit);
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_listing_used_longest_ago_makes_room() {
+    fn the_least_recently_used_listing_is_evicted() {
         let listings = Listings::default();
         let of = |inode| Attr {
             inode: InodeId(inode),

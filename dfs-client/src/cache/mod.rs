@@ -1,4 +1,4 @@
-//! What is remembered: attributes and names while they are leased, blocks for as long as there is room.
+//! Client caches: metadata under leases, and block data up to a size limit.
 
 mod accesses;
 mod attrs;

@@ -1,13 +1,13 @@
-//! Names that a directory is known not to have.
+//! Negative lookup cache for directories that only this client has modified.
 //!
-//! Before it makes a file, the kernel asks whether the name is there. In a directory that this
-//! client made itself, and in which nobody else has changed anything since, it knows the answer:
-//! each answer to a change carries the directory's data version, which counts the changes, and
-//! where the versions of the own changes leave no gap there were no others. It is asked only while
-//! the directory's attributes are leased, and so its version is the one that holds.
+//! The kernel looks a name up before creating it. The client can reply locally if it created the
+//! directory and made every change since. Each reply to a change carries the directory's data
+//! version, which counts changes. If those versions have no gap, no other client made a change.
+//! Callers use the cache only while the directory's attributes are leased, so that the version is
+//! current.
 //!
-//! Of the names that are there only a hash is kept, and none is ever taken out: what is found
-//! here is asked for, what is not found is not there.
+//! Existing names are stored as hashes and never removed. A matching name goes to the master; any
+//! other name is absent.
 
 use dfs_proto::{attr::Attr, id::InodeId, name::Name};
 use lru::LruCache;
@@ -18,45 +18,45 @@ use std::{
     num::NonZeroUsize,
 };
 
-/// Directories that are known at most: git alone spreads the objects of a repository over 256.
+/// Maximum tracked directories. Git alone spreads a repository's objects over 256.
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
-/// Names of one directory, above which it is given up.
+/// Maximum names in a tracked directory.
 const NAMES_MAX: usize = 65_536;
 
-/// Names of all directories, above which the one used longest ago is given up.
+/// Maximum names overall; beyond it, the least recently used directory is evicted.
 const ALL_NAMES_MAX: usize = 4 * NAMES_MAX;
 
-/// Answers to changes that came before those of earlier ones, above which it is given up.
+/// Maximum out-of-order replies before a directory is dropped.
 const EARLY_MAX: usize = 128;
 
 #[derive(Debug, Default)]
 struct Directory {
     names: HashSet<u64>,
-    /// Every change up to this version was ours.
+    /// This client made every change up to this version.
     version: u64,
-    /// Versions above it that were ours too.
+    /// Later versions that this client also made.
     early: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
-struct World {
+struct State {
     directories: LruCache<InodeId, Directory>,
     names: usize,
 }
 
-/// The directories that are known whole.
+/// The directories for which all names are known.
 #[derive(Debug)]
 pub(crate) struct NegativeCache {
     hasher: RandomState,
-    world: Mutex<World>,
+    state: Mutex<State>,
 }
 
 impl Default for NegativeCache {
     fn default() -> NegativeCache {
         NegativeCache {
             hasher: RandomState::new(),
-            world: Mutex::new(World {
+            state: Mutex::new(State {
                 directories: LruCache::new(DIRECTORIES_MAX),
                 names: 0,
             }),
@@ -65,35 +65,34 @@ impl Default for NegativeCache {
 }
 
 impl NegativeCache {
-    /// Whether `directory`, which is so now, has nothing under `name`; `false` where that is not
-    /// known.
+    /// Whether `name` is known to be absent from this version of `directory`.
     pub(crate) fn is_absent(&self, directory: &Attr, name: &Name) -> bool {
         let hash = self.hasher.hash_one(name);
-        let mut world = self.world.lock();
-        let Some(known) = world.directories.get(&directory.inode) else {
+        let mut state = self.state.lock();
+        let Some(known) = state.directories.get(&directory.inode) else {
             return false;
         };
         let whole = known.early.is_empty() && known.version == directory.data_version;
         whole && !known.names.contains(&hash)
     }
 
-    /// This client made a directory: it is empty.
+    /// Starts tracking an empty directory that this client created.
     pub(crate) fn made(&self, directory: &Attr) {
         let fresh = Directory {
             version: directory.data_version,
             ..Directory::default()
         };
-        let mut world = self.world.lock();
-        let gone = world.directories.push(directory.inode, fresh);
-        world.names -= gone.map_or(0, |(_, d)| d.names.len());
+        let mut state = self.state.lock();
+        let gone = state.directories.push(directory.inode, fresh);
+        state.names -= gone.map_or(0, |(_, d)| d.names.len());
     }
 
-    /// This client changed a directory, which is now as `directory` says, and has `name` in it if
-    /// something was put there.
+    /// Records a local change. `directory` holds the new attributes, and `name` the added entry, if
+    /// any.
     pub(crate) fn changed(&self, directory: &Attr, name: Option<&Name>) {
         let hash = name.map(|name| self.hasher.hash_one(name));
-        let mut world = self.world.lock();
-        let Some(known) = world.directories.peek_mut(&directory.inode) else {
+        let mut state = self.state.lock();
+        let Some(known) = state.directories.peek_mut(&directory.inode) else {
             return;
         };
         known.early.insert(directory.data_version);
@@ -102,30 +101,30 @@ impl NegativeCache {
         }
         let added = hash.is_some_and(|hash| known.names.insert(hash));
         let too_much = known.names.len() > NAMES_MAX || known.early.len() > EARLY_MAX;
-        world.names += usize::from(added);
+        state.names += usize::from(added);
         if too_much {
-            world.forget(directory.inode);
+            state.forget(directory.inode);
         }
-        while world.names > ALL_NAMES_MAX {
-            let gone = world.directories.pop_lru();
-            world.names -= gone.map_or(0, |(_, d)| d.names.len());
+        while state.names > ALL_NAMES_MAX {
+            let gone = state.directories.pop_lru();
+            state.names -= gone.map_or(0, |(_, d)| d.names.len());
         }
     }
 
-    /// Something may have happened to a directory that this client will not be told.
+    /// Stops tracking a directory that may have changed unnoticed.
     pub(crate) fn doubt(&self, directory: InodeId) {
-        self.world.lock().forget(directory);
+        self.state.lock().forget(directory);
     }
 
-    /// Forgets everything.
+    /// Invalidates everything.
     pub(crate) fn doubt_all(&self) {
-        let mut world = self.world.lock();
-        world.directories.clear();
-        world.names = 0;
+        let mut state = self.state.lock();
+        state.directories.clear();
+        state.names = 0;
     }
 }
 
-impl World {
+impl State {
     fn forget(&mut self, directory: InodeId) {
         let gone = self.directories.pop(&directory);
         self.names -= gone.map_or(0, |d| d.names.len());
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_put_there_is_not_absent_and_everything_else_is() {
+    fn all_names_but_the_created_ones_are_absent() {
         let known = known();
         let now = attr(2, 1);
         known.changed(&now, Some(&name(1)));
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_folders_of_a_repository_do_not_end_it() {
+    fn the_directories_of_a_git_repository_fit() {
         let known = known();
         for number in 0..256 {
             known.made(&Attr {
@@ -172,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_by_another_ends_it() {
+    fn a_remote_change_invalidates_the_directory() {
         let known = known();
         known.changed(&attr(2, 1), Some(&name(1)));
         assert!(!known.is_absent(&attr(3, 2), &name(2)));
@@ -181,8 +180,8 @@ mod tests {
     }
 
     proptest! {
-        /// Own changes whose answers come in any order, and perhaps one of somebody else: once all
-        /// are in, absence is known exactly where nobody else was there.
+        /// Replies to local changes arrive in any order. Afterwards, absence is known exactly if no
+        /// other client made a change.
         #[test]
         fn answers_may_come_in_any_order(
             order in Just((0..40_u8).collect::<Vec<_>>()).prop_shuffle(),

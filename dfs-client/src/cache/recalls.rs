@@ -1,27 +1,27 @@
-//! Which inodes were recalled when, so that an answer that was asked for before is not kept.
+//! Tracks the last recall of each inode, so that replies requested before it are not cached.
 
 use dfs_proto::id::InodeId;
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::num::NonZeroUsize;
 
-/// Inodes that are told apart; what is older counts as recalled.
+/// Maximum tracked inodes. An evicted recall applies to all inodes.
 const INODES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
 
 #[derive(Debug)]
-struct World {
+struct State {
     inodes: LruCache<InodeId, u64>,
-    /// The highest recall of those that are not told apart any more.
+    /// The highest evicted recall number.
     floor: u64,
 }
 
 /// The last recall of each inode.
 #[derive(Debug)]
-pub(crate) struct Recalls(Mutex<World>);
+pub(crate) struct Recalls(Mutex<State>);
 
 impl Default for Recalls {
     fn default() -> Recalls {
-        Recalls(Mutex::new(World {
+        Recalls(Mutex::new(State {
             inodes: LruCache::new(INODES_MAX),
             floor: 0,
         }))
@@ -29,21 +29,21 @@ impl Default for Recalls {
 }
 
 impl Recalls {
-    /// The `number`-th recall is of this inode.
+    /// Records recall `number` for an inode.
     pub(crate) fn note(&self, inode: InodeId, number: u64) {
-        let mut world = self.0.lock();
-        if let Some((gone, number)) = world.inodes.push(inode, number)
+        let mut state = self.0.lock();
+        if let Some((gone, number)) = state.inodes.push(inode, number)
             && gone != inode
         {
-            world.floor = world.floor.max(number);
+            state.floor = state.floor.max(number);
         }
     }
 
     /// Whether the inode was not recalled since the recall with this number.
     pub(crate) fn keeps(&self, inode: InodeId, stamp: u64) -> bool {
-        let world = self.0.lock();
-        let last = world.inodes.peek(&inode).copied();
-        stamp >= last.unwrap_or(0).max(world.floor)
+        let state = self.0.lock();
+        let last = state.inodes.peek(&inode).copied();
+        stamp >= last.unwrap_or(0).max(state.floor)
     }
 }
 
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_asked_before_a_recall_is_not_kept_however_many_there_are() {
+    fn an_evicted_recall_still_rejects_older_replies() {
         let recalls = Recalls::default();
         recalls.note(InodeId(1), 5);
         assert!(!recalls.keeps(InodeId(1), 4) && recalls.keeps(InodeId(1), 5));

@@ -1,8 +1,7 @@
-//! Bytes of blocks kept for reading, bounded by bytes.
+//! Sharded LRU read cache of block data, bounded in bytes.
 //!
-//! Blocks never change (D1), so nothing here is ever invalid; it only grows old. A run is what one
-//! answer of a minion brought: it is kept and dropped whole, because its pieces share one buffer
-//! and dropping one of them would free nothing.
+//! Block data is immutable (D1), so entries need no invalidation. A run is the data of one minion
+//! reply. It is cached and evicted whole, because its pieces share one buffer.
 
 use bytes::Bytes;
 use dfs_proto::id::BlockId;
@@ -24,7 +23,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// The run of these bytes; `None` of none.
+    /// Creates a run; returns `None` if it is empty or its end overflows.
     pub(crate) fn of(start: u32, all: Bytes) -> Option<Run> {
         let end = start.checked_add(u32::try_from(all.len()).ok()?)?;
         (end > start).then_some(Run { start, end, all })
@@ -34,12 +33,12 @@ impl Run {
         u64::from(self.end - self.start)
     }
 
-    /// Whether it has all of `[start, end)`.
+    /// Whether the run contains all of `[start, end)`.
     pub(crate) fn covers(&self, start: u32, end: u32) -> bool {
         self.start <= start && end <= self.end
     }
 
-    /// The bytes of `[start, end)`, which it covers; not copied.
+    /// Returns `[start, end)` without copying. The run must cover it.
     pub(crate) fn slice(&self, start: u32, end: u32) -> Bytes {
         let from = (start - self.start) as usize;
         self.all.slice(from..(end - self.start) as usize)
@@ -67,7 +66,7 @@ impl Shard {
     }
 }
 
-/// The runs that are kept.
+/// The cached runs.
 #[derive(Debug)]
 pub(crate) struct Runs {
     shards: Vec<Mutex<Shard>>,
@@ -75,7 +74,7 @@ pub(crate) struct Runs {
 }
 
 impl Runs {
-    /// At most `bytes_max` bytes.
+    /// Creates a cache of at most `bytes_max` bytes.
     pub(crate) fn new(bytes_max: u64) -> Runs {
         let shard = || {
             Mutex::new(Shard {
@@ -98,7 +97,7 @@ impl Runs {
         &self.shards[index]
     }
 
-    /// A run with all of `[start, end)`, which counts as used.
+    /// Returns a run that covers `[start, end)` and marks it as recently used.
     pub(crate) fn get(&self, block: BlockId, start: u32, end: u32) -> Option<Arc<Run>> {
         let found = self.get_in(self.shard(block, start), block, start, end);
         // A run belongs to the megabyte it begins in, which may be the one before.
@@ -123,7 +122,7 @@ impl Runs {
         shard.runs.get(&(block, at)).cloned()
     }
 
-    /// Keeps a run, in place of shorter ones that begin where it does.
+    /// Caches a run, replacing a shorter one with the same start.
     pub(crate) fn put(&self, block: BlockId, run: Arc<Run>) {
         let mut shard = self.shard(block, run.start).lock();
         let known = shard.starts.get(&block).and_then(|s| s.get(&run.start));
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_kept_are_bounded_and_the_oldest_go_first() {
+    fn the_cache_is_bounded_and_evicts_the_oldest_runs() {
         let runs = Runs::new(SHARDS * 1000);
         for i in 0..100u32 {
             runs.put(BlockId(16), Arc::new(run(i * 100, 100)));
