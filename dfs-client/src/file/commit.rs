@@ -1,4 +1,4 @@
-//! Points the file at bytes that every replica has: one change at a time, in write order (D7).
+//! Commits replicated writes at the master, one change at a time and in write order (D7).
 
 use super::{
     content::Content,
@@ -23,34 +23,34 @@ use futures::future::join_all;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// Blocks that a file remembers to have been written to before it looks which of them are over.
+/// Number of unsynced blocks per file above which the sealed ones are pruned.
 const UNSYNCED_KEPT: usize = 16;
 
-/// What the next commit says.
+/// The contents of the next commit.
 struct Proposal {
-    /// The batches up to this number.
+    /// The last batch included.
     upto: u64,
     commit: FileCommit,
     extents: Vec<Extent>,
     blocks: Vec<BlockId>,
 }
 
-/// What is to be done next.
+/// The next step of the commit loop.
 enum Next {
     /// Nothing is ready.
     Nothing,
-    /// This is to be proposed.
+    /// Propose this commit.
     Propose(Proposal),
-    /// The content may have changed: the master is to be asked before inline bytes can be proposed.
+    /// The content may have changed: refresh it before proposing inline data.
     Ask,
-    /// This batch cannot be inline any more: it is to be sent to minions.
+    /// This batch can no longer be inline: send it to minions.
     Send(u64),
     /// These inline bytes of this data version must move to a block together with the batch.
     Move(Bytes, u64),
 }
 
 impl File {
-    /// Commits what has arrived, in order.
+    /// Commits the replicated batches, in order.
     pub(super) async fn commit(self: &Arc<Self>) -> Result<(), Error> {
         if self.state.lock().batches.is_empty() {
             return Ok(());
@@ -59,8 +59,8 @@ impl File {
         self.commit_held(false).await.map(|_| ())
     }
 
-    /// As [`File::commit`] for who holds the lane; into the synced log, if `durable`. Answers
-    /// whether anything was committed.
+    /// Like [`File::commit`], with the lane already held. If `durable`, the master syncs its log.
+    /// Returns whether anything was committed.
     pub(super) async fn commit_held(self: &Arc<Self>, durable: bool) -> Result<bool, Error> {
         let until = Instant::now() + self.core.settings.operation_timeout;
         let mut moved: Option<(Sent, u64)> = None;
@@ -74,14 +74,14 @@ impl File {
                 Next::Propose(proposal) => proposal,
                 Next::Ask => {
                     let asked = self.refresh().await;
-                    self.or_give_up(asked, None)?;
+                    self.or_drop_batches(asked, None)?;
                     continue;
                 }
                 Next::Send(number) => {
                     if let Some(batch) = self.state.lock().batch(number) {
                         batch.stage = Stage::Sending;
                     }
-                    // An fsync that waits for the lane has asked before what is to be synced.
+                    // Sync: an fsync that waits for the lane has already collected its blocks.
                     self.send_batch(number, true).await;
                     continue;
                 }
@@ -94,10 +94,10 @@ impl File {
                     let blocks = &self.core.blocks;
                     let share = blocks.shared(owner.policy);
                     let segments = vec![(0, bytes)];
-                    // They are as safe in the master's log.
+                    // Sync, to match the durability that the data had in the master's log.
                     let sent = blocks.send(&share, &session, owner, segments, true);
                     let sent = sent.await;
-                    moved = Some((self.or_give_up(sent, None)?, version));
+                    moved = Some((self.or_drop_batches(sent, None)?, version));
                     continue;
                 }
             };
@@ -108,7 +108,7 @@ impl File {
                     moved = None;
                 }
                 Err(error) if is_quota(&error) => {
-                    // What does not grow the file goes on.
+                    // Writes that do not grow the file proceed.
                     self.met_quota(&error, proposal.upto);
                     moved = None;
                     over_quota = Some(error);
@@ -122,9 +122,9 @@ impl File {
                         true => Ok(()),
                         false => Err(self.gave_up("a commit that the master accepts")),
                     });
-                    self.or_give_up(fixed, Some(proposal.upto))?;
+                    self.or_drop_batches(fixed, Some(proposal.upto))?;
                 }
-                Err(error) => return self.or_give_up(Err(error), Some(proposal.upto)),
+                Err(error) => return self.or_drop_batches(Err(error), Some(proposal.upto)),
             }
         }
     }
@@ -147,8 +147,8 @@ impl File {
             durable,
         };
         let session = self.session();
-        let told = self.core.master.change(&session, change).await?;
-        let Reply { source, answer, .. } = told;
+        let reply = self.core.master.change(&session, change).await?;
+        let Reply { source, answer, .. } = reply;
         let Changed::Committed(attrs) = answer else {
             return Err(Error::Unfitting("to Commit".to_owned()));
         };
@@ -163,11 +163,11 @@ impl File {
         Ok(())
     }
 
-    /// Takes in a commit that was accepted.
+    /// Applies an accepted commit to the local state.
     fn committed(&self, proposal: &Proposal, attr: &Attr, source: Source) {
         let mut state = self.state.lock();
-        let mut told = state.attr.clone();
-        state.overlay(&mut told);
+        let mut reported = state.attr.clone();
+        state.overlay(&mut reported);
         let base = state.attr.data_version;
         let mut done: Vec<Batch> = Vec::new();
         while state
@@ -180,7 +180,7 @@ impl File {
         if attr.data_version == base + 1 && !state.moved {
             state.apply(proposal, &done);
         } else if attr.data_version > base {
-            // Somebody else was there too.
+            // Another client also changed the file.
             state.doubt();
         }
         for batch in &done {
@@ -192,7 +192,7 @@ impl File {
             }
         }
         if state.unsynced.len() > UNSYNCED_KEPT && !state.session.ended.is_cancelled() {
-            // What is over was synced, and the master knows.
+            // Sealed blocks are synced, and the master knows that.
             state
                 .unsynced
                 .retain(|block, _| self.core.blocks.has(*block));
@@ -204,15 +204,15 @@ impl File {
         let now = self.core.now();
         self.core.attrs.learn_own(attr, base, source, now);
         drop(state);
-        if (told.mtime, told.ctime, told.mode) != (attr.mtime, attr.ctime, attr.mode) {
-            // The kernel was told what they would be, and that was not quite so.
+        if (reported.mtime, reported.ctime, reported.mode) != (attr.mtime, attr.ctime, attr.mode) {
+            // The kernel holds predicted attributes that turned out wrong.
             self.core.cache_holder.forget_attributes(self.inode);
         }
         self.core.give_back(done.iter().map(|b| b.bytes).sum());
         self.progress.notify_waiters();
     }
 
-    /// Does what a refusal asks for, so that the commit can be proposed again.
+    /// Resolves the cause of a rejection, so that the commit can be retried.
     async fn fix(
         self: &Arc<Self>,
         error: FsError,
@@ -233,8 +233,8 @@ impl File {
             FsError::BlockSealed { block, .. } | FsError::NotYourBlock(block) => {
                 self.core.blocks.seal_soon(block);
                 let again = self.state.lock().unsend(block, proposal.upto);
-                // What was synced with its block has to be in the next one, too; and all have to be begun
-                // before somebody gives up waiting for the first.
+                // Data synced in the old block must be synced in the new one too. Start all sends
+                // at once, because the caller may be cancelled during the first.
                 let sent = again
                     .into_iter()
                     .map(|number| self.send_batch(number, true));
@@ -245,9 +245,9 @@ impl File {
         }
     }
 
-    /// Notes an error. Unless it is a timeout, the batches up to `upto` are given up, or the first one if that
-    /// is `None`.
-    fn or_give_up<T>(&self, outcome: Result<T, Error>, upto: Option<u64>) -> Result<T, Error> {
+    /// Records an error. Unless it is a timeout, drops the batches up to `upto`, or the first one
+    /// for `None`.
+    fn or_drop_batches<T>(&self, outcome: Result<T, Error>, upto: Option<u64>) -> Result<T, Error> {
         let Err(error) = &outcome else {
             return outcome;
         };
@@ -277,21 +277,21 @@ impl File {
         }
     }
 
-    /// Asks the master what the file is now; answers whether that may be kept.
+    /// Refreshes the file from the master. Returns whether the result is leased.
     pub(crate) async fn refresh(&self) -> Result<bool, Error> {
         self.refresh_for(FileRange::default()).await
     }
 
-    /// As [`File::refresh`], before `part` is read: where its bytes are comes with the answer, because while
-    /// others write it is so at that moment only.
+    /// Like [`File::refresh`], and fetches the layout of `part` in the same reply. With concurrent
+    /// writers, only a single reply is consistent.
     pub(super) async fn refresh_for(&self, part: FileRange) -> Result<bool, Error> {
-        let told = self.core.master.view(self.inode, part).await?;
-        let Reply { source, answer, .. } = told;
+        let reply = self.core.master.view(self.inode, part).await?;
+        let Reply { source, answer, .. } = reply;
         let now = self.core.now();
         self.core.attrs.learn(&answer.attr, source, now);
         self.learn(answer, source.index);
         if source.stamp.is_none() {
-            // Nobody will say when it changes: it is asked for again at the next read.
+            // No recall comes without a lease, so the next read must refresh again.
             self.core.cache_holder.forget_content(self.inode);
         }
         Ok(source.stamp.is_some())
@@ -375,7 +375,7 @@ impl State {
         }
     }
 
-    /// Has the known content follow an own commit.
+    /// Applies a local commit to the cached content.
     fn apply(&mut self, proposal: &Proposal, done: &[Batch]) {
         if let CommitBytes::Inline { offset, bytes, .. } = &proposal.commit.bytes {
             self.content.write_inline(*offset, bytes);
@@ -395,7 +395,7 @@ impl State {
         for extent in &proposal.extents {
             match places.iter().find(|p| p.block == extent.block) {
                 Some(place) => known.put(*extent, place),
-                // Inline bytes that moved: their block may not be among those of the batches.
+                // Formerly inline data may be in a block that no batch uses.
                 None => {
                     self.moved = true;
                     return;
@@ -404,7 +404,7 @@ impl State {
         }
     }
 
-    /// Has the batches up to `upto` that name `block` be sent again; answers which.
+    /// Marks the batches up to `upto` that reference `block` for resending, and returns them.
     fn unsend(&mut self, block: BlockId, upto: u64) -> Vec<u64> {
         let mut again = Vec::new();
         for batch in self.batches.iter_mut().filter(|b| b.number <= upto) {

@@ -1,4 +1,4 @@
-//! The committed content of a file, as it is known here. Pure.
+//! The cached committed content of a file: inline data or extents. Pure.
 
 use crate::cache::Extents;
 use bytes::Bytes;
@@ -7,22 +7,22 @@ use dfs_proto::{
     view,
 };
 
-/// The bytes of a file, or where they are.
+/// A file's data or its location.
 #[derive(Debug, Clone)]
 pub(crate) enum Content {
-    /// All of them; zeros follow up to the size.
+    /// Data stored in the inode; zeros follow up to the size.
     Inline(Bytes),
-    /// In blocks.
+    /// Data stored in blocks.
     Extents(Extents),
 }
 
 impl Content {
-    /// Nothing is known.
+    /// Returns content with nothing cached.
     pub(crate) fn unknown() -> Content {
         Content::Extents(Extents::default())
     }
 
-    /// As the master tells it.
+    /// Converts the master's representation.
     pub(crate) fn of(content: view::Content) -> Content {
         match content {
             view::Content::Inline(bytes) => Content::Inline(bytes),
@@ -37,7 +37,7 @@ impl Content {
         }
     }
 
-    /// Takes in more of the same version.
+    /// Adds more extents of the same data version.
     pub(crate) fn learn(&mut self, more: view::Content) {
         if let (Content::Extents(known), view::Content::Extents(layout)) = (self, more)
             && !known.covers(&layout)
@@ -46,12 +46,12 @@ impl Content {
         }
     }
 
-    /// Whether the master has all of it: nothing is on minions.
+    /// Whether all data is at the master, and none on minions.
     pub(crate) fn is_in_log(&self) -> bool {
         matches!(self, Content::Inline(_))
     }
 
-    /// After the file was cut or extended to `size`.
+    /// Applies a truncation or extension to `size`.
     pub(crate) fn resize(&mut self, size: u64) {
         if size == 0 {
             *self = Content::Inline(Bytes::new());
@@ -65,7 +65,7 @@ impl Content {
         }
     }
 
-    /// After the bytes of a range were given up.
+    /// Applies a hole punch.
     pub(crate) fn punch(&mut self, range: FileRange) {
         match self {
             Content::Inline(bytes) => {
@@ -87,8 +87,8 @@ impl Content {
         }
     }
 
-    /// The inline bytes with these segments written over them, as one write: where it begins and
-    /// its bytes. `None` if the bytes are in blocks or would not fit inline.
+    /// Merges `segments` over the inline data into one write, and returns its offset and bytes.
+    /// Returns `None` if the data is in blocks or would not fit inline.
     pub(crate) fn inlined(&self, size: u64, segments: &[(u64, Bytes)]) -> Option<(u32, Bytes)> {
         let Content::Inline(base) = self else {
             return None;
@@ -117,7 +117,7 @@ impl Content {
         Some((from, merged.into()))
     }
 
-    /// After these inline bytes were written at `offset`.
+    /// Applies an inline write at `offset`.
     pub(crate) fn write_inline(&mut self, offset: u32, bytes: &Bytes) {
         let Content::Inline(base) = self else {
             return;

@@ -1,4 +1,4 @@
-//! copy_file_range: a copy that moves no bytes where it can, and else as few as that takes.
+//! copy_file_range: clones extents where possible, and otherwise copies a minimum of data.
 
 use super::{load::Use, quota::but_for_quotas, state::File};
 use crate::{error::Error, link::Reply, write::OTHERS_SYNC};
@@ -10,15 +10,15 @@ use dfs_proto::{
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Bytes that one call copies through this client where they cannot be cloned: enough to bring a
-/// file out of its inode, so that the rest can.
+/// Bytes per call that are copied through the client when cloning fails. Enough to move inline data
+/// to a block, so that the rest can be cloned.
 const COPY_BYTES: u64 = 1 << 20;
 
-/// How long a clone waits for blocks to be synced. Another session syncs what it wrote within a
-/// second or two; where it died it takes until its session is over, and a copy is there earlier.
+/// Maximum wait of a clone for block syncs. A live session syncs within a second or two. A dead one
+/// must expire first, and copying is faster than that.
 const SYNC_WAIT: Duration = Duration::from_secs(3);
 
-/// What is copied where.
+/// The source offset, target offset and length of a copy.
 #[derive(Clone, Copy)]
 struct Part {
     from: u64,
@@ -28,9 +28,9 @@ struct Part {
 }
 
 impl File {
-    /// Copies at most `len` bytes from `from` of `source` to `at` of this file, after all that was
-    /// written to either before. Answers how many; fewer where it takes more steps, none at the end
-    /// of the source.
+    /// Copies up to `len` bytes from `source` at `from` to this file at `at`, after all earlier
+    /// writes to either file. Returns the count, which may be short, and is zero at the end of the
+    /// source.
     pub(crate) async fn copy_from(
         self: &Arc<Self>,
         source: &Arc<File>,
@@ -40,7 +40,7 @@ impl File {
         self.settled().await?;
         but_for_quotas(source.flush().await)?;
         if !source.is_leased() {
-            // Has those who write to it share that.
+            // Makes other writers of the source flush.
             source.refresh().await?;
         }
         let mut copied = 0;
@@ -54,7 +54,7 @@ impl File {
             match self.clone_part(source, part).await {
                 Ok(0) => break,
                 Ok(bytes) => copied += bytes,
-                // It is told to who asks for the rest.
+                // The call for the remainder reports the error.
                 Err(_) if copied > 0 => break,
                 Err(Error::Refused(FsError::Inline(_) | FsError::SyncFirst(_))) => {
                     return self.copy_part(source, part).await;
@@ -65,8 +65,8 @@ impl File {
         Ok(copied)
     }
 
-    /// Has the master point at the same bytes. Blocks that must be synced before are (D3), without
-    /// the lane: who writes to this file need not wait for them.
+    /// Clones extents at the master, syncing blocks first where required (D3). The sync runs
+    /// outside the lane, so that it does not block writers.
     async fn clone_part(self: &Arc<Self>, source: &Arc<File>, part: Part) -> Result<u64, Error> {
         let until = Instant::now() + SYNC_WAIT;
         let session = self.session();
@@ -82,7 +82,7 @@ impl File {
             let lane = self.in_order().await?;
             let cloned = self.core.master.change(&session, change.clone()).await;
             match cloned {
-                Ok(told) => return self.cloned(told),
+                Ok(reply) => return self.cloned(reply),
                 Err(Error::Refused(FsError::SyncFirst(blocks))) if Instant::now() < until => {
                     drop(lane);
                     let own = &self.core.blocks;
@@ -93,7 +93,7 @@ impl File {
         }
     }
 
-    /// Takes in a clone, for who holds the lane.
+    /// Applies the reply to a clone. The caller holds the lane.
     fn cloned(&self, Reply { source, answer, .. }: Reply<Changed>) -> Result<u64, Error> {
         let Changed::Cloned {
             attr,
@@ -112,14 +112,14 @@ impl File {
         Ok(bytes)
     }
 
-    /// Reads and writes.
+    /// Copies by reading and writing.
     async fn copy_part(self: &Arc<Self>, source: &Arc<File>, part: Part) -> Result<u64, Error> {
         let range = FileRange::of(part.from, part.len.min(COPY_BYTES));
         let bytes = source.read(range, Use::Once, false).await?;
         if !bytes.is_empty() {
             self.write(Some(part.at), &bytes, part.kill_privileges)
                 .await?;
-            // Others see a clone at once: this is to be no different.
+            // Make the copy visible to other clients at once, like a clone.
             self.flush().await?;
         }
         Ok(bytes.len() as u64)

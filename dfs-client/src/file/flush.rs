@@ -1,7 +1,7 @@
-//! Sends what is dirty, and sees to it that it is committed.
+//! Write-back: sends dirty data to minions and commits it.
 //!
-//! Errors are noted at the file, and every handle is told once; only a wait that was given up is
-//! answered to the caller alone, because what it waited for goes on.
+//! Errors are recorded on the file and reported once per handle. A timed-out wait is returned only
+//! to its caller, because the write-back continues.
 
 use super::state::{File, IN_FLIGHT_MAX, Stage};
 use crate::{error::Error, link::Wait, write::Owner};
@@ -12,11 +12,11 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-/// From so many bytes on, a flush goes to a block of the file's own.
+/// Minimum size of a flush that goes to a block dedicated to the file.
 const OWN_BLOCK_BYTES: u64 = 512 << 10;
 
 impl File {
-    /// Sends and commits what is dirty now, in a task of its own.
+    /// Starts write-back in a background task.
     pub(crate) fn kick(self: &Arc<Self>) {
         let file = self.clone();
         self.core.runtime.spawn(async move {
@@ -24,10 +24,10 @@ impl File {
         });
     }
 
-    /// Sends and commits what is dirty now.
+    /// Sends and commits the current dirty data.
     async fn write_back(self: &Arc<Self>) {
         self.send_dirty(false).await;
-        // What fails is noted at the file.
+        // Errors are recorded on the file.
         let _ = self.commit().await;
         let more = {
             let state = self.state.lock();
@@ -38,11 +38,11 @@ impl File {
         }
     }
 
-    /// Answers when everything written before is committed or has failed. May be dropped half-way:
-    /// what was begun goes on.
+    /// Waits until all earlier writes are committed or have failed. Cancel-safe: work that has
+    /// started continues.
     pub(crate) async fn flush(self: &Arc<Self>) -> Result<(), Error> {
         self.send_dirty(false).await;
-        // After that: what was written meanwhile may have gone together with what was there.
+        // Count only now: concurrent writes may have joined the same batch.
         let writes = self.state.lock().writes;
         loop {
             self.arrival(writes).await?;
@@ -54,7 +54,7 @@ impl File {
         }
     }
 
-    /// Waits until every batch with these writes has arrived, or failed.
+    /// Waits until every batch with these writes is replicated or has failed.
     pub(super) async fn arrival(&self, writes: u64) -> Result<(), Error> {
         let until = Instant::now() + self.core.settings.operation_timeout;
         let arrived = |file: &File| {
@@ -62,11 +62,11 @@ impl File {
             let mut batches = state.batches.iter();
             !batches.any(|b| b.writes <= writes && matches!(b.stage, Stage::Sending))
         };
-        self.wait_until(arrived, until, "written bytes to arrive")
+        self.wait_until(arrived, until, "replication of written data")
             .await
     }
 
-    /// Waits until `done` says so; it is asked whenever a batch has moved on.
+    /// Waits until `done` holds, checking it at each progress notification.
     pub(super) async fn wait_until(
         &self,
         done: impl Fn(&File) -> bool,
@@ -92,7 +92,7 @@ impl File {
         }
     }
 
-    /// Takes what is dirty and sends it to minions, to disk there if `sync`.
+    /// Sends the dirty data to minions, which sync it if `sync` is set.
     pub(super) async fn send_dirty(self: &Arc<Self>, sync: bool) {
         let inline_waits = {
             let state = self.state.lock();
@@ -107,8 +107,8 @@ impl File {
         join_all(numbers.into_iter().map(|n| self.send_batch(n, sync))).await;
     }
 
-    /// Sends a batch in a task of its own, so that it goes on when who waits for it gives up; the
-    /// bytes are kept, and sent again and again, for as long as the session lives.
+    /// Sends a batch in its own task, so that it survives cancellation of the caller. Retries for
+    /// as long as the session lives.
     pub(super) async fn send_batch(self: &Arc<Self>, number: u64, sync: bool) {
         let unsent = {
             let mut state = self.state.lock();
@@ -116,7 +116,7 @@ impl File {
             batch.is_some_and(|b| matches!(b.stage, Stage::Sending))
         };
         if unsent {
-            // It ends well or is noted at the file.
+            // Errors are recorded on the file.
             let _ = self.sending(number, sync).await;
         }
     }
@@ -135,10 +135,10 @@ impl File {
                     file.drop_batch(number);
                     break;
                 }
-                tracing::warn!(inode = %file.inode, "written bytes cannot be sent; going on trying");
+                tracing::warn!(inode = %file.inode, "written bytes cannot be flushed; retrying");
                 sleep(Duration::from_secs(1)).await;
             }
-            // Who was to commit it may have given up waiting.
+            // The caller that was to commit the batch may have timed out.
             file.ages();
             file.progress.notify_waiters();
         })
@@ -176,7 +176,7 @@ impl File {
         Ok(())
     }
 
-    /// Gives a batch up.
+    /// Discards a batch.
     pub(super) fn drop_batch(&self, number: u64) {
         let mut state = self.state.lock();
         let at = state.batches.iter().position(|b| b.number == number);
@@ -188,7 +188,7 @@ impl File {
         self.core.give_back(gone.bytes);
         // The grant did not cover these bytes, so the next write must ask again.
         self.core.grants.recall();
-        // Who keeps pages has bytes that nobody else will ever see.
+        // The kernel's pages hold data that will never be committed.
         self.core.attrs.doubt_pages(self.inode);
         self.core.cache_holder.forget_attributes(self.inode);
         self.core.cache_holder.forget_content(self.inode);

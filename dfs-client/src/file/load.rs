@@ -1,4 +1,4 @@
-//! Reads: a plan of what the range is made of, and its bytes from memory or from minions.
+//! The read path: plans a file range, then takes its data from memory or from minions.
 
 use super::{
     content::Content,
@@ -20,34 +20,34 @@ use futures::future::try_join_all;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// A read that fetches for longer than a recall waits begins so often, where there is always another one.
+/// Maximum attempts of a read that is repeatedly overtaken by lease recalls.
 const OVERTAKEN_MAX: u32 = 3;
 
 /// Why a plan cannot be made now.
 pub(super) enum Unplanned {
-    /// Someone changed the file: ask what it is now.
+    /// Another client changed the file: refresh it.
     Moved,
-    /// Where the bytes from here on are is not known.
+    /// The layout from this offset on is not cached.
     Unknown(u64),
 }
 
-/// What becomes of bytes that are read.
+/// Whether the caller caches the data that it reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Use {
-    /// The audience keeps them until it is told to forget them.
+    /// The cache holder caches the data until it is invalidated.
     Kept,
-    /// They are used once.
+    /// The data is used once.
     Once,
 }
 
-/// What a read has to do before it is answered.
+/// The step that a read must take first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Admission {
-    /// Nothing: what is known is so, or was when the read began.
+    /// Proceed: the cached state is valid, or was when the read began.
     Answer,
-    /// To wait until what was known is forgotten.
+    /// Wait for the invalidation to finish.
     Wait,
-    /// To ask the master.
+    /// Refresh from the master.
     Ask,
 }
 
@@ -75,8 +75,8 @@ impl File {
         parts.map(gather)
     }
 
-    /// The bytes of `range`; shorter at the end of the file. Where bytes must be fetched, what is
-    /// around them is fetched too if `sequential`.
+    /// Reads `range`, short at the end of the file. If `sequential`, a fetch includes the
+    /// surrounding data.
     pub(crate) async fn read(
         &self,
         range: FileRange,
@@ -94,13 +94,14 @@ impl File {
             }
         }
         if parts.len() > 1 && how == Use::Kept {
-            // Others may have changed the first part while the last was read.
+            // Another client may have changed the first part while the last was read.
             self.core.cache_holder.forget_content(self.inode);
         }
         Ok(gather(parts))
     }
 
-    /// Reads as much from the beginning of `range` on as can be known at one moment; answers up to where that is.
+    /// Reads the longest prefix of `range` that one consistent layout covers. Also returns the
+    /// prefix's end.
     async fn read_some(
         &self,
         mut range: FileRange,
@@ -117,12 +118,11 @@ impl File {
                 Admission::Answer => {}
                 Admission::Wait => {
                     let answered = |file: &File| file.admission(range, how) != Admission::Wait;
-                    self.wait_until(answered, until, "a change elsewhere")
-                        .await?;
+                    self.wait_until(answered, until, "a lease recall").await?;
                     continue;
                 }
-                // It was so when it was answered, whatever was recalled since; and a recall waits until
-                // this read is answered.
+                // The reply was valid when sent, despite later recalls, and a recall waits for this
+                // read.
                 Admission::Ask => drop(self.refresh_for(range).await?),
             }
             let (plan, recalls) = {
@@ -132,7 +132,8 @@ impl File {
                     && admission == Admission::Ask
                     && from > range.start
                 {
-                    // More pieces than an answer has, and the next answer may be about a file that has changed.
+                    // The range has more extents than one reply holds, and the file may change
+                    // before the next.
                     range.end = from;
                     plan = state.plan(range);
                 }
@@ -152,11 +153,11 @@ impl File {
             let fetcher = &self.core.fetcher;
             let fetches = plan.spans.iter().map(|s| fetch(fetcher, s, sequential));
             let (block, unread) = match try_join_all(fetches).await {
-                // A recall waits until reads are answered that others keep, but not for ever.
+                // A recall waits for cached reads, but only for a bounded time.
                 Ok(parts) if how == Use::Kept && self.state.lock().recalls > recalls => {
                     overtaken += 1;
                     if overtaken == OVERTAKEN_MAX {
-                        // It was so when the read began.
+                        // The data was valid when the read began.
                         self.core.cache_holder.forget_content(self.inode);
                         return Ok((gather(parts), range.end));
                     }
@@ -165,24 +166,25 @@ impl File {
                 Ok(parts) => return Ok((gather(parts), range.end)),
                 Err(failure) => failure,
             };
-            // Asked once more after a new look at where the bytes are: blocks move and go.
+            // Retry with a fresh layout, because blocks move and are deleted.
             let again = failed.as_ref().is_some_and(|(_, before)| before.for_good);
             if (unread.for_good && again) || Instant::now() + wait >= until {
                 let why = unread.why;
                 return Err(Error::NoReplica { block, why });
             }
             failed = Some((block, unread));
-            self.state.lock().forget();
+            self.state.lock().invalidate_layout();
             sleep(wait).await;
             wait = (wait * 2).min(Duration::from_secs(1));
         }
     }
 
-    /// Whether a read of `range` can be answered from what is known now. While that is being forgotten, what
-    /// is read is forgotten once more.
+    /// Decides whether a read of `range` may use the cached state. During an invalidation, an
+    /// admitted range is invalidated again.
     fn admission(&self, range: FileRange, how: Use) -> Admission {
         if let Some(forgetting) = &mut self.state.lock().forgetting {
-            // What was leased is so until this recall is answered; only what is kept has to go first.
+            // Leased state is valid until the recall is acknowledged. Only reads that will be
+            // cached may have to wait.
             let admitted = how == Use::Once || forgetting.admit(range);
             return match (admitted, forgetting.was_leased) {
                 (true, true) => Admission::Answer,
@@ -196,7 +198,7 @@ impl File {
         }
     }
 
-    /// Begins to fetch what is stored of `range`.
+    /// Starts prefetching the stored parts of `range`.
     pub(crate) fn read_ahead(&self, range: FileRange) {
         let plan = self.state.lock().plan(range);
         let Ok(plan) = plan else {
@@ -216,8 +218,7 @@ impl File {
         }
     }
 
-    /// Whether what is known of the content, and where it ends, is so until the master says
-    /// otherwise.
+    /// Whether the cached content and size are valid under a lease.
     pub(crate) fn is_leased(&self) -> bool {
         let known = self.core.attrs.attr(self.inode, self.core.now());
         let (version, moved) = {
@@ -232,11 +233,11 @@ impl File {
         let locate = |client: MasterClient, context, session: SessionId| async move {
             client.locate(context, session, inode, from).await
         };
-        let Reply { source, answer, .. } = self.core.master.ask("where bytes are", locate).await?;
+        let Reply { source, answer, .. } = self.core.master.ask("a file layout", locate).await?;
         let mut state = self.state.lock();
         if source.index < state.index {
-            // A change of our own overtook the answer: it would bring back what that replaced. Who
-            // needs it asks again.
+            // A local change overtook this reply, which would restore replaced extents. The caller
+            // asks again.
             return Ok(());
         }
         if answer.until <= from || answer.from > from {
@@ -281,14 +282,14 @@ fn stored(offset: u32, span: &Span) -> (u32, u32) {
     (offset, offset + len)
 }
 
-/// What is fetched in one go around the byte at `offset`.
+/// Returns the fetch unit that contains `offset`, clipped to `around`.
 fn unit(offset: u32, around: (u32, u32)) -> (u32, u32) {
     let start = offset / UNIT_BYTES * UNIT_BYTES;
     (start.max(around.0), (start + UNIT_BYTES).min(around.1))
 }
 
 impl State {
-    /// What `range`, as far as the file goes, is made of.
+    /// Plans a read of `range`, clipped to the file size.
     fn plan(&self, range: FileRange) -> Result<Plan, Unplanned> {
         if self.moved {
             return Err(Unplanned::Moved);
@@ -333,8 +334,8 @@ impl State {
         Ok(plan)
     }
 
-    /// Where the bytes are is to be asked again.
-    fn forget(&mut self) {
+    /// Invalidates the cached layout.
+    fn invalidate_layout(&mut self) {
         if let Content::Extents(_) = self.content {
             self.content = Content::unknown();
             self.moved = true;

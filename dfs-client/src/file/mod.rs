@@ -1,8 +1,7 @@
-//! One file that is open: its content as this client knows it, and what it has written to it.
+//! An open file: its cached content and its uncommitted writes.
 //!
-//! All handles of an inode share one [`File`]. Reads lay what is dirty over what is on its way over
-//! what is committed. Everything that changes the inode goes through its lane, one at a time, in the
-//! order it was asked for (D7).
+//! All handles of an inode share one [`File`]. Reads layer dirty data over in-flight data over
+//! committed data. A mutex, the *lane*, serialises all changes to the inode in request order (D7).
 
 mod commit;
 mod content;

@@ -16,8 +16,8 @@ pub(super) fn is_quota(error: &Error) -> bool {
     )
 }
 
-/// What was done before a change that does not depend on it: what a quota does not allow is told at the next
-/// fsync or close, and holds up nothing that may make room.
+/// Ignores a quota error of the flush before an independent change, which may free space. The next
+/// fsync or close reports the error.
 pub(crate) fn but_for_quotas(done: Result<(), Error>) -> Result<(), Error> {
     match done {
         Err(error) if is_quota(&error) => Ok(()),
@@ -26,7 +26,7 @@ pub(crate) fn but_for_quotas(done: Result<(), Error>) -> Result<(), Error> {
 }
 
 impl Batch {
-    /// Gives up what is beyond `size`.
+    /// Drops the data beyond `size`.
     fn cut(&mut self, size: u64) {
         self.segments.retain_mut(|(at, bytes)| {
             let left = size.saturating_sub(*at);
@@ -43,7 +43,7 @@ impl Batch {
         }
     }
 
-    /// Every replica has its bytes, those among them that were given up meanwhile.
+    /// Marks the batch as replicated, and clips the extents of data that was dropped meanwhile.
     pub(super) fn note_arrived(&mut self, sent: Sent) {
         self.stage = Stage::Sent(sent);
         self.cut(self.end());
@@ -51,9 +51,9 @@ impl Batch {
 }
 
 impl State {
-    /// Gives up what would grow the file beyond what is committed; of what does not, the batches up to
-    /// `upto` where nothing else is left to blame. Answers how many bytes that were.
-    fn give_up_growth(&mut self, upto: u64) -> u64 {
+    /// Drops all data beyond the committed size. If no batch up to `upto` grows the file, drops
+    /// those batches instead. Returns the bytes dropped.
+    fn drop_growth(&mut self, upto: u64) -> u64 {
         let size = self.attr.size;
         let before = self.in_flight();
         let grows = self
@@ -71,19 +71,19 @@ impl State {
 }
 
 impl File {
-    /// A quota refused the batches up to `upto`: notes it, to be told once by every handle.
+    /// Handles a quota rejection of the batches up to `upto`. Each handle reports the error once.
     pub(super) fn met_quota(&self, error: &Error, upto: u64) {
         let mut state = self.state.lock();
         state.failed(error.clone());
         self.core.grants.recall();
-        let bytes = state.give_up_growth(upto);
+        let bytes = state.drop_growth(upto);
         if state.dirty.is_empty() {
             state.charges.clear();
         }
         drop(state);
-        tracing::debug!(inode = %self.inode, bytes, "written bytes are given up: {error}");
+        tracing::debug!(inode = %self.inode, bytes, "written bytes dropped: {error}");
         self.core.give_back(bytes);
-        // The kernel was told of a larger file, with these bytes in it.
+        // The kernel caches the larger size and the dropped data.
         self.core.cache_holder.forget_attributes(self.inode);
         self.core.cache_holder.forget_content(self.inode);
         self.progress.notify_waiters();

@@ -1,5 +1,4 @@
-//! Changes of a range that move no bytes, in order with what was written: after all that came before
-//! is committed.
+//! fallocate: metadata-only range changes, ordered after the commit of all earlier writes.
 
 use super::state::{File, State};
 use crate::{
@@ -14,8 +13,8 @@ use dfs_proto::{
 use std::sync::Arc;
 
 impl File {
-    /// Gives up the bytes of a range, or has the file reach to its end. Each step of it is seen
-    /// whole; a file that is cut in very many extents takes several.
+    /// Punches a range, or extends the file to its end. Each step is atomic; a file with very many
+    /// extents takes several.
     pub(crate) async fn fallocate(
         self: &Arc<Self>,
         range: FileRange,
@@ -32,8 +31,8 @@ impl File {
                 mode,
                 kill_privileges,
             };
-            let told = self.core.master.change(&self.session(), change).await?;
-            let Reply { source, answer, .. } = told;
+            let reply = self.core.master.change(&self.session(), change).await?;
+            let Reply { source, answer, .. } = reply;
             let Changed::Ranged { attr, until } = answer else {
                 return Err(Error::Unfitting("to Fallocate".to_owned()));
             };
@@ -44,7 +43,7 @@ impl File {
                 start: rest.start,
                 end: until,
             };
-            // A file that others have made long enough stays as it is.
+            // The file is unchanged if another client has already extended it.
             let grows = was_leased && done.end > self.state.lock().attr.size;
             let moves = mode != RangeMode::Extend || grows;
             self.changed((&attr, moves), source, |state| {
@@ -59,8 +58,9 @@ impl File {
         }
     }
 
-    /// Takes in the answer to an own change that is no commit, and `moves` the version of the content or does
-    /// not: what is known follows, unless somebody else was there too. For who holds the lane.
+    /// Applies the reply to a local change other than a commit. `moves` says whether it advances
+    /// the data version. `follow` updates the cached content, unless another client also changed
+    /// the file. The caller holds the lane.
     pub(super) fn changed(
         &self,
         (attr, moves): (&Attr, bool),
@@ -72,8 +72,7 @@ impl File {
         if moves && attr.data_version == base + 1 && !state.moved {
             follow(&mut state);
         } else if attr.data_version != base {
-            // Inline bytes that are kept could be written back with a block, as if they were of
-            // the version that is learned here.
+            // Stale inline data could otherwise be moved to a block under the new data version.
             state.doubt();
         }
         if !state.is_older(attr, source.index) {

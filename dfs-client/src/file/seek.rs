@@ -1,4 +1,4 @@
-//! Where data and holes begin, for those who copy files without reading their holes.
+//! SEEK_DATA and SEEK_HOLE, for tools that copy sparse files.
 
 use super::{
     content::Content,
@@ -9,19 +9,18 @@ use super::{
 use crate::{cache::Part, error::Error};
 use std::sync::Arc;
 
-/// What lseek(2) looks for.
+/// The target of lseek(2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seek {
     /// Bytes that were written.
     Data,
-    /// What was not, or was given up; the end of the file counts as one.
+    /// An unwritten or punched range, or the end of the file.
     Hole,
 }
 
 impl File {
-    /// The first offset from `offset` on where what is looked for is; `None` at and beyond the end
-    /// of the file, and where no data follows. What is dirty is sent first: then all is told by the
-    /// extents.
+    /// Returns the first matching offset from `offset` on. Returns `None` at or beyond the end of
+    /// the file, or if no data follows. Flushes first, so that the extents are complete.
     pub(crate) async fn seek(
         self: &Arc<Self>,
         offset: u64,
@@ -38,8 +37,8 @@ impl File {
                 Ok(found) => return Ok(found),
                 Err(Unplanned::Moved) => self.refresh().await.map(drop)?,
                 Err(Unplanned::Unknown(from)) => {
-                    // What was passed is not looked at again: of a file of very many extents not
-                    // all are kept.
+                    // Do not rescan: in a file with very many extents, the earlier ones may be
+                    // evicted.
                     at = from;
                     self.locate(from).await?;
                 }
@@ -78,7 +77,7 @@ impl State {
     }
 }
 
-/// What begins at `at`, and where it ends: inline bytes are data, the rest up to the size is a hole.
+/// Returns the kind and end of the part at `at`. Inline bytes are data; the rest is a hole.
 fn inline_part(len: u64, at: u64, size: u64) -> (Seek, u64) {
     match at < len {
         true => (Seek::Data, len.min(size)),

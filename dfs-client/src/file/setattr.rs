@@ -1,5 +1,6 @@
-//! Attributes are set in order with what was written: after all that came before is committed, also
-//! what is cut off next, because until that is done it is there for whoever reads.
+//! setattr and truncate, ordered after the commit of all earlier writes.
+//!
+//! This includes data about to be truncated, because readers must see it until then.
 
 use super::{quota::but_for_quotas, state::File};
 use crate::{
@@ -17,7 +18,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// While a file is emptied nobody writes to it: what went to its old end would be far behind the new one.
+/// Blocks writes during a truncation. An append at the old end would land far beyond the new one.
 struct Truncating<'a>(&'a File);
 
 impl Truncating<'_> {
@@ -36,9 +37,9 @@ impl Drop for Truncating<'_> {
 }
 
 impl File {
-    /// The lane, once all that was written before is committed: what another thread wrote meanwhile, and a
-    /// flush took, has its place before, too. An error at the deadline, when whoever asked is told so: done
-    /// later, a change would be made of newer bytes.
+    /// Acquires the lane after committing all earlier writes, including batches that other threads
+    /// flushed meanwhile. Fails by the caller's deadline, because a late change would affect newer
+    /// data.
     pub(super) async fn in_order(self: &Arc<Self>) -> Result<MutexGuard<'_, ()>, Error> {
         let until = Instant::now() + self.core.settings.operation_timeout.mul_f32(0.95);
         let before = async {
@@ -49,7 +50,7 @@ impl File {
             Ok(lane)
         };
         let before = timeout_at(until, before).await;
-        before.unwrap_or_else(|_| Err(self.gave_up("what was written before")))
+        before.unwrap_or_else(|_| Err(self.gave_up("the commit of earlier writes")))
     }
 
     /// Sets attributes, size included.
@@ -60,8 +61,8 @@ impl File {
             inode: self.inode,
             set,
         };
-        let told = self.core.master.change(&self.session(), change).await?;
-        let Reply { source, answer, .. } = told;
+        let reply = self.core.master.change(&self.session(), change).await?;
+        let Reply { source, answer, .. } = reply;
         let Changed::Attr(attr) = answer else {
             return Err(Error::Unfitting("to SetAttr".to_owned()));
         };
@@ -73,24 +74,24 @@ impl File {
         Ok(self.attr())
     }
 
-    /// Truncates to nothing while opening, in one change; answers the file afterwards.
+    /// Opens and truncates to zero in one change; returns the resulting file.
     pub(crate) async fn open_truncated(
         self: &Arc<Self>,
         kill_privileges: bool,
     ) -> Result<(View, Source), Error> {
-        let _nobody_writes = Truncating::of(self);
+        let _no_writes = Truncating::of(self);
         let _lane = self.in_order().await?;
         let change = Change::Open {
             inode: self.inode,
             truncate: true,
             kill_privileges,
         };
-        let told = self.core.master.change(&self.session(), change).await?;
-        let Changed::Opened(view) = told.answer else {
+        let reply = self.core.master.change(&self.session(), change).await?;
+        let Changed::Opened(view) = reply.answer else {
             return Err(Error::Unfitting("to Open".to_owned()));
         };
-        self.learn(view.clone(), told.source.index);
-        self.note_claim(told.source, told.writes);
-        Ok((view, told.source))
+        self.learn(view.clone(), reply.source.index);
+        self.note_claim(reply.source, reply.writes);
+        Ok((view, reply.source))
     }
 }

@@ -1,4 +1,4 @@
-//! The state of an open file, and what can be said about it without waiting.
+//! The in-memory state of an open file: dirty data, in-flight batches, leases and errors.
 
 use super::{
     content::Content,
@@ -27,27 +27,27 @@ use std::{
 };
 use tokio::{sync::Notify, time::Instant};
 
-/// Bytes on their way, above which no more of a file are taken to be sent.
+/// In-flight bytes per file above which no further write-back starts early.
 pub(super) const IN_FLIGHT_MAX: u64 = 16 << 20;
 
-/// Segments of one batch, and so extents of its commit, at the most.
+/// Maximum segments per batch, and thus extents per commit.
 const SEGMENTS_MAX: usize = 4096;
 
-/// Contiguous dirty bytes that are sent at once.
+/// Contiguous dirty bytes that trigger write-back.
 const STREAM_BYTES: usize = 1 << 20;
 
-/// How far a batch has come.
+/// The progress of a batch.
 #[derive(Debug)]
 pub(super) enum Stage {
     /// Small enough for the master: nothing goes to minions.
     Inline,
-    /// On its way to minions.
+    /// In flight to minions.
     Sending,
     /// On every replica: ready to be committed.
     Sent(Sent),
 }
 
-/// Whole write requests on their way, in the order they were written.
+/// A group of whole write requests in flight. Batches are in write order.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) number: u64,
@@ -56,7 +56,7 @@ pub(super) struct Batch {
     pub(super) mtime: Timestamp,
     pub(super) kill_privileges: bool,
     pub(super) stage: Stage,
-    /// Writes of the file up to and with this one.
+    /// The file's write count at the end of this batch.
     pub(super) writes: u64,
     /// Granted space, held until the batch is committed or dropped.
     charges: Vec<Charge>,
@@ -72,29 +72,29 @@ impl Batch {
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) session: Arc<Session>,
-    /// As committed.
+    /// The committed attributes.
     pub(super) attr: Attr,
-    /// The log index that `attr` and `content` were true at.
+    /// The log index of `attr` and `content`.
     pub(super) index: u64,
-    /// Of data version `attr.data_version`.
+    /// The content at `attr.data_version`.
     pub(super) content: Content,
-    /// Someone else changed the content: ask before the next read.
+    /// Another client changed the content: refresh before the next read.
     pub(super) moved: bool,
     pub(super) dirty: Dirty,
     dirty_mtime: Timestamp,
     kill_privileges: bool,
-    /// Whether it is noted as dirty, so that somebody will call [`File::aged`].
+    /// Whether the file is queued for a call of [`File::aged`].
     pub(super) aging: bool,
     pub(super) batches: VecDeque<Batch>,
     next_batch: u64,
     /// Writes so far.
     pub(super) writes: u64,
-    /// Writes that are on disk everywhere.
+    /// The number of writes synced on all replicas.
     pub(super) durable: u64,
-    /// Whether all that others have committed, and this client before it had the file open, is on
-    /// disk.
+    /// Whether all data is synced that was committed by other clients, or by this one before the
+    /// open.
     pub(super) foreign_synced: bool,
-    /// The place in the log that the content was learned at: others may have changed it until then.
+    /// The log index at which the content was fetched. It covers all known remote changes.
     pub(super) learned: u64,
     /// Committed bytes that are not known to be on disk, by block and end.
     pub(super) unsynced: BTreeMap<BlockId, u32>,
@@ -110,27 +110,27 @@ pub(super) struct State {
     pub(super) handles: u32,
     /// This client holds the write lease.
     pub(super) claimed: bool,
-    /// The last write lease that came, and the last that was given up, by their numbers.
+    /// The numbers of the last granted and the last released write lease.
     pub(super) granted: u64,
     pub(super) given_up: u64,
-    /// When the last came, and when something was written last.
+    /// The times of the last grant and the last write.
     pub(super) granted_at: Duration,
     pub(super) written_at: Duration,
-    /// Writes that the write lease was claimed for and that have yet to be taken in.
+    /// Writes that claimed the lease and are not buffered yet.
     pub(super) owed: u32,
-    /// It is being given back: nothing is written for now.
+    /// The write lease is being released, so writes wait.
     pub(super) sharing: bool,
-    /// Calls that empty the file.
+    /// Truncating opens in progress.
     pub(super) truncating: u32,
-    /// How often a lease was given up.
+    /// The number of completed recalls.
     pub(super) recalls: u64,
-    /// When the audience has read it into pages last.
+    /// The time of the kernel's last read into its page cache.
     pub(super) paged: Option<Duration>,
-    /// What others have yet to forget before the content may change.
+    /// The ranges that the kernel must invalidate before the content may change.
     pub(super) forgetting: Option<Forgetting>,
-    /// Writes that are not answered yet.
+    /// Writes that are not yet acknowledged.
     pub(super) waiting: Vec<Write>,
-    /// How many there were so far.
+    /// The total number of writes registered in `waiting`.
     pub(super) waited: u64,
 }
 
@@ -139,17 +139,17 @@ pub(crate) struct File {
     pub(crate) inode: InodeId,
     pub(super) core: Arc<Core>,
     pub(super) state: Mutex<State>,
-    /// Held by who changes the inode at the master.
+    /// Serialises changes to the inode at the master.
     pub(super) lane: tokio::sync::Mutex<()>,
-    /// Held by who makes it durable.
+    /// Serialises fsyncs.
     pub(super) sync_lane: tokio::sync::Mutex<()>,
-    /// Held by who claims the write lease.
+    /// Serialises claims of the write lease.
     pub(super) claiming: tokio::sync::Mutex<()>,
-    /// A batch has moved on, or a recall was answered.
+    /// Signals that a batch advanced or a recall completed.
     pub(super) progress: Notify,
-    /// Where its long streams go.
+    /// The dedicated block for large flushes.
     pub(super) stream: Share,
-    /// Who may have locked it.
+    /// The lock owners.
     pub(crate) locks: Locks,
     /// The file was created without a name and has not been linked yet.
     pub(crate) unnamed: AtomicBool,
@@ -210,33 +210,33 @@ impl File {
         }
     }
 
-    /// One more handle; answers the count of errors that it need not be told.
+    /// Adds a handle. Returns the number of earlier errors, which that handle does not report.
     pub(crate) fn hold(&self) -> u64 {
         let mut state = self.state.lock();
         state.handles += 1;
         state.errors
     }
 
-    /// One handle less; answers whether it was the last.
+    /// Removes a handle; returns whether it was the last.
     pub(crate) fn let_go(&self) -> bool {
         let mut state = self.state.lock();
         state.handles -= 1;
         state.handles == 0
     }
 
-    /// Whether one handle has it open, and no other.
+    /// Whether exactly one handle is open.
     pub(crate) fn is_alone(&self) -> bool {
         self.state.lock().handles == 1
     }
 
-    /// Whether nobody has it open and nothing of it is left to be sent.
+    /// Whether the file has no handles and nothing left to send.
     pub(crate) fn is_idle(&self) -> bool {
         let state = self.state.lock();
         let unsent = !state.dirty.is_empty() || !state.batches.is_empty();
         state.handles == 0 && (state.lost || !unsent && !self.locks.leaving())
     }
 
-    /// Its stream has ended.
+    /// Releases the file's dedicated block.
     pub(crate) fn give_back_stream(&self) {
         self.core.blocks.give_back(&self.stream);
     }
@@ -258,18 +258,18 @@ impl File {
         self.locks.leaving()
     }
 
-    /// These attributes, with what is written and not yet committed.
+    /// Applies uncommitted writes to `attr`.
     pub(crate) fn overlay(&self, attr: &mut Attr) {
         let state = self.state.lock();
         if state.attr.data_version > attr.data_version {
-            // A commit was answered since these were looked up.
+            // A commit completed after these attributes were looked up.
             attr.clone_from(&state.attr);
         }
         self.core.attrs.accesses.overlay(attr);
         state.overlay(attr);
     }
 
-    /// The attributes as they are known, with what is written and not yet committed.
+    /// Returns the cached attributes with uncommitted writes applied.
     pub(crate) fn attr(&self) -> Attr {
         let state = self.state.lock();
         let mut attr = state.attr.clone();
@@ -278,14 +278,14 @@ impl File {
         attr
     }
 
-    /// Takes in attributes that came with the answer to another question.
+    /// Applies attributes from the reply to an unrelated request.
     pub(crate) fn heard(&self, attr: &Attr, index: u64) {
         let mut state = self.state.lock();
         let is_known = (index, attr.data_version) == (state.index, state.attr.data_version);
         if is_known || state.is_older(attr, index) {
             return;
         }
-        // While something of ours is on its way, its answer will tell.
+        // With a batch in flight, the reply to its commit reveals any remote change.
         let own = !state.batches.is_empty();
         if attr.data_version != state.attr.data_version && !own {
             state.moved = true;
@@ -295,13 +295,13 @@ impl File {
         }
     }
 
-    /// The data version that its content is of, if that is still the newest known.
+    /// Returns the data version of the cached content, unless it is known to be stale.
     pub(super) fn known_version(&self) -> Option<u64> {
         let state = self.state.lock();
         (!state.moved).then_some(state.attr.data_version)
     }
 
-    /// Takes in the file as the master has it.
+    /// Applies the master's view of the file.
     pub(crate) fn learn(&self, view: View, index: u64) {
         let mut state = self.state.lock();
         if state.is_older(&view.attr, index) {
@@ -312,7 +312,7 @@ impl File {
             state.foreign_synced = state.content.is_in_log();
             state.learned = index;
             state.moved = false;
-            // While that is forgotten nobody says whether this is so.
+            // No lease covers content fetched during an invalidation.
             if let Some(forgetting) = &mut state.forgetting {
                 forgetting.was_leased = false;
             }
@@ -323,8 +323,8 @@ impl File {
         state.index = index;
     }
 
-    /// Takes written bytes in; there is room for them, which is given back where they are not taken:
-    /// if they have to be `claimed` and the write lease is not there. Answers where they went.
+    /// Buffers a write and returns its offset. Returns `None` if `claimed` is set and the write
+    /// lease is missing. The caller has reserved dirty-byte budget; this releases any unused part.
     pub(crate) fn put(
         self: &Arc<Self>,
         offset: Option<u64>,
@@ -372,14 +372,14 @@ impl File {
         Ok(Some(offset))
     }
 
-    /// Something of it is there to be committed, and perhaps nobody who waits for that.
+    /// Queues the file for background write-back, in case no caller waits to commit it.
     pub(super) fn ages(&self) {
         if !std::mem::replace(&mut self.state.lock().aging, true) {
             self.core.note_dirty(self.inode);
         }
     }
 
-    /// Something of it may be dirty for long enough: sends and commits it.
+    /// Starts write-back once the file's dirty data has aged.
     pub(crate) fn aged(self: &Arc<Self>) {
         self.state.lock().aging = false;
         if self.is_unsent() {
@@ -387,7 +387,7 @@ impl File {
         }
     }
 
-    /// The error that a handle which knows of `seen` errors is to be told, once.
+    /// Reports a new error, once, to a handle that has seen `seen` errors.
     pub(crate) fn check(&self, seen: &mut u64) -> Result<(), Error> {
         let state = self.state.lock();
         if state.lost {
@@ -400,7 +400,7 @@ impl File {
         Ok(())
     }
 
-    /// Forgets what was not sent: the session that it belonged to is over.
+    /// Discards uncommitted data after its session has ended.
     pub(crate) fn lose(&self) {
         let mut state = self.state.lock();
         state.lost = true;
@@ -409,20 +409,20 @@ impl File {
         let mut bytes = state.dirty.cut(0);
         bytes += state.batches.drain(..).map(|b| b.bytes).sum::<u64>();
         drop(state);
-        // Who keeps pages has those that nobody will ever send, too.
+        // The kernel's pages hold data that will never be committed.
         self.core.attrs.doubt_pages(self.inode);
         self.core.cache_holder.forget_content(self.inode);
         self.core.give_back(bytes);
         self.progress.notify_waiters();
     }
 
-    /// Goes on in a new session, in which it was opened again.
+    /// Moves the file to the new session in which it was reopened.
     pub(crate) fn move_to(&self, session: Arc<Session>, view: View, index: u64) {
         let mut state = self.state.lock();
         let unsure = !std::mem::take(&mut state.unsynced).is_empty();
         let in_log = state.durable >= state.writes || state.index <= state.session.synced();
         if unsure || !in_log {
-            // Committed, but nobody is left who would sync it: no fsync may vouch for it.
+            // The data is committed, but no session is left to sync it, so fsync must fail.
             state.failed(Error::PerhapsUnsynced(self.inode));
         }
         state.session = session;
@@ -432,27 +432,27 @@ impl File {
         state.moved = true;
         drop(state);
         self.learn(view, index);
-        // Nobody was told of what others wrote since the last session ended.
+        // Remote writes between the two sessions caused no recalls.
         self.core.attrs.doubt_pages(self.inode);
         self.core.cache_holder.forget_content(self.inode);
         self.progress.notify_waiters();
     }
 
-    /// Whether its session is over and it is not yet known how it goes on.
+    /// Whether the session has ended and the file is neither moved nor lost yet.
     pub(crate) fn is_between_sessions(&self) -> bool {
         let state = self.state.lock();
         !state.lost && state.session.ended.is_cancelled()
     }
 
-    /// Waits until it has gone on in a new session, or is lost: what is written in between would
-    /// belong to a session that is known to be over.
+    /// Waits until the file has a live session or is lost. Earlier writes would belong to the ended
+    /// session.
     pub(crate) async fn settled(&self) -> Result<(), Error> {
         let until = Instant::now() + self.core.settings.operation_timeout;
         self.wait_until(|f| !f.is_between_sessions(), until, "a new session")
             .await
     }
 
-    /// Refuses what is asked of a file that went with its session.
+    /// Fails if the file was lost with its session.
     pub(crate) fn check_lost(&self) -> Result<(), Error> {
         match self.state.lock().lost {
             true => Err(Error::HandleLost(self.inode)),
@@ -460,45 +460,44 @@ impl File {
         }
     }
 
-    /// Whether it can go on in a new session: nothing of it was on its way, nothing was locked, and
-    /// it has a name.
+    /// Whether the file can move to a new session: it has a name, no uncommitted data and no locks.
     pub(crate) fn can_move(&self) -> bool {
         let state = self.state.lock();
         let unsent = !state.dirty.is_empty() || !state.batches.is_empty();
         !unsent && !state.lost && state.attr.links > 0 && !self.locks.any()
     }
 
-    /// The session that it was opened in.
+    /// Returns the session that holds the file open.
     pub(crate) fn session(&self) -> Arc<Session> {
         self.state.lock().session.clone()
     }
 }
 
 impl State {
-    /// Whether attributes are of before those that are known. Changes that were made at once share a place in
-    /// the log, and their answers come in any order: then the version of the content tells.
+    /// Whether `attr` predates the cached attributes. Batched changes share a log index and reply
+    /// in any order, so the data version breaks ties.
     pub(super) fn is_older(&self, attr: &Attr, index: u64) -> bool {
         (index, attr.data_version) < (self.index, self.attr.data_version)
     }
 
-    /// The size with what is not yet committed.
+    /// Returns the size, including uncommitted writes.
     pub(super) fn size(&self) -> u64 {
         let sent = self.batches.iter().map(Batch::end).max().unwrap_or(0);
         self.attr.size.max(sent).max(self.dirty.end())
     }
 
-    /// Whether written bytes are taken in.
+    /// Whether writes may be buffered.
     pub(super) fn may_write(&self) -> bool {
-        // The write lease was the session's: in the next one others may have written.
+        // The write lease ends with its session; other clients may have written since.
         self.claimed && self.takes_writes() && !self.session.ended.is_cancelled()
     }
 
-    /// Whether nothing is under way that written bytes have to wait for.
+    /// Whether no recall or truncation blocks writes.
     pub(super) fn takes_writes(&self) -> bool {
         !self.sharing && self.truncating == 0
     }
 
-    /// Forgets what the content is: it is asked for before the next read.
+    /// Invalidates the content, so that the next read refreshes it.
     pub(super) fn doubt(&mut self) {
         self.content = Content::unknown();
         self.moved = true;
@@ -517,8 +516,8 @@ impl State {
         attr.ctime = attr.ctime.max(attr.mtime);
         let unsent = self.in_flight() + self.dirty.bytes();
         if unsent > 0 {
-            // Too much where it replaces what is stored, until the commit says. Too little would
-            // have tools take what was written just now for a hole.
+            // This overestimates overwrites until the commit. An underestimate would make tools
+            // treat fresh data as a hole.
             attr.stored = attr.size.min(attr.stored + unsent);
         }
     }
@@ -540,9 +539,8 @@ impl State {
         self.dirty.touches(range) || self.batches.iter().any(touched)
     }
 
-    /// Takes everything dirty to be sent. Whole write requests, because whatever is committed in
-    /// one go is seen in one go (D4). Answers the numbers of the batches: more than one where there
-    /// is too much for one commit to name.
+    /// Moves all dirty data into batches and returns their numbers; several if one commit cannot
+    /// hold it. A write request is never split, because the commit is its atomic point (D4).
     pub(super) fn take(&mut self) -> Vec<u64> {
         let segments = self.dirty.take();
         let size = self.attr.size;
@@ -574,16 +572,16 @@ impl State {
         self.batches.iter_mut().find(|b| b.number == number)
     }
 
-    /// Notes an error, to be told once by every handle.
+    /// Records an error, which each handle reports once.
     pub(super) fn failed(&mut self, error: Error) {
-        // A handle whose bytes went with their session stays unusable until it is closed.
+        // A handle that lost data with its session is unusable until closed.
         self.lost |= error == Error::SessionLost;
         self.errors += 1;
         self.error = Some(error);
     }
 }
 
-/// Parts segments after [`SEGMENTS_MAX`] of them, at the next gap: a write request has none inside.
+/// Splits segments at the first gap after each [`SEGMENTS_MAX`]. A write request contains no gap.
 fn part(segments: Vec<(u64, Bytes)>) -> Vec<Vec<(u64, Bytes)>> {
     let mut parts: Vec<Vec<(u64, Bytes)>> = Vec::new();
     let mut end = None;

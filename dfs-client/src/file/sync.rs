@@ -1,4 +1,4 @@
-//! fsync: what was written is on disk on every live replica, and then in the master's synced log.
+//! fsync: syncs written data on every live replica, then commits it to the master's synced log.
 
 use super::state::{File, Stage, State};
 use crate::{error::Error, write::OTHERS_SYNC};
@@ -10,12 +10,11 @@ use dfs_proto::{
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
-/// Up to so many bytes, the sync rides in the append: one round trip instead of two.
+/// Maximum dirty bytes for which the append carries the sync, saving a round trip.
 const RIDE_BYTES: u64 = 256 << 10;
 
 impl File {
-    /// Makes everything written before durable. Who waits while another does it finds it done: many
-    /// callers share one sync and one commit.
+    /// Makes all earlier writes durable. Concurrent callers share one sync and one commit.
     pub(crate) async fn fsync(self: &Arc<Self>) -> Result<(), Error> {
         self.settled().await?;
         let wanted = self.state.lock().writes;
@@ -33,13 +32,12 @@ impl File {
             if !is_over || Instant::now() >= until {
                 return synced;
             }
-            // The file goes on in the next session.
+            // The file continues in the next session.
             self.settled().await?;
         }
     }
 
-    /// What this client has written since it has the file open is on disk, up to the `wanted`-th write
-    /// at least.
+    /// Syncs this client's writes since the open, at least up to write number `wanted`.
     async fn sync_own(self: &Arc<Self>, wanted: u64) -> Result<(), Error> {
         let session = self.session();
         if self.is_durable(wanted) {
@@ -50,7 +48,7 @@ impl File {
             (state.writes, state.dirty.bytes() <= RIDE_BYTES)
         };
         self.send_dirty(ride).await;
-        // What was there may have gone together with what was written since.
+        // Later writes may have joined the same batch.
         let sent = self.state.lock().writes;
         self.arrival(sent).await?;
         let unsynced = self.state.lock().unsynced();
@@ -61,25 +59,25 @@ impl File {
         }
         let lane = self.lane.lock().await;
         let committed = self.commit_held(true).await?;
-        let told: Vec<BlockId> = unsynced.keys().copied().collect();
+        let reported: Vec<BlockId> = unsynced.keys().copied().collect();
         let index = self.state.lock().index;
-        let news = blocks.news(told);
+        let news = blocks.news(reported);
         let logged = self.core.master.synced_index() >= index;
-        let nothing_to_tell = committed || (logged && news.is_empty());
-        if !nothing_to_tell {
+        let nothing_to_report = committed || (logged && news.is_empty());
+        if !nothing_to_report {
             let change = Change::Commit {
                 files: Vec::new(),
                 synced: news.clone(),
                 durable: true,
             };
-            let told = self.core.master.change(&session, change).await?;
-            self.core.master.note_log_synced(told.source.index);
+            let reply = self.core.master.change(&session, change).await?;
+            self.core.master.note_log_synced(reply.source.index);
             blocks.committed(&[], &news);
         }
         drop(lane);
         if session.ended.is_cancelled() {
-            // Blocks of a session that is over are forgotten, synced or not: what can be vouched
-            // for is decided, and told to the handles, when the file moves to the next one.
+            // An ended session's blocks are no longer tracked, synced or not. The move to the next
+            // session determines durability and reports any error to the handles.
             return self.settled().await;
         }
         let mut state = self.state.lock();
@@ -92,11 +90,11 @@ impl File {
         Ok(())
     }
 
-    /// What others wrote to the file is on disk, and what this client did before it had let go of it:
-    /// whoever wrote it syncs it, this client or another one.
+    /// Waits until data written by other clients, or by this one in an earlier open, is synced.
+    /// Each writer syncs its own data.
     async fn others_are_synced(&self, until: Instant) -> Result<(), Error> {
         if !self.is_leased() {
-            // Has those who write to it share that.
+            // Makes other writers flush.
             self.refresh().await?;
         }
         let known = {
@@ -107,15 +105,18 @@ impl File {
             state.learned
         };
         let inode = self.inode;
-        // What is written after this has begun is not waited for: there may always be more.
+        // Ignore later writes, or the wait might never end.
         let mut left = Vec::new();
         let mut pause = Duration::from_millis(5);
         loop {
             let unsynced = |client: MasterClient, context, session: SessionId| {
-                let told = left.clone();
-                async move { client.unsynced(context, session, inode, told).await }
+                let reported = left.clone();
+                async move { client.unsynced(context, session, inode, reported).await }
             };
-            let asked = self.core.master.ask("what is not on disk", unsynced);
+            let asked = self
+                .core
+                .master
+                .ask("the list of unsynced blocks", unsynced);
             let asked = asked.await?;
             if asked.answer.is_empty() {
                 let mut state = self.state.lock();
@@ -123,7 +124,7 @@ impl File {
                 return Ok(());
             }
             if Instant::now() >= until {
-                return Err(self.gave_up("a sync of what others wrote"));
+                return Err(self.gave_up("a sync of other clients' writes"));
             }
             left.clone_from(&asked.answer);
             let session = self.session();
@@ -133,7 +134,7 @@ impl File {
         }
     }
 
-    /// What others have committed of the file, as far as it is known here, is in the synced log.
+    /// Ensures that the known remote commits to the file are in the synced log.
     async fn sync_log(&self) -> Result<(), Error> {
         let master = &self.core.master;
         if master.synced_index() < self.state.lock().learned {
@@ -143,7 +144,7 @@ impl File {
         Ok(())
     }
 
-    /// Whether everything up to the `wanted`-th write is on disk everywhere.
+    /// Whether all writes up to number `wanted` are durable.
     pub(crate) fn is_durable(&self, wanted: u64) -> bool {
         let state = self.state.lock();
         state.durable >= wanted
@@ -153,7 +154,7 @@ impl File {
 }
 
 impl State {
-    /// The ends of what is committed or ready to be and not yet on disk.
+    /// Returns the end of the unsynced data, committed or replicated, in each block.
     fn unsynced(&self) -> BTreeMap<BlockId, u32> {
         let mut ends = self.unsynced.clone();
         for batch in &self.batches {

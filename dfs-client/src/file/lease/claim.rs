@@ -1,4 +1,4 @@
-//! The write lease: with it, bytes are written without telling anybody before they are committed.
+//! Acquires the write lease, which lets a client buffer writes until it commits them.
 
 use crate::{
     error::Error,
@@ -9,46 +9,46 @@ use dfs_proto::{id::SessionId, service::MasterClient, session::space::Scope};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a lease that is asked back may take to arrive and to be used.
+/// Maximum time for a recalled lease to arrive and be used.
 const USE_WAIT: Duration = Duration::from_secs(1);
 
-/// Whoever writes all the time keeps a lease that others claim for so long: about what it takes to
-/// pass it on and have the kernel forget, which many writes pay for then instead of each one.
+/// Minimum time for which a continuous writer holds a contended lease. It is about the cost of a
+/// handover and kernel invalidation, which is thus spread over many writes.
 const HELD_MIN: Duration = Duration::from_millis(10);
 
-/// Who has not written for so long does not write all the time.
+/// A writer that pauses this long is not continuous.
 const PAUSE_MAX: Duration = Duration::from_micros(500);
 
-/// Between two looks whether it still does.
-const LOOK: Duration = Duration::from_millis(1);
+/// Interval for checking whether the writer is still active.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A write that the write lease was claimed for: what is given up waits for it, a moment.
-struct Owed<'a>(&'a File);
+/// A pending write for which the lease was claimed. A recall waits briefly for it.
+struct PendingWrite<'a>(&'a File);
 
-impl Owed<'_> {
-    fn of(file: &File) -> Owed<'_> {
+impl PendingWrite<'_> {
+    fn of(file: &File) -> PendingWrite<'_> {
         file.state.lock().owed += 1;
-        Owed(file)
+        PendingWrite(file)
     }
 }
 
-impl Drop for Owed<'_> {
+impl Drop for PendingWrite<'_> {
     fn drop(&mut self) {
-        let Owed(file) = self;
+        let PendingWrite(file) = self;
         file.state.lock().owed -= 1;
         file.progress.notify_waiters();
     }
 }
 
 impl File {
-    /// Whether bytes may be written now, without asking.
+    /// Whether writes are allowed now without contacting the master.
     pub(crate) fn may_write(&self) -> bool {
         let claimed = self.state.lock().may_write();
         claimed && !self.core.master.lease.left(self.core.now()).is_zero()
     }
 
-    /// Writes as [`File::put`] does, once this client holds the write lease; there is no room taken
-    /// for the bytes yet. Answers where they went.
+    /// Reserves dirty-byte budget, acquires the write lease and calls [`File::put`]. Returns the
+    /// offset written.
     pub(crate) async fn write(
         self: &Arc<Self>,
         offset: Option<u64>,
@@ -62,7 +62,7 @@ impl File {
         let mut errors = self.state.lock().errors;
         let mut may = self.may_write();
         loop {
-            // Before it may be asked back, so that each lease is worth a write.
+            // Reserve before claiming, so that each lease serves a write before its recall.
             self.core.room(len).await?;
             let claimed = match may {
                 true => None,
@@ -99,17 +99,17 @@ impl File {
         }
     }
 
-    /// Asks for the write lease. It may be gone again by the time that this returns.
-    async fn claim(&self, until: Instant) -> Result<Owed<'_>, Error> {
+    /// Requests the write lease. It may already be recalled when this returns.
+    async fn claim(&self, until: Instant) -> Result<PendingWrite<'_>, Error> {
         let gave_up = || self.gave_up("the write lease");
         let claiming = timeout_at(until, self.claiming.lock()).await;
         let _one_for_all = claiming.map_err(|_| gave_up())?;
         if self.may_write() {
-            return Ok(Owed::of(self));
+            return Ok(PendingWrite::of(self));
         }
-        // What is being given back is not asked for before it is.
+        // Finish releasing the previous lease first.
         let given_back = |file: &File| file.state.lock().takes_writes();
-        self.wait_until(given_back, until, "others to see what was written")
+        self.wait_until(given_back, until, "the release of the previous write lease")
             .await?;
         self.settled().await?;
         self.check_lost()?;
@@ -118,21 +118,21 @@ impl File {
             client.claim(context, session, inode).await
         };
         let asked = self.core.master.ask("the write lease", claim);
-        let told = timeout_at(until, asked).await.map_err(|_| gave_up())?;
+        let reply = timeout_at(until, asked).await.map_err(|_| gave_up())?;
         let Reply {
             source,
             writes,
             answer,
-        } = told?;
+        } = reply?;
         self.core.attrs.learn(&answer.attr, source, self.core.now());
         self.learn(answer, source.index);
-        let owed = Owed::of(self);
+        let owed = PendingWrite::of(self);
         self.note_claim(source, writes);
         self.progress.notify_waiters();
         Ok(owed)
     }
 
-    /// Takes in the write lease that an answer came with, unless that was given up since.
+    /// Records the write lease granted in a reply, unless it has been released since.
     pub(crate) fn note_claim(&self, source: Source, writes: Option<u64>) {
         let attrs = &self.core.attrs;
         let keeps = |stamp| attrs.keeps_claim(self.inode, stamp);
@@ -153,13 +153,12 @@ impl File {
         state.claimed |= number > state.given_up && !state.session.ended.is_cancelled();
     }
 
-    /// Whoever gave the write lease is gone: it is claimed again before more is written.
+    /// Drops a write lease whose granting master is gone. The next write claims it again.
     pub(crate) fn claim_is_over(&self) {
         self.state.lock().claimed = false;
     }
 
-    /// A lease of this number is asked back: it is on its way, if it has not come, and has yet to be
-    /// used. Waits for that, a moment.
+    /// Waits briefly for the recalled lease `number` to arrive and be used once.
     pub(crate) async fn until_used(&self, number: u64) {
         let used = |file: &File| {
             let state = file.state.lock();
@@ -172,7 +171,7 @@ impl File {
         }
     }
 
-    /// A lease of this number is claimed by another: it is worth giving up. Waits for that, a moment.
+    /// Waits briefly until the contended lease `number` has been used enough to justify a handover.
     pub(crate) async fn until_used_up(&self, number: u64) {
         self.until_used(number).await;
         let goes_on = |state: &State, now: Duration| {
@@ -181,7 +180,7 @@ impl File {
             state.granted == number && held < HELD_MIN && pause < PAUSE_MAX
         };
         while goes_on(&self.state.lock(), self.core.now()) {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -1,15 +1,14 @@
-//! What of a file the kernel has yet to forget before a recall is answered, while it goes on being
-//! read. Pure.
+//! Tracks the page-cache ranges to invalidate for a recall, while reads of the file continue. Pure.
 //!
-//! The kernel forgets a range only when it holds none of its pages for a read or a write. So a read
-//! of what is being forgotten cannot be made to wait for the end of that: it is answered with what
-//! was, and what it read is forgotten once more. Every other read waits. Each range is small and gone
-//! at once, but for the first, so that this ends however eagerly the file is read.
+//! The kernel invalidates a range only when no read or write holds its pages. A read of such a
+//! range therefore cannot wait for the invalidation. It gets the old data, and its range is
+//! invalidated again. All other reads wait. Every range after the first is small and quick, so the
+//! process ends under any read load.
 
 use super::held::held_by;
 use dfs_proto::extent::FileRange;
 
-/// A range in parts: the page that may be held for a write, to come last of them, and what is around.
+/// Splits `range` around the page that `write` may hold. That page is invalidated last.
 fn cut(range: FileRange, write: FileRange) -> Vec<FileRange> {
     let held = held_by(write);
     let before = FileRange {
@@ -25,20 +24,20 @@ fn cut(range: FileRange, write: FileRange) -> Vec<FileRange> {
     parts
 }
 
-/// What is being forgotten, and what is to be after that.
+/// The range being invalidated, and the queued ranges.
 #[derive(Debug)]
 pub(in crate::file) struct Forgetting {
     now: Option<FileRange>,
     next: Vec<FileRange>,
-    /// What is known of the file was leased when the recall came. What was learned since may be older
-    /// than a change that was made before it.
+    /// The cached file state was leased when the recall arrived. State fetched since then may miss
+    /// an earlier change.
     pub(in crate::file) was_leased: bool,
-    /// Something holds this up that is not known: no read waits.
+    /// Invalidation is stalled for an unknown reason, so no read waits.
     yields: bool,
 }
 
 impl Forgetting {
-    /// Everything is to be forgotten, of what `was_leased` or not.
+    /// Queues the whole file for invalidation.
     pub(super) fn everything(was_leased: bool) -> Forgetting {
         let all = FileRange {
             start: 0,
@@ -52,14 +51,14 @@ impl Forgetting {
         }
     }
 
-    /// What is to be forgotten now; `None` when there is nothing left.
+    /// Returns the next range to invalidate, if any.
     pub(super) fn next(&mut self) -> Option<FileRange> {
         self.now = self.next.pop();
         self.now
     }
 
-    /// Lets a read of `range` be answered at once, with what was, and has that forgotten once more; or
-    /// says that it has to wait.
+    /// Whether a read of `range` may proceed with the old data. If so, queues the range for another
+    /// invalidation.
     pub(in crate::file) fn admit(&mut self, range: FileRange) -> bool {
         let meets = |one: &FileRange| !one.overlap(range).is_empty();
         let mut all = self.now.iter().chain(&self.next);
@@ -71,16 +70,16 @@ impl Forgetting {
         at_once
     }
 
-    /// A write that waits may hold a page, in which there is nothing that could be read then, and may
-    /// not: it is forgotten apart from all else.
+    /// Isolates the page that a pending write may hold, to invalidate it separately. A held page
+    /// has no readable data.
     pub(super) fn part(&mut self, write: FileRange) {
         let parts = |range: FileRange| cut(range, write).into_iter();
         self.next = self.next.drain(..).flat_map(parts).collect();
     }
 
-    /// What is being forgotten is held up, and this write waits. Answers whether that is a way on:
-    /// what else is being forgotten is forgotten apart from the page of the write, and if there is
-    /// nothing else and the write `can_hold` that, it is left out.
+    /// Works around a pending write that may be stalling the invalidation; returns whether that
+    /// helps. Splits the current range around the write's page. If only that page remains and the
+    /// write `can_hold` it, skips the page.
     pub(super) fn skip(&mut self, write: FileRange, can_hold: bool) -> bool {
         let held = held_by(write);
         let Some(now) = self.now.filter(|now| !now.overlap(held).is_empty()) else {
@@ -97,7 +96,7 @@ impl Forgetting {
         true
     }
 
-    /// It takes too long: whoever waits is answered.
+    /// Admits all reads, because the invalidation takes too long.
     pub(super) fn yield_to_all(&mut self) {
         self.yields = true;
     }
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_of_what_is_forgotten_are_answered_and_forgotten_again() {
+    fn a_read_during_invalidation_proceeds_and_is_invalidated_again() {
         let mut forgetting = Forgetting::everything(true);
         assert!(forgetting.admit(range(0, 10)), "not begun yet");
         assert_eq!(forgetting.next(), Some(range(0, u64::MAX)));
@@ -121,31 +120,31 @@ mod tests {
         assert!(forgetting.admit(range(8192, 12_288)));
         assert_eq!(forgetting.next(), Some(range(8192, 12_288)));
         assert!(!forgetting.admit(range(4096, 8192)), "it waits");
-        assert!(forgetting.admit(range(0, 10)), "it is about to be");
+        assert!(forgetting.admit(range(0, 10)), "queued");
         assert_eq!(forgetting.next(), Some(range(0, 4096)));
-        assert!(!forgetting.admit(range(8192, 8193)), "it was");
+        assert!(!forgetting.admit(range(8192, 8193)), "already invalidated");
         assert_eq!(forgetting.next(), None);
         assert!(!forgetting.admit(range(0, 4096)));
     }
 
     #[test]
-    fn what_a_waiting_write_holds_is_gone_around() {
+    fn invalidation_skips_the_page_held_by_a_pending_write() {
         let mut forgetting = Forgetting::everything(true);
         forgetting.next();
         let write = range(5000, 5010);
-        assert!(forgetting.skip(write, false), "the rest is not held by it");
+        assert!(forgetting.skip(write, false), "the rest is not held");
         assert_eq!(forgetting.next(), Some(range(8192, u64::MAX)));
         assert_eq!(forgetting.next(), Some(range(0, 4096)));
-        assert!(!forgetting.skip(write, true), "it is not held by it");
+        assert!(!forgetting.skip(write, true), "outside the write's page");
         assert!(forgetting.skip(range(0, 10), true));
         assert_eq!(forgetting.next(), Some(range(4096, 8192)));
-        assert!(!forgetting.skip(write, false), "somebody else holds it");
+        assert!(!forgetting.skip(write, false), "held by another request");
         assert!(forgetting.skip(write, true));
         assert_eq!(forgetting.next(), None);
     }
 
     #[test]
-    fn the_page_of_a_waiting_write_is_forgotten_apart() {
+    fn the_page_of_a_pending_write_is_invalidated_separately() {
         let mut forgetting = Forgetting::everything(true);
         forgetting.part(range(5000, 5010));
         forgetting.part(range(5000, 5010));
@@ -155,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_when_it_takes_too_long() {
+    fn a_stalled_invalidation_admits_all_reads() {
         let mut forgetting = Forgetting::everything(true);
         forgetting.next();
         forgetting.next();

@@ -1,28 +1,28 @@
-//! Writes that have come and are not answered yet, and the page that can be held for each. Pure.
+//! Computes which page the kernel may hold locked for a pending write. Pure.
 
 use dfs_proto::extent::FileRange;
 
-/// How large a page is.
+/// The page size.
 const PAGE_BYTES: u64 = 4096;
 
-/// A write that has yet to be answered.
+/// A write that is not yet acknowledged.
 #[derive(Debug)]
 pub(in crate::file) struct Write {
     pub(super) number: u64,
     pub(super) range: FileRange,
-    /// The page that it could hold was read since it came.
+    /// The write's last page has been read since the write arrived.
     pub(super) read: bool,
 }
 
 impl Write {
-    /// Pages of `range` are read.
+    /// Records a read of the pages in `range`.
     pub(super) fn note_read(&mut self, range: FileRange) {
         self.read |= !held_by(self.range).overlap(range).is_empty();
     }
 }
 
-/// The page that may be held for a write: its last. Those before are whole in it, and let go as soon
-/// as they have its bytes; and it goes no further than the first that it has a part of.
+/// Returns the last page of a write, the only one that the kernel may hold. Earlier pages are fully
+/// overwritten and unlocked after the copy; a request ends at its first partial page.
 pub(super) fn held_by(write: FileRange) -> FileRange {
     let start = write.end.saturating_sub(1) / PAGE_BYTES * PAGE_BYTES;
     FileRange::of(start, PAGE_BYTES)
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_holds_its_last_page_unless_somebody_reads_that() {
+    fn a_write_holds_its_last_page_unless_that_page_is_read() {
         let of = |start, end| FileRange { start, end };
         assert_eq!(held_by(of(0, 8192)), of(4096, 8192));
         assert_eq!(held_by(of(0, 8193)), of(8192, 12_288));

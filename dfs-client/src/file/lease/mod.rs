@@ -1,5 +1,4 @@
-//! What a file may be used for without asking: the write lease that is claimed before bytes are
-//! written, and what becomes of written and remembered bytes when the master wants a lease back.
+//! Per-file leases: claiming the write lease, and flushing and invalidating on a recall.
 
 mod claim;
 mod forget;

@@ -1,43 +1,42 @@
-//! What happens to a file when the master wants a lease on it back: what was written is committed,
-//! what others have from here is forgotten, and only then does the client say so.
+//! Handles a file's lease recall: commits writes and invalidates the kernel's pages before
+//! acknowledging.
 
 use super::Forgetting;
 use crate::file::{File, state::State};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
-/// What was written is committed later when none of it was for so long: others can wait no longer, and it
-/// must not be lost for that.
+/// Maximum time without commit progress in a recall. Other clients then stop waiting, and the data
+/// is committed later.
 const COMMIT_WAIT: Duration = Duration::from_secs(10);
 
-/// Nor do they wait longer for all that one recall takes: the master gives up a session that takes a minute,
-/// which may have begun while the recall before was answered.
+/// Maximum total commit time in one recall. The master ends a session that takes a minute, which
+/// may include the previous recall.
 pub(crate) const COMMIT_MAX: Duration = Duration::from_secs(25);
 
-/// Nothing takes longer: then reads that wait are answered, and a second time later it is given up.
-const FORGET_WAIT: Duration = Duration::from_secs(1);
+/// Invalidation time after which waiting reads proceed. After twice this time, the invalidation is
+/// abandoned.
+const INVALIDATE_WAIT: Duration = Duration::from_secs(1);
 
 impl File {
-    /// Others want to know what was written, or are about to change the file and, perhaps, its
-    /// `bytes`: nothing more is written until [`File::give_up`]. Answers whether the audience has bytes
-    /// to forget; it forgets the attributes with them.
+    /// Blocks writes until [`File::give_up`], because another client wants to read or change the
+    /// file. `bytes` means that the data may change. Returns whether the kernel has pages to
+    /// invalidate; it then drops the attributes with them.
     pub(crate) fn begin_recall(&self, bytes: bool) -> bool {
         let leased = self.is_leased();
         let mut state = self.state.lock();
         state.sharing = true;
-        // Of a file that is not open nobody uses bytes before the next open, which tells whether
-        // they are right.
+        // The pages of a closed file are unused until the next open, which validates them.
         if bytes && state.handles > 0 {
-            // It may be looked at twice.
+            // This may be called twice for one recall.
             let everything = || Forgetting::everything(leased);
             state.forgetting.get_or_insert_with(everything);
         }
         state.forgetting.is_some()
     }
 
-    /// Answers a recall. Of what was written, all is committed when this is done; where `changes`, all
-    /// that is known of the file is asked for again before it is used, and what others have from
-    /// here of its bytes they have forgotten, if it was said that they have to.
+    /// Completes a recall: commits all writes, and invalidates the kernel's pages if `begin_recall`
+    /// required it. If `changes`, the cached file state is refreshed before its next use.
     pub(crate) async fn give_up(
         self: &Arc<Self>,
         changes: bool,
@@ -47,7 +46,7 @@ impl File {
         self.give_up_locks().await;
         self.commit_all(until).await;
         self.forget_bytes().await;
-        // The kernel sends what was written through mappings before it forgets it.
+        // The kernel writes back dirty mapped pages before invalidating them.
         self.commit_all(until).await;
         let mut state = self.state.lock();
         state.recalls += 1;
@@ -60,11 +59,11 @@ impl File {
         self.progress.notify_waiters();
     }
 
-    /// Commits what was written, as long as that goes on, until then at the most.
+    /// Commits all writes for as long as there is progress, at most until `until`.
     pub(crate) async fn commit_all(self: &Arc<Self>, until: Instant) {
         let mut left = self.unsent();
         while left > 0 {
-            // What failed is noted at the file.
+            // Errors are recorded on the file.
             let soon = until.min(Instant::now() + COMMIT_WAIT);
             if timeout_at(soon, self.flush()).await.is_ok() {
                 return;
@@ -73,7 +72,7 @@ impl File {
             if left == before || Instant::now() >= until {
                 return tracing::warn!(
                     inode = %self.inode,
-                    "others do not see what was written here: {left} bytes cannot be sent now"
+                    "{left} bytes could not be flushed; other mounts read stale data until they are"
                 );
             }
         }
@@ -91,17 +90,17 @@ impl File {
             let Some(Some(range)) = range else {
                 return;
             };
-            // Who waits and holds some of this is answered now.
+            // Wake the waiting reads that hold pages in this range.
             self.progress.notify_waiters();
             while !self.core.cache_holder.forget_bytes(self.inode, range).await {
                 if self.state.lock().skip_waiting() {
                     break;
                 }
-                if since.elapsed() > FORGET_WAIT * 2 {
-                    tracing::warn!(inode = %self.inode, "the kernel does not forget {range:?}");
+                if since.elapsed() > INVALIDATE_WAIT * 2 {
+                    tracing::warn!(inode = %self.inode, "invalidating {range:?} timed out; reads may be stale");
                     return;
                 }
-                if since.elapsed() > FORGET_WAIT {
+                if since.elapsed() > INVALIDATE_WAIT {
                     self.state.lock().answer_all();
                     self.progress.notify_waiters();
                 }
@@ -111,14 +110,14 @@ impl File {
 }
 
 impl State {
-    /// What writes that wait may hold is forgotten apart.
+    /// Isolates the pages that pending writes may hold.
     fn part_waiting(&mut self) {
         let part = |all: &mut Forgetting| self.waiting.iter().for_each(|w| all.part(w.range));
         self.forgetting.iter_mut().for_each(part);
     }
 
-    /// What is being forgotten is held up: goes around what a write that waits may hold; answers
-    /// whether that is a way on.
+    /// Works around a pending write that may be stalling the invalidation; returns whether that
+    /// helps.
     fn skip_waiting(&mut self) -> bool {
         let mut writes = self.waiting.iter();
         let forgetting = self.forgetting.as_mut();

@@ -1,18 +1,17 @@
-//! Writes that have come and are not answered yet, and whether pages can be held for them.
+//! Tracks pending writes, and whether the kernel may hold a page locked for each.
 //!
-//! Whoever keeps bytes in pages, as the kernel does, holds a page of a write until it is answered if
-//! there was nothing in it when it came, and nobody reads that meanwhile. So a page that is read after
-//! the write came is not held for it.
+//! The kernel locks a written page until the reply if the page was empty, and nothing can read it
+//! meanwhile. A page that is read after the write arrived is therefore not held for it.
 
 use super::Write;
 use crate::file::File;
 use dfs_proto::extent::FileRange;
 use std::{fmt, sync::Arc, time::Duration};
 
-/// A write may be on its way from whoever keeps pages for so long, behind others.
-const ON_ITS_WAY: Duration = Duration::from_secs(5);
+/// Maximum time that a write may be queued in the kernel.
+const QUEUED_MAX: Duration = Duration::from_secs(5);
 
-/// A write, until it is answered and this is dropped.
+/// A guard for a pending write. Drop it when the write is acknowledged.
 pub struct Waiting {
     file: Arc<File>,
     number: u64,
@@ -35,7 +34,7 @@ impl Drop for Waiting {
 }
 
 impl Waiting {
-    /// Whether a page may be held for it, with nothing in it.
+    /// Whether the kernel may hold an empty page for this write.
     pub fn may_hold(&self) -> bool {
         let state = self.file.state.lock();
         let mut waiting = state.waiting.iter();
@@ -44,7 +43,7 @@ impl Waiting {
 }
 
 impl File {
-    /// A write of `range` has come.
+    /// Registers a pending write of `range`.
     pub(crate) fn waits(self: &Arc<Self>, range: FileRange) -> Waiting {
         let mut state = self.state.lock();
         state.waited += 1;
@@ -59,7 +58,7 @@ impl File {
         Waiting { file, number }
     }
 
-    /// The audience reads pages of `range`.
+    /// Records that the kernel reads the pages of `range`.
     pub(crate) fn note_read(&self, range: FileRange) {
         let mut state = self.state.lock();
         state.paged = Some(self.core.now());
@@ -69,9 +68,10 @@ impl File {
             .for_each(|one| one.note_read(range));
     }
 
-    /// Whether the audience may have read pages of it that a write replaces which came so long ago.
+    /// Whether the kernel may have read pages that are replaced by a write that arrived `since`
+    /// ago.
     pub(crate) fn is_paged(&self, since: Duration) -> bool {
         let read = self.state.lock().paged;
-        read.is_some_and(|at| self.core.now() < at + ON_ITS_WAY + since)
+        read.is_some_and(|at| self.core.now() < at + QUEUED_MAX + since)
     }
 }

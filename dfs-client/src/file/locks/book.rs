@@ -1,9 +1,9 @@
-//! Who has locked what of an open file, and who keeps that: the master, or this client. Pure.
+//! The lock table of an open file, and its delegation from the master to this client. Pure.
 //!
-//! The master keeps locks, and each of them is asked of it, unless it has said that nobody else has
-//! or wants any of the file. From then on they are kept here, as long as the write lease lasts that
-//! it said so under: locking and unlocking asks nobody, and what is locked is told when that ends. To
-//! be able to tell, it is noted here all the time.
+//! Normally the master decides every lock. It delegates a file's locks if no other client holds or
+//! wants any. The delegation lasts as long as the write lease that it came with. Meanwhile locking
+//! is local, and the client hands the held locks back at the end. The table therefore tracks locks
+//! at all times.
 
 use dfs_proto::{
     change::KEPT_LOCKS_MAX,
@@ -17,78 +17,78 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 struct Owner {
-    /// Handles through which it asked for locks.
+    /// The handles through which the owner requested locks.
     handles: BTreeSet<u64>,
-    /// Whether it may hold some.
+    /// Whether the owner may hold locks.
     holds: bool,
-    /// What it has locked, unless that is blurred.
+    /// The locked ranges; unreliable if `blurred`.
     spans: Vec<Span>,
-    /// The master was asked for several things of it at once: which came first is not known.
+    /// The owner had concurrent requests at the master, whose order is unknown.
     blurred: bool,
-    /// Questions to the master under way.
+    /// Requests in flight to the master.
     asking: u32,
-    /// Whether all that it holds is being unlocked.
+    /// Whether all of the owner's locks are being released.
     leaving: bool,
 }
 
-/// Who keeps the locks of a file.
+/// The side that decides a file's locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Keeper {
+enum Authority {
     #[default]
     Master,
-    /// This client; where `moved`, the master has not what is locked by now.
+    /// This client. If `moved`, the master's copy is out of date.
     Here { moved: bool },
-    /// The master is being told.
+    /// The locks are being handed back to the master.
     HandingOver,
 }
 
-/// What became of something that the master was asked.
+/// The outcome of a request to the master.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Outcome {
     Done,
     Refused,
-    /// It was not answered.
+    /// No reply arrived.
     Unknown,
 }
 
-/// Whether something may be asked of the master.
+/// Whether a request may go to the master.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Begun {
-    /// It may, and is under way.
+    /// The request is allowed and counted as in flight.
     Yes,
-    /// What the owner held is being unlocked. The kernel gives the numbers of owners out again, so
-    /// that this may be another one with the same number.
+    /// The owner's locks are being released. The kernel reuses owner ids, so this may be a
+    /// different owner.
     Leaving,
-    /// The locks are not kept there.
+    /// The locks are delegated to this client.
     KeptHere,
 }
 
-/// Who may hold locks, and which.
+/// The lock owners of a file and their ranges.
 #[derive(Debug, Default)]
 pub(super) struct Book {
     pub(super) last_handle: u64,
     owners: BTreeMap<u64, Owner>,
     /// Handles that an application may have closed, although they are not released yet.
     pub(super) maybe_closed: BTreeSet<u64>,
-    keeper: Keeper,
+    authority: Authority,
     /// Calls that wait for a lock at the master.
     pub(super) waiting: u32,
-    /// Something was not answered, and may be done at any time.
+    /// A request got no reply and may still take effect.
     lost_track: bool,
 }
 
 impl Book {
-    /// Whether an owner may hold some.
+    /// Whether an owner may hold locks.
     pub(super) fn has(&self, owner: u64) -> bool {
         self.owners.get(&owner).is_some_and(|entry| entry.holds)
     }
 
-    /// Whether anybody may hold some.
+    /// Whether any owner may hold locks.
     pub(super) fn any(&self) -> bool {
         self.owners.values().any(|entry| entry.holds)
     }
 
-    /// Whether something is still being unlocked.
+    /// Whether any owner's locks are still being released.
     pub(super) fn leaving(&self) -> bool {
         self.owners.values().any(|entry| entry.leaving)
     }
@@ -109,17 +109,18 @@ impl Book {
 
     /// Whether a pending release may remove the first lock that conflicts with `wish`.
     pub(super) fn conflict_may_end(&self, wish: &LockWish, handle: u64) -> bool {
-        self.in_the_way(wish).is_some_and(|(owner, _)| {
+        self.first_conflict(wish).is_some_and(|(owner, _)| {
             self.owners[&owner].leaving || self.may_be_released(owner, handle)
         })
     }
 
-    /// Locks here, where they are kept here: whether nobody else's lock was in the way.
+    /// Locks locally and returns whether there was no conflict. Returns `None` if the master must
+    /// decide.
     pub(super) fn lock_here(&mut self, handle: u64, wish: &LockWish) -> Option<bool> {
-        let Keeper::Here { .. } = self.keeper else {
+        let Authority::Here { .. } = self.authority else {
             return None;
         };
-        if self.in_the_way(wish).is_some() {
+        if self.first_conflict(wish).is_some() {
             return Some(false);
         }
         let entry = self.owners.entry(wish.owner).or_default();
@@ -137,13 +138,13 @@ impl Book {
         entry.spans = spans;
         entry.holds = true;
         entry.handles.insert(handle);
-        self.keeper = Keeper::Here { moved: true };
+        self.authority = Authority::Here { moved: true };
         Some(true)
     }
 
-    /// Unlocks here, where they are kept here.
+    /// Unlocks locally. Returns `None` if the master must do it.
     pub(super) fn unlock_here(&mut self, owner: u64, range: FileRange) -> Option<()> {
-        let Keeper::Here { .. } = self.keeper else {
+        let Authority::Here { .. } = self.authority else {
             return None;
         };
         let Some(entry) = self.owners.get_mut(&owner) else {
@@ -159,17 +160,18 @@ impl Book {
         let entry = self.owners.entry(owner).or_default();
         entry.spans = spans;
         entry.holds = !entry.spans.is_empty();
-        self.keeper = Keeper::Here { moved: true };
+        self.authority = Authority::Here { moved: true };
         self.tidy(owner);
         Some(())
     }
 
-    /// The lock of another owner in the way of a wish, where they are kept here.
+    /// Returns another owner's lock that conflicts with `wish`. The outer `None` means no
+    /// delegation.
     pub(super) fn test_here(&self, wish: &LockWish) -> Option<Option<(u64, Span)>> {
-        matches!(self.keeper, Keeper::Here { .. }).then(|| self.in_the_way(wish))
+        matches!(self.authority, Authority::Here { .. }).then(|| self.first_conflict(wish))
     }
 
-    fn in_the_way(&self, wish: &LockWish) -> Option<(u64, Span)> {
+    fn first_conflict(&self, wish: &LockWish) -> Option<(u64, Span)> {
         let others = self.owners.iter().filter(|(one, _)| **one != wish.owner);
         let spans = others.flat_map(|(one, entry)| entry.spans.iter().map(|span| (*one, *span)));
         spans
@@ -181,10 +183,9 @@ impl Book {
         self.owners.values().map(|entry| entry.spans.len()).sum()
     }
 
-    /// Begins to ask the master for a lock, or to unlock; of the former it is noted through which
-    /// handle.
+    /// Starts a request to the master: a lock through `handle`, or an unlock for `None`.
     pub(super) fn begin(&mut self, owner: u64, handle: Option<u64>) -> Begun {
-        if self.keeper != Keeper::Master {
+        if self.authority != Authority::Master {
             return Begun::KeptHere;
         }
         let entry = self.owners.entry(owner).or_default();
@@ -197,7 +198,7 @@ impl Book {
         Begun::Yes
     }
 
-    /// An attempt to lock is over.
+    /// Records the outcome of a lock request.
     pub(super) fn tried(&mut self, wish: &LockWish, outcome: Outcome) {
         let lock = |entry: &mut Owner| {
             entry.holds = true;
@@ -206,7 +207,7 @@ impl Book {
         self.answered(wish.owner, outcome, lock);
     }
 
-    /// So is one to unlock.
+    /// Records the outcome of an unlock request.
     pub(super) fn unlocked(&mut self, owner: u64, range: FileRange, outcome: Outcome) {
         self.answered(owner, outcome, |entry| {
             locks::unlock(&mut entry.spans, range);
@@ -229,8 +230,8 @@ impl Book {
         self.tidy(owner);
     }
 
-    /// All that an owner may hold is to be unlocked; `false` if there is nothing, or somebody else
-    /// is at it.
+    /// Starts releasing all locks of an owner. Returns `false` if it has none, or a release is in
+    /// progress.
     pub(super) fn leave(&mut self, owner: u64) -> bool {
         match self.owners.get_mut(&owner) {
             Some(entry) if entry.holds && !entry.leaving => {
@@ -241,7 +242,7 @@ impl Book {
         }
     }
 
-    /// A handle was closed: the owners who have to leave with it.
+    /// Starts the release for the owners that locked through a closed handle, and returns them.
     pub(super) fn leave_with(&mut self, handle: u64) -> Vec<u64> {
         self.maybe_closed.remove(&handle);
         let through = |(owner, entry): (&u64, &Owner)| {
@@ -252,7 +253,7 @@ impl Book {
         owners.into_iter().filter(|o| self.leave(*o)).collect()
     }
 
-    /// What an owner held is unlocked.
+    /// Records that an owner's locks are released.
     pub(super) fn left(&mut self, owner: u64) {
         if let Some(entry) = self.owners.get_mut(&owner) {
             entry.leaving = false;
@@ -263,7 +264,7 @@ impl Book {
         }
     }
 
-    /// It is not known whether what an owner held is unlocked.
+    /// Records that an owner's release has an unknown outcome.
     pub(super) fn stay(&mut self, owner: u64) {
         if let Some(entry) = self.owners.get_mut(&owner) {
             entry.leaving = false;
@@ -277,35 +278,34 @@ impl Book {
         }
     }
 
-    /// Nobody else has or wants a lock: they are kept here from now on, if it is known what is
-    /// locked.
+    /// Accepts a delegation, provided that the held locks are known exactly.
     pub(super) fn keep(&mut self) {
         let known = |entry: &Owner| entry.asking == 0 && !entry.blurred && !entry.leaving;
         let all = self.owners.values().all(known) && !self.lost_track && self.waiting == 0;
-        if all && self.keeper == Keeper::Master && self.ranges() <= KEPT_LOCKS_MAX {
-            self.keeper = Keeper::Here { moved: false };
+        if all && self.authority == Authority::Master && self.ranges() <= KEPT_LOCKS_MAX {
+            self.authority = Authority::Here { moved: false };
         }
     }
 
-    /// They are kept here no more: what is locked, if the master has to be told before it is asked
-    /// anything. It is to be told, and noted with [`Book::note_handed_over`].
+    /// Ends the delegation. Returns the held locks if the master needs them before any other
+    /// request. The caller sends them, then calls [`Book::note_handed_over`].
     pub(super) fn hand_over(&mut self) -> Option<Vec<LockWish>> {
-        match self.keeper {
-            Keeper::Master => None,
-            Keeper::Here { moved: false } => {
-                self.keeper = Keeper::Master;
+        match self.authority {
+            Authority::Master => None,
+            Authority::Here { moved: false } => {
+                self.authority = Authority::Master;
                 None
             }
-            Keeper::Here { moved: true } | Keeper::HandingOver => {
-                self.keeper = Keeper::HandingOver;
+            Authority::Here { moved: true } | Authority::HandingOver => {
+                self.authority = Authority::HandingOver;
                 Some(self.wishes())
             }
         }
     }
 
-    /// The master keeps them; or there are none, because the session has ended.
+    /// Records that the master has the locks, or that they ended with the session.
     pub(super) fn note_handed_over(&mut self) {
-        self.keeper = Keeper::Master;
+        self.authority = Authority::Master;
     }
 
     fn wishes(&self) -> Vec<LockWish> {
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_refused_leaves_nothing_behind() {
+    fn a_refused_owner_leaves_no_entry() {
         let mut book = Book::default();
         let wish = wish(1, 0, 10, Shared);
         assert_eq!(book.begin(1, Some(10)), Begun::Yes);
@@ -357,21 +357,21 @@ mod tests {
     }
 
     #[test]
-    fn owners_leave_with_any_handle_that_they_locked_through() {
+    fn closing_a_handle_releases_the_owners_that_locked_through_it() {
         let mut book = Book::default();
         for (owner, handle) in [(1, 10), (1, 11), (2, 11), (3, 12)] {
             lock(&mut book, owner, handle);
         }
         assert_eq!(book.leave_with(11), [1, 2]);
         assert!(book.leave_with(10).is_empty(), "it is leaving already");
-        // The kernel may give the number out again before the unlock is answered.
+        // The kernel may reuse the owner id before the unlock completes.
         assert_eq!(book.begin(1, Some(13)), Begun::Leaving);
         book.left(1);
         assert_eq!(book.begin(1, Some(13)), Begun::Yes);
     }
 
     #[test]
-    fn what_is_kept_here_is_what_the_master_is_told_when_that_ends() {
+    fn delegated_locks_are_handed_back_to_the_master() {
         let mut book = Book::default();
         lock(&mut book, 1, 10);
         assert_eq!(book.lock_here(10, &wish(1, 5, 6, Shared)), None, "not yet");
@@ -393,7 +393,7 @@ mod tests {
         assert_eq!(
             book.begin(1, Some(10)),
             Begun::KeptHere,
-            "it is not told yet"
+            "the handover is pending"
         );
         assert_eq!(book.hand_over(), Some(all), "again, if it was not answered");
         book.note_handed_over();
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_told_where_nothing_has_moved() {
+    fn unchanged_locks_need_no_handover() {
         let mut book = Book::default();
         lock(&mut book, 1, 10);
         book.keep();
@@ -411,15 +411,15 @@ mod tests {
     }
 
     #[test]
-    fn locks_are_kept_here_only_when_it_is_known_which() {
+    fn delegation_requires_exactly_known_locks() {
         let kept = |book: &mut Book| {
             book.keep();
-            book.keeper != Keeper::Master
+            book.authority != Authority::Master
         };
         let mut book = Book::default();
         lock(&mut book, 1, 10);
         book.waiting = 1;
-        assert!(!kept(&mut book), "an unlock would not wake who waits there");
+        assert!(!kept(&mut book), "a local unlock would not wake the waiter");
         book.waiting = 0;
         book.begin(1, None);
         book.begin(1, Some(10));
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn not_more_are_kept_here_than_can_be_told() {
+    fn delegated_locks_are_limited_to_one_handover() {
         let mut book = Book::default();
         lock(&mut book, 1, 10);
         book.keep();

@@ -1,5 +1,4 @@
-//! Locking and unlocking: changes at the master in the session of the file, and the note of who may
-//! hold what.
+//! Sends lock and unlock requests to the master in the file's session, and records their outcomes.
 
 use super::book::{Begun, Outcome};
 use crate::{
@@ -26,15 +25,14 @@ const ALL: FileRange = FileRange {
 /// Maximum wait for the unlocks of released handles.
 const UNLOCKS_WAIT: Duration = Duration::from_millis(500);
 
-/// A lock that somebody may be about to let go of is asked for so often again.
+/// Maximum retries of a lock whose conflicting holder may be releasing it.
 const REFUSED_MAX: u32 = 3;
 
-/// Between two attempts to unlock what nobody has open any more.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Retry interval for unlocking after a close.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl File {
-    /// Locks, if nothing is in the way; learns the file as it is then. Not to be dropped before it
-    /// answers.
+    /// Tries to lock, and refreshes the file from the reply. Not cancel-safe.
     pub(crate) async fn lock(&self, handle: u64, wish: LockWish) -> Result<(Attr, Source), Error> {
         let until = Instant::now() + self.core.settings.operation_timeout;
         let owner = wish.owner;
@@ -60,8 +58,8 @@ impl File {
             let locked = self.core.master.change(&session, lock).await;
             self.locks.book.lock().tried(&wish, outcome(&locked));
             match locked {
-                // Granted by a session that is over, perhaps after the file has gone on in the next
-                // one: nothing is locked there.
+                // The granting session has ended. The file may already be in the next session,
+                // which holds no lock.
                 Ok(_) | Err(Error::SessionLost) if session.ended.is_cancelled() => {
                     if Instant::now() >= until {
                         return Err(Error::SessionLost);
@@ -93,7 +91,8 @@ impl File {
                     }
                     return Ok((attr, source));
                 }
-                // Perhaps by who has closed the file, and whose unlock was under way.
+                // The conflict may be with an owner that closed the file and whose unlock was in
+                // flight.
                 Err(error) if leave && is_locked(&error) && refused < REFUSED_MAX => {
                     refused += 1;
                     self.locks.one_left(until).await;
@@ -103,12 +102,12 @@ impl File {
         }
     }
 
-    /// Hangs until a lock may be had. To be dropped at will.
+    /// Waits until a lock may be available. Cancel-safe.
     pub(crate) async fn wait_for_lock(self: &Arc<Self>, wish: LockWish) -> Result<(), Error> {
         let _waits = Waits::of(self);
         loop {
             self.check_lost()?;
-            // On its own: a change that is dropped half-way may yet be made.
+            // Use a separate task, because a cancelled change may still take effect.
             let file = self.clone();
             let handing = self
                 .core
@@ -131,14 +130,14 @@ impl File {
             {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
-                // Who held nothing waits on in the next session.
+                // A waiter without locks continues in the next session.
                 Err(Error::SessionLost) => self.settled().await?,
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Unlocks a range of what an owner holds.
+    /// Unlocks a range for an owner.
     pub(crate) async fn unlock(&self, owner: u64, range: FileRange) -> Result<(), Error> {
         // An owner holds either a flock lock or fcntl locks.
         if range == FLOCK_RANGE || range == FileRange::of(0, LOCK_END_MAX) {
@@ -165,8 +164,8 @@ impl File {
         unlocked
     }
 
-    /// An owner has closed the file: all that it holds is unlocked, now or, where the master does
-    /// not answer, as soon as it does.
+    /// Releases all locks of an owner that closed the file. Retries in the background if the master
+    /// does not reply.
     pub(crate) async fn closed_by(self: &Arc<Self>, owner: u64) -> Result<(), Error> {
         let unlocked = self.unlock_all(owner).await;
         match &unlocked {
@@ -176,18 +175,18 @@ impl File {
                     self.unlock_soon(owner);
                 }
             }
-            // The locks went with the session, and who has closed the file has nothing to lose.
+            // The locks ended with the session, which is harmless after a close.
             Err(_) => self.locks.left(owner),
         }
         unlocked
     }
 
-    /// A handle is closed: the owners who locked through it have closed it too.
+    /// Releases the locks of all owners that locked through a closed handle.
     pub(crate) fn unlock_with(self: &Arc<Self>, handle: u64) {
         let owners = self.locks.book.lock().leave_with(handle);
         for owner in owners {
             match self.unlock_here(owner, ALL) {
-                // Whoever locks next finds it free.
+                // The next lock request finds the range free.
                 Some(()) => self.locks.left(owner),
                 None => self.unlock_soon(owner),
             }
@@ -213,8 +212,8 @@ impl File {
                 if over || !matches!(error, Error::TimedOut { .. }) {
                     break;
                 }
-                tracing::warn!(inode = %file.inode, "not unlocked yet: {error}");
-                sleep(AGAIN).await;
+                tracing::warn!(inode = %file.inode, "unlock after close failed; retrying: {error}");
+                sleep(RETRY_INTERVAL).await;
             }
             file.locks.left(owner);
         });
@@ -245,7 +244,8 @@ impl File {
     }
 }
 
-/// A call that waits for a lock at the master: as long as there is one, no unlock is kept from it.
+/// A guard for a lock wait at the master. It prevents delegation, so that the master sees every
+/// unlock.
 struct Waits<'a>(&'a File);
 
 impl Waits<'_> {
@@ -265,18 +265,18 @@ impl Drop for Waits<'_> {
 fn outcome<T>(answer: &Result<T, Error>) -> Outcome {
     match answer {
         Ok(_) => Outcome::Done,
-        // What was refused is not done; of what was not answered, nobody knows.
+        // A rejected request had no effect; a timed-out one may have.
         Err(error) if is_unanswered(error) => Outcome::Unknown,
         Err(_) => Outcome::Refused,
     }
 }
 
-/// Whether an error says that nobody knows what became of a change.
+/// Whether an error leaves the outcome of a change unknown.
 pub(super) fn is_unanswered(error: &Error) -> bool {
     matches!(error, Error::TimedOut { .. })
 }
 
-/// Whether an error says that somebody else has the lock.
+/// Whether an error is a lock conflict.
 pub(crate) fn is_locked(error: &Error) -> bool {
     matches!(error, Error::Refused(FsError::Locked))
 }

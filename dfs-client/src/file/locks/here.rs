@@ -1,4 +1,4 @@
-//! Locks that are kept here, and handed over to the master before anybody else may have some.
+//! Delegated locks: decided locally, and handed back to the master before another client may lock.
 
 use super::{book::Book, change::is_unanswered};
 use crate::{error::Error, file::state::File};
@@ -10,18 +10,17 @@ use dfs_proto::{
 };
 
 impl File {
-    /// Locks without asking, where the locks of the file are kept here: whether nobody else's was
-    /// in the way.
+    /// Locks locally under a delegation; returns whether there was no conflict.
     pub(crate) fn lock_here(&self, handle: u64, wish: &LockWish) -> Option<bool> {
         self.here(|book| book.lock_here(handle, wish))
     }
 
-    /// Unlocks without asking, where they are kept here.
+    /// Unlocks locally under a delegation.
     pub(crate) fn unlock_here(&self, owner: u64, range: FileRange) -> Option<()> {
         self.here(|book| book.unlock_here(owner, range))
     }
 
-    /// A lock in the way of a wish, where they are kept here.
+    /// Returns a lock that conflicts with `wish`, under a delegation.
     pub(crate) fn test_lock_here(&self, wish: &LockWish) -> Option<Option<LockHeld>> {
         let session = self.session().id;
         let found = self.here(|book| book.test_here(wish))?;
@@ -38,15 +37,14 @@ impl File {
             return None;
         }
         let state = self.state.lock();
-        // While the write lease is being given up the master is told what is locked.
+        // Releasing the write lease hands the locks back to the master.
         match state.lost || !state.may_write() {
             true => None,
             false => act(&mut self.locks.book.lock()),
         }
     }
 
-    /// Nobody else has or wants a lock, for as long as this client holds the write lease of this
-    /// number.
+    /// Accepts a delegation, which lasts while this client holds write lease `lease`.
     pub(super) fn keep_locks(&self, lease: u64) {
         let state = self.state.lock();
         if state.may_write() && state.granted == lease && !state.lost {
@@ -54,7 +52,7 @@ impl File {
         }
     }
 
-    /// Has the master keep the locks, if they are kept here.
+    /// Hands delegated locks back to the master.
     pub(crate) async fn hand_locks_over(&self) -> Result<(), Error> {
         if !self.locks.ever() {
             return Ok(());
@@ -66,23 +64,23 @@ impl File {
         let session = self.session();
         let inode = self.inode;
         let nothing = held.is_empty();
-        let told = Change::Locks { inode, held };
-        let told = self.core.master.change(&session, told).await;
-        match told {
+        let handover = Change::Locks { inode, held };
+        let handover = self.core.master.change(&session, handover).await;
+        match handover {
             Ok(_) => {
                 self.locks.book.lock().note_handed_over();
                 Ok(())
             }
             Err(error) if is_unanswered(&error) => Err(error),
-            // It was closed meanwhile, and nothing of it was locked.
+            // The file was closed meanwhile and had no locks.
             Err(Error::Refused(FsError::Stale(_))) if nothing => {
                 self.locks.book.lock().note_handed_over();
                 Ok(())
             }
             Err(error) => {
                 if !session.ended.is_cancelled() {
-                    // Others may hold by now what is held here.
-                    tracing::error!(%inode, "the master does not take over what is locked: {error}");
+                    // Other clients may hold conflicting locks by now.
+                    tracing::error!(%inode, "lock handover rejected; ending the session: {error}");
                     self.core.master.end(&session);
                 }
                 Err(Error::SessionLost)
@@ -90,13 +88,13 @@ impl File {
         }
     }
 
-    /// As [`File::hand_locks_over`], however long that takes; or the session ends.
+    /// Retries [`File::hand_locks_over`] until it succeeds or the session ends.
     pub(crate) async fn give_up_locks(&self) {
         while let Err(error) = self.hand_locks_over().await {
             if !is_unanswered(&error) {
                 return;
             }
-            tracing::warn!(inode = %self.inode, "others wait for what is locked here: {error}");
+            tracing::warn!(inode = %self.inode, "lock handover timed out; other mounts wait: {error}");
         }
     }
 }

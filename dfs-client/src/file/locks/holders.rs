@@ -1,8 +1,8 @@
-//! Who may hold locks of an open file, and through which handles they took them.
+//! Thread-safe tracking of an open file's lock owners and their handles.
 //!
-//! Here it counts that a file which was never locked costs no question at its close, that nothing
-//! an owner locked outlives its last close, and that a file with locks does not go on in a new
-//! session: the locks went with the old one.
+//! - Closing a file that was never locked needs no request.
+//! - No lock outlives its owner's last close.
+//! - A file with locks does not move to a new session, because the locks ended with the old one.
 
 use super::book::{Begun, Book};
 use dfs_proto::session::LockWish;
@@ -10,20 +10,20 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::{sync::Notify, time::Instant};
 
-/// Who may hold locks of a file.
+/// The lock owners of a file.
 #[derive(Debug, Default)]
 pub(crate) struct Locks {
-    /// Whether anybody ever asked for one.
+    /// Whether a lock was ever requested.
     ever: AtomicBool,
-    /// Looked at while the state of the file is held, or alone.
+    /// Lock order: after the file's state, or alone.
     pub(super) book: Mutex<Book>,
     left: Notify,
-    /// Held by who tells the master what is locked.
+    /// Held during a handover to the master.
     pub(super) handing_over: tokio::sync::Mutex<()>,
 }
 
 impl Locks {
-    /// A number for a handle that is about to lock for the first time.
+    /// Allocates a number for a handle's first lock.
     pub(crate) fn number(&self) -> u64 {
         self.ever.store(true, Ordering::Release);
         let mut book = self.book.lock();
@@ -31,22 +31,22 @@ impl Locks {
         book.last_handle
     }
 
-    /// Whether anybody ever asked for one.
+    /// Whether a lock was ever requested.
     pub(crate) fn ever(&self) -> bool {
         self.ever.load(Ordering::Acquire)
     }
 
-    /// Whether an owner may hold some.
+    /// Whether an owner may hold locks.
     pub(crate) fn has(&self, owner: u64) -> bool {
         self.ever() && self.book.lock().has(owner)
     }
 
-    /// Whether anybody may hold some.
+    /// Whether any owner may hold locks.
     pub(crate) fn any(&self) -> bool {
         self.ever() && self.book.lock().any()
     }
 
-    /// Whether something is still being unlocked.
+    /// Whether any owner's locks are still being released.
     pub(crate) fn leaving(&self) -> bool {
         self.ever() && self.book.lock().leaving()
     }
@@ -70,13 +70,12 @@ impl Locks {
         self.book.lock().conflict_may_end(wish, handle)
     }
 
-    /// The session that they belonged to has ended, and nothing was locked.
+    /// Ends the delegation after its session ended with no locks held.
     pub(crate) fn are_of_another_session(&self) {
         self.book.lock().note_handed_over();
     }
 
-    /// Begins an attempt at the master, once nothing of the owner is being unlocked; `None` when
-    /// that takes too long.
+    /// Starts a lock request once the owner has no release in progress. Returns `None` on timeout.
     pub(super) async fn begin(&self, owner: u64, handle: u64, until: Instant) -> Option<Begun> {
         loop {
             let left = self.left.notified();
@@ -90,24 +89,24 @@ impl Locks {
         }
     }
 
-    /// Returns when what an owner held is unlocked, or nothing is being unlocked.
+    /// Waits for one owner's release to finish, if any is in progress.
     pub(super) async fn one_left(&self, until: Instant) {
         let left = self.left.notified();
         tokio::pin!(left);
         left.as_mut().enable();
         if self.leaving() {
-            // Who asks in vain is told so.
+            // After a timeout, the caller's lock request reports the conflict.
             let _ = tokio::time::timeout_at(until, left).await;
         }
     }
 
-    /// It is not known whether what an owner held is unlocked.
+    /// Records that an owner's release has an unknown outcome.
     pub(super) fn stays(&self, owner: u64) {
         self.book.lock().stay(owner);
         self.left.notify_waiters();
     }
 
-    /// What an owner held is unlocked.
+    /// Records that an owner's locks are released.
     pub(super) fn left(&self, owner: u64) {
         self.book.lock().left(owner);
         self.left.notify_waiters();

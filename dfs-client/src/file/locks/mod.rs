@@ -1,5 +1,4 @@
-//! Locks of an open file: who has locked what, the changes at the master, and the locks that are kept
-//! here.
+//! Advisory locks of an open file: owner tracking, requests to the master, and delegation.
 
 mod book;
 mod change;
