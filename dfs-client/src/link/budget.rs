@@ -1,14 +1,13 @@
-//! How many reads may be asked of a second replica: a small share of all, and a few at once.
+//! A token bucket that limits hedged reads to a small share of all reads, and read counters.
 //!
-//! Without a bound, a cluster that is slow because it has too much to do would be given up to twice
-//! as much.
+//! Without a limit, hedging could double the load on an overloaded cluster.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One extra read for so many reads (5 %).
+/// Reads that earn one extra read (5 %).
 const READS_FOR_EXTRA: u64 = 20;
 
-/// Extra reads at once, after a while without.
+/// Maximum burst of extra reads.
 const EXTRA_AT_ONCE: u64 = 16;
 
 /// The extra reads that are allowed, counted in twentieths of one.
@@ -26,7 +25,7 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// A read was begun, and brings a part of an extra one.
+    /// Credits one started read.
     pub(crate) fn earn(&mut self) {
         self.saved = (self.saved + 1).min(EXTRA_AT_ONCE * READS_FOR_EXTRA);
     }
@@ -42,28 +41,28 @@ impl Budget {
         }
     }
 
-    /// Takes one for what can wait, if half of what can be saved is left then.
+    /// Takes a low-priority extra read, if the bucket stays at least half full.
     pub(crate) fn take_spare(&mut self) -> bool {
         let half = EXTRA_AT_ONCE / 2 * READS_FOR_EXTRA;
         self.saved >= half + READS_FOR_EXTRA && self.take()
     }
 }
 
-/// What reads came to, for people and tests.
+/// Read counters, for logs and tests.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) reads: AtomicU64,
-    /// Asked of one more replica because the first was late.
+    /// Reads hedged because the first replica was late.
     pub(crate) hedged: AtomicU64,
-    /// And the second was faster.
+    /// Hedged reads that the second replica won.
     pub(crate) won: AtomicU64,
-    /// Asked of one more replica because the first answered nothing at all.
+    /// Reads sent to another replica because the first was unresponsive.
     pub(crate) passed: AtomicU64,
-    /// Asked of a slow minion, too, to see whether it still is.
+    /// Probe reads sent to a slow minion to detect its recovery.
     pub(crate) trials: AtomicU64,
 }
 
-/// What reads came to until some moment.
+/// A snapshot of the read counters.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tally {
     pub(crate) reads: u64,
@@ -74,12 +73,12 @@ pub(crate) struct Tally {
 }
 
 impl Counts {
-    /// One more.
+    /// Increments a counter.
     pub(crate) fn count(which: &AtomicU64) {
         which.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// All of it so far.
+    /// Returns a snapshot.
     pub(crate) fn tally(&self) -> Tally {
         let of = |which: &AtomicU64| which.load(Ordering::Relaxed);
         Tally {
@@ -98,7 +97,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_can_wait_leaves_half_to_what_cannot() {
+    fn low_priority_reads_leave_half_of_the_budget() {
         let mut budget = Budget::default();
         let spare = (0..100).filter(|_| budget.take_spare()).count();
         let rest = (0..100).filter(|_| budget.take()).count();
@@ -106,8 +105,8 @@ mod tests {
     }
 
     proptest! {
-        /// In every stretch of what happened, however it is cut out, extra reads are at most 5 % of
-        /// the reads and 16; and one is refused only where that would be broken.
+        /// In any window, extra reads are at most 5 % of the reads plus 16. One is refused only if
+        /// it would exceed that limit.
         #[test]
         fn extra_reads_keep_their_share(steps in prop::collection::vec(any::<bool>(), 0..300)) {
             let mut budget = Budget::default();

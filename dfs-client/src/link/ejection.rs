@@ -1,30 +1,29 @@
-//! Whether writers do without a minion, because it answers far later than the others or not at all.
+//! Outlier ejection: excludes a slow or unresponsive minion from writes.
 //!
-//! Asked something that takes no time, a minion takes as long as the way to it and its processor do.
-//! One that is far away always takes long, and is no worse for it; so it is compared with the others
-//! and with itself. A minion that was shunned stays so for a while, a longer one each time that it
-//! happens again, and comes back when it answers as it used to.
+//! A ping measures network and CPU latency. A distant minion is always slow without being faulty,
+//! so each is compared with its peers and with its own best. An ejection has a minimum duration,
+//! which grows on repetition. It ends when the minion's latency is back to normal.
 
 use super::{order::upper_median, quantiles::Quantiles};
 use std::time::Duration;
 
-/// Far later: so many times what the others take, and what it took itself at its best ...
-const LATER_TIMES: u32 = 4;
+/// An outlier's latency is this multiple of both its peers' latency and its own best.
+const OUTLIER_FACTOR: u32 = 4;
 
-/// ... and by so much: with 8 MiB of a stream under way, less than this leaves it 160 MB/s, and a copy
-/// less is no price for more.
-const LATER_BY: Duration = Duration::from_millis(50);
+/// An outlier's minimum excess latency. Below it, a stream with 8 MiB in flight still reaches 160
+/// MB/s, and more is not worth losing a replica.
+const OUTLIER_MARGIN: Duration = Duration::from_millis(50);
 
-/// Well again is who takes less than this, as all do on machines with too much to do.
+/// Latency below which a minion counts as recovered. Overloaded machines still meet it.
 const SOUND_BELOW: Duration = Duration::from_millis(100);
 
-/// How long it is shunned the first time, and at the most.
+/// The first and the maximum duration of an ejection.
 const EJECTED_FOR: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(160));
 
-/// A longer time without being shunned, and it counts as the first time again.
-const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
+/// Time without an ejection after which the duration resets.
+const RESET_AFTER: Duration = Duration::from_secs(60);
 
-/// What is remembered of one minion. Pure: moments are arguments.
+/// The ejection state of one minion. Pure: times are arguments.
 #[derive(Debug, Default)]
 pub(crate) struct Ejection {
     pings: Quantiles,
@@ -35,21 +34,21 @@ pub(crate) struct Ejection {
 }
 
 impl Ejection {
-    /// It answered after so long, or had not answered when it was given up.
+    /// Records a ping's latency, or its timeout.
     pub(crate) fn ping(&mut self, now: Duration, took: Duration) {
         self.pings.note(now, took);
-        // The best moves up by one part in fifty, so that a way that has become longer for good is
-        // known to be in a few minutes.
+        // The best latency rises by 2 % per ping, so a permanently longer route is accepted within
+        // minutes.
         let best = self.best.map_or(took, |best| took.min(best + best / 50));
         self.best = Some(best);
     }
 
-    /// The median of the last few answers.
+    /// Returns the median of the last few pings.
     pub(crate) fn lately(&self, now: Duration) -> Option<Duration> {
         self.pings.of_last(now, (4, 8), 50)
     }
 
-    /// Whether it lately answers far later than these others, and than itself at its best.
+    /// Whether recent latency is far above both `others` and the minion's own best.
     pub(crate) fn lags(&self, now: Duration, others: impl IntoIterator<Item = Duration>) -> bool {
         let mut others: Vec<Duration> = others.into_iter().collect();
         let (Some(lately), Some(best)) = (self.lately(now), self.best) else {
@@ -59,17 +58,17 @@ impl Ejection {
             return false;
         }
         let usual = upper_median(&mut others);
-        let far = lately >= usual * LATER_TIMES && lately >= usual + LATER_BY;
-        far && lately >= best * LATER_TIMES
+        let far = lately >= usual * OUTLIER_FACTOR && lately >= usual + OUTLIER_MARGIN;
+        far && lately >= best * OUTLIER_FACTOR
     }
 
-    /// Writers do without it from now on; whether that is new.
+    /// Ejects the minion. Returns `false` if it already was ejected.
     pub(crate) fn begin(&mut self, now: Duration) -> bool {
         if self.ejected {
             return false;
         }
         let (first, most) = EJECTED_FOR;
-        self.penalty = match self.penalty > Duration::ZERO && now < self.until + FORGIVEN_AFTER {
+        self.penalty = match self.penalty > Duration::ZERO && now < self.until + RESET_AFTER {
             true => (self.penalty * 2).min(most),
             false => first,
         };
@@ -78,12 +77,13 @@ impl Ejection {
         true
     }
 
-    /// Whether writers do without it.
+    /// Whether the minion is excluded from writes.
     pub(crate) fn is_ejected(&self) -> bool {
         self.ejected
     }
 
-    /// Takes it in again, if its time is over and it answers as it used to; whether it did.
+    /// Readmits the minion if its ejection has expired and its latency is normal. Returns whether
+    /// it did.
     pub(crate) fn end(&mut self, now: Duration) -> bool {
         let best = self.best.unwrap_or_default();
         let sound = |lately| lately < SOUND_BELOW.max(best * 2);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minion_that_lags_now_does_and_one_that_is_far_away_does_not() {
+    fn a_lagging_minion_is_an_outlier_and_a_distant_one_is_not() {
         let others = [MS, 2 * MS];
         assert!(pinged([1, 400, 300, 800, 1, 500]).lags(START, others));
         assert!(!pinged([1, 400, 1, 1, 500, 1]).lags(START, others));
@@ -123,18 +123,18 @@ mod tests {
         );
         assert!(
             !pinged([1, 15, 15, 15, 15]).lags(START, others),
-            "no matter"
+            "below the margin"
         );
         assert!(
             !pinged([1, 400, 400]).lags(START, others),
-            "too little is known"
+            "too few samples"
         );
         assert!(!pinged([1, 400, 300, 800, 1, 500]).lags(START, []), "alone");
         assert!(!pinged([1, 400, 300, 800, 1, 500]).lags(START, [MS, 100 * MS]));
     }
 
     #[test]
-    fn a_way_that_became_longer_is_taken_for_what_it_is_in_minutes() {
+    fn a_permanently_higher_latency_is_accepted_within_minutes() {
         let mut ejection = pinged([1, 1, 1, 1]);
         let mut pings = 0;
         loop {
@@ -147,7 +147,7 @@ mod tests {
         assert!((60..200).contains(&pings), "{pings} pings");
     }
 
-    /// The rules of coming and going, said as a list of all that has happened.
+    /// An event in the history that the model checks.
     #[derive(Debug, Clone, Copy)]
     enum Step {
         Ping(u32),
@@ -166,13 +166,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn who_is_shunned_serves_its_time_and_shows_that_it_is_well(
+        fn readmission_needs_an_expired_ejection_and_normal_latency(
             steps in prop::collection::vec(step(), 0..200),
         ) {
             let mut ejection = Ejection::default();
             ejection.ping(START, MS);
             let mut pings = vec![(START, MS)];
-            // Moments at which it was shunned and taken in again.
+            // The times of each ejection and readmission.
             let mut spells: Vec<(Duration, Option<Duration>)> = Vec::new();
             let mut terms: Vec<Duration> = Vec::new();
             let mut now = START;

@@ -1,39 +1,40 @@
-//! What goes over the network in one direction: how fast, and how much at once. Pure.
+//! Flow control for one network direction: estimates bandwidth and limits the bytes in flight.
+//! Pure.
 //!
-//! A slow network brings everything, but late. Who sends or asks for more than it brings in a second
-//! has the last of it arrive when nobody waits any more; then that is sent again, and the network has
-//! twice as much to do. So it is seen how fast bytes arrive while many are under way. No more is put on
-//! the way than arrives in a second, and whoever waits behind others is given the time that those take.
+//! On a slow network, excess requests time out in the queue, and their retries double the load.
+//! Bandwidth is therefore measured under load, and at most one second's worth of data may be in
+//! flight. Timeouts are extended by the expected queueing delay.
 
 use std::time::Duration;
 
-/// With fewer bytes under way their time says how long the way is, and not how wide.
+/// Minimum bytes in flight for a sample. With fewer, the time measures latency instead of
+/// bandwidth.
 const LOAD_BYTES: u64 = 512 << 10;
 
-/// How much of the past counts: so much time under load.
+/// The averaging window, in time under load.
 const MEMORY: Duration = Duration::from_secs(2);
 
-/// Nothing is known before so much of it.
+/// Minimum time under load for an estimate.
 const MEMORY_MIN: Duration = Duration::from_millis(20);
 
-/// As much as arrives within this may be under way ...
+/// The in-flight limit, as transfer time.
 pub(crate) const AT_ONCE: Duration = Duration::from_secs(1);
 
-/// ... and as long as nothing is known, so much.
+/// The in-flight limit while there is no estimate.
 const UNKNOWN_BYTES: u64 = 8 << 20;
 
-/// Below this nobody is given more time: it is within what everybody has anyway.
+/// Queueing delay that the normal timeouts already cover.
 const BEHIND_MIN: Duration = Duration::from_millis(200);
 
-/// Nobody is given more time than this.
+/// Maximum extension of a timeout.
 pub(crate) const BEHIND_MAX: Duration = Duration::from_secs(30);
 
 /// One direction.
 #[derive(Debug, Default)]
 pub(crate) struct Flow {
-    under_way: u64,
-    /// When something under load ended last, or the load began. What has not ended says nothing: who stands
-    /// still is not slow.
+    in_flight: u64,
+    /// The time of the last completion under load, or of the start of the load. Unfinished
+    /// transfers do not count, because a stalled peer is not a slow network.
     at: Duration,
     /// Bytes that arrived under load, and how long that took.
     bytes: u64,
@@ -41,15 +42,15 @@ pub(crate) struct Flow {
 }
 
 impl Flow {
-    /// Puts so many bytes on the way.
+    /// Starts a transfer.
     pub(crate) fn begin(&mut self, bytes: u32, now: Duration) {
         if !self.is_loaded() {
             self.at = now;
         }
-        self.under_way += u64::from(bytes);
+        self.in_flight += u64::from(bytes);
     }
 
-    /// Puts them on the way if there is room.
+    /// Starts a transfer if the in-flight limit allows it.
     pub(crate) fn try_begin(&mut self, bytes: u32, now: Duration) -> bool {
         let room = self.has_room(AT_ONCE);
         if room {
@@ -58,7 +59,7 @@ impl Flow {
         room
     }
 
-    /// They have arrived, or are not waited for any more.
+    /// Ends a transfer, completed or abandoned.
     pub(crate) fn end(&mut self, bytes: u32, arrived: bool, now: Duration) {
         if self.is_loaded() {
             self.time += now.saturating_sub(self.at);
@@ -66,45 +67,45 @@ impl Flow {
             self.bytes += if arrived { u64::from(bytes) } else { 0 };
         }
         if self.bytes == 0 && self.time >= AT_ONCE {
-            // Nothing has come for so long: until something does, what is given up may have been on a slow way.
+            // Nothing has arrived yet. Assume a slow network until something does.
             (self.bytes, self.time) = (LOAD_BYTES / 32, AT_ONCE / 32);
         }
         while self.time > MEMORY {
             self.time /= 2;
             self.bytes /= 2;
         }
-        self.under_way = self.under_way.saturating_sub(u64::from(bytes));
+        self.in_flight = self.in_flight.saturating_sub(u64::from(bytes));
     }
 
-    /// Whether less is under way than arrives within `time`.
+    /// Whether the bytes in flight take less than `time` to transfer.
     pub(crate) fn has_room(&self, time: Duration) -> bool {
         let most = self.within(time).unwrap_or(UNKNOWN_BYTES);
-        self.under_way < most.max(LOAD_BYTES)
+        self.in_flight < most.max(LOAD_BYTES)
     }
 
-    /// Bytes that arrive within `time`, if that is known.
+    /// Returns the estimated bytes transferred within `time`.
     pub(crate) fn within(&self, time: Duration) -> Option<u64> {
         let known = self.bytes > 0 && self.time >= MEMORY_MIN;
         let within = u128::from(self.bytes) * time.as_micros() / self.time.as_micros().max(1);
         known.then(|| u64::try_from(within).unwrap_or(u64::MAX))
     }
 
-    /// How much longer somebody may take who waits behind all that is under way.
+    /// Returns the timeout extension for a request queued behind all bytes in flight.
     pub(crate) fn behind(&self) -> Duration {
         let second = Duration::from_secs(1);
         let Some(a_second) = self.within(second).filter(|_| self.is_loaded()) else {
             return Duration::ZERO;
         };
-        let behind = second.mul_f64(self.under_way as f64 / a_second.max(1) as f64);
+        let behind = second.mul_f64(self.in_flight as f64 / a_second.max(1) as f64);
         match behind < BEHIND_MIN {
             true => Duration::ZERO,
-            // What others put on the way meanwhile is not known.
+            // Allow for unknown competing traffic.
             false => (behind * 2).min(BEHIND_MAX),
         }
     }
 
     fn is_loaded(&self) -> bool {
-        self.under_way >= LOAD_BYTES
+        self.in_flight >= LOAD_BYTES
     }
 }
 
@@ -115,24 +116,23 @@ mod tests {
     use std::collections::VecDeque;
 
     const MIB: u64 = 1 << 20;
-    /// What an append may take where nothing is in its way.
+    /// The timeout of an append without queueing.
     const PATIENCE: Duration = Duration::from_millis(2500);
     const TICK: Duration = Duration::from_millis(1);
 
-    /// A network that brings one thing after the other, and a client with endless work.
-    struct Line {
+    /// A FIFO network and a client that saturates it.
+    struct Network {
         flow: Flow,
         now: Duration,
-        /// When each was put on the way, what is left of it, and until when it is waited for as far as was
-        /// known when that was last asked.
+        /// Each transfer's start time, remaining bytes and last computed deadline.
         queue: VecDeque<(Duration, u64, Duration)>,
         arrived: u64,
         longest: Duration,
     }
 
-    impl Line {
-        fn new() -> Line {
-            Line {
+    impl Network {
+        fn new() -> Network {
+            Network {
                 flow: Flow::default(),
                 now: Duration::from_secs(100),
                 queue: VecDeque::new(),
@@ -141,7 +141,7 @@ mod tests {
             }
         }
 
-        /// Lets `time` pass at so many bytes a second; answers how many came too late.
+        /// Simulates `time` at `rate` bytes per second; returns the number of timeouts.
         fn pass(&mut self, time: Duration, rate: u64) -> u32 {
             let (until, mut late) = (self.now + time, 0);
             while self.now < until {
@@ -150,7 +150,7 @@ mod tests {
                     self.queue.push_back((self.now, MIB, until));
                 }
                 self.now += TICK;
-                // Whoever waits looks again when its time is over.
+                // A waiter recomputes its deadline when it expires.
                 let behind = self.flow.behind();
                 for (since, _, until) in &mut self.queue {
                     if self.now <= *until {
@@ -180,34 +180,34 @@ mod tests {
     }
 
     proptest! {
-        /// From 5 Mbit/s to 10 Gbit/s nothing is given up for being late, the network is used, and who
-        /// comes now and waits behind everything waits little more than a second.
+        /// From 5 Mbit/s to 10 Gbit/s, nothing times out and the network is saturated. Queueing
+        /// delay is little more than a second.
         #[test]
-        fn a_slow_network_is_slow_and_brings_everything(
+        fn a_slow_network_causes_no_timeouts(
             (slowest, doubled) in (600u64 << 10..1200 << 10, 0u32..10),
         ) {
             let rate = slowest << doubled;
-            let mut line = Line::new();
-            prop_assert_eq!(line.pass(Duration::from_secs(30), rate), 0);
-            (line.arrived, line.longest) = (0, Duration::ZERO);
-            prop_assert_eq!(line.pass(Duration::from_secs(30), rate), 0);
-            prop_assert!(line.arrived + 2 * MIB >= rate / 1000 * 30_000, "{} of {rate}", line.arrived);
+            let mut network = Network::new();
+            prop_assert_eq!(network.pass(Duration::from_secs(30), rate), 0);
+            (network.arrived, network.longest) = (0, Duration::ZERO);
+            prop_assert_eq!(network.pass(Duration::from_secs(30), rate), 0);
+            prop_assert!(network.arrived + 2 * MIB >= rate / 1000 * 30_000, "{} of {rate}", network.arrived);
             let most = Duration::from_millis(1500) + Duration::from_secs(1).mul_f64(MIB as f64 / rate as f64);
-            prop_assert!(line.longest <= most, "{:?}", line.longest);
+            prop_assert!(network.longest <= most, "{:?}", network.longest);
         }
     }
 
     #[test]
-    fn a_network_that_becomes_slow_is_found_out() {
-        let mut line = Line::new();
-        line.pass(Duration::from_secs(5), 100 * MIB);
-        let late = line.pass(Duration::from_secs(60), MIB);
-        assert!(late <= 64, "only what was under way: {late}");
-        assert_eq!(line.pass(Duration::from_secs(30), MIB), 0);
+    fn a_drop_in_bandwidth_is_detected() {
+        let mut network = Network::new();
+        network.pass(Duration::from_secs(5), 100 * MIB);
+        let late = network.pass(Duration::from_secs(60), MIB);
+        assert!(late <= 64, "only those in flight: {late}");
+        assert_eq!(network.pass(Duration::from_secs(30), MIB), 0);
     }
 
     #[test]
-    fn the_first_that_is_given_up_is_behind_a_slow_network_perhaps() {
+    fn a_timeout_without_an_estimate_assumes_a_slow_network() {
         let (mut flow, mut now) = (Flow::default(), Duration::from_secs(100));
         flow.begin(1 << 20, now);
         now += PATIENCE;
@@ -220,9 +220,9 @@ mod tests {
         assert!(flow.within(AT_ONCE) > Some(20 * MIB), "it is not slow");
     }
 
-    /// As many small ones as there were before go at once after somebody stood still.
+    /// A stalled peer does not throttle later small transfers.
     #[test]
-    fn small_ones_are_not_held_back_for_good() {
+    fn small_transfers_are_not_throttled_after_a_stall() {
         let (mut flow, mut now) = (Flow::default(), Duration::from_secs(100));
         (0..16).for_each(|_| flow.begin(50_000, now));
         now += Duration::from_millis(1500);
@@ -232,16 +232,16 @@ mod tests {
     }
 
     #[test]
-    fn who_stands_still_gets_no_more_time_for_that() {
-        let mut line = Line::new();
-        line.pass(Duration::from_secs(5), 100 * MIB);
-        let mut flow = line.flow;
-        let queue = line.queue.iter();
-        queue.for_each(|_| flow.end(1 << 20, true, line.now));
-        (0..8).for_each(|_| flow.begin(1 << 20, line.now));
+    fn a_stall_does_not_extend_timeouts() {
+        let mut network = Network::new();
+        network.pass(Duration::from_secs(5), 100 * MIB);
+        let mut flow = network.flow;
+        let queue = network.queue.iter();
+        queue.for_each(|_| flow.end(1 << 20, true, network.now));
+        (0..8).for_each(|_| flow.begin(1 << 20, network.now));
         assert_eq!(flow.behind(), Duration::ZERO);
         let mut unknown = Flow::default();
-        unknown.begin(1 << 20, line.now);
+        unknown.begin(1 << 20, network.now);
         assert_eq!(unknown.behind(), Duration::ZERO);
     }
 }

@@ -1,4 +1,4 @@
-//! How well a minion answers, from the answers it gave: whether to ask it, and how long to wait.
+//! Per-minion latency and failure tracking, for replica selection and hedge delays.
 
 use super::{ejection::Ejection, order::is_slow, quantiles::Quantiles};
 use std::time::Duration;
@@ -6,47 +6,47 @@ use std::time::Duration;
 /// How long a minion that did not answer counts as suspect.
 const SUSPECT_FOR: Duration = Duration::from_secs(5);
 
-/// A read is asked of another replica no sooner: below it is what a busy machine does to anyone.
+/// Minimum hedge delay. Shorter delays are normal on a busy machine.
 pub(crate) const PATIENCE_MIN: Duration = Duration::from_millis(5);
 
-/// And no later, however slow it was.
+/// Maximum hedge delay.
 pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(300);
 
-/// Who is late, and has answered nothing at all for so many times its patience, is passed over.
+/// Multiple of the hedge delay after which an unresponsive minion is bypassed.
 const SILENT_TIMES: u32 = 4;
 
-/// How often a minion that is asked last is tried.
+/// Interval between probe reads to a demoted minion.
 const TRIAL_EVERY: Duration = Duration::from_millis(500);
 
-/// Syncs of one block on several replicas are compared; below this difference it is the same disk
-/// having more to do.
+/// Minimum excess sync latency over a block's other replicas. Smaller differences come from disk
+/// load.
 const SYNC_SLOW_BY: Duration = Duration::from_millis(250);
 
-/// Reads that are compared with each other: of about the same number of bytes.
+/// A class of reads of similar size, whose latencies are comparable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SizeClass(usize);
 
-/// The most bytes of each class but the last.
+/// The upper size limit of each class but the last.
 const CLASSES: [u32; 2] = [64 << 10, 256 << 10];
 
 impl SizeClass {
-    /// That of a read of so many bytes.
+    /// Returns the class of a read of `bytes`.
     pub(crate) fn of(bytes: u32) -> SizeClass {
         SizeClass(CLASSES.partition_point(|most| *most < bytes))
     }
 }
 
-/// What was seen of one minion. Pure: moments are arguments.
+/// The observed health of one minion. Pure: times are arguments.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     suspect_until: Duration,
-    /// When it answered last, whatever it was asked.
+    /// The time of the last reply of any kind.
     heard: Duration,
     silent: bool,
     reads: [Reads; CLASSES.len() + 1],
     trial_at: Duration,
     syncs: Quantiles,
-    /// Whether writers do without it.
+    /// Whether the minion is excluded from writes.
     pub(crate) ejection: Ejection,
 }
 
@@ -57,97 +57,96 @@ struct Reads {
 }
 
 impl Health {
-    /// It did what it was asked.
+    /// Records a successful call.
     pub(crate) fn answered(&mut self, now: Duration) {
         self.suspect_until = Duration::ZERO;
         self.heard(now);
     }
 
-    /// It said something, if only that it will not.
+    /// Records any reply, including a rejection.
     pub(crate) fn heard(&mut self, now: Duration) {
         self.heard = now;
         self.silent = false;
     }
 
-    /// It brought the bytes of a read.
+    /// Records the latency of a read.
     pub(crate) fn read(&mut self, now: Duration, class: SizeClass, took: Duration) {
         self.reads[class.0].took.note(now, took);
     }
 
-    /// It had not brought them after `waited`, when another had. How long it would have taken is not
-    /// known: twice as long is taken for it, so that what is expected of it finds the truth by
-    /// doubling, and comes to rest where few reads take longer.
+    /// Records a hedged read lost after `waited`. The unknown latency counts as twice that. The
+    /// estimate thus doubles until few reads exceed it.
     pub(crate) fn lost(&mut self, now: Duration, class: SizeClass, waited: Duration) {
         let guess = (waited * 2).min(PATIENCE_MAX * 2);
         self.reads[class.0].took.note(now, guess);
     }
 
-    /// It failed to answer.
+    /// Records a call without a reply.
     pub(crate) fn failed(&mut self, now: Duration) {
         self.suspect_until = now + SUSPECT_FOR;
     }
 
-    /// The master hears of it again: its silence of before says nothing any more.
+    /// Clears suspicion, because the master receives the minion's heartbeats again.
     pub(crate) fn note_back(&mut self) {
         self.suspect_until = Duration::ZERO;
     }
 
-    /// It has answered nothing since it was asked for bytes, and was waited for long enough.
+    /// Marks the minion as unresponsive after a read waited in vain for any reply.
     pub(crate) fn passed_over(&mut self) {
         self.silent = true;
     }
 
-    /// Whether it was passed over, and has answered nothing since.
+    /// Whether the minion was bypassed and has not replied since.
     pub(crate) fn is_silent(&self) -> bool {
         self.silent
     }
 
-    /// Whether it answered anything after `since`.
+    /// Whether the minion has sent any reply since `since`.
     pub(crate) fn has_answered(&self, since: Duration) -> bool {
         self.heard >= since
     }
 
-    /// Whether it failed a short while ago and has not answered since.
+    /// Whether the minion failed recently and has not succeeded since.
     pub(crate) fn is_suspect(&self, now: Duration) -> bool {
         self.suspect_until > now
     }
 
-    /// Whether writers do better without it.
+    /// Whether writers should avoid the minion.
     pub(crate) fn is_doubted(&self, now: Duration) -> bool {
         self.is_suspect(now) || self.ejection.is_ejected()
     }
 
-    /// It synced a replica.
+    /// Records the latency of a sync.
     pub(crate) fn synced(&mut self, now: Duration, took: Duration) {
         self.syncs.note(now, took);
     }
 
-    /// The median of what syncs took lately.
+    /// Returns the recent median sync latency.
     pub(crate) fn syncs_lately(&self, now: Duration) -> Option<Duration> {
         self.syncs.lately(now)
     }
 
-    /// The median of what reads took lately.
+    /// Returns the recent median read latency.
     pub(crate) fn lately(&self, now: Duration, class: SizeClass) -> Option<Duration> {
         self.reads[class.0].took.lately(now)
     }
 
-    /// How long all but a few reads took.
+    /// Returns the 95th percentile of read latency.
     pub(crate) fn p95(&self, now: Duration, class: SizeClass) -> Option<Duration> {
         self.reads[class.0].took.p95(now)
     }
 
-    /// Whether it was found slow beside the others.
+    /// Whether the minion was last rated slow relative to its peers.
     pub(crate) fn was_slow(&self, class: SizeClass) -> bool {
         self.reads[class.0].slow
     }
 
-    /// It is, or is not, slow beside the others; whether that is new.
+    /// Sets the slow rating; returns whether it changed.
     pub(crate) fn note_slow(&mut self, class: SizeClass, slow: bool) -> bool {
         std::mem::replace(&mut self.reads[class.0].slow, slow) != slow
     }
 
-    /// Whether it is to be tried now; once in a while.
+    /// Whether a probe read is due. If so, schedules the next.
     pub(crate) fn try_now(&mut self, now: Duration) -> bool {
         let due = self.trial_at <= now;
         if due {
@@ -157,10 +156,9 @@ impl Health {
     }
 }
 
-/// How long to wait for a read before another replica is asked, too: as long as all but one in
-/// twenty of this minion took, but not much longer than another one takes for as many of its own, for
-/// that one would have answered by then. Where nothing is known of this one, as long as the slowest
-/// other.
+/// Returns the hedge delay: the minion's own p95, capped at twice that of the fastest other
+/// replica. That replica would have replied by then. Without samples for this minion, uses the
+/// slowest other replica.
 pub(crate) fn patience(
     own: Option<Duration>,
     others: impl IntoIterator<Item = Duration>,
@@ -173,9 +171,9 @@ pub(crate) fn patience(
     expected.map_or(PATIENCE_MAX, |e| e.clamp(PATIENCE_MIN, PATIENCE_MAX))
 }
 
-/// How long to wait for any answer of a minion that is waited for so patiently, before another replica is
-/// asked whatever the budget of extra reads says. By what patience is, few reads of a sound minion take so
-/// long, also where all have too much to do; and who is silent is asked last, so it is one read each time.
+/// Returns how long a minion may be unresponsive before a read is hedged regardless of the budget.
+/// Few reads of a healthy minion take this long, even under overload. An unresponsive minion is
+/// then ranked last, so each incident costs one extra read.
 pub(crate) fn silence(patience: Duration) -> Duration {
     (patience * SILENT_TIMES).min(PATIENCE_MAX)
 }
@@ -209,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_passed_over_is_silent_until_any_answer() {
+    fn a_bypassed_minion_counts_as_silent_until_any_reply() {
         let now = Duration::from_secs(100);
         let mut health = Health::default();
         health.answered(now);
@@ -221,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_is_due_now_and_then() {
+    fn probe_reads_are_periodic() {
         let now = Duration::from_secs(100);
         let mut health = Health::default();
         assert!(health.try_now(now));
@@ -240,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn patience_is_that_of_the_minion_within_bounds() {
+    fn the_hedge_delay_follows_the_minions_p95_within_bounds() {
         assert_eq!(patience(None, []), PATIENCE_MAX);
         assert_eq!(patience(None, [9 * MS, 20 * MS]), 20 * MS);
         assert_eq!(patience(Some(7 * MS), [20 * MS]), 7 * MS);
@@ -250,16 +248,16 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_longer_than_patience_and_bounded() {
+    fn the_silence_limit_exceeds_the_hedge_delay_and_is_bounded() {
         assert_eq!(silence(PATIENCE_MIN), 20 * MS);
         assert_eq!(silence(50 * MS), 200 * MS);
         assert_eq!(silence(PATIENCE_MAX), PATIENCE_MAX);
     }
 
-    /// A minion that turns slow loses races at what it was waited for; what is expected of it
-    /// doubles until it is found out, within a number of reads that does not hang on its past.
+    /// A minion that turns slow loses hedged reads, which doubles its latency estimate. Detection
+    /// takes a number of reads that is independent of its history.
     #[test]
-    fn a_minion_that_turns_slow_is_known_to_be_after_few_lost_races() {
+    fn a_slow_minion_is_detected_after_few_lost_hedged_reads() {
         let mut health = Health::default();
         let class = SizeClass::of(4096);
         let mut now = Duration::from_secs(100);
@@ -274,6 +272,6 @@ mod tests {
             health.lost(now, class, waited + MS);
             lost += 1;
         }
-        assert!(lost <= 9, "{lost} races");
+        assert!(lost <= 9, "{lost} hedged reads");
     }
 }

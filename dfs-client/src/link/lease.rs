@@ -1,9 +1,8 @@
-//! The right to keep what was told, by this client's own clock, and the count of recalls by which
-//! an answer is known to be older than one.
+//! The client's cache lease, timed by its own clock, and the counter that orders replies against
+//! recalls.
 //!
-//! The master waits for no client longer than a lease lasts without a renewal. So a client uses
-//! what it keeps only for that long after it sent the last renewal that was answered, whatever the
-//! master believes.
+//! The master waits for a client at most one lease term after a renewal. The client therefore uses
+//! its cache for only one term after *sending* the last acknowledged renewal.
 
 use dfs_proto::id::InodeId;
 use std::{
@@ -11,35 +10,35 @@ use std::{
     time::Duration,
 };
 
-/// Where knowledge comes from: what wins over what, and whether it may be kept.
+/// The origin of a reply, which determines its precedence and whether it may be cached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Source {
-    /// The place in the log that it was true at.
+    /// The log index at which the reply was valid.
     pub(crate) index: u64,
-    /// Where it is leased, the recalls that had been heard when it was asked for.
+    /// For a leased reply, the recall count at the time of the request.
     pub(crate) stamp: Option<u64>,
     /// With a write lease: the directory of the nearest quota that counts the file.
     pub(crate) quota: Option<InodeId>,
 }
 
-/// An answer of the master.
+/// A reply from the master.
 #[derive(Debug, Clone)]
 pub(crate) struct Reply<T> {
     pub(crate) source: Source,
-    /// It came with the write lease of this number on the file.
+    /// The number of the write lease granted with the reply.
     pub(crate) writes: Option<u64>,
     pub(crate) answer: T,
 }
 
-/// The lease of one client on everything that it was told.
+/// The lease that covers all of a client's cached metadata.
 #[derive(Debug, Default)]
 pub(crate) struct Lease {
-    /// Monotonic nanoseconds.
+    /// The expiry, in monotonic nanoseconds.
     until: AtomicU64,
-    /// Not before; monotonic nanoseconds.
+    /// The end of a suspension, in monotonic nanoseconds.
     suspended: AtomicU64,
     recalls: AtomicU64,
-    /// What was asked for before so many recalls is not kept any more.
+    /// Stamps below this are invalid.
     floor: AtomicU64,
 }
 
@@ -48,7 +47,7 @@ fn nanos(time: Duration) -> u64 {
 }
 
 impl Lease {
-    /// For how much longer what is kept may be used; zero when it may not.
+    /// Returns how much longer the cache may be used; zero if expired or suspended.
     pub(crate) fn left(&self, now: Duration) -> Duration {
         let now = nanos(now);
         if now < self.suspended.load(Ordering::Acquire) {
@@ -57,7 +56,8 @@ impl Lease {
         Duration::from_nanos(self.until.load(Ordering::Acquire).saturating_sub(now))
     }
 
-    /// A renewal that was sent at `sent` was answered. What was kept over a gap is forgotten.
+    /// Applies an acknowledged renewal that was sent at `sent`. Invalidates the cache if the lease
+    /// had lapsed.
     pub(crate) fn renew(&self, sent: Duration, term: Duration, now: Duration) {
         if self.left(now).is_zero() {
             self.forget_all();
@@ -65,28 +65,29 @@ impl Lease {
         self.until.fetch_max(nanos(sent + term), Ordering::AcqRel);
     }
 
-    /// Something of this client's own may happen, unannounced, until `until`.
+    /// Disables caching until `until`, because a change by this client may still apply without a
+    /// recall.
     pub(crate) fn suspend(&self, until: Duration) {
         self.suspended.fetch_max(nanos(until), Ordering::AcqRel);
         self.forget_all();
     }
 
-    /// Nothing that was asked for up to now is kept.
+    /// Invalidates everything requested so far.
     pub(crate) fn forget_all(&self) {
         self.floor.fetch_max(self.recall(), Ordering::AcqRel);
     }
 
-    /// One more recall; its number.
+    /// Counts a recall and returns its number.
     pub(crate) fn recall(&self) -> u64 {
         self.recalls.fetch_add(1, Ordering::AcqRel) + 1
     }
 
-    /// The stamp of what is asked for now.
+    /// Returns the stamp for a request sent now.
     pub(crate) fn stamp(&self) -> u64 {
         self.recalls.load(Ordering::Acquire)
     }
 
-    /// Whether what has this stamp is kept, for all that is known of it in general.
+    /// Whether no global invalidation has occurred since this stamp.
     pub(crate) fn keeps(&self, stamp: u64) -> bool {
         stamp >= self.floor.load(Ordering::Acquire)
     }
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_used_for_a_term_after_the_renewal_was_sent() {
+    fn a_lease_lasts_one_term_from_the_sending_of_the_renewal() {
         let lease = Lease::default();
         assert_eq!(lease.left(at(1)), Duration::ZERO);
         lease.renew(at(1), at(8), at(3));
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_kept_over_a_gap_is_forgotten() {
+    fn a_lapse_of_the_lease_invalidates_the_cache() {
         let lease = Lease::default();
         lease.renew(at(1), at(8), at(1));
         let before = lease.stamp();
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_used_while_it_is_suspended_nor_what_was_kept_before() {
+    fn a_suspension_disables_and_invalidates_the_cache() {
         let lease = Lease::default();
         lease.renew(at(1), at(8), at(1));
         let before = lease.stamp();

@@ -1,8 +1,8 @@
-//! The way to the master: questions and changes that go on over reconnects until they are answered
-//! or the deadline of operations passes.
+//! The connection to the master: sessions, and requests that retry across reconnects until the
+//! operation timeout.
 //!
-//! A change keeps its ticket however often it is sent, so it acts once (N2). A change whose session
-//! ended is never sent under another one.
+//! A change reuses its ticket on every retry, so it applies once (N2). A change whose session ended
+//! is never sent in another session.
 
 use super::{
     lease::{Lease, Reply, Source},
@@ -38,19 +38,19 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// One sending of a request may take so long before it is sent again over a new link.
+/// Timeout of one attempt, after which the request is resent over a new link.
 const ATTEMPT_MAX: Duration = Duration::from_secs(15);
 
-/// One report of bad replicas may take so long.
+/// Timeout of a best-effort report to the master.
 const REPORT_MAX: Duration = Duration::from_secs(5);
 
-/// A change that was given up may be made so much later.
+/// Maximum delay with which an abandoned change may still apply.
 const LATE_CHANGE_MAX: Duration = Duration::from_secs(120);
 
-/// Waits between attempts grow from the first to the second.
+/// The first and the maximum pause between attempts.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
 
-/// A session, as long as it lasts.
+/// A session with the master.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) id: SessionId,
@@ -71,14 +71,14 @@ impl Session {
     }
 }
 
-/// The master, whoever that is now.
+/// The connection to the current master.
 pub(crate) struct Master {
     pub(crate) lease: Arc<Lease>,
     pool: Pool<MasterClient>,
     addresses: Vec<Address>,
     settings: Arc<Settings>,
     clock: Arc<dyn Clock>,
-    /// What is waited for, for people who ask.
+    /// Current waits, for diagnostics.
     waits: Waits,
     filesystem: Arc<OnceLock<FilesystemId>>,
     session: RwLock<Option<Arc<Session>>>,
@@ -86,18 +86,18 @@ pub(crate) struct Master {
     /// The master's clock less ours, in nanoseconds.
     offset_ns: AtomicI64,
     seen_index: AtomicU64,
-    /// A renewal that holds when all up to this event is forgotten.
+    /// A renewal that takes effect once all events up to this number are processed.
     withheld: Mutex<Option<(Duration, u64)>>,
     synced_index: AtomicU64,
-    /// The last event that was answered.
+    /// The last processed event.
     heard: AtomicU64,
     /// Counts calls that found no link, or one that broke.
     losses: watch::Sender<u64>,
     grant: Mutex<Option<SessionGrant>>,
 }
 
-/// A change that was given up, also by dropping it: it may yet be made, and nobody would tell,
-/// because the master takes it for known.
+/// Suspends the lease when a change times out or is cancelled. The change may still apply, and the
+/// master sends its author no recall.
 struct Unanswered<'a>(&'a Master);
 
 impl Drop for Unanswered<'_> {
@@ -108,8 +108,8 @@ impl Drop for Unanswered<'_> {
     }
 }
 
-/// Whether a change is one of those by which a lease is given up that others may wait for.
-fn gives_up(change: &Change) -> bool {
+/// Whether a change helps release a lease that other clients may be waiting for.
+fn releases_lease(change: &Change) -> bool {
     use Change::{Allocate, Close, Commit, Locks};
     matches!(
         change,
@@ -117,7 +117,7 @@ fn gives_up(change: &Change) -> bool {
     )
 }
 
-/// What to do after an attempt.
+/// The outcome of one attempt.
 enum Verdict<T> {
     Answer(T),
     Refused(FsError),
@@ -173,7 +173,7 @@ impl Master {
         self.filesystem.clone()
     }
 
-    /// The session of now, opened if there is none.
+    /// Returns the current session, opening one if necessary.
     pub(crate) async fn session(&self) -> Result<Arc<Session>, Error> {
         if let Some(session) = self.live_session() {
             return Ok(session);
@@ -181,13 +181,13 @@ impl Master {
         let after = self.settings.operation_timeout;
         let until = self.clock.monotonic() + after;
         let Ok(_opening) = tokio::time::timeout(after, self.opening.lock()).await else {
-            return Err(self.timed_out("a new session", after, "others wait for one, too"));
+            return Err(self.timed_out("a new session", after, "another attempt is pending"));
         };
         if let Some(session) = self.live_session() {
             return Ok(session);
         }
         let session = self.open_session().await?;
-        // Whoever asked has been told that it was not done by now: it must not be, any more.
+        // The caller has already seen a timeout, so its operation must not proceed.
         match self.clock.monotonic() < until {
             true => Ok(session),
             false => Err(self.timed_out("a new session", after, "it took too long")),
@@ -225,7 +225,7 @@ impl Master {
             synced: AtomicU64::new(0),
         });
         tracing::info!(session = %session.id, "opened a session");
-        // What was leased to an earlier session is not leased to this one.
+        // Leases do not carry over from an earlier session.
         self.lease.forget_all();
         let now = self.clock.monotonic();
         self.lease.renew(sent, session.lease, now);
@@ -237,15 +237,15 @@ impl Master {
         Ok(session)
     }
 
-    /// What the last session was granted, once: its roster is for who starts to watch events.
+    /// Takes the latest session's grant, whose roster is the starting point for events.
     pub(crate) fn take_grant(&self) -> Option<SessionGrant> {
         self.grant.lock().take()
     }
 
-    /// Hangs at the master until something happened after event `after`.
+    /// Long-polls the master for events after number `after`.
     pub(crate) async fn events(&self, session: &Session, after: u64) -> Result<Events, Error> {
         let (id, seen) = (session.id, self.seen_index.load(Ordering::Acquire));
-        // The master answers within a third of the term; a little more is for the way.
+        // The master replies within a third of the term; the rest allows for the network.
         let wait = session.term / 3 + Duration::from_secs(3);
         let Ok(client) = self.pool.bulk(&self.addresses, 0).await else {
             return Err(self.timed_out("events", wait, "no link to the master"));
@@ -254,7 +254,8 @@ impl Master {
         match client.events(within(wait), id, after, seen).await {
             Ok(Ok(events)) => {
                 match events.events.contains(&Event::ForgetAll) {
-                    // What is kept is right no longer than it was: nobody waits until it is forgotten.
+                    // The master does not wait for this invalidation, so the renewal must not
+                    // extend the stale cache.
                     true => *self.withheld.lock() = Some((sent, events.last)),
                     false => self.renew_lease(session, sent),
                 }
@@ -275,19 +276,19 @@ impl Master {
         }
     }
 
-    /// Says that all is committed that was written before event `number` was told. Where that does not
-    /// arrive, forgetting says so, later.
+    /// Reports that all writes before event `number` are committed. If the report is lost, the
+    /// later acknowledgement of the event implies it.
     pub(crate) async fn committed(&self, session: &Session, number: u64) {
         let Ok(client) = self.pool.control(&self.addresses).await else {
             return;
         };
-        let told = client.committed(within(REPORT_MAX), session.id, number);
-        if let Err(error) = told.await {
-            tracing::debug!("could not say that all is committed: {error}");
+        let reply = client.committed(within(REPORT_MAX), session.id, number);
+        if let Err(error) = reply.await {
+            tracing::debug!("could not report the completed flush to the master: {error}");
         }
     }
 
-    /// Asks something that changes nothing.
+    /// Sends a read-only request.
     pub(crate) async fn ask<T, F, Answer>(
         &self,
         what: &'static str,
@@ -299,7 +300,7 @@ impl Master {
     {
         let after = self.settings.operation_timeout;
         let answer = tokio::time::timeout(after, self.ask_on(what, ask)).await;
-        answer.unwrap_or_else(|_| Err(self.timed_out(what, after, "sessions that do not last")))
+        answer.unwrap_or_else(|_| Err(self.timed_out(what, after, "sessions keep ending")))
     }
 
     async fn ask_on<T, F, Answer>(&self, what: &'static str, ask: F) -> Result<Reply<T>, Error>
@@ -308,7 +309,7 @@ impl Master {
         Answer: Future<Output = Result<Result<Logged<T>, FsError>, RpcError>>,
     {
         loop {
-            // Before the session: what an earlier one was leased is not this one's.
+            // Take the stamp first, so that a change of session invalidates it.
             let stamp = self.lease.stamp();
             let session = self.session().await?;
             let id = session.id;
@@ -317,13 +318,13 @@ impl Master {
                 .await;
             match asked {
                 Err(Error::Refused(FsError::SessionEnded(_))) => self.end(&session),
-                Ok(answer) => return Ok(self.told(answer, stamp)),
+                Ok(answer) => return Ok(self.reply(answer, stamp)),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// What a file is, and where the bytes of `part` are.
+    /// Fetches a file's attributes and the layout of `part`.
     pub(crate) async fn view(&self, inode: InodeId, part: FileRange) -> Result<Reply<View>, Error> {
         let view = |client: MasterClient, context, session: SessionId| {
             let heard = self.heard.load(Ordering::Acquire);
@@ -337,7 +338,7 @@ impl Master {
         self.lease.renew(sent, session.lease, now);
     }
 
-    /// What was told up to this event is done, whoever hears of that first.
+    /// Marks the events up to `number` as processed. The next view request or poll reports that.
     pub(crate) fn note_heard(&self, session: &Session, number: u64) {
         self.heard.store(number, Ordering::Release);
         let withheld = self.withheld.lock().take_if(|(_, last)| *last <= number);
@@ -359,9 +360,10 @@ impl Master {
     ) -> Result<Reply<Changed>, Error> {
         let stamp = self.lease.stamp();
         let wait = Instant::now() + self.settings.operation_timeout;
-        let Ok(taken) = timeout_at(wait, session.tickets.take(gives_up(&change))).await else {
+        let Ok(taken) = timeout_at(wait, session.tickets.take(releases_lease(&change))).await
+        else {
             let after = self.settings.operation_timeout;
-            return Err(self.timed_out("room for one more change", after, "too many unanswered"));
+            return Err(self.timed_out("a slot for another change", after, "too many unanswered"));
         };
         let send = |client: MasterClient, context| {
             let (ticket, change) = (taken.ticket(), change.clone());
@@ -373,7 +375,7 @@ impl Master {
             std::mem::forget(unanswered);
         }
         match answer {
-            Ok(answer) => Ok(self.told(answer, stamp)),
+            Ok(answer) => Ok(self.reply(answer, stamp)),
             Err(Error::Refused(FsError::SessionEnded(_) | FsError::AnswerDropped(_))) => {
                 self.end(session);
                 Err(Error::SessionLost)
@@ -382,7 +384,7 @@ impl Master {
         }
     }
 
-    fn told<T>(&self, logged: Logged<T>, stamp: u64) -> Reply<T> {
+    fn reply<T>(&self, logged: Logged<T>, stamp: u64) -> Reply<T> {
         let Logged {
             index,
             leased,
@@ -404,8 +406,7 @@ impl Master {
         }
     }
 
-    /// Hangs at the master until a lock would be granted; `false` says to ask again. To be dropped
-    /// at will.
+    /// Long-polls the master until a lock would be granted; `false` means poll again. Cancel-safe.
     pub(crate) async fn await_lock(
         &self,
         session: &Session,
@@ -424,7 +425,7 @@ impl Master {
         waited
     }
 
-    /// One question to the master, without a session and without a second attempt.
+    /// Requests statfs, without a session or retries.
     pub(crate) async fn statfs(
         &self,
         inode: InodeId,
@@ -437,7 +438,7 @@ impl Master {
         tokio::time::timeout(timeout, ask).await.ok()?
     }
 
-    /// Tells of replicas that could not be read. They are told again when they fail again.
+    /// Reports unreadable replicas, best effort. A new failure causes a new report.
     pub(crate) async fn report_bad(&self, bad: Vec<BadReplica>) {
         let Ok(session) = self.session().await else {
             return;
@@ -445,13 +446,13 @@ impl Master {
         let Ok(client) = self.pool.control(&self.addresses).await else {
             return;
         };
-        let told = client.report_bad(within(REPORT_MAX), session.id, bad).await;
-        if let Err(error) = told {
+        let reply = client.report_bad(within(REPORT_MAX), session.id, bad).await;
+        if let Err(error) = reply {
             tracing::debug!("could not report bad replicas: {error}");
         }
     }
 
-    /// Notes that the master knows the session no more.
+    /// Marks the session as ended.
     pub(crate) fn end(&self, session: &Session) {
         if !session.ended.is_cancelled() {
             tracing::warn!(session = %session.id, "the session ended");

@@ -1,6 +1,6 @@
-//! The way to the minions: who they are, how well each answers, and one call to one of them.
+//! Connections to the minions: the roster, their health, and single calls.
 //!
-//! Nothing is tried again in here: what to do after a failure depends on what was asked.
+//! This module never retries, because recovery depends on the request.
 
 mod flows;
 mod lags;
@@ -34,33 +34,33 @@ use std::{
 };
 use tarpc::{client::RpcError, context::Context};
 
-/// A call to a minion that failed a short while ago may take only so long.
+/// Timeout of a call to a minion that failed recently.
 const SUSPECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Why a minion did not do what it was asked.
+/// The reason why a call to a minion failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Failure {
-    /// It refused.
+    /// The minion rejected the request.
     #[error(transparent)]
     Refused(BlockError),
-    /// It cannot be reached, or the link broke.
+    /// The minion is unreachable, or the link broke.
     #[error("{0}")]
     Unreachable(String),
     /// No answer in time.
     #[error("no answer within {} ms", .0.as_millis())]
     TimedOut(Duration),
-    /// It answered, but not what was asked: the answer does not fit into a frame, most likely.
+    /// The minion could not send its reply, most likely because it exceeds a frame.
     #[error("the answer could not be sent: {0}")]
     TooLarge(String),
-    /// It answers far later than others, who were asked the same at the same moment.
+    /// The minion replied far later than its peers to simultaneous pings.
     #[error("it answers far later than the others")]
     Lags,
-    /// What it answered is not what was asked for, or its bytes do not match their checksum.
+    /// The reply does not match the request or its checksum.
     #[error("{0}")]
     Damaged(String),
 }
 
-/// A failure and who failed.
+/// A failure and the minion that caused it.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("minion {minion}: {failure}")]
 pub(crate) struct MinionFailure {
@@ -77,7 +77,7 @@ struct Peer {
 }
 
 impl Peer {
-    /// Whether new blocks may be on it, as far as is known here.
+    /// Whether the minion appears fit for new blocks.
     fn is_sound(&self, now: Duration) -> bool {
         self.entry.liveness == Liveness::Alive && !self.health.lock().is_doubted(now)
     }
@@ -87,13 +87,13 @@ impl Peer {
 pub(crate) struct Minions {
     pool: Pool<MinionClient>,
     clock: Arc<dyn Clock>,
-    /// What is waited for, for people who ask.
+    /// Current waits, for diagnostics.
     waits: Waits,
     host: String,
     peers: RwLock<HashMap<MinionId, Peer>>,
     budget: Mutex<Budget>,
     pub(crate) counts: Counts,
-    told: Mutex<Tally>,
+    reported: Mutex<Tally>,
     flows: Flows,
 }
 
@@ -118,19 +118,19 @@ impl Minions {
             peers: RwLock::default(),
             budget: Mutex::default(),
             counts: Counts::default(),
-            told: Mutex::default(),
+            reported: Mutex::default(),
             flows: Flows::default(),
         }
     }
 
-    /// Minions that live, as far as the master and this client know.
+    /// Counts the minions that both the master and this client consider healthy.
     pub(crate) fn sound(&self) -> usize {
         let now = self.clock.monotonic();
         let peers = self.peers.read();
         peers.values().filter(|p| p.is_sound(now)).count()
     }
 
-    /// Takes in the list of minions as it is now.
+    /// Replaces the roster.
     pub(crate) fn learn(&self, roster: Vec<MinionEntry>) {
         let mut peers = self.peers.write();
         let old = std::mem::take(&mut *peers);
@@ -162,7 +162,7 @@ impl Minions {
         }
     }
 
-    /// Minions that did not answer a short while ago, or answer far later than others.
+    /// Returns the minions that failed recently or are ejected.
     pub(crate) fn doubted(&self) -> Vec<MinionId> {
         let now = self.clock.monotonic();
         let peers = self.peers.read();
@@ -172,7 +172,7 @@ impl Minions {
         doubted.map(|(minion, _)| *minion).collect()
     }
 
-    /// A minion on this machine, a different one for different `turn`s.
+    /// Returns a minion on this machine, round robin by `turn`.
     pub(crate) fn near(&self, turn: u64) -> Option<MinionId> {
         let peers = self.peers.read();
         let alive = |p: &&Peer| p.near && p.entry.liveness == Liveness::Alive;
@@ -186,7 +186,7 @@ impl Minions {
         near.get(index).copied()
     }
 
-    /// The rest of a chain as a minion is told it.
+    /// Returns the rest of a chain with addresses, for an append request.
     pub(crate) fn chain(&self, replicas: &[MinionId]) -> Vec<(MinionId, Vec<String>)> {
         let peers = self.peers.read();
         let addresses = |m| peers.get(m).map(|p: &Peer| p.entry.addresses.clone());
@@ -196,7 +196,7 @@ impl Minions {
             .collect()
     }
 
-    /// Notes that a minion failed where another one saw it.
+    /// Records a failure that another minion observed.
     pub(crate) fn failed(&self, minion: MinionId) {
         let now = self.clock.monotonic();
         if let Some(peer) = self.peers.read().get(&minion) {
@@ -204,7 +204,7 @@ impl Minions {
         }
     }
 
-    /// Whether writers do better without a minion, as far as is known.
+    /// Whether writers should avoid a minion.
     pub(crate) fn is_doubted(&self, minion: MinionId) -> bool {
         let now = self.clock.monotonic();
         let peers = self.peers.read();
@@ -278,7 +278,7 @@ impl Minions {
         Ok(bytes)
     }
 
-    /// An answer within `timeout`, and as much more as what else is under way takes.
+    /// Awaits a reply for `timeout` plus the estimated queueing delay.
     async fn in_time<T>(
         &self,
         answer: impl Future<Output = Result<T, RpcError>>,

@@ -1,4 +1,4 @@
-//! The ways out: the session with the master, and the minions.
+//! The client's network layer: the session with the master and the connections to minions.
 
 mod budget;
 mod ejection;

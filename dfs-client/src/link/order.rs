@@ -1,50 +1,49 @@
-//! Whom to ask first for bytes that several have, and who is slow beside the others.
+//! Ranks a block's replicas for a read by health, latency and locality.
 
 use dfs_proto::id::MinionId;
 use std::{cmp::Reverse, time::Duration};
 
-/// Slow is who takes so many times what the others take ...
+/// Multiple of its peers' latency at which a minion becomes slow.
 const SLOW_TIMES: u32 = 4;
 
-/// ... and not slow any more who takes fewer times.
+/// Multiple below which a slow minion has recovered.
 const SOUND_TIMES: u32 = 2;
 
-/// What is gained by asking another is not worth it below this difference. Half of the shortest time
-/// after which a read is asked of another.
+/// Minimum latency difference that justifies another replica: half the minimum hedge delay.
 const SLOW_BY: Duration = Duration::from_micros(2500);
 
-/// Whom to ask for bytes.
+/// The replica ranking for one read.
 #[derive(Debug)]
 pub(crate) struct Order {
     /// The replicas, the best first.
     pub(crate) replicas: Vec<MinionId>,
-    /// One that is asked last, and is to be tried besides, so that it can come back.
+    /// A demoted replica to probe as well, so that it can regain its rank.
     pub(crate) trial: Option<MinionId>,
 }
 
-/// What is known of a replica's minion when a read is to be sent. Pure.
+/// The ranking inputs for one replica's minion. Pure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Standing {
     pub(crate) minion: MinionId,
-    /// It failed a short while ago, or is nobody we know.
+    /// The minion failed recently or is not in the roster.
     pub(crate) suspect: bool,
-    /// The master misses its beats.
+    /// The master is missing its heartbeats.
     pub(crate) late: bool,
-    /// It was passed over and has answered nothing since, or writers do without it.
+    /// The minion is unresponsive or ejected.
     pub(crate) silent: bool,
-    /// It runs on this machine.
+    /// The minion runs on this machine.
     pub(crate) near: bool,
-    /// The median of what reads of this size took lately.
+    /// The recent median latency for reads of this size.
     pub(crate) lately: Option<Duration>,
-    /// It was slow when this was asked last.
+    /// The minion was slow at the last ranking.
     pub(crate) was_slow: bool,
-    /// Another number for each minion and block, so that equals share the blocks, and each minion
-    /// keeps to the same ones: what it read before is in its memory. On this machine one for all blocks.
+    /// A hash of minion and block. It spreads blocks stably over equal minions, so their caches
+    /// stay warm. A local minion has one value for all blocks.
     pub(crate) share: u64,
 }
 
-/// Whether somebody is slow beside others: at least four times the median of them (the larger one
-/// where there are two), until it is below twice.
+/// Whether `own` is slow, with hysteresis: from four times the upper median of `others` until below
+/// twice.
 pub(crate) fn is_slow(
     own: Option<Duration>,
     others: impl IntoIterator<Item = Duration>,
@@ -68,8 +67,7 @@ pub(crate) fn upper_median(values: &mut [Duration]) -> Duration {
     *values.select_nth_unstable(middle).1
 }
 
-/// Marks who is slow beside the others, and brings them into order, the best to ask first: those who
-/// answer at all, then those who are not slow, then those on this machine, then by their share.
+/// Marks the slow minions and sorts best first: by responsiveness, slowness, locality, then hash.
 pub(crate) fn order(standings: &mut [Standing]) {
     let known: Vec<Option<Duration>> = standings.iter().map(|s| s.lately).collect();
     for (index, standing) in standings.iter_mut().enumerate() {
@@ -80,8 +78,8 @@ pub(crate) fn order(standings: &mut [Standing]) {
         let others = others.filter_map(|(_, lately)| *lately);
         standing.was_slow = is_slow(standing.lately, others, standing.was_slow, SLOW_BY);
     }
-    // Who is faster by less is not asked first for it: the differences are mostly chance, and a block
-    // that is read from one minion today and from another tomorrow is in the memory of neither.
+    // Ignore smaller latency differences. They are mostly noise, and switching replicas wastes the
+    // minions' caches.
     standings.sort_by_key(|s| {
         let behind = s.silent || s.was_slow;
         (
@@ -123,7 +121,7 @@ mod tests {
         all[0].near = true;
         order(&mut all);
         assert_eq!(minions(&all), [3, 2, 1]);
-        // It is asked last until it is much better.
+        // The minion stays last until it is much faster.
         all[2].lately = Some(Duration::from_millis(7));
         order(&mut all);
         assert_eq!(minions(&all), [3, 2, 1]);
@@ -133,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn where_all_are_slow_nobody_is() {
+    fn equally_slow_minions_are_not_demoted() {
         let mut all = [of(1, Some(300)), of(2, Some(400)), of(3, Some(600))];
         order(&mut all);
         assert!(all.iter().all(|s| !s.was_slow));
@@ -143,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_known_is_tried_and_who_does_not_answer_is_last() {
+    fn unmeasured_minions_rank_normally_and_silent_ones_last() {
         let mut all = [of(1, Some(9)), of(2, None), of(3, Some(9)), of(4, None)];
         all[0].silent = true;
         all[3].suspect = true;
@@ -167,8 +165,7 @@ mod tests {
         })
     }
 
-    /// The rules, one after the other, for two of them: whether the first is to be asked before the
-    /// second for a reason, and not by chance.
+    /// The oracle: whether `one` must precede `other`; `None` for a tie.
     fn before(one: &Standing, other: &Standing) -> Option<bool> {
         let bad = |s: &Standing| [s.suspect, s.late, s.silent || s.was_slow, !s.near];
         for (one, other) in bad(one).into_iter().zip(bad(other)) {

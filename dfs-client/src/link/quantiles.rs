@@ -1,25 +1,25 @@
-//! Moving quantiles: how long the last answers of something took.
+//! Latency quantiles over a sliding window.
 //!
-//! The last values are kept with their moments, and none longer than a while, so that what is told is
-//! of now: a quantile is exact over them, and there is none where nothing was heard for so long.
+//! The window is bounded by count and by age. Quantiles are exact over it, and absent without
+//! recent samples.
 
 use std::{collections::VecDeque, time::Duration};
 
-/// Values kept: enough for a 95th percentile that seven values stand above, and few enough to sort
-/// what is needed of them for each read (below a microsecond).
+/// Window size. It leaves seven samples in the 95th percentile's tail, and selection per read takes
+/// under a microsecond.
 const KEPT_MAX: usize = 128;
 
-/// What is older says nothing about now.
+/// Maximum age of a sample.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
-/// The last values of something, oldest first. Pure: moments are arguments.
+/// The latest samples, oldest first. Pure: times are arguments.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Quantiles {
     last: VecDeque<(Duration, Duration)>,
 }
 
 impl Quantiles {
-    /// A value was seen. Moments do not go back.
+    /// Records a sample. `now` must not decrease.
     pub(crate) fn note(&mut self, now: Duration, value: Duration) {
         if self.last.len() == KEPT_MAX {
             self.last.pop_front();
@@ -27,8 +27,8 @@ impl Quantiles {
         self.last.push_back((now, value));
     }
 
-    /// The smallest of the last `count` values that at least `percent` of these are not above;
-    /// `None` if there are fewer than `least`.
+    /// Returns the nearest-rank percentile of the last `count` samples, or `None` with fewer than
+    /// `least`.
     pub(crate) fn of_last(
         &self,
         now: Duration,
@@ -45,12 +45,12 @@ impl Quantiles {
         Some(*values.select_nth_unstable(rank).1)
     }
 
-    /// The 95th percentile, if enough is known for one.
+    /// Returns the 95th percentile, given enough samples.
     pub(crate) fn p95(&self, now: Duration) -> Option<Duration> {
         self.of_last(now, (20, KEPT_MAX), 95)
     }
 
-    /// The median of the last few values: it turns when half of them have.
+    /// Returns the median of the last few samples, which reacts once half of them change.
     pub(crate) fn lately(&self, now: Duration) -> Option<Duration> {
         self.of_last(now, (4, 16), 50)
     }
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Every value there ever was; counts, for each value, how many are not above it.
+    /// The oracle: computes the percentile from the full history by counting.
     fn counted(
         all: &[(u64, u64)],
         now: u64,
@@ -84,7 +84,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn quantiles_are_those_of_what_is_kept(
+        fn quantiles_are_exact_over_the_window(
             steps in prop::collection::vec((0u64..900, 0u64..50), 0..300),
             later in 0u64..40_000,
             least in 1usize..20,

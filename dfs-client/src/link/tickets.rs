@@ -1,7 +1,7 @@
-//! Tickets: the count of a session's changes, so that each acts once however often it is sent.
+//! Tickets: per-session sequence numbers that make retried changes apply exactly once.
 //!
-//! Keeps how many stand between the oldest unanswered ticket and the newest below what the master
-//! remembers for a session, by making callers wait.
+//! Callers wait if the span from the oldest outstanding ticket to the newest would outgrow the
+//! master's reply cache.
 
 use dfs_proto::{
     change::{OUTSTANDING_MAX, Ticket},
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use tokio::sync::Notify;
 
-/// What is unanswered. Pure.
+/// The outstanding sequence numbers. Pure.
 #[derive(Debug)]
 struct Outstanding {
     next: u64,
@@ -23,8 +23,9 @@ impl Outstanding {
         self.unanswered.first().copied().unwrap_or(self.next)
     }
 
-    /// A margin stays free, because a ticket's `all_below` is as old as its last sending; and a part for
-    /// what others `wait_for`, because what came before may wait for them.
+    /// Allocates a sequence number if the window allows it. A margin stays free, because
+    /// `all_below` dates from a ticket's last sending. Another part is reserved for changes that
+    /// other clients `wait_for`, because earlier changes may wait for those clients.
     fn take(&mut self, wait_for: bool) -> Option<u64> {
         let quarters = if wait_for { 3 } else { 2 };
         if self.next - self.all_below() >= OUTSTANDING_MAX / 4 * quarters {
@@ -61,7 +62,8 @@ impl Tickets {
         }
     }
 
-    /// The next sequence, as soon as there is room for one more; sooner for what others may `wait_for`.
+    /// Waits for a free slot and takes a ticket. Changes that other clients may `wait_for` can use
+    /// the reserve.
     pub(crate) async fn take(&self, wait_for: bool) -> Taken<'_> {
         loop {
             let room = self.room.notified();
@@ -108,7 +110,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn never_more_than_the_master_remembers(answers in prop::collection::vec(any::<prop::sample::Index>(), 0..2000)) {
+        fn outstanding_tickets_fit_the_masters_reply_cache(answers in prop::collection::vec(any::<prop::sample::Index>(), 0..2000)) {
             let mut outstanding = Outstanding { next: 1, unanswered: BTreeSet::new() };
             let mut open: Vec<u64> = Vec::new();
             for answer in answers {

@@ -1,36 +1,36 @@
-//! What a client waits for at this moment, in words for a person.
+//! Describes the client's current waits, for diagnostics.
 
 use dfs_host::board::Board;
 use dfs_proto::id::{InodeId, MinionId};
 use std::{fmt, sync::Arc};
 
-/// Something that is waited for.
+/// The cause of a wait.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wait {
     /// The master.
     Master {
-        /// What was asked of it.
+        /// The request.
         what: &'static str,
-        /// Why it is asked again, if it is.
+        /// The reason for a retry, if any.
         why: Option<String>,
     },
     /// A minion.
     Minion {
-        /// Which.
+        /// The minion.
         minion: MinionId,
-        /// What was asked of it.
+        /// The request.
         what: &'static str,
     },
-    /// Minions for a new block; says what the master said.
+    /// Minions for a new block, with the master's explanation.
     Replicas(String),
-    /// Something about a file that others bring about.
+    /// Progress on a file by another task or client.
     File {
-        /// Which.
+        /// The file.
         inode: InodeId,
-        /// What is to come.
+        /// The awaited event.
         what: &'static str,
     },
-    /// Earlier writes, that room is made for more.
+    /// Write buffer space, which earlier writes occupy.
     Room,
 }
 
@@ -45,10 +45,10 @@ impl fmt::Display for Wait {
             Wait::Minion { minion, what } => write!(f, "minion {minion}: {what}"),
             Wait::Replicas(why) => write!(f, "minions for a new block: {why}"),
             Wait::File { inode, what } => write!(f, "inode {inode}: {what}"),
-            Wait::Room => f.write_str("room for what is written: earlier writes are being sent"),
+            Wait::Room => f.write_str("write buffer space: earlier writes are being flushed"),
         }
     }
 }
 
-/// Where they are written down.
+/// The registry of current waits.
 pub(crate) type Waits = Arc<Board<Wait>>;

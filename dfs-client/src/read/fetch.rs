@@ -1,8 +1,7 @@
-//! Brings bytes of blocks: from the cache, from a fetch that is under way, or from the replica that
-//! answers best.
+//! Fetches block data from the cache, from a fetch in flight, or from the best replica.
 //!
-//! A fetch is a race of replicas (see `race`): one that refuses, is late or brings damaged bytes is
-//! passed over for the next one, and the master is told.
+//! Each fetch is a hedged read (see `hedge`). A replica that refuses, is late or returns corrupt
+//! data is bypassed. Corrupt, short and missing replicas are reported to the master.
 
 use super::hedge::{Range, hedge};
 use crate::{
@@ -22,22 +21,22 @@ use tokio::{
     sync::{Semaphore, mpsc, oneshot},
 };
 
-/// Bytes of one read of a minion, at the most; units of reading ahead begin at multiples of it.
+/// Maximum size of one minion read, and the alignment of read-ahead units.
 pub(crate) const UNIT_BYTES: u32 = 1 << 20;
 
-/// No smaller range is asked for when an answer was too large.
+/// Minimum range when halving after an oversized reply.
 const HALVED_MIN: u32 = 4096;
 
-/// Bytes that may be under way ahead of readers.
+/// Maximum read-ahead bytes in flight.
 const AHEAD_BYTES_MAX: usize = 32 << 20;
 
 /// Why no replica served the bytes.
 #[derive(Debug, Clone)]
 pub(crate) struct Unread {
     pub(crate) why: String,
-    /// Every replica said that it does not have these bytes; asking it again is of no use.
+    /// Every replica lacks the data or is corrupt, so a retry is useless.
     pub(crate) for_good: bool,
-    /// Somebody has the bytes, in so many pieces that they do not fit into one answer.
+    /// A replica has the data, but in too many pieces for one reply.
     too_large: bool,
 }
 
@@ -60,7 +59,8 @@ pub(crate) struct Fetcher {
 }
 
 impl Fetcher {
-    /// Keeps at most `cache_bytes`, what is read ahead included; tells `bad` about bad replicas.
+    /// Creates a fetcher that uses at most `cache_bytes`, including read-ahead, and reports bad
+    /// replicas to `bad`.
     pub(crate) fn new(
         minions: Arc<Minions>,
         cache_bytes: u64,
@@ -84,7 +84,7 @@ impl Fetcher {
         Some(run.slice(start, end))
     }
 
-    /// `[start, end)` of a block; where it must be fetched, `unit` around it is.
+    /// Returns `[start, end)` of a block. A miss fetches the enclosing `unit`.
     pub(crate) async fn get(
         self: &Arc<Self>,
         place: &Arc<BlockPlace>,
@@ -98,7 +98,7 @@ impl Fetcher {
         Ok(run.slice(start, end))
     }
 
-    /// Begins to fetch `unit`, if it is not there or under way, and there is room to read ahead.
+    /// Prefetches `unit`, unless it is cached, in flight, or over the read-ahead limit.
     pub(crate) fn read_ahead(self: &Arc<Self>, place: &Arc<BlockPlace>, unit: (u32, u32)) {
         let is_there = self.runs.get(place.block, unit.0, unit.1).is_some();
         if !is_there && self.minions.may_fetch_ahead() {
@@ -106,7 +106,7 @@ impl Fetcher {
         }
     }
 
-    /// The fetch under way that brings `wanted`, begun if there is none.
+    /// Joins a fetch in flight that covers `wanted`, or starts one.
     fn flight(
         self: &Arc<Self>,
         place: &Arc<BlockPlace>,
@@ -115,9 +115,9 @@ impl Fetcher {
         ahead: bool,
     ) -> Fetched {
         let mut flights = self.flights.lock();
-        let under_way = flights.entry(place.block).or_default();
+        let in_flight = flights.entry(place.block).or_default();
         let brings = |f: &&Flight| f.start <= wanted.0 && wanted.1 <= f.end;
-        if let Some(flight) = under_way.iter().find(brings) {
+        if let Some(flight) = in_flight.iter().find(brings) {
             return flight.fetched.clone();
         }
         let (start, end) = unit;
@@ -128,12 +128,12 @@ impl Fetcher {
                 Err(_) => return no_room(),
             },
         };
-        let (tell, told) = oneshot::channel();
-        let fetched = told
-            .map(|told| told.unwrap_or_else(|_| Err(cut_short())))
+        let (sender, receiver) = oneshot::channel();
+        let fetched = receiver
+            .map(|result| result.unwrap_or_else(|_| Err(cut_short())))
             .boxed()
             .shared();
-        under_way.push(Flight {
+        in_flight.push(Flight {
             start,
             end,
             fetched: fetched.clone(),
@@ -147,17 +147,17 @@ impl Fetcher {
             }
             fetcher.landed(place.block, unit);
             drop(room);
-            // Nobody may be waiting: what was read ahead is in the cache.
-            let _ = tell.send(fetched);
+            // A prefetch may have no receiver; its data is in the cache.
+            let _ = sender.send(fetched);
         });
         fetched
     }
 
     fn landed(&self, block: BlockId, unit: (u32, u32)) {
         let mut flights = self.flights.lock();
-        if let Some(under_way) = flights.get_mut(&block) {
-            under_way.retain(|f| (f.start, f.end) != unit);
-            if under_way.is_empty() {
+        if let Some(in_flight) = flights.get_mut(&block) {
+            in_flight.retain(|f| (f.start, f.end) != unit);
+            if in_flight.is_empty() {
                 flights.remove(&block);
             }
         }
@@ -193,7 +193,7 @@ impl Fetcher {
         let damaged = match failure {
             Failure::Damaged(_) | Failure::Refused(BlockError::Damaged { .. }) => true,
             Failure::Refused(BlockError::NotHere(_) | BlockError::Short { .. }) => false,
-            // The master sees by itself who is down, and `Gone` is in order.
+            // The master detects dead minions itself, and `Gone` is normal.
             _ => return,
         };
         tracing::warn!(%block, %minion, "a replica cannot be read: {failure}");
@@ -204,7 +204,7 @@ impl Fetcher {
             damaged,
         };
         if self.bad.try_send(bad).is_err() {
-            tracing::debug!(%block, "too many bad replicas to tell the master of this one");
+            tracing::debug!(%block, "bad-replica report dropped: the queue is full");
         }
     }
 }
@@ -215,7 +215,7 @@ fn no_room() -> Fetched {
 
 fn cut_short() -> Unread {
     Unread {
-        why: "the fetch was given up".to_owned(),
+        why: "the fetch was cancelled".to_owned(),
         for_good: false,
         too_large: false,
     }

@@ -1,10 +1,9 @@
-//! One read of a block: asked of the best replica, and of the next one when that is late.
+//! Hedged reads: reads from the best replica, and also from the next if the first is late.
 //!
-//! The first good answer wins, and who lost is told on the wire that nobody waits any more. A replica
-//! is late when it has taken longer than nearly all its reads do; then the budget of extra reads says
-//! whether another may be asked (a cluster that is slow because it has too much to do is not given
-//! more). Who has answered nothing at all for a while is passed over in any case: what is frozen is
-//! no busier for it. Every piece is verified against its checksum once, when it arrives.
+//! The first valid reply wins, and the other requests are cancelled on the wire. A replica is late
+//! beyond about its p95 latency. A budget limits hedging, so that an overloaded cluster gets little
+//! extra load. An unresponsive minion is bypassed regardless of the budget, because a freeze is not
+//! overload. Each piece's checksum is verified once, on arrival.
 
 use crate::{
     cache::Run,
@@ -15,13 +14,13 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use std::{sync::Arc, time::Duration};
 use tokio::{runtime::Handle, time::sleep};
 
-/// One replica may take so long.
+/// Timeout of a read from one replica.
 const ATTEMPT_MAX: Duration = Duration::from_secs(3);
 
-/// Between two looks at whether the budget allows more, or a minion has answered anything.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// Interval for rechecking the budget and the minion's responsiveness.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What is read.
+/// The block range to read.
 #[derive(Clone, Copy)]
 pub(crate) struct Range<'a> {
     pub(crate) place: &'a BlockPlace,
@@ -35,7 +34,7 @@ impl Range<'_> {
     }
 }
 
-/// A replica that was asked.
+/// A request in flight to one replica.
 #[derive(Clone, Copy)]
 struct Asked {
     minion: MinionId,
@@ -44,14 +43,14 @@ struct Asked {
 }
 
 impl Asked {
-    /// Another is asked, too, when it has not answered by then.
+    /// Returns the time at which the read may be hedged.
     fn late_at(&self) -> Duration {
         self.at + self.patience.late
     }
 }
 
-/// Reads a range from the first replica that brings it; otherwise how each one failed, which `report`
-/// was told at once.
+/// Returns the range from the first replica that delivers it, or else all failures. Calls `report`
+/// for each failure as it occurs.
 pub(crate) async fn hedge(
     minions: &Arc<Minions>,
     range: Range<'_>,
@@ -60,7 +59,7 @@ pub(crate) async fn hedge(
 ) -> Result<Run, Vec<MinionFailure>> {
     let Order { replicas, trial } = minions.order(range.place, range.bytes());
     if let Some(minion) = trial {
-        attempt_unwaited(minions, range, runtime, minion);
+        spawn_probe(minions, range, runtime, minion);
     }
     let mut untried = replicas.into_iter();
     let mut attempts = FuturesUnordered::new();
@@ -112,7 +111,7 @@ fn ask(minions: &Minions, range: Range<'_>, minion: MinionId) -> Asked {
     }
 }
 
-/// Notes of those who were late that another was faster; of others it says nothing.
+/// Records a loss for the late replicas. The rest had too little time to be judged.
 fn lose(minions: &Minions, range: Range<'_>, waiting: &[Asked]) {
     let now = minions.now();
     for asked in waiting.iter().filter(|asked| asked.late_at() <= now) {
@@ -120,7 +119,7 @@ fn lose(minions: &Minions, range: Range<'_>, waiting: &[Asked]) {
     }
 }
 
-/// Waits until another replica is to be asked, too, because this one is late.
+/// Waits until this request should be hedged.
 async fn lateness(minions: &Minions, asked: Asked) {
     sleep(asked.late_at().saturating_sub(minions.now())).await;
     let silence = asked.patience.silent;
@@ -130,8 +129,8 @@ async fn lateness(minions: &Minions, asked: Asked) {
             return minions.passed_over(asked.minion);
         }
         sleep(match silence.saturating_sub(waited) {
-            Duration::ZERO => LOOK_AGAIN,
-            left => left.min(LOOK_AGAIN),
+            Duration::ZERO => POLL_INTERVAL,
+            left => left.min(POLL_INTERVAL),
         })
         .await;
     }
@@ -153,9 +152,8 @@ async fn attempt(
     (minion, verified)
 }
 
-/// Reads from a minion to see how long it takes; what it brings is of no use to anybody, but how it
-/// fails is noted as ever.
-fn attempt_unwaited(minions: &Arc<Minions>, range: Range<'_>, runtime: &Handle, minion: MinionId) {
+/// Sends a background probe read. Its data is discarded, but its latency or failure is recorded.
+fn spawn_probe(minions: &Arc<Minions>, range: Range<'_>, runtime: &Handle, minion: MinionId) {
     let (minions, place) = (minions.clone(), range.place.clone());
     let (start, end) = (range.start, range.end);
     runtime.spawn(async move {
@@ -165,12 +163,12 @@ fn attempt_unwaited(minions: &Arc<Minions>, range: Range<'_>, runtime: &Handle, 
             end,
         };
         if let (minion, Err(failure)) = attempt(&minions, range, minion).await {
-            tracing::debug!(%minion, "a trial of a slow minion: {failure}");
+            tracing::debug!(%minion, "probe read of a slow minion failed: {failure}");
         }
     });
 }
 
-/// The run of an answer, if it is contiguous, covers what was asked for, and is undamaged.
+/// Converts a reply into a run, if it is contiguous, covers the request and matches its checksums.
 fn verify(answer: BlockBytes, start: u32, end: u32) -> Result<Run, String> {
     let BlockBytes { pieces, bytes } = answer;
     let bytes = bytes.joined();

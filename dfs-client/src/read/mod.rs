@@ -1,4 +1,4 @@
-//! The way of bytes that are read: planned, fetched from the best replica, verified, read ahead.
+//! The read path: planning, hedged fetches, checksum verification and read-ahead.
 
 mod fetch;
 mod hedge;

@@ -1,4 +1,6 @@
-//! What a range of a file is made of: spans in order, later layers painted over earlier ones. Pure.
+//! Read plans: a file range as ordered spans of zeros, buffered data and block data. Pure.
+//!
+//! Later layers are painted over earlier ones.
 
 use bytes::{Bytes, BytesMut};
 use dfs_proto::{block::BlockPlace, extent::FileRange, id::BlockId};
@@ -9,9 +11,9 @@ static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 /// Where the bytes of a span come from.
 #[derive(Debug, Clone)]
 pub(crate) enum Source {
-    /// They are zeros.
+    /// A hole.
     Zeros,
-    /// Here they are, all of the span's.
+    /// Data in memory, for the whole span.
     Bytes(Bytes),
     /// From a block.
     Stored {
@@ -19,10 +21,9 @@ pub(crate) enum Source {
         place: Arc<BlockPlace>,
         /// Offset in the block of the span's first byte.
         offset: u32,
-        /// The bytes of the block around the span that belong to the file too: what may be read
-        /// along with it.
+        /// The surrounding block range that also belongs to the file and may be prefetched.
         around: (u32, u32),
-        /// Of those, what others of the plan need and is best fetched in one go with it.
+        /// The part of `around` that the plan needs, to be fetched in one request.
         along: (u32, u32),
     },
 }
@@ -34,7 +35,7 @@ pub(crate) struct Span {
     pub(crate) source: Source,
 }
 
-/// The block of a span, and what may be and is best fetched with it.
+/// A span's block, `around` and `along`.
 type Together<'a> = (BlockId, &'a mut (u32, u32), &'a mut (u32, u32));
 
 /// The spans of a range, in order, without gap or overlap.
@@ -51,8 +52,8 @@ impl Plan {
         }
     }
 
-    /// Lets spans that lie side by side in their block, in whatever order they are in the file, be
-    /// fetched together, as far as they are in one unit of `unit` bytes.
+    /// Coalesces the fetches of spans that are adjacent in their block and within one `unit`,
+    /// regardless of file order.
     pub(crate) fn join(&mut self, unit: u32) {
         let mut stored: Vec<Together<'_>> = Vec::new();
         for span in &mut self.spans {
@@ -88,7 +89,7 @@ impl Plan {
         }
     }
 
-    /// Puts bytes over what is planned at `at`; what lies outside the plan is left out.
+    /// Overlays `bytes` at offset `at`, clipped to the plan.
     pub(crate) fn paint(&mut self, at: u64, bytes: &Bytes) {
         let painted = FileRange::of(at, bytes.len() as u64);
         let mut spans = Vec::with_capacity(self.spans.len() + 2);
@@ -146,7 +147,7 @@ impl Span {
     }
 }
 
-/// One buffer with all parts; without a copy where there is one part.
+/// Concatenates parts. A single part is not copied.
 pub(crate) fn gather(mut parts: Vec<Bytes>) -> Bytes {
     if parts.len() == 1 {
         return parts.swap_remove(0);
@@ -158,7 +159,7 @@ pub(crate) fn gather(mut parts: Vec<Bytes>) -> Bytes {
     all.freeze()
 }
 
-/// That many zeros.
+/// Returns `len` zeros.
 pub(crate) fn zeros(len: u64) -> Bytes {
     let len = usize::try_from(len).unwrap_or(usize::MAX);
     match ZEROS.get(..len) {
@@ -203,10 +204,10 @@ mod tests {
     }
 
     proptest! {
-        /// What is fetched along is in one unit and belongs to the file, every byte of it; what lies
-        /// side by side in a unit is fetched once.
+        /// A coalesced fetch lies within one unit and holds only the file's data. Adjacent spans in
+        /// a unit share one fetch.
         #[test]
-        fn side_by_side_is_fetched_together(
+        fn adjacent_spans_share_one_fetch(
             cuts in prop::collection::btree_set(0u32..200, 2..30),
             gaps in prop::collection::vec(any::<bool>(), 30),
             order in any::<prop::sample::Index>(),

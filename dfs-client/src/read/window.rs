@@ -1,8 +1,7 @@
-//! How far to read ahead of one reader. Pure.
+//! The adaptive read-ahead window of one handle. Pure.
 //!
-//! The window doubles while the reader goes on where it left off, and shuts at the first jump. A
-//! reader counts as going on within a tolerance, because the kernel sends the reads of one stream
-//! in an order of its own.
+//! The window doubles while reads are sequential, and closes at the first jump. Sequential
+//! detection has a tolerance, because the kernel reorders the reads of one stream.
 
 use dfs_proto::extent::FileRange;
 
@@ -12,20 +11,20 @@ pub(crate) const FIRST_BYTES: u64 = 1 << 20;
 /// A step forwards or backwards by at most this many bytes is no jump.
 const TOLERANCE_BYTES: u64 = 2 << 20;
 
-/// What is known of one reader.
+/// The read-ahead state of one reader.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
-    /// Where the reader will go on.
+    /// The expected offset of the next read.
     next: u64,
-    /// Bytes ahead of the reader that are to be fetched; 0 while it jumps about.
+    /// The window size; 0 during random access.
     bytes: u64,
-    /// Everything below, back to the reader, was asked for.
+    /// The end of the range already requested.
     asked: u64,
     bytes_max: u64,
 }
 
 impl Window {
-    /// Of a reader that has read nothing; windows grow up to `bytes_max`.
+    /// Creates a closed window that can grow to `bytes_max`.
     pub(crate) fn new(bytes_max: u64) -> Window {
         Window {
             next: 0,
@@ -35,12 +34,13 @@ impl Window {
         }
     }
 
-    /// Whether the reader goes through the file in order.
+    /// Whether access is sequential.
     pub(crate) fn is_sequential(&self) -> bool {
         self.bytes > 0
     }
 
-    /// Notes a read, and answers what to fetch ahead now: no further than `reach`, or the first window.
+    /// Records a read and returns the range to prefetch. The window is capped at `reach`, but not
+    /// below its first size.
     pub(crate) fn read(&mut self, read: FileRange, size: u64, reach: u64) -> Option<FileRange> {
         let goes_on = read.start <= self.next.saturating_add(TOLERANCE_BYTES)
             && read.end.saturating_add(TOLERANCE_BYTES) >= self.next;
@@ -52,8 +52,8 @@ impl Window {
         }
         self.next = self.next.max(read.end);
         if self.bytes == 0 {
-            // From the beginning of the file, one read is enough to believe in a stream; after a
-            // jump the second one that continues is.
+            // One read at the start of the file opens the window. After a jump, it takes a second,
+            // sequential read.
             self.bytes = FIRST_BYTES.min(self.bytes_max);
             self.asked = read.start;
         }
@@ -85,7 +85,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn never_further_ahead_than_the_bound(reads in prop::collection::vec((0u64..1 << 26, 1u64..1 << 20), 1..60)) {
+        fn read_ahead_never_exceeds_its_limit(reads in prop::collection::vec((0u64..1 << 26, 1u64..1 << 20), 1..60)) {
             let mut window = Window::new(MAX);
             for (start, len) in reads {
                 let read = FileRange::of(start, len);
@@ -98,7 +98,7 @@ mod tests {
         }
 
         #[test]
-        fn a_stream_is_asked_for_once_and_whole(len in 4096u64..1 << 20) {
+        fn a_stream_is_prefetched_completely_and_only_once(len in 4096u64..1 << 20) {
             let size = 64 << 20;
             let mut window = Window::new(MAX);
             let (mut at, mut asked) = (0, 0);

@@ -1,4 +1,4 @@
-//! Bytes under way between this client and the minions: as many at once as the network brings.
+//! Limits the bytes in flight to and from minions to the measured bandwidth.
 
 use super::Minions;
 use crate::link::flow::{AT_ONCE, Flow};
@@ -10,13 +10,13 @@ use tokio::sync::Notify;
 /// Both directions.
 #[derive(Debug, Default)]
 pub(super) struct Flows {
-    there: Mutex<Flow>,
-    back: Mutex<Flow>,
-    /// Something has arrived there.
+    outbound: Mutex<Flow>,
+    inbound: Mutex<Flow>,
+    /// Signals that a transfer ended.
     eased: Notify,
 }
 
-/// Bytes under way, until this is dropped.
+/// A guard that counts bytes as in flight.
 pub(crate) struct UnderWay<'a> {
     flow: &'a Mutex<Flow>,
     eased: &'a Notify,
@@ -26,7 +26,7 @@ pub(crate) struct UnderWay<'a> {
 }
 
 impl UnderWay<'_> {
-    /// They have arrived; else they are given up.
+    /// Marks the transfer as completed. A plain drop counts it as abandoned.
     pub(crate) fn have_arrived(mut self) {
         self.arrived = true;
     }
@@ -41,25 +41,25 @@ impl Drop for UnderWay<'_> {
 }
 
 impl Minions {
-    /// Waits until so many bytes may be sent.
+    /// Waits until flow control allows sending `bytes`.
     pub(crate) async fn send_soon(&self, bytes: u32) -> UnderWay<'_> {
         loop {
             let eased = self.flows.eased.notified();
             tokio::pin!(eased);
             eased.as_mut().enable();
             let now = self.clock.monotonic();
-            if self.flows.there.lock().try_begin(bytes, now) {
-                return self.under_way(&self.flows.there, bytes);
+            if self.flows.outbound.lock().try_begin(bytes, now) {
+                return self.under_way(&self.flows.outbound, bytes);
             }
             eased.await;
         }
     }
 
-    /// So many bytes are asked for now.
+    /// Registers a fetch of `bytes` without waiting.
     pub(super) fn fetching(&self, bytes: u32) -> UnderWay<'_> {
         let now = self.clock.monotonic();
-        self.flows.back.lock().begin(bytes, now);
-        self.under_way(&self.flows.back, bytes)
+        self.flows.inbound.lock().begin(bytes, now);
+        self.under_way(&self.flows.inbound, bytes)
     }
 
     fn under_way<'a>(&'a self, flow: &'a Mutex<Flow>, bytes: u32) -> UnderWay<'a> {
@@ -72,24 +72,24 @@ impl Minions {
         }
     }
 
-    /// Whether bytes may be asked for that nobody waits for: the next ones are to be on their way when
-    /// those that somebody waits for arrive.
+    /// Whether read-ahead may start. The limit is doubled, so that prefetches are in flight when
+    /// demanded data arrives.
     pub(crate) fn may_fetch_ahead(&self) -> bool {
-        self.flows.back.lock().has_room(AT_ONCE * 2)
+        self.flows.inbound.lock().has_room(AT_ONCE * 2)
     }
 
-    /// Bytes that one reader may be read ahead of, as far as that is known.
+    /// Returns one reader's read-ahead limit, if the bandwidth is known.
     pub(crate) fn fetched_at_once(&self) -> Option<u64> {
-        self.flows.back.lock().within(AT_ONCE)
+        self.flows.inbound.lock().within(AT_ONCE)
     }
 
-    /// How much longer an answer may take because of what else is under way.
+    /// Returns the timeout extension for queueing in both directions.
     pub(crate) fn behind(&self) -> Duration {
-        self.flows.there.lock().behind() + self.flows.back.lock().behind()
+        self.flows.outbound.lock().behind() + self.flows.inbound.lock().behind()
     }
 
     /// Bytes that can be sent within `time`, if that is known.
     pub(crate) fn sent_within(&self, time: Duration) -> Option<u64> {
-        self.flows.there.lock().within(time)
+        self.flows.outbound.lock().within(time)
     }
 }

@@ -1,9 +1,8 @@
-//! Finds the minion that keeps a chain waiting.
+//! Identifies and ejects the minion that slows down a replication chain.
 //!
-//! An append is answered when all have it, so its time says nothing about who was slow. When it takes
-//! long, each minion of the chain is asked something that takes no time, by this client and at the same
-//! moment: what one machine sees of all of them can be compared, where what they would say of each
-//! other could not (a process that stood still takes its neighbour for late).
+//! An append completes when all replicas have it, so its latency does not identify the slow one.
+//! During a slow append, the client pings all minions of the chain at once. Only measurements from
+//! one machine are comparable: a stalled minion would blame its neighbour.
 
 use super::{Minions, Peer};
 use crate::link::health::{Health, syncs_slowly};
@@ -11,13 +10,12 @@ use dfs_proto::{block::BlockPlace, id::MinionId, wire::within};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use std::{collections::HashMap, time::Duration};
 
-/// Who has not said who it is after so long, when another has, stands still.
+/// A minion counts as stalled if its ping takes this long while another has replied.
 const PING_MAX: Duration = Duration::from_secs(1);
 
 impl Minions {
-    /// Asks each of these minions who it is, at the same moment: the one that answers far later than
-    /// the others, lately or now, if it is not one of `known`. Writers do without it from now on, unless
-    /// fewer than `least` would be left.
+    /// Pings `minions` at once, then ejects and returns one that is stalled or has lagged recently.
+    /// Skips those in `known`, and leaves at least `least` healthy minions.
     pub(crate) async fn laggard(
         &self,
         minions: &[MinionId],
@@ -30,11 +28,11 @@ impl Minions {
         while let Some((minion, took)) = pings.next().await {
             let now = self.clock.monotonic();
             if now > began + PING_MAX * 2 {
-                // It was this process that stood still.
+                // This process itself stalled.
                 return None;
             }
             let Some(took) = took else {
-                // Who cannot be reached fails by itself, and at once.
+                // An unreachable minion fails the append at once anyway.
                 continue;
             };
             one_answered |= took < PING_MAX / 4;
@@ -61,12 +59,11 @@ impl Minions {
 
     fn ejection(&self, minion: MinionId, health: &mut Health, now: Duration) {
         if health.ejection.begin(now) {
-            tracing::info!(%minion, "is far slower than the others: writers go on without it");
+            tracing::info!(%minion, "minion ejected from writes: far slower than its peers");
         }
     }
 
-    /// How long a minion takes to say who it is, [`PING_MAX`] if it does not; `None` if it cannot be
-    /// reached.
+    /// Returns a minion's ping latency: [`PING_MAX`] on timeout, `None` if it is unreachable.
     async fn ping(&self, minion: MinionId) -> (MinionId, Option<Duration>) {
         let (addresses, health) = match self.peers.read().get(&minion) {
             Some(peer) => (peer.addresses.clone(), peer.health.clone()),
@@ -92,7 +89,7 @@ impl Minions {
         (minion, Some(took))
     }
 
-    /// Asks those that writers do without whether they are well again. Called every so often.
+    /// Pings the ejected minions and readmits those that have recovered. Called periodically.
     pub(crate) async fn visit(&self) {
         let ejected: Vec<MinionId> = {
             let peers = self.peers.read();
@@ -109,13 +106,13 @@ impl Minions {
                 .get(&minion)
                 .is_some_and(|p| p.health.lock().ejection.end(now));
             if back {
-                tracing::info!(%minion, "is as fast as it was: writers take it in again");
+                tracing::info!(%minion, "minion readmitted to writes: latency is normal again");
             }
         }
     }
 
-    /// Looks whether one of the replicas of a block takes far longer to sync than the others; then
-    /// writers do without it from now on, unless fewer than `least` would be left.
+    /// Ejects a minion that syncs far slower than the block's other replicas, if at least `least`
+    /// healthy minions remain.
     pub(crate) fn judge_syncs(&self, place: &BlockPlace, least: usize) {
         let now = self.clock.monotonic();
         let peers = self.peers.read();
@@ -131,8 +128,8 @@ impl Minions {
     }
 }
 
-/// Whether so many minions are sound without this one as a new block needs. Where they are not, the
-/// master would have to choose among those that are doubted, and some of them may be dead.
+/// Whether enough healthy minions remain for a new block without this one. Otherwise the master
+/// would pick among the avoided minions, which may be dead.
 fn can_spare(
     peers: &HashMap<MinionId, Peer>,
     minion: MinionId,

@@ -1,4 +1,4 @@
-//! Which replica a read is sent to, when another is asked besides, and what came of it.
+//! Replica selection and hedge timing for reads, and the recording of their outcomes.
 
 use super::Minions;
 use crate::link::{
@@ -13,17 +13,17 @@ use dfs_proto::{
 };
 use std::time::Duration;
 
-/// How long a replica that was asked is waited for.
+/// The hedge delays for one replica.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Patience {
-    /// Then another is asked, too, if the budget of extra reads allows one.
+    /// The delay before hedging, subject to the budget.
     pub(crate) late: Duration,
-    /// Then another is asked in any case, if this one has answered nothing at all.
+    /// The delay before hedging regardless of the budget, if the minion has sent no reply at all.
     pub(crate) silent: Duration,
 }
 
 impl Minions {
-    /// Whom to ask for so many bytes of a block.
+    /// Ranks a block's replicas for a read of `bytes`.
     pub(crate) fn order(&self, place: &BlockPlace, bytes: u32) -> Order {
         let (now, class) = (self.clock.monotonic(), SizeClass::of(bytes));
         Counts::count(&self.counts.reads);
@@ -55,7 +55,7 @@ impl Minions {
             let mut health = peer.health.lock();
             if health.note_slow(class, standing.was_slow) {
                 let (minion, slow) = (standing.minion, standing.was_slow);
-                tracing::debug!(%minion, slow, "beside the other replicas of a block");
+                tracing::debug!(%minion, slow, "read latency rating changed");
             }
             let behind = standing.was_slow || standing.silent;
             let sound = !standing.suspect && !standing.late;
@@ -69,7 +69,7 @@ impl Minions {
         }
     }
 
-    /// How long to wait for so many bytes of a block from a minion.
+    /// Returns the hedge delays for a read of `bytes` from a minion.
     pub(crate) fn patience(&self, minion: MinionId, place: &BlockPlace, bytes: u32) -> Patience {
         let (now, class) = (self.clock.monotonic(), SizeClass::of(bytes));
         let peers = self.peers.read();
@@ -102,14 +102,14 @@ impl Minions {
         may
     }
 
-    /// Whether a minion has answered anything since.
+    /// Whether a minion has sent any reply since `since`.
     pub(crate) fn has_answered(&self, minion: MinionId, since: Duration) -> bool {
         let peers = self.peers.read();
         let peer = peers.get(&minion);
         peer.is_some_and(|p| p.health.lock().has_answered(since))
     }
 
-    /// Notes that a minion has answered nothing at all for as long as it is waited for.
+    /// Records that an unresponsive minion was bypassed.
     pub(crate) fn passed_over(&self, minion: MinionId) {
         Counts::count(&self.counts.passed);
         if let Some(peer) = self.peers.read().get(&minion) {
@@ -117,7 +117,7 @@ impl Minions {
         }
     }
 
-    /// Notes that a minion had not brought bytes since `asked`, when another had.
+    /// Records that a minion lost a hedged read that was sent at `asked`.
     pub(crate) fn lost(&self, minion: MinionId, bytes: u32, asked: Duration) {
         let (now, class) = (self.clock.monotonic(), SizeClass::of(bytes));
         if let Some(peer) = self.peers.read().get(&minion) {
@@ -126,22 +126,22 @@ impl Minions {
         }
     }
 
-    /// What reads came to, if that is news.
+    /// Returns the read counters if they changed since the last call.
     pub(crate) fn news(&self) -> Option<Tally> {
         let tally = self.counts.tally();
-        let mut told = self.told.lock();
-        (std::mem::replace(&mut *told, tally) != tally).then_some(tally)
+        let mut reported = self.reported.lock();
+        (std::mem::replace(&mut *reported, tally) != tally).then_some(tally)
     }
 
-    /// Monotonic time, as answers are measured by.
+    /// Returns the monotonic time used for latencies.
     pub(crate) fn now(&self) -> Duration {
         self.clock.monotonic()
     }
 }
 
-/// A minion's share in reads of a block, by which equals divide the blocks among them. Those of one machine
-/// do not: they have its processors in common, and processes that take turns wake each other up where one
-/// would go on. That their disks may be others is given up for it: a minion can have several.
+/// Returns the rendezvous hash that spreads blocks over equally ranked minions. Local minions use
+/// one value for all blocks: they share CPUs, and alternating between processes costs wake-ups.
+/// This forgoes spreading over their disks, but one minion can have several.
 fn share(minion: MinionId, block: BlockId, near: bool) -> u64 {
     let block = if near { 0 } else { block.0 };
     mixed(block ^ (u64::from(minion.0) << 48))
@@ -176,7 +176,7 @@ mod tests {
             let part = far.iter().filter(|one| **one == minion).count();
             assert!((250..420).contains(&part), "{part}");
         }
-        assert_eq!(far, of_blocks(false), "each keeps to the same ones");
+        assert_eq!(far, of_blocks(false), "the choice is stable");
         let near: BTreeSet<u32> = of_blocks(true).into_iter().collect();
         assert_eq!(near.len(), 1);
     }
