@@ -1,9 +1,9 @@
-//! The client against a cluster in memory: bytes come back, whatever happens meanwhile.
+//! Tests client reads and writes against an in-memory cluster, with and without faults.
 
 #![expect(
     clippy::unwrap_used,
     clippy::too_many_lines,
-    reason = "a test may stop where it is, and its oracle is one long match"
+    reason = "a test may panic, and its oracle is one long match"
 )]
 
 mod cluster;
@@ -114,7 +114,7 @@ async fn growing_beyond_inline_keeps_the_first_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn synced_writes_of_many_share_syncs_and_commits() {
+async fn concurrent_synced_writes_share_syncs_and_commits() {
     let cluster = Cluster::start().await;
     let dfs = cluster.client().await;
     let file = create(&dfs, "database").await;
@@ -169,9 +169,9 @@ async fn a_rename_over_a_file_syncs_first() {
     assert!(whole(&dfs, attr.inode).await == bytes(3, 100_000));
 }
 
-/// Changes that many make at once share a place in the log, and their answers come in any order.
+/// Concurrent changes share a log index, and their replies arrive in any order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_appended_while_the_file_is_renamed_replaces_nothing() {
+async fn appends_during_renames_overwrite_nothing() {
     let cluster = Cluster::start().await;
     cluster.world.lock().packed = 16;
     let dfs = cluster.client().await;
@@ -193,9 +193,9 @@ async fn what_is_appended_while_the_file_is_renamed_replaces_nothing() {
     assert!(whole(&cluster.client().await, file.inode()).await == written);
 }
 
-/// Every file is a vector of bytes, whoever looks.
+/// A read completes even if the file's data version changes after every view.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_in_many_pieces_is_read_while_others_write_without_a_pause() {
+async fn a_fragmented_file_is_readable_under_continuous_writes() {
     let cluster = Cluster::start().await;
     let dfs = cluster.client().await;
     let file = create(&dfs, "log").await;
@@ -285,7 +285,7 @@ async fn many_tiny_stretches_come_back() {
     let cluster = Cluster::start().await;
     let dfs = cluster.client().await;
     let file = create(&dfs, "lines").await;
-    // Every second ten bytes, then the others: each stretch is a piece of its own.
+    // Write the odd ten-byte ranges, then the even ones, so that each is a separate piece.
     let data = bytes(9, 30_000);
     for odd in [1, 0] {
         for (i, line) in data.chunks(10).enumerate().filter(|(i, _)| i % 2 == odd) {
@@ -333,7 +333,7 @@ async fn a_minion_killed_under_a_writer_and_a_reader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_a_minion_that_lives_and_is_full_blocks_are_as_many_as_before() {
+async fn a_full_minion_causes_no_extra_blocks() {
     let cluster = Cluster::start().await;
     cluster.world.lock().full.push(MinionId(3));
     let dfs = cluster.client().await;
@@ -343,7 +343,7 @@ async fn with_a_minion_that_lives_and_is_full_blocks_are_as_many_as_before() {
         file.fsync().await.unwrap();
     }
     let blocks = cluster.world.lock().blocks_made();
-    assert_eq!(blocks, 1, "one that is shorter than it should be is enough");
+    assert_eq!(blocks, 1, "the block with the short chain is reused");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -368,7 +368,7 @@ async fn a_minion_frozen_under_a_writer_and_a_reader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rotten_bytes_are_passed_over_and_reported() {
+async fn corrupt_replicas_are_skipped_and_reported() {
     let cluster = Cluster::start().await;
     let dfs = cluster.client().await;
     let file = create(&dfs, "precious").await;
@@ -408,7 +408,7 @@ async fn a_restart_of_the_master_goes_unnoticed_and_nothing_acts_twice() {
     };
     for _ in 0..5 {
         tokio::time::sleep(Duration::from_millis(50)).await;
-        // Changes are made and not answered, then the master goes.
+        // The master applies changes without replying, then stops.
         cluster.world.lock().mute = true;
         tokio::time::sleep(Duration::from_millis(20)).await;
         cluster.stop_master().await;
@@ -423,7 +423,7 @@ async fn a_restart_of_the_master_goes_unnoticed_and_nothing_acts_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_that_ended_fails_what_was_dirty_and_nothing_else() {
+async fn a_lost_session_fails_only_dirty_files() {
     let cluster = Cluster::start().await;
     let dfs = cluster.client().await;
     let clean = create(&dfs, "clean").await;
@@ -443,7 +443,7 @@ async fn a_session_that_ended_fails_what_was_dirty_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_committed_but_not_synced_when_its_session_ended_is_told_once() {
+async fn unsynced_commits_of_a_lost_session_fail_one_fsync() {
     let cluster = Cluster::start().await;
     let dfs = cluster.client().await;
     let mut files = Vec::new();
@@ -454,14 +454,14 @@ async fn what_was_committed_but_not_synced_when_its_session_ended_is_told_once()
         files.push(file);
     }
     cluster.world.lock().end_all_sessions();
-    // A change that meets it fails; then every open file moves to the new session.
+    // The first change after the session's end fails. All open files then move to the new session.
     let (name, root) = (name("after"), InodeId::ROOT);
     let met = dfs.create(root, &name, 0o644, CALLER).await;
     assert_eq!(met.map(|_| ()), Err(Error::SessionLost));
     for (i, file) in files.iter().enumerate() {
         write(file, 0, b"x").await;
         let unsynced = Err(Error::PerhapsUnsynced(file.inode()));
-        // A child that has it open closes it, and does not look.
+        // A child process may close the file and ignore the error, so fsync must report it too.
         assert_eq!(file.flush().await, unsynced, "file {i}");
         assert_eq!(file.fsync().await, unsynced, "file {i}");
         file.fsync().await.unwrap();
@@ -470,7 +470,7 @@ async fn what_was_committed_but_not_synced_when_its_session_ended_is_told_once()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_written_while_the_last_session_is_forgotten_is_synced() {
+async fn fsync_covers_writes_during_invalidation_of_a_lost_session() {
     let cluster = Cluster::start().await;
     let forgets = Arc::new(Notify::new());
     let dfs = cluster.client_for(forgets.clone()).await;
@@ -481,7 +481,7 @@ async fn what_is_written_while_the_last_session_is_forgotten_is_synced() {
     write(&file, 0, &bytes(1, 3 << 20)).await;
     file.flush().await.unwrap();
     forgets.notify_one();
-    // Has moved to the new session by then.
+    // This write completes only after the file has moved to the new session.
     write(&before, 0, b"x").await;
     file.fsync().await.unwrap();
     let waiting = cluster.world.lock().unsynced_of(file.inode());
@@ -489,7 +489,7 @@ async fn what_is_written_while_the_last_session_is_forgotten_is_synced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_fsync_is_of_what_others_have_written_too() {
+async fn fsync_covers_writes_of_other_clients() {
     let cluster = Cluster::start().await;
     let (here, there) = (cluster.client().await, cluster.client().await);
     let file = create(&there, "file").await;
@@ -504,7 +504,7 @@ async fn an_fsync_is_of_what_others_have_written_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_fsync_does_not_wait_for_what_others_write_after_it() {
+async fn fsync_does_not_wait_for_later_writes_of_other_clients() {
     let cluster = Cluster::start().await;
     let (here, there) = (cluster.client().await, cluster.client().await);
     let file = create(&there, "file").await;

@@ -1,4 +1,4 @@
-//! The service of the master in memory.
+//! The RPC service of the in-memory mock master.
 
 use super::world::{Answer, FILESYSTEM, World};
 use bytes::Bytes;
@@ -144,7 +144,7 @@ impl Master for Served {
         let world = self.world.lock();
         world.known(session)?;
         let viewed = world.logged(world.view(inode)?)?;
-        // There is nobody else.
+        // The mock assumes that no other session competes for the lease.
         Ok(Logged {
             leased: true,
             writes: Some(u64::MAX),
@@ -189,14 +189,14 @@ impl Master for Served {
         _: Context,
         session: SessionId,
         inode: InodeId,
-        told: Vec<(BlockId, u32)>,
+        candidates: Vec<(BlockId, u32)>,
     ) -> Answer<Vec<(BlockId, u32)>> {
         let world = self.world.lock();
         world.known(session)?;
         let waits = |(block, end): &(BlockId, u32)| world.blocks[block].synced < *end;
-        world.logged(match told.is_empty() {
+        world.logged(match candidates.is_empty() {
             true => world.unsynced_of(inode),
-            false => told.into_iter().filter(waits).collect(),
+            false => candidates.into_iter().filter(waits).collect(),
         })
     }
 

@@ -1,4 +1,4 @@
-//! A minion in memory, with faults on request: it can freeze, die, rot and refuse.
+//! An in-memory mock minion with injectable faults: freeze, death and corrupt reads.
 
 use bytes::Bytes;
 use dfs_proto::{

@@ -1,4 +1,4 @@
-//! A cluster in memory for tests of the client alone: one master, three minions, faults on request.
+//! An in-memory mock cluster for client tests: one master, three minions, injectable faults.
 
 mod master;
 mod minion;
@@ -123,7 +123,7 @@ impl Cluster {
 
     pub(crate) async fn stop_master(&mut self) {
         self.master_life.cancel();
-        // The listener goes with its task.
+        // Wait until the serving task has dropped the listener.
         let address = Address::Memory(format!("{}-master", self.name));
         while Listener::bind(&address).await.is_err() {
             tokio::task::yield_now().await;
@@ -147,7 +147,7 @@ impl Cluster {
         Dfs::connect(self.settings(), clock).await.unwrap()
     }
 
-    /// A client for somebody who forgets all that he was told only when he is asked to.
+    /// Connects a client whose cache holder completes a full invalidation only when notified.
     pub(crate) async fn client_for(&self, forgets: Arc<Notify>) -> Dfs {
         let (clock, slow) = (Arc::new(SystemClock), Arc::new(Slow(forgets)));
         let connected = Dfs::connect_for(self.settings(), clock, slow);

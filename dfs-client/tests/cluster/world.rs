@@ -1,5 +1,5 @@
-//! What a master in memory knows, and how changes change it: slow and obvious, strict about what
-//! clients must not do.
+//! The state machine of the mock master: a simple model that rejects protocol violations by
+//! clients.
 
 use bytes::Bytes;
 use dfs_proto::{
@@ -42,19 +42,19 @@ pub(crate) struct World {
     pub(super) replies: HashMap<(SessionId, u64), Result<Logged<Changed>, FsError>>,
     pub(super) next: u64,
     pub(super) index: u64,
-    /// So many changes share a place in the log.
+    /// The number of changes that share one log index.
     pub(crate) packed: u64,
     pub(crate) bad: Vec<BadReplica>,
     pub(crate) changes: u64,
     pub(crate) commits: u64,
     pub(crate) repeats: u64,
-    /// Locks, by inode; whoever unlocks names the ranges that it locked.
+    /// Locks by inode. An unlock must name the ranges as they were locked.
     pub(crate) locks: Vec<(InodeId, LockHeld)>,
-    /// Answers to drop: the change is made, and the link breaks before the answer.
+    /// Whether to apply changes without replying, as if the link broke before the reply.
     pub(crate) mute: bool,
-    /// Somebody else writes to a file whenever it was looked at.
+    /// Whether to simulate another writer that changes a file after every view.
     pub(crate) restless: bool,
-    /// Minions that live and take no new blocks.
+    /// Live minions that accept no new blocks.
     pub(crate) full: Vec<MinionId>,
 }
 
@@ -73,7 +73,7 @@ impl World {
         world
     }
 
-    /// Blocks so far.
+    /// The number of blocks allocated so far.
     pub(crate) fn blocks_made(&self) -> usize {
         self.blocks.len()
     }
@@ -142,7 +142,7 @@ impl World {
         for file in self.files.values_mut() {
             file.holders.clear();
         }
-        // The master has them ended, and those who end a block sync it.
+        // The real master orders these blocks sealed, and sealing syncs them.
         for block in self.blocks.values_mut() {
             block.synced = u32::MAX;
         }
@@ -164,7 +164,7 @@ impl World {
         })
     }
 
-    /// Small answers, so that clients have to ask again.
+    /// Returns only a few extents, to force clients to page.
     pub(super) fn locate(&self, file: &File, part: FileRange) -> Layout {
         let mut extents: Vec<Extent> = file.extents.clone();
         extents.retain(|e| e.range().end > part.start);
@@ -261,7 +261,7 @@ impl World {
         })
     }
 
-    /// What of a file waits to be synced, as far as anybody has told.
+    /// Returns the block ends of a file that no client has reported as synced.
     pub(crate) fn unsynced_of(&self, inode: InodeId) -> Vec<(BlockId, u32)> {
         self.unsynced(&self.files[&inode].extents)
     }
@@ -496,7 +496,7 @@ impl World {
         }
     }
 
-    /// A lock of another owner that a wish must wait for.
+    /// Returns a lock of another owner that conflicts with `wish`.
     pub(crate) fn in_the_way(
         &self,
         inode: InodeId,

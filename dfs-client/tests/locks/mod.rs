@@ -1,5 +1,6 @@
-//! Locks through the client, against a cluster in memory: they go with their handles and sessions,
-//! and cost nothing where there are none.
+//! Tests file locks through the client against an in-memory cluster.
+//!
+//! Locks are released with their handles and sessions. Files without locks cause no lock requests.
 
 use super::{cluster::Cluster, create};
 use dfs_client::{Dfs, Error, OpenFile, OpenHow};
@@ -41,7 +42,7 @@ async fn unlocked(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_never_locked_costs_no_change_at_its_close() {
+async fn closing_a_never_locked_file_sends_no_change() {
     let cluster = Cluster::start().await;
     let dfs = cluster.client().await;
     let file = create(&dfs, "a").await;
@@ -60,7 +61,7 @@ async fn what_was_never_locked_costs_no_change_at_its_close() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn locks_go_with_the_handle_that_they_were_taken_through() {
+async fn locks_are_released_with_their_handle() {
     let cluster = Cluster::start().await;
     let (dfs, other) = (cluster.client().await, cluster.client().await);
     let kept = create(&dfs, "a").await;
@@ -72,7 +73,7 @@ async fn locks_go_with_the_handle_that_they_were_taken_through() {
     assert!(OpenFile::is_locked(&refused.unwrap_err()));
     let held = theirs.test_lock(wish(1)).await.unwrap().unwrap();
     assert_eq!((held.kind, held.range), (LockKind::Exclusive, ALL));
-    // Another handle of the same file does not hold them.
+    // Releasing another handle of the same file leaves the locks held.
     open(&dfs, kept.inode()).await.release();
     assert!(kept.may_hold(1));
     let waits = tokio::spawn(async move {
@@ -85,7 +86,7 @@ async fn locks_go_with_the_handle_that_they_were_taken_through() {
     assert!(!kept.may_hold(1));
     theirs.release();
     unlocked(&cluster).await;
-    // Whoever gets the same number from the kernel at once is not unlocked in its place.
+    // If the kernel reuses the owner number at once, the old release must not remove the new lock.
     for _ in 0..50 {
         let file = open(&dfs, kept.inode()).await;
         file.lock(wish(1)).await.unwrap();
@@ -97,7 +98,7 @@ async fn locks_go_with_the_handle_that_they_were_taken_through() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_locks_sees_what_was_written_before_the_unlock() {
+async fn a_lock_holder_sees_writes_before_the_previous_unlock() {
     let cluster = Cluster::start().await;
     let (dfs, other) = (cluster.client().await, cluster.client().await);
     let ours = create(&dfs, "a").await;
@@ -135,7 +136,8 @@ async fn a_file_that_was_locked_in_a_session_that_ended_fails_until_it_is_closed
     cluster.world.lock().end_all_sessions();
     let inode = locked.inode();
     let lost = Err(Error::HandleLost(inode));
-    // The first to meet the end may be told that it was in flight; the file is lost either way.
+    // The first request after the session's end may fail as in flight. The handle is lost either
+    // way.
     let met = locked.lock(wish(2)).await;
     assert!(met.is_err(), "{met:?}");
     let read = async {
@@ -155,7 +157,7 @@ async fn a_file_that_was_locked_in_a_session_that_ended_fails_until_it_is_closed
     let again = open(&dfs, inode).await;
     again.lock(wish(1)).await.unwrap();
     assert_eq!(again.read(0, 5).await.unwrap()[..], b"bytes"[..]);
-    // What was unlocked in time goes on.
+    // A file that was unlocked before the session ended stays usable.
     assert_eq!(free.read(0, 5).await.unwrap()[..], b"bytes"[..]);
     free.lock(wish(1)).await.unwrap();
 }
