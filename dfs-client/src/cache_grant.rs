@@ -1,7 +1,7 @@
-//! What may be told to someone who keeps it.
+//! Cache grants: hand metadata to the kernel without racing against lease recalls.
 //!
-//! Whoever is told something to keep gets it while a [`CacheGrant`] is held: a recall that comes meanwhile
-//! waits for that, and so finds it with whom it was told to.
+//! Hold a [`CacheGrant`] while handing the cache holder data that it may cache. A concurrent recall
+//! waits for the grant, so its invalidation arrives after the data.
 
 use crate::{
     error::Error,
@@ -19,31 +19,31 @@ use dfs_proto::{
 use parking_lot::RwLockReadGuard;
 use std::time::Duration;
 
-/// How long the root may be answered as it was last known while nobody answers: asking each time
-/// would be waiting each time.
+/// How long stale root attributes may be cached while the master is unreachable. Otherwise every
+/// request would wait.
 const ROOT_IN_SILENCE: Duration = Duration::from_millis(700);
 
-/// Something that may be kept, each part for so long; zero where it may not be kept.
+/// A lookup result with its cache lifetimes. Zero forbids caching.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Kept {
-    /// What the name names; nothing, if it is absent.
+    /// The attributes, or `None` if the name is absent.
     pub attr: Option<Attr>,
-    /// For how long the attributes.
+    /// Cache lifetime of the attributes.
     pub attr_for: Duration,
-    /// For how long the name.
+    /// Cache lifetime of the name.
     pub name_for: Duration,
 }
 
-/// An access-control list as the master told it.
+/// An access-control list returned by the master.
 #[derive(Debug, Clone)]
 pub struct FoundAcl {
-    /// Its bytes, as an extended attribute.
+    /// The list, encoded as an extended attribute.
     pub bytes: Bytes,
     inode: InodeId,
     source: Source,
 }
 
-/// As long as it is held, nothing is recalled. Held for a moment, and never over a wait.
+/// A guard that blocks recalls. Hold it briefly, and never across a wait.
 pub struct CacheGrant<'a> {
     dfs: &'a Dfs,
     now: Duration,
@@ -57,7 +57,7 @@ impl Dfs {
         self.cache_grant()
     }
 
-    /// Holds recalls back while something is told.
+    /// Blocks recalls while the caller hands out cacheable data.
     pub fn cache_grant(&self) -> CacheGrant<'_> {
         CacheGrant {
             dfs: self,
@@ -66,8 +66,8 @@ impl Dfs {
         }
     }
 
-    /// An access-control list of an inode whose attributes say that it has one; `None` if it has lost
-    /// it since.
+    /// Fetches an access-control list that the inode's attributes announce. Returns `None` if it
+    /// has been removed since.
     pub async fn acl(&self, inode: InodeId, kind: AclKind) -> Result<Option<FoundAcl>, Error> {
         let getxattr = |client: MasterClient, context, session: SessionId| async move {
             let name = Bytes::from_static(kind.name());
@@ -87,13 +87,13 @@ impl Dfs {
 }
 
 impl CacheGrant<'_> {
-    /// The attributes of an inode, if they may be kept, and for how long.
+    /// Returns an inode's attributes and their cache lifetime, if they may be cached.
     pub fn attr(&self, inode: InodeId) -> Option<(Attr, Duration)> {
         let (attr, left) = self.dfs.core.attrs.attr(inode, self.now)?;
         Some((self.dfs.overlaid(attr), left))
     }
 
-    /// Attributes that were just answered, or newer ones, and for how long they may be kept.
+    /// Returns the leased attributes, or else `answered`, with their cache lifetime.
     pub fn attr_or(&self, answered: Attr) -> (Attr, Duration) {
         let known = self.attr(answered.inode);
         known.unwrap_or_else(|| {
@@ -106,25 +106,25 @@ impl CacheGrant<'_> {
         })
     }
 
-    /// Whether it may be kept that an inode has no such access-control list.
+    /// Whether the absence of this access-control list may be cached.
     pub fn has_no_acl(&self, inode: InodeId, kind: AclKind) -> bool {
         let known = self.attr(inode);
         known.is_some_and(|(attr, _)| !attr.acls.has(kind))
     }
 
-    /// Whether an access-control list may be kept.
+    /// Whether an access-control list may be cached.
     pub fn keeps_acl(&self, found: &FoundAcl) -> bool {
         let attrs = &self.dfs.core.attrs;
         attrs.keeps(found.inode, found.source, self.now)
     }
 
-    /// What a name names, if that may be kept.
+    /// Resolves a name, if the result may be cached.
     pub fn name(&self, parent: InodeId, name: &Name) -> Option<Kept> {
         let attrs = &self.dfs.core.attrs;
         match attrs.name(parent, name, self.now) {
             Some((Some(inode), name_for)) => {
                 let (attr, attr_for) = self.attr(inode)?;
-                attrs.note_told(inode, parent, name);
+                attrs.note_granted(inode, parent, name);
                 Some(Kept {
                     attr: Some(attr),
                     attr_for,
@@ -140,7 +140,8 @@ impl CacheGrant<'_> {
                 let (directory, name_for) = attrs.attr(parent, self.now)?;
                 let absent = self.dfs.core.negative_cache.is_absent(&directory, name);
                 absent.then(|| {
-                    // So that whoever keeps it is told to forget it, when all names are recalled.
+                    // Record the name, so that a recall of the whole directory invalidates it in
+                    // the cache holder.
                     attrs.learn_absent(parent, name);
                     Kept {
                         attr: None,
@@ -152,7 +153,7 @@ impl CacheGrant<'_> {
         }
     }
 
-    /// What a name was just answered to name, and what of that may be kept.
+    /// Adds cache lifetimes to the lookup result `answered`.
     pub fn name_or(&self, parent: InodeId, name: &Name, answered: Option<Attr>) -> Kept {
         let inode = answered.as_ref().map(|attr| attr.inode);
         let known = self.name(parent, name);
@@ -168,7 +169,7 @@ impl CacheGrant<'_> {
     }
 }
 
-/// A name that names nothing, as an answer and not as an error.
+/// Converts a lookup's `NotFound` error into `None`.
 pub fn absence(looked_up: Result<Attr, Error>) -> Result<Option<Attr>, Error> {
     match looked_up {
         Err(Error::Refused(FsError::NotFound)) => Ok(None),

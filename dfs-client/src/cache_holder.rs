@@ -1,42 +1,44 @@
-//! Whoever keeps what this client told: the kernel, behind a mount.
+//! The invalidation interface to a cache above the client; in a mount, the kernel.
 
 use dfs_proto::{extent::FileRange, id::InodeId, name::Name, session::Recall};
 use futures::future::BoxFuture;
 use std::fmt;
 
-/// Whoever keeps what this client told, and has to forget it when the client does.
+/// A cache of this client's results, which must be invalidated along with the client's own.
 pub trait CacheHolder: Send + Sync + fmt::Debug {
-    /// Forgets the attributes and names that these name; done when nothing that was told before is
-    /// answered any more. Inodes whose attributes alone have changed were told by the names in `places`, and are to be
-    /// looked up by these again: whose they are has to be known before anybody is refused.
+    /// Invalidates the recalled attributes and names; completes when no old value is served any
+    /// more.
+    ///
+    /// `places` holds the names of inodes of which only attributes changed. They must be looked up
+    /// again, so that no access is denied on stale ownership.
     fn forget(&self, recalls: Vec<Recall>, places: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()>;
 
-    /// Waits a moment until what is being asked about a file has been answered.
+    /// Waits briefly for the requests in flight on a file to complete.
     fn settle(&self, inode: InodeId) -> BoxFuture<'static, ()>;
 
-    /// Forgets the bytes of a range of a file, once reads of them have been answered; answers `false`
-    /// if a write that has not been answered holds some of them: then there is nothing in those, and
-    /// what comes after them in the range may not be forgotten yet.
+    /// Invalidates a file range, after pending reads of it complete. Returns `false` if a pending
+    /// write holds some of its pages. Those pages are empty, and later ones in the range may still
+    /// be cached.
     fn forget_bytes(&self, inode: InodeId, range: FileRange) -> BoxFuture<'static, bool>;
 
-    /// Forgets the attributes of these inodes, and these names by their directories.
+    /// Invalidates the attributes of `inodes`, and `names`, which are grouped by directory.
     fn forget_all(
         &self,
         inodes: Vec<InodeId>,
         names: Vec<(InodeId, Vec<Name>)>,
     ) -> BoxFuture<'static, ()>;
 
-    /// The attributes of an inode are not quite what was told. Never waits.
+    /// Invalidates an inode's attributes. Never waits.
     fn forget_attributes(&self, inode: InodeId);
 
-    /// The bytes of a file that are being told may not be kept. Never waits.
+    /// Prevents caching of the file data that is being returned. Never waits.
     fn forget_content(&self, inode: InodeId);
 
-    /// The answer to an open is about to have the bytes of a file forgotten that are kept: until that is so,
-    /// who opens it besides must not keep them either. Never waits.
+    /// Announces that the reply to an open will drop the file's cached data. Until then, concurrent
+    /// opens must not retain that data either. Never waits.
     fn begins_anew(&self, inode: InodeId);
 
-    /// What a name names is not remembered here any more. Never waits.
+    /// Invalidates a name that the client has evicted. Never waits.
     fn forget_name(&self, parent: InodeId, name: &Name);
 
     /// Waits, for a bounded time, until every handle that an application has closed is released.
@@ -45,7 +47,7 @@ pub trait CacheHolder: Send + Sync + fmt::Debug {
     }
 }
 
-/// Keeps nothing.
+/// A cache holder that caches nothing.
 #[derive(Debug)]
 pub(crate) struct NoCache;
 

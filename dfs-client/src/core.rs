@@ -1,4 +1,4 @@
-//! What all files of one client share: the ways out, the caches, the bound on dirty bytes.
+//! State shared by all files of a client: connections, caches and the dirty-byte budget.
 
 use crate::{
     cache::{Attrs, Listings, NegativeCache},
@@ -26,17 +26,17 @@ use tokio::{
     time::timeout,
 };
 
-/// Bad replicas that wait to be told to the master; more are dropped.
+/// Maximum queued bad-replica reports; further ones are dropped.
 const BAD_MAX: usize = 256;
 
-/// Calls that wait for locks at the master at once, at the most: they share a link with all else.
+/// Maximum concurrent lock waits at the master. They share one link with all other calls.
 const LOCK_WAITS_MAX: usize = 256;
 
-/// What all files share.
+/// State shared by all files.
 pub(crate) struct Core {
     pub(crate) settings: Arc<Settings>,
     pub(crate) clock: Arc<dyn Clock>,
-    /// What is waited for, for people who ask.
+    /// Current waits, for diagnostics.
     pub(crate) waits: Waits,
     pub(crate) runtime: Handle,
     pub(crate) master: Arc<Master>,
@@ -44,27 +44,27 @@ pub(crate) struct Core {
     pub(crate) attrs: Attrs,
     pub(crate) negative_cache: NegativeCache,
     pub(crate) listings: Listings,
-    /// Held by who tells others what they may keep, and by who forgets it: what was told before is
-    /// with them when they are told to forget.
+    /// Held shared by cache grants and exclusively by recalls. Granted data thus reaches the cache
+    /// holder before its invalidation.
     pub(crate) gate: RwLock<()>,
-    /// Who is told to forget.
+    /// The receiver of invalidations.
     pub(crate) cache_holder: Arc<dyn CacheHolder>,
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) blocks: Arc<Blocks>,
     pub(crate) buffers: Arc<Buffers>,
     pub(crate) grants: Grants,
-    /// Room for dirty bytes.
+    /// The dirty-byte budget.
     dirty: Room,
-    /// Somebody waits for room: whoever has dirty bytes should send them.
+    /// Signals that a writer waits for budget, so dirty files should flush.
     pub(crate) pressed: Notify,
-    /// Room for calls that wait for locks.
+    /// Limits concurrent lock waits.
     pub(crate) lock_waits: Semaphore,
     /// Files with dirty bytes, and since when; oldest first.
     aging: Mutex<VecDeque<(Duration, InodeId)>>,
 }
 
 impl Core {
-    /// The parts of a client, and the queue of bad replicas to be told to the master.
+    /// Returns the shared state and the queue of bad replicas to report to the master.
     pub(crate) fn new(
         settings: Settings,
         clock: Arc<dyn Clock>,
@@ -111,10 +111,10 @@ impl Core {
         Ok((Arc::new(core), bad_replicas))
     }
 
-    /// Has every question about names and attributes go to the master, and others forget them.
+    /// Invalidates all names and attributes, here and in the cache holder.
     pub(crate) async fn forget_names(&self) {
         let (inodes, names) = {
-            let _nobody_is_told = self.gate.write();
+            let _no_grants = self.gate.write();
             let known = (self.attrs.inodes(), self.attrs.names());
             self.attrs.forget_all();
             self.negative_cache.doubt_all();
@@ -123,8 +123,10 @@ impl Core {
         self.cache_holder.forget_all(inodes, names).await;
     }
 
-    /// Forgets what is recalled; what is answered is done when others have, too.
-    /// Those of `with_bytes` they are told otherwise.
+    /// Invalidates the recalled entries. The future completes when the cache holder has done so
+    /// too.
+    ///
+    /// The caller invalidates the inodes in `with_bytes` in the cache holder separately.
     pub(crate) fn recalled(
         &self,
         mut recalls: Vec<Recall>,
@@ -132,7 +134,7 @@ impl Core {
     ) -> impl Future<Output = ()> + use<> {
         let mut places = Vec::new();
         {
-            let _nobody_is_told = self.gate.write();
+            let _no_grants = self.gate.write();
             for recall in &mut recalls {
                 places.extend(self.attrs.recall(recall));
                 if recall.whole {
@@ -149,12 +151,12 @@ impl Core {
         self.clock.monotonic()
     }
 
-    /// Takes room for dirty bytes, if there is any now.
+    /// Reserves dirty-byte budget without waiting; returns whether it succeeded.
     pub(crate) fn try_room(&self, bytes: u32) -> bool {
         self.dirty.try_take(bytes)
     }
 
-    /// Takes room for dirty bytes, waiting for it.
+    /// Reserves dirty-byte budget, waiting if necessary.
     pub(crate) async fn room(&self, bytes: u32) -> Result<(), Error> {
         if self.try_room(bytes) {
             return Ok(());
@@ -166,13 +168,13 @@ impl Core {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(Error::ShutDown),
             Err(_) => Err(Error::TimedOut {
-                waited_for: "room for what is written: earlier writes cannot be sent".to_owned(),
+                waited_for: "write buffer space: earlier writes cannot be flushed".to_owned(),
                 after,
             }),
         }
     }
 
-    /// Gives room back.
+    /// Releases dirty-byte budget.
     pub(crate) fn give_back(&self, bytes: u64) {
         self.dirty.give_back(bytes);
         if let Some(bytes) = self.minions.sent_within(SENT_WITHIN) {
@@ -180,12 +182,13 @@ impl Core {
         }
     }
 
-    /// A file has dirty bytes from now on.
+    /// Records that a file has become dirty.
     pub(crate) fn note_dirty(&self, inode: InodeId) {
         self.aging.lock().push_back((self.now(), inode));
     }
 
-    /// Files whose dirty bytes are older than `age`; they are not named again before they say so.
+    /// Dequeues the files that have been dirty for `age`. A file reappears only after another
+    /// `note_dirty`.
     pub(crate) fn aged(&self, age: Duration) -> Vec<InodeId> {
         let now = self.now();
         let mut aging = self.aging.lock();

@@ -1,5 +1,4 @@
-//! What can go wrong, as facts. What a fact means to an application (an errno, a sentence) is
-//! decided by the program that meets it.
+//! The client's error type. The calling program maps it to an errno or a message.
 
 use dfs_proto::{
     error::FsError,
@@ -7,51 +6,51 @@ use dfs_proto::{
 };
 use std::time::Duration;
 
-/// Why a call of the file system was not done.
+/// The reason why a file system call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The master refused it; says why.
+    /// The master rejected the request.
     #[error(transparent)]
     Refused(#[from] FsError),
-    /// The deadline of operations passed; says what was waited for.
+    /// The operation timeout expired.
     #[error("gave up after {after:?}: {waited_for}")]
     TimedOut {
-        /// What was waited for.
+        /// The awaited resource or event.
         waited_for: String,
-        /// For how long.
+        /// The time waited.
         after: Duration,
     },
-    /// The session that the file was opened in ended (fenced, expired, or the master lost it) and
-    /// this handle had written bytes or a file without a name: it stays unusable until closed.
-    #[error("the session ended and took what inode {0} had not yet sent with it")]
+    /// The handle's session ended (fenced, expired, or lost by the master) with unflushed writes or
+    /// an unlinked file. The handle is unusable until closed.
+    #[error("the session ended; unflushed writes to inode {0} are lost")]
     HandleLost(InodeId),
     /// A change was in flight when its session ended: it may have happened or not.
     #[error("the session ended while a change was in flight")]
     SessionLost,
-    /// The session ended before what was written, and committed, was on disk everywhere.
-    #[error("the session ended before what was written to inode {0} was on disk everywhere")]
+    /// The session ended before committed writes were synced on all replicas.
+    #[error("the session ended before writes to inode {0} were synced on all replicas")]
     PerhapsUnsynced(InodeId),
-    /// No replica of a block could serve bytes; says what the last one said.
+    /// No replica of a block could serve the read.
     #[error("no replica of block {block} can be read: {why}")]
     NoReplica {
-        /// Which block.
+        /// The block.
         block: BlockId,
-        /// What went wrong with each.
+        /// The error of each replica.
         why: String,
     },
-    /// An address that cannot be one.
+    /// A malformed master address.
     #[error("not an address of a master: {0}")]
     NotAnAddress(String),
     /// The master serves another file system than before.
     #[error("the master now serves file system {theirs}, this client belongs to {ours}")]
     OtherFilesystem {
-        /// What this client was connected to.
+        /// The file system that this client was connected to.
         ours: FilesystemId,
-        /// What answered.
+        /// The file system that the master serves now.
         theirs: FilesystemId,
     },
-    /// The answer was not one to the question: a bug in the master, or in here.
-    #[error("the master's answer does not fit the question: {0}")]
+    /// The reply does not match the request: a bug in the master or the client.
+    #[error("the master's reply does not match the request: {0}")]
     Unfitting(String),
     /// The client was shut down.
     #[error("the file system was shut down")]

@@ -1,4 +1,4 @@
-//! The file system: every call, one method each.
+//! [`Dfs`], the client's entry point: connect, attributes, open, readdir, statfs and shutdown.
 
 use crate::{
     cache::relatime,
@@ -34,16 +34,16 @@ use std::{
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Entries asked for at once, at the most.
+/// Maximum entries per readdir request.
 const READDIR_MAX: u32 = 2048;
 
-/// statfs(2) waits so long for the master before it answers from memory.
+/// How long statfs(2) waits for the master before using a cached result.
 const STATFS_WAIT: Duration = Duration::from_millis(500);
 
-/// Answers of statfs(2) that are remembered, at the most.
+/// Maximum cached statfs(2) results.
 const SPACES_MAX: usize = 64;
 
-/// The end of a session is told to the master for so long; a session that is not ended expires.
+/// Maximum time spent ending the session at the master. Otherwise the session expires.
 const GOODBYE_WAIT: Duration = Duration::from_secs(2);
 
 /// The shorter wait after a link failure: enough to reconnect to a master that has restarted.
@@ -52,24 +52,23 @@ const GOODBYE_RECONNECT: Duration = Duration::from_millis(400);
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OpenHow {
-    /// Truncate to nothing in the same step (O_TRUNC).
+    /// Truncate to zero atomically with the open (O_TRUNC).
     pub truncate: bool,
-    /// Clear set-user-id and set-group-id bits where truncating must.
+    /// Clear the set-user-id and set-group-id bits if truncation requires it.
     pub kill_privileges: bool,
 }
 
-/// What opening a file gives.
+/// The result of opening a file.
 #[derive(Debug, Clone)]
 pub struct Opened {
     /// The handle.
     pub file: Arc<OpenFile>,
     /// The attributes at the moment of opening.
     pub attr: Attr,
-    /// The content is the same as when this client last had it open, own writes included: pages
-    /// cached from then are right.
+    /// Only this client has changed the content since its last open, so cached pages are valid.
     pub keep_cache: bool,
-    /// Size or version differ from what this client last answered for the inode: whoever cached
-    /// that must forget it before the open is answered.
+    /// Size or version differs from the last returned attributes. The caller must invalidate those
+    /// before completing the open.
     pub attrs_changed: bool,
 }
 
@@ -102,7 +101,7 @@ impl Dfs {
         Dfs::connect_for(settings, clock, Arc::new(NoCache)).await
     }
 
-    /// As [`Dfs::connect`], for someone who keeps what it is told ([`Dfs::cache_grant`]).
+    /// Like [`Dfs::connect`], for a caller that caches results (see [`Dfs::cache_grant`]).
     pub async fn connect_for(
         settings: Settings,
         clock: Arc<dyn Clock>,
@@ -122,18 +121,18 @@ impl Dfs {
             space: Arc::default(),
             stop: Arc::new(StopOnDrop(stop)),
         };
-        // So that both can be answered with the master down.
+        // Cache both, so that they work while the master is down.
         dfs.getattr(InodeId::ROOT).await?;
         dfs.statfs(InodeId::ROOT).await?;
         Ok(dfs)
     }
 
-    /// How it was set up.
+    /// Returns the client's settings.
     pub fn settings(&self) -> &Settings {
         &self.core.settings
     }
 
-    /// What is waited for and for how long: the longest first, `most` at the most.
+    /// Returns up to `most` current waits with their durations, longest first.
     pub fn waits(&self, most: usize) -> Vec<(Duration, Wait)> {
         self.core.waits.read(most)
     }
@@ -142,7 +141,8 @@ impl Dfs {
         self.core.now()
     }
 
-    /// Takes in attributes, and answers them with what is written and read and not yet told.
+    /// Caches attributes, and returns them with uncommitted writes and pending atime updates
+    /// applied.
     pub(crate) fn learn(&self, attr: Attr, source: Source) -> Attr {
         self.core.attrs.learn(&attr, source, self.now());
         if let Some(file) = self.table.get(attr.inode) {
@@ -160,8 +160,8 @@ impl Dfs {
         attr
     }
 
-    /// An inode was read: its access time is set in the manner of relatime. Answers whether that
-    /// moves it. Never waits; the master is told with others within a second or two.
+    /// Records a read under relatime rules; returns whether the atime changed. Never waits: updates
+    /// reach the master in a batch within a second or two.
     pub fn accessed(&self, inode: InodeId) -> bool {
         let Some(known) = self.core.attrs.old_attr(inode) else {
             return false;
@@ -179,24 +179,25 @@ impl Dfs {
         true
     }
 
-    /// The attributes of an inode as they were last heard of, however long ago.
+    /// Returns an inode's cached attributes, even if stale.
     pub fn last_known(&self, inode: InodeId) -> Option<Attr> {
         self.core.attrs.old_attr(inode)
     }
 
-    /// Whether the master answers within this time what it never has to wait for.
+    /// Whether the master replies to a non-blocking request within this time.
     pub async fn is_heard(&self, within: Duration) -> bool {
         let asked = self.core.master.statfs(InodeId::ROOT, within).await;
         asked.is_some()
     }
 
-    /// The answer of [`Dfs::getattr`], if it is fresh enough to be given without asking.
+    /// [`Dfs::getattr`], if the cache can serve it.
     pub fn try_getattr(&self, inode: InodeId) -> Option<Attr> {
         let (attr, _) = self.core.attrs.attr(inode, self.now())?;
         Some(self.overlaid(attr))
     }
 
-    /// The attributes of `inode`, with what this client has written and read and not yet told.
+    /// Returns the attributes of `inode`, with uncommitted writes and pending atime updates
+    /// applied.
     pub async fn getattr(&self, inode: InodeId) -> Result<Attr, Error> {
         if let Some(attr) = self.try_getattr(inode) {
             return Ok(attr);
@@ -205,7 +206,7 @@ impl Dfs {
             client.getattr(context, session, inode).await
         };
         let asked = self.core.master.ask("attributes", getattr);
-        // The root answers whatever happens, so that `df` and `ls` of a mount never hang.
+        // The root falls back to stale attributes, so that `df` and `ls` of a mount never hang.
         let known = self.core.attrs.old_attr(inode);
         let answer = match known.filter(|_| inode == InodeId::ROOT) {
             None => asked.await?,
@@ -217,8 +218,8 @@ impl Dfs {
         Ok(self.learn(answer.answer, answer.source))
     }
 
-    /// As [`Dfs::getattr`], for who may have `inode` open. The master holds files for those that have them
-    /// open, and nothing else: a directory or a pipe whose last name went is to them as it was.
+    /// Like [`Dfs::getattr`], for an inode that may be open. The master retains only regular files
+    /// after their last unlink. A removed directory or pipe gets its last known attributes.
     pub async fn getattr_of_open(&self, inode: InodeId) -> Result<Attr, Error> {
         let known = self.core.attrs.old_attr(inode);
         let known = known.filter(|known| known.kind != FileKind::File);
@@ -228,7 +229,7 @@ impl Dfs {
         }
     }
 
-    /// Sets attributes, size included, in order with what was written before.
+    /// Sets attributes, size included, after all earlier writes.
     pub async fn setattr(&self, inode: InodeId, set: SetAttr) -> Result<Attr, Error> {
         if set.atime.is_some() {
             self.core.attrs.accesses.forget(inode);
@@ -243,13 +244,13 @@ impl Dfs {
         }
     }
 
-    /// Makes a change in the session of now.
+    /// Makes a change in the current session.
     pub(crate) async fn change(&self, change: Change) -> Result<Reply<Changed>, Error> {
         let session = self.core.master.session().await?;
         self.core.master.change(&session, change).await
     }
 
-    /// Makes a file and opens it. `Exists` if the name is taken.
+    /// Creates and opens a file. Fails with `Exists` if the name is taken.
     pub async fn create(
         &self,
         parent: InodeId,
@@ -266,7 +267,7 @@ impl Dfs {
         };
         let session = self.core.master.session().await?;
         let made = self.core.master.change(&session, change).await;
-        let writes = made.as_ref().ok().and_then(|told| told.writes);
+        let writes = made.as_ref().ok().and_then(|reply| reply.writes);
         let (attr, source) = self.made(parent, name, made)?;
         self.open_created(&session, attr, source, writes)
     }
@@ -338,12 +339,12 @@ impl Dfs {
                     kill_privileges: how.kill_privileges,
                 };
                 let session = self.core.master.session().await?;
-                let told = self.core.master.change(&session, change).await?;
+                let reply = self.core.master.change(&session, change).await?;
                 let Reply {
                     source,
                     writes,
                     answer,
-                } = told;
+                } = reply;
                 let Changed::Opened(view) = answer else {
                     return Err(Error::Unfitting("to Open".to_owned()));
                 };
@@ -354,7 +355,7 @@ impl Dfs {
             }
         };
         let attr = held.attr();
-        // Else nobody says when they are wrong: another client may be about to write.
+        // Without a lease, another client's write would not invalidate the pages.
         let keep_cache = reopened.keep_pages && held.file.is_leased();
         Ok(Opened {
             file: held,
@@ -394,7 +395,7 @@ impl Dfs {
         let until = Instant::now() + self.core.settings.operation_timeout;
         let held = timeout_at(until, self.table.hold(inode)).await;
         held.map_err(|_| Error::TimedOut {
-            waited_for: format!("inode {inode}: whoever opens or closes it"),
+            waited_for: format!("inode {inode}: a concurrent open or close"),
             after: self.core.settings.operation_timeout,
         })
     }
@@ -403,9 +404,8 @@ impl Dfs {
         OpenFile::new(self.core.clone(), self.table.clone(), held)
     }
 
-    /// As [`Dfs::handle`], for what was opened just now: if its session ended since, the files that
-    /// are to go on in the next one may have been counted before this one was there, and nobody
-    /// would move it. The open that met the end fails, as every change does.
+    /// Like [`Dfs::handle`], for a newly opened file. Fails like any change if the session has
+    /// ended since. The move to the next session may already have missed this file.
     fn fresh_handle(&self, held: (Arc<File>, u64)) -> Result<Arc<OpenFile>, Error> {
         let file = held.0.clone();
         let handle = self.handle(held);
@@ -434,7 +434,7 @@ impl Dfs {
         limit: u32,
         attrs: bool,
     ) -> Result<Listing, Error> {
-        // Names of 255 bytes with attributes must fit into one answer.
+        // Names of 255 bytes with attributes must fit into one reply.
         let limit = limit.min(READDIR_MAX);
         let before = self.core.attrs.attr(inode, self.now());
         let before = before.map(|(directory, _)| directory);
@@ -468,7 +468,7 @@ impl Dfs {
         Ok(listing)
     }
 
-    /// A part of a directory that is so now, if it is known, with all attributes if `attrs`.
+    /// Returns part of a listing from the cache, with all attributes if `attrs`.
     fn listed(&self, directory: &Attr, after: Cookie, limit: u32, attrs: bool) -> Option<Listing> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let mut listing = self.core.listings.part(directory, after, limit)?;
@@ -489,9 +489,8 @@ impl Dfs {
         Ok(target.await?.answer)
     }
 
-    /// Space and inodes, as far as the quotas that `inode` is counted in leave them; the last answer
-    /// known, of the root where none is known of the inode, where the master does not give one within
-    /// 500 ms.
+    /// Returns space and inode counts, limited by the quotas above `inode`. If the master takes
+    /// over 500 ms, returns the last result for the inode, or else for the root.
     pub async fn statfs(&self, inode: InodeId) -> Result<Space, Error> {
         let answer = self.core.master.statfs(inode, STATFS_WAIT).await;
         let mut known = self.space.lock();
@@ -511,15 +510,14 @@ impl Dfs {
         }
     }
 
-    /// fsync(2) of a directory, whichever it is: every change of names that was answered is in the
-    /// synced log.
+    /// fsync(2) of any directory: puts all acknowledged namespace changes into the synced log.
     pub async fn sync_names(&self) -> Result<(), Error> {
         let synced = self.change(Change::Sync).await?;
         self.core.master.note_log_synced(synced.source.index);
         Ok(())
     }
 
-    /// Sends and commits all that is dirty and ends the session, within `deadline`.
+    /// Flushes all dirty data and ends the session, within `deadline`.
     pub async fn shutdown(&self, deadline: Duration) -> Result<(), Error> {
         let work = async {
             let files = self.table.all();
@@ -529,10 +527,10 @@ impl Dfs {
                 file.check(&mut seen)
             });
             let flushed = futures::future::join_all(flushes).await;
-            // Nobody listens for the events of a session that ends on purpose.
+            // Stop the event loop first, because the session ends on purpose.
             self.stop.0.cancel();
             let goodbye = async {
-                tasks::tell_accesses(&self.core).await;
+                tasks::report_accesses(&self.core).await;
                 self.change(Change::EndSession).await
             };
             let mut losses = self.core.master.losses();
@@ -556,7 +554,7 @@ impl Dfs {
         self.stop.0.cancel();
         outcome.unwrap_or_else(|_| {
             Err(Error::TimedOut {
-                waited_for: "dirty bytes to be sent at the end".to_owned(),
+                waited_for: "the flush of dirty data at shutdown".to_owned(),
                 after: deadline,
             })
         })

@@ -1,4 +1,4 @@
-//! An open file.
+//! [`OpenFile`], the public file handle: read, write, fallocate, flush, fsync and release.
 
 use crate::{
     core::Core,
@@ -25,15 +25,15 @@ use std::{
     time::Duration,
 };
 
-/// How long fallocate waits to hear how much space is free: it is not what it is for.
+/// How long fallocate waits for its best-effort check of free space.
 const SPACE_WAIT: Duration = Duration::from_millis(500);
 
-/// Bytes that are taken in at once, at the most.
+/// Maximum bytes buffered in one step.
 const PART_BYTES: usize = 1 << 20;
 
-/// An open file: reads, writes, and the promises of close and fsync.
+/// A handle of an open file, for reads, writes, close and fsync.
 ///
-/// Every call has its deadline inside and is not to be dropped before it answers.
+/// Every call enforces its own deadline and is not cancel-safe.
 pub struct OpenFile {
     pub(crate) core: Arc<Core>,
     table: Arc<Table>,
@@ -41,12 +41,12 @@ pub struct OpenFile {
     window: Mutex<Window>,
     seen: Mutex<Seen>,
     released: AtomicBool,
-    /// Its number among the handles that locked something.
+    /// The handle's number in the lock table, assigned at its first lock.
     pub(crate) locks_as: OnceLock<u64>,
 }
 
-/// Errors of the file that this handle was told, or need not be. A program that was started with the file open
-/// closes it, and looks at no error: the next fsync tells it all the same.
+/// The counts of file errors that this handle need not report again. fsync counts separately,
+/// because a child process may close an inherited descriptor and ignore the error.
 #[derive(Debug, Clone, Copy)]
 struct Seen {
     at_fsync: u64,
@@ -80,7 +80,7 @@ impl OpenFile {
         })
     }
 
-    /// Which inode.
+    /// Returns the inode.
     pub fn inode(&self) -> InodeId {
         self.file.inode
     }
@@ -94,28 +94,29 @@ impl OpenFile {
         self.file.setattr(set).await
     }
 
-    /// Whether the audience may have read pages of it that a write replaces which came so long ago.
+    /// Whether the cache holder may have read pages that are replaced by a write that arrived
+    /// `since` ago.
     pub fn is_paged(&self, since: Duration) -> bool {
         self.file.is_paged(since)
     }
 
-    /// Whether nobody else of this client has the file open.
+    /// Whether this is the client's only handle of the file.
     pub fn is_alone(&self) -> bool {
         self.file.is_alone()
     }
 
-    /// The attributes, with what is written and not yet committed, as they were last heard of.
+    /// Returns the cached attributes, with uncommitted writes applied.
     pub fn attr(&self) -> Attr {
         self.file.attr()
     }
 
-    /// At most `len` bytes from `offset`, if they are at hand; shorter only at the end of the
-    /// file. Never waits, so that it can be answered on a FUSE thread.
+    /// Reads up to `len` bytes at `offset` if they are in memory; short only at the end of the
+    /// file. Never waits, so it can run on a FUSE thread.
     pub fn try_read(&self, offset: u64, len: u32) -> Option<Result<Bytes, Error>> {
         self.try_read_for(Use::Once, offset, len)
     }
 
-    /// As [`OpenFile::try_read`], of bytes that the audience keeps.
+    /// Like [`OpenFile::try_read`], for data that the cache holder will cache.
     pub fn try_read_kept(&self, offset: u64, len: u32) -> Option<Result<Bytes, Error>> {
         self.file.note_read(FileRange::of(offset, u64::from(len)));
         self.try_read_for(Use::Kept, offset, len)
@@ -136,7 +137,7 @@ impl OpenFile {
         self.read_for(Use::Once, offset, len).await
     }
 
-    /// As [`OpenFile::read`], of bytes that the audience keeps.
+    /// Like [`OpenFile::read`], for data that the cache holder will cache.
     pub async fn read_kept(&self, offset: u64, len: u32) -> Result<Bytes, Error> {
         self.read_for(Use::Kept, offset, len).await
     }
@@ -149,14 +150,14 @@ impl OpenFile {
         self.in_time("a read", read).await
     }
 
-    /// lseek(2) with SEEK_DATA or SEEK_HOLE: where what is looked for begins, from `offset` on. `None`
-    /// at and beyond the end, and where no data follows.
+    /// lseek(2) with SEEK_DATA or SEEK_HOLE from `offset`. Returns `None` at or beyond the end, or
+    /// if no data follows.
     pub async fn seek(&self, offset: u64, what: Seek) -> Result<Option<u64>, Error> {
         self.file.check_lost()?;
         self.in_time("a seek", self.file.seek(offset, what)).await
     }
 
-    /// One deadline over all that `work` waits for; dropping it leaves nothing half done.
+    /// Runs `work`, which must be cancel-safe, under the operation timeout.
     async fn in_time<T>(
         &self,
         what: &str,
@@ -170,7 +171,7 @@ impl OpenFile {
         })
     }
 
-    /// Begins to read ahead of who reads `range`, if they go through the file in order.
+    /// Starts read-ahead if access is sequential, and returns whether it is.
     fn look_ahead(&self, range: FileRange) -> bool {
         let size = self.file.size();
         let reach = self.core.minions.fetched_at_once().unwrap_or(u64::MAX);
@@ -185,8 +186,8 @@ impl OpenFile {
         sequential
     }
 
-    /// Copies `data` into the bytes to be sent, if that is possible now: at an offset, or else at the end
-    /// of the file, wherever others have moved that. Answers the offset that was written at.
+    /// Buffers `data` if that needs no wait. Without an offset, appends at the cluster-wide end of
+    /// the file. Returns the offset written.
     pub fn try_write(
         &self,
         offset: Option<u64>,
@@ -208,15 +209,14 @@ impl OpenFile {
         put.transpose()
     }
 
-    /// A write has come, into bytes that the audience may keep; it is not answered before what is
-    /// returned is dropped.
+    /// Registers a pending write to data that the cache holder may cache. Drop the guard before
+    /// acknowledging the write.
     pub fn waits(&self, offset: u64, len: u32) -> Waiting {
         self.file.waits(FileRange::of(offset, u64::from(len)))
     }
 
-    /// As [`OpenFile::try_write`], for bytes that were changed through a mapping some time ago and
-    /// that nobody is told to be written yet. The kernel may send them in order to forget them, and
-    /// waits: so they are taken in whoever else has the file.
+    /// Like [`OpenFile::try_write`], for dirty pages of a mapping, which no write lease covers. The
+    /// kernel may be waiting to invalidate them, so they are accepted regardless of other clients.
     pub async fn write_back(
         &self,
         offset: u64,
@@ -234,7 +234,7 @@ impl OpenFile {
         Ok(())
     }
 
-    /// As [`OpenFile::try_write`], waiting for room and until nobody else reads or writes the file.
+    /// Like [`OpenFile::try_write`], but waits for buffer space and the write lease.
     pub async fn write(
         &self,
         offset: Option<u64>,
@@ -251,8 +251,8 @@ impl OpenFile {
         Ok(first.unwrap_or_default())
     }
 
-    /// fallocate(2) without punching: says whether there is room, and has the file reach to the end of
-    /// `range` unless its size is to be kept. Nothing is set aside: every write takes new space.
+    /// fallocate(2) without punching: checks free space, and extends the file over `range` unless
+    /// `keep_size`. Reserves nothing, because every write takes new space.
     pub async fn allocate(
         &self,
         range: FileRange,
@@ -261,7 +261,7 @@ impl OpenFile {
     ) -> Result<(), Error> {
         self.file.check_lost()?;
         let space = self.core.master.statfs(self.inode(), SPACE_WAIT).await;
-        // What is stored already may all be in the range.
+        // All stored data may already lie inside the range.
         let needed = range.len().saturating_sub(self.attr().stored);
         if let Some(Ok(space)) = space
             && needed > space.bytes_free
@@ -280,8 +280,8 @@ impl OpenFile {
         self.file.fallocate(range, extend, kill_privileges).await
     }
 
-    /// fallocate(2) with PUNCH_HOLE or ZERO_RANGE: the bytes of `range` are given up and it reads as
-    /// zeros; the file reaches to its end afterwards, if `extend`.
+    /// fallocate(2) with PUNCH_HOLE or ZERO_RANGE: turns `range` into a hole. If `extend`, the file
+    /// grows to cover it.
     pub async fn punch(
         &self,
         range: FileRange,
@@ -296,9 +296,9 @@ impl OpenFile {
         self.file.fallocate(range, mode, kill_privileges).await
     }
 
-    /// copy_file_range(2): copies at most `len` bytes from `from` of `source` to `at` of this file, of
-    /// the same file system, without moving them where that can be. Answers how many were copied;
-    /// none at the end of the source.
+    /// copy_file_range(2): copies up to `len` bytes from `source` at `from` to this file at `at`,
+    /// by cloning where possible. Both must be in one file system. Returns the count; zero at the
+    /// end of the source.
     pub async fn copy_from(
         &self,
         source: &OpenFile,
@@ -313,41 +313,40 @@ impl OpenFile {
             .await
     }
 
-    /// The answer of [`OpenFile::flush`], if nothing is to be sent.
+    /// [`OpenFile::flush`], if there is nothing to send.
     pub fn try_flush(&self) -> Option<Result<(), Error>> {
         match self.file.is_unsent() {
             true => None,
-            false => Some(self.tell_at_close()),
+            false => Some(self.check_at_close()),
         }
     }
 
-    /// close(2): what was written is sent and committed, so that other machines see it; an error of
-    /// an earlier write-behind is told, once for each handle.
+    /// close(2): sends and commits all writes, so that other machines see them. Reports an earlier
+    /// write-back error once per handle.
     pub async fn flush(&self) -> Result<(), Error> {
         let flushed = self.in_time("a flush", self.file.flush()).await;
-        // What was noted at the file says more, and is told only once.
-        self.tell_at_close()?;
+        // The recorded error is more specific, and is reported only once.
+        self.check_at_close()?;
         flushed
     }
 
-    /// fsync(2) and fdatasync(2): what was written is on disk on every live replica and in the
-    /// master's synced log. A commit carries size and times along, so that there is no less to sync.
+    /// fsync(2) and fdatasync(2): makes all writes durable on every live replica and in the
+    /// master's log. The two are equal, because a commit carries size and times.
     pub async fn fsync(&self) -> Result<(), Error> {
         let synced = self.in_time("an fsync", self.file.fsync()).await;
         let mut seen = self.seen.lock();
-        let told = self.file.check(&mut seen.at_fsync);
+        let checked = self.file.check(&mut seen.at_fsync);
         seen.at_all = seen.at_all.max(seen.at_fsync);
-        told?;
+        checked?;
         synced
     }
 
-    fn tell_at_close(&self) -> Result<(), Error> {
+    fn check_at_close(&self) -> Result<(), Error> {
         self.file.check(&mut self.seen.lock().at_all)
     }
 
-    /// The last close of this handle. Never waits: what is dirty goes on being sent. The master may be
-    /// told only some 30 s later, because a leased file is kept in case it is opened again. Dropping the
-    /// handle does the same.
+    /// Releases the handle, as dropping it does. Never waits: write-back continues. The close may
+    /// reach the master some 30 s later, because a leased file is held for reopening.
     pub fn release(&self) {
         if self.released.swap(true, Ordering::AcqRel) {
             return;

@@ -1,7 +1,7 @@
-//! The file system as a library: one session with a master, caches, the read and the write path.
+//! The dfs client library: a session with the master, caches, and the read and write paths.
 //!
-//! [`Dfs`] has one method for each call of a file system and speaks inodes, names and bytes; no
-//! FUSE type and no errno appears here, so that a mount, a gateway or a tool can stand on it alike.
+//! [`Dfs`] has one method per file system call, in terms of inodes, names and bytes. It uses no
+//! FUSE types or errno values, so a mount, a gateway or a tool can build on it.
 
 mod cache;
 mod cache_grant;

@@ -1,9 +1,8 @@
 //! flock(2) and fcntl(2) locks through an open file.
 //!
-//! A lock is also a promise about bytes: whoever has it sees what was written under it elsewhere. So
-//! what is dirty is sent before anything is unlocked or locked less, and a lock comes with the file
-//! as it is then. Where the locks of a file are kept here nobody else has written, and what is dirty
-//! is sent, as everything is that is known only here, before others may lock.
+//! A lock holder sees all data written under that lock elsewhere. The client therefore flushes
+//! before an unlock or downgrade, and refreshes the file with each lock. Under a delegation no
+//! other client has written, and the flush is deferred until another client may lock.
 //!
 //! The kernel reports the last close of a handle only after close(2) has returned. A conflict is
 //! therefore reported only after the holder's client has finished its pending releases.
@@ -18,15 +17,15 @@ use dfs_proto::{
 };
 use std::time::Duration;
 
-/// A waiter for whom there is no room at the master looks again after so long.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Retry interval for a waiter that gets no slot for waiting at the master.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What became of the file until it was locked.
+/// The validity of the caller's cache after a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Locked {
-    /// The content is what this client knew, own writes included: cached pages are right.
+    /// Only this client has changed the content, so cached pages are valid.
     pub keep_cache: bool,
-    /// Size or version differ from what this client last answered.
+    /// Size or version differs from the last returned attributes.
     pub attrs_changed: bool,
 }
 
@@ -64,7 +63,7 @@ impl OpenFile {
 
     fn lock_here(&self, wish: LockWish) -> Option<Result<Locked, Error>> {
         Some(match self.file.lock_here(self.number(), &wish)? {
-            // Nobody else has written anything.
+            // No other client has written.
             true => Ok(Locked {
                 keep_cache: true,
                 attrs_changed: false,
@@ -73,8 +72,7 @@ impl OpenFile {
         })
     }
 
-    /// Locks if nobody else's lock is in the way (`Refused(Locked)`). Not to be dropped before it
-    /// answers.
+    /// Locks, or fails with `Refused(Locked)` on a conflict. Not cancel-safe.
     pub async fn lock(&self, wish: LockWish) -> Result<Locked, Error> {
         // A late release of the owner's previous handle would remove the new lock.
         if self.file.locks.may_be_released(wish.owner, self.number()) {
@@ -113,28 +111,29 @@ impl OpenFile {
         }
     }
 
-    /// Whether [`OpenFile::lock`] failed because of somebody else's lock: it can be waited for.
+    /// Whether [`OpenFile::lock`] failed on a conflict, which the caller can wait out.
     pub fn is_locked(error: &Error) -> bool {
         file::is_locked(error)
     }
 
-    /// Waits until [`OpenFile::lock`] is worth another attempt, for as long as it takes; an error if
-    /// the master cannot be reached, or if to wait would be a deadlock. To be dropped at will.
+    /// Waits without a deadline until [`OpenFile::lock`] is worth retrying. Fails if the master is
+    /// unreachable or the wait would deadlock. Cancel-safe.
     pub async fn wait_for_lock(&self, wish: LockWish) -> Result<(), Error> {
         let room = self.core.lock_waits.acquire();
-        match tokio::time::timeout(LOOK_AGAIN, room).await {
+        match tokio::time::timeout(RETRY_INTERVAL, room).await {
             Ok(Ok(_room)) => self.file.wait_for_lock(wish).await,
             Ok(Err(_)) => Err(Error::ShutDown),
             Err(_) => Ok(()),
         }
     }
 
-    /// [`OpenFile::unlock`], if that asks nobody: what is dirty is sent before anybody else can lock.
+    /// [`OpenFile::unlock`], if it can be done locally. Dirty data is flushed before another client
+    /// can lock.
     pub fn unlock_now(&self, owner: u64, range: FileRange) -> Option<()> {
         self.file.unlock_here(owner, range)
     }
 
-    /// Unlocks what an owner has locked of a range; nothing is fine.
+    /// Unlocks a range for an owner. Succeeds if nothing is locked.
     pub async fn unlock(&self, owner: u64, range: FileRange) -> Result<(), Error> {
         if self.unlock_now(owner, range).is_some() {
             return Ok(());
@@ -143,25 +142,26 @@ impl OpenFile {
         self.file.unlock(owner, range).await
     }
 
-    /// Whether an owner may have locked something of the file, through any handle.
+    /// Whether an owner may hold locks on the file, through any handle.
     pub fn may_hold(&self, owner: u64) -> bool {
         self.file.locks.has(owner)
     }
 
-    /// Whether anybody may have locked something of the file.
+    /// Whether any owner on this client may hold locks on the file.
     pub fn may_be_locked(&self) -> bool {
         self.file.locks.any()
     }
 
-    /// An owner closes the file, through any handle: all that it has locked of it is unlocked. What
-    /// was written should have been flushed.
+    /// Releases all locks of an owner that closes any handle of the file. The caller should flush
+    /// first.
     pub async fn closed_by(&self, owner: u64) -> Result<(), Error> {
         self.file.closed_by(owner).await
     }
 
-    /// A lock of somebody else that is in the way of `wish`.
+    /// Returns another owner's lock that conflicts with `wish`.
     ///
-    /// Fails with `NoLocks` if `wish` opens an SQLite database that another client uses in WAL mode.
+    /// Fails with `NoLocks` if `wish` opens an SQLite database that another client uses in WAL
+    /// mode.
     pub async fn test_lock(&self, wish: LockWish) -> Result<Option<LockHeld>, Error> {
         let found = self.find_conflict(wish).await?;
         let holder = found.map(|held| held.owner.session);
@@ -203,13 +203,13 @@ impl OpenFile {
         Ok(answer)
     }
 
-    /// An error is noted at the file and told at its next close or fsync; who unlocks is not held
-    /// up by it for ever.
+    /// Flushes before a lock changes. An error does not block an unlock; the next close or fsync
+    /// reports it.
     async fn send_dirty(&self) {
         if self.file.is_unsent()
             && let Err(error) = self.file.flush().await
         {
-            tracing::debug!(inode = %self.file.inode, "not sent before a lock changed: {error}");
+            tracing::debug!(inode = %self.file.inode, "flush before a lock change failed: {error}");
         }
     }
 }

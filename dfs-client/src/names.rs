@@ -1,4 +1,4 @@
-//! Names: what they name, and everything that changes that.
+//! Namespace operations: lookup, mkdir, link, unlink, rename and extended attributes.
 
 use crate::{
     error::Error,
@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 impl Dfs {
-    /// The answer of [`Dfs::lookup`], if it may be given without asking.
+    /// [`Dfs::lookup`], if the cache can serve it.
     pub fn try_lookup(&self, parent: InodeId, name: &Name) -> Option<Result<Attr, Error>> {
         let now = self.now();
         match self.core.attrs.name(parent, name, now) {
@@ -39,7 +39,7 @@ impl Dfs {
         self.core.attrs.old_name(parent, name)
     }
 
-    /// What `name` names in `parent`.
+    /// Looks up `name` in `parent`.
     pub async fn lookup(&self, parent: InodeId, name: &Name) -> Result<Attr, Error> {
         if let Some(answer) = self.try_lookup(parent, name) {
             return answer;
@@ -48,7 +48,7 @@ impl Dfs {
             let name = name.clone();
             async move { client.lookup(context, session, parent, name).await }
         };
-        let asked = self.core.master.ask("a name", lookup).await;
+        let asked = self.core.master.ask("a lookup", lookup).await;
         let Reply { source, answer, .. } =
             asked.inspect_err(|_| self.core.attrs.forget_name(parent, name))?;
         let (now, named) = (self.now(), answer.as_ref().map(|attr| attr.inode));
@@ -59,7 +59,7 @@ impl Dfs {
         Ok(found)
     }
 
-    /// The directory that has directory `inode` as an entry.
+    /// Returns the parent of directory `inode`.
     pub async fn parent(&self, inode: InodeId) -> Result<InodeId, Error> {
         if let Some(parent) = self.core.attrs.parent(inode, self.now()) {
             return Ok(parent);
@@ -71,7 +71,7 @@ impl Dfs {
         Ok(self.learn(answer, source).inode)
     }
 
-    /// mkdir, mknod, symlink; a file that is not opened.
+    /// Creates an inode without opening it: mkdir, mknod or symlink.
     pub async fn make(
         &self,
         parent: InodeId,
@@ -126,7 +126,7 @@ impl Dfs {
         Ok(self.learn(attr, source))
     }
 
-    /// Takes in that something was put under a name; answers what, and when.
+    /// Caches a new directory entry. Returns the inode's attributes and their source.
     pub(crate) fn made(
         &self,
         parent: InodeId,
@@ -146,8 +146,8 @@ impl Dfs {
         Ok((attr, source))
     }
 
-    /// A change of these directories failed: unless it was refused for another reason than what is
-    /// in them, nobody knows what they are now.
+    /// Drops directories from the negative cache after a failed change. Only a rejection other than
+    /// `Exists` leaves their contents known.
     fn doubt(&self, error: &Error, directories: &[InodeId]) {
         let known = matches!(error, Error::Refused(why) if *why != FsError::Exists);
         if !known {
@@ -157,7 +157,7 @@ impl Dfs {
         }
     }
 
-    /// Removes a name that is no directory's; answers what it named, after that.
+    /// Unlinks a non-directory; returns its attributes afterwards.
     pub async fn unlink(&self, parent: InodeId, name: &Name) -> Result<Attr, Error> {
         let change = Change::Unlink {
             parent,
@@ -167,7 +167,7 @@ impl Dfs {
         self.removed(parent, name, removed)
     }
 
-    /// Removes an empty directory; answers what it was, after that.
+    /// Removes an empty directory; returns its attributes afterwards.
     pub async fn rmdir(&self, parent: InodeId, name: &Name) -> Result<Attr, Error> {
         let change = Change::Rmdir {
             parent,
@@ -201,8 +201,8 @@ impl Dfs {
         Ok(self.learn(attr, source))
     }
 
-    /// Moves a name. What stands under the new one is never replaced by bytes that are less safe
-    /// than its own: where it must, the source is synced first (D3).
+    /// Renames an entry. Syncs the source first if it would otherwise replace more durable data
+    /// (D3).
     pub async fn rename(
         &self,
         parent: InodeId,
@@ -247,7 +247,7 @@ impl Dfs {
         let (now, named) = (self.now(), Some(attr.inode));
         let negative_cache = &self.core.negative_cache;
         if parent != new_parent {
-            // Exchanged, the other's name stays where it was.
+            // An exchange adds no name to the source directory.
             negative_cache.changed(&dir, None);
             let open = |moved: &Attr| self.table.get(moved.inode);
             let files = other.iter().chain([&attr]).filter_map(open);
@@ -286,11 +286,11 @@ impl Dfs {
         (parent, name): (InodeId, &Name),
         (new_parent, new_name): (InodeId, &Name),
     ) -> Result<(), Error> {
-        // Leased or not: where it named something else meanwhile, that is sent a little earlier.
+        // A stale entry is harmless: it only flushes another file early.
         let moving = self.core.attrs.old_name(parent, name);
         if let Some(file) = moving.and_then(|inode| self.table.get(inode)) {
             let sent = file.flush().await;
-            // What a quota has cut off takes nobody's place.
+            // A file cut short by a quota must not replace another.
             let replaces = !matches!(self.try_lookup(new_parent, new_name), Some(Err(_)));
             if replaces { sent } else { but_for_quotas(sent) }?;
         }
@@ -316,8 +316,8 @@ impl Dfs {
         Ok(names.await?.answer)
     }
 
-    /// Sets an extended attribute. `kill_set_group` says of an access-control list that who sets it
-    /// does not belong to the group of the inode.
+    /// Sets an extended attribute. For an access-control list, `kill_set_group` means that the
+    /// caller is not in the inode's group.
     pub async fn setxattr(
         &self,
         inode: InodeId,

@@ -1,8 +1,8 @@
-//! What can be set about a client.
+//! Client configuration: master addresses, the operation timeout and memory limits.
 
 use std::time::Duration;
 
-/// What can be set about a client. `Settings::default()` suits a mount on an ordinary machine.
+/// Client configuration. `Settings::default()` suits a mount on an ordinary machine.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// Addresses of the master, in the form of `dfs_proto::wire::Address`; the first that answers
@@ -10,15 +10,15 @@ pub struct Settings {
     pub master: Vec<String>,
     /// The machine this runs on: replicas on it are preferred.
     pub host: String,
-    /// What this is, for `dfs status`: `mount of /home/ann/dfs`.
+    /// A description for `dfs status`, such as `mount of /home/ann/dfs`.
     pub purpose: String,
-    /// How long an operation may take in all before it fails (never hang).
+    /// The total time after which an operation fails instead of hanging.
     pub operation_timeout: Duration,
-    /// Bytes of blocks kept for reading, read-ahead included.
+    /// The read cache size in bytes, including read-ahead.
     pub cache_bytes: u64,
     /// Bytes written and not yet committed, over all files; writers wait above it.
     pub dirty_bytes: u64,
-    /// The furthest that one reader is read ahead of.
+    /// The maximum read-ahead per handle, in bytes.
     pub read_ahead_bytes: u64,
 }
 

@@ -1,10 +1,10 @@
-//! The files that this session holds open, and the lazy closing of those that nobody uses any more.
+//! The session's open-file table, with lazy, batched closing of idle files.
 //!
-//! A file that nobody uses is kept for a while if it is leased: whoever opens it again need not ask
-//! the master, and what was known of its content is still known.
+//! An idle file stays open for a while if it is leased. Reopening it then needs no request and
+//! reuses its cached content.
 //!
-//! An inode is in one of four states: in `files` (held at the master), in `closing` (being let go:
-//! whoever wants to open it waits), in `opening` (asked for by somebody: the others wait), or in none.
+//! An inode is in `files` (open at the master), in `closing`, in `opening`, or in none. Opens wait
+//! while it is in `closing` or `opening`.
 
 use crate::{core::Core, error::Error, file::File, link::Session};
 use dfs_proto::{change::Change, id::InodeId, view::View};
@@ -17,28 +17,28 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Inodes let go in one change, at the most.
+/// Maximum inodes closed in one change.
 const CLOSE_MAX: usize = 1024;
 
-/// Files that nobody uses are kept for so long, and so many of them. Not longer: should this client
-/// die, others wait for its session to expire before they read what it may have written.
+/// Maximum time and count for retaining idle files. The time is short: if this client dies, readers
+/// of those files wait for its session to expire.
 const KEEP: Duration = Duration::from_secs(30);
 const KEPT_MAX: usize = 16_384;
 
 /// The files that are held open.
 pub(crate) struct Table {
     files: Mutex<HashMap<InodeId, Arc<File>>>,
-    /// Files whose last handle went.
+    /// Files whose last handle was released.
     idle: Mutex<Vec<InodeId>>,
-    /// Those of them that are kept, and since when.
+    /// The retained idle files, with the time at which each became idle.
     kept: Mutex<LruCache<InodeId, Duration>>,
     closing: Mutex<HashSet<InodeId>>,
     opening: Mutex<HashSet<InodeId>>,
-    /// What was let go and could not be told to the master.
-    untold: Mutex<Vec<Arc<File>>>,
-    /// Something has left `closing` or `opening`.
+    /// Files whose close did not reach the master.
+    unreported: Mutex<Vec<Arc<File>>>,
+    /// Signals that an inode has left `closing` or `opening`.
     closed: Notify,
-    /// There is something in `idle`.
+    /// Signals a new entry in `idle`.
     pub(crate) released: Notify,
 }
 
@@ -50,15 +50,15 @@ impl Default for Table {
             kept: Mutex::new(LruCache::unbounded()),
             closing: Mutex::default(),
             opening: Mutex::default(),
-            untold: Mutex::default(),
+            unreported: Mutex::default(),
             closed: Notify::default(),
             released: Notify::default(),
         }
     }
 }
 
-/// The only one who opens a file that is not held, until this is dropped. Else one could empty it while another
-/// already writes to its old end.
+/// The exclusive right to open a file that is not held. Otherwise one open could truncate it while
+/// another writes at its old end.
 pub(crate) struct Opening {
     table: Arc<Table>,
     inode: InodeId,
@@ -77,13 +77,13 @@ impl Table {
         self.files.lock().get(&inode).cloned()
     }
 
-    /// All of them.
+    /// Returns all held files.
     pub(crate) fn all(&self) -> Vec<Arc<File>> {
         self.files.lock().values().cloned().collect()
     }
 
-    /// One more handle of a file that is held, once it is neither being let go nor opened; and the count of
-    /// errors that this handle need not be told. Who gets none is to open it.
+    /// Adds a handle to a held file, after any open or close in progress. Also returns the count of
+    /// earlier errors, which the handle does not report. On `Err`, the caller must open the file.
     pub(crate) async fn hold(
         self: &Arc<Self>,
         inode: InodeId,
@@ -98,13 +98,13 @@ impl Table {
                     if file.check_lost().is_ok() {
                         return Ok((file.clone(), file.hold()));
                     }
-                    // It fails for those that had it; who opens it now gets it anew.
+                    // Existing handles fail; this open gets a fresh file.
                     file.lose();
                     files.remove(&inode);
                 }
                 if !self.closing.lock().contains(&inode) && self.opening.lock().insert(inode) {
-                    // It is opened anew: a close that was not told would be of that.
-                    self.untold.lock().retain(|file| file.inode != inode);
+                    // Drop an unreported close, which would undo the new open.
+                    self.unreported.lock().retain(|file| file.inode != inode);
                     let table = self.clone();
                     return Err(Opening { table, inode });
                 }
@@ -120,7 +120,7 @@ impl Table {
         Some((file.clone(), file.hold()))
     }
 
-    /// One more handle of a file that the master has just opened.
+    /// Adds a handle to a file that the master has just opened.
     pub(crate) fn add(
         &self,
         core: &Arc<Core>,
@@ -145,8 +145,8 @@ impl Table {
         (file, seen)
     }
 
-    /// Files that are open and whose lease is getting old are asked for again: the kernel may have
-    /// bytes of them, and it does not ask.
+    /// Renews the ageing leases of open files. The kernel may serve their cached pages without any
+    /// request.
     pub(crate) fn renew(&self, core: &Core) {
         let now = core.now();
         let old = |file: &Arc<File>| {
@@ -156,27 +156,27 @@ impl Table {
         for file in self.all().into_iter().filter(old) {
             core.runtime.spawn(async move {
                 if let Err(error) = file.refresh().await {
-                    tracing::debug!(inode = %file.inode, "its lease was not renewed: {error}");
+                    tracing::debug!(inode = %file.inode, "lease renewal failed: {error}");
                 }
             });
         }
     }
 
-    /// The last handle of a file went.
+    /// Records the release of a file's last handle.
     pub(crate) fn release(&self, inode: InodeId) {
         self.idle.lock().push(inode);
         self.released.notify_one();
     }
 
-    /// A file need not be kept, should nobody use it: it is about to change, or has no name left.
+    /// Queues a file for closing if it is idle, because it is about to change or has no name left.
     pub(crate) fn let_go(&self, inode: InodeId) {
         if self.files.lock().contains_key(&inode) {
             self.release(inode);
         }
     }
 
-    /// Lets go of what nobody uses, what is sent, and what is not kept; what is not sent yet stays
-    /// for the next time. Answers whether something stayed.
+    /// Closes the idle, flushed files that are not retained. Returns whether any files remain for
+    /// the next round.
     pub(crate) async fn close_idle(&self, core: &Core) -> Result<bool, Error> {
         let mut idle = std::mem::take(&mut *self.idle.lock());
         let now = core.now();
@@ -187,9 +187,9 @@ impl Table {
         {
             let mut files = self.files.lock();
             let mut closing = self.closing.lock();
-            // Those that are open again are held, and closed once more.
-            let untold = std::mem::take(&mut *self.untold.lock());
-            for file in untold {
+            // Skip reopened files; they are closed again later.
+            let unreported = std::mem::take(&mut *self.unreported.lock());
+            for file in unreported {
                 if !files.contains_key(&file.inode) && closing.insert(file.inode) {
                     gone.push(file);
                 }
@@ -199,11 +199,12 @@ impl Table {
                     continue;
                 };
                 if !file.is_idle() {
-                    // Opened again, or not sent yet; in the first case its release tells.
+                    // The file is reopened or unflushed. A reopened file is queued again at its
+                    // release.
                     if file.is_unsent() || file.is_unlocking() {
                         stay.push(inode);
                     }
-                // Locks go with the last close, whatever became of their unlock.
+                // The last close releases all locks, even if their unlock failed.
                 } else if is_worth_keeping(core, inode) && !file.locks.ever() {
                     file.give_back_stream();
                     self.kept.lock().put(inode, now);
@@ -229,14 +230,14 @@ impl Table {
                 }
             }
         }
-        // What the kernel has of those that are lost was never sent.
+        // The kernel's pages of lost files may hold data that was never sent.
         let lost = gone.iter().filter(|file| file.check_lost().is_err());
         lost.for_each(|file| file.lose());
         let again = !stay.is_empty();
         self.idle.lock().extend(stay);
         let outcome = close(core, &gone).await;
         if outcome.is_err() {
-            self.untold.lock().extend(gone.iter().cloned());
+            self.unreported.lock().extend(gone.iter().cloned());
         }
         let mut closing = self.closing.lock();
         for file in &gone {
@@ -247,12 +248,12 @@ impl Table {
         outcome.map(|()| again)
     }
 
-    /// What is being let go now.
+    /// Returns the inodes that are being closed.
     pub(crate) fn are_closing(&self) -> Vec<InodeId> {
         self.closing.lock().iter().copied().collect()
     }
 
-    /// Waits until an inode is let go, if it is being so.
+    /// Waits for any close of `inode` in progress.
     pub(crate) async fn until_closed(&self, inode: InodeId) {
         loop {
             let closed = self.closed.notified();
@@ -265,7 +266,7 @@ impl Table {
         }
     }
 
-    /// Forgets a file that is lost: its handles fail, and who opens it anew gets it as it is now.
+    /// Removes a lost file. Its handles fail, and a new open gets the current state.
     pub(crate) fn forget(&self, lost: &Arc<File>) {
         let mut files = self.files.lock();
         if files.get(&lost.inode).is_some_and(|f| Arc::ptr_eq(f, lost)) {
@@ -274,7 +275,7 @@ impl Table {
     }
 }
 
-/// Whether a file that nobody uses may be opened again without asking.
+/// Whether an idle file could be reopened without a request.
 fn is_worth_keeping(core: &Core, inode: InodeId) -> bool {
     let known = core.attrs.attr(inode, core.now());
     known.is_some_and(|(attr, _)| attr.links > 0)
@@ -291,7 +292,7 @@ async fn close(core: &Core, gone: &[Arc<File>]) -> Result<(), Error> {
     }
     for (session, inodes) in by_session.into_values() {
         match core.master.change(&session, Change::Close { inodes }).await {
-            // A session that is over holds nothing.
+            // An ended session holds no files.
             Ok(_) | Err(Error::SessionLost) => {}
             Err(error) => return Err(error),
         }

@@ -1,5 +1,7 @@
-//! What goes on beside the calls: the events of the session, the age of dirty bytes, lazy closes,
-//! syncs in the background, access times, reports of bad replicas. All of it ends with the client.
+//! Background tasks: session events and recalls, write-back, lazy closes, syncs, access times and
+//! bad-replica reports.
+//!
+//! All tasks stop with the client.
 
 use crate::{
     core::Core,
@@ -28,28 +30,28 @@ use tokio_util::sync::CancellationToken;
 /// Dirty bytes are sent at this age.
 const DIRTY_AGE: Duration = Duration::from_secs(1);
 
-/// Closes are told together after so long.
+/// Delay for batching closes.
 const CLOSE_DELAY: Duration = Duration::from_millis(50);
 
-/// Reads are told together after so long.
+/// Delay for batching access-time updates.
 const ACCESS_DELAY: Duration = Duration::from_secs(1);
 
-/// Between two renewals while what was recalled is given up.
+/// Interval between session renewals while a recall is processed.
 const RENEWAL: Duration = Duration::from_secs(2);
 
-/// Between two attempts to reach a master that has gone.
-const REACH_AGAIN: Duration = Duration::from_millis(50);
+/// Retry interval for an unreachable master.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Between two looks at files that are kept though nobody uses them.
-const KEPT_LOOK: Duration = Duration::from_secs(5);
+/// Interval between scans of the retained idle files.
+const IDLE_SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the master names is synced at most so late, and a little more.
+/// Interval between background syncs of committed data.
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Between two looks at minions that were slow.
+/// Interval between pings of ejected minions.
 const VISIT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Begins them.
+/// Spawns all background tasks.
 pub(crate) fn start(
     core: &Arc<Core>,
     table: &Arc<Table>,
@@ -96,7 +98,7 @@ pub(crate) fn start(
     runtime.spawn(stop.run_until_cancelled_owned(return_space(core.clone())));
 }
 
-/// Hangs at the master for as long as there is a session, and opens the next one when it ends.
+/// Long-polls the master for events, and opens a new session when the current one ends.
 async fn watch(core: &Arc<Core>, table: &Arc<Table>, first: Arc<Session>) {
     let mut session = first;
     let mut after = 0;
@@ -106,16 +108,16 @@ async fn watch(core: &Arc<Core>, table: &Arc<Table>, first: Arc<Session>) {
         if let Some(grant) = core.master.take_grant() {
             core.minions.learn(grant.roster);
         }
-        let told = tokio::select! {
-            told = core.master.events(&session, after) => told,
+        let reply = tokio::select! {
+            reply = core.master.events(&session, after) => reply,
             () = session.ended.cancelled() => Err(Error::SessionLost),
         };
-        match told {
+        match reply {
             Ok(Events { last, events, .. }) => {
                 finish_releases(table, &events).await;
-                // What takes long is no silence.
+                // Continue renewing, so that slow processing does not expire the session.
                 tokio::select! {
-                    () = happened(core, table, (&session, last), events, losses.clone()) => {}
+                    () = handle_events(core, table, (&session, last), events, losses.clone()) => {}
                     () = renew(core, table, &session, after, losses.clone()) => {}
                 }
                 core.master.note_heard(&session, last);
@@ -133,8 +135,8 @@ async fn watch(core: &Arc<Core>, table: &Arc<Table>, first: Arc<Session>) {
                 }
             }
             Err(error) => {
-                tracing::debug!("no events: {error}");
-                sleep(REACH_AGAIN).await;
+                tracing::debug!("event poll failed: {error}");
+                sleep(RECONNECT_INTERVAL).await;
             }
         }
     }
@@ -149,9 +151,9 @@ async fn finish_releases(table: &Table, events: &[Event]) {
     join_all(files.map(|file| async move { file.finish_releases().await })).await;
 }
 
-/// Renews the session now and then, acknowledging nothing; and as soon as the master is lost, because
-/// the next one answers nothing before it knows the session, also not what is needed to give up what
-/// was recalled.
+/// Renews the session periodically without acknowledging events. Also renews at once after a link
+/// failure. A new master serves nothing before it knows the session, not even the requests that
+/// complete a recall.
 async fn renew(
     core: &Arc<Core>,
     table: &Arc<Table>,
@@ -162,20 +164,20 @@ async fn renew(
     let mut committed = 0;
     loop {
         let _ = timeout(RENEWAL, losses.changed()).await;
-        let told = loop {
+        let reply = loop {
             match core.master.events(session, after).await {
-                Ok(told) => break told,
-                Err(error) => tracing::debug!("not renewed: {error}"),
+                Ok(reply) => break reply,
+                Err(error) => tracing::debug!("session renewal failed: {error}"),
             }
             if session.ended.is_cancelled() {
                 return std::future::pending().await;
             }
-            sleep(REACH_AGAIN).await;
+            sleep(RECONNECT_INTERVAL).await;
         };
-        if told.last > committed && told.events.contains(&Event::ForgetAll) {
-            committed = told.last;
+        if reply.last > committed && reply.events.contains(&Event::ForgetAll) {
+            committed = reply.last;
             let (core, table, session) = (core.clone(), table.clone(), session.clone());
-            // It may take long, and goes on when what is done beside this has ended.
+            // This may be slow, and must continue after the renewal loop is cancelled.
             core.runtime.clone().spawn(async move {
                 let until = Instant::now() + COMMIT_MAX;
                 commit_all(&core, &table, (&session, committed), until).await;
@@ -184,8 +186,9 @@ async fn renew(
     }
 }
 
-/// What was written under an earlier master is committed, and the new one is told so, whatever has yet to be
-/// forgotten: others who forget may wait for the bytes, and this client for them.
+/// Commits the writes made under an earlier master, and reports that without waiting for
+/// invalidations. Other clients' invalidations may wait for this data, while this client waits for
+/// them.
 async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64), until: Instant) {
     let files = table.all();
     files.iter().for_each(|file| file.claim_is_over());
@@ -198,7 +201,7 @@ async fn next_session(core: &Core) -> Arc<Session> {
         match core.master.session().await {
             Ok(session) => return session,
             Err(error) => {
-                tracing::warn!("no session: {error}");
+                tracing::warn!("cannot open a session; retrying: {error}");
                 sleep(Duration::from_secs(1)).await;
             }
         }
@@ -215,9 +218,9 @@ fn everything_of(inode: InodeId) -> Recall {
     }
 }
 
-/// Takes events in; done when what they recall is forgotten everywhere, because asking for the next
-/// ones says so.
-async fn happened(
+/// Processes events. Returns only when all invalidations are complete, because the next poll
+/// acknowledges them.
+async fn handle_events(
     core: &Core,
     table: &Table,
     (session, last): (&Session, u64),
@@ -246,7 +249,7 @@ async fn happened(
     if recalls.is_empty() && shares.is_empty() && !all {
         return;
     }
-    // With what is being closed go locks that the master may not know to be unlocked.
+    // Wait for closes in progress: they release locks that the master may still consider held.
     let asked = recalls.iter().filter(|recall| recall.writes.is_some());
     let asked = asked.map(|recall| recall.inode);
     let mut asked: Vec<InodeId> = asked.chain(shares.iter().map(|share| share.0)).collect();
@@ -254,7 +257,7 @@ async fn happened(
         asked.extend(table.are_closing());
     }
     until_used(core, table, (&recalls, &shares), losses).await;
-    let mut given_up: HashMap<InodeId, GivenUp> = HashMap::new();
+    let mut file_recalls: HashMap<InodeId, FileRecall> = HashMap::new();
     let mut with_bytes = HashSet::new();
     for recall in &recalls {
         if let Some(file) = table.get(recall.inode) {
@@ -262,7 +265,9 @@ async fn happened(
                 with_bytes.insert(recall.inode);
             }
             table.let_go(recall.inode);
-            let one = given_up.entry(recall.inode).or_insert(GivenUp::of(file));
+            let one = file_recalls
+                .entry(recall.inode)
+                .or_insert(FileRecall::of(file));
             one.changes = true;
             one.lease = one.lease.max(recall.writes);
         }
@@ -270,7 +275,7 @@ async fn happened(
     for (inode, lease) in shares {
         if let Some(file) = table.get(inode) {
             file.begin_recall(false);
-            let one = given_up.entry(inode).or_insert(GivenUp::of(file));
+            let one = file_recalls.entry(inode).or_insert(FileRecall::of(file));
             one.lease = one.lease.max(Some(lease));
         }
     }
@@ -281,15 +286,15 @@ async fn happened(
     let changed = recalls.iter().filter(|recall| recall.content);
     let changed: Vec<InodeId> = changed.map(|recall| recall.inode).collect();
     let forgotten = core.recalled(recalls, &with_bytes);
-    // Who has opened one in between was told that its pages are right.
+    // An open in between has treated the file's pages as valid.
     for file in changed.into_iter().filter_map(|inode| table.get(inode)) {
         file.begin_recall(true);
-        let one = given_up.entry(file.inode);
-        let one = one.or_insert_with(|| GivenUp::of(file.clone()));
-        // It may have been closed and opened anew.
+        let one = file_recalls.entry(file.inode);
+        let one = one.or_insert_with(|| FileRecall::of(file.clone()));
+        // The file may have been closed and reopened.
         (one.file, one.changes) = (file, true);
     }
-    let files = given_up.values();
+    let files = file_recalls.values();
     let files = files.map(|one| one.file.give_up(one.changes, one.lease, until));
     join(forgotten, join_all(files)).await;
     for inode in asked {
@@ -297,7 +302,7 @@ async fn happened(
     }
 }
 
-/// Write leases that are asked back have been used, as far as that is worth a moment.
+/// Waits briefly for recalled write leases to be used.
 async fn until_used(
     core: &Core,
     table: &Table,
@@ -326,23 +331,23 @@ async fn until_used(
     let used = join_all(used);
     tokio::select! {
         _ = used => {}
-        // What was on its way from a master that is gone will not come.
+        // A grant in flight from a lost master will not arrive.
         _ = losses.changed() => {}
     }
 }
 
-/// What is given up of a file.
-struct GivenUp {
+/// The recall of one file.
+struct FileRecall {
     file: Arc<File>,
-    /// It is about to change.
+    /// The file is about to change.
     changes: bool,
-    /// The write lease, by its number.
+    /// The number of the recalled write lease.
     lease: Option<u64>,
 }
 
-impl GivenUp {
-    fn of(file: Arc<File>) -> GivenUp {
-        GivenUp {
+impl FileRecall {
+    fn of(file: Arc<File>) -> FileRecall {
+        FileRecall {
             file,
             changes: false,
             lease: None,
@@ -350,15 +355,15 @@ impl GivenUp {
     }
 }
 
-/// The old session is over: what it had not sent is lost, what has no name is gone, everything else
-/// is opened again by inode.
+/// Reopens files by inode in a new session. Files with uncommitted data, with locks or without a
+/// name are lost.
 async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>) {
     if let Some(grant) = core.master.take_grant() {
         core.minions.learn(grant.roster);
     }
     core.grants.recall();
     core.forget_names().await;
-    // A power cut may have taken versions that others have made anew.
+    // After a power loss, other clients may have reused lost data versions.
     core.attrs.doubt_all_pages();
     core.listings.forget_all();
     core.blocks.forget_all_but(session);
@@ -375,7 +380,7 @@ async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>
         }
         if !file.can_move() {
             tracing::warn!(inode = %file.inode, "its session ended: the open file is lost");
-            // In this order: who opens it from now on gets it anew, and not the lost one.
+            // Remove the file first, so that a new open does not get the lost one.
             table.forget(&file);
             file.lose();
             continue;
@@ -387,7 +392,7 @@ async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>
         };
         let opened = loop {
             match core.master.change(session, open.clone()).await {
-                // The master may be away for longer than an operation waits.
+                // The master may be down for longer than the operation timeout.
                 Err(Error::TimedOut { .. }) => {}
                 opened => break opened,
             }
@@ -398,10 +403,10 @@ async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>
                     file.move_to(session.clone(), view, source.index);
                 }
             }
-            // It goes on in the one after this.
+            // The move continues in the next session.
             Err(Error::SessionLost) => return,
             Err(error) => {
-                tracing::warn!(inode = %file.inode, "cannot be opened again: {error}");
+                tracing::warn!(inode = %file.inode, "open file lost: reopening failed: {error}");
                 table.forget(&file);
                 file.lose();
             }
@@ -409,7 +414,7 @@ async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>
     }
 }
 
-/// Sends dirty bytes that are old, and all of them when writers wait for room.
+/// Flushes aged dirty data, or all of it when writers wait for buffer space.
 async fn age(core: &Arc<Core>, table: &Arc<Table>) {
     let mut tick = interval(DIRTY_AGE / 4);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -440,19 +445,21 @@ async fn return_space(core: Arc<Core>) {
 async fn close(core: &Arc<Core>, table: &Arc<Table>) {
     let mut renewed = core.now();
     loop {
-        // What is kept is looked at now and then, too.
-        let _ = timeout(KEPT_LOOK, table.released.notified()).await;
+        // Also wake periodically to expire retained files.
+        let _ = timeout(IDLE_SCAN_INTERVAL, table.released.notified()).await;
         loop {
             sleep(CLOSE_DELAY).await;
-            // It goes over all files.
-            if core.now() > renewed + KEPT_LOOK {
+            // Rate-limited, because it scans all files.
+            if core.now() > renewed + IDLE_SCAN_INTERVAL {
                 table.renew(core);
                 renewed = core.now();
             }
             match table.close_idle(core).await {
                 Ok(true) => {}
                 Ok(false) => break,
-                Err(error) => tracing::warn!("closes were not told to the master: {error}"),
+                Err(error) => {
+                    tracing::warn!("could not close files at the master; retrying: {error}")
+                }
             }
         }
     }
@@ -464,12 +471,12 @@ async fn sync(core: &Arc<Core>) {
     loop {
         tick.tick().await;
         if let Ok(session) = core.master.session().await {
-            core.blocks.sync_and_tell(&session).await;
+            core.blocks.sync_and_report(&session).await;
         }
     }
 }
 
-/// Looks after minions that were slow, and says how often one replica of a block was not enough.
+/// Pings ejected minions and logs the hedged-read counters.
 async fn visit(core: &Arc<Core>) {
     let mut tick = interval(VISIT_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -499,33 +506,32 @@ async fn visit(core: &Arc<Core>) {
 async fn access(core: &Arc<Core>) {
     let accesses = &core.attrs.accesses;
     loop {
-        while accesses.are_told() {
+        while accesses.are_reported() {
             accesses.came.notified().await;
         }
         sleep(ACCESS_DELAY).await;
-        tell_accesses(core).await;
+        report_accesses(core).await;
     }
 }
 
-/// Tells the master of all reads that it has yet to be told of. What does not arrive stays for the
-/// next time.
-pub(crate) async fn tell_accesses(core: &Core) {
+/// Reports pending access times to the master. Undelivered updates remain for the next round.
+pub(crate) async fn report_accesses(core: &Core) {
     let accesses = &core.attrs.accesses;
-    for untold in accesses.untold().chunks(ACCESSES_MAX) {
-        let told = async {
+    for unreported in accesses.unreported().chunks(ACCESSES_MAX) {
+        let reply = async {
             let session = core.master.session().await?;
             let change = Change::Access {
-                accesses: untold.to_vec(),
+                accesses: unreported.to_vec(),
             };
             core.master.change(&session, change).await
         };
-        match told.await {
-            Ok(_) => accesses.told(untold),
+        match reply.await {
+            Ok(_) => accesses.note_reported(unreported),
             Err(error @ Error::Refused(_)) => {
-                tracing::debug!("access times were not taken: {error}");
-                accesses.told(untold);
+                tracing::debug!("access-time updates rejected: {error}");
+                accesses.note_reported(unreported);
             }
-            Err(error) => return tracing::debug!("access times were not told: {error}"),
+            Err(error) => return tracing::debug!("access-time updates not delivered: {error}"),
         }
     }
 }

@@ -1,10 +1,9 @@
-//! Access times in the manner of relatime: which reads set one, and which of those the master has
-//! yet to be told.
+//! Relatime access times, and the updates that have not yet been reported to the master.
 //!
-//! What a read sets is shown here at once and told later, many in one change, so that nothing waits
-//! for it. It is good for an inode as it was read, by its change time: the master passes over what
-//! has changed since, so that an access time that somebody sets stays. What this session changes
-//! itself, under a lease, does not undo its reads: they follow to the new change time.
+//! An update is visible locally at once and reported later in a batch, so no read waits for it. It
+//! carries the ctime at the time of the read. The master ignores it if the inode has changed since,
+//! which preserves an explicitly set atime. Changes by this session under a lease do not cancel its
+//! updates: they move to the new ctime.
 
 use dfs_proto::{attr::Attr, change::Access, id::InodeId, time::Timestamp};
 use lru::LruCache;
@@ -12,37 +11,38 @@ use parking_lot::Mutex;
 use std::{collections::BTreeSet, num::NonZeroUsize};
 use tokio::sync::Notify;
 
-/// As many as attributes are remembered.
+/// Maximum number of inodes with a recorded access.
 const NOTED_MAX: NonZeroUsize = NonZeroUsize::new(65_536).expect("not zero");
 
-/// An access time is at least so young after a read.
+/// Maximum age of an access time after a read.
 const DAY_NS: i128 = 24 * 60 * 60 * 1_000_000_000;
 
-/// The access time that a read at `now`, by the master's clock as it is estimated here, gives to an
-/// inode that is `seen` so; `None` where it stays. Pure.
+/// Returns the new atime for a read at `now` (estimated master time), or `None` if it is unchanged.
+/// Pure.
 pub(crate) fn relatime(seen: &Attr, now: Timestamp) -> Option<Timestamp> {
     let old = now.as_nanos() - seen.atime.as_nanos() >= DAY_NS;
     if seen.atime > seen.mtime && seen.atime > seen.ctime && !old {
         return None;
     }
-    // The estimate may be a moment behind a change that is seen already: the read was after it.
+    // The estimate may lag behind a change that is already visible, but the read followed that
+    // change.
     let after = Timestamp::from_nanos(seen.ctime.as_nanos() + 1);
     Some(now.max(after)).filter(|atime| *atime > seen.atime)
 }
 
-/// The reads of one client.
+/// The access-time updates of one client.
 #[derive(Debug)]
 pub(crate) struct Accesses {
     noted: Mutex<Noted>,
-    /// There is something to be told.
+    /// Signals an unreported update.
     pub(crate) came: Notify,
 }
 
 #[derive(Debug)]
 struct Noted {
-    /// What was read, until the master's own answers say so.
+    /// Updates that the master's replies do not reflect yet.
     by_inode: LruCache<InodeId, Access>,
-    untold: BTreeSet<InodeId>,
+    unreported: BTreeSet<InodeId>,
 }
 
 impl Default for Accesses {
@@ -50,7 +50,7 @@ impl Default for Accesses {
         Accesses {
             noted: Mutex::new(Noted {
                 by_inode: LruCache::new(NOTED_MAX),
-                untold: BTreeSet::new(),
+                unreported: BTreeSet::new(),
             }),
             came: Notify::new(),
         }
@@ -58,18 +58,18 @@ impl Default for Accesses {
 }
 
 impl Accesses {
-    /// An inode was read.
+    /// Records a read of an inode.
     pub(crate) fn note(&self, access: Access) {
         let mut noted = self.noted.lock();
         if let Some((gone, _)) = noted.by_inode.push(access.inode, access) {
-            noted.untold.remove(&gone);
+            noted.unreported.remove(&gone);
         }
-        if noted.untold.insert(access.inode) {
+        if noted.unreported.insert(access.inode) {
             self.came.notify_one();
         }
     }
 
-    /// Attributes with what was read of them as they are.
+    /// Applies a pending update to `attr`, if the ctime matches.
     pub(crate) fn overlay(&self, attr: &mut Attr) {
         let noted = self.noted.lock();
         let access = noted.by_inode.peek(&attr.inode);
@@ -78,8 +78,8 @@ impl Accesses {
         }
     }
 
-    /// The master told these attributes. `before` is the change time that they had until then, if
-    /// nobody else can have changed them in between.
+    /// Reconciles the pending update with attributes from the master. `before` is the previous
+    /// ctime, if no other session can have changed the inode in between.
     pub(crate) fn learn(&self, attr: &Attr, before: Option<Timestamp>) {
         let mut noted = self.noted.lock();
         let Some(access) = noted.by_inode.peek_mut(&attr.inode) else {
@@ -87,43 +87,43 @@ impl Accesses {
         };
         if attr.atime >= access.atime || ![Some(attr.ctime), before].contains(&Some(access.ctime)) {
             noted.by_inode.pop(&attr.inode);
-            noted.untold.remove(&attr.inode);
+            noted.unreported.remove(&attr.inode);
         } else if access.ctime != attr.ctime {
             access.ctime = attr.ctime;
-            if noted.untold.insert(attr.inode) {
+            if noted.unreported.insert(attr.inode) {
                 self.came.notify_one();
             }
         }
     }
 
-    /// An access time is about to be set: it holds, whatever was read before.
+    /// Drops the pending update before the atime is set explicitly.
     pub(crate) fn forget(&self, inode: InodeId) {
         let mut noted = self.noted.lock();
         noted.by_inode.pop(&inode);
-        noted.untold.remove(&inode);
+        noted.unreported.remove(&inode);
     }
 
-    /// Whether the master has been told of everything.
-    pub(crate) fn are_told(&self) -> bool {
-        self.noted.lock().untold.is_empty()
+    /// Whether all updates have been reported to the master.
+    pub(crate) fn are_reported(&self) -> bool {
+        self.noted.lock().unreported.is_empty()
     }
 
-    /// What the master has yet to be told.
-    pub(crate) fn untold(&self) -> Vec<Access> {
+    /// Returns the unreported updates.
+    pub(crate) fn unreported(&self) -> Vec<Access> {
         let noted = self.noted.lock();
-        let untold = noted.untold.iter();
-        untold
+        let unreported = noted.unreported.iter();
+        unreported
             .filter_map(|inode| noted.by_inode.peek(inode).copied())
             .collect()
     }
 
-    /// The master was told of these.
-    pub(crate) fn told(&self, accesses: &[Access]) {
+    /// Marks updates as reported.
+    pub(crate) fn note_reported(&self, accesses: &[Access]) {
         let mut noted = self.noted.lock();
         for access in accesses {
-            // It may have been read once more meanwhile, or have been changed here.
+            // The inode may have been read again or changed locally in the meantime.
             if noted.by_inode.peek(&access.inode) == Some(access) {
-                noted.untold.remove(&access.inode);
+                noted.unreported.remove(&access.inode);
             }
         }
     }
@@ -157,12 +157,12 @@ mod tests {
         assert_eq!(read((5, 5, 5), 9), Some(9));
         assert_eq!(read((6, 5, 5), 9), None);
         assert_eq!(read((6, 5, 7), 9), Some(9), "an attribute was changed");
-        assert_eq!(read((6, 7, 5), 9), Some(9), "the content was");
+        assert_eq!(read((6, 7, 5), 9), Some(9), "the content was changed");
         assert_eq!(read((6, 5, 5), 5 + DAY_NS), None);
         assert_eq!(read((6, 5, 5), 6 + DAY_NS), Some(6 + DAY_NS));
-        // A clock that is estimated to be behind.
+        // The clock estimate lags.
         assert_eq!(read((5, 5, 5), 4), Some(6));
-        // What is to come is not taken back.
+        // An atime in the future does not move back.
         assert_eq!(read((8 * DAY_NS, 9 * DAY_NS, 5), 9), None);
     }
 
@@ -173,11 +173,11 @@ mod tests {
         known: Attr,
         leased: bool,
         accesses: Accesses,
-        on_their_way: Vec<Vec<Access>>,
+        in_flight: Vec<Vec<Access>>,
         answers: Vec<Vec<Access>>,
-        /// What was set and not read since.
+        /// The explicitly set atime, if no read followed.
         set: Option<Timestamp>,
-        /// What was read last and not changed by others since.
+        /// The atime of the last read, unless another session has changed the inode since.
         read: Option<Timestamp>,
     }
 
@@ -196,7 +196,7 @@ mod tests {
                     ctime: self.known.ctime,
                 });
                 assert_eq!(self.shown().atime, atime);
-                // What is known may be older, which the master sees.
+                // The cached attributes may be stale; the master detects that.
                 self.set = self.set.filter(|_| self.known.ctime != self.master.ctime);
                 self.read = Some(atime).filter(|_| self.leased);
             }
@@ -228,14 +228,14 @@ mod tests {
         }
 
         fn send(&mut self) {
-            let untold = self.accesses.untold();
-            assert_eq!(untold.is_empty(), self.accesses.are_told());
-            self.on_their_way.push(untold);
+            let unreported = self.accesses.unreported();
+            assert_eq!(unreported.is_empty(), self.accesses.are_reported());
+            self.in_flight.push(unreported);
         }
 
-        /// As the master does it.
+        /// Applies a report as the master does.
         fn arrive(&mut self, nth: usize) {
-            let accesses = self.on_their_way.remove(nth);
+            let accesses = self.in_flight.remove(nth);
             for access in &accesses {
                 if access.ctime == self.master.ctime {
                     self.master.atime = self.master.atime.max(access.atime);
@@ -254,12 +254,12 @@ mod tests {
                 6 => self.change(false, true),
                 7 => self.learn(),
                 8 => self.send(),
-                9 if !self.on_their_way.is_empty() => {
-                    self.arrive(nth.index(self.on_their_way.len()));
+                9 if !self.in_flight.is_empty() => {
+                    self.arrive(nth.index(self.in_flight.len()));
                 }
                 10 if !self.answers.is_empty() => {
                     let answer = self.answers.remove(nth.index(self.answers.len()));
-                    self.accesses.told(&answer);
+                    self.accesses.note_reported(&answer);
                 }
                 _ => {}
             }
@@ -267,10 +267,11 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever overtakes what: an access time that was set stays until the next read, nothing
-        /// takes one back, and what was read and not changed by others is with the master in the end.
+        /// Under any reordering, an explicit atime lasts until the next read, and no report moves
+        /// an atime back. A read eventually reaches the master unless another session changes the
+        /// inode.
         #[test]
-        fn reads_arrive_and_what_is_set_stays(
+        fn reads_reach_the_master_and_an_explicit_atime_survives(
             steps in prop::collection::vec((0u8..11, any::<prop::sample::Index>()), 0..80),
         ) {
             let first = seen(100, 100, 100);
@@ -280,7 +281,7 @@ mod tests {
                 known: first,
                 leased: true,
                 accesses: Accesses::default(),
-                on_their_way: Vec::new(),
+                in_flight: Vec::new(),
                 answers: Vec::new(),
                 set: None,
                 read: None,
@@ -291,20 +292,20 @@ mod tests {
                 if let Some(set) = world.set {
                     prop_assert_eq!(world.master.atime, set);
                 } else {
-                    prop_assert!(world.master.atime >= before, "taken back");
+                    prop_assert!(world.master.atime >= before, "atime moved back");
                 }
                 if let Some(read) = world.read {
-                    prop_assert_eq!(world.shown().atime, read, "shown here");
+                    prop_assert_eq!(world.shown().atime, read, "local atime");
                 }
             }
-            // One more round of sending, and all that is under way arrives.
-            while !world.on_their_way.is_empty() || !world.accesses.are_told() {
-                if world.on_their_way.is_empty() {
+            // Send once more and deliver everything in flight.
+            while !world.in_flight.is_empty() || !world.accesses.are_reported() {
+                if world.in_flight.is_empty() {
                     world.send();
                 }
                 world.arrive(0);
                 for answer in std::mem::take(&mut world.answers) {
-                    world.accesses.told(&answer);
+                    world.accesses.note_reported(&answer);
                 }
             }
             if let Some(read) = world.read {

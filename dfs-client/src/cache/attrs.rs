@@ -1,9 +1,8 @@
-//! Attributes and names, as the master last told them.
+//! Lease-based cache of inode attributes and directory entries.
 //!
-//! Answers are given for as long as they are leased; an older one is kept, to tell at the next open
-//! whether what the kernel was told still holds. Answers can overtake each other: the one with the
-//! larger log index wins. One that was asked for before a recall of its inode is not kept as leased,
-//! whenever it comes.
+//! An entry is served only while it is leased. Expired attributes are retained, so that the next
+//! open can check whether the kernel's cache is still valid. Replies may be reordered: the larger
+//! log index wins. A reply requested before a recall of its inode never counts as leased.
 
 use super::{accesses::Accesses, recalls::Recalls, wal::WalIndexes};
 use crate::{
@@ -15,11 +14,11 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use std::{collections::HashMap, num::NonZeroUsize, sync::Arc, time::Duration};
 
-/// What goes beyond it the kernel is told to forget as well: the tree of a large project is to fit.
+/// Sized for the tree of a large project, because an eviction also invalidates the kernel's entry.
 const INODES_MAX: NonZeroUsize = NonZeroUsize::new(262_144).expect("not zero");
 const NAMES_MAX: NonZeroUsize = NonZeroUsize::new(262_144).expect("not zero");
 
-/// The master forgets a lease some time after it was last given; this client a little earlier.
+/// Lifetime of a lease since its last grant; slightly shorter than at the master.
 const LEASE_AGE: Duration = Duration::from_secs(270);
 
 #[derive(Debug)]
@@ -29,12 +28,12 @@ struct Known {
     /// See [`Source::stamp`].
     stamp: Option<u64>,
     at: Duration,
-    /// The data version that pages in the kernel are right for.
+    /// The data version for which the kernel's pages are valid.
     pages: Option<u64>,
-    /// Where it was last found; of a directory that is the one place, as long as it is leased.
+    /// The directory of the last lookup. For a leased directory, this is its only parent.
     parent: Option<InodeId>,
-    /// By which name the audience was told of it last.
-    told: Option<(InodeId, Name)>,
+    /// The name under which the cache holder last received the inode.
+    granted: Option<(InodeId, Name)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -45,12 +44,12 @@ struct Named {
     at: Duration,
 }
 
-/// What an open should do about what the kernel has cached.
+/// The validity of the kernel's cache at an open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Reopened {
-    /// Cached pages are right.
+    /// Cached pages are valid.
     pub(crate) keep_pages: bool,
-    /// Size or version moved since they were last answered.
+    /// Size or data version differs from the cached attributes.
     pub(crate) moved: bool,
 }
 
@@ -58,15 +57,15 @@ pub(crate) struct Reopened {
 #[derive(Debug)]
 pub(crate) struct Attrs {
     lease: Arc<Lease>,
-    /// Who keeps what was told, and is told what is not remembered here any more.
+    /// Receives an invalidation for each evicted entry.
     cache_holder: Arc<dyn CacheHolder>,
-    /// Of attributes, and of single names.
+    /// Recalls of attributes and of single names.
     recalls: Recalls,
-    /// Of all names of a directory.
+    /// Recalls of all names in a directory.
     whole: Recalls,
-    /// Of write leases on files that are not open yet.
+    /// Recalls of write leases on files that are not open yet.
     claims: Recalls,
-    /// What was read, beside what is known.
+    /// Pending access-time updates.
     pub(crate) accesses: Accesses,
     pub(crate) wal_indexes: WalIndexes,
     inodes: Mutex<LruCache<InodeId, Known>>,
@@ -74,7 +73,7 @@ pub(crate) struct Attrs {
 }
 
 impl Attrs {
-    /// Answers are given while this lease holds.
+    /// Creates a cache that serves entries while `lease` is valid.
     pub(crate) fn new(lease: Arc<Lease>, cache_holder: Arc<dyn CacheHolder>) -> Attrs {
         Attrs {
             lease,
@@ -89,7 +88,7 @@ impl Attrs {
         }
     }
 
-    /// For how long something of this stamp and age may be answered; `None` if it may not.
+    /// Returns the remaining validity of an entry with this stamp and age, if any.
     fn left(&self, stamp: Option<u64>, at: Duration, now: Duration) -> Option<Duration> {
         let kept = stamp.is_some_and(|stamp| self.lease.keeps(stamp));
         let left = self
@@ -99,13 +98,13 @@ impl Attrs {
         (kept && !left.is_zero()).then_some(left)
     }
 
-    /// Whether what was just told of an inode, beside its attributes, may be kept.
+    /// Whether a reply about an inode, other than its attributes, may be cached.
     pub(crate) fn keeps(&self, inode: InodeId, source: Source, now: Duration) -> bool {
         let keeps = |stamp: &u64| self.recalls.keeps(inode, *stamp);
         self.left(source.stamp.filter(keeps), now, now).is_some()
     }
 
-    /// The attributes of an inode, if they may be answered, and for how long.
+    /// Returns an inode's leased attributes and their remaining validity.
     pub(crate) fn attr(&self, inode: InodeId, now: Duration) -> Option<(Attr, Duration)> {
         let mut inodes = self.inodes.lock();
         let known = inodes.get(&inode)?;
@@ -113,12 +112,12 @@ impl Attrs {
         Some((known.attr.clone(), left))
     }
 
-    /// The attributes of an inode, however old.
+    /// Returns an inode's attributes, even if stale.
     pub(crate) fn old_attr(&self, inode: InodeId) -> Option<Attr> {
         self.inodes.lock().peek(&inode).map(|k| k.attr.clone())
     }
 
-    /// The directory that has directory `inode` as an entry, if it is known.
+    /// Returns the parent of directory `inode`, if cached and leased.
     pub(crate) fn parent(&self, inode: InodeId, now: Duration) -> Option<InodeId> {
         let mut inodes = self.inodes.lock();
         let known = inodes.get(&inode)?;
@@ -126,9 +125,9 @@ impl Attrs {
         known.parent
     }
 
-    /// Takes in where an inode was found, right after its attributes.
+    /// Records an inode's parent. Call right after caching its attributes.
     pub(crate) fn learn_parent(&self, inode: InodeId, parent: InodeId) {
-        // Recalled in between, it may have moved since.
+        // An inode that was recalled in between may have moved.
         let mut inodes = self.inodes.lock();
         if let Some(known) = inodes
             .peek_mut(&inode)
@@ -138,22 +137,22 @@ impl Attrs {
         }
     }
 
-    /// The audience is told of an inode by this name.
-    pub(crate) fn note_told(&self, inode: InodeId, parent: InodeId, name: &Name) {
+    /// Records the name under which the cache holder receives an inode.
+    pub(crate) fn note_granted(&self, inode: InodeId, parent: InodeId, name: &Name) {
         if let Some(known) = self.inodes.lock().peek_mut(&inode) {
-            let before = known.told.as_ref();
+            let before = known.granted.as_ref();
             if before.is_none_or(|(there, known)| (*there, known) != (parent, name)) {
-                known.told = Some((parent, name.clone()));
+                known.granted = Some((parent, name.clone()));
             }
         }
     }
 
-    /// The inodes that something is known of.
+    /// Returns all cached inodes.
     pub(crate) fn inodes(&self) -> Vec<InodeId> {
         self.inodes.lock().iter().map(|(inode, _)| *inode).collect()
     }
 
-    /// The names that something is known of, by their directories.
+    /// Returns all cached names, grouped by directory.
     pub(crate) fn names(&self) -> Vec<(InodeId, Vec<Name>)> {
         let mut by_directory: HashMap<InodeId, Vec<Name>> = HashMap::new();
         for ((parent, name), _) in self.names.lock().iter() {
@@ -162,24 +161,24 @@ impl Attrs {
         by_directory.into_iter().collect()
     }
 
-    /// The names of one directory that something is known of.
+    /// Returns the cached names of one directory.
     pub(crate) fn names_in(&self, directory: InodeId) -> Vec<Name> {
         let names = self.names.lock();
         let inside = names.iter().filter(|((parent, _), _)| *parent == directory);
         inside.map(|((_, name), _)| name.clone()).collect()
     }
 
-    /// Takes in attributes.
+    /// Caches attributes.
     pub(crate) fn learn(&self, attr: &Attr, source: Source, now: Duration) {
         let mut inodes = self.inodes.lock();
         let keeps = |stamp: &u64| self.recalls.keeps(attr.inode, *stamp);
         let stamp = source.stamp.filter(keeps);
         if let Some(known) = inodes.get_mut(&attr.inode) {
             if known.index <= source.index {
-                // Several changes share a place in the log, and which of them was last is not known.
+                // Several changes can share a log index, and their order is unknown.
                 let unsure = known.index == source.index && known.attr != *attr;
                 let leased = self.left(known.stamp, known.at, now).is_some();
-                // Then only this session can have changed it since.
+                // Under an unbroken lease, only this session can have changed the inode.
                 let only_ours = leased && stamp.is_some() && !unsure;
                 let before = only_ours.then_some(known.attr.ctime);
                 self.accesses.learn(attr, before);
@@ -199,7 +198,7 @@ impl Attrs {
             at: now,
             pages: None,
             parent: None,
-            told: None,
+            granted: None,
         };
         self.accesses.learn(attr, None);
         let gone = inodes.push(attr.inode, known);
@@ -209,8 +208,8 @@ impl Attrs {
         }
     }
 
-    /// Takes in the attributes after an own commit that was based on data version `base`: pages
-    /// that were right before are right now, because the kernel has the same writes.
+    /// Caches the attributes after a local commit based on data version `base`. Valid pages stay
+    /// valid, because the kernel has seen the same writes.
     pub(crate) fn learn_own(&self, attr: &Attr, base: u64, source: Source, now: Duration) {
         self.learn(attr, source, now);
         let mut inodes = self.inodes.lock();
@@ -222,7 +221,7 @@ impl Attrs {
         }
     }
 
-    /// Takes in what a file is at the moment it is opened.
+    /// Caches a file's attributes at open, and checks the kernel's cache against them.
     pub(crate) fn open(&self, attr: &Attr, source: Source, now: Duration) -> Reopened {
         let before = {
             let inodes = self.inodes.lock();
@@ -241,8 +240,8 @@ impl Attrs {
         reopened
     }
 
-    /// Takes in a file at the moment it is opened, of which there are no pages: it was made just now, or they are
-    /// about to be forgotten.
+    /// Caches the attributes at open of a file that is new, or whose pages are about to be
+    /// invalidated.
     pub(crate) fn open_anew(&self, attr: &Attr, source: Source, now: Duration) {
         self.learn(attr, source, now);
         if let Some(known) = self.inodes.lock().get_mut(&attr.inode) {
@@ -250,8 +249,8 @@ impl Attrs {
         }
     }
 
-    /// As [`Attrs::open`], for a file that is held and leased: it is as it was. `None` if it is not
-    /// leased.
+    /// Like [`Attrs::open`], for a file that is held and leased, and thus unchanged. Returns `None`
+    /// without a lease.
     pub(crate) fn reopen(&self, inode: InodeId, now: Duration) -> Option<Reopened> {
         let mut inodes = self.inodes.lock();
         let known = inodes.get_mut(&inode)?;
@@ -266,8 +265,8 @@ impl Attrs {
         Some(Reopened { keep_pages, moved })
     }
 
-    /// What a name names, and for how long that may be answered: `None` if it is not known,
-    /// `Some(None)` if it names nothing.
+    /// Resolves a name and returns its remaining validity. Returns `None` on a miss; the inner
+    /// `None` is a negative entry.
     pub(crate) fn name(
         &self,
         parent: InodeId,
@@ -281,13 +280,13 @@ impl Attrs {
         Some((named.inode, left))
     }
 
-    /// What a name named when that was last heard of.
+    /// Returns the inode that a name last resolved to, even if stale.
     pub(crate) fn old_name(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         let names = self.names.lock();
         names.peek(&(parent, name.clone()))?.inode
     }
 
-    /// Takes in what a name names.
+    /// Caches the result of a lookup.
     pub(crate) fn learn_name(
         &self,
         parent: InodeId,
@@ -320,7 +319,7 @@ impl Attrs {
         }
     }
 
-    /// Takes in that a directory has no such name, as it is known now.
+    /// Caches a negative entry under the directory's current lease.
     pub(crate) fn learn_absent(&self, parent: InodeId, name: &Name) {
         let directory = {
             let inodes = self.inodes.lock();
@@ -342,29 +341,29 @@ impl Attrs {
         }
     }
 
-    /// Pages in the kernel are not right for any version: the next open drops them.
+    /// Marks the kernel's pages as stale, so that the next open drops them.
     pub(crate) fn doubt_pages(&self, inode: InodeId) {
         if let Some(known) = self.inodes.lock().peek_mut(&inode) {
             known.pages = None;
         }
     }
 
-    /// As [`Attrs::doubt_pages`], of all inodes.
+    /// Like [`Attrs::doubt_pages`], for all inodes.
     pub(crate) fn doubt_all_pages(&self) {
         for (_, known) in self.inodes.lock().iter_mut() {
             known.pages = None;
         }
     }
 
-    /// Forgets a name.
+    /// Invalidates a name.
     pub(crate) fn forget_name(&self, parent: InodeId, name: &Name) {
         if let Some(named) = self.names.lock().peek_mut(&(parent, name.clone())) {
             named.stamp = None;
         }
     }
 
-    /// Forgets what is recalled; the attributes are kept, to be compared, and not answered. Where they alone have
-    /// changed, answers by which name the audience knows the inode.
+    /// Invalidates the recalled entries; the attributes remain for comparison only. If only
+    /// attributes changed, returns the name under which the cache holder knows the inode.
     pub(crate) fn recall(&self, recall: &Recall) -> Option<(InodeId, Name)> {
         let number = self.lease.recall();
         self.recalls.note(recall.inode, number);
@@ -379,28 +378,29 @@ impl Attrs {
         known.stamp = None;
         known.parent = None;
         let alone = !recall.content && !recall.whole && recall.names.is_empty();
-        known.told.take_if(|_| alone)
+        known.granted.take_if(|_| alone)
     }
 
-    /// The write lease on a file that is not open yet is asked back.
+    /// Records a recall of the write lease on a file that is not open yet.
     pub(crate) fn share(&self, inode: InodeId) {
         self.claims.note(inode, self.lease.recall());
     }
 
-    /// Whether a write lease that came with an answer of this stamp was not asked back since.
+    /// Whether a write lease granted in a reply with this stamp is still valid.
     pub(crate) fn keeps_claim(&self, inode: InodeId, stamp: u64) -> bool {
         self.claims.keeps(inode, stamp) && self.lease.keeps(stamp)
     }
 
-    /// Whether an inode was leased last so long ago that the master is about to forget who keeps bytes of it,
-    /// and would tell nobody of a change: it has to be asked for again.
+    /// Whether an inode's lease needs renewal. Once it expires, the master no longer recalls the
+    /// cached data.
     pub(crate) fn is_aging(&self, inode: InodeId, now: Duration) -> bool {
         let inodes = self.inodes.lock();
         let known = inodes.peek(&inode);
         known.is_none_or(|known| now > known.at + LEASE_AGE / 2)
     }
 
-    /// Forgets everything, also what is on its way. Log places of another session's may come.
+    /// Invalidates everything, including replies in flight. Resets the log indexes, because a new
+    /// session's may be lower.
     pub(crate) fn forget_all(&self) {
         self.lease.forget_all();
         self.names.lock().clear();
@@ -470,12 +470,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_answer_is_given_while_it_is_leased_and_the_later_one_wins() {
+    fn entries_are_served_while_leased_and_the_later_reply_wins() {
         let (lease, cache) = leased();
         cache.learn(&attr(2, 10), source(&lease, 7), SECOND);
         cache.learn(&attr(1, 5), source(&lease, 6), SECOND);
-        let told = cache.attr(FILE, SECOND).map(|(a, left)| (a.size, left));
-        assert_eq!(told, Some((10, SECOND * 7)));
+        let granted = cache.attr(FILE, SECOND).map(|(a, left)| (a.size, left));
+        assert_eq!(granted, Some((10, SECOND * 7)));
         assert_eq!(cache.attr(FILE, SECOND * 9), None);
         assert_eq!(cache.old_attr(FILE).map(|a| a.size), Some(10));
         let (index, stamp) = (8, None);
@@ -492,7 +492,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_was_asked_for_before_a_recall_is_not_kept() {
+    fn a_reply_requested_before_a_recall_is_not_cached() {
         let (lease, cache) = leased();
         let before = source(&lease, 7);
         cache.recall(&recall(FILE, Vec::new(), true));
@@ -505,7 +505,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_recalled_name_is_forgotten_and_its_neighbours_are_not() {
+    fn a_recall_invalidates_only_the_recalled_names() {
         let (lease, cache) = leased();
         let name = |text: &str| Name::new(text.as_bytes()).expect("a name");
         let (one, two) = (name("one"), name("two"));
@@ -529,7 +529,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn pages_are_kept_over_own_writes_and_dropped_after_those_of_others() {
+    fn pages_survive_local_writes_but_not_remote_writes() {
         let (lease, cache) = leased();
         let open = |version, size, index| {
             let opened = cache.open(&attr(version, size), source(&lease, index), SECOND);

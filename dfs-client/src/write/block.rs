@@ -1,9 +1,9 @@
-//! One open block of this session: what was sent to it, how far it was acknowledged and synced.
+//! One open block of this session: appends, and its reserved, acknowledged and synced lengths.
 //!
-//! open -> retired (no room, or its file is closed) -> closed, or open -> closed (a minion failed).
-//! Closing decides the length once and for all: the last that was acknowledged. An acknowledgement
-//! that comes later for bytes above it counts as a failure, so that nobody names bytes which the
-//! seal cuts off (D2).
+//! open -> retired (full, or its file is closed) -> closed, or open -> closed (a minion failed).
+//!
+//! Closing fixes the length at the last acknowledged byte. A later acknowledgement beyond that
+//! counts as a failure, so no commit references data that the seal cuts off (D2).
 
 use super::pieces::Load;
 use crate::link::{Failure, MinionFailure, Minions, Session};
@@ -20,28 +20,29 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// One append may take so long; down the chain a little less, so that the answer says who failed.
+/// Timeout of an append. It shrinks along the chain, so that the reply identifies the failed
+/// minion.
 const APPEND_MAX: Duration = Duration::from_millis(2500);
 
-/// After so long, and again and again, the minions are asked whether one keeps an append waiting.
-const LOOK_AFTER: Duration = Duration::from_millis(50);
+/// Interval at which a slow append pings its minions to find the laggard.
+const PING_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 struct Progress {
-    /// Bytes that are spoken for.
+    /// The reserved length.
     next: u32,
     acked: u32,
     synced: u32,
-    /// How much of `synced` the master was told.
+    /// The part of `synced` that was reported to the master.
     reported: u32,
-    /// The highest end that the master names.
+    /// The highest committed end.
     named: u32,
     in_flight: u32,
     retired: bool,
     closed: Option<u32>,
-    /// The master was asked to seal it.
+    /// A seal was requested from the master.
     sealing: bool,
-    /// A file with bytes in it.
+    /// A file with data in the block.
     inode: Option<InodeId>,
 }
 
@@ -50,23 +51,24 @@ struct Progress {
 pub(crate) struct OpenBlock {
     pub(crate) place: Arc<BlockPlace>,
     pub(crate) session: Arc<Session>,
-    /// The policy of the files that it is for.
+    /// The replication policy of the block's files.
     pub(crate) policy: Option<Copies>,
-    /// The copies that there should be, and those that are enough.
+    /// The wanted and the minimum number of replicas.
     copies: Copies,
-    /// Minions that were doubted when it was allocated, and may be in it all the same.
+    /// Minions that were being avoided at allocation. The chain may still include them.
     pub(crate) risky: Vec<MinionId>,
-    /// Minions that were sound then. Not each of them can take a block: who is full or drains cannot.
+    /// The number of healthy minions at allocation. It includes full and draining ones, which take
+    /// no blocks.
     pub(crate) sound: usize,
     progress: Mutex<Progress>,
     broke: CancellationToken,
-    /// Held while it is synced, so that one sync serves all who wait.
+    /// Held during a sync, so that one sync serves all waiters.
     pub(crate) syncing: tokio::sync::Mutex<()>,
-    /// Held by the append that looks after the minions, for all that are under way.
-    looking: tokio::sync::Mutex<()>,
+    /// Held by the one append that pings the minions on behalf of all in flight.
+    pinging: tokio::sync::Mutex<()>,
 }
 
-/// What an append came to.
+/// The result of an append.
 #[derive(Debug, Clone)]
 pub(crate) struct Acknowledged {
     pub(crate) extents: Vec<Extent>,
@@ -74,7 +76,7 @@ pub(crate) struct Acknowledged {
     pub(crate) synced: bool,
 }
 
-/// Bytes of a block that were promised to one append.
+/// A block range reserved for one append.
 #[derive(Debug)]
 pub(crate) struct Reserved {
     pub(crate) offset: u32,
@@ -97,7 +99,7 @@ impl OpenBlock {
             progress: Mutex::default(),
             broke: CancellationToken::new(),
             syncing: tokio::sync::Mutex::new(()),
-            looking: tokio::sync::Mutex::new(()),
+            pinging: tokio::sync::Mutex::new(()),
         })
     }
 
@@ -105,22 +107,22 @@ impl OpenBlock {
         self.place.block
     }
 
-    /// Whether it has fewer replicas than it should.
+    /// Whether the block is under-replicated.
     pub(crate) fn is_short(&self) -> bool {
         self.place.replicas.len() < usize::try_from(self.copies.wanted).unwrap_or(usize::MAX)
     }
 
-    /// Copies without which nothing is written.
+    /// Returns the minimum number of replicas for writing.
     pub(crate) fn least(&self) -> usize {
         usize::try_from(self.copies.least).unwrap_or(usize::MAX)
     }
 
-    /// Replicas on which bytes must be synced to count as that.
+    /// Returns the number of replicas that a sync must reach.
     pub(crate) fn enough(&self) -> usize {
         self.least().min(self.place.replicas.len())
     }
 
-    /// Room for `bytes` at the end, if the block takes that many more.
+    /// Reserves `bytes` at the end, if the block is open and has space.
     pub(crate) fn reserve(&self, bytes: u32) -> Option<Reserved> {
         let mut progress = self.progress.lock();
         let shut = progress.retired || progress.closed.is_some();
@@ -133,17 +135,17 @@ impl OpenBlock {
         Some(Reserved { offset })
     }
 
-    /// A file with bytes in it, the one written last.
+    /// Returns the file that was last written to the block.
     pub(crate) fn inode(&self) -> Option<InodeId> {
         self.progress.lock().inode
     }
 
-    /// Bytes that are spoken for.
+    /// Returns the reserved length.
     pub(crate) fn used(&self) -> u32 {
         self.progress.lock().next
     }
 
-    /// Sends a load to where room was reserved for it.
+    /// Appends a load at its reserved offset.
     pub(crate) async fn append(
         &self,
         minions: &Minions,
@@ -196,11 +198,11 @@ impl OpenBlock {
         }
     }
 
-    /// Waits until one of the minions is found to keep all others waiting.
+    /// Waits until a minion is found to delay the chain.
     async fn laggard(&self, minions: &Minions) -> MinionId {
         loop {
-            sleep(LOOK_AFTER).await;
-            let Ok(_looking) = self.looking.try_lock() else {
+            sleep(PING_INTERVAL).await;
+            let Ok(_pinging) = self.pinging.try_lock() else {
                 continue;
             };
             let found = minions.laggard(&self.place.replicas, &self.risky, self.least());
@@ -210,7 +212,8 @@ impl OpenBlock {
         }
     }
 
-    /// Whether the bytes below `end` are synced; `None` if they came too late to count.
+    /// Records an acknowledgement and returns whether the data below `end` is synced. Returns
+    /// `None` if it is short or came after the close.
     fn acknowledge(&self, there: Appended, end: u32) -> Option<bool> {
         let mut progress = self.progress.lock();
         if progress.closed.is_some_and(|length| end > length) || there.length < end {
@@ -221,7 +224,7 @@ impl OpenBlock {
         Some(there.synced >= end)
     }
 
-    /// Ends it at what is acknowledged now; what is under way fails.
+    /// Closes the block at its acknowledged length. Appends in flight fail.
     pub(crate) fn close(&self) {
         let mut progress = self.progress.lock();
         if progress.closed.is_none() {
@@ -231,7 +234,7 @@ impl OpenBlock {
         }
     }
 
-    /// Takes nothing more, and is closed when what is under way has arrived.
+    /// Stops new appends. The block closes when those in flight finish.
     pub(crate) fn retire(&self) {
         let mut progress = self.progress.lock();
         progress.retired = true;
@@ -240,12 +243,12 @@ impl OpenBlock {
         }
     }
 
-    /// The length at which it was closed.
+    /// Returns the final length, once the block is closed.
     pub(crate) fn closed_at(&self) -> Option<u32> {
         self.progress.lock().closed
     }
 
-    /// Whether the caller is the one to have the master seal it.
+    /// Returns `true` to the first caller only, which must request the seal.
     pub(crate) fn seal_once(&self) -> bool {
         let mut progress = self.progress.lock();
         !std::mem::replace(&mut progress.sealing, true)
@@ -267,42 +270,42 @@ impl OpenBlock {
         progress.synced = progress.synced.max(end);
     }
 
-    /// Notes that the master names bytes up to `end`.
+    /// Records that data up to `end` is committed.
     pub(crate) fn note_named(&self, end: u32) {
         let mut progress = self.progress.lock();
         progress.named = progress.named.max(end);
     }
 
-    /// What the master could be told is synced, if that is news.
+    /// Returns the synced length, if it is not yet reported to the master.
     pub(crate) fn news(&self) -> Option<(BlockId, u32)> {
         let progress = self.progress.lock();
         (progress.synced > progress.reported).then_some((self.id(), progress.synced))
     }
 
-    /// Notes that the master was told.
+    /// Records that the synced length `end` was reported.
     pub(crate) fn note_reported(&self, end: u32) {
         let mut progress = self.progress.lock();
         progress.reported = progress.reported.max(end);
     }
 
-    /// How far it must be synced for what the master names, if it is not.
+    /// Returns the length to sync, if committed data is unsynced.
     pub(crate) fn unsynced(&self) -> Option<u32> {
         let progress = self.progress.lock();
         let end = progress.acked.min(progress.closed.unwrap_or(u32::MAX));
-        // What is closed is synced whole, because a commit may be under way that names its end.
+        // A closed block is synced whole, because a commit in flight may reference its end.
         let wanted = progress.closed.map_or(progress.named, |_| end);
         (wanted > progress.synced).then_some(end)
     }
 
-    /// Closed, sealed or about to be, and nothing about it is left to be told.
+    /// Whether the block is closed, its seal is requested, and nothing is left to report.
     pub(crate) fn is_over(&self) -> bool {
         let progress = self.progress.lock();
-        let told = progress.closed.is_some_and(|end| end <= progress.reported);
-        told && progress.in_flight == 0 && progress.sealing
+        let all_reported = progress.closed.is_some_and(|end| end <= progress.reported);
+        all_reported && progress.in_flight == 0 && progress.sealing
     }
 }
 
-/// Counts an append as under way until it is dropped.
+/// Counts an append as in flight until dropped.
 struct InFlight<'a>(&'a OpenBlock);
 
 impl Drop for InFlight<'_> {
@@ -315,7 +318,7 @@ impl Drop for InFlight<'_> {
     }
 }
 
-/// Who is to be avoided after a failure of an append.
+/// Returns the minion to avoid after a failed append.
 pub(crate) fn culprit(failure: &MinionFailure) -> Option<MinionId> {
     match &failure.failure {
         Failure::Refused(BlockError::NextFailed { minion, .. }) => Some(*minion),

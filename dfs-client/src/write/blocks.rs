@@ -1,8 +1,8 @@
-//! The open blocks of this session: allocated, written to, sealed.
+//! Allocates, writes and seals the session's open blocks, with failover to new blocks.
 //!
-//! Small flushes of many files share one block; a stream gets one of its own, and leaves it to the
-//! next stream when it ends. Files of different policies share none. A block whose minion fails is
-//! closed at what was acknowledged, and what was not goes to a new block on other minions.
+//! Small flushes of many files share one block. A stream gets its own block and passes it on to the
+//! next stream. Files with different policies never share a block. When a minion fails, the block
+//! closes at its acknowledged length, and the rest goes to a new block on other minions.
 
 use super::{
     block::{Acknowledged, OpenBlock, Reserved, culprit},
@@ -39,21 +39,20 @@ use tokio::{
 /// Blocks kept open for the next stream.
 const SPARES_MAX: usize = 4;
 
-/// A stream whose block is filled so far has the next one allocated.
+/// Fill level at which a stream's next block is preallocated.
 const ALLOCATE_AHEAD_AT: u32 = BLOCK_BYTES_MAX / 4 * 3;
 
-/// Bytes of one stream that are under way at once. What waits is not sent yet, so that an append is
-/// given the time that it takes itself and not that of all before it: minions that take 4 MB/s are
-/// slow, and not gone.
+/// Maximum bytes in flight per stream. Further appends wait unsent, so their timeouts exclude that
+/// queueing. A minion that writes 4 MB/s thus counts as slow, not as dead.
 const WINDOW_BYTES: usize = 8 << 20;
 
-/// Where flushes go: the block of now, if there is one.
+/// A flush destination with its current block, if any.
 #[derive(Debug)]
 pub(crate) struct Share {
     block: Mutex<Option<Arc<OpenBlock>>>,
     /// Held while the block is being replaced.
     replacing: tokio::sync::Mutex<()>,
-    /// Room for bytes that are under way.
+    /// Limits the bytes in flight.
     window: Semaphore,
 }
 
@@ -67,7 +66,7 @@ impl Default for Share {
     }
 }
 
-/// Whose bytes are sent, and under which policy it is.
+/// The file being flushed and its replication policy.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Owner {
     pub(crate) inode: InodeId,
@@ -91,9 +90,9 @@ pub(crate) struct Blocks {
     pub(super) minions: Arc<Minions>,
     runtime: Handle,
     pub(super) timeout: Duration,
-    /// What is waited for, for people who ask.
+    /// Current waits, for diagnostics.
     waits: Waits,
-    /// Where small flushes of all files go that are under the same policy.
+    /// The shared destination of small flushes, per policy.
     shared: Mutex<HashMap<Option<Copies>, Arc<Share>>>,
     spares: Mutex<Vec<Arc<OpenBlock>>>,
     pub(super) all: Mutex<HashMap<BlockId, Arc<OpenBlock>>>,
@@ -124,12 +123,12 @@ impl Blocks {
         })
     }
 
-    /// Where small flushes of files under this policy go.
+    /// Returns the destination of small flushes under this policy.
     pub(crate) fn shared(&self, policy: Option<Copies>) -> Arc<Share> {
         self.shared.lock().entry(policy).or_default().clone()
     }
 
-    /// Sends segments of a file, and answers when every replica has them (on disk, if `sync`).
+    /// Sends segments of a file, and returns when every replica has them (on disk, if `sync`).
     pub(crate) async fn send(
         &self,
         share: &Share,
@@ -175,18 +174,18 @@ impl Blocks {
         let mut wait = Duration::ZERO;
         loop {
             let room = self.room(share, session, (owner, load.bytes), &avoid, until);
-            let (under_way, block, reserved) = room.await?;
+            let (in_flight, block, reserved) = room.await?;
             let first = self.pieces.fetch_add(1024, Ordering::Relaxed);
             let sent = block.append(&self.minions, (owner.inode, load), reserved, first, sync);
             let failure = match sent.await {
                 Ok(acknowledged) => {
-                    under_way.have_arrived();
+                    in_flight.have_arrived();
                     self.seal_if_closed(&block);
                     return Ok((block, acknowledged));
                 }
                 Err(failure) => failure,
             };
-            drop(under_way);
+            drop(in_flight);
             self.seal_if_closed(&block);
             if session.ended.is_cancelled() {
                 return Err(Error::SessionLost);
@@ -205,11 +204,12 @@ impl Blocks {
                 }));
             }
             if Instant::now() + wait >= until {
-                let why = failure.map_or_else(|| "its block ended".to_owned(), |f| f.to_string());
+                let why =
+                    failure.map_or_else(|| "its block was closed".to_owned(), |f| f.to_string());
                 let (waited_for, after) = (format!("an append: {why}"), self.timeout);
                 return Err(Error::TimedOut { waited_for, after });
             }
-            // The first move is made at once.
+            // The first failover is immediate.
             sleep(wait).await;
             wait = (wait * 2).clamp(Duration::from_millis(20), Duration::from_millis(500));
         }
@@ -222,8 +222,8 @@ impl Blocks {
         }
     }
 
-    /// Room for `bytes` on the way and in the block of `share`, which is replaced if it has none. While that
-    /// is waited for nothing counts as under way.
+    /// Reserves `bytes` in flow control and in the block of `share`, replacing a full block.
+    /// Nothing counts as in flight during the replacement.
     async fn room(
         &self,
         share: &Share,
@@ -233,14 +233,14 @@ impl Blocks {
         until: Instant,
     ) -> Result<(UnderWay<'_>, Arc<OpenBlock>, Reserved), Error> {
         loop {
-            let under_way = timeout_at(until, self.minions.send_soon(bytes)).await;
-            let under_way = under_way.map_err(|_| self.waited_for_others())?;
+            let in_flight = timeout_at(until, self.minions.send_soon(bytes)).await;
+            let in_flight = in_flight.map_err(|_| self.waited_for_others())?;
             if let Some((block, reserved)) = self.room_now(share, session, (owner, bytes)) {
-                return Ok((under_way, block, reserved));
+                return Ok((in_flight, block, reserved));
             }
-            drop(under_way);
+            drop(in_flight);
             let _replacing = share.replacing.lock().await;
-            // Another may have replaced it meanwhile.
+            // Another task may have replaced the block meanwhile.
             if share.block.lock().is_none() {
                 let block = match self.spare(owner.policy) {
                     Some(spare) => spare,
@@ -263,7 +263,8 @@ impl Blocks {
             block.close();
         }
         if block.is_short() && self.minions.sound() > block.sound {
-            // Allocated while minions were gone: one more gone, and nothing of it could be synced.
+            // The block was allocated while minions were down. One more failure would prevent
+            // syncing it.
             block.retire();
         }
         if block.policy != owner.policy {
@@ -271,7 +272,7 @@ impl Blocks {
         }
         let reserved = block.reserve(bytes);
         if reserved.is_none() {
-            // Another may have replaced it meanwhile.
+            // Another task may have replaced the block meanwhile.
             share.block.lock().take_if(|now| Arc::ptr_eq(now, &block));
             block.retire();
             self.seal_if_closed(&block);
@@ -307,7 +308,7 @@ impl Blocks {
             let until = Instant::now();
             match blocks.allocate(&session, owner, &[], until).await {
                 Ok(block) => blocks.spares.lock().push(block),
-                Err(error) => tracing::debug!("no block ahead of need: {error}"),
+                Err(error) => tracing::debug!("block preallocation failed: {error}"),
             }
         });
     }
@@ -352,7 +353,7 @@ impl Blocks {
                     sleep(wait).await;
                     wait = (wait * 2).min(Duration::from_secs(1));
                 }
-                // They may come back later, too: nothing is given up for that.
+                // Minions may also return later. Report a timeout, so that the data is retained.
                 Err(Error::Refused(why @ FsError::TooFewMinions { .. })) => {
                     let (waited_for, after) = (why.to_string(), self.timeout);
                     return Err(Error::TimedOut { waited_for, after });
@@ -373,9 +374,9 @@ impl Blocks {
         self.runtime.spawn(async move {
             let id = block.id();
             let seal = Change::Seal { block: id, length };
-            // As long as it is open nobody copies it.
+            // Retry, because an open block is never re-replicated.
             while let Err(error) = master.change(&block.session, seal.clone()).await {
-                tracing::debug!(block = %id, "not sealed: {error}");
+                tracing::debug!(block = %id, "sealing failed: {error}");
                 let over = block.session.ended.is_cancelled();
                 if over || !matches!(error, Error::TimedOut { .. }) {
                     break;
@@ -385,7 +386,7 @@ impl Blocks {
         });
     }
 
-    /// A stream has ended: its block is for the next one.
+    /// Returns a finished stream's block to the spares.
     pub(crate) fn give_back(&self, share: &Share) {
         let Some(block) = share.block.lock().take() else {
             return;
@@ -396,7 +397,7 @@ impl Blocks {
                 false => Some(block),
                 true => {
                     spares.push(block);
-                    // The oldest may be of a policy that nobody is under any more.
+                    // The oldest spare may have a policy that no file uses any more.
                     (spares.len() > SPARES_MAX).then(|| spares.remove(0))
                 }
             }
@@ -407,14 +408,14 @@ impl Blocks {
         }
     }
 
-    /// The master asks for a block to be ended.
+    /// Retires and seals a block at the master's request.
     pub(crate) fn seal_soon(&self, block: BlockId) {
         let found = self.all.lock().get(&block).cloned();
         if let Some(block) = found {
             block.retire();
             return self.seal_if_closed(&block);
         }
-        // The answer that brought it was lost, and nobody has written to it.
+        // The allocation reply was lost, so the block is empty.
         let master = self.master.clone();
         self.runtime.spawn(async move {
             let seal = Change::Seal { block, length: 0 };
@@ -423,24 +424,24 @@ impl Blocks {
                 Err(error) => Err(error),
             };
             if let Err(error) = sealed {
-                tracing::debug!(%block, "not sealed: {error}");
+                tracing::debug!(%block, "sealing failed: {error}");
             }
         });
     }
 
-    /// Whether something has yet to be done about a block of this session, or to be told.
+    /// Whether a block of this session still needs a sync, a seal or a report.
     pub(crate) fn has(&self, block: BlockId) -> bool {
         self.all.lock().contains_key(&block)
     }
 
-    /// What the master can be told about these blocks.
+    /// Returns the unreported synced lengths of these blocks.
     pub(crate) fn news(&self, blocks: impl IntoIterator<Item = BlockId>) -> Vec<(BlockId, u32)> {
         let all = self.all.lock();
         let news = blocks.into_iter().filter_map(|b| all.get(&b)?.news());
         news.collect()
     }
 
-    /// Notes that the master names these extents and knows these blocks to be synced so far.
+    /// Records that the master has accepted these extents and synced lengths.
     pub(crate) fn committed(&self, extents: &[Extent], synced: &[(BlockId, u32)]) {
         let mut all = self.all.lock();
         for extent in extents {
@@ -460,8 +461,8 @@ impl Blocks {
         }
     }
 
-    /// Forgets the blocks of every other session: that is over. What was written in this one since it
-    /// began has yet to be synced.
+    /// Drops the blocks of ended sessions. The blocks of `session` remain, because they still need
+    /// syncing.
     pub(crate) fn forget_all_but(&self, session: &Session) {
         let is_over = |block: &Arc<OpenBlock>| block.session.id != session.id;
         let mut all = self.all.lock();

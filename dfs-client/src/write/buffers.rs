@@ -1,16 +1,16 @@
-//! Large buffers used again, because fresh memory costs a page fault every 4 KiB.
+//! A pool of large write buffers, because fresh memory costs a page fault every 4 KiB.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Bytes of one buffer: the largest run of contiguous bytes that is kept in one.
+/// The buffer size, and thus the largest dirty segment.
 pub(crate) const BUFFER_BYTES: usize = 1 << 20;
 
-/// Buffers kept while nobody uses them.
+/// Maximum free buffers in the pool.
 const KEPT_MAX: usize = 16;
 
-/// The buffers that wait to be used again.
+/// The pool of free buffers.
 #[derive(Debug, Default)]
 pub(crate) struct Buffers {
     free: Mutex<Vec<Vec<u8>>>,
@@ -23,7 +23,7 @@ impl Buffers {
         free.unwrap_or_else(|| Vec::with_capacity(BUFFER_BYTES))
     }
 
-    /// The bytes of a buffer, which comes back when the last slice of them is dropped.
+    /// Converts a buffer to `Bytes`. It returns to the pool when the last slice is dropped.
     pub(crate) fn freeze(self: &Arc<Buffers>, bytes: Vec<u8>) -> Bytes {
         if bytes.capacity() != BUFFER_BYTES {
             return bytes.into();
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_buffer_comes_back_when_its_last_slice_goes() {
+    fn a_buffer_returns_to_the_pool_after_its_last_slice_is_dropped() {
         let buffers = Arc::new(Buffers::default());
         let mut buffer = buffers.take();
         buffer.extend_from_slice(b"abc");

@@ -1,7 +1,7 @@
-//! Bytes of one file that were written and not yet taken to be sent.
+//! The write buffer of one file: dirty data that is not yet being flushed.
 //!
-//! Segments without overlap; a later write wins. Neighbours grow together up to the size of a
-//! buffer, so that many small appends become one large one. Pure but for the buffers it borrows.
+//! Segments do not overlap, and a later write wins. Adjacent writes merge up to the buffer size, so
+//! many small appends become one large one. Pure, apart from the buffer pool.
 
 use super::buffers::{BUFFER_BYTES, Buffers};
 use bytes::Bytes;
@@ -32,12 +32,12 @@ impl Dirty {
         self.segments.is_empty()
     }
 
-    /// Stretches in all.
+    /// Returns the number of segments.
     pub(crate) fn segments(&self) -> usize {
         self.segments.len()
     }
 
-    /// Bytes in all.
+    /// Returns the total dirty bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -53,7 +53,7 @@ impl Dirty {
         self.overlapping(range).next().is_some()
     }
 
-    /// Takes in `data` at `offset`. Answers the length of the segment that has its last byte now.
+    /// Buffers `data` at `offset`. Returns the length of the segment that holds its last byte.
     pub(crate) fn write(&mut self, offset: u64, data: &[u8]) -> usize {
         let (mut at, mut rest) = (offset, data);
         let mut grown = 0;
@@ -65,7 +65,7 @@ impl Dirty {
         grown
     }
 
-    /// Takes in the first bytes of `data`, and answers how many.
+    /// Buffers a prefix of `data` and returns its length.
     fn write_some(&mut self, at: u64, data: &[u8], grown: &mut usize) -> usize {
         let next = self.segments.range(at + 1..).next().map(|(s, _)| *s);
         let gap = next.map_or(data.len(), |next| {
@@ -102,7 +102,7 @@ impl Dirty {
         n
     }
 
-    /// Forgets what is at and beyond `size`; answers how many bytes that were.
+    /// Drops the data from `size` on; returns the bytes dropped.
     pub(crate) fn cut(&mut self, size: u64) -> u64 {
         let before = self.bytes;
         for (_, gone) in self.segments.split_off(&size) {
@@ -118,7 +118,7 @@ impl Dirty {
         before - self.bytes
     }
 
-    /// Everything, in file order, small neighbours joined; nothing is left.
+    /// Removes and returns all segments in file order, merging small adjacent ones.
     pub(crate) fn take(&mut self) -> Vec<(u64, Bytes)> {
         self.bytes = 0;
         let mut joined: Vec<(u64, Vec<u8>)> = Vec::new();
@@ -156,7 +156,7 @@ impl Dirty {
     }
 }
 
-/// Makes room for `n` more bytes: doubling while small, then a large buffer.
+/// Reserves `n` more bytes: doubles a small segment, then moves it to a large buffer.
 fn grow(segment: &mut Vec<u8>, n: usize, buffers: &Buffers) {
     let len = segment.len() + n;
     if len <= segment.capacity() {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_backwards_leaves_in_one_segment() {
+    fn backward_writes_are_flushed_as_one_segment() {
         let mut dirty = Dirty::new(Arc::default());
         for i in (0..100u64).rev() {
             dirty.write(i * 10, &[7; 10]);

@@ -1,4 +1,4 @@
-//! The way of written bytes: copied, cut into pieces, appended to open blocks, synced.
+//! The write path: buffering, splitting into pieces, appending to open blocks, and syncing.
 
 mod block;
 mod blocks;

@@ -1,4 +1,4 @@
-//! Cuts bytes of a file into the pieces of an append.
+//! Splits file data into appends and their checksummed pieces.
 
 use bytes::{Bytes, BytesMut};
 use dfs_proto::{
@@ -8,10 +8,10 @@ use dfs_proto::{
     id::{BlockId, InodeId},
 };
 
-/// Payload bytes of one append, at the most.
+/// Maximum payload bytes per append.
 pub(crate) const APPEND_BYTES_MAX: usize = 1 << 20;
 
-/// Pieces of one append, at the most.
+/// Maximum pieces per append.
 const APPEND_PIECES_MAX: usize = 512;
 
 /// Bytes of one file that go into one append: segments in write order.
@@ -25,7 +25,7 @@ pub(crate) struct Load {
     crcs: Vec<Crc32c>,
 }
 
-/// Parts segments into loads of at most [`APPEND_BYTES_MAX`] and [`APPEND_PIECES_MAX`].
+/// Splits segments into loads of at most [`APPEND_BYTES_MAX`] and [`APPEND_PIECES_MAX`].
 pub(crate) fn loads(segments: Vec<(u64, Bytes)>) -> Vec<Load> {
     let mut loads: Vec<Load> = Vec::new();
     let mut segments = segments.into_iter();
@@ -59,8 +59,7 @@ pub(crate) fn loads(segments: Vec<(u64, Bytes)>) -> Vec<Load> {
 }
 
 impl Load {
-    /// The pieces of this load when it stands at `block_offset`, their bytes one after the other,
-    /// and the extents that name them.
+    /// Lays the load out contiguously from `block_offset`, and returns its pieces and extents.
     pub(crate) fn cut(
         &self,
         inode: InodeId,
@@ -97,7 +96,7 @@ impl Load {
         (pieces, extents)
     }
 
-    /// The bytes, one after the other; not copied where there is only one segment.
+    /// Concatenates the segments. A single segment is not copied.
     pub(crate) fn payload(&self) -> Bytes {
         if let [(_, bytes)] = &self.segments[..] {
             return bytes.clone();

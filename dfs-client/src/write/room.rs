@@ -1,22 +1,22 @@
-//! Room for bytes that are written and not committed yet.
+//! The dirty-byte budget: limits uncommitted data according to the measured bandwidth.
 //!
-//! Whoever else wants to know what was written waits until it is sent. So there is room for as much as
-//! can be sent while they wait, and never for more than is configured.
+//! Other clients wait for a flush before they can read. The budget is therefore the amount that can
+//! be sent within their wait, capped by the configured limit.
 
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::sync::{AcquireError, Semaphore};
 
-/// Others wait no longer than this for what was written. Under a new master they wait for 8.5 s at the most.
+/// Target time for flushing the whole budget. Under a new master, other clients wait at most 8.5 s.
 pub(crate) const SENT_WITHIN: Duration = Duration::from_secs(6);
 
-/// There is room for so much in any case: no single write is larger.
+/// The minimum budget. No single write is larger.
 const LEAST_BYTES: usize = 4 << 20;
 
-/// Before it is known how fast bytes are sent.
+/// The budget while the bandwidth is unknown.
 const UNKNOWN_BYTES: usize = 16 << 20;
 
-/// The room of one client.
+/// The dirty-byte budget of one client.
 #[derive(Debug)]
 pub(crate) struct Room {
     free: Semaphore,
@@ -27,12 +27,12 @@ pub(crate) struct Room {
 #[derive(Debug)]
 struct Size {
     now: usize,
-    /// Bytes that are taken, and are no room any more when they are given back.
+    /// Reserved bytes above a reduced budget. Releasing them frees nothing.
     owed: usize,
 }
 
 impl Room {
-    /// Room for `most` bytes.
+    /// Creates a budget of at most `most` bytes.
     pub(crate) fn new(most: u64) -> Room {
         let most = usize::try_from(most).unwrap_or(usize::MAX);
         let most = most.clamp(LEAST_BYTES, Semaphore::MAX_PERMITS);
@@ -44,25 +44,25 @@ impl Room {
         }
     }
 
-    /// Takes room, if there is any now.
+    /// Reserves `bytes` without waiting; returns whether it succeeded.
     pub(crate) fn try_take(&self, bytes: u32) -> bool {
         let taken = self.free.try_acquire_many(bytes);
         taken.map(tokio::sync::SemaphorePermit::forget).is_ok()
     }
 
-    /// Takes room, waiting for it.
+    /// Reserves `bytes`, waiting if necessary.
     pub(crate) async fn take(&self, bytes: u32) -> Result<(), AcquireError> {
         self.free.acquire_many(bytes).await?.forget();
         Ok(())
     }
 
-    /// Gives room back.
+    /// Releases `bytes`.
     pub(crate) fn give_back(&self, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         self.size.lock().add(&self.free, bytes);
     }
 
-    /// There is to be room for so many bytes from now on, within the bounds.
+    /// Resizes the budget to `bytes`, within its bounds.
     pub(crate) fn fit(&self, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         let wanted = bytes.clamp(LEAST_BYTES, self.most);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     proptest! {
-        /// Room is given exactly where what is taken and what is asked for fit into the size of now.
+        /// A reservation succeeds exactly if it fits into the current budget with all earlier ones.
         #[test]
         fn no_more_is_taken_than_fits(steps in prop::collection::vec(step(), 1..200)) {
             let room = Room::new(64 << 20);

@@ -1,4 +1,4 @@
-//! Bytes of open blocks are brought to disk, and the master is told.
+//! Syncs open blocks on their replicas and reports the synced lengths to the master.
 
 use super::{block::OpenBlock, blocks::Blocks};
 use crate::{error::Error, link::Session};
@@ -12,14 +12,14 @@ use futures::future::{join_all, try_join_all};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
-/// Between two questions whether another session has synced what it wrote.
+/// Interval for polling whether another session has synced its writes.
 pub(crate) const OTHERS_SYNC: Duration = Duration::from_millis(200);
 
-/// One sync of one replica may take so long.
+/// Timeout of a sync on one replica.
 const SYNC_MAX: Duration = Duration::from_secs(3);
 
 impl Blocks {
-    /// Syncs these blocks up to these ends at least, on every replica that lives.
+    /// Syncs these blocks at least up to these ends, on every live replica.
     pub(crate) async fn sync(
         &self,
         ends: impl IntoIterator<Item = (BlockId, u32)>,
@@ -31,15 +31,14 @@ impl Blocks {
                     let until = Instant::now() + self.timeout;
                     self.sync_block(&block, end, until).await
                 }
-                // What is not here any more was synced and told.
+                // An untracked block was already synced and reported.
                 None => Ok(()),
             }
         });
         try_join_all(syncs).await.map(|_| ())
     }
 
-    /// Does what a change that was refused with `SyncFirst` waits for: syncs these blocks and tells
-    /// the master.
+    /// Resolves a `SyncFirst` rejection: syncs these blocks and reports that to the master.
     pub(crate) async fn sync_first(
         &self,
         session: &Arc<Session>,
@@ -52,7 +51,7 @@ impl Blocks {
             own.filter(|(block, _)| all.contains_key(block)).collect()
         };
         if own.is_empty() {
-            // Another session wrote them, and it syncs and tells by itself within a second or two.
+            // Another session wrote them, and syncs and reports them within a second or two.
             sleep(pause).await;
             return Ok(());
         }
@@ -90,11 +89,12 @@ impl Blocks {
                 self.minions.judge_syncs(&block.place, block.least());
                 return Ok(());
             }
-            // The writer moves on to live minions; what is here stays on those that have it.
+            // New writes move to live minions; existing data stays on its replicas.
             block.close();
             self.seal_if_closed(block);
             let enough = block.enough();
-            if replicas.len() - failures.len() >= enough || self.is_kept(block, target).await {
+            if replicas.len() - failures.len() >= enough || self.is_replicated(block, target).await
+            {
                 block.note_synced(target);
                 return Ok(());
             }
@@ -110,26 +110,26 @@ impl Blocks {
         }
     }
 
-    /// Whether a block is whole on enough minions, as the master knows: who was to sync it may be gone for
-    /// good, and others have what it had.
-    async fn is_kept(&self, block: &OpenBlock, end: u32) -> bool {
+    /// Whether the master knows the block to be complete on enough minions. A failed minion's data
+    /// may have been re-replicated.
+    async fn is_replicated(&self, block: &OpenBlock, end: u32) -> bool {
         let Some(inode) = block.inode() else {
             return false;
         };
         let unsynced = |client: MasterClient, context, session: SessionId| {
-            let told = vec![(block.id(), end)];
-            async move { client.unsynced(context, session, inode, told).await }
+            let pending = vec![(block.id(), end)];
+            async move { client.unsynced(context, session, inode, pending).await }
         };
-        let asked = self.master.ask("what is not on disk", unsynced);
+        let asked = self.master.ask("the list of unsynced blocks", unsynced);
         let kept = match timeout(SYNC_MAX, asked).await {
-            Ok(Ok(told)) => told.answer.is_empty(),
+            Ok(Ok(pending)) => pending.answer.is_empty(),
             Ok(Err(_)) | Err(_) => false,
         };
         kept && self.is_sealed_whole(block).await
     }
 
-    /// Whether a block was ended where this client closed it, and not before, because nobody had the rest any
-    /// more. Of one that nothing names nothing is missed.
+    /// Whether the block was sealed at this client's length, and not shorter because its tail was
+    /// lost. An unreferenced block counts as whole.
     async fn is_sealed_whole(&self, block: &OpenBlock) -> bool {
         let Some(length) = block.closed_at() else {
             return false;
@@ -144,25 +144,25 @@ impl Blocks {
         }
     }
 
-    /// Syncs what the master names and nobody has synced yet, and tells it. Called every so often.
-    pub(crate) async fn sync_and_tell(&self, session: &Session) {
+    /// Syncs committed but unsynced data and reports it. Called periodically.
+    pub(crate) async fn sync_and_report(&self, session: &Session) {
         let stale: Vec<_> = {
             let all = self.all.lock();
-            // Some were closed when the last of their appends was given up.
+            // Some blocks closed when their last append was cancelled.
             all.values().for_each(|block| self.seal_if_closed(block));
             let stale = all
                 .values()
                 .filter_map(|b| Some((b.clone(), b.unsynced()?)));
             stale.collect()
         };
-        // Each by itself, and once: a block whose minions are gone must not keep the others back.
+        // Try each block once and independently, so that dead minions do not delay other blocks.
         let now = Instant::now();
         let syncs = stale
             .iter()
             .map(|(block, end)| self.sync_block(block, *end, now));
         for outcome in join_all(syncs).await {
             if let Err(error) = outcome {
-                tracing::debug!("a background sync: {error}");
+                tracing::debug!("background sync failed: {error}");
             }
         }
         let ids: Vec<BlockId> = {
@@ -181,7 +181,7 @@ impl Blocks {
         };
         match self.master.change(session, change).await {
             Ok(_) => self.committed(&[], &news),
-            Err(error) => tracing::debug!("could not tell what is synced: {error}"),
+            Err(error) => tracing::debug!("could not report synced blocks: {error}"),
         }
     }
 }
