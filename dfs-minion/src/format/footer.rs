@@ -1,7 +1,8 @@
-//! The end of a sealed block file: where each piece begins, and how long the block is.
+//! Encodes the footer of a sealed block file: the piece index and a trailer with the block's
+//! length.
 //!
-//! The index is one `u32` for each piece, its offset in the payload; where it is in the file
-//! follows, as all headers have one size. The trailer stands in the last 64 bytes of the file.
+//! The index holds one `u32` payload offset per piece. File offsets follow from it, because all
+//! piece headers have the same size. The trailer occupies the last 64 bytes of the file.
 
 use super::{FORMAT_VERSION, is_possible};
 use bytes::{Buf, BufMut};
@@ -12,19 +13,19 @@ pub(crate) const TRAILER_BYTES: usize = 64;
 
 const MAGIC: &[u8; 8] = b"dfsfoot.";
 
-/// What the trailer says.
+/// A decoded trailer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Trailer {
-    /// Pieces of the block.
+    /// The number of pieces in the block.
     pub(crate) pieces: u32,
-    /// Payload bytes of the block, for good.
+    /// The final payload length.
     pub(crate) length: u32,
     /// Checksum of the encoded index.
     pub(crate) index: Crc32c,
 }
 
 impl Trailer {
-    /// Its bytes in a file of `block`.
+    /// Encodes the trailer for the file of `block`.
     pub(crate) fn encode(&self, block: BlockId) -> [u8; TRAILER_BYTES] {
         let mut bytes = [0; TRAILER_BYTES];
         let mut to = &mut bytes[..];
@@ -39,14 +40,14 @@ impl Trailer {
         bytes
     }
 
-    /// Reads it back; `None` if these are not the bytes of a whole trailer of `block`.
+    /// Decodes a trailer; returns `None` unless it is intact and belongs to `block`.
     pub(crate) fn decode(block: BlockId, bytes: &[u8]) -> Option<Trailer> {
         let bytes = bytes.get(..TRAILER_BYTES)?;
-        let (said, mut crc) = bytes.split_at(TRAILER_BYTES - 4);
-        if checksum(block, said).0 != crc.get_u32_le() {
+        let (body, mut crc) = bytes.split_at(TRAILER_BYTES - 4);
+        if checksum(block, body).0 != crc.get_u32_le() {
             return None;
         }
-        let mut from = said.strip_prefix(MAGIC)?;
+        let mut from = body.strip_prefix(MAGIC)?;
         if from.get_u16_le() != FORMAT_VERSION {
             return None;
         }
@@ -60,11 +61,11 @@ impl Trailer {
     }
 }
 
-fn checksum(block: BlockId, said: &[u8]) -> Crc32c {
-    Crc32c::of_parts([&block.0.to_le_bytes()[..], said])
+fn checksum(block: BlockId, body: &[u8]) -> Crc32c {
+    Crc32c::of_parts([&block.0.to_le_bytes()[..], body])
 }
 
-/// The bytes of an index.
+/// Encodes an index.
 pub(crate) fn encode_index(starts: &[u32]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(starts.len() * 4);
     for start in starts {
@@ -73,7 +74,7 @@ pub(crate) fn encode_index(starts: &[u32]) -> Vec<u8> {
     bytes
 }
 
-/// Reads an index back; `None` if it is not the one that the trailer speaks of.
+/// Decodes an index; returns `None` unless its length and checksum match the trailer.
 pub(crate) fn decode_index(mut bytes: &[u8], trailer: &Trailer) -> Option<Vec<u32>> {
     let whole = bytes.len() == trailer.pieces as usize * 4 && Crc32c::of(bytes) == trailer.index;
     if !whole {

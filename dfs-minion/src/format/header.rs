@@ -1,4 +1,4 @@
-//! The first 64 bytes of a block file: whose it is.
+//! Encodes the 64-byte header of a block file, which identifies file system, block and session.
 
 use super::FORMAT_VERSION;
 use bytes::{Buf, BufMut};
@@ -13,21 +13,22 @@ pub(crate) const HEADER_BYTES: usize = 64;
 
 const MAGIC: &[u8; 8] = b"dfsblock";
 
-/// What the header of a block file says.
+/// A decoded block file header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BlockHeader {
     /// The file system that the block belongs to.
     pub(crate) filesystem: FilesystemId,
-    /// Which block.
+    /// The block.
     pub(crate) block: BlockId,
-    /// The session that it was allocated to: the only one that appends.
+    /// The session that the block was allocated to. No other session may append.
     pub(crate) session: SessionId,
-    /// When the file was made, by this minion's calendar; for people.
+    /// The file's creation time by this minion's wall clock. Breaks ties between duplicate
+    /// replicas.
     pub(crate) created: Timestamp,
 }
 
 impl BlockHeader {
-    /// Its bytes.
+    /// Encodes the header.
     pub(crate) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         let mut to = &mut bytes[..];
@@ -44,14 +45,14 @@ impl BlockHeader {
         bytes
     }
 
-    /// Reads it back; `None` if these are not the bytes of a whole header of this version.
+    /// Decodes a header; returns `None` unless it is intact and has this format version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<BlockHeader> {
         let bytes = bytes.get(..HEADER_BYTES)?;
-        let (said, mut crc) = bytes.split_at(HEADER_BYTES - 4);
-        if Crc32c::of(said).0 != crc.get_u32_le() {
+        let (body, mut crc) = bytes.split_at(HEADER_BYTES - 4);
+        if Crc32c::of(body).0 != crc.get_u32_le() {
             return None;
         }
-        let mut from = said.strip_prefix(MAGIC)?;
+        let mut from = body.strip_prefix(MAGIC)?;
         if from.get_u16_le() != FORMAT_VERSION {
             return None;
         }

@@ -1,7 +1,7 @@
-//! The file beside a sealed block that says which of its pieces were given up.
+//! Encodes the hole list, a sidecar file that records the punched pieces of a sealed block.
 //!
-//! It is durable before the first byte goes, so that a zero on the disk is never taken for data, nor
-//! for rot. It knows as well where the block ends: what a footer says, should that be lost.
+//! The list is durable before any byte is punched, so zeros are never mistaken for data or
+//! corruption. It also records the block's length and piece count, in case the footer is lost.
 
 use super::{FORMAT_VERSION, is_possible};
 use bytes::{Buf, BufMut};
@@ -11,30 +11,30 @@ const MAGIC: &[u8; 8] = b"dfsholes";
 const FIXED_BYTES: usize = 36;
 const RANGE_BYTES: usize = 8;
 
-/// The longest encoding: every second of 262,144 pieces.
+/// Maximum encoded size: enough for a hole at every second of 262,144 pieces.
 pub(crate) const HOLES_BYTES_MAX: u64 = 2 << 20;
 
-/// What was given up of a block.
+/// The punched ranges of a block.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Holes {
-    /// The count of the order that was carried out last.
+    /// The count of the last executed punch order.
     pub(crate) count: u32,
-    /// Payload bytes of the block, for good.
+    /// The final payload length of the block.
     pub(crate) length: u32,
-    /// Pieces of the block.
+    /// The number of pieces in the block.
     pub(crate) pieces: u32,
-    /// Payload ranges `[start, end)` of whole pieces, in order, apart from each other.
+    /// Payload ranges `[start, end)` of whole pieces: sorted, disjoint and not adjacent.
     pub(crate) ranges: Vec<(u32, u32)>,
 }
 
 impl Holes {
-    /// Whether a byte of `[start, end)` was given up.
+    /// Whether any byte of `[start, end)` is punched.
     pub(crate) fn overlap(&self, start: u32, end: u32) -> bool {
         let behind = self.ranges.partition_point(|(_, upto)| *upto <= start);
         self.ranges.get(behind).is_some_and(|(from, _)| *from < end)
     }
 
-    /// The bytes of the file.
+    /// Encodes the list.
     pub(crate) fn encode(&self, block: BlockId) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(FIXED_BYTES + self.ranges.len() * RANGE_BYTES + 4);
         bytes.put_slice(MAGIC);
@@ -54,13 +54,13 @@ impl Holes {
         bytes
     }
 
-    /// Reads it back; `None` if these are not the bytes of a whole file of `block`.
+    /// Decodes a list; returns `None` unless it is intact and belongs to `block`.
     pub(crate) fn decode(block: BlockId, bytes: &[u8]) -> Option<Holes> {
-        let (said, mut crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
-        if said.len() < FIXED_BYTES || Crc32c::of(said).0 != crc.get_u32_le() {
+        let (body, mut crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
+        if body.len() < FIXED_BYTES || Crc32c::of(body).0 != crc.get_u32_le() {
             return None;
         }
-        let mut from = said.strip_prefix(MAGIC)?;
+        let mut from = body.strip_prefix(MAGIC)?;
         if from.get_u16_le() != FORMAT_VERSION {
             return None;
         }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_overlaps_a_hole_is_known() {
+    fn overlap_with_a_hole_is_detected() {
         let holes = holes();
         let cases = [(0, 1, true), (0x1000, 0x2000, false), (0xfff, 0x1000, true)];
         for (start, end, expected) in cases {

@@ -1,12 +1,12 @@
-//! The bytes of a block file: a header, then pieces, and a footer once it is sealed.
+//! The on-disk format of a block file: a header, the pieces, and a footer once sealed.
 //!
 //! ```text
 //! header (64) | piece header (64) payload | piece header (64) payload | ... | index | trailer (64)
 //! ```
 //!
-//! All numbers are little-endian. Every part has a CRC-32C of its own, and those of piece headers
-//! and trailers also cover the block id, so that bytes of another block are never taken for ours.
-//! The full description, with golden bytes, is docs/on-disk.md; the tests here hold both together.
+//! All numbers are little-endian. Every part has its own CRC-32C. Checksums of piece headers and
+//! trailers also cover the block id, which exposes bytes from another block. docs/on-disk.md has
+//! the full description, with golden bytes that the tests here pin.
 
 mod footer;
 mod header;
@@ -20,11 +20,11 @@ pub(crate) use piece::{PIECE_HEADER_BYTES, PIECE_MAGIC, PieceHeader};
 
 use dfs_proto::extent::{BLOCK_BYTES_MAX, PIECE_BYTES_MAX};
 
-/// Pieces of one block, at the most: it bounds the index of a block to 1 MiB.
+/// Maximum pieces per block. Bounds a block's index to 1 MiB.
 pub(crate) const PIECES_MAX: usize = 1 << 18;
 
-/// Whether a block can have so many bytes in so many pieces. Whatever speaks of a whole block is asked
-/// this before memory is taken, or a loop is begun, for so many.
+/// Whether a block can have this length and piece count. Decoders check this before either value
+/// sizes an allocation or a loop.
 fn is_possible(length: u32, pieces: u32) -> bool {
     let bounded = length <= BLOCK_BYTES_MAX && pieces as usize <= PIECES_MAX;
     bounded

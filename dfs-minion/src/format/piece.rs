@@ -1,4 +1,4 @@
-//! The 64 bytes in front of each piece's payload: which bytes they are, and their checksum.
+//! Encodes the 64-byte piece header, which holds the payload's offset, origin and checksum.
 
 use bytes::{Buf, BufMut};
 use dfs_proto::{
@@ -11,23 +11,23 @@ use dfs_proto::{
 /// Bytes of an encoded piece header.
 pub(crate) const PIECE_HEADER_BYTES: usize = 64;
 
-/// What every piece header begins with; recovery looks for it behind damage.
+/// The first bytes of every piece header. Recovery searches for them after a damaged region.
 pub(crate) const PIECE_MAGIC: &[u8; 4] = b"dfsp";
 
-/// What the header of a piece says.
+/// A decoded piece header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PieceHeader {
     /// The piece as its writer described it.
     pub(crate) piece: Piece,
-    /// Payload bytes of the block that were synced when this piece was written: damage below is
-    /// rot, never a torn tail.
+    /// The block's synced length when this piece was written. Damage below it is corruption, never
+    /// a torn tail.
     pub(crate) synced: u32,
     /// None defined yet: 0.
     pub(crate) flags: u32,
 }
 
 impl PieceHeader {
-    /// Its bytes in a file of `block`.
+    /// Encodes the header for the file of `block`.
     pub(crate) fn encode(&self, block: BlockId) -> [u8; PIECE_HEADER_BYTES] {
         let mut bytes = [0; PIECE_HEADER_BYTES];
         let mut to = &mut bytes[..];
@@ -45,12 +45,12 @@ impl PieceHeader {
         bytes
     }
 
-    /// Reads it back; `None` if these are not the bytes of a whole piece header of `block`.
+    /// Decodes a header; returns `None` unless it is intact and belongs to `block`.
     pub(crate) fn decode(block: BlockId, bytes: &[u8]) -> Option<PieceHeader> {
         let bytes = bytes.get(..PIECE_HEADER_BYTES)?;
-        let (said, mut crc) = bytes.split_at(PIECE_HEADER_BYTES - 4);
-        let mut from = said.strip_prefix(PIECE_MAGIC)?;
-        if checksum(block, said).0 != crc.get_u32_le() {
+        let (body, mut crc) = bytes.split_at(PIECE_HEADER_BYTES - 4);
+        let mut from = body.strip_prefix(PIECE_MAGIC)?;
+        if checksum(block, body).0 != crc.get_u32_le() {
             return None;
         }
         let len = from.get_u32_le();
@@ -78,8 +78,8 @@ impl PieceHeader {
     }
 }
 
-fn checksum(block: BlockId, said: &[u8]) -> Crc32c {
-    Crc32c::of_parts([&block.0.to_le_bytes()[..], said])
+fn checksum(block: BlockId, body: &[u8]) -> Crc32c {
+    Crc32c::of_parts([&block.0.to_le_bytes()[..], body])
 }
 
 #[cfg(test)]
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_goes_unnoticed_nor_another_block() {
+    fn flipped_bits_and_a_wrong_block_id_are_detected() {
         let bytes = header().encode(BlockId(1));
         for bit in 0..PIECE_HEADER_BYTES * 8 {
             let mut bad = bytes;

@@ -1,4 +1,4 @@
-//! One block as this minion has it: its state, and who may do what to it next.
+//! The in-memory state machine of one local block replica.
 //!
 //! ```text
 //!            append                    close (its writer died)        seal
@@ -7,10 +7,11 @@
 //!                      `------------------> Gone (dropped) <--------------------'
 //! ```
 //!
-//! Appends are accepted in the order of their offsets and written by one job at a time (`write`);
-//! one job at a time syncs for all that wait (there, too). The state is behind a lock that is never
-//! held over a call to the disk. `length` counts what is written, `accepted` what is promised to be
-//! written next, `synced` what survives a power loss; `synced <= length <= accepted`.
+//! Appends are accepted in offset order. At most one job writes, and at most one syncs for all
+//! waiters (see `write`). The state's lock is never held across disk I/O.
+//!
+//! `accepted` includes queued bytes, `length` counts written bytes and `synced` counts durable
+//! bytes: `synced <= length <= accepted`.
 
 use super::{drive::Drive, index::Index};
 use crate::format::Holes;
@@ -31,23 +32,23 @@ use std::{
 };
 use tokio::sync::{Notify, oneshot};
 
-/// What ends the name of a copy's file until it is in its place.
+/// The file name suffix of a copy that is not installed yet.
 const COPY: &str = ".coming";
 
-/// Where a block is in its life.
+/// The lifecycle phase of a block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
-    /// Its writer appends.
+    /// The writer may append.
     Open,
-    /// Its writer is refused; it waits to be sealed or dropped.
+    /// The writer is fenced. The block awaits a seal or a drop.
     Closed,
-    /// It is as long as it will ever be.
+    /// The length is final.
     Sealed,
-    /// It is dropped, or was never made.
+    /// The block was dropped or never created.
     Gone,
 }
 
-/// How far a block goes after an append or a sync.
+/// A block's lengths after an append or a sync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Reach {
     /// Payload bytes written.
@@ -67,17 +68,17 @@ pub(super) struct Write {
     pub(super) answer: Answer,
 }
 
-/// Someone who waits until `end` is synced.
+/// A request that waits until `end` is synced.
 pub(super) struct SyncWaiter {
     pub(super) end: u32,
     pub(super) answer: Answer,
 }
 
-/// What only a block that may still change needs to remember.
+/// State that only an unsealed block needs.
 pub(super) struct Tail {
-    /// `None` where the header was found damaged.
+    /// The owning session; `None` if the header is damaged.
     pub(super) session: Option<SessionId>,
-    /// `None` until the first append makes it.
+    /// `None` until the first append creates the file.
     pub(super) file: Option<Arc<dyn DiskFile>>,
     pub(super) index: Index,
     pub(super) accepted: u32,
@@ -88,13 +89,13 @@ pub(super) struct Tail {
     pub(super) syncing: bool,
     /// Whether the file's name is durable.
     pub(super) named: bool,
-    /// Space of the file is reserved up to here.
+    /// The end of the preallocated space.
     pub(super) reserved: u64,
-    /// Up to here the file is written, with zeros behind the last piece.
+    /// The end of the written region, including the zero padding after the last piece.
     pub(super) zeroed: u64,
-    /// The kernel was told to forget the file up to here.
+    /// The file has been evicted from the page cache up to this offset.
     pub(super) forgotten: u64,
-    /// Why nothing can be appended any more, if so.
+    /// The error that prevents further appends, if any.
     pub(super) broken: Option<BlockError>,
 }
 
@@ -119,7 +120,7 @@ impl Tail {
     }
 }
 
-/// What changes about a block.
+/// The mutable state of a block.
 pub(super) struct State {
     pub(super) phase: Phase,
     pub(super) length: u32,
@@ -128,13 +129,13 @@ pub(super) struct State {
     pub(super) file_bytes: u64,
     /// Tasks that wait for `moved`.
     pub(super) watchers: u32,
-    /// Until it is sealed.
+    /// Present until the block is sealed.
     pub(super) tail: Option<Box<Tail>>,
-    /// What was given up of it.
+    /// The punched ranges.
     pub(super) holes: Option<Arc<Holes>>,
-    /// Whether somebody has the turn to change the file of what is sealed.
+    /// Whether a task has exclusive access to punch or replace the file.
     pub(super) changing: bool,
-    /// The last order that was carried out: (term, number).
+    /// The last executed order, as (term, number).
     pub(super) order: (u64, u64),
 }
 
@@ -148,19 +149,19 @@ impl State {
 
 /// One block on one drive.
 pub(crate) struct Block {
-    /// Which block.
+    /// The block's id.
     pub(crate) id: BlockId,
-    /// Where its file is.
+    /// The drive that holds the file.
     pub(crate) drive: Arc<Drive>,
-    /// Whether it is a copy that is not in its place yet.
+    /// Whether this is an incoming copy that is not installed yet.
     pub(super) coming: AtomicBool,
     pub(super) state: Mutex<State>,
-    /// Told, when somebody watches, after each change of state that one may wait for.
+    /// Notified after each state change that a watcher may wait for, if there are watchers.
     pub(super) moved: Notify,
 }
 
 impl Block {
-    /// A block that the first append of `session` will make.
+    /// Returns a block without a file. The first append of `session` creates the file.
     pub(crate) fn unmade(id: BlockId, drive: Arc<Drive>, session: SessionId) -> Block {
         Block::of(id, drive, Phase::Open, 0, Some(Tail::new(Some(session))))
     }
@@ -205,7 +206,7 @@ impl Block {
         }
     }
 
-    /// How far it goes; `None` once it is gone or before anything is written.
+    /// Returns the replica's state; `None` before the first write and after a drop.
     pub(crate) fn replica(&self) -> Option<ReplicaState> {
         let state = self.state.lock();
         let made = state.file_bytes > 0 || state.length > 0;
@@ -219,45 +220,45 @@ impl Block {
         })
     }
 
-    /// What was given up of it.
+    /// Returns the punched ranges.
     pub(super) fn holes(&self) -> Option<Holes> {
         self.state.lock().holes.as_deref().cloned()
     }
 
-    /// Notes what is given up of it, before it goes.
+    /// Publishes the hole list. Call before punching.
     pub(super) fn set_holes(&self, holes: Arc<Holes>) {
         self.state.lock().holes = Some(holes);
     }
 
-    /// Whether a byte of `[start, end)` was given up.
+    /// Whether any byte of `[start, end)` is punched.
     pub(super) fn has_given_up(&self, start: u32, end: u32) -> bool {
         let state = self.state.lock();
         let holes = state.holes.as_ref();
         holes.is_some_and(|holes| holes.overlap(start, end))
     }
 
-    /// How many bytes and pieces it has, where that is known without its footer.
+    /// Returns the length and piece count from the hole list, if there is one.
     pub(super) fn known_end(&self) -> Option<(u32, u32)> {
         let state = self.state.lock();
         let holes = state.holes.as_ref();
         holes.map(|holes| (holes.length, holes.pieces))
     }
 
-    /// Counts anew what its file takes of the disk.
+    /// Updates the file's disk usage.
     pub(super) fn recount(&self, file_bytes: u64) {
         let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.file_bytes, file_bytes);
         self.drive.recount(before, file_bytes);
     }
 
-    /// The next may change its file, or drop the block.
+    /// Releases exclusive access, so that another task may change or drop the block.
     pub(super) fn end_changing(&self) {
         let mut state = self.state.lock();
         state.changing = false;
         self.tell(&state);
     }
 
-    /// Notes what recovery found: all of it is durable.
+    /// Records the result of recovery. All recovered bytes are durable.
     pub(super) fn found(&self, synced: u32, file_bytes: u64, damaged: bool) {
         let mut state = self.state.lock();
         state.synced = synced;
@@ -267,17 +268,17 @@ impl Block {
         self.drive.count_block(true);
     }
 
-    /// Whether bytes of it are known to be damaged.
+    /// Whether the replica is known to be damaged.
     pub(crate) fn is_damaged(&self) -> bool {
         self.state.lock().damaged
     }
 
-    /// Marks it as damaged; says whether it was not marked before.
+    /// Marks the replica as damaged. Returns whether the mark is new.
     pub(crate) fn mark_damaged(&self) -> bool {
         !std::mem::replace(&mut self.state.lock().damaged, true)
     }
 
-    /// Gives it up, if nothing of it was ever accepted; says whether it is gone.
+    /// Drops the block if it never accepted an append. Returns whether it is gone.
     pub(super) fn give_up_unmade(&self) -> bool {
         let mut state = self.state.lock();
         let unmade = state
@@ -291,12 +292,12 @@ impl Block {
         state.phase == Phase::Gone
     }
 
-    /// Whether it is gone.
+    /// Whether the block was dropped or never created.
     pub(crate) fn is_gone(&self) -> bool {
         self.state.lock().phase == Phase::Gone
     }
 
-    /// Notes that an order is carried out, unless a later one was before.
+    /// Records `order` as the latest. Returns false if a later order preceded it.
     pub(crate) fn note_order(&self, order: (u64, u64)) -> bool {
         let mut state = self.state.lock();
         let accepted = order >= state.order;
@@ -306,7 +307,7 @@ impl Block {
         accepted
     }
 
-    /// Waits until `ready` says so of the state. Has no deadline of its own.
+    /// Waits until `ready` returns a value. Has no deadline of its own.
     pub(super) async fn until<T>(&self, mut ready: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
             let moved = self.moved.notified();
@@ -325,14 +326,14 @@ impl Block {
         }
     }
 
-    /// Wakes those who watch the state. Call after a change, with the lock still held.
+    /// Wakes the watchers. Call after a state change, with the lock still held.
     pub(super) fn tell(&self, state: &MutexGuard<'_, State>) {
         if state.watchers > 0 {
             self.moved.notify_waiters();
         }
     }
 
-    /// Waits for the answer to an append or a sync.
+    /// Waits for the result of an append or a sync.
     pub(crate) async fn settled(&self, pending: Pending) -> Result<Reach, BlockError> {
         pending.await.unwrap_or_else(|_| {
             self.in_service()?;
@@ -340,7 +341,7 @@ impl Block {
         })
     }
 
-    /// The error of a block whose drive is out of service.
+    /// Fails if the block's drive is out of service.
     pub(crate) fn in_service(&self) -> Result<(), BlockError> {
         match self.drive.failed() {
             None => Ok(()),
@@ -357,18 +358,18 @@ impl Drop for Watch<'_> {
     }
 }
 
-/// The right to change the file of a block that nobody appends to, until it is dropped: one has it at a
-/// time, and who would drop the block waits.
+/// Exclusive access to the file of a block that accepts no appends. Dropping the block waits for
+/// this guard.
 pub(super) struct Turn(Arc<Block>);
 
 impl Turn {
-    /// The turn at a sealed block.
+    /// Acquires the guard for a sealed block.
     pub(super) async fn of_sealed(block: &Arc<Block>) -> Result<Turn, BlockError> {
         let id = block.id;
         let taken = block.until(|state| match state.phase {
             Phase::Gone => Some(Err(BlockError::NotHere(id))),
             Phase::Open | Phase::Closed => Some(Err(BlockError::Malformed(format!(
-                "block {id} is not sealed: nothing of it can be given up"
+                "block {id} is not sealed: it cannot be punched"
             )))),
             Phase::Sealed if state.changing => None,
             Phase::Sealed => {
@@ -379,7 +380,7 @@ impl Turn {
         taken.await.map(|()| Turn(Arc::clone(block)))
     }
 
-    /// The turn at whatever is here of a block, whose writer is refused from then on; `None` if it is gone.
+    /// Fences the writer and acquires the guard in any phase. Returns `None` if the block is gone.
     pub(super) async fn of_any(block: &Arc<Block>) -> Option<Turn> {
         let taken = block.until(|state| {
             if state.phase == Phase::Open {
@@ -393,7 +394,7 @@ impl Turn {
         taken.await.then(|| Turn(Arc::clone(block)))
     }
 
-    /// Whose it is.
+    /// The guarded block.
     pub(super) fn block(&self) -> &Arc<Block> {
         &self.0
     }
@@ -410,17 +411,17 @@ pub(crate) fn file_name(block: BlockId) -> String {
     format!("{}/{:016x}", super::drive::BLOCKS, block.0)
 }
 
-/// The name of the file of a copy that is not in its place yet.
+/// The file name of a copy that is not installed yet.
 fn name_of_copy(block: BlockId) -> String {
     format!("{}{COPY}", file_name(block))
 }
 
-/// Whether a file in the folder of blocks is what a crash has left of such a copy.
+/// Whether a file in the block directory is a partial copy left by a crash.
 pub(super) fn is_left_of_copy(name: &str) -> bool {
     name.ends_with(COPY)
 }
 
-/// The block that a file in the folder of blocks belongs to.
+/// Parses a block id from a file name in the block directory.
 pub(crate) fn block_of(name: &str) -> Option<BlockId> {
     let plain = name.len() == 16 && name.bytes().all(|b| b.is_ascii_hexdigit());
     plain

@@ -1,4 +1,4 @@
-//! All blocks of this minion by their ids, and where the next one goes.
+//! The block catalog: maps ids to local replicas and chooses the drive for new blocks.
 
 use super::{block::Block, drive::Drive, opened::OpenFiles, read::Buffers, write::Accepted};
 use crate::format::BlockHeader;
@@ -21,8 +21,8 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// Blocks that are remembered as never to be made, at the most. What is forgotten is only refused
-/// by the master then, at the commit.
+/// Maximum block ids remembered as barred from creation. After an id is evicted, only the master
+/// rejects the block, at commit.
 const REFUSED_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("not zero");
 
 /// The blocks of this minion.
@@ -30,11 +30,11 @@ pub(crate) struct Store {
     pub(super) drives: Vec<Arc<Drive>>,
     pub(super) opened: OpenFiles,
     pub(super) buffers: Buffers,
-    /// Replicas that changed by themselves, to be told with the next beat.
+    /// Replicas that changed without an order, to report in the next heartbeat.
     pub(super) changed: Mutex<BTreeSet<BlockId>>,
-    /// How often a replica was found damaged.
+    /// The number of times a replica was found damaged.
     pub(super) damages: AtomicU64,
-    /// Copies that are being made, and may still be put in their places.
+    /// Incoming copies that may still be installed.
     pub(super) coming: Mutex<HashMap<BlockId, Arc<Block>>>,
     blocks: RwLock<HashMap<BlockId, Arc<Block>>>,
     refused: Mutex<LruCache<BlockId, ()>>,
@@ -43,7 +43,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// A store of these drives with these blocks on them.
+    /// Creates a store from drives and their recovered blocks.
     pub(super) fn of(drives: Vec<Arc<Drive>>, found: Vec<Block>, clock: Arc<dyn Clock>) -> Store {
         let damaged = found.iter().filter(|block| block.is_damaged());
         let changed = damaged.map(|block| block.id).collect();
@@ -62,7 +62,7 @@ impl Store {
         }
     }
 
-    /// Says to which file system new blocks belong; there are none before. Said once.
+    /// Sets the file system id once. No block can be created before that.
     pub(crate) fn join(&self, filesystem: FilesystemId) {
         let joined = self.filesystem.get_or_init(|| filesystem);
         debug_assert_eq!(*joined, filesystem, "a minion has one file system");
@@ -73,12 +73,12 @@ impl Store {
         &self.drives
     }
 
-    /// A block that is here.
+    /// Looks up a local block.
     pub(crate) fn block(&self, id: BlockId) -> Option<Arc<Block>> {
         self.blocks.read().get(&id).cloned()
     }
 
-    /// How far a block goes here.
+    /// Returns the state of a local replica on a drive in service.
     pub(crate) fn replica(&self, id: BlockId) -> Option<ReplicaState> {
         let block = self.block(id)?;
         block.in_service().ok()?;
@@ -101,12 +101,12 @@ impl Store {
         there.map(|block| block.id).collect()
     }
 
-    /// How often a replica was found damaged since this was opened.
+    /// The number of times a replica was found damaged since the store was opened.
     pub(crate) fn damages(&self) -> u64 {
         self.damages.load(Ordering::Relaxed)
     }
 
-    /// Those of them that were found damaged, in the order of their ids.
+    /// Returns the damaged blocks on a drive, sorted by id.
     pub(crate) fn damaged_on(&self, drive: &Arc<Drive>) -> Vec<BlockId> {
         if self.damages() == 0 {
             return Vec::new();
@@ -119,7 +119,7 @@ impl Store {
         damaged
     }
 
-    /// Takes out, at most `max`, the replicas that changed by themselves.
+    /// Dequeues at most `max` replicas that changed without an order.
     pub(crate) fn take_changed(&self, max: usize) -> Vec<BlockId> {
         let mut changed = self.changed.lock();
         let taken: Vec<_> = changed.iter().copied().take(max).collect();
@@ -129,12 +129,12 @@ impl Store {
         taken
     }
 
-    /// Puts back what could not be told.
+    /// Requeues changes that could not be reported.
     pub(crate) fn keep_changed(&self, blocks: impl IntoIterator<Item = BlockId>) {
         self.changed.lock().extend(blocks);
     }
 
-    /// Takes an append at the end of its block, which it makes if it begins at 0.
+    /// Accepts an append at the end of its block. An append at offset 0 creates the block.
     pub(crate) fn accept(
         &self,
         id: BlockId,
@@ -152,7 +152,7 @@ impl Store {
         Ok((Arc::clone(&block), accepted?))
     }
 
-    /// What begins the file of a new block.
+    /// Builds the file header of a new block.
     pub(super) fn header(
         &self,
         block: BlockId,
@@ -167,7 +167,7 @@ impl Store {
         })
     }
 
-    /// The drive with the most room, for a new block.
+    /// Chooses the drive with the most free space for a new block.
     pub(super) fn roomiest(&self, id: BlockId) -> Result<&Arc<Drive>, BlockError> {
         let roomy = self.drives.iter().filter(|drive| drive.takes_new());
         let drive = roomy.max_by_key(|drive| drive.room().1);
@@ -195,12 +195,12 @@ impl Store {
         Ok(Arc::clone(block))
     }
 
-    /// Remembers not to make a block: its writer is fenced, or it was dropped.
+    /// Bars a block from creation, because its writer is fenced or it was dropped.
     pub(crate) fn never_make(&self, id: BlockId) {
         self.refused.lock().put(id, ());
     }
 
-    /// Lets go of a block that was only spoken of, when its first append did not come.
+    /// Removes the entry of a block whose first append never arrived.
     pub(crate) fn forget_unmade(&self, block: &Arc<Block>) {
         let mut blocks = self.blocks.write();
         if block.give_up_unmade() {
@@ -208,19 +208,19 @@ impl Store {
         }
     }
 
-    /// Takes in a block; answers what was there of it.
+    /// Inserts a block and returns the entry that it replaces.
     pub(super) fn put(&self, block: &Arc<Block>) -> Option<Arc<Block>> {
         self.blocks.write().insert(block.id, Arc::clone(block))
     }
 
-    /// Whether this is what is here of its block.
+    /// Whether `block` is the current entry for its id.
     pub(super) fn has(&self, block: &Arc<Block>) -> bool {
         let blocks = self.blocks.read();
         let here = blocks.get(&block.id);
         here.is_some_and(|here| Arc::ptr_eq(here, block))
     }
 
-    /// Lets go of a block that is gone.
+    /// Removes the entry of a dropped block.
     pub(super) fn forget(&self, block: &Arc<Block>) {
         let mut blocks = self.blocks.write();
         if let Entry::Occupied(here) = blocks.entry(block.id)
@@ -231,7 +231,7 @@ impl Store {
     }
 }
 
-/// Has a drive's threads do something that blocks, and waits for it.
+/// Runs a blocking job on a drive's threads and waits for its result.
 pub(crate) async fn on_drive<T: Send + 'static>(
     drive: &Drive,
     block: BlockId,
@@ -239,9 +239,9 @@ pub(crate) async fn on_drive<T: Send + 'static>(
 ) -> Result<T, BlockError> {
     let (answer, answered) = oneshot::channel();
     let queued = drive.threads.submit(move || {
-        // Who asked may have given up.
+        // The caller may have cancelled.
         let _ = answer.send(job());
     });
-    queued.map_err(|_| BlockError::Unavailable("the disk has too much to do".into()))?;
+    queued.map_err(|_| BlockError::Unavailable("the disk queue is full".into()))?;
     answered.await.map_err(|_| BlockError::DiskFailed(block))
 }

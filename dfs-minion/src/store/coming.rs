@@ -1,8 +1,8 @@
-//! Copies of sealed blocks on their way in.
+//! Stages incoming copies of sealed blocks and installs them atomically.
 //!
-//! Nobody sees one before it is whole: it is written and read back under a name of its own, and then put
-//! in the place of what was here of the block, damaged or short as that may be. Until then that is there
-//! for whoever needs a part of it, and after a crash there is the one or the other.
+//! A copy is written and read back under a temporary name, invisible to readers. It then replaces
+//! any damaged or short local replica, which stays readable until then. A crash leaves either the
+//! old replica or the new one.
 
 use super::{
     block::{Block, Phase, Turn, file_name},
@@ -24,8 +24,8 @@ use std::{
 };
 
 impl Store {
-    /// Begins a copy of a block of this length, on the disk where something of it is if there is room beside
-    /// that. There must be none under way.
+    /// Starts a copy, preferring the drive of an existing replica if both fit. No other copy of the
+    /// block may be in progress.
     pub(crate) fn begin_copy(
         &self,
         id: BlockId,
@@ -43,7 +43,7 @@ impl Store {
         Ok(copy)
     }
 
-    /// Adds what follows to a copy.
+    /// Appends the next pieces to a copy.
     pub(crate) async fn append_to_copy(
         &self,
         copy: &Arc<Block>,
@@ -63,8 +63,8 @@ impl Store {
         }
     }
 
-    /// Ends a copy at `length`, reads it back, and puts it in its place, without what was given up of the
-    /// block. `Damaged` if it is not what was written.
+    /// Seals a copy at `length`, reads it back, installs it and punches its holes. Fails with
+    /// `Damaged` if the read-back differs.
     pub(crate) async fn place_copy(
         self: &Arc<Self>,
         copy: &Arc<Block>,
@@ -73,7 +73,7 @@ impl Store {
     ) -> Result<(), BlockError> {
         self.end(copy, length).await?;
         let turn = Turn::of_sealed(copy).await?;
-        // A disk that failed may never end what it was asked for.
+        // Do not wait for a replica on a failed disk: its I/O may never complete.
         let before = self
             .block(copy.id)
             .filter(|block| block.in_service().is_ok());
@@ -82,11 +82,11 @@ impl Store {
             None => None,
         };
         let store = Arc::clone(self);
-        let job = move || store.put_in_place(&turn, before, &given_up);
+        let job = move || store.install(&turn, before, &given_up);
         on_drive(&copy.drive, copy.id, job).await?
     }
 
-    /// Gives up the copy of a block that is under way, if there is one.
+    /// Aborts the block's copy in progress, if any.
     pub(crate) async fn discard_copy(self: &Arc<Self>, id: BlockId) -> Result<(), BlockError> {
         let Some(copy) = self.coming.lock().remove(&id) else {
             return Ok(());
@@ -96,8 +96,8 @@ impl Store {
         on_drive(&copy.drive, id, move || store.remove_file(&file)).await?
     }
 
-    /// `before` is the turn at what is there, if there is something.
-    fn put_in_place(
+    /// Verifies and installs a copy. `before` guards the existing replica, if any.
+    fn install(
         &self,
         copy: &Turn,
         before: Option<Turn>,
@@ -109,27 +109,28 @@ impl Store {
             offset: 0,
         };
         let back = self.read_back(copy).ok_or(damaged)?;
-        if !self.takes(copy) {
+        if !self.claim_copy(copy) {
             return Err(BlockError::NotHere(id));
         }
         let holes = holes::of(&back.index, given_up.count, &given_up.ranges);
         let has_holes = holes != holes::of(&back.index, 0, &[]);
         let disk = &*copy.drive.disk;
-        // The list is there before the file that it is of: zeros that stand for what was given up must
-        // never be taken for data.
+        // Persist the hole list before the rename, so that placeholder zeros are never read as
+        // data.
         let listed = match has_holes {
             true => holes::begin(disk, id, &holes),
             false => holes::forget(disk, id),
         };
         let renamed = listed.and_then(|()| disk.rename(&copy.file_name(), &file_name(id)));
         renamed.map_err(|error| {
-            // Nothing has changed, and who gives it up removes its file.
+            // Nothing has changed. Register the copy again, so that `discard_copy` removes its
+            // file.
             self.coming.lock().insert(id, Arc::clone(copy));
             copy.judge(error.into())
         })?;
         copy.coming.store(false, Ordering::Relaxed);
         let broken = |error| {
-            let why = format!("a copy cannot be put in its place: {error}");
+            let why = format!("a copy cannot be installed: {error}");
             copy.drive.fail(&why);
         };
         if let Err(error) = disk.sync_folder(BLOCKS) {
@@ -138,7 +139,7 @@ impl Store {
             && let Err(error) = holes::again(&copy.drive, id, &*back.file, &back.index, &holes)
         {
             match is_full(&error) {
-                // The list stays, and its holes are made at the next start.
+                // The list stays, and the next start punches its holes.
                 true => copy.drive.note_full(),
                 false => broken(error),
             }
@@ -149,7 +150,8 @@ impl Store {
             copy.set_holes(Arc::new(holes));
         }
         self.opened.forget(id);
-        // Nothing is given up for a copy whose disk has failed meanwhile: the next start finds the better one.
+        // Retain the old replica if the copy's disk has failed meanwhile. The next start picks the
+        // better one.
         copy.in_service()?;
         if let Some(replaced) = self.put(copy) {
             replaced.retire();
@@ -157,14 +159,15 @@ impl Store {
                 replaced.remove_second();
             }
         }
-        // Who opened the file of what was there keeps it no longer.
+        // Evict again: a reader may have cached the old file meanwhile.
         self.opened.forget(id);
         drop(before);
         copy.in_service()
     }
 
-    /// Whether a copy is still to come; from then on nobody can give it up.
-    fn takes(&self, copy: &Arc<Block>) -> bool {
+    /// Claims a copy for installation, after which it cannot be aborted. Returns false if it
+    /// already was.
+    fn claim_copy(&self, copy: &Arc<Block>) -> bool {
         match self.coming.lock().entry(copy.id) {
             Entry::Occupied(coming) if Arc::ptr_eq(coming.get(), copy) => {
                 coming.remove();
@@ -176,8 +179,8 @@ impl Store {
 }
 
 impl Block {
-    /// Removes the file of a replica for which another disk has a better one, unless its disk is out of
-    /// service. What is left is found at the next start.
+    /// Removes a duplicate replica that a better one on another disk supersedes. Skips a disk that
+    /// is out of service; the next start finds any leftovers.
     pub(super) fn remove_second(&self) {
         if self.in_service().is_err() {
             return;
@@ -186,10 +189,10 @@ impl Block {
         let removed = disk.remove(&file_name(self.id));
         let removed = removed.and_then(|()| holes::forget(disk, self.id));
         let (block, on) = (self.id.0, &self.drive.path);
-        tracing::info!(block, disk = %on, ?removed, "another disk has a better replica");
+        tracing::info!(block, disk = %on, ?removed, "duplicate dropped: another disk has a better replica");
     }
 
-    /// Another is in its place.
+    /// Marks a replaced replica as gone.
     fn retire(&self) {
         let mut state = self.state.lock();
         state.phase = Phase::Gone;

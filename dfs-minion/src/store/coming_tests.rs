@@ -1,4 +1,4 @@
-//! Copies that take the place of damaged replicas: whole, or not at all.
+//! Tests that incoming copies replace damaged replicas atomically.
 
 use super::{
     block::file_name,
@@ -12,7 +12,7 @@ use std::time::Duration;
 const LENGTH: u32 = PIECE * PIECES;
 const LATER: Duration = Duration::from_secs(1);
 
-/// What the sources of a copy have given up: the first five pieces.
+/// The ranges that the sources have punched: the first five pieces.
 fn given_up() -> GivenUp {
     GivenUp {
         count: 3,
@@ -30,7 +30,7 @@ async fn damaged(seed: u64) -> World {
     world
 }
 
-/// Makes a copy as an order does: of what was written, with zeros for what was given up.
+/// Writes and installs a copy with the given holes, as a copy order does.
 async fn copy(world: &World, given_up: GivenUp) -> Result<(), BlockError> {
     let store = &world.store;
     let copy = store.begin_copy(BLOCK, SESSION, LENGTH)?;
@@ -44,14 +44,14 @@ async fn copy(world: &World, given_up: GivenUp) -> Result<(), BlockError> {
 }
 
 #[test]
-fn a_copy_takes_the_place_of_what_is_damaged_when_it_is_whole() {
+fn a_copy_replaces_a_damaged_replica_once_complete() {
     runtime().block_on(async {
         let world = damaged(1).await;
         let used = world.store.drives()[0].held();
         let begun = world
             .store
             .begin_copy(BLOCK, SESSION, LENGTH)
-            .expect("room");
+            .expect("free space");
         let there = world.store.replica(BLOCK).expect("still there");
         assert!(there.damaged && there.length == LENGTH);
         world.read(BLOCK, 0, PIECE).await.expect("whole here");
@@ -73,17 +73,17 @@ fn a_copy_takes_the_place_of_what_is_damaged_when_it_is_whole() {
 }
 
 #[test]
-fn a_copy_that_was_dropped_meanwhile_never_comes() {
+fn a_dropped_copy_is_never_installed() {
     runtime().block_on(async {
         let world = damaged(2).await;
         let begun = world
             .store
             .begin_copy(BLOCK, SESSION, LENGTH)
-            .expect("room");
+            .expect("free space");
         let (pieces, bytes) = pieces_of(BLOCK, 0, &[PIECE]);
         let store = &world.store;
         let append = || store.append_to_copy(&begun, SESSION, &pieces, &bytes);
-        append().await.expect("room");
+        append().await.expect("free space");
         store.drop_blocks(&[BLOCK]).await.expect("dropped");
         assert_eq!(append().await, Err(BlockError::NotHere(BLOCK)));
         let placed = store.place_copy(&begun, PIECE, GivenUp::default()).await;
@@ -95,15 +95,15 @@ fn a_copy_that_was_dropped_meanwhile_never_comes() {
 }
 
 #[test]
-fn a_replica_that_was_ordered_otherwise_before_its_turn_to_go_stays() {
+fn a_newer_order_cancels_a_pending_drop() {
     runtime().block_on(async {
         let world = sealed(8).await;
         let store = &world.store;
         let drop_by =
             |number| store.drop_those(&[BLOCK], move |block| block.note_order((1, number)));
         let there = store.block(BLOCK).expect("there");
-        assert!(there.note_order((1, 3)), "a later one, to seal it");
-        drop_by(2).await.expect("passed over");
+        assert!(there.note_order((1, 3)), "a later seal order");
+        drop_by(2).await.expect("skipped");
         world.check_bytes(BLOCK, &world.expected[&BLOCK]).await;
         drop_by(4).await.expect("dropped");
         assert_eq!(store.replica(BLOCK), None);
@@ -111,7 +111,7 @@ fn a_replica_that_was_ordered_otherwise_before_its_turn_to_go_stays() {
 }
 
 #[test]
-fn what_a_failed_disk_had_comes_onto_another_and_stays_there() {
+fn a_copy_on_another_disk_supersedes_the_replica_on_a_failed_disk() {
     runtime().block_on(async {
         let mut world = damaged(3).await;
         let other = SimulatedDisk::new(4, 64 << 20);
@@ -120,7 +120,7 @@ fn what_a_failed_disk_had_comes_onto_another_and_stays_there() {
         assert_eq!(world.store.replica(BLOCK), None);
         copy(&world, GivenUp::default()).await.expect("copied");
         world.check_bytes(BLOCK, &world.expected[&BLOCK]).await;
-        // It is back, with what it had.
+        // The failed disk returns with its old replica.
         for _ in 0..2 {
             world.store = open_all(&[&world.disk, &other], LATER);
             world.check_bytes(BLOCK, &world.expected[&BLOCK]).await;
@@ -134,12 +134,15 @@ fn what_a_failed_disk_had_comes_onto_another_and_stays_there() {
 async fn short(seed: u64) -> World {
     let world = World::new(seed);
     let lens = [PIECE; 12];
-    world.append(BLOCK, 0, &lens, true).await.expect("room");
+    world
+        .append(BLOCK, 0, &lens, true)
+        .await
+        .expect("free space");
     world
 }
 
 #[test]
-fn a_power_cut_at_any_moment_of_a_copy_leaves_the_one_or_the_other() {
+fn a_power_cut_during_a_copy_leaves_the_old_or_the_new_replica() {
     runtime().block_on(async {
         let (mut before, mut after) = (0, 0);
         for seed in 0..4 {
@@ -159,7 +162,7 @@ fn a_power_cut_at_any_moment_of_a_copy_leaves_the_one_or_the_other() {
                 assert!(copied.is_err() || is_new, "{there:?} after {call}");
                 if is_new {
                     after += 1;
-                    // Zeros that stand for what was given up are never read as data.
+                    // Placeholder zeros for punched ranges are never read as data.
                     let gone = world.store.read(BLOCK, 0, 10, None).await;
                     assert_eq!(gone, Err(BlockError::Gone(BLOCK)), "after {call}");
                 } else {
@@ -179,7 +182,7 @@ fn a_power_cut_at_any_moment_of_a_copy_leaves_the_one_or_the_other() {
 }
 
 #[test]
-fn a_copy_without_room_beside_what_it_replaces_comes_onto_another_disk() {
+fn a_copy_uses_another_disk_if_the_original_disk_is_full() {
     runtime().block_on(async {
         let mut world = damaged(5).await;
         world.store.drives()[0].measure();

@@ -1,8 +1,7 @@
-//! One data directory in use: its files, its threads, its space, and whether it can be trusted.
+//! Tracks one data directory: its I/O threads, space accounting and health.
 //!
-//! A drive that failed a read, a write or a sync, or is not where it was, is out of service for as long as
-//! the process lives: what the kernel could not write it may have dropped, and asking again would only
-//! seem to help.
+//! A drive that fails a read, write or sync, or disappears, stays out of service until the process
+//! restarts. The kernel may have dropped unwritten pages, so a retry could falsely succeed.
 
 use super::threads::DiskThreads;
 use crate::marker::{self, MarkerError};
@@ -22,50 +21,52 @@ use tokio::time::Instant;
 /// The folder with the block files.
 pub(crate) const BLOCKS: &str = "blocks";
 
-/// Bytes that must be free beyond the reserve for a new block to be taken.
+/// Free bytes required beyond the reserve to accept a new block.
 const NEW_BLOCK_BYTES: u64 = 4 << 20;
 
 /// A data directory in use.
 pub(crate) struct Drive {
     /// Its id, from its marker.
     pub(crate) id: DiskId,
-    /// Where it is, for people.
+    /// The path, for display.
     pub(crate) path: String,
-    /// Its files.
+    /// Access to the directory's files.
     pub(crate) disk: Arc<dyn Disk>,
-    /// Who makes the blocking calls to it.
+    /// The thread pool for blocking I/O.
     pub(crate) threads: DiskThreads,
-    /// Bytes of its block files.
+    /// Total size of the block files.
     used: AtomicU64,
-    /// Blocks on it.
+    /// The number of blocks.
     blocks: AtomicU64,
     reserve: u64,
     failed: Arc<OnceLock<String>>,
     space: Mutex<DiskSpace>,
     gone: AtomicU64,
     marked: AtomicBool,
-    watched: Mutex<Watched>,
+    watched: Mutex<Watchdog>,
 }
 
-/// What its threads were seen to do.
-struct Watched {
-    /// Jobs that had ended.
+/// Watchdog state for the drive's threads.
+struct Watchdog {
+    /// Jobs completed at the last check.
     ended: u64,
-    /// How often, a second apart, no more had.
+    /// Consecutive checks without progress, at least a second apart.
     silent: u32,
     at: Instant,
 }
 
-/// So many seconds: then it is taken for broken. Slow disks stand still for some.
+/// Seconds without progress after which a drive counts as failed. Slow disks stall for a few
+/// seconds.
 const SILENT_MAX: u32 = 60;
 
-impl Watched {
-    /// Takes in how many jobs have ended by now; whether it was silent for too long. Pure.
+impl Watchdog {
+    /// Records the completed job count and returns whether the drive has stalled too long. Pure.
     fn is_silent(&mut self, ended: u64, now: Instant) -> bool {
         if ended != self.ended {
             (self.ended, self.silent, self.at) = (ended, 0, now);
         } else if now.saturating_duration_since(self.at) >= Duration::from_secs(1) {
-            // Counted, because this process may have stood still itself.
+            // Count checks rather than elapsed time, because this process may itself have been
+            // paused.
             (self.silent, self.at) = (self.silent + 1, now);
         }
         self.silent >= SILENT_MAX
@@ -73,7 +74,7 @@ impl Watched {
 }
 
 impl Drive {
-    /// Takes a data directory into use.
+    /// Creates the drive and starts its threads.
     pub(crate) fn new(
         id: DiskId,
         path: String,
@@ -85,7 +86,7 @@ impl Drive {
         let failed = Arc::new(OnceLock::new());
         let panicked = {
             let (failed, path) = (Arc::clone(&failed), path.clone());
-            move || fail(&failed, &path, "a thread that worked on it panicked")
+            move || fail(&failed, &path, "an I/O thread panicked")
         };
         let threads = DiskThreads::start("disk", threads, panicked)?;
         Ok(Drive {
@@ -100,7 +101,7 @@ impl Drive {
             space: Mutex::new(space),
             gone: AtomicU64::new(0),
             marked: AtomicBool::new(false),
-            watched: Mutex::new(Watched {
+            watched: Mutex::new(Watchdog {
                 ended: 0,
                 silent: 0,
                 at: Instant::now(),
@@ -118,7 +119,7 @@ impl Drive {
         self.marked.store(true, Ordering::Relaxed);
     }
 
-    /// Takes it out of service, for good.
+    /// Takes the drive out of service until restart.
     pub(crate) fn fail(&self, why: &str) {
         fail(&self.failed, &self.path, why);
     }
@@ -128,8 +129,8 @@ impl Drive {
         self.failed.get().map(String::as_str)
     }
 
-    /// Called with each beat, while something is to be done. A disk that has ended nothing for long is taken
-    /// out of service: it would hold up who waits for it, and get new blocks for the room that it had.
+    /// Takes a hung drive out of service. Called at each heartbeat, which also queues a job. A hung
+    /// drive would stall requests and attract new blocks with its stale free space.
     pub(crate) fn watch(&self) {
         let ended = self.threads.ended();
         if self.watched.lock().is_silent(ended, Instant::now()) {
@@ -137,7 +138,7 @@ impl Drive {
         }
     }
 
-    /// Looks whether it is still the disk that it was, and how much room there is. Blocks.
+    /// Verifies the disk's identity and refreshes its free space. Blocking.
     pub(crate) fn measure(&self) {
         if self.failed().is_some() {
             return;
@@ -155,7 +156,8 @@ impl Drive {
         }
     }
 
-    /// An empty directory is left where a disk was unmounted or pulled out, and open files hide that.
+    /// Checks the marker. An unmounted or removed disk leaves an empty directory, which open files
+    /// do not reveal.
     fn is_there(&self) -> Result<(), String> {
         if !self.is_marked() {
             return Ok(());
@@ -171,35 +173,35 @@ impl Drive {
         }
     }
 
-    /// Bytes of its block files, and their number.
+    /// Returns the total size and the number of the block files.
     pub(crate) fn held(&self) -> (u64, u64) {
         let used = self.used.load(Ordering::Relaxed);
         (used, self.blocks.load(Ordering::Relaxed))
     }
 
-    /// Counts a file that had `before` bytes and has `after`.
+    /// Accounts for a file whose size changed from `before` to `after`.
     pub(crate) fn recount(&self, before: u64, after: u64) {
         self.used
             .fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    /// Counts a block that came or went.
+    /// Accounts for an added or removed block.
     pub(crate) fn count_block(&self, came: bool) {
         let one = if came { 1 } else { u64::MAX };
         self.blocks.fetch_add(one, Ordering::Relaxed);
     }
 
-    /// Counts space that was taken since the last `measure`.
+    /// Accounts for space consumed since the last `measure`.
     pub(crate) fn taken(&self, bytes: u64) {
         self.gone.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Notes that the file system said it is full: there is no room until `measure` finds some.
+    /// Records ENOSPC. The drive counts as full until `measure` finds free space.
     pub(crate) fn note_full(&self) {
         self.gone.store(u64::MAX / 2, Ordering::Relaxed);
     }
 
-    /// Total bytes, and those that blocks may still take.
+    /// Returns the total bytes and the bytes available for blocks.
     pub(crate) fn room(&self) -> (u64, u64) {
         let space = *self.space.lock();
         let gone = self.gone.load(Ordering::Relaxed);
@@ -207,15 +209,15 @@ impl Drive {
         (space.total, free)
     }
 
-    /// Whether there is room for a file of so many bytes that takes the place of another: for a while it may
-    /// take half of the reserve, which open blocks need as well.
+    /// Whether a replacement file of `bytes` fits next to the original. It may temporarily use half
+    /// of the reserve, which open blocks also need.
     pub(crate) fn has_room_beside(&self, bytes: u64) -> bool {
         let gone = self.gone.load(Ordering::Relaxed);
         let free = self.space.lock().free.saturating_sub(gone);
         self.failed().is_none() && free >= bytes + self.reserve / 2
     }
 
-    /// Whether a new block may be begun on it.
+    /// Whether the drive accepts new blocks.
     pub(crate) fn takes_new(&self) -> bool {
         self.failed().is_none() && self.room().1 >= NEW_BLOCK_BYTES
     }
@@ -225,13 +227,14 @@ fn fail(failed: &OnceLock<String>, path: &str, why: &str) {
     if failed.set(why.to_owned()).is_ok() {
         tracing::error!(
             disk = path,
-            "disk out of service: {why}; its blocks are lost here, copies are made elsewhere. Mend \
-             it, or put an empty one in its place, and restart the minion; or take it out of --data"
+            "disk out of service: {why}; its replicas are lost and will be re-replicated. \
+             Repair the disk or replace it with an empty one, and restart the minion; or remove \
+             it from --data"
         );
     }
 }
 
-/// Whether an error says no more than that there is no room.
+/// Whether an error only means that space or quota is exhausted.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -244,16 +247,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_ends_nothing_for_a_minute_is_silent() {
+    fn a_disk_without_progress_for_a_minute_counts_as_hung() {
         let mut now = Instant::now();
-        let mut watched = Watched {
+        let mut watched = Watchdog {
             ended: 0,
             silent: 0,
             at: now,
         };
         for ended in [1, 2] {
-            assert!(!watched.is_silent(ended, now), "it has ended something");
-            // A machine that was suspended counts once, and so do many beats in a second.
+            assert!(!watched.is_silent(ended, now), "a job completed");
+            // A suspend counts as one check, and so do many heartbeats within a second.
             now += Duration::from_secs(600);
             for _ in 1..SILENT_MAX {
                 assert!((0..100).all(|_| !watched.is_silent(ended, now)));

@@ -1,7 +1,7 @@
-//! Where the pieces of a block are in its file: all offset arithmetic between the two.
+//! The piece index, which maps a block's payload offsets to offsets in its file.
 //!
-//! One `u32` for each piece is enough: all headers have one size, so the place of the n-th piece
-//! follows from where its payload begins.
+//! One `u32` per piece suffices. All headers have the same size, so a piece's file offset follows
+//! from its number and payload offset.
 
 use crate::format::{HEADER_BYTES, PIECE_HEADER_BYTES, PIECES_MAX};
 use dfs_proto::extent::PIECE_BYTES_MAX;
@@ -14,21 +14,22 @@ pub(crate) struct Index {
     length: u32,
 }
 
-/// Whole pieces that follow each other, and where they are in the file.
+/// Consecutive whole pieces and their location in the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Span {
     /// Offset in the file of the first piece's header.
     pub(crate) position: u64,
     /// Bytes in the file, headers included.
     pub(crate) file_bytes: usize,
-    /// Payload offset of the first.
+    /// Payload offset of the first piece.
     pub(crate) start: u32,
-    /// Payload offset after the last.
+    /// Payload offset after the last piece.
     pub(crate) end: u32,
 }
 
 impl Index {
-    /// An index of pieces that begin at `starts` and end at `length`; `None` if that cannot be.
+    /// Builds an index of pieces that begin at `starts` and end at `length`. Returns `None` if
+    /// these are invalid.
     pub(crate) fn of(starts: Vec<u32>, length: u32) -> Option<Index> {
         let piece = |from: u32, to: u32| from < to && to - from <= PIECE_BYTES_MAX;
         let ascending = starts.windows(2).all(|two| piece(two[0], two[1]));
@@ -44,7 +45,7 @@ impl Index {
         self.length
     }
 
-    /// Pieces.
+    /// The number of pieces.
     pub(crate) fn pieces(&self) -> usize {
         self.starts.len()
     }
@@ -60,18 +61,18 @@ impl Index {
         self.length += len;
     }
 
-    /// Where in the file the next piece goes, or the footer.
+    /// The file offset of the next piece or the footer.
     pub(crate) fn position_end(&self) -> u64 {
         position(self.length, self.starts.len())
     }
 
-    /// Memory that it takes, in bytes.
+    /// Memory usage in bytes.
     pub(crate) fn weight(&self) -> usize {
         self.starts.capacity() * 4 + 64
     }
 
-    /// The whole pieces that cover payload `[start, end)`, which must not be empty nor go beyond
-    /// the end.
+    /// Returns the whole pieces that cover payload `[start, end)`; `None` if the range is empty or
+    /// out of bounds.
     pub(crate) fn cover(&self, start: u32, end: u32) -> Option<Span> {
         if start >= end || end > self.length {
             return None;
@@ -81,13 +82,13 @@ impl Index {
         Some(self.span(first..after))
     }
 
-    /// The bytes of the whole pieces that lie in payload `[start, end)`, if any does.
+    /// Returns the payload range of the whole pieces within `[start, end)`, if any.
     pub(crate) fn within(&self, start: u32, end: u32) -> Option<(u32, u32)> {
         let first = self.starts.partition_point(|at| *at < start);
         let from = *self.starts.get(first)?;
         let upto = match end >= self.length {
             true => self.length,
-            // The last piece that begins at or before the end goes beyond it, or begins there.
+            // Round `end` down to a piece boundary.
             false => self.starts[self.starts.partition_point(|at| *at <= end) - 1],
         };
         (from < upto).then_some((from, upto))
@@ -116,14 +117,13 @@ impl Index {
     }
 }
 
-/// Where in the file the header of the piece is that begins at payload offset `start` and has
-/// `before` pieces before it.
+/// Returns the file offset of the header of piece number `before`, whose payload offset is `start`.
 pub(crate) fn position(start: u32, before: usize) -> u64 {
     HEADER_BYTES as u64 + u64::from(start) + (before * PIECE_HEADER_BYTES) as u64
 }
 
-/// How many pieces are before one that begins at payload offset `start` and whose header is at
-/// `position`; `None` where no piece of that offset can be.
+/// Returns the number of the piece with payload offset `start` whose header is at `position`.
+/// Returns `None` if the two are inconsistent.
 pub(crate) fn pieces_before(position: u64, start: u32) -> Option<usize> {
     let headers = position.checked_sub(HEADER_BYTES as u64 + u64::from(start))?;
     let whole = headers.is_multiple_of(PIECE_HEADER_BYTES as u64);
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn within_are_whole_pieces_only() {
+    fn within_returns_only_whole_pieces() {
         let index = Index::of(vec![0, 10, 30], 35).expect("fits");
         assert_eq!(index.within(0, 35), Some((0, 35)));
         assert_eq!(index.within(1, 34), Some((10, 30)));

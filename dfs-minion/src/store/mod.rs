@@ -1,6 +1,6 @@
-//! The blocks of this minion: their files, how they come, grow, end, are read and recovered.
+//! The local block store: creates, appends to, seals, reads and recovers block files.
 //!
-//! [`Store`] is the door. It knows which block is on which drive; a block knows its own state.
+//! [`Store`] is the facade and maps blocks to drives. Each block holds its own state.
 
 mod block;
 mod catalog;

@@ -1,7 +1,7 @@
-//! Finding the blocks on a drive when the minion starts.
+//! Discovers and recovers the blocks on each drive at startup.
 //!
-//! Afterwards everything that a block says of itself is durable: open blocks are cut behind their
-//! last good piece and synced. Opening again finds the same.
+//! Open blocks are truncated after their last good piece and synced, so all reported state is
+//! durable. Recovery is idempotent.
 
 use super::{
     block::{Block, Phase, Tail, block_of, file_name, is_left_of_copy},
@@ -29,11 +29,11 @@ use std::{
     },
 };
 
-/// Threads that look at the blocks of one drive.
+/// Maximum additional threads that scan one drive.
 const THREADS: usize = 8;
 
 impl Store {
-    /// Opens the blocks on all drives. `filesystem` is what their markers say. Blocks.
+    /// Opens the blocks on all drives. `filesystem` comes from their markers. Blocking.
     pub(crate) fn open(
         drives: Vec<Arc<Drive>>,
         filesystem: Option<FilesystemId>,
@@ -43,7 +43,7 @@ impl Store {
             drive.disk.create_folder(BLOCKS)?;
             blocks_of(drive, filesystem)
         };
-        // Disks are looked at beside each other: each may take minutes.
+        // Scan the disks in parallel, because each may take minutes.
         let found: io::Result<Vec<Vec<Block>>> = match threads::simulated() {
             Some(_) => drives.iter().map(look).collect(),
             None => std::thread::scope(|scope| {
@@ -51,7 +51,7 @@ impl Store {
                     .iter()
                     .map(|drive| scope.spawn(move || look(drive)))
                     .collect();
-                let panicked = |_| Err(io::Error::other("looking at a disk panicked"));
+                let panicked = |_| Err(io::Error::other("the disk scan panicked"));
                 let found = looks.into_iter();
                 found
                     .map(|look| look.join().unwrap_or_else(panicked))
@@ -59,7 +59,7 @@ impl Store {
             }),
         };
         let found = found?.into_iter().flatten().collect();
-        let store = Store::of(drives, one_of_each(found), clock);
+        let store = Store::of(drives, deduplicate(found), clock);
         if let Some(filesystem) = filesystem {
             store.join(filesystem);
         }
@@ -67,15 +67,15 @@ impl Store {
     }
 }
 
-/// A disk that had failed may be back with blocks that were copied to another one since: of two replicas
-/// the better one stays.
-fn one_of_each(mut found: Vec<Block>) -> Vec<Block> {
+/// Removes all but the best replica of each block. A failed disk may return with blocks that were
+/// since copied to another disk.
+fn deduplicate(mut found: Vec<Block>) -> Vec<Block> {
     found.sort_by_key(|block| block.id);
     found.dedup_by(|other, kept| {
         if other.id != kept.id {
             return false;
         }
-        if worth(other) > worth(kept) {
+        if rank(other) > rank(kept) {
             std::mem::swap(other, kept);
         }
         other.remove_second();
@@ -85,9 +85,9 @@ fn one_of_each(mut found: Vec<Block>) -> Vec<Block> {
     found
 }
 
-/// In service first; then whole before damaged, long before short, and the last one made: that was read
-/// back then.
-fn worth(block: &Block) -> (bool, bool, u32, Option<Timestamp>) {
+/// Ranks a replica: in service, then sealed and intact, then longest, then newest. The newest was
+/// read back when it was copied.
+fn rank(block: &Block) -> (bool, bool, u32, Option<Timestamp>) {
     let file = block.drive.disk.open(&block.file_name());
     let header = file.and_then(|file| recover::read_header(&*file)).ok();
     let state = block.state.lock();
@@ -115,7 +115,7 @@ fn blocks_of(drive: &Arc<Drive>, filesystem: Option<FilesystemId>) -> io::Result
         Ok(found)
     };
     let found = std::thread::scope(|scope| {
-        // A few blocks are looked at sooner than a thread is started.
+        // Scanning a few blocks is faster than starting a thread.
         let most = threads::simulated().map_or(THREADS, |_| 0);
         let more = (ids.len() / 16).min(most);
         let threads: Vec<_> = (0..more).map(|_| scope.spawn(look)).collect();
@@ -125,17 +125,17 @@ fn blocks_of(drive: &Arc<Drive>, filesystem: Option<FilesystemId>) -> io::Result
         }
         Ok(found)
     });
-    let found = found.map_err(|_: Box<dyn std::any::Any + Send>| {
-        io::Error::other("looking at the blocks panicked")
-    })?;
+    let found = found
+        .map_err(|_: Box<dyn std::any::Any + Send>| io::Error::other("the block scan panicked"))?;
     let found: io::Result<Vec<Vec<Block>>> = found.into_iter().collect();
     let found = found?;
-    // Names of files that were made, and their removal, before anything is said of them.
+    // Make file creations and removals durable before reporting them.
     drive.disk.sync_folder(BLOCKS)?;
     Ok(found.into_iter().flatten().collect())
 }
 
-/// A block as its file tells; `None` if the file was never begun. An error says nothing of the block.
+/// Recovers a block from its file; returns `None` if it has neither header nor pieces. An error
+/// does not imply that the block is damaged.
 fn open_block(
     drive: &Arc<Drive>,
     id: BlockId,
@@ -165,20 +165,20 @@ fn open_block(
         tracing::warn!(
             block = id.0,
             disk = %drive.path,
-            "the file of a block is another block's, or another file system's"
+            "a block file belongs to another block or file system; marked as damaged"
         );
         return Ok(Some(unreadable(drive, id)));
     }
     let settled = settle(drive, id, &*file, &found, &beside);
     Ok(match settled {
-        Ok(true) => Some(known(drive, id, file, found, beside)),
+        Ok(true) => Some(recovered(drive, id, file, found, beside)),
         Ok(false) => None,
         Err(error) if is_full(&error) => {
-            // What is left to be done needs room, and is done at the next start.
+            // The remaining steps need free space and run at the next start.
             drive.note_full();
-            // Its handle may have a sync behind it that failed.
+            // Reopen the file, because a sync may have failed on the old handle.
             let file = drive.disk.open(&file_name(id))?;
-            Some(known(drive, id, file, found, beside))
+            Some(recovered(drive, id, file, found, beside))
         }
         Err(error) => {
             drive.fail(&format!("a block cannot be recovered: {error}"));
@@ -187,7 +187,7 @@ fn open_block(
     })
 }
 
-/// What a file says. The pieces of a sealed block are not looked at.
+/// Determines a block's state from its file. The pieces of a sealed block are not read.
 fn examine(file: &dyn DiskFile, id: BlockId, beside: &Beside) -> io::Result<Found> {
     let rotten = matches!(beside, Beside::Rotten);
     if let Some(trailer) = recover::read_trailer(file, id)?
@@ -202,14 +202,15 @@ fn examine(file: &dyn DiskFile, id: BlockId, beside: &Beside) -> io::Result<Foun
             torn: false,
         });
     }
-    // A sync that failed before this process began may have left bytes in memory that are not on the disk,
-    // and look as if they were: what is read is to be what is there.
+    // A failed sync in an earlier process may have left clean cached pages that never reached the
+    // disk. Evict them, so that the scan reads the disk.
     file.sync()?;
     file.forget_cached(0, file.len()?);
     let mut found = recover::scan(file, id, beside.end())?;
     found.damaged |= rotten;
-    // A trailer without its index: the power went while the footer was written, after all pieces
-    // were synced, and the master asks for the seal again; or it is rot, and the same mends it.
+    // A trailer without a valid index means corruption, or power loss during the footer write. All
+    // pieces were synced before that write. The master orders the seal again, which repairs both
+    // cases.
     if found.sealed && !found.damaged {
         found.sealed = false;
         found.torn = true;
@@ -217,7 +218,7 @@ fn examine(file: &dyn DiskFile, id: BlockId, beside: &Beside) -> io::Result<Foun
     Ok(found)
 }
 
-/// Makes what was found durable; whether there is a block at all.
+/// Makes the recovered state durable. Returns whether the block exists.
 fn settle(
     drive: &Drive,
     id: BlockId,
@@ -237,8 +238,8 @@ fn settle(
         drive.disk.remove(&file_name(id))?;
         return Ok(false);
     }
-    // What follows damage may be all that says that the damaged bytes were synced once. Without it they
-    // would be a torn tail at the next start, and gone: it stays until the block is sealed.
+    // Retain a damaged block's tail until the seal. It may be the only proof that the damaged bytes
+    // were synced. Without it, the next start would truncate them as a torn tail.
     if found.torn && !found.damaged {
         tracing::info!(
             block = id.0,
@@ -247,12 +248,12 @@ fn settle(
         );
         file.set_len(found.index.position_end())?;
     }
-    // A process that was killed left bytes in the kernel that no one synced.
+    // A killed process may have left unsynced bytes in the page cache.
     file.sync()?;
     Ok(true)
 }
 
-fn known(
+fn recovered(
     drive: &Arc<Drive>,
     id: BlockId,
     file: Arc<dyn DiskFile>,
@@ -276,7 +277,7 @@ fn known(
         tail.file = Some(file);
         tail.named = true;
         tail.reserved = len;
-        // What was left behind the last piece must not come after a new one.
+        // Reject appends: leftovers of the retained tail must never follow a new piece.
         let left = found.torn && found.damaged;
         tail.broken = left.then_some(BlockError::Damaged {
             block: id,
@@ -291,7 +292,7 @@ fn known(
     block
 }
 
-/// A block whose file is there and of no use.
+/// Returns a damaged, empty block for a file that exists but is unusable.
 fn unreadable(drive: &Arc<Drive>, id: BlockId) -> Block {
     let tail = Tail::new(None);
     let block = Block::of(id, Arc::clone(drive), Phase::Closed, 0, Some(tail));

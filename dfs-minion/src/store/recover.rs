@@ -1,10 +1,12 @@
-//! What a block file says after a crash, and how far it can be believed.
+//! Scans a block file after a crash and distinguishes a torn tail from corruption.
 //!
-//! A sealed block says itself how long it is. An open one is scanned piece by piece. A bad piece
-//! above every length that a header (or the footer) calls synced is a torn tail: the block is cut
-//! there. A bad piece below is rot: it is kept, as a gap in the middle of good pieces, and the
-//! block is marked as damaged. Behind a damaged header the scan looks for the next whole one,
-//! whose own words say which piece it is. Nothing is written here; the caller cuts and syncs.
+//! A sealed block's footer gives its length. An open block is scanned piece by piece. Piece headers
+//! and the footer record synced lengths:
+//! - A bad piece above all of them is a torn tail. The block ends there.
+//! - A bad piece below one is corruption. It stays as a gap, and the block is marked as damaged.
+//!
+//! After a damaged header the scan searches for the next intact one, whose offset identifies its
+//! piece. This module writes nothing; the caller truncates and syncs.
 
 use super::index::{Index, pieces_before, position};
 use crate::format::{
@@ -15,22 +17,22 @@ use dfs_host::disk::DiskFile;
 use dfs_proto::{block::Piece, checksum::Crc32c, extent::PIECE_BYTES_MAX, id::BlockId};
 use std::io;
 
-/// What was found in a block file.
+/// The result of scanning a block file.
 #[derive(Debug)]
 pub(crate) struct Found {
-    /// Its header; `None` where that is damaged, or the file was never begun.
+    /// The header; `None` if it is damaged or was never written.
     pub(crate) header: Option<BlockHeader>,
-    /// The pieces that count; damaged ones are among them.
+    /// The retained pieces, including damaged ones.
     pub(crate) index: Index,
-    /// Whether the footer is there.
+    /// Whether the footer is present.
     pub(crate) sealed: bool,
-    /// Whether bytes that count are damaged.
+    /// Whether retained bytes are damaged.
     pub(crate) damaged: bool,
-    /// Whether the file goes on behind what counts.
+    /// Whether the file extends beyond the retained pieces.
     pub(crate) torn: bool,
 }
 
-/// The trailer of a sealed block's file, if it has one that fits the length of the file.
+/// Reads the trailer, if there is one that matches the file's length.
 pub(crate) fn read_trailer(file: &dyn DiskFile, block: BlockId) -> io::Result<Option<Trailer>> {
     let file_bytes = file.len()?;
     let Some(at) = file_bytes.checked_sub(TRAILER_BYTES as u64) else {
@@ -51,7 +53,7 @@ pub(crate) fn read_header(file: &dyn DiskFile) -> io::Result<Option<BlockHeader>
     Ok(BlockHeader::decode(&bytes[..got]))
 }
 
-/// The index in a sealed block's footer, or, where that is damaged, none.
+/// Reads the index from a sealed block's footer; returns `None` if it is damaged.
 pub(crate) fn read_index(file: &dyn DiskFile, trailer: &Trailer) -> io::Result<Option<Index>> {
     let mut bytes = vec![0; trailer.pieces as usize * 4];
     let at = position(trailer.length, trailer.pieces as usize);
@@ -59,8 +61,7 @@ pub(crate) fn read_index(file: &dyn DiskFile, trailer: &Trailer) -> io::Result<O
     Ok(decode_index(&bytes[..got], trailer).and_then(|starts| Index::of(starts, trailer.length)))
 }
 
-/// Reads all of a block's file and says what it is worth. `end` is how many bytes and pieces it has,
-/// where that is known from elsewhere than its footer.
+/// Scans a whole block file. `end` is its length and piece count, if known from outside the footer.
 pub(crate) fn scan(
     file: &dyn DiskFile,
     block: BlockId,
@@ -103,11 +104,11 @@ pub(crate) fn scan(
     })
 }
 
-/// Reads the pieces of a block that are known, from the disk.
+/// Reads pieces with known boundaries sequentially from the disk.
 pub(super) struct Walk<'a>(Scan<'a>);
 
 impl<'a> Walk<'a> {
-    /// Begins before the first, with nothing of the file in memory up to `end`.
+    /// Starts at the first piece, after evicting the file up to `end` from the page cache.
     pub(super) fn new(file: &'a dyn DiskFile, block: BlockId, end: u64) -> Walk<'a> {
         file.forget_cached(0, end);
         Walk(Scan {
@@ -119,12 +120,12 @@ impl<'a> Walk<'a> {
         })
     }
 
-    /// Goes on behind the next piece, which is not read.
+    /// Skips the next piece without reading it.
     pub(super) fn pass(&mut self, len: u32) {
         self.0.index.push(len);
     }
 
-    /// The next piece, of `len` bytes, if it is there and whole.
+    /// Returns the next piece, of `len` bytes, if it is present and intact.
     pub(super) fn next(&mut self, len: u32) -> io::Result<Option<Piece>> {
         let at = self.0.index.position_end();
         let start = self.0.index.length();
@@ -167,7 +168,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// The header at `at`, if it is one, and whether its payload is what it says.
+    /// Returns the header at `at`, if valid, and whether its payload matches the checksum.
     fn piece_at(&mut self, at: u64) -> io::Result<Option<(PieceHeader, bool)>> {
         let block = self.block;
         let bytes = self.window.bytes(at, PIECE_HEADER_BYTES)?;
@@ -180,8 +181,8 @@ impl Scan<'_> {
         Ok(Some((header, whole)))
     }
 
-    /// The next header behind damage that can be one of this block's: where its payload begins and
-    /// how many pieces are before it.
+    /// Searches past damage for the next plausible header of this block. Returns its payload offset
+    /// and piece number.
     fn next_header(&mut self, from: u64) -> io::Result<Option<(u32, usize)>> {
         let mut at = from;
         loop {
@@ -204,22 +205,22 @@ impl Scan<'_> {
         }
     }
 
-    /// Fills the index with bad pieces up to payload offset `until` and `pieces` pieces. Where they
-    /// really began is lost; their bytes fail every check, so any boundaries do.
+    /// Fills the index with bad pieces up to payload offset `until` and `pieces` pieces. The real
+    /// boundaries are lost. Any boundaries work, because these bytes fail every check.
     fn gap(&mut self, until: u32, pieces: usize) {
         while self.index.pieces() < pieces && self.index.length() < until {
             let left = u32::try_from(pieces - self.index.pieces()).unwrap_or(u32::MAX);
             let bytes = until - self.index.length();
             self.bad.push(self.index.length());
-            // What claims more bytes than its pieces can have is not believed: a piece is read whole.
+            // Cap the length even if the file claims more, because a piece is always read whole.
             let bytes = if left == 1 { bytes } else { bytes / left };
             self.index.push(bytes.min(PIECE_BYTES_MAX));
         }
     }
 }
 
-/// Whether a piece at payload offset `start`, the `before`-th, can be behind a gap after `index`: a
-/// gap has room for at least one byte a piece, and for no more than a piece may have.
+/// Whether piece number `before` at payload offset `start` can follow `index` after a gap. Each
+/// missing piece must have 1 to `PIECE_BYTES_MAX` bytes.
 fn can_follow(index: &Index, start: u32, before: usize) -> bool {
     let missing = before.saturating_sub(index.pieces());
     let bytes = start.saturating_sub(index.length()) as usize;
@@ -250,7 +251,7 @@ impl Window<'_> {
         }
     }
 
-    /// The bytes at `at`: `len` of them, fewer only where the file ends.
+    /// Returns `len` bytes at `at`, or fewer at the end of the file.
     fn bytes(&mut self, at: u64, len: usize) -> io::Result<&[u8]> {
         let want = usize::try_from(self.end.saturating_sub(at)).map_or(len, |left| left.min(len));
         let inside = at >= self.at && at + want as u64 <= self.at + self.filled as u64;

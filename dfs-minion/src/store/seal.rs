@@ -1,4 +1,4 @@
-//! The end of a block: its writer is refused, it is sealed with a footer, or dropped.
+//! Closes, seals and drops blocks: fences the writer, writes the footer, removes the file.
 
 use super::{
     block::{Block, Phase, State},
@@ -17,18 +17,18 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-/// What is needed to seal a block, taken under its lock.
-struct Ending {
+/// The inputs of a seal, captured under the block's lock.
+struct SealPlan {
     file: Arc<dyn DiskFile>,
     index: Index,
     named: bool,
-    /// Whether all of it is synced.
+    /// Whether all pieces are already synced.
     synced: bool,
 }
 
 impl Store {
-    /// Refuses a block's writer from now on, and says how far the block goes when nothing of it is
-    /// being written any more. A block that is not here is not made any more either.
+    /// Fences a block's writer, waits for pending writes and returns the replica's state. Also bars
+    /// an absent block from creation.
     pub(crate) async fn close(&self, id: BlockId) -> Result<Option<ReplicaState>, BlockError> {
         self.never_make(id);
         let Some(block) = self.block(id) else {
@@ -36,12 +36,12 @@ impl Store {
         };
         block.in_service()?;
         block.close().await;
-        // A disk that is out of service may have it: that is not nothing.
+        // A failed disk may still hold the block, so report an error rather than absence.
         block.in_service()?;
         Ok(block.replica())
     }
 
-    /// Ends a block at `length` for good. `Short` if it does not go so far.
+    /// Seals a block at `length`. Fails with `Short` if the replica is shorter.
     pub(crate) async fn seal(
         self: &Arc<Self>,
         id: BlockId,
@@ -50,50 +50,50 @@ impl Store {
         self.never_make(id);
         let block = self.block(id).ok_or(BlockError::NotHere(id))?;
         let ended = self.end(&block, length).await;
-        // Of a disk that failed meanwhile nothing counts any more.
+        // A disk failure in the meantime voids the result.
         block.in_service()?;
         ended?;
         block.replica().ok_or(BlockError::NotHere(id))
     }
 
-    /// Ends what is here of a block, or the copy of it that is on its way.
+    /// Seals a local replica or an incoming copy.
     pub(super) async fn end(
         self: &Arc<Self>,
         block: &Arc<Block>,
         length: u32,
     ) -> Result<(), BlockError> {
         block.in_service()?;
-        if let Some(ending) = block.begin_seal(length).await? {
+        if let Some(seal_plan) = block.begin_seal(length).await? {
             let (store, ended) = (Arc::clone(self), Arc::clone(block));
-            let job = move || store.finish_seal(&ended, ending);
+            let job = move || store.finish_seal(&ended, seal_plan);
             let sealed = on_drive(&block.drive, block.id, job);
-            // Where the disk has too much to do, nobody else would say that it is not under way.
+            // If the disk queue is full, the job never runs, so clear the busy state here.
             sealed.await.inspect_err(|_| block.remain_closed())??;
         }
         Ok(())
     }
 
-    /// The blocking part of sealing: the block is closed and nobody else writes or syncs it.
-    fn finish_seal(&self, block: &Block, ending: Ending) -> Result<(), BlockError> {
+    /// The blocking part of sealing. The block is closed, and no other job writes or syncs it.
+    fn finish_seal(&self, block: &Block, seal_plan: SealPlan) -> Result<(), BlockError> {
         let is_coming = block.coming.load(Ordering::Relaxed);
-        let written = write_footer(block, &ending).and_then(|bytes| {
-            if !ending.named && !is_coming {
+        let written = write_footer(block, &seal_plan).and_then(|bytes| {
+            if !seal_plan.named && !is_coming {
                 let synced = block.drive.disk.sync_folder(BLOCKS);
-                synced.inspect_err(|error| unsynced(block, error))?;
+                synced.inspect_err(|error| fail_after_sync(block, error))?;
             }
             Ok(bytes)
         });
         match written {
             Ok(file_bytes) => {
-                block.become_sealed(ending.index.length(), file_bytes);
-                let Ending { file, index, .. } = ending;
+                block.become_sealed(seal_plan.index.length(), file_bytes);
+                let SealPlan { file, index, .. } = seal_plan;
                 if !is_coming {
                     self.opened.keep(block.id, Arc::new(Opened { file, index }));
                 }
                 Ok(())
             }
             Err(error) => {
-                let said = if let Err(failed) = block.in_service() {
+                let result = if let Err(failed) = block.in_service() {
                     failed
                 } else if is_full(&error) {
                     block.drive.note_full();
@@ -107,40 +107,40 @@ impl Store {
                     BlockError::DiskFailed(block.id)
                 };
                 block.remain_closed();
-                Err(said)
+                Err(result)
             }
         }
     }
 
-    /// As [`Store::drop_those`], whatever was ordered since.
+    /// Like [`Store::drop_those`], but ignores newer orders.
     #[cfg(test)]
     pub(crate) async fn drop_blocks(self: &Arc<Self>, ids: &[BlockId]) -> Result<(), BlockError> {
         self.drop_those(ids, |_| true).await
     }
 
-    /// Removes replicas that still go when it is their turn; those that are not here, or went with their
-    /// disk, are passed over. Done when that is durable.
+    /// Durably removes each replica for which `should_drop` holds just before its removal. Skips
+    /// replicas that are absent or on a failed disk.
     pub(crate) async fn drop_those(
         self: &Arc<Self>,
         ids: &[BlockId],
-        goes: impl Fn(&Block) -> bool,
+        should_drop: impl Fn(&Block) -> bool,
     ) -> Result<(), BlockError> {
         let mut drives: Vec<Arc<Drive>> = Vec::new();
         let mut dropped = Vec::new();
         for id in ids {
             self.never_make(*id);
-            // First: afterwards none can be put in its place any more.
+            // Abort any copy first, so that it cannot be installed after the drop.
             self.discard_copy(*id).await?;
             while let Some(block) = self.block(*id).filter(|block| block.in_service().is_ok()) {
-                if !goes(&block) {
+                if !should_drop(&block) {
                     break;
                 }
                 block.begin_drop().await;
                 if !self.has(&block) {
-                    // A copy was put in its place meanwhile.
+                    // A copy has replaced the replica meanwhile.
                     continue;
                 }
-                // Also one whose file could not be read may have lists of holes beside it.
+                // Even a block with an unreadable file may have hole lists.
                 dropped.push(*id);
                 let (store, file) = (Arc::clone(self), Arc::clone(&block));
                 on_drive(&block.drive, *id, move || store.remove_file(&file)).await??;
@@ -155,7 +155,8 @@ impl Store {
             let (synced, gone) = (Arc::clone(&drive), dropped.clone());
             on_drive(&drive, id, move || {
                 let done = synced.disk.sync_folder(BLOCKS).and_then(|()| {
-                    // Only now: a block that came back would need it.
+                    // Remove hole lists only after the sync: a block that reappears after a crash
+                    // needs its list.
                     let mut lists = gone.iter();
                     lists.try_for_each(|block| holes::forget(&*synced.disk, *block))
                 });
@@ -197,18 +198,18 @@ impl Block {
         .await;
     }
 
-    /// Closes the block and says how to seal it; nothing is left to do if it is sealed at `length`.
-    async fn begin_seal(&self, length: u32) -> Result<Option<Ending>, BlockError> {
+    /// Closes the block and prepares the seal. Returns `None` if it is already sealed at `length`.
+    async fn begin_seal(&self, length: u32) -> Result<Option<SealPlan>, BlockError> {
         self.until(|state| {
             if state.phase == Phase::Open {
                 state.phase = Phase::Closed;
             }
-            (!state.is_busy()).then(|| self.ending(state, length))
+            (!state.is_busy()).then(|| self.seal_plan(state, length))
         })
         .await
     }
 
-    fn ending(&self, state: &mut State, length: u32) -> Result<Option<Ending>, BlockError> {
+    fn seal_plan(&self, state: &mut State, length: u32) -> Result<Option<SealPlan>, BlockError> {
         let block = self.id;
         let has = state.length;
         match state.phase {
@@ -227,7 +228,7 @@ impl Block {
             BlockError::Malformed(format!("no piece of block {block} ends at {length}"))
         })?;
         tail.syncing = true;
-        Ok(Some(Ending {
+        Ok(Some(SealPlan {
             file,
             index,
             named: tail.named,
@@ -251,12 +252,12 @@ impl Block {
                 block: self.id,
                 length,
             };
-            let said = if waiter.end <= length {
+            let result = if waiter.end <= length {
                 Ok(reach)
             } else {
                 Err(short)
             };
-            answer_with(waiter.answer, said);
+            answer_with(waiter.answer, result);
         }
     }
 
@@ -264,7 +265,7 @@ impl Block {
         let mut state = self.state.lock();
         if let Some(tail) = state.tail.as_mut() {
             tail.syncing = false;
-            // Whoever waits for a sync is told so by their senders' end.
+            // Dropping the senders fails the pending syncs.
             tail.waiters.clear();
         }
         self.tell(&state);
@@ -294,24 +295,27 @@ impl Block {
     }
 }
 
-/// A sync that failed, for whatever reason, is never tried again: the next would succeed without the bytes
-/// that this one was for.
-fn unsynced(block: &Block, error: &io::Error) {
-    let why = format!("a block that is sealed cannot be synced: {error}");
+/// Takes the drive out of service after any failed sync. A retry could succeed although the data
+/// was lost.
+fn fail_after_sync(block: &Block, error: &io::Error) {
+    let why = format!("a sync failed while sealing a block: {error}");
     block.drive.fail(&why);
 }
 
-/// Cuts a block's file behind its last piece, writes the footer and syncs; the file's length.
-fn write_footer(block: &Block, ending: &Ending) -> io::Result<u64> {
-    let Ending { file, index, .. } = ending;
-    let sync = || file.sync().inspect_err(|error| unsynced(block, error));
+/// Truncates the file after its last piece, writes the footer and syncs. Returns the file's length.
+fn write_footer(block: &Block, seal_plan: &SealPlan) -> io::Result<u64> {
+    let SealPlan { file, index, .. } = seal_plan;
+    let sync = || {
+        file.sync()
+            .inspect_err(|error| fail_after_sync(block, error))
+    };
     let at = index.position_end();
     let longer = file.len()? > at;
     if longer {
         file.set_len(at)?;
     }
-    if longer || !ending.synced {
-        // Durable before the footer is: it says that all before it is whole, and that nothing
+    if longer || !seal_plan.synced {
+        // Sync first: the footer asserts that all preceding data is intact and that nothing
         // follows.
         sync()?;
     }
@@ -324,7 +328,7 @@ fn write_footer(block: &Block, ending: &Ending) -> io::Result<u64> {
     .encode(block.id);
     file.write_at(&[&starts, &trailer], at)?;
     let end = at + (starts.len() + trailer.len()) as u64;
-    // Gives the space back that was reserved beyond the end.
+    // Release the space preallocated beyond the end.
     file.set_len(end)?;
     sync()?;
     Ok(end)

@@ -1,4 +1,4 @@
-//! The store against its oracle: random operations, crashes at any call, faults, rot.
+//! Tests the store against an oracle, with random operations, crashes, disk faults and corruption.
 
 use super::{
     block::file_name,
@@ -39,9 +39,9 @@ fn random_operations_agree_with_the_oracle() {
     });
 }
 
-/// 1,000 crash points: every few calls the power goes before a random call.
+/// Covers 1,000 crash points, each a power cut before a random disk call.
 #[test]
-fn what_was_acknowledged_survives_any_crash() {
+fn acknowledged_syncs_survive_any_crash() {
     runtime().block_on(async {
         for seed in 0..40 {
             let mut world = World::new(1000 + seed);
@@ -82,7 +82,10 @@ async fn filled(seed: u64) -> (World, BlockId) {
     let mut at = 0;
     for n in 0..6 {
         let lens = [700, 5_000, 1 + n];
-        let reach = world.append(block, at, &lens, true).await.expect("room");
+        let reach = world
+            .append(block, at, &lens, true)
+            .await
+            .expect("free space");
         at = reach.length;
         assert_eq!(reach.synced, at);
     }
@@ -98,7 +101,7 @@ async fn filled(seed: u64) -> (World, BlockId) {
 }
 
 #[test]
-fn gaps_strangers_and_sealed_blocks_are_refused() {
+fn gaps_foreign_sessions_and_appends_after_a_seal_are_rejected() {
     runtime().block_on(async {
         let (world, block) = filled(1).await;
         let length = world.expected[&block].length;
@@ -141,7 +144,7 @@ fn a_block_that_was_dropped_or_closed_is_not_made_again() {
 }
 
 #[test]
-fn a_failed_sync_ends_the_service_of_the_disk() {
+fn a_failed_sync_takes_the_disk_out_of_service() {
     runtime().block_on(async {
         let (world, block) = filled(3).await;
         let length = world.expected[&block].length;
@@ -164,7 +167,7 @@ fn a_failed_sync_ends_the_service_of_the_disk() {
 }
 
 #[test]
-fn a_failed_write_or_read_ends_it_too() {
+fn a_failed_write_or_read_takes_the_disk_out_of_service() {
     runtime().block_on(async {
         for fault in [Fault::ReadError, Fault::WriteError] {
             let (world, block) = filled(4).await;
@@ -183,16 +186,16 @@ fn a_failed_write_or_read_ends_it_too() {
     });
 }
 
-/// Whichever call of a seal meets it: what is said to be sealed then is on the disk.
+/// An acknowledged seal is durable, whichever of its disk calls runs out of memory.
 #[test]
-fn a_seal_without_memory_keeps_its_word() {
+fn an_acknowledged_seal_is_durable_despite_memory_exhaustion() {
     runtime().block_on(async {
         let (mut sealed, mut failed) = (0, 0);
         for call in 1..12 {
             let (world, block) = filled(5).await;
             let synced = world.expected[&block].length;
             let more = world.append(block, synced, &[900], false).await;
-            let length = more.expect("room").length;
+            let length = more.expect("free space").length;
             world.disk.fail_after(call, Fault::Scarce);
             let first = world.store.seal(block, length).await;
             match world.store.seal(block, length).await {
@@ -214,12 +217,12 @@ fn a_seal_without_memory_keeps_its_word() {
 }
 
 #[test]
-fn too_little_memory_says_nothing_of_a_replica() {
+fn memory_exhaustion_does_not_mark_a_replica_damaged() {
     runtime().block_on(async {
         let (mut world, block) = filled(6).await;
         let length = world.expected[&block].length;
         world.store.seal(block, length).await.expect("sealed");
-        // So that its file has to be opened.
+        // Restart, so that the read has to open the file.
         world.disk = world.disk.crashed(Crash::Kill);
         world.store = open_store(&world.disk);
         world.disk.fail_after(1, Fault::Scarce);
@@ -238,7 +241,7 @@ fn too_little_memory_says_nothing_of_a_replica() {
 }
 
 #[test]
-fn a_look_finds_what_is_not_what_was_written() {
+fn verification_detects_corrupt_truncated_and_missing_files() {
     runtime().block_on(async {
         type Damage = fn(&World, &str);
         let damages: [(bool, Damage); 3] = [
@@ -277,7 +280,7 @@ fn a_look_finds_what_is_not_what_was_written() {
 }
 
 #[test]
-fn a_look_at_what_is_being_written_finds_nothing_wrong() {
+fn verification_during_writes_reports_no_damage() {
     runtime().block_on(async {
         let (world, block) = filled(8).await;
         let mut length = world.expected[&block].length;
@@ -313,7 +316,7 @@ fn a_look_at_what_is_being_written_finds_nothing_wrong() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
+fn a_full_disk_rejects_appends_until_space_is_free() {
     runtime().block_on(async {
         let (world, block) = filled(5).await;
         let length = world.expected[&block].length;
@@ -338,12 +341,12 @@ fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
         world
             .append(BlockId(6), 0, &[9], true)
             .await
-            .expect("room again");
+            .expect("free space again");
         world.store.seal(block, at).await.expect("sealed");
     });
 }
 
-/// Reads all of a block; whether the replica is known as not what it should be.
+/// Reads a whole block and returns whether the replica's state reveals the corruption.
 async fn rot_is_known(world: &World, store: &Arc<Store>, block: BlockId, length: u32) -> bool {
     let mut at = 0;
     while at < length {
@@ -375,10 +378,10 @@ async fn rot(seal: bool) {
         let name = file_name(block);
         let mut file_bytes = world.disk.open(&name).expect("there").len().expect("known");
         if !seal {
-            // Behind the 18 pieces are zeros, for syncs to come.
+            // Exclude the zero padding after the 18 pieces.
             file_bytes = 64 + u64::from(length) + 18 * 64;
         }
-        // Everything of an open block but its last append is below what a header calls synced.
+        // In an open block, all appends but the last are below a recorded synced length.
         let last = if seal { file_bytes } else { file_bytes - 6_000 };
         for _ in 0..10 {
             let at = match random.random_range(0..4) {
@@ -390,7 +393,7 @@ async fn rot(seal: bool) {
             let store = open_store(&disk);
             disk.flip(&name, at, 1 << random.random_range(0..8))
                 .expect("there");
-            // The running store never returns a wrong byte, and finds out when it reads.
+            // The running store detects corruption on read and never returns a wrong byte.
             let known = rot_is_known(&world, &store, block, length).await;
             let in_pieces = at >= 64 && (!seal || at < file_bytes - 64 - 18 * 4);
             assert!(known || !in_pieces, "rot at {at} of {file_bytes}");
@@ -420,7 +423,7 @@ fn rot_below_the_synced_length_is_kept_and_a_torn_tail_is_cut() {
         let (world, block) = filled(6).await;
         let length = world.expected[&block].length;
         let name = file_name(block);
-        // The header of the second piece, then the whole of the last one.
+        // Corrupt the second piece's header and tear the last piece.
         world.disk.flip(&name, 64 + 64 + 700 + 5, 1).expect("there");
         let file = world.disk.open(&name).expect("there");
         let end = 64 + u64::from(length) + 18 * 64;
@@ -443,7 +446,10 @@ fn a_swapped_or_foreign_file_is_left_alone_and_reported() {
     runtime().block_on(async {
         let (world, block) = filled(7).await;
         let other = BlockId(78);
-        world.append(other, 0, &[900], true).await.expect("room");
+        world
+            .append(other, 0, &[900], true)
+            .await
+            .expect("free space");
         let disk = &world.disk;
         let swap = [
             (file_name(block), "blocks/x".to_owned()),

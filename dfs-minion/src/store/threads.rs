@@ -1,8 +1,8 @@
-//! The threads that make the blocking calls to one disk.
+//! A per-disk thread pool for blocking I/O.
 //!
-//! Plain threads and a bounded queue: a hand-over costs one wake-up, and a slow disk holds up
-//! nothing but its own queue. Work that goes on with what was accepted before (`resume`) is never
-//! refused; there is at most a handful of it for each block.
+//! Plain threads share a bounded queue. A hand-over costs one wake-up, and a slow disk stalls only
+//! its own queue. Jobs that continue accepted work (`resume`) are never rejected; each block has
+//! only a few of them.
 
 use dfs_host::threads;
 use parking_lot::{Condvar, Mutex};
@@ -20,7 +20,7 @@ const QUEUE_MAX: usize = 4096;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The disk's queue has no room.
+/// The disk's queue is full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct QueueFull;
 
@@ -28,7 +28,7 @@ struct Queue {
     jobs: VecDeque<Job>,
     idle: usize,
     closed: bool,
-    /// Jobs that have ended.
+    /// The number of completed jobs.
     ended: u64,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct DiskThreads {
 }
 
 impl DiskThreads {
-    /// Starts `count` threads; none where the machine is simulated. `panicked` is called when a job did.
+    /// Starts `count` threads, or none in a simulation. Calls `panicked` when a job panics.
     pub(crate) fn start(
         name: &str,
         count: usize,
@@ -84,7 +84,7 @@ impl DiskThreads {
         debug_assert_eq!(queued, Ok(()), "nothing is refused without a bound");
     }
 
-    /// How many jobs have ended.
+    /// The number of completed jobs.
     pub(crate) fn ended(&self) -> u64 {
         self.shared.queue.lock().ended
     }
@@ -108,11 +108,10 @@ impl DiskThreads {
     }
 }
 
-/// In a simulation: a task that takes its time first, so that jobs overtake each other as they do
-/// on several threads.
+/// Runs a job in a task after a simulated latency, so that jobs reorder as on real threads.
 fn simulate(shared: Arc<Shared>, job: Job) {
     let latency = threads::simulated().map_or(Duration::ZERO, |latency| latency());
-    // Without a runtime the machine is dead.
+    // Without a runtime, the simulated machine has crashed.
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(async move {
             tokio::time::sleep(latency).await;
@@ -128,7 +127,7 @@ impl Drop for DiskThreads {
         self.shared.work.notify_all();
         let me = std::thread::current().id();
         for thread in self.threads.drain(..) {
-            // The last owner may be a job on one of the threads: that one ends by itself.
+            // A job may drop the pool. Its thread cannot join itself and exits on its own.
             if thread.thread().id() != me && thread.join().is_err() {
                 tracing::error!("a disk thread ended in a panic");
             }
@@ -165,32 +164,32 @@ mod tests {
     use std::sync::mpsc::sync_channel;
 
     #[test]
-    fn jobs_run_and_panics_are_told() {
-        let (tell, told) = sync_channel(4);
-        let cry = tell.clone();
+    fn jobs_run_and_panics_are_reported() {
+        let (sender, receiver) = sync_channel(4);
+        let on_panic = sender.clone();
         let threads = DiskThreads::start("test", 2, move || {
-            cry.send("panicked").expect("listening");
+            on_panic.send("panicked").expect("listening");
         })
         .expect("threads");
-        threads.submit(|| panic!("on purpose")).expect("room");
-        assert_eq!(told.recv(), Ok("panicked"));
+        threads.submit(|| panic!("on purpose")).expect("queued");
+        assert_eq!(receiver.recv(), Ok("panicked"));
         threads
-            .submit(move || tell.send("ran").expect("listening"))
-            .expect("room");
-        assert_eq!(told.recv(), Ok("ran"));
+            .submit(move || sender.send("ran").expect("listening"))
+            .expect("queued");
+        assert_eq!(receiver.recv(), Ok("ran"));
     }
 
     #[test]
     fn a_full_queue_refuses_new_work_only() {
         let threads = DiskThreads::start("test", 1, || {}).expect("threads");
         let (go, gate) = sync_channel::<()>(0);
-        let (tell, told) = sync_channel(1);
+        let (sender, receiver) = sync_channel(1);
         threads
             .submit(move || gate.recv().expect("opened"))
-            .expect("room");
+            .expect("queued");
         while threads.submit(|| {}).is_ok() {}
-        threads.resume(move || tell.send(()).expect("listening"));
+        threads.resume(move || sender.send(()).expect("listening"));
         go.send(()).expect("waiting");
-        assert_eq!(told.recv(), Ok(()));
+        assert_eq!(receiver.recv(), Ok(()));
     }
 }

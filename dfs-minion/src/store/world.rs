@@ -1,7 +1,7 @@
-//! For tests: a store on a simulated disk beside what it must hold, as plainly as can be.
+//! A test harness that pairs a store on a simulated disk with a simple oracle.
 //!
-//! The bytes of a block follow from its id, so the oracle only remembers where pieces end, how far
-//! the block was acknowledged, and how far it was acknowledged as synced.
+//! A block's bytes derive from its id. The oracle therefore needs only piece boundaries and the
+//! acknowledged written and synced lengths.
 
 use super::{
     block::{Pending, Reach},
@@ -26,14 +26,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 pub(super) const FILESYSTEM: FilesystemId = FilesystemId(0xf5);
 pub(super) const SESSION: SessionId = SessionId(5);
 
-/// What must be there of a block.
+/// The expected state of a block.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Expected {
-    /// All pieces that were ever sent and not cut since.
+    /// All pieces sent and not truncated since.
     pub(super) sent: Vec<Piece>,
-    /// Acknowledged.
+    /// The acknowledged length.
     pub(super) length: u32,
-    /// Acknowledged as synced.
+    /// The length acknowledged as synced.
     pub(super) synced: u32,
     /// Acknowledged as sealed.
     pub(super) sealed: bool,
@@ -43,15 +43,15 @@ pub(super) struct Expected {
     pub(super) dropping: bool,
     /// An append failed: the writer sends nothing more.
     pub(super) broken: bool,
-    /// Payload ranges that were given up, and by how many orders.
+    /// The punched payload ranges. `orders` counts the punch orders.
     pub(super) holes: Vec<(u32, u32)>,
     pub(super) orders: u32,
-    /// As an order says that was not acknowledged: it may have been carried out or not.
+    /// The ranges of an unacknowledged punch, which may or may not have been executed.
     pub(super) punching: Option<Vec<(u32, u32)>>,
 }
 
 impl Expected {
-    /// Whether a piece lies in what was given up.
+    /// Whether a piece lies in a punched range.
     fn is_hole(&self, piece: &Piece) -> bool {
         let within =
             |(from, to): &(u32, u32)| *from <= piece.block_offset && piece.block_end() <= *to;
@@ -99,7 +99,7 @@ pub(super) fn open_store(disk: &Arc<SimulatedDisk>) -> Arc<Store> {
     open_all(&[disk], Duration::ZERO)
 }
 
-/// A store of several disks, so long after the first.
+/// Opens a store on several disks, with the clock advanced by `later`.
 pub(super) fn open_all(disks: &[&Arc<SimulatedDisk>], later: Duration) -> Arc<Store> {
     let drives = (1..).zip(disks).map(|(id, disk)| {
         let drive = Drive::new(DiskId(id), "simulated".into(), (*disk).clone(), 2, Some(0));
@@ -123,7 +123,7 @@ impl World {
         }
     }
 
-    /// Appends pieces of these lengths at `start`; what was acknowledged.
+    /// Appends pieces of these lengths at `start` and returns the acknowledged lengths.
     pub(super) async fn append(
         &self,
         block: BlockId,
@@ -136,7 +136,7 @@ impl World {
         let pending: Pending = match accepted {
             Accepted::Queued(pending) => pending,
             Accepted::Early { length } => return Err(BlockError::Gap { block, length }),
-            Accepted::Repeat { .. } => panic!("the tests of appends repeat, not these"),
+            Accepted::Repeat { .. } => panic!("store tests never repeat an append"),
         };
         there.settled(pending).await
     }
@@ -149,7 +149,7 @@ impl World {
         })
     }
 
-    /// One random operation, and its mark in the oracle.
+    /// Runs one random operation and updates the oracle.
     pub(super) async fn step(&mut self) {
         let dice = self.random.random_range(0..100_u32);
         let block = match self.any_block() {
@@ -310,7 +310,7 @@ impl World {
         Ok(bytes)
     }
 
-    /// Crashes, opens again, and checks that all is there that must be, and nothing that cannot be.
+    /// Crashes and reopens the store, then checks it for lost and for unexpected data.
     pub(super) async fn crash(&mut self, how: Crash) {
         self.disk.crash(how);
         self.store = open_store(&self.disk);
@@ -377,7 +377,7 @@ impl World {
         }
     }
 
-    /// Every piece has its bytes, or was given up if that was ordered.
+    /// Checks that each piece has its bytes, or is gone exactly if it was punched.
     pub(super) async fn check_bytes(&self, block: BlockId, want: &Expected) {
         for piece in &want.sent {
             let (start, end) = (piece.block_offset, piece.block_end());

@@ -1,9 +1,9 @@
-//! The end of an open block: appends are accepted in order, written in batches, synced in groups.
+//! The write path of an open block: accepts appends in order, batches writes and groups syncs.
 //!
-//! Accepting is quick and done by the caller; writing and syncing are jobs on the drive's threads.
-//! A job writes all that is queued at once, then, if someone waits for a sync and nobody syncs
-//! yet, syncs in the same thread: a lone synced append costs one hand-over there and one back. A
-//! sync answers everyone whose bytes were written before it began.
+//! The caller accepts an append without blocking. Writes and syncs are jobs on the drive's threads.
+//! A job writes the queued appends, then syncs on the same thread if a sync is needed and none is
+//! running. A lone synced append thus costs one hand-over each way. A sync acknowledges all waiters
+//! whose bytes were written before it began.
 
 use super::{
     block::{Answer, Block, Pending, Phase, Reach, State, SyncWaiter, Write},
@@ -16,17 +16,16 @@ use dfs_proto::{block::Piece, error::BlockError, id::SessionId};
 use std::{io, sync::Arc};
 use tokio::sync::oneshot;
 
-/// Payload bytes that one write to the disk takes from the queue, at the most (and one append
-/// more).
+/// Maximum payload bytes per disk write. The last append may exceed the limit.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// A block with so many payload bytes that are not synced is synced without being asked: a later
-/// sync has little left to do, and memory does not fill with bytes that wait for the disk.
+/// Unsynced payload bytes that trigger an automatic sync. This shortens later syncs and bounds
+/// dirty pages.
 const SYNC_BEHIND_BYTES: u32 = if cfg!(test) { 24 << 10 } else { 16 << 20 };
 
-/// Behind a small synced append so many zeros are written: the syncs of those that follow find
-/// blocks of the disk that are written already, and need no commit of the file system's journal
-/// (0.11 ms instead of 0.21 on ext4). Recovery takes the zeros for the torn tail that they are.
+/// Zero padding written after a small synced append. Later appends overwrite written disk blocks,
+/// so their syncs need no journal commit (0.11 ms instead of 0.21 on ext4). Recovery truncates the
+/// padding as a torn tail.
 const ZEROS: &[u8] = &[0; if cfg!(test) { 8 << 10 } else { 256 << 10 }];
 
 /// Synced appends up to this size are small.
@@ -36,24 +35,25 @@ const SMALL_BYTES: usize = 32 << 10;
 const RESERVE_STEP_MIN: u64 = 256 << 10;
 const RESERVE_STEP_MAX: u64 = 8 << 20;
 
-/// What became of an attempt to append.
+/// The outcome of submitting an append.
 pub(crate) enum Accepted {
-    /// It is queued; the answer comes when it is written (and synced, if asked for).
+    /// The append is queued. The result follows once it is written, and synced if requested.
     Queued(Pending),
-    /// It begins beyond the end.
+    /// The append starts beyond the accepted length.
     Early {
-        /// The end.
+        /// The accepted length.
         length: u32,
     },
-    /// It begins before the end: whoever asks must compare what is there up to here.
+    /// The append starts below the accepted length. The caller must compare the overlap with the
+    /// stored pieces.
     Repeat {
-        /// The end of what was accepted.
+        /// The accepted length.
         accepted: u32,
     },
 }
 
 impl Block {
-    /// Takes an append at the end of the block. `header` begins the file, should this be the first.
+    /// Accepts an append at the end of the block. The first append also writes `header`.
     pub(crate) fn accept(
         self: &Arc<Self>,
         session: SessionId,
@@ -76,7 +76,7 @@ impl Block {
                 })
             };
         }
-        self.writer_may(&state, session)?;
+        self.check_writer(&state, session)?;
         let tail = state.tail.as_mut().ok_or(BlockError::NotHere(self.id))?;
         if start < tail.accepted {
             return Ok(Accepted::Repeat {
@@ -116,7 +116,7 @@ impl Block {
         Ok(Accepted::Queued(pending))
     }
 
-    fn writer_may(&self, state: &State, session: SessionId) -> Result<(), BlockError> {
+    fn check_writer(&self, state: &State, session: SessionId) -> Result<(), BlockError> {
         let owner = state.tail.as_ref().and_then(|tail| tail.session);
         match state.phase {
             Phase::Gone => Err(BlockError::NotHere(self.id)),
@@ -133,7 +133,7 @@ impl Block {
         }
     }
 
-    /// Waits until an append at `start` can be taken, or no more be waited for.
+    /// Waits until an append at `start` can be accepted, or the block stops accepting appends.
     pub(crate) async fn wait_for_predecessor(&self, start: u32) {
         self.until(|state| {
             let open = state.phase == Phase::Open;
@@ -146,7 +146,7 @@ impl Block {
         .await;
     }
 
-    /// Waits until all that was accepted up to `end` is written, or never will be.
+    /// Waits until the accepted bytes up to `end` are written or have failed.
     pub(crate) async fn wait_written(&self, end: u32) {
         self.until(|state| {
             let waits = state.length < end && state.tail.as_ref().is_some_and(|tail| tail.writing);
@@ -155,7 +155,7 @@ impl Block {
         .await;
     }
 
-    /// Asks for everything up to `end` to be synced.
+    /// Requests a sync up to `end`.
     pub(crate) fn sync_to(self: &Arc<Self>, end: u32) -> Result<Pending, BlockError> {
         self.in_service()?;
         let (answer, pending) = oneshot::channel();
@@ -165,7 +165,7 @@ impl Block {
             return Err(BlockError::NotHere(self.id));
         }
         if end <= reach.synced {
-            // The other end is still in our hands: it cannot have been dropped.
+            // Cannot fail: this function still holds the receiver.
             let _ = answer.send(Ok(reach));
             return Ok(pending);
         }
@@ -190,13 +190,13 @@ impl Block {
         Ok(pending)
     }
 
-    /// The writing job: everything that is queued, until nothing is.
+    /// The write job: writes batches until the queue is empty.
     fn write_queued(self: &Arc<Self>, header: &BlockHeader) {
         loop {
             let Some(batch) = self.next_batch() else {
                 return;
             };
-            let written = self.in_service().map_err(Failure::Said);
+            let written = self.in_service().map_err(Failure::Rejected);
             let written = written.and_then(|()| self.write_batch(&batch, header));
             let synced_next = match written {
                 Ok(file) => self.batch_written(batch, file),
@@ -246,7 +246,7 @@ impl Block {
         })
     }
 
-    /// Writes a batch; the file, and up to where its space is reserved now.
+    /// Writes a batch. Returns the file with its written and preallocated lengths.
     fn write_batch(&self, batch: &Batch, header: &BlockHeader) -> Result<Extended, Failure> {
         let fresh = batch.file.is_none();
         let file = match &batch.file {
@@ -293,7 +293,7 @@ impl Block {
             Ok(upto)
         });
         if fresh && written.is_err() {
-            // Recovery would take what is left for a file that was never begun.
+            // Best effort: recovery would treat a leftover as a file that was never written.
             let _ = self.drive.disk.remove(&self.file_name());
         }
         Ok(Extended {
@@ -303,8 +303,8 @@ impl Block {
         })
     }
 
-    /// Sees to it that space up to `end` is the file's, so that a full disk is noticed before the
-    /// bytes are taken, and neighbouring blocks do not tear each other apart.
+    /// Preallocates the file up to at least `end`. This detects a full disk before the write and
+    /// limits fragmentation between concurrently written blocks.
     fn reserve(&self, file: &dyn DiskFile, reserved: u64, end: u64) -> Result<u64, Failure> {
         if end <= reserved {
             return Ok(reserved);
@@ -319,7 +319,7 @@ impl Block {
                 self.drive.taken(upto - reserved);
                 Ok(upto)
             }
-            // A file system without it is used as it is.
+            // The file system does not support preallocation; continue without it.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(u64::MAX),
             Err(error) => Err(error.into()),
         }
@@ -369,7 +369,7 @@ impl Block {
         next
     }
 
-    /// Nothing of a batch counts. Whatever was behind it cannot be written either.
+    /// Fails a whole batch and all appends queued after it.
     fn batch_failed(&self, batch: Batch, failure: Failure) {
         let error = self.judge(failure);
         let mut state = self.state.lock();
@@ -397,26 +397,26 @@ impl Block {
         }
     }
 
-    /// What a failed call means for the block, and for its drive.
+    /// Translates a failure into a block error, and marks the drive full or failed as needed.
     pub(super) fn judge(&self, failure: Failure) -> BlockError {
         match failure {
-            Failure::Said(error) => error,
-            Failure::Call(error) if is_full(&error) => {
+            Failure::Rejected(error) => error,
+            Failure::Io(error) if is_full(&error) => {
                 self.drive.note_full();
                 BlockError::Full
             }
-            Failure::Call(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                BlockError::Unavailable(format!("a file of block {} is in the way", self.id))
+            Failure::Io(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                BlockError::Unavailable(format!("a file of block {} already exists", self.id))
             }
-            Failure::Call(error) if is_scarce(&error) => BlockError::Unavailable(error.to_string()),
-            Failure::Call(error) => {
+            Failure::Io(error) if is_scarce(&error) => BlockError::Unavailable(error.to_string()),
+            Failure::Io(error) => {
                 self.drive.fail(&error.to_string());
                 BlockError::DiskFailed(self.id)
             }
         }
     }
 
-    /// The syncing job: one sync for all who wait, until nobody does.
+    /// The sync job: runs group syncs until no waiter remains.
     fn sync_waiting(&self) {
         while let Some(group) = self.next_sync() {
             let synced = group.file.sync().and_then(|()| {
@@ -430,7 +430,7 @@ impl Block {
                 self.drive.fail(&format!("a sync failed: {error}"));
                 return self.sync_failed();
             }
-            if let Some((from, to)) = group.forget {
+            if let Some((from, to)) = group.evict {
                 group.file.forget_cached(from, to - from);
             }
             self.sync_done(group.target);
@@ -445,15 +445,16 @@ impl Block {
         let behind = length - synced >= SYNC_BEHIND_BYTES && tail.broken.is_none();
         match &tail.file {
             Some(file) if waited_for || behind => {
-                // What streams through is not kept in memory: it would push out what is read.
+                // Evict streamed writes from the page cache, where they would displace data being
+                // read.
                 let end = tail.index.position_end();
-                let forget = behind.then_some((tail.forgotten, end));
-                tail.forgotten = forget.map_or(tail.forgotten, |(_, to)| to);
+                let evict = behind.then_some((tail.forgotten, end));
+                tail.forgotten = evict.map_or(tail.forgotten, |(_, to)| to);
                 Some(SyncGroup {
                     file: Arc::clone(file),
                     named: tail.named,
                     target: length,
-                    forget,
+                    evict,
                 })
             }
             _ => {
@@ -483,7 +484,7 @@ impl Block {
         }
     }
 
-    /// The drive is out of service: nobody is ever told that something was synced.
+    /// Fails all waiters. The drive is out of service and acknowledges no further sync.
     fn sync_failed(&self) {
         let mut state = self.state.lock();
         let Some(tail) = state.tail.as_mut() else {
@@ -500,7 +501,7 @@ impl Block {
 }
 
 impl State {
-    /// How far the block goes now.
+    /// Returns the written and synced lengths.
     pub(super) fn reach(&self) -> Reach {
         Reach {
             length: self.length,
@@ -509,12 +510,12 @@ impl State {
     }
 }
 
-/// Answers someone who may have gone away, which is no one's fault.
-pub(super) fn answer_with(answer: Answer, said: Result<Reach, BlockError>) {
-    let _ = answer.send(said);
+/// Sends a result. The caller may have cancelled, which is not an error.
+pub(super) fn answer_with(answer: Answer, result: Result<Reach, BlockError>) {
+    let _ = answer.send(result);
 }
 
-/// The payload offsets where pieces begin and end.
+/// Returns the payload range that the pieces span.
 pub(crate) fn bounds(pieces: &[Piece]) -> (u32, u32) {
     let start = pieces.first().map_or(0, |piece| piece.block_offset);
     (start, pieces.last().map_or(start, Piece::block_end))
@@ -526,27 +527,27 @@ enum Next {
     SyncAndPassOn,
 }
 
-/// Why something was not written.
+/// Why a write failed.
 pub(super) enum Failure {
-    Said(BlockError),
-    Call(io::Error),
+    Rejected(BlockError),
+    Io(io::Error),
 }
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
-        Failure::Call(error)
+        Failure::Io(error)
     }
 }
 
-/// What one sync is for.
+/// The scope of one group sync.
 struct SyncGroup {
     file: Arc<dyn DiskFile>,
     /// Whether the file's name is durable already.
     named: bool,
-    /// Payload bytes that are synced when it is done.
+    /// The synced payload length on completion.
     target: u32,
-    /// What of the file the kernel is to forget then.
-    forget: Option<(u64, u64)>,
+    /// The file range to evict from the page cache afterwards.
+    evict: Option<(u64, u64)>,
 }
 
 struct Batch {
@@ -567,7 +568,7 @@ impl Batch {
 
 struct Extended {
     file: Arc<dyn DiskFile>,
-    /// Its length, zeros included.
+    /// The end of the write, including zero padding.
     end: u64,
     reserved: u64,
 }

@@ -1,4 +1,4 @@
-//! The files that lists of holes are kept in, beside the blocks.
+//! Reads and writes the sidecar files that hold the hole lists of blocks.
 
 use crate::{
     format::{HOLES_BYTES_MAX, Holes, TRAILER_BYTES},
@@ -12,30 +12,30 @@ use dfs_host::disk::{Disk, DiskFile};
 use dfs_proto::id::BlockId;
 use std::{collections::BTreeSet, io};
 
-/// What stands beside a block.
+/// The state of a block's hole list on disk.
 #[derive(Debug)]
 pub(in crate::store) enum Beside {
-    /// Nothing.
+    /// There is no list.
     Nothing,
-    /// Holes that are made.
+    /// The holes are punched and durable.
     Made(Holes),
-    /// Holes that a crash may have kept from being made, or from being durable.
+    /// A crash may have interrupted punching or syncing these holes.
     Begun(Holes),
-    /// A list that cannot be read: the block's holes cannot be told from rot.
+    /// The list is corrupt, so holes are indistinguishable from damage.
     Rotten,
 }
 
-/// The name of the list while its holes are made.
+/// The list's file name while punching is in progress.
 fn begun(block: BlockId) -> String {
     format!("{}.punching", file_name(block))
 }
 
-/// The name of the list once they are.
+/// The list's file name after punching.
 fn made(block: BlockId) -> String {
     format!("{}.punched", file_name(block))
 }
 
-/// Writes the list of holes that are to be made, durably.
+/// Durably writes the list of holes to punch.
 pub(in crate::store) fn begin(disk: &dyn Disk, block: BlockId, holes: &Holes) -> io::Result<()> {
     let name = begun(block);
     remove(disk, &name)?;
@@ -44,19 +44,20 @@ pub(in crate::store) fn begin(disk: &dyn Disk, block: BlockId, holes: &Holes) ->
         file.sync()
     });
     if let Err(error) = written {
-        // What was not written in full is taken for nothing, here and after a crash.
+        // An incomplete list is ignored, both now and after a crash.
         let _ = disk.remove(&name);
         return Err(error);
     }
     disk.sync_folder(BLOCKS)
 }
 
-/// Notes that the holes are made and durable. Lost in a crash, they are made once more.
+/// Records that the holes are punched and durable. If a crash loses this rename, they are punched
+/// again.
 pub(super) fn end(disk: &dyn Disk, block: BlockId) -> io::Result<()> {
     disk.rename(&begun(block), &made(block))
 }
 
-/// Removes what is beside a block that is gone for good.
+/// Removes the hole lists of a permanently removed replica.
 pub(in crate::store) fn forget(disk: &dyn Disk, block: BlockId) -> io::Result<()> {
     remove(disk, &begun(block))?;
     remove(disk, &made(block))
@@ -70,7 +71,7 @@ fn remove(disk: &dyn Disk, name: &str) -> io::Result<()> {
 }
 
 impl Beside {
-    /// The list, where it can be read.
+    /// Returns the list, if it is readable.
     pub(in crate::store) fn into_list(self) -> Option<Holes> {
         match self {
             Beside::Made(holes) | Beside::Begun(holes) => Some(holes),
@@ -78,7 +79,7 @@ impl Beside {
         }
     }
 
-    /// How many bytes and pieces the block has, as the list says.
+    /// Returns the block's length and piece count according to the list.
     pub(in crate::store) fn end(&self) -> Option<(u32, u32)> {
         match self {
             Beside::Made(holes) | Beside::Begun(holes) => Some((holes.length, holes.pieces)),
@@ -86,7 +87,7 @@ impl Beside {
         }
     }
 
-    /// What stands beside a block, where the folder of blocks has these names.
+    /// Loads a block's hole list. `names` is the listing of the block directory.
     pub(in crate::store) fn look(
         disk: &dyn Disk,
         block: BlockId,
@@ -100,11 +101,11 @@ impl Beside {
         if there(&begun) {
             let len = disk.open(&file_name(block))?.len()?;
             let list = read(&*disk.open(&begun)?, block)?;
-            if let Some(holes) = list.filter(|holes| is_of(holes, len)) {
+            if let Some(holes) = list.filter(|holes| matches_file(holes, len)) {
                 return Ok(Beside::Begun(holes));
             }
-            // Torn, or of a copy that did not come to take the place of what is here: then no hole of it
-            // was made.
+            // The list is torn or belongs to a copy that was never installed. None of its holes
+            // were punched.
             disk.remove(&begun)?;
         }
         if !there(&made) {
@@ -115,9 +116,9 @@ impl Beside {
     }
 }
 
-/// Whether a list can be of the block whose file has this length: one that was sealed with so many bytes
-/// and pieces, and may have lost its footer since.
-fn is_of(holes: &Holes, len: u64) -> bool {
+/// Whether the list's length and piece count match a block file of `len` bytes, with or without its
+/// footer.
+fn matches_file(holes: &Holes, len: u64) -> bool {
     let pieces = holes.pieces as usize;
     let end = position(holes.length, pieces);
     len == end || len == end + (pieces * 4 + TRAILER_BYTES) as u64
@@ -133,7 +134,7 @@ fn read(file: &dyn DiskFile, block: BlockId) -> io::Result<Option<Holes>> {
     Ok(Holes::decode(block, &bytes[..got]))
 }
 
-/// The blocks of lists whose block is not among `names`.
+/// Returns the blocks that have a hole list but no block file in `names`.
 pub(in crate::store) fn orphans(names: &BTreeSet<String>) -> BTreeSet<BlockId> {
     let lists = names.iter().filter_map(|name| {
         let (block, ending) = name.split_once('.')?;

@@ -1,10 +1,10 @@
-//! What was given up of a block, for whoever copies it.
+//! Reports a block's punched ranges to minions that copy it.
 
 use crate::store::{block::Phase, catalog::Store};
 use dfs_proto::{error::BlockError, id::BlockId, service::GivenUp};
 
 impl Store {
-    /// What was given up of a sealed block.
+    /// Returns the punched ranges of a sealed block.
     pub(crate) fn given_up(&self, id: BlockId) -> Result<GivenUp, BlockError> {
         let block = self.block(id).ok_or(BlockError::NotHere(id))?;
         block.in_service()?;

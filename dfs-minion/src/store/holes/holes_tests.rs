@@ -1,4 +1,4 @@
-//! Pieces that were given up: gone for readers, durably, and their space with them.
+//! Tests hole punching: reads of punched pieces, durability and freed space.
 
 use crate::{
     format::Holes,
@@ -26,7 +26,10 @@ pub(in crate::store) async fn sealed(seed: u64) -> World {
     let mut world = World::new(seed);
     let lens = [PIECE; PIECES as usize];
     let length = PIECE * PIECES;
-    world.append(BLOCK, 0, &lens, true).await.expect("room");
+    world
+        .append(BLOCK, 0, &lens, true)
+        .await
+        .expect("free space");
     world.store.seal(BLOCK, length).await.expect("sealed");
     let want = Expected {
         sent: pieces_of(BLOCK, 0, &lens).0,
@@ -40,20 +43,20 @@ pub(in crate::store) async fn sealed(seed: u64) -> World {
 }
 
 #[test]
-fn what_was_given_up_is_gone_and_its_space_is_free() {
+fn punched_pieces_are_unreadable_and_their_space_is_freed() {
     runtime().block_on(async {
         let mut world = sealed(1).await;
         let (free, used) = (
             world.disk.space().expect("known").free,
             world.store.drives()[0].held().0,
         );
-        // From within the second piece to within the last but one: 37 whole pieces.
+        // From inside the second piece to inside the last but one: 36 whole pieces.
         let holes = vec![(PIECE + 1, PIECE * 39 - 1)];
         let there = world.store.punch(BLOCK, 1, holes.clone()).await;
         assert_eq!(there.expect("punched").punched, 1);
         let bytes = u64::from(PIECE * 36);
         let freed = world.disk.space().expect("known").free - free;
-        // A list of holes takes a block of the disk, and those at the edges stay.
+        // The hole list occupies one disk block, and the partial disk blocks at the edges stay.
         assert!(
             (bytes - 3 * 4096..bytes + 37 * 64).contains(&freed),
             "{freed}"
@@ -68,7 +71,7 @@ fn what_was_given_up_is_gone_and_its_space_is_free() {
         assert_eq!(across, Err(BlockError::Gone(BLOCK)));
         assert!(!world.store.replica(BLOCK).expect("there").damaged);
 
-        // An order again, or an older one, changes nothing; the next adds to it.
+        // A repeated or older order changes nothing. A newer one adds holes.
         for count in [1, 0] {
             let again = world.store.punch(BLOCK, count, vec![(0, PIECE)]).await;
             assert_eq!(again.expect("done before").punched, 1);
@@ -93,7 +96,7 @@ fn what_was_given_up_is_gone_and_its_space_is_free() {
 }
 
 #[test]
-fn a_power_cut_at_any_moment_of_a_punch_leaves_what_can_be_told_apart() {
+fn a_power_cut_during_a_punch_leaves_the_old_or_the_new_holes() {
     runtime().block_on(async {
         let mut carried_out = 0;
         for seed in 0..60 {
@@ -117,7 +120,7 @@ fn a_power_cut_at_any_moment_of_a_punch_leaves_what_can_be_told_apart() {
                 world.crash(Crash::Power).await;
                 let want = world.expected[&BLOCK].clone();
                 carried_out += want.orders - 1;
-                // What was not carried out can be, and the space is free either way.
+                // An interrupted order can be repeated, and the space is freed either way.
                 let again = vec![(0, PIECE * 5), (PIECE * 10, PIECE * 30)];
                 world.store.punch(BLOCK, 2, again).await.expect("punched");
                 let used = world.store.drives()[0].held().0;
@@ -134,7 +137,7 @@ fn a_power_cut_at_any_moment_of_a_punch_leaves_what_can_be_told_apart() {
 }
 
 #[test]
-fn a_footer_that_rotted_costs_no_piece_of_a_punched_block() {
+fn a_corrupt_footer_loses_no_piece_of_a_punched_block() {
     runtime().block_on(async {
         for back in [10, 64 + 4 * 20] {
             let world = sealed(7).await;
@@ -159,7 +162,7 @@ fn a_footer_that_rotted_costs_no_piece_of_a_punched_block() {
 }
 
 #[test]
-fn a_list_that_rotted_makes_a_hole_damage_and_never_zeros() {
+fn with_a_corrupt_list_a_hole_reads_as_damage_not_zeros() {
     runtime().block_on(async {
         let world = sealed(8).await;
         let holes = vec![(0, PIECE * 5)];
@@ -177,7 +180,7 @@ fn a_list_that_rotted_makes_a_hole_damage_and_never_zeros() {
             })
         );
         let whole = store.read(BLOCK, PIECE * 6, PIECE * 7, None).await;
-        whole.expect("what was not given up is whole");
+        whole.expect("unpunched pieces are intact");
     });
 }
 

@@ -1,8 +1,11 @@
-//! Pieces of sealed blocks that were given up: their space goes back to the disk.
+//! Hole punching: frees the disk space of dead pieces in sealed blocks.
 //!
-//! In this order, so that a crash at any moment leaves what can be told apart: the list of holes is
-//! made durable beside the block under one name, the bytes go, that is made durable, and the list
-//! gets its other name. A list that is found under the first name is carried out again.
+//! This order keeps holes distinguishable from data and damage after any crash:
+//! 1. Write the hole list durably, with the suffix `.punching`.
+//! 2. Punch the block file and sync it.
+//! 3. Rename the list to `.punched`.
+//!
+//! Recovery replays any `.punching` list.
 
 mod beside;
 mod given_up;

@@ -1,4 +1,4 @@
-//! Giving pieces up, as the master orders, and again after a crash.
+//! Punches holes on the master's order, and replays interrupted punches after a crash.
 
 use super::beside;
 use crate::{
@@ -15,13 +15,12 @@ use dfs_host::disk::{DiskFile, is_scarce};
 use dfs_proto::{block::ReplicaState, error::BlockError, id::BlockId};
 use std::{io, sync::Arc};
 
-/// File systems give back whole blocks, of so many bytes at the most.
+/// The largest allocation unit assumed. File systems free only whole units.
 const DISK_BLOCK: u64 = 4096;
 
 impl Store {
-    /// Gives up the whole pieces that lie in `ranges` of a sealed block, by order `count`; one that
-    /// is not above the last has been carried out. Durable when it returns. A damaged replica is
-    /// left as it is.
+    /// Durably punches the whole pieces within `ranges` of a sealed block. Does nothing if `count`
+    /// is not above the last executed order's, or if the replica is damaged.
     pub(crate) async fn punch(
         self: &Arc<Self>,
         id: BlockId,
@@ -68,7 +67,8 @@ impl Store {
         holes.ranges = union(before.ranges.iter().chain(&holes.ranges).copied());
         let disk = &*block.drive.disk;
         let made = beside::begin(disk, block.id, &holes).and_then(|()| {
-            // Readers know before the bytes go; the order counts when they are gone.
+            // Publish the holes to readers before punching. The order count advances only
+            // afterwards.
             block.set_holes(Arc::new(Holes {
                 count: before.count,
                 ..holes.clone()
@@ -77,7 +77,7 @@ impl Store {
             beside::end(disk, block.id)
         });
         made.map_err(|error| {
-            // A handle whose sync failed is of no use any more.
+            // A handle whose sync failed must not be reused.
             self.opened.forget(block.id);
             if is_full(&error) {
                 block.drive.note_full();
@@ -86,7 +86,7 @@ impl Store {
             if is_scarce(&error) {
                 return BlockError::Unavailable(error.to_string());
             }
-            let why = format!("space cannot be given back: {error}");
+            let why = format!("a hole cannot be punched: {error}");
             block.drive.fail(&why);
             BlockError::DiskFailed(block.id)
         })?;
@@ -97,7 +97,7 @@ impl Store {
     }
 }
 
-/// What is given up with the whole pieces in these ranges.
+/// Builds the hole list for the whole pieces within these ranges.
 pub(in crate::store) fn of(index: &Index, count: u32, ranges: &[(u32, u32)]) -> Holes {
     let whole = ranges
         .iter()
@@ -110,7 +110,7 @@ pub(in crate::store) fn of(index: &Index, count: u32, ranges: &[(u32, u32)]) -> 
     }
 }
 
-/// Makes the holes that a crash may have prevented. Blocks.
+/// Replays a punch that a crash may have interrupted. Blocking.
 pub(in crate::store) fn again(
     drive: &Drive,
     block: BlockId,
@@ -122,11 +122,11 @@ pub(in crate::store) fn again(
     beside::end(&*drive.disk, block)
 }
 
-/// Gives the space of holes back, durably.
+/// Punches the holes and syncs the file.
 fn make(file: &dyn DiskFile, index: &Index, holes: &Holes) -> io::Result<()> {
     for (from, to) in spans(index, holes) {
         match file.punch(from, to - from) {
-            // A file system that cannot keeps the space, and nobody reads it any more.
+            // Without punch support the space stays allocated, but is never read again.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => break,
             other => other?,
         }
@@ -134,12 +134,12 @@ fn make(file: &dyn DiskFile, index: &Index, holes: &Holes) -> io::Result<()> {
     file.sync()
 }
 
-/// Bytes that these holes give back to the disk.
+/// Returns the disk space that these holes free.
 pub(in crate::store) fn freed(index: &Index, holes: &Holes) -> u64 {
     spans(index, holes).map(|(from, to)| to - from).sum()
 }
 
-/// The whole blocks of the disk in the holes.
+/// Returns the file ranges of the whole disk blocks within the holes.
 fn spans(index: &Index, holes: &Holes) -> impl Iterator<Item = (u64, u64)> {
     let ranges = holes.ranges.iter();
     ranges.filter_map(|(start, end)| {
@@ -150,7 +150,7 @@ fn spans(index: &Index, holes: &Holes) -> impl Iterator<Item = (u64, u64)> {
     })
 }
 
-/// Ranges in order, those that touch joined.
+/// Sorts ranges and merges those that overlap or are adjacent.
 fn union(ranges: impl Iterator<Item = (u32, u32)>) -> Vec<(u32, u32)> {
     let mut ranges: Vec<(u32, u32)> = ranges.collect();
     ranges.sort_unstable();

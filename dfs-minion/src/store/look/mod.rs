@@ -1,4 +1,4 @@
-//! Looking whether a replica is what it should be: from its file, and not from what is known of it.
+//! Verifies replicas by reading their files rather than trusting cached state.
 
 mod pieces;
 mod replica;

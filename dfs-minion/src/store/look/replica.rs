@@ -1,4 +1,5 @@
-//! One look at one replica. What changed while it was looked at is looked at again.
+//! Verifies one replica's file against its in-memory state, and retries if the replica changes
+//! meanwhile.
 
 use super::pieces::{self, Pieces};
 use crate::{
@@ -15,38 +16,38 @@ use dfs_host::disk::{DiskFile, is_scarce};
 use dfs_proto::{checksum::Crc32c, error::BlockError, id::BlockId, service::Looked};
 use std::{io, sync::Arc};
 
-/// Times that a replica is looked at which is another one each time.
-const LOOKS: usize = 5;
+/// Maximum attempts to verify a replica that keeps changing.
+const ATTEMPTS_MAX: usize = 5;
 
-/// What a replica should be, as far as its state says.
+/// The expected file contents, according to the in-memory state.
 #[derive(PartialEq, Eq)]
-struct Should {
-    /// Of an open block; that of a sealed one is in its file.
+struct Expected {
+    /// The index of an unsealed block. A sealed block's index is in its file.
     index: Option<Index>,
     length: u32,
     holes: Option<Arc<Holes>>,
     phase: Phase,
-    /// It is being ended: its file is cut, and gets its footer.
-    ending: bool,
+    /// Whether a seal is in progress, which truncates the file and adds the footer.
+    sealing: bool,
 }
 
-/// What its file is.
-enum Is {
-    Right(Option<Crc32c>),
+/// The result of checking the file.
+enum Verdict {
+    Intact(Option<Crc32c>),
     Damaged,
 }
 
 impl Store {
-    /// Looks at a replica; reads all of it from the disk, or only whether its file is there and as long
-    /// as it should be. What is damaged is noted.
+    /// Verifies a replica and records any damage. With `read` it reads all data from the disk;
+    /// otherwise it checks the file's presence and length.
     pub(crate) async fn look(
         self: &Arc<Self>,
         id: BlockId,
         read: bool,
     ) -> Result<Looked, BlockError> {
-        for _ in 0..LOOKS {
+        for _ in 0..ATTEMPTS_MAX {
             let block = self.block(id).ok_or(BlockError::NotHere(id))?;
-            let should = block.until(Should::at_rest).await;
+            let expected = block.until(Expected::at_rest).await;
             block.in_service()?;
             let replica = block.replica().ok_or(BlockError::NotHere(id))?;
             if replica.damaged {
@@ -55,16 +56,19 @@ impl Store {
             }
             let (store, there) = (Arc::clone(self), Arc::clone(&block));
             let job = move || {
-                let is = store.is(&there, &should, read);
-                (is, Should::now(&there.state.lock()).goes_on(&should))
+                let verdict = store.verdict(&there, &expected, read);
+                (
+                    verdict,
+                    Expected::now(&there.state.lock()).extends(&expected),
+                )
             };
-            let (is, same) = on_drive(&block.drive, id, job).await?;
+            let (verdict, same) = on_drive(&block.drive, id, job).await?;
             block.in_service()?;
-            if let Is::Right(payload) = is? {
+            if let Verdict::Intact(payload) = verdict? {
                 return Ok(Looked { replica, payload });
             }
             if same {
-                // Who reads from a file that has lost its name would not know.
+                // Evict the cached handle, which would hide an unlinked file from readers.
                 self.opened.forget(id);
                 self.note_damage(&block);
                 let replica = block.replica().ok_or(BlockError::NotHere(id))?;
@@ -73,16 +77,16 @@ impl Store {
             }
         }
         Err(BlockError::Unavailable(format!(
-            "block {id} changes all the time"
+            "block {id} kept changing during verification"
         )))
     }
 
-    /// The file of a copy that nobody else knows yet, if all that was written to it can be read back.
+    /// Reads back a copy that is not installed yet. Returns its file if all data is intact.
     pub(in crate::store) fn read_back(&self, copy: &Block) -> Option<Opened> {
-        let should = Should::now(&copy.state.lock());
+        let expected = Expected::now(&copy.state.lock());
         let tried = (|| {
             let file = copy.drive.disk.open(&copy.file_name())?;
-            let Some(index) = index(&*file, copy, &should)? else {
+            let Some(index) = index(&*file, copy, &expected)? else {
                 return Ok(None);
             };
             let pieces = pieces::read(&*file, copy.id, &index, |_, _| false)?;
@@ -95,45 +99,51 @@ impl Store {
         })
     }
 
-    fn is(&self, block: &Block, should: &Should, read: bool) -> Result<Is, BlockError> {
-        match look_at(block, should, read) {
-            Ok(Some(payload)) => Ok(Is::Right(payload)),
-            Ok(None) => Ok(Is::Damaged),
+    fn verdict(
+        &self,
+        block: &Block,
+        expected: &Expected,
+        read: bool,
+    ) -> Result<Verdict, BlockError> {
+        match verify_file(block, expected, read) {
+            Ok(Some(payload)) => Ok(Verdict::Intact(payload)),
+            Ok(None) => Ok(Verdict::Damaged),
             Err(error) if is_scarce(&error) => Err(BlockError::Unavailable(error.to_string())),
             Err(error) => {
                 self.note_failed_read(block, &error);
-                Ok(Is::Damaged)
+                Ok(Verdict::Damaged)
             }
         }
     }
 }
 
-/// The checksum of the payload if it was read, `None` where it is not what it should be.
-fn look_at(block: &Block, should: &Should, read: bool) -> io::Result<Option<Option<Crc32c>>> {
+/// Returns `None` if the file is damaged. The inner value is the payload's checksum, if it was
+/// read.
+fn verify_file(
+    block: &Block,
+    expected: &Expected,
+    read: bool,
+) -> io::Result<Option<Option<Crc32c>>> {
     let file = block.drive.disk.open(&block.file_name())?;
-    let Some(index) = index(&*file, block, should)? else {
+    let Some(index) = index(&*file, block, expected)? else {
         return Ok(None);
     };
     if !read {
         return Ok(Some(None));
     }
-    let is_given_up = |start, end| block.has_given_up(start, end);
-    match pieces::read(&*file, block.id, &index, is_given_up)? {
+    let is_hole = |start, end| block.has_given_up(start, end);
+    match pieces::read(&*file, block.id, &index, is_hole)? {
         Pieces::Whole(sum) => Ok(Some(Some(sum))),
         Pieces::Rotten(offset) => {
-            tracing::debug!(
-                block = block.id.0,
-                offset,
-                "a piece is not what was written"
-            );
+            tracing::debug!(block = block.id.0, offset, "a piece is corrupt");
             Ok(None)
         }
     }
 }
 
-/// Where its pieces are, if the file is as long as it should be and says so.
-fn index(file: &dyn DiskFile, block: &Block, should: &Should) -> io::Result<Option<Index>> {
-    if let Some(index) = &should.index {
+/// Returns the piece index, if the file's length and metadata are as expected.
+fn index(file: &dyn DiskFile, block: &Block, expected: &Expected) -> io::Result<Option<Index>> {
+    if let Some(index) = &expected.index {
         let long_enough = file.len()? >= index.position_end();
         return Ok(long_enough.then(|| index.clone()));
     }
@@ -142,29 +152,29 @@ fn index(file: &dyn DiskFile, block: &Block, should: &Should) -> io::Result<Opti
         return Ok(None);
     };
     let index = recover::read_index(file, &trailer)?;
-    Ok(index.filter(|index| index.length() == should.length))
+    Ok(index.filter(|index| index.length() == expected.length))
 }
 
-impl Should {
-    fn now(state: &State) -> Should {
+impl Expected {
+    fn now(state: &State) -> Expected {
         let tail = state.tail.as_ref();
-        Should {
+        Expected {
             index: tail.map(|tail| tail.index.clone()),
             length: state.length,
             holes: state.holes.clone(),
             phase: state.phase,
-            ending: state.phase == Phase::Closed && tail.is_some_and(|tail| tail.syncing),
+            sealing: state.phase == Phase::Closed && tail.is_some_and(|tail| tail.syncing),
         }
     }
 
-    /// What it should be, once it is not being ended.
-    fn at_rest(state: &mut State) -> Option<Should> {
-        Some(Should::now(state)).filter(|should| !should.ending)
+    /// Returns the expected contents, unless a seal is in progress.
+    fn at_rest(state: &mut State) -> Option<Expected> {
+        Some(Expected::now(state)).filter(|expected| !expected.sealing)
     }
 
-    /// Whether what is now has only grown since.
-    fn goes_on(&self, before: &Should) -> bool {
-        let now = (self.phase, self.ending, &self.holes);
-        now == (before.phase, before.ending, &before.holes) && self.length >= before.length
+    /// Whether the replica is unchanged since `before`, apart from appends.
+    fn extends(&self, before: &Expected) -> bool {
+        let now = (self.phase, self.sealing, &self.holes);
+        now == (before.phase, before.sealing, &before.holes) && self.length >= before.length
     }
 }

@@ -1,47 +1,48 @@
-//! Buffers for reads, used again: a fresh megabyte costs more in page faults than the read itself.
+//! A pool of read buffers: page faults on a fresh megabyte cost more than the read itself.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// The right to hold bytes in memory, where that is counted.
+/// A permit from the memory budget, if the read is subject to one.
 pub(crate) type Room = Option<OwnedSemaphorePermit>;
 
-/// Buffers that are kept for later, at the most.
-const KEPT_MAX: usize = 8;
+/// Maximum pooled buffers.
+const POOLED_MAX: usize = 8;
 
-/// A buffer larger than this is not kept.
-const KEPT_BYTES_MAX: usize = 1280 << 10;
+/// Larger buffers are not pooled.
+const POOLED_BYTES_MAX: usize = 1280 << 10;
 
-/// Buffers smaller than this are cheap to make anew, and not kept.
-const KEPT_BYTES_MIN: usize = 64 << 10;
+/// Smaller buffers are cheap to allocate and are not pooled.
+const POOLED_BYTES_MIN: usize = 64 << 10;
 
 /// A bounded pool of buffers.
 #[derive(Clone, Default)]
 pub(crate) struct Buffers {
-    kept: Arc<Mutex<Vec<Vec<u8>>>>,
+    pooled: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
-/// A buffer that goes back to its pool.
+/// A buffer that returns to its pool on drop.
 pub(crate) struct Buffer {
     bytes: Vec<u8>,
     len: usize,
-    home: Buffers,
+    pool: Buffers,
     room: Room,
 }
 
 impl Buffers {
-    /// A buffer of `len` bytes of any content, which keeps `room` for as long as it lives.
+    /// Returns a buffer of `len` bytes with arbitrary content. The buffer holds the permit until
+    /// dropped.
     pub(crate) fn take(&self, len: usize, room: Room) -> Buffer {
-        let kept = (len >= KEPT_BYTES_MIN)
-            .then(|| self.kept.lock().pop())
+        let pooled = (len >= POOLED_BYTES_MIN)
+            .then(|| self.pooled.lock().pop())
             .flatten();
-        let mut bytes = kept.unwrap_or_default();
+        let mut bytes = pooled.unwrap_or_default();
         if bytes.len() < len {
-            // Grows to a size that serves the next one too.
-            let room = if len >= KEPT_BYTES_MIN {
-                len.max(KEPT_BYTES_MAX)
+            // Allocate enough for later reads to reuse the buffer.
+            let room = if len >= POOLED_BYTES_MIN {
+                len.max(POOLED_BYTES_MAX)
             } else {
                 len
             };
@@ -50,24 +51,24 @@ impl Buffers {
         Buffer {
             bytes,
             len,
-            home: self.clone(),
+            pool: self.clone(),
             room,
         }
     }
 }
 
 impl Buffer {
-    /// Its bytes, to be filled.
+    /// Returns the bytes for filling.
     pub(crate) fn bytes(&mut self) -> &mut [u8] {
         &mut self.bytes[..self.len]
     }
 
-    /// Gives it back unused; its room is the caller's again.
+    /// Releases the unused buffer and returns its permit.
     pub(crate) fn give_back(mut self) -> Room {
         self.room.take()
     }
 
-    /// Its bytes, to be shared; it goes home when the last share is dropped.
+    /// Converts to shared bytes. The buffer returns to the pool when the last reference is dropped.
     pub(crate) fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
@@ -82,10 +83,10 @@ impl AsRef<[u8]> for Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         let size = self.bytes.len();
-        if (KEPT_BYTES_MIN..=KEPT_BYTES_MAX).contains(&size) {
-            let mut kept = self.home.kept.lock();
-            if kept.len() < KEPT_MAX {
-                kept.push(std::mem::take(&mut self.bytes));
+        if (POOLED_BYTES_MIN..=POOLED_BYTES_MAX).contains(&size) {
+            let mut pooled = self.pool.pooled.lock();
+            if pooled.len() < POOLED_MAX {
+                pooled.push(std::mem::take(&mut self.bytes));
             }
         }
     }
@@ -96,16 +97,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_buffer_comes_back_and_a_small_one_does_not() {
+    fn only_large_buffers_return_to_the_pool() {
         let buffers = Buffers::default();
         let bytes = buffers.take(1 << 20, None).freeze();
         let part = bytes.slice(10..20);
         drop(bytes);
-        assert_eq!(buffers.kept.lock().len(), 0);
+        assert_eq!(buffers.pooled.lock().len(), 0);
         drop(part);
-        assert_eq!(buffers.kept.lock().len(), 1);
+        assert_eq!(buffers.pooled.lock().len(), 1);
         drop(buffers.take(100, None));
-        assert_eq!(buffers.kept.lock().len(), 1);
+        assert_eq!(buffers.pooled.lock().len(), 1);
         assert_eq!(buffers.take(70 << 10, None).freeze().len(), 70 << 10);
     }
 }

@@ -1,4 +1,4 @@
-//! Reading blocks, into buffers that are used again.
+//! The block read path and its buffer pool.
 
 mod buffers;
 mod pieces;

@@ -1,7 +1,7 @@
-//! Bytes of a block, as pieces whose checksums were verified.
+//! Reads ranges of a block as whole pieces and verifies their checksums.
 //!
-//! The pieces that cover a request are next to each other in the file: one read fetches them with
-//! their headers, and the answer shares that buffer. Nothing leaves here that fails its checksum.
+//! The pieces that cover a request are contiguous in the file. One read fetches them with their
+//! headers, and the reply shares that buffer. A piece that fails its checksum is never returned.
 
 use super::buffers::Room;
 use crate::format::{PIECE_HEADER_BYTES, PieceHeader};
@@ -24,15 +24,15 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// Payload bytes that one read may ask for; whole pieces may add one at either end.
+/// Maximum payload bytes per read. Rounding to whole pieces may add one piece at either end.
 pub(crate) const READ_BYTES_MAX: u32 = 1 << 20;
 
-/// Why bytes were not read.
+/// Why a read failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Unread {
-    /// From this payload offset on, the bytes on the disk are not what was written.
+    /// The data on disk is corrupt at this payload offset.
     Damaged(u32),
-    /// This process has too little of something for now, which says nothing of the disk.
+    /// The process is temporarily out of a resource. This implies no disk fault.
     Scarce(String),
 }
 
@@ -45,10 +45,11 @@ impl Store {
         id: BlockId,
         start: u32,
         end: u32,
-        room: Room,
+        permit: Room,
     ) -> Result<BlockBytes, BlockError> {
         if start >= end || end - start > READ_BYTES_MAX + 2 * PIECE_BYTES_MAX {
-            let why = format!("a read of [{start}, {end}): 1 byte to 1 MiB and two pieces");
+            let why =
+                format!("a read of [{start}, {end}): must be 1 byte to 1 MiB plus two pieces");
             return Err(BlockError::Malformed(why));
         }
         let block = self.block(id).ok_or(BlockError::NotHere(id))?;
@@ -57,33 +58,33 @@ impl Store {
         if block.has_given_up(start, end) {
             return Err(BlockError::Gone(id));
         }
-        let mut room = room;
+        let mut permit = permit;
         if let Some((file, span)) = self.place(&block, start, end) {
-            let mut buffer = self.buffers.take(span.file_bytes, room);
+            let mut buffer = self.buffers.take(span.file_bytes, permit);
             match file.read_cached_at(buffer.bytes(), span.position) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    room = buffer.give_back();
+                    permit = buffer.give_back();
                 }
                 got => {
                     let read = self.fetched(got, buffer.freeze(), &block, span);
-                    return self.judge_read(&block, length, (start, end), read);
+                    return self.classify_read(&block, length, (start, end), read);
                 }
             }
         }
         let (answer, answered) = oneshot::channel();
         let (store, from) = (Arc::clone(self), Arc::clone(&block));
         let job = move || {
-            let read = store.read_blocking(&from, start, end, room);
-            // Who asked may have moved on to another replica.
+            let read = store.read_blocking(&from, start, end, permit);
+            // The caller may have moved on to another replica.
             let _ = answer.send(read);
         };
         let queued = block.drive.threads.submit(job);
-        queued.map_err(|_| BlockError::Unavailable("the disk has too much to do".into()))?;
+        queued.map_err(|_| BlockError::Unavailable("the disk queue is full".into()))?;
         let read = answered.await.unwrap_or(Err(Unread::Damaged(start)));
-        self.judge_read(&block, length, (start, end), read)
+        self.classify_read(&block, length, (start, end), read)
     }
 
-    /// Where the pieces are, if that is known without the disk.
+    /// Locates the pieces, if that needs no disk I/O.
     fn place(&self, block: &Block, start: u32, end: u32) -> Option<Place> {
         let state = block.state.lock();
         if let Some(tail) = &state.tail {
@@ -101,7 +102,7 @@ impl Store {
         block: &Block,
         start: u32,
         end: u32,
-        room: Room,
+        permit: Room,
     ) -> Result<BlockBytes, Unread> {
         let place = match self.place(block, start, end) {
             Some(place) => Some(place),
@@ -112,12 +113,12 @@ impl Store {
             }
         };
         let (file, span) = place.ok_or(Unread::Damaged(start))?;
-        let mut buffer = self.buffers.take(span.file_bytes, room);
+        let mut buffer = self.buffers.take(span.file_bytes, permit);
         let got = file.read_at(buffer.bytes(), span.position);
         self.fetched(got, buffer.freeze(), block, span)
     }
 
-    /// What a read of a span came to.
+    /// Converts the result of reading a span into verified pieces.
     fn fetched(
         &self,
         got: io::Result<usize>,
@@ -129,7 +130,7 @@ impl Store {
         unpack(block.id, span, &bytes.slice(..got))
     }
 
-    /// What it means that something of a block cannot be read.
+    /// Records and classifies a read error.
     fn unread(&self, block: &Block, error: &io::Error, at: u32) -> Unread {
         self.note_failed_read(block, error);
         match is_scarce(error) {
@@ -138,7 +139,7 @@ impl Store {
         }
     }
 
-    /// Opens the file of a sealed block and reads its index. Blocks.
+    /// Opens the file of a sealed block and reads its index. Blocking.
     pub(in crate::store) fn open_sealed(&self, block: &Block) -> Result<Arc<Opened>, Unread> {
         let tried = (|| {
             let file = block.drive.disk.open(&block.file_name())?;
@@ -160,7 +161,8 @@ impl Store {
             Ok(opened) => {
                 let opened = Arc::new(opened);
                 self.opened.keep(block.id, Arc::clone(&opened));
-                // Afterwards: who ends it lets go of what is kept then.
+                // Check after inserting: a concurrent drop evicts only entries that are already
+                // cached.
                 if block.is_gone() {
                     self.opened.forget(block.id);
                 }
@@ -170,8 +172,9 @@ impl Store {
         }
     }
 
-    /// Damage is only what it seems if the block is still what it was when the read began.
-    fn judge_read(
+    /// Translates a read failure. It counts as damage only if no concurrent punch, truncation or
+    /// drop explains it.
+    fn classify_read(
         &self,
         block: &Block,
         length: u32,
@@ -202,7 +205,7 @@ impl Store {
         })
     }
 
-    /// Notes an error in a read or an opening: if it is the disk's, that is out of service.
+    /// Records a failed read or open. A disk fault takes the drive out of service.
     pub(in crate::store) fn note_failed_read(&self, block: &Block, error: &io::Error) {
         if is_broken(error) {
             block.drive.fail(&format!("a read failed: {error}"));
@@ -211,7 +214,7 @@ impl Store {
         }
     }
 
-    /// Remembers that a replica is damaged, to be told with the next beat.
+    /// Marks a replica as damaged, to report in the next heartbeat.
     pub(crate) fn note_damage(&self, block: &Block) {
         if block.mark_damaged() {
             tracing::warn!(block = block.id.0, disk = %block.drive.path, "a replica is damaged");
@@ -222,7 +225,7 @@ impl Store {
 }
 
 impl Block {
-    /// Its length, if it goes at least up to `end`.
+    /// Returns the block's length, or fails if it is below `end`.
     fn readable(&self, end: u32) -> Result<u32, BlockError> {
         let state = self.state.lock();
         if state.phase == Phase::Gone {
@@ -238,7 +241,7 @@ impl Block {
     }
 }
 
-/// The pieces in the bytes of a span, verified.
+/// Splits a span's bytes into pieces and verifies them.
 pub(crate) fn unpack(block: BlockId, span: Span, bytes: &Bytes) -> Result<BlockBytes, Unread> {
     let (mut pieces, mut payloads): (Vec<Piece>, Vec<Bytes>) = (Vec::new(), Vec::new());
     let (mut at, mut next) = (0, span.start);
