@@ -1,4 +1,4 @@
-//! Where the keepsake of this minion is: on which disk, and whether there is one.
+//! Chooses the disk for this minion's standby copy and applies the master's replies to the copy.
 
 use super::copy::{Copy, Refused};
 use crate::store::Drive;
@@ -11,50 +11,50 @@ use parking_lot::Mutex;
 use std::{io, sync::Arc};
 use tokio::time::Instant;
 
-/// Bytes that a disk must have left for blocks after a part was written.
+/// Free bytes that must remain for blocks after a part is written.
 const LEFT_MIN: u64 = 16 << 20;
 
-/// What became of an answer of the master.
+/// The outcome of applying a reply from the master.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Taken {
-    /// It is here; whether there may be more at once.
+    /// The data was processed.
     Here {
-        /// There may be more.
+        /// Whether more data may be available immediately.
         more: bool,
     },
-    /// It says nothing new.
+    /// The reply has no new data.
     Nothing,
-    /// It keeps nothing here, and was told so.
+    /// This minion is not a standby minion.
     Others,
-    /// It is of a master that was replaced by a later one.
+    /// The reply comes from a master that a later one has replaced.
     Replaced {
-        /// The later one's boot.
+        /// The later master's epoch.
         by: u64,
     },
-    /// There is no disk that could take it.
+    /// No disk has enough free space.
     NoRoom,
 }
 
 struct State {
     copy: Option<Copy>,
     drive: Option<Arc<Drive>>,
-    heard: Instant,
+    last_reply: Instant,
 }
 
-/// The place of the keepsake. All calls block.
+/// The standby copy and its disk. All calls block.
 pub(crate) struct Catalog {
     drives: Vec<Arc<Drive>>,
     state: Mutex<State>,
 }
 
-/// Whether somebody could recover from it, and then what is later.
-fn worth(copy: &Copy) -> (bool, u64, u64) {
+/// Ranks a copy: first by whether it allows recovery, then by recency.
+fn rank(copy: &Copy) -> (bool, u64, u64) {
     let kept = copy.kept().unwrap_or_default();
     (kept.snapshot > 0, kept.epoch, kept.index)
 }
 
 impl Catalog {
-    /// A shelf on these disks; what is there of this file system is opened.
+    /// Opens the best standby copy of this file system on these drives, if any.
     pub(crate) fn open(
         drives: &[Arc<Drive>],
         filesystem: Option<FilesystemId>,
@@ -62,25 +62,26 @@ impl Catalog {
         let mut state = State {
             copy: None,
             drive: None,
-            heard: Instant::now(),
+            last_reply: Instant::now(),
         };
         for drive in filesystem.iter().flat_map(|_| drives) {
-            let ours = filesystem.expect("looked at above");
+            let ours = filesystem.expect("checked above");
             if drive.failed().is_some() {
                 continue;
             }
             match Copy::open(Arc::clone(&drive.disk), ours) {
-                // A disk that was away may be back with one that another has begun anew since.
-                Ok(Some(copy)) if state.copy.as_ref().map(worth) < Some(worth(&copy)) => {
+                // A returning disk may hold an old copy that has since been rebuilt on another
+                // disk.
+                Ok(Some(copy)) if state.copy.as_ref().map(rank) < Some(rank(&copy)) => {
                     state.copy = Some(copy);
                     state.drive = Some(Arc::clone(drive));
                 }
                 Ok(_) => {}
-                // Blocks are what a minion is for, and the master sends another.
+                // Not fatal: blocks can still be served, and the master sends a new copy.
                 Err(error) => tracing::warn!(
                     disk = %drive.path,
                     %error,
-                    "the copy of the master's log that is kept here cannot be read"
+                    "the standby copy of the master's log cannot be read"
                 ),
             }
         }
@@ -90,19 +91,19 @@ impl Catalog {
         })
     }
 
-    /// What is kept.
+    /// Returns the progress of the standby copy.
     pub(crate) fn kept(&self) -> Option<Kept> {
         self.state.lock().copy.as_ref()?.kept()
     }
 
-    /// The keepsake, for who recovers from it.
+    /// Describes the standby copy for master recovery.
     pub(crate) fn standby(&self) -> Option<StandbyCopy> {
         let state = self.state.lock();
         let copy = state.copy.as_ref()?;
         let (filesystem, damage) = copy.identity();
         let kept = copy.kept();
-        let damage = damage.or_else(|| kept.is_none().then(|| "nothing has come yet".to_owned()));
-        let age = state.heard.elapsed().as_millis();
+        let damage = damage.or_else(|| kept.is_none().then(|| "no data received yet".to_owned()));
+        let age = state.last_reply.elapsed().as_millis();
         Some(StandbyCopy {
             filesystem,
             kept: kept.unwrap_or_default(),
@@ -111,17 +112,17 @@ impl Catalog {
         })
     }
 
-    /// Bytes of one of its files.
+    /// Reads part of a file of the standby copy.
     pub(crate) fn read(&self, file: StandbyFile, offset: u64) -> io::Result<Vec<u8>> {
         let state = self.state.lock();
         let copy = state.copy.as_ref().ok_or(io::ErrorKind::NotFound)?;
         copy.read(file, offset)
     }
 
-    /// Takes in what the master of this file system answered.
+    /// Applies a reply from this file system's master.
     pub(crate) fn take(&self, ours: FilesystemId, answer: Keeping) -> io::Result<Taken> {
         let mut state = self.state.lock();
-        state.heard = Instant::now();
+        state.last_reply = Instant::now();
         match answer {
             Keeping::Nothing => Ok(Taken::Nothing),
             Keeping::Others => {
@@ -165,8 +166,8 @@ impl Catalog {
         Ok(Taken::Here { more: true })
     }
 
-    /// The disk of the keepsake, if it takes so many bytes more; where there is none yet, one is
-    /// chosen.
+    /// Returns the standby copy's drive if it has space for `bytes` more. Chooses a drive if there
+    /// is no working one.
     fn room(&self, state: &mut State, bytes: u64) -> Option<Arc<Drive>> {
         let works = |drive: &&Arc<Drive>| drive.failed().is_none();
         if state.drive.as_ref().filter(works).is_none() {
@@ -179,7 +180,7 @@ impl Catalog {
         (drive.room().1 >= LEFT_MIN).then_some(drive)
     }
 
-    /// Makes durable what is not yet.
+    /// Syncs pending log writes.
     pub(crate) fn sync(&self) -> io::Result<()> {
         match &mut self.state.lock().copy {
             Some(copy) if copy.is_unsynced() => copy.sync(),
@@ -187,7 +188,7 @@ impl Catalog {
         }
     }
 
-    /// Reads all of the keepsake again; what has rotted is begun anew.
+    /// Verifies the whole standby copy. A corrupt copy is marked for rebuilding.
     pub(crate) fn verify(&self) -> io::Result<()> {
         let snapshot = match &mut self.state.lock().copy {
             Some(copy) => {
@@ -196,7 +197,7 @@ impl Catalog {
             }
             None => None,
         };
-        // What comes of the log meanwhile does not wait for it.
+        // Read the snapshot without the lock, so that log replication continues.
         if let Some(snapshot) = snapshot
             && !snapshot.is_whole()?
             && let Some(copy) = &mut self.state.lock().copy
@@ -206,8 +207,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// The keepsake could not be read or written: it is begun anew. Where that is the disk's fault, it is out
-    /// of service.
+    /// Discards the standby copy after an I/O error, so that it is rebuilt. A disk fault also takes
+    /// the drive out of service.
     pub(crate) fn fail(&self, why: &io::Error) {
         let mut state = self.state.lock();
         state.copy = None;
@@ -215,20 +216,18 @@ impl Catalog {
             if crate::store::is_full(why) {
                 drive.note_full();
             } else if !is_scarce(why) && why.kind() != io::ErrorKind::NotFound {
-                drive.fail(&format!(
-                    "the keepsake of the master could not be written: {why}"
-                ));
+                drive.fail(&format!("the standby copy could not be written: {why}"));
             }
         }
     }
 }
 
-/// A part of the log with so many bytes is followed by more at once, perhaps.
+/// A log part of at least this size suggests that more is available immediately.
 const LOG_MORE: usize = 128 << 10;
 
 impl State {
-    /// The boot of the later master that replaced the one that speaks, if one did. Of one whose log is
-    /// begun `anew` nothing is noted with what is here of another: it is not of its log.
+    /// Returns the epoch of a later master that replaced the sender, if any. With `anew`, the
+    /// sender's epoch is not recorded, because the stored copy belongs to another log.
     fn replaced(&mut self, epoch: u64, anew: bool) -> io::Result<Option<u64>> {
         let Some(copy) = &mut self.copy else {
             return Ok(None);
@@ -250,7 +249,7 @@ impl State {
             }),
             Err(Refused::Disk(why)) => Err(why),
             Err(Refused::Follows(why)) => {
-                tracing::info!("the keepsake of the master's log is begun anew: {why}");
+                tracing::info!("rebuilding the standby copy: {why}");
                 self.copy = None;
                 Ok(Taken::Here { more: false })
             }
@@ -264,16 +263,16 @@ mod tests {
     use dfs_host::disk::{Disk, SimulatedDisk};
 
     #[test]
-    fn a_keepsake_is_of_the_master_whose_log_it_has() {
+    fn a_standby_copy_has_the_epoch_of_the_log_it_holds() {
         let disk = SimulatedDisk::new(1, 1 << 20) as Arc<dyn Disk>;
-        let copy = Copy::begin(disk, FilesystemId(7), 3).expect("room");
+        let copy = Copy::begin(disk, FilesystemId(7), 3).expect("free space");
         let mut state = State {
             copy: Some(copy),
             drive: None,
-            heard: Instant::now(),
+            last_reply: Instant::now(),
         };
         let epoch = |state: &State| state.copy.as_ref().expect("there").epoch();
-        // It may be that there is no room to begin with.
+        // The old copy must retain its epoch: there may be no space to start the new one.
         assert_eq!(state.replaced(5, true).expect("the disk works"), None);
         assert_eq!(epoch(&state), 3);
         assert_eq!(state.replaced(2, true).expect("the disk works"), Some(3));

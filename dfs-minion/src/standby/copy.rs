@@ -1,9 +1,9 @@
-//! The files of a keepsake: a snapshot of the master's tables, and the segments of its log since.
+//! Stores a standby copy: a snapshot of the master's tables and the log segments after it.
 //!
-//! Segments are the master's, byte for byte, as far as they have come. Each record is verified, and
-//! that it names the one before, before it is written; what does not follow is refused, and the
-//! keepsake begun anew. Nothing here is synced but in [`Copy::sync`] and when a snapshot has come.
-//! All calls block.
+//! Segments are byte-identical prefixes of the master's. Each record's checksum and link to its
+//! predecessor are verified before writing. Data that does not continue the log is rejected, and
+//! the copy is rebuilt. Data is synced only in [`Copy::sync`] and when a snapshot completes. All
+//! calls block.
 
 use super::manifest::{FOLDER, Manifest};
 use dfs_host::disk::{self, Disk, DiskFile};
@@ -21,27 +21,27 @@ use dfs_proto::{
 use std::{collections::VecDeque, io, sync::Arc};
 
 const SNAPSHOT_NEW: &str = "keepsake/snapshot.new";
-/// A record above this is none.
+/// Maximum size of a valid record.
 const RECORD_BYTES_MAX: usize = 256 << 20;
 const HEADER: usize = 64;
 
-/// Why something was not taken.
+/// Why log data was not stored.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
-    /// The disk.
+    /// An I/O error occurred.
     #[error(transparent)]
     Disk(#[from] io::Error),
-    /// It does not follow what is here; says why.
-    #[error("it does not follow what is here: {0}")]
+    /// The data does not continue the stored log, for the given reason.
+    #[error("the data does not continue the stored log: {0}")]
     Follows(&'static str),
 }
 
 struct Segment {
     sequence: u32,
-    /// What its records are known by.
+    /// The tag that identifies this segment's records.
     life: Life,
     file: Arc<dyn DiskFile>,
-    /// Where its records end.
+    /// The offset after the last record.
     bytes: u32,
 }
 
@@ -51,7 +51,7 @@ struct Arriving {
     sum: SelfSummed,
 }
 
-/// A keepsake.
+/// A standby copy.
 pub(crate) struct Copy {
     disk: Arc<dyn Disk>,
     manifest: Manifest,
@@ -60,7 +60,7 @@ pub(crate) struct Copy {
     chain: u32,
     /// Index of the last entry.
     index: u64,
-    /// A record of which the rest has not come.
+    /// A partially received record.
     pending: Vec<u8>,
     arriving: Option<Arriving>,
     unsynced: bool,
@@ -76,29 +76,28 @@ fn snapshot_name(index: u64) -> String {
 }
 
 impl Copy {
-    /// The keepsake of this file system on a disk, if there is one. What is damaged of it is known
-    /// afterwards.
+    /// Opens this file system's standby copy on a disk, if any, and records damage that it finds.
     pub(crate) fn open(disk: Arc<dyn Disk>, ours: FilesystemId) -> io::Result<Option<Copy>> {
         let manifest = match Manifest::read(&*disk) {
             Ok(None) => return Ok(None),
             Ok(Some(manifest)) if manifest.filesystem != ours => return Ok(None),
             Ok(Some(manifest)) => manifest,
             Err(damaged) if damaged.kind() == io::ErrorKind::InvalidData => {
-                tracing::warn!("keepsake/manifest is damaged: the keepsake is begun anew");
+                tracing::warn!("keepsake/manifest is damaged: rebuilding the standby copy");
                 return Ok(None);
             }
             Err(other) => return Err(other),
         };
         let mut copy = Copy::of(disk, manifest);
         copy.clear(|name| name.ends_with(".new"))?;
-        copy.damage = copy.look()?.err();
+        copy.damage = copy.load()?.err();
         if let Some(damage) = &copy.damage {
-            tracing::warn!("the keepsake is damaged: {damage}; it is begun anew");
+            tracing::warn!("the standby copy is damaged: {damage}; rebuilding it");
         }
         Ok(Some(copy))
     }
 
-    /// A new keepsake, with nothing in it; what was there before goes.
+    /// Creates an empty standby copy, replacing any previous one.
     pub(crate) fn begin(
         disk: Arc<dyn Disk>,
         filesystem: FilesystemId,
@@ -117,7 +116,7 @@ impl Copy {
         Ok(Copy::of(disk, manifest))
     }
 
-    /// Removes a keepsake.
+    /// Removes a standby copy.
     pub(crate) fn wipe(disk: &dyn Disk) -> io::Result<()> {
         Manifest::remove(disk)?;
         for name in disk.list(FOLDER)? {
@@ -140,9 +139,9 @@ impl Copy {
         }
     }
 
-    /// Takes in what is on the disk; says what is damaged of it. A torn tail is cut: the master has
-    /// it, or another keeper.
-    fn look(&mut self) -> io::Result<Result<(), String>> {
+    /// Loads the copy from disk and reports damage. Truncates a torn tail, which the master or
+    /// another standby minion still has.
+    fn load(&mut self) -> io::Result<Result<(), String>> {
         if self.manifest.snapshot > 0 {
             let name = snapshot_name(self.manifest.snapshot);
             let there = match self.disk.open(&name) {
@@ -164,14 +163,14 @@ impl Copy {
                 Err(absent) if absent.kind() == io::ErrorKind::NotFound => break,
                 Err(other) => return Err(other),
             };
-            if let Err((at, why)) = self.look_at(sequence, file)? {
+            if let Err((at, why)) = self.load_segment(sequence, file)? {
                 return Ok(Err(format!("{name} at byte {at}: {why}")));
             }
         }
         Ok(Ok(()))
     }
 
-    fn look_at(
+    fn load_segment(
         &mut self,
         sequence: u32,
         file: Arc<dyn DiskFile>,
@@ -180,7 +179,7 @@ impl Copy {
         let read = file.read_at(&mut bytes, 0)?;
         bytes.truncate(read);
         if bytes.len() < HEADER {
-            // Nothing of it had come to the disk.
+            // The segment's header never reached the disk.
             return Ok(Ok(()));
         }
         let header = match self.header(sequence, &bytes) {
@@ -216,23 +215,23 @@ impl Copy {
         Ok(Ok(()))
     }
 
-    /// The header of a segment, which must follow what is here.
+    /// Decodes a segment header and checks that it continues the stored log.
     fn header(&self, sequence: u32, bytes: &[u8]) -> Result<(SegmentHeader, u32), &'static str> {
         let (header, crc) = SegmentHeader::decode(bytes).ok_or("its header is damaged")?;
         let follows = self.segments.back().is_none_or(|last| {
             (last.sequence.wrapping_add(1), self.chain) == (sequence, header.before)
         });
         match () {
-            () if header.sequence != sequence => Err("it is another segment"),
+            () if header.sequence != sequence => Err("the segment has the wrong sequence number"),
             () if header.filesystem != self.manifest.filesystem => {
-                Err("it is of another file system")
+                Err("the segment belongs to another file system")
             }
             () if !follows => Err("records are missing before it"),
             () => Ok((header, crc)),
         }
     }
 
-    /// Whether it takes up what is said by a master of this boot. A later one than before is noted.
+    /// Whether the copy accepts data from a master of this epoch. Persists a newer epoch.
     pub(crate) fn follows(&mut self, epoch: u64) -> io::Result<bool> {
         if epoch > self.manifest.epoch {
             self.manifest.epoch = epoch;
@@ -241,7 +240,7 @@ impl Copy {
         Ok(epoch == self.manifest.epoch)
     }
 
-    /// What it has; `None` if that is of no use.
+    /// Returns the copy's progress, or `None` if it is empty or damaged.
     pub(crate) fn kept(&self) -> Option<Kept> {
         let last = self.segments.back().filter(|_| self.damage.is_none())?;
         let end = Spot {
@@ -262,17 +261,17 @@ impl Copy {
         })
     }
 
-    /// The boot of the last master that was followed.
+    /// The epoch of the last master followed.
     pub(crate) fn epoch(&self) -> u64 {
         self.manifest.epoch
     }
 
-    /// Its file system, and what is damaged of it.
+    /// Returns the copy's file system and any known damage.
     pub(crate) fn identity(&self) -> (FilesystemId, Option<String>) {
         (self.manifest.filesystem, self.damage.clone())
     }
 
-    /// Takes what comes next of the log.
+    /// Appends the next bytes of the log.
     pub(crate) fn take_log(&mut self, at: Spot, bytes: &[u8]) -> Result<(), Refused> {
         let bytes = match at.offset {
             0 => self.begin_segment(at.segment, bytes)?,
@@ -284,7 +283,7 @@ impl Copy {
         let came = usize::try_from(offset).expect("32 bits") + self.pending.len();
         let expected = usize::try_from(at.offset.max(SEGMENT_HEADER_BYTES)).expect("32 bits");
         if (sequence, came) != (at.segment, expected) {
-            return Err(Refused::Follows("it belongs elsewhere"));
+            return Err(Refused::Follows("the data has an unexpected offset"));
         }
         self.pending.extend_from_slice(bytes);
         let before = (self.chain, self.index);
@@ -308,14 +307,14 @@ impl Copy {
 
     fn begin_segment<'a>(&mut self, sequence: u32, bytes: &'a [u8]) -> Result<&'a [u8], Refused> {
         if !self.pending.is_empty() {
-            return Err(Refused::Follows("a record is cut"));
+            return Err(Refused::Follows("a record is truncated"));
         }
         let (head, rest) = bytes
             .split_at_checked(HEADER)
-            .ok_or(Refused::Follows("a header is cut"))?;
+            .ok_or(Refused::Follows("a header is truncated"))?;
         let (header, crc) = self.header(sequence, head).map_err(Refused::Follows)?;
         let life = header.life(crc);
-        // Only the newest may have a torn tail.
+        // Only the newest segment may have a torn tail.
         self.sync()?;
         let name = segment_name(sequence);
         disk::remove_if_there(&*self.disk, &name)?;
@@ -337,8 +336,8 @@ impl Copy {
         Ok(rest)
     }
 
-    /// Takes what comes next of a snapshot. With the last part it counts, and what it makes
-    /// unnecessary goes. A part that does not follow is passed over: the master begins again.
+    /// Appends the next part of a snapshot. The last part installs the snapshot and removes
+    /// obsolete files. An out-of-sequence part is ignored, and the master restarts the transfer.
     pub(crate) fn take_part(&mut self, part: &SnapshotPart) -> io::Result<()> {
         if part.at.offset == 0 {
             disk::remove_if_there(&*self.disk, SNAPSHOT_NEW)?;
@@ -362,7 +361,7 @@ impl Copy {
         }
         if !arriving.sum.is_whole() {
             tracing::warn!(
-                "a snapshot of the master did not come as it was sent; it is sent again"
+                "a snapshot of the master arrived with a wrong checksum; the master will resend it"
             );
             return Ok(());
         }
@@ -381,7 +380,7 @@ impl Copy {
         self.tidy()
     }
 
-    /// Removes what the snapshot has made unnecessary.
+    /// Removes the segments and snapshots that the current snapshot supersedes.
     fn tidy(&mut self) -> io::Result<()> {
         let (oldest, snapshot) = (self.manifest.oldest, self.manifest.snapshot);
         while self
@@ -405,7 +404,7 @@ impl Copy {
         Ok(())
     }
 
-    /// Makes all that has come of the log durable.
+    /// Makes all written log records durable.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         if let Some(last) = self.segments.back().filter(|_| self.unsynced) {
             last.file.sync()?;
@@ -415,20 +414,20 @@ impl Copy {
         Ok(())
     }
 
-    /// Reads the log again: what of it has rotted since it came is known afterwards.
+    /// Rereads the log and records any corruption.
     pub(crate) fn verify_log(&mut self) -> io::Result<()> {
         let mut again = Copy::of(Arc::clone(&self.disk), self.manifest);
-        match again.look()? {
-            Err(damage) => self.rot(damage),
+        match again.load()? {
+            Err(damage) => self.mark_corrupt(damage),
             Ok(()) if (again.chain, again.index) != (self.chain, self.index) => {
-                self.rot("the end of the log is damaged".to_owned());
+                self.mark_corrupt("the end of the log is damaged".to_owned());
             }
             Ok(()) => {}
         }
         Ok(())
     }
 
-    /// Its snapshot, if there is one: to be read again without it.
+    /// Opens the snapshot, if any, for verification without borrowing the copy.
     pub(crate) fn snapshot(&self) -> io::Result<Option<Snapshot>> {
         if self.manifest.snapshot == 0 {
             return Ok(None);
@@ -441,25 +440,25 @@ impl Copy {
         }))
     }
 
-    /// This snapshot does not match its checksum, unless there is another by now.
+    /// Records a checksum mismatch, unless the snapshot has been replaced meanwhile.
     pub(crate) fn snapshot_rots(&mut self, snapshot: &Snapshot) {
         if snapshot.index == self.manifest.snapshot {
             let name = snapshot_name(snapshot.index);
-            self.rot(format!("{name} does not match its checksum"));
+            self.mark_corrupt(format!("{name} does not match its checksum"));
         }
     }
 
-    fn rot(&mut self, damage: String) {
-        tracing::warn!("the keepsake has rotted: {damage}; it is begun anew");
+    fn mark_corrupt(&mut self, damage: String) {
+        tracing::warn!("the standby copy is corrupt: {damage}; rebuilding it");
         self.damage = Some(damage);
     }
 
-    /// Whether something is not durable yet.
+    /// Whether log writes await a sync.
     pub(crate) fn is_unsynced(&self) -> bool {
         self.unsynced
     }
 
-    /// Bytes of a file from `offset` on; none where it ends.
+    /// Reads part of a file from `offset`. Returns no bytes at its end.
     pub(crate) fn read(&self, file: StandbyFile, offset: u64) -> io::Result<Vec<u8>> {
         let (file, end) = match file {
             StandbyFile::Snapshot => {
@@ -481,7 +480,7 @@ impl Copy {
     }
 }
 
-/// A snapshot that is kept.
+/// A stored snapshot.
 pub(crate) struct Snapshot {
     index: u64,
     bytes: u64,
@@ -489,7 +488,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Reads it, and says whether it is as it was sent.
+    /// Reads the snapshot and returns whether its checksum matches.
     pub(crate) fn is_whole(&self) -> io::Result<bool> {
         let mut part = vec![0; 1 << 20];
         let (mut sum, mut at) = (SelfSummed::default(), 0);
@@ -507,8 +506,8 @@ impl Snapshot {
     }
 }
 
-/// How many bytes are whole good records, each naming the one before; the checksum of the last, and
-/// the index of the last entry. An error is a good record that does not follow.
+/// Scans complete, valid, chained records. Returns their total length, the last checksum and the
+/// last entry's index. Fails on a valid record that is out of sequence.
 fn walk(
     bytes: &[u8],
     life: Life,
@@ -521,7 +520,7 @@ fn walk(
             break;
         }
         if found.header.before != chain {
-            return Err("a record does not name the one before");
+            return Err("a record does not link to its predecessor");
         }
         let place = found.header.place;
         match found.header.kind {
@@ -540,8 +539,7 @@ fn walk(
     Ok((at, (chain, index)))
 }
 
-/// How long the record is that begins here and has not been found good; `None` if too little has come
-/// to say.
+/// Returns the length that an unverified record declares, or `None` if its header is incomplete.
 fn announced(bytes: &[u8]) -> Result<Option<usize>, &'static str> {
     if bytes.len() < RECORD_HEADER_BYTES {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! A keepsake on a disk that loses power, and under damage.
+//! Tests the standby copy under power loss and corruption.
 
 use super::copy::{Copy, Refused};
 use bytes::Bytes;
@@ -69,13 +69,13 @@ fn open(disk: &Arc<SimulatedDisk>) -> Option<Copy> {
 }
 
 fn begin(disk: &Arc<SimulatedDisk>, epoch: u64) -> Copy {
-    Copy::begin(Arc::clone(disk) as Arc<dyn Disk>, FILESYSTEM, epoch).expect("room")
+    Copy::begin(Arc::clone(disk) as Arc<dyn Disk>, FILESYSTEM, epoch).expect("free space")
 }
 
-/// Sends all segments in parts of so many bytes.
+/// Sends all segments in parts of `part` bytes.
 fn send(copy: &mut Copy, part: usize) {
     for (number, bytes) in segments().iter().enumerate() {
-        // The header comes as a whole.
+        // The segment header is never split.
         let first = part.max(64).min(bytes.len());
         copy.take_log(spot(number, 0), &bytes[..first])
             .expect("follows");
@@ -116,13 +116,13 @@ fn whole(copy: &Copy, oldest: usize) {
 }
 
 #[test]
-fn a_log_is_kept_as_it_comes_whatever_its_parts() {
+fn the_log_is_stored_identically_for_any_part_size() {
     for part in [8, 57, 64, 100, 5000] {
         let disk = disk();
         let mut copy = begin(&disk, 3);
         send(&mut copy, part);
         copy.sync().expect("syncs");
-        let kept = copy.kept().expect("it is of use");
+        let kept = copy.kept().expect("usable");
         let third = &segments()[2];
         assert_eq!(
             (kept.index, kept.end, kept.beyond),
@@ -137,7 +137,7 @@ fn a_log_is_kept_as_it_comes_whatever_its_parts() {
 }
 
 #[test]
-fn a_snapshot_makes_what_is_before_it_unnecessary() {
+fn a_snapshot_removes_older_segments_and_snapshots() {
     let disk = disk();
     let mut copy = begin(&disk, 3);
     send(&mut copy, 5000);
@@ -149,7 +149,7 @@ fn a_snapshot_makes_what_is_before_it_unnecessary() {
     );
     snapshot(&mut copy, 7, 2, false);
     snapshot(&mut copy, 12, 3, false);
-    let kept = copy.kept().expect("it is of use");
+    let kept = copy.kept().expect("usable");
     assert_eq!(
         (kept.snapshot, kept.oldest, kept.snapshot_bytes),
         (12, 3, 1004)
@@ -162,7 +162,7 @@ fn a_snapshot_makes_what_is_before_it_unnecessary() {
 }
 
 #[test]
-fn what_does_not_follow_is_refused() {
+fn data_that_does_not_continue_the_log_is_rejected() {
     let all = segments();
     let disk = disk();
     let mut copy = begin(&disk, 3);
@@ -196,7 +196,7 @@ fn an_earlier_master_is_not_followed_any_more() {
 }
 
 #[test]
-fn damage_is_told_from_a_torn_tail() {
+fn damage_is_distinguished_from_a_torn_tail() {
     let disk = disk();
     let mut copy = begin(&disk, 3);
     send(&mut copy, 5000);
@@ -204,10 +204,10 @@ fn damage_is_told_from_a_torn_tail() {
     let kept = copy.kept().expect("whole");
     drop(copy);
     let third = segments()[2].len() as u64;
-    // The last record: nothing tells that it is not a torn tail.
+    // Damage in the last record is indistinguishable from a torn tail.
     disk.flip("keepsake/00000003.seg", third - 10, 1)
         .expect("there");
-    let torn = open(&disk).expect("is there").kept().expect("of use");
+    let torn = open(&disk).expect("is there").kept().expect("usable");
     assert_eq!((torn.index, kept.index), (14, 15));
     disk.flip("keepsake/00000001.seg", 70, 1).expect("there");
     let damaged = open(&disk).expect("is there");
@@ -218,7 +218,7 @@ fn damage_is_told_from_a_torn_tail() {
 }
 
 #[test]
-fn what_rots_later_is_found_when_it_is_read_again() {
+fn verification_finds_later_corruption() {
     let last = segments()[2].len() as u64;
     for (name, offset) in [
         ("keepsake/00000002.seg", 70),
@@ -239,8 +239,8 @@ fn what_rots_later_is_found_when_it_is_read_again() {
         };
         assert!(verified(&mut copy), "all is right");
         disk.flip(name, offset, 1).expect("there");
-        assert!(!verified(&mut copy), "{name} has rotted");
+        assert!(!verified(&mut copy), "{name} is corrupt");
         let (_, why) = copy.identity();
-        why.expect("it is told");
+        why.expect("the damage is reported");
     }
 }

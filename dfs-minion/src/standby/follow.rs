@@ -1,7 +1,7 @@
-//! Asks the master for what comes next of its log, and keeps that.
+//! Polls the master for new log data and stores it in the standby copy.
 //!
-//! Every minion asks; the master answers those that are not to keep anything with nothing. It is
-//! asked ten times a second at the most, however much is logged: what came meanwhile comes at once.
+//! Every minion polls, but only standby minions receive data. Without a backlog, a minion polls at
+//! most ten times a second. Each reply batches the records logged since the previous one.
 
 use super::catalog::{Catalog, Taken};
 use crate::pace::{Pace, Urgency};
@@ -20,46 +20,46 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// The longest that an answer takes; the master holds one back for 2.5 s.
+/// Timeout of a poll. The master holds an idle poll for 2.5 s.
 const TIMEOUT: Duration = Duration::from_secs(6);
-/// Between two questions, unless there is more at once.
+/// Interval between polls, unless there is a backlog.
 const PACE: Duration = Duration::from_millis(100);
-/// Between two syncs.
+/// Interval between syncs.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// After an answer that is none.
+/// Delay after a failed poll.
 const RETRY: Duration = Duration::from_secs(1);
-/// Where nothing is to be kept, or nothing can be.
+/// Delay if this minion is not a standby minion or cannot store the copy.
 const LATER: Duration = Duration::from_secs(10);
 
 /// The master that has registered this minion.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Master {
-    /// Where it is.
+    /// The master's address.
     pub(crate) address: Address,
     /// Its file system.
     pub(crate) filesystem: FilesystemId,
     /// This minion.
     pub(crate) minion: MinionId,
-    /// Its registration.
+    /// The incarnation of this minion's registration.
     pub(crate) incarnation: u64,
 }
 
-/// Follows the master.
+/// Replicates the master's log.
 pub(crate) struct Follower {
-    /// What is kept.
+    /// The standby copy.
     pub(crate) catalog: Arc<Catalog>,
-    /// Links of its own: beats do not wait behind snapshots.
+    /// A separate link pool, so that heartbeats do not queue behind snapshots.
     pub(crate) control: Pool<ControlClient>,
-    /// Snapshots are work that nobody waits for.
+    /// Throttles snapshot transfers as background work.
     pub(crate) pace: Arc<Pace>,
-    /// How often all that is kept is read again, and when first.
+    /// The verification period, and the delay before the first verification.
     pub(crate) scrub: (Duration, Duration),
-    /// Who registered this minion, as it changes.
+    /// The master of the current registration.
     pub(crate) master: watch::Receiver<Option<Master>>,
 }
 
 impl Follower {
-    /// Follows whichever master there is. Never ends.
+    /// Follows the current master. Never returns.
     pub(crate) async fn run(mut self) {
         let (period, first) = self.scrub;
         let (mut synced, mut verify_at) = (Instant::now(), Instant::now() + first);
@@ -67,22 +67,24 @@ impl Follower {
         let (mut replaced, mut is_full) = (0, false);
         loop {
             let Some(master) = self.registered().await else {
-                // The talk with the master is over, and the minion with it.
+                // The heartbeat loop has ended, so the minion is stopping.
                 return std::future::pending().await;
             };
             let asked = Instant::now();
-            let taken = self.ask(&master).await;
+            let taken = self.poll(&master).await;
             let was_full = std::mem::replace(&mut is_full, matches!(taken, Ok(Taken::NoRoom)));
             let pause = match taken {
                 Err(_) => RETRY,
                 Ok(Taken::Here { more: true }) => Duration::ZERO,
                 Ok(Taken::Here { more: false }) => PACE,
-                // It was held back, unless the master is going down.
+                // The master has already held the poll, unless it is shutting down.
                 Ok(Taken::Nothing) => PACE.saturating_sub(asked.elapsed()),
                 Ok(Taken::Others) => LATER,
                 Ok(Taken::NoRoom) => {
                     if !was_full {
-                        tracing::warn!("there is no room for a keepsake of the master's log");
+                        tracing::warn!(
+                            "no disk has free space for a standby copy of the master's log"
+                        );
                     }
                     LATER
                 }
@@ -90,21 +92,21 @@ impl Follower {
                 Ok(Taken::Replaced { by }) => {
                     tracing::error!(
                         master = %master.address,
-                        "this master was replaced by a later one (boot {by}), whose keepsake is \
-                         here: stop it; its log is not kept"
+                        "this master was replaced by a later one (epoch {by}), whose standby \
+                         copy is stored here; its log is not replicated: stop the old master"
                     );
                     LATER
                 }
             };
             if synced.elapsed() >= SYNC_INTERVAL {
-                // What failed is begun anew.
+                // After a failure the copy is rebuilt.
                 let _ = on(&self.catalog, Catalog::sync).await;
                 synced = Instant::now();
             }
             let rests = verifying.as_ref().is_none_or(JoinHandle::is_finished);
             if rests && verify_at <= Instant::now() {
                 let catalog = Arc::clone(&self.catalog);
-                // The log is followed meanwhile.
+                // Verify in a separate task, so that log replication continues.
                 verifying = Some(tokio::spawn(async move {
                     let _ = on(&catalog, Catalog::verify).await;
                 }));
@@ -119,7 +121,7 @@ impl Follower {
         master.ok().and_then(|master| master.clone())
     }
 
-    async fn ask(&self, master: &Master) -> Result<Taken, ()> {
+    async fn poll(&self, master: &Master) -> Result<Taken, ()> {
         let peer = [master.address.clone()];
         let client = self.control.control(&peer).await.map_err(drop)?;
         let keep = Keep {
@@ -132,7 +134,7 @@ impl Follower {
             Ok(Err(error)) => {
                 let expected = matches!(error, FsError::UnknownMinion(_));
                 if !expected {
-                    tracing::debug!("the master's log is not to be had: {error}");
+                    tracing::debug!("cannot fetch the master's log: {error}");
                 }
                 return Err(());
             }
@@ -152,8 +154,8 @@ impl Follower {
     }
 }
 
-/// Works on what is kept, where nobody else waits: who reads all of it has it for long. What fails is begun
-/// anew on another disk.
+/// Runs `work` on a blocking thread, because verification may hold the catalog's lock for long.
+/// After an error the copy is rebuilt on a newly chosen disk.
 async fn on<T: Send + 'static>(
     catalog: &Arc<Catalog>,
     work: impl FnOnce(&Catalog) -> io::Result<T> + Send + 'static,

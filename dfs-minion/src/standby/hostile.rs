@@ -1,5 +1,4 @@
-//! What a disk, or a master, may say of a keepsake, as functions from bytes to a verdict, for tests and
-//! for cargo-fuzz.
+//! Fuzz targets for standby copy data from a disk or a master, shared by tests and cargo-fuzz.
 
 use super::{
     copy::Copy,
@@ -16,12 +15,12 @@ use dfs_proto::{
 };
 use std::sync::Arc;
 
-/// The file system that all bytes claim to be of.
+/// The file system id expected in all inputs.
 const FILESYSTEM: FilesystemId = FilesystemId(7);
 
-/// A manifest. In the first byte: whether its checksum is put right.
+/// Parses a manifest. The first byte selects whether its checksum is recomputed.
 pub(crate) fn manifest(bytes: &[u8]) -> Result<(), String> {
-    let (fix, text) = bytes.split_first().ok_or("nothing is there")?;
+    let (fix, text) = bytes.split_first().ok_or("empty input")?;
     let mut text = String::from_utf8_lossy(text).into_owned();
     if *fix >= 128
         && let Some((said, _)) = text.trim_end().rsplit_once('\n')
@@ -35,17 +34,19 @@ pub(crate) fn manifest(bytes: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// Segment 1 of a log: 1 in the first byte puts checksums right, 2 has a master send it, in two parts
-/// that meet at the other bits times 8, and not the disk.
+/// Loads segment 1 of a log. The first byte holds flags:
+/// - 1: recompute the checksums
+/// - 2: receive the segment from a master in two parts, instead of reading it from disk
+/// - the other bits, times 8: the offset between the two parts
 pub(crate) fn segment(bytes: &[u8]) -> Result<(), String> {
-    let (flags, bytes) = bytes.split_first().ok_or("nothing is there")?;
+    let (flags, bytes) = bytes.split_first().ok_or("empty input")?;
     let mut bytes = bytes.to_vec();
     if flags & 1 != 0 {
         with_chain(&mut bytes);
     }
     let disk = SimulatedDisk::new(1, 1 << 20);
     let there = || Arc::clone(&disk) as Arc<dyn Disk>;
-    let mut copy = Copy::begin(there(), FILESYSTEM, 1).expect("room");
+    let mut copy = Copy::begin(there(), FILESYSTEM, 1).expect("free space");
     if flags & 2 != 0 {
         let split = (usize::from(flags >> 2) * 8).max(64).min(bytes.len());
         let (first, second) = bytes.split_at(split);
@@ -64,11 +65,11 @@ pub(crate) fn segment(bytes: &[u8]) -> Result<(), String> {
             snapshot_bytes: 0,
             oldest: 1,
         };
-        manifest.write(&*disk).expect("room");
+        manifest.write(&*disk).expect("free space");
         let file = disk
             .create(&format!("{FOLDER}/00000001.seg"))
-            .expect("room");
-        file.write_at(&[&bytes], 0).expect("room");
+            .expect("free space");
+        file.write_at(&[&bytes], 0).expect("free space");
         copy = opened(there());
     }
     let (_, damage) = copy.identity();
@@ -76,16 +77,16 @@ pub(crate) fn segment(bytes: &[u8]) -> Result<(), String> {
         assert!(damage.contains("keepsake/"), "no file is named: {damage}");
         return Err(damage);
     }
-    let kept = copy.kept().ok_or("nothing came")?;
+    let kept = copy.kept().ok_or("no data stored")?;
     let again = opened(there());
-    let seen = again.kept().expect("what was opened opens again");
+    let seen = again.kept().expect("the copy reopens");
     assert_eq!(
         (seen.end, seen.chain, seen.index),
         (kept.end, kept.chain, kept.index)
     );
     let read = again.read(StandbyFile::Segment(1), 0).expect("reads");
     let end = usize::try_from(kept.end.offset).expect("32 bits");
-    assert_eq!(read, bytes[..end], "not what was said");
+    assert_eq!(read, bytes[..end], "stored bytes differ from the input");
     Ok(())
 }
 
@@ -100,7 +101,7 @@ fn put(file: &mut [u8], at: usize, word: u32) {
     }
 }
 
-/// Puts the checksums of a segment right, and what each record says of the one before.
+/// Recomputes a segment's checksums and each record's link to its predecessor.
 pub(crate) fn with_chain(segment: &mut [u8]) {
     let Some(head) = segment.get(16..64) else {
         return;

@@ -1,38 +1,37 @@
-//! What stands beside a keepsake's files: whose it is, and which of them count.
+//! The manifest of a standby copy, which records its file system, epoch and valid files.
 //!
-//! A few lines of text with a checksum, replaced as a whole. What it does not name is left from an
-//! interrupted step.
+//! It holds a few lines of checksummed text and is replaced atomically. Files that it does not
+//! cover are leftovers of an interrupted step.
 
 use dfs_host::disk::{self, Disk};
 use dfs_proto::{checksum::Crc32c, id::FilesystemId};
 use std::{io, str::FromStr};
 
-/// The folder of a keepsake.
+/// The directory of the standby copy.
 pub(crate) const FOLDER: &str = "keepsake";
 const FILE: &str = "keepsake/manifest";
 const FILE_NEW: &str = "keepsake/manifest.new";
 const TITLE: &str = "dfs keepsake, format 1";
-/// A manifest larger than this is none.
+/// Maximum size of a valid manifest.
 const BYTES_MAX: usize = 4096;
 
-/// What a manifest says.
+/// A parsed manifest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Manifest {
     /// The file system.
     pub(crate) filesystem: FilesystemId,
-    /// The boot of the last master that was followed: an earlier one is not, any more.
+    /// The epoch of the last master followed. Earlier epochs are rejected.
     pub(crate) epoch: u64,
-    /// The entry that the snapshot is as of; 0 where there is none.
+    /// The log index of the snapshot, or 0 if there is none.
     pub(crate) snapshot: u64,
-    /// Its bytes.
+    /// The snapshot's size.
     pub(crate) snapshot_bytes: u64,
     /// The oldest segment that is needed.
     pub(crate) oldest: u32,
 }
 
 impl Manifest {
-    /// The manifest on a disk: `None` where there is none; one that is damaged is an error of kind
-    /// `InvalidData`.
+    /// Reads a disk's manifest, if any. A damaged one is an `InvalidData` error.
     pub(crate) fn read(disk: &dyn Disk) -> io::Result<Option<Manifest>> {
         let file = match disk.open(FILE) {
             Err(absent) if absent.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -46,12 +45,12 @@ impl Manifest {
         parsed.map(Some).ok_or_else(damaged)
     }
 
-    /// Writes it, durably and in one step.
+    /// Writes the manifest atomically and durably.
     pub(crate) fn write(&self, disk: &dyn Disk) -> io::Result<()> {
         disk::replace(disk, FILE, FILE_NEW, &[self.text().as_bytes()])
     }
 
-    /// Takes it away, durably: whatever else is there counts for nothing then.
+    /// Removes the manifest durably, which invalidates all other files of the copy.
     pub(crate) fn remove(disk: &dyn Disk) -> io::Result<()> {
         disk::remove_if_there(disk, FILE)?;
         disk.sync_folder(FOLDER)

@@ -1,7 +1,7 @@
-//! The keepsake of the master's log that is kept here, if this minion is a keeper.
+//! The standby copy of the master's log, stored if this minion is a standby minion.
 //!
-//! `copy` has the files, `shelf` the disk that they are on, `follow` asks the master for what comes
-//! next. None of it is in the way of blocks: it is written without a sync, and synced once a second.
+//! `copy` handles the files, `catalog` chooses their disk and `follow` polls the master. The log is
+//! synced once a second rather than per write, to avoid delaying block I/O.
 
 mod catalog;
 mod copy;
