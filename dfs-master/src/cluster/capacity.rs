@@ -10,7 +10,7 @@ use super::{
 use dfs_proto::{block::Copies, minion::Liveness};
 use std::collections::BTreeMap;
 
-/// Free bytes that a disk needs for a new block when too few disks have room for a whole one.
+/// Free bytes that a disk needs for a new block when too few disks have space for a whole one.
 pub const LAST_BLOCK_BYTES: u64 = 8 << 20;
 
 /// The kind of a write, which decides how much of the headroom it may use.
@@ -58,7 +58,7 @@ pub fn writable(roster: &Roster, copies: Copies, tier: Tier) -> u64 {
         members.retain(lives);
     }
     let free = shares(&members, tier);
-    // Blocks get all wanted copies while there is room, so fewer copies do not stretch the space.
+    // Blocks get all wanted copies while space lasts, so fewer copies do not stretch the space.
     let with = |n| logical_bytes(&free, n) / u64::from(copies.wanted.max(1)) * u64::from(n);
     (copies.least..=copies.wanted).map(with).max().unwrap_or(0)
 }

@@ -1,24 +1,24 @@
-//! Which minions get a new block.
+//! Replica placement: chooses the minions for a new block.
 
 use dfs_proto::{block::Copies, error::FsError, id::MinionId, minion::Liveness};
 
 /// A minion that might get a replica.
 #[derive(Clone, Debug)]
 pub struct Candidate {
-    /// Which.
+    /// The minion.
     pub minion: MinionId,
-    /// The machine it runs on.
+    /// The minion's host.
     pub host: String,
-    /// Its rack; empty where there are none.
+    /// The minion's rack, or empty if it has none.
     pub rack: String,
-    /// The most bytes that one of its disks may still take.
+    /// The largest free space on any one of its disks, in bytes.
     pub free: u64,
-    /// Whether it can be counted on.
+    /// The minion's liveness.
     pub liveness: Liveness,
 }
 
-/// The copies that these settings mean in a cluster of so many minions: 3 or as many as there are
-/// minions, and 2 or as many as there are copies.
+/// Resolves the copy settings for a cluster of `minions`. The defaults are 3 wanted and 2 required.
+/// Wanted copies are capped by the minion count, and required copies by the wanted ones.
 pub fn copies(setting: Option<u32>, least: Option<u32>, minions: usize) -> Copies {
     let asked = Copies {
         wanted: setting.unwrap_or(3),
@@ -27,24 +27,25 @@ pub fn copies(setting: Option<u32>, least: Option<u32>, minions: usize) -> Copie
     asked.on(minions)
 }
 
-/// What a writer asks for.
+/// A writer's placement request.
 #[derive(Clone, Debug)]
 pub struct Wish<'a> {
-    /// How many copies.
+    /// Wanted and required copies.
     pub copies: Copies,
-    /// Not these, unless there are too few others.
+    /// Minions to use only if too few others are available.
     pub avoid: &'a [MinionId],
-    /// First in the chain, if it can be.
+    /// The preferred head of the chain.
     pub near: Option<MinionId>,
     /// Bytes that a minion must have free.
     pub room: u64,
-    /// Another number for each block, so that blocks spread.
+    /// A seed that differs for each block, so that blocks spread.
     pub turn: u64,
 }
 
-/// The minions for a block, in write order: on as many hosts as there are, then on as many racks,
-/// and more often where there is more space. `TooFewMinions` or `NoSpace` where fewer than the
-/// least number of copies can be placed.
+/// Returns the minions for a block, in chain order.
+///
+/// Placement prefers distinct hosts, then distinct racks, and is weighted by free space. It fails
+/// with `TooFewMinions` or `NoSpace` if the required copies cannot be placed.
 pub fn choose(candidates: &[Candidate], wish: &Wish<'_>) -> Result<Vec<MinionId>, FsError> {
     let alive = || candidates.iter().filter(|c| c.liveness == Liveness::Alive);
     let usable: Vec<&Candidate> = alive().filter(|c| c.free >= wish.room).collect();
@@ -59,7 +60,7 @@ pub fn choose(candidates: &[Candidate], wish: &Wish<'_>) -> Result<Vec<MinionId>
     }
     let have = u32::try_from(chosen.len()).unwrap_or(u32::MAX);
     let full = alive().count() - usable.len();
-    // Of those that are away some may have room: then they are waited for, and nothing is given up.
+    // If unreachable minions have free space, the writer waits for them instead of failing.
     let roomy = candidates.iter().filter(|c| c.free >= wish.room).count();
     if alive().count() >= least && roomy < least {
         return Err(FsError::NoSpace(format!(
@@ -103,8 +104,8 @@ fn pick<'a>(
     chosen
 }
 
-/// Weighted rendezvous: over many turns each minion is the heaviest as often as its share of the
-/// free space says (Efraimidis and Spirakis 2006, A-Res: u^(1/w), here by its logarithm).
+/// Weighted rendezvous hashing: each minion wins in proportion to its free space. This is the
+/// logarithm of u^(1/w) (Efraimidis and Spirakis 2006, A-Res).
 #[expect(
     clippy::cast_precision_loss,
     reason = "a weight needs no more than 53 bits"
@@ -194,10 +195,10 @@ mod tests {
                     };
                     prop_assert_eq!(chosen.len(), expected);
                     let of = |m: &MinionId| usable.iter().find(|c| c.minion == *m).expect("usable");
-                    // Avoided ones only where the others do not suffice.
+                    // Avoided minions are used only when the others do not suffice.
                     let avoided = chosen.iter().filter(|m| avoid.contains(m)).count();
                     prop_assert_eq!(avoided, (least as usize).saturating_sub(good.len()));
-                    // As many hosts as there are.
+                    // The replicas cover as many hosts as possible.
                     if avoided == 0 {
                         let hosts: BTreeSet<_> = good.iter().map(|c| &c.host).collect();
                         let used: BTreeSet<_> = chosen.iter().map(|m| &of(m).host).collect();
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_what_is_missing() {
+    fn errors_distinguish_full_from_dead_minions() {
         let full = [
             candidate(1, 1, 0, 5, Liveness::Alive),
             candidate(2, 2, 0, 50, Liveness::Alive),
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_follow_the_cluster() {
+    fn copies_are_capped_by_the_minion_count() {
         let of = |setting, least, minions| {
             let possible = copies(setting, least, minions);
             (possible.wanted, possible.least)

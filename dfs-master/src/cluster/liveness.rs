@@ -1,18 +1,19 @@
-//! Whether a minion can be counted on, by how long it has been silent.
+//! Failure detection: classifies a minion as alive, suspect or dead by the age of its heartbeat.
 
 use dfs_proto::minion::Liveness;
 use std::time::Duration;
 
-/// How much silence means what.
+/// The heartbeat interval and the timeouts that count from a minion's last heartbeat.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Patience {
-    /// So often minions say that they live.
+    /// The interval between heartbeats.
     pub heartbeat: Duration,
-    /// After this much a minion gets no new blocks and readers prefer others.
+    /// After this time a minion gets no new blocks, and readers prefer other replicas.
     pub suspect: Duration,
-    /// After this much its replicas count as lost.
+    /// After this time the minion's replicas count as lost.
     pub dead: Duration,
-    /// After this much others get copies of what it has; at once when it is dead, where one copy is left.
+    /// After this time its blocks are re-replicated. Blocks with one copy left wait only for
+    /// `dead`.
     pub repair: Duration,
 }
 
@@ -28,7 +29,7 @@ impl Default for Patience {
 }
 
 impl Patience {
-    /// The judgement after this much silence.
+    /// Returns the liveness of a minion whose last heartbeat is `silence` old.
     pub fn judge(&self, silence: Duration) -> Liveness {
         match silence {
             long if long >= self.dead => Liveness::Dead,
@@ -43,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_is_judged_at_the_limits() {
+    fn liveness_changes_exactly_at_the_timeouts() {
         let after = |ms| Patience::default().judge(Duration::from_millis(ms));
         assert_eq!(after(0), Liveness::Alive);
         assert_eq!(after(2_999), Liveness::Alive);

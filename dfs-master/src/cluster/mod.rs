@@ -1,6 +1,6 @@
-//! The cluster as the leader sees it: which minions there are, which live, which get a block.
+//! The leader's view of the cluster: membership, liveness, placement, capacity and standby minions.
 //!
-//! Nothing here reads a clock, a disk or the tables: moments are arguments.
+//! The module is pure. It reads no clock, disk or table; callers pass in the time.
 
 mod admission;
 mod capacity;
@@ -8,15 +8,15 @@ mod choose;
 mod grants;
 #[cfg(test)]
 mod grants_tests;
-mod standbys;
 mod liveness;
 mod room;
 mod roster;
+mod standbys;
 
 pub use admission::{Admission, Rejection};
 pub use capacity::{LAST_BLOCK_BYTES, Tier, total_and_free, writable};
 pub use choose::{Candidate, Wish, choose, copies};
 pub use grants::{Claim, Demand, Grants, QuotaLeft};
-pub use standbys::{StandbyCandidate, Standbys, wants_snapshot};
 pub use liveness::Patience;
 pub use roster::{Member, Roster};
+pub use standbys::{StandbyCandidate, Standbys, wants_snapshot};

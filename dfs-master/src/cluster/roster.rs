@@ -1,4 +1,4 @@
-//! The minions that registered, when they were last heard of, and what they said.
+//! The roster of registered minions, with their last heartbeat, disk state and liveness.
 
 use super::{choose::Candidate, liveness::Patience};
 use dfs_proto::{
@@ -7,28 +7,28 @@ use dfs_proto::{
 };
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
-/// A minion.
+/// The roster entry of a minion.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// What it said of itself when it registered.
+    /// The minion's latest registration.
     pub registration: Registration,
     /// The count of its registrations.
     pub incarnation: u64,
-    /// When it was last heard of.
+    /// The time of its last heartbeat or report.
     pub heard: Duration,
-    /// When it registered, or this master started.
+    /// The time of its registration, or of this master's start.
     pub since: Duration,
-    /// Its disks, as of its last beat.
+    /// Its disks, as of its last heartbeat.
     pub disks: Vec<DiskState>,
     /// The local file system of each disk, where known.
     pub volumes: BTreeMap<DiskId, u64>,
-    /// By how many milliseconds it is late to read and verify what it has, as of its last beat.
+    /// How far its scrub is behind schedule, in milliseconds, as of its last heartbeat.
     pub scrub_late_ms: u64,
-    /// Whether it can be counted on, as of the last judgement.
+    /// Its liveness, as last evaluated.
     pub liveness: Liveness,
-    /// It is to send a full report.
+    /// The minion must send a full report.
     pub report_wanted: bool,
-    /// It is being drained: it gets no more blocks, and what it has is copied to others.
+    /// The minion is draining: it gets no new blocks, and its replicas move to other minions.
     pub drains: bool,
     /// Heartbeats that this master has received since the registration.
     pub heartbeats: u64,
@@ -37,7 +37,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Bytes that its disks may still take.
+    /// Free bytes on all working disks.
     pub fn free(&self) -> u64 {
         self.disks
             .iter()
@@ -46,19 +46,19 @@ impl Member {
             .sum()
     }
 
-    /// The most bytes that one of its disks may still take: a block is not spread over disks.
+    /// The largest free space on one working disk. A block cannot span disks.
     pub fn largest_free(&self) -> u64 {
         let working = self.disks.iter().filter(|d| d.failed.is_none());
         working.map(|d| d.bytes_free).max().unwrap_or(0)
     }
 
-    /// So many bytes as thousandths of its room, at most all of it.
+    /// Converts `bytes` to thousandths of the minion's capacity, capped at 1000.
     pub fn thousandths(&self, bytes: u64) -> u32 {
         let part = u128::from(bytes) * 1000 / u128::from(self.room().max(1));
         u32::try_from(part.min(1000)).expect("small")
     }
 
-    /// Bytes that its disks have or may still take.
+    /// The capacity of the working disks: used plus free bytes.
     pub fn room(&self) -> u64 {
         let working = self.disks.iter().filter(|d| d.failed.is_none());
         working
@@ -74,7 +74,7 @@ pub struct Roster {
 }
 
 impl Roster {
-    /// A minion registered, or is known from before this master started.
+    /// Adds a minion that has registered, or that the tables list at startup.
     pub fn register(
         &mut self,
         minion: MinionId,
@@ -100,14 +100,14 @@ impl Roster {
         self.members.insert(minion, member);
     }
 
-    /// A minion is drained from now on, or no more.
+    /// Starts or stops draining a minion.
     pub fn drain(&mut self, minion: MinionId, drains: bool) {
         if let Some(member) = self.members.get_mut(&minion) {
             member.drains = drains;
         }
     }
 
-    /// A minion is not one of these any more.
+    /// Removes a minion from the roster.
     pub fn remove(&mut self, minion: MinionId) {
         self.members.remove(&minion);
     }
@@ -117,21 +117,21 @@ impl Roster {
         self.get(minion).is_some_and(|member| member.drains)
     }
 
-    /// How many stay: those that are not drained.
+    /// The number of minions that are not draining.
     pub fn staying(&self) -> usize {
         let stay = self.members.values().filter(|member| !member.drains);
         stay.count()
     }
 
-    /// All are to send a full report.
+    /// Requests a full report from every minion.
     pub fn want_reports(&mut self) {
         self.members
             .values_mut()
             .for_each(|member| member.report_wanted = true);
     }
 
-    /// A minion was heard of; `None` if this is not its present registration. Answers whether it
-    /// has just come back.
+    /// Records a heartbeat, and returns whether the minion was suspect or dead before. Returns
+    /// `None` if `incarnation` is not current.
     pub fn heartbeat(
         &mut self,
         minion: MinionId,
@@ -144,14 +144,14 @@ impl Roster {
         member.disks = disks;
         member.heartbeats += 1;
         let back = member.liveness != Liveness::Alive;
-        // What it has was not waited for meanwhile.
+        // Its blocks may have changed without it while it was dead.
         member.report_wanted |= member.liveness == Liveness::Dead;
         member.liveness = Liveness::Alive;
         Some(back)
     }
 
-    /// A minion that reports does not beat meanwhile; `false` if this is not its present registration. One
-    /// that is dead says with its next beat that it is back.
+    /// Counts a report as a sign of life, because a reporting minion sends no heartbeats. Only a
+    /// heartbeat revives a dead minion. Returns `false` if `incarnation` is not current.
     pub fn reports(&mut self, minion: MinionId, incarnation: u64, now: Duration) -> bool {
         let Some(member) = self.current(minion, incarnation) else {
             return false;
@@ -162,19 +162,19 @@ impl Roster {
         true
     }
 
-    /// The minion, if this is its present registration.
+    /// Returns the minion's entry if `incarnation` is current.
     pub fn current(&mut self, minion: MinionId, incarnation: u64) -> Option<&mut Member> {
         self.members
             .get_mut(&minion)
             .filter(|member| member.incarnation == incarnation)
     }
 
-    /// A minion.
+    /// Returns the minion's entry.
     pub fn get(&self, minion: MinionId) -> Option<&Member> {
         self.members.get(&minion)
     }
 
-    /// Judges all; answers those whose liveness changed.
+    /// Re-evaluates the liveness of all minions, and returns the changes.
     pub fn judge(&mut self, patience: &Patience, now: Duration) -> Vec<(MinionId, Liveness)> {
         let mut changed = Vec::new();
         for (minion, member) in &mut self.members {
@@ -187,43 +187,43 @@ impl Roster {
         changed
     }
 
-    /// This master was not able to listen for so long until now: nobody's silence counts for that.
+    /// Discounts a master stall of length `late` from every minion's heartbeat age.
     pub fn forgive(&mut self, late: Duration, now: Duration) {
         for member in self.members.values_mut() {
             member.heard = (member.heard + late).min(now);
         }
     }
 
-    /// Whether a minion is one that can be counted on now.
+    /// Whether a minion is alive, as opposed to suspect or dead.
     pub fn is_alive(&self, minion: MinionId) -> bool {
         self.liveness(minion) == Liveness::Alive
     }
 
-    /// What is thought of a minion; one that is not known is dead.
+    /// Returns a minion's liveness. An unknown minion counts as dead.
     pub fn liveness(&self, minion: MinionId) -> Liveness {
         self.members
             .get(&minion)
             .map_or(Liveness::Dead, |member| member.liveness)
     }
 
-    /// All, in the order of their numbers.
+    /// Iterates over the minions in id order.
     pub fn iter(&self) -> impl Iterator<Item = (MinionId, &Member)> {
         self.members
             .iter()
             .map(|(minion, member)| (*minion, member))
     }
 
-    /// How many there are.
+    /// The number of minions.
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Whether there are none.
+    /// Whether the roster is empty.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// As clients see them.
+    /// Returns the entries that are sent to clients.
     pub fn entries(&self) -> Vec<MinionEntry> {
         let entry = |(minion, member): (MinionId, &Member)| MinionEntry {
             minion,
@@ -234,7 +234,7 @@ impl Roster {
         self.iter().map(entry).collect()
     }
 
-    /// As placement sees them.
+    /// Returns the placement candidates: all minions that are not draining.
     pub fn candidates(&self) -> Vec<Candidate> {
         let candidate = |(minion, member): (MinionId, &Member)| Candidate {
             minion,
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_makes_suspect_then_dead_and_a_beat_mends_it() {
+    fn a_silent_minion_becomes_suspect_then_dead_until_a_heartbeat() {
         let at = Duration::from_secs;
         let mut roster = Roster::default();
         let patience = Patience::default();
@@ -280,7 +280,10 @@ mod tests {
             [(MinionId(1), Liveness::Dead)]
         );
         assert_eq!(roster.heartbeat(MinionId(1), 3, Vec::new(), at(131)), None);
-        assert_eq!(roster.heartbeat(MinionId(1), 4, Vec::new(), at(131)), Some(true));
+        assert_eq!(
+            roster.heartbeat(MinionId(1), 4, Vec::new(), at(131)),
+            Some(true)
+        );
         assert_eq!(
             roster.heartbeat(MinionId(1), 4, Vec::new(), at(132)),
             Some(false)

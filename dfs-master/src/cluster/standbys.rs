@@ -1,12 +1,12 @@
-//! The minions that keep a copy of the log and of a snapshot, for the day on which this master's
-//! machine is lost: who they are, what they have, and how far they are behind. Pure.
+//! Selects the standby minions, which store a copy of the master's log, and tracks their lag.
 //!
-//! Every minion asks for what comes next, and says what it has. Two of them are chosen, on different
-//! machines where there are such, and stay chosen until they are gone for long.
+//! A standby copy is a snapshot plus the log after it; a lost master can be recovered from it.
+//! Every minion polls the master and reports the state of its copy. The master selects two, on
+//! different hosts if possible. The selection survives short outages. This module is pure.
 
 use dfs_proto::{
     id::MinionId,
-    log::{StandbyStatus, Kept},
+    log::{Kept, StandbyStatus},
     minion::Liveness,
 };
 use std::{
@@ -14,31 +14,31 @@ use std::{
     time::Duration,
 };
 
-/// Keepers of one master.
+/// Standby minions per master.
 const STANDBYS: usize = 2;
-/// A minion that has asked so recently asks.
-const ASKS: Duration = Duration::from_secs(15);
-/// A keeper that has asked so recently follows: it hangs 2.5 s at the most.
-const FOLLOWS: Duration = Duration::from_secs(4);
-/// A new master hears for so long who has a copy before it chooses others.
-const HEARS: Duration = Duration::from_secs(3);
-/// After so long somebody should keep a copy.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Moments that are remembered, to tell for how long something has waited.
+/// A minion is eligible for this long after a poll.
+const ELIGIBLE_FOR: Duration = Duration::from_secs(15);
+/// A standby counts as following for this long after a poll. A long poll lasts at most 2.5 s.
+const FOLLOWING_FOR: Duration = Duration::from_secs(4);
+/// For this long after its start, a master selects only minions that already have a copy.
+const STARTUP_WAIT: Duration = Duration::from_secs(3);
+/// Grace period before a standby copy counts as missing.
+const GRACE: Duration = Duration::from_secs(60);
+/// Maximum number of sync times remembered for computing the lag.
 const MOMENTS_MAX: usize = 256;
-/// Log beside a snapshot from which on a new one is sent: this, or as much as the snapshot has.
+/// A new snapshot is sent once a copy's log exceeds both this size and the snapshot's.
 const LOG_BYTES_MIN: u64 = 64 << 20;
-/// And in so many segments beside the newest, at the least.
+/// A new snapshot also requires this many log segments besides the newest.
 const SEGMENTS_MIN: u32 = 3;
 
-/// A minion that could keep a copy.
+/// A minion that could store a standby copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StandbyCandidate {
-    /// Which.
+    /// The minion.
     pub minion: MinionId,
-    /// Its machine.
+    /// The minion's host.
     pub host: String,
-    /// Whether it can be counted on.
+    /// The minion's liveness.
     pub liveness: Liveness,
 }
 
@@ -46,27 +46,27 @@ pub struct StandbyCandidate {
 struct Known {
     heard: Duration,
     have: Option<Kept>,
-    /// Of two that have something for it, the log and a snapshot, the snapshot is next.
-    turn: bool,
+    /// If the minion needs both log and snapshot data, the next reply carries snapshot data.
+    snapshot_next: bool,
 }
 
-/// Who keeps what.
+/// The selected standby minions and the reported state of every copy.
 #[derive(Debug)]
 pub struct Standbys {
     since: Duration,
     known: BTreeMap<MinionId, Known>,
     chosen: Vec<MinionId>,
-    /// Indices up to which the log was synced, and when.
+    /// Synced log indices, with the time of each sync.
     moments: VecDeque<(u64, Duration)>,
 }
 
-/// Whether a copy has more of the log than another.
+/// The key that orders copies by recency: epoch, then log index.
 fn reach(have: Option<&Kept>) -> (u64, u64) {
     have.map_or((0, 0), |have| (have.epoch, have.index))
 }
 
 impl Standbys {
-    /// Of a master that began at this moment.
+    /// Creates the state of a master that started at `since`.
     pub fn of(since: Duration) -> Standbys {
         Standbys {
             since,
@@ -76,30 +76,40 @@ impl Standbys {
         }
     }
 
-    /// A minion asks, and says what it has.
+    /// Records a minion's poll and the copy that it reports.
     pub fn hear(&mut self, minion: MinionId, have: Option<Kept>, now: Duration) {
-        let turn = self.known.get(&minion).is_some_and(|known| known.turn);
+        let snapshot_next = self
+            .known
+            .get(&minion)
+            .is_some_and(|known| known.snapshot_next);
         let heard = now;
-        self.known.insert(minion, Known { heard, have, turn });
+        self.known.insert(
+            minion,
+            Known {
+                heard,
+                have,
+                snapshot_next,
+            },
+        );
     }
 
-    /// Whether it is the snapshot's turn, for a keeper that lacks some of that and of the log: every other
-    /// time it is.
+    /// Returns whether to send snapshot data next. Replies alternate while a standby needs both
+    /// snapshot and log data.
     pub fn take_turn(&mut self, minion: MinionId) -> bool {
         let Some(known) = self.known.get_mut(&minion) else {
             return false;
         };
-        known.turn = !known.turn;
-        !known.turn
+        known.snapshot_next = !known.snapshot_next;
+        !known.snapshot_next
     }
 
-    /// The log was synced up to `index`.
+    /// Records that the log was synced up to `index`.
     pub fn note_synced(&mut self, index: u64, now: Duration) {
         if self.moments.back().is_some_and(|(last, _)| *last >= index) {
             return;
         }
         if self.moments.len() == MOMENTS_MAX {
-            // The oldest stays: it says for how long somebody has been behind, at the least.
+            // The oldest entry stays, because it dates the lag of the slowest standby.
             self.moments.remove(1);
         }
         self.moments.push_back((index, now));
@@ -110,15 +120,15 @@ impl Standbys {
         }
     }
 
-    /// Chooses who keeps a copy; those that are chosen stay, as long as they are not gone for long or
-    /// share a machine that they need not share.
+    /// Updates the selection. A standby is replaced if it dies, stops polling, or needlessly shares
+    /// a host with the other one.
     pub fn choose(&mut self, all: &[StandbyCandidate], now: Duration) {
         let of = |minion: MinionId| all.iter().find(|one| one.minion == minion);
         self.known.retain(|minion, _| of(*minion).is_some());
         let known = &self.known;
         let asks = |one: &&StandbyCandidate| {
             let heard = known.get(&one.minion).map(|known| known.heard);
-            let recently = heard.is_some_and(|heard| now < heard + ASKS);
+            let recently = heard.is_some_and(|heard| now < heard + ELIGIBLE_FOR);
             one.liveness == Liveness::Alive && recently
         };
         let mut asking: Vec<&StandbyCandidate> = all.iter().filter(asks).collect();
@@ -126,13 +136,13 @@ impl Standbys {
             let have = known.get(&one.minion).and_then(|known| known.have.as_ref());
             (std::cmp::Reverse(reach(have)), one.minion)
         });
-        let early = now < self.since + HEARS;
+        let early = now < self.since + STARTUP_WAIT;
         let mut chosen: Vec<&StandbyCandidate> = Vec::new();
         for one in self.chosen.iter().filter_map(|minion| of(*minion)) {
             let elsewhere = |other: &&&StandbyCandidate| other.host != one.host;
             let shares = chosen.iter().any(|other| other.host == one.host);
             let shared_in_vain = shares && asking.iter().any(|other| elsewhere(&other));
-            // One that is there and asks for nothing has no room, or no disk.
+            // A live minion that does not poll has no free space or no disk.
             let takes_nothing = !early && one.liveness == Liveness::Alive && !asks(&one);
             let another = |other: &&StandbyCandidate| !self.chosen.contains(&other.minion);
             let idle = takes_nothing && asking.iter().any(another);
@@ -161,25 +171,27 @@ impl Standbys {
         self.known.get(&minion)?.have.as_ref()
     }
 
-    /// Whether a minion is to keep a copy.
+    /// Whether a minion is selected as a standby.
     pub fn is_chosen(&self, minion: MinionId) -> bool {
         self.chosen.contains(&minion)
     }
 
-    /// Whether a copy that is on none of the chosen may go: all of those have one.
+    /// Whether all standbys have a complete copy, so that other minions may delete theirs.
     pub fn suffice(&self) -> bool {
         let whole = |minion: &MinionId| self.have(*minion).is_some_and(is_whole);
         self.chosen.len() == STANDBYS && self.chosen.iter().all(whole)
     }
 
-    /// Whether a minion may give up the copy that it has for a new one, which it does then: not while another
-    /// of those that follow has none that is whole, nor before it is known who has.
+    /// Decides whether a minion may discard its copy to start a new one, and records it if so.
+    ///
+    /// A complete copy stays while another following standby has none, and during the startup wait.
     pub fn begins_anew(&mut self, minion: MinionId, now: Duration) -> bool {
         let whole = |known: &Known| known.have.as_ref().is_some_and(is_whole);
         let others = self.chosen.iter().filter(|other| **other != minion);
-        let follows = |known: &&Known| now < known.heard + FOLLOWS;
+        let follows = |known: &&Known| now < known.heard + FOLLOWING_FOR;
         let mut others = others.filter_map(|other| self.known.get(other));
-        let may = now >= self.since + HEARS && others.all(|other| !follows(&other) || whole(other));
+        let may = now >= self.since + STARTUP_WAIT
+            && others.all(|other| !follows(&other) || whole(other));
         let Some(known) = self.known.get_mut(&minion) else {
             return true;
         };
@@ -190,24 +202,25 @@ impl Standbys {
         begins
     }
 
-    /// Whether a keeper has all up to `index`, or none follows, so that there is nobody to wait for.
+    /// Whether a standby has the log up to `index`, or no standby follows that is worth waiting
+    /// for.
     pub fn has(&self, index: u64, now: Duration) -> bool {
         let mut follow = self.chosen.iter().filter_map(|minion| {
             let known = self.known.get(minion)?;
             let have = known.have.as_ref().filter(|have| is_whole(have))?;
-            (now < known.heard + FOLLOWS).then_some(have.index)
+            (now < known.heard + FOLLOWING_FOR).then_some(have.index)
         });
         let first = follow.next();
         match first {
-            // Those that follow ask soon after the start.
-            None => now >= self.since + HEARS,
+            // Existing standbys poll soon after the master starts.
+            None => now >= self.since + STARTUP_WAIT,
             Some(first) => first >= index || follow.any(|other| other >= index),
         }
     }
 
-    /// The oldest segment that a keeper has still to be sent, as far as is known.
+    /// Returns the oldest log segment that a standby may still need.
     pub fn hold(&self, now: Duration) -> u32 {
-        if now < self.since + PATIENCE && self.chosen.len() < STANDBYS {
+        if now < self.since + GRACE && self.chosen.len() < STANDBYS {
             return 0;
         }
         let next = |minion: &MinionId| self.have(*minion).map(|have| have.end.segment);
@@ -218,23 +231,28 @@ impl Standbys {
             .unwrap_or(u32::MAX)
     }
 
-    /// How many more minions should have a whole copy, of `minions` that there are, and do not; none
-    /// while it is too early to say.
+    /// Returns the number of missing complete copies in a cluster of `minions`. Returns 0 during
+    /// the grace period.
     pub fn missing(&self, minions: usize, now: Duration) -> usize {
         let whole = self.chosen.iter().filter(|minion| {
             let known = self.known.get(minion);
             known.is_some_and(|known| {
-                now < known.heard + PATIENCE && known.have.as_ref().is_some_and(is_whole)
+                now < known.heard + GRACE && known.have.as_ref().is_some_and(is_whole)
             })
         });
-        match now < self.since + PATIENCE {
+        match now < self.since + GRACE {
             true => 0,
             false => minions.min(STANDBYS).saturating_sub(whole.count()),
         }
     }
 
-    /// Where copies are and how far behind, of a log that is synced up to `synced`.
-    pub fn status(&self, all: &[StandbyCandidate], synced: u64, now: Duration) -> Vec<StandbyStatus> {
+    /// Returns the location of each copy and its lag behind index `synced`.
+    pub fn status(
+        &self,
+        all: &[StandbyCandidate],
+        synced: u64,
+        now: Duration,
+    ) -> Vec<StandbyStatus> {
         let status = self.known.iter().filter_map(|(minion, known)| {
             let have = known.have.as_ref()?;
             let host = all.iter().find(|one| one.minion == *minion)?.host.clone();
@@ -257,15 +275,15 @@ impl Standbys {
     }
 }
 
-/// Whether a master can be recovered from it.
+/// Whether the copy is complete enough to recover a master from.
 fn is_whole(have: &Kept) -> bool {
     have.snapshot > 0
 }
 
-/// Whether a keeper is to be sent a new snapshot: it has none, or much log beside it.
+/// Whether a standby needs a new snapshot, because it has none or its log has grown large.
 pub fn wants_snapshot(have: &Kept) -> bool {
     let much = have.log_bytes > LOG_BYTES_MIN.max(have.snapshot_bytes);
-    // Less than that would not become less by it.
+    // With only a few segments, a new snapshot would not shorten the log.
     let segments = have.end.segment.saturating_sub(have.oldest);
     have.snapshot == 0 || much && segments >= SEGMENTS_MIN
 }
@@ -322,13 +340,10 @@ mod tests {
     }
 
     #[test]
-    fn two_are_chosen_on_different_machines_and_stay_until_they_are_gone_for_long() {
+    fn two_standbys_are_chosen_on_different_hosts_and_stay_until_dead() {
         let mut standbys = asked(1);
         standbys.choose(&three(ALIVE), at(1));
-        assert!(
-            chosen(&standbys).is_empty(),
-            "it is heard first who has a copy"
-        );
+        assert!(chosen(&standbys).is_empty(), "the startup wait is not over");
         standbys.choose(&three(ALIVE), at(3));
         assert_eq!(chosen(&standbys), [1, 3]);
         let suspect = [Liveness::Suspect, Liveness::Alive, Liveness::Alive];
@@ -338,7 +353,11 @@ mod tests {
         standbys.choose(&three(dead), at(6));
         assert_eq!(chosen(&standbys), [3, 2]);
         standbys.choose(&three(ALIVE), at(7));
-        assert_eq!(chosen(&standbys), [3, 2], "who comes back is not needed");
+        assert_eq!(
+            chosen(&standbys),
+            [3, 2],
+            "a returning minion is not reselected"
+        );
         let two = &three(ALIVE)[..2];
         standbys.choose(two, at(8));
         assert_eq!(chosen(&standbys), [2, 1], "one was taken out");
@@ -350,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_copy_goes_before_those_who_have_none() {
+    fn minions_with_a_copy_are_preferred() {
         let mut standbys = asked(1);
         standbys.hear(MinionId(2), kept(4, 90), at(1));
         standbys.hear(MinionId(3), kept(4, 80), at(1));
@@ -360,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn one_copy_at_a_time_is_begun_anew() {
+    fn only_one_copy_is_restarted_at_a_time() {
         let mut standbys = asked(1);
         let [one, other] = [1, 3].map(MinionId);
         for minion in [one, other] {
@@ -372,15 +391,15 @@ mod tests {
         assert!(standbys.begins_anew(one, at(3)));
         assert!(!standbys.begins_anew(other, at(3)), "it has the only one");
         assert!(standbys.begins_anew(one, at(3)), "it has nothing to lose");
-        // One without room asks now and then, and is not waited for.
+        // A standby without free space polls rarely, and the master does not wait for it.
         assert!(standbys.begins_anew(other, at(9)));
     }
 
     #[test]
-    fn it_is_known_how_far_they_are_behind() {
+    fn the_lag_of_each_standby_is_tracked() {
         let mut standbys = asked(1);
         standbys.choose(&three(ALIVE), at(3));
-        assert!(standbys.has(100, at(3)), "nobody follows");
+        assert!(standbys.has(100, at(3)), "no standby follows");
         standbys.hear(MinionId(1), kept(5, 90), at(10));
         for index in 80..=100 {
             standbys.note_synced(index, at(index - 70));
@@ -389,7 +408,7 @@ mod tests {
         standbys.hear(MinionId(3), kept(5, 100), at(30));
         assert!(standbys.has(100, at(31)));
         assert!(!standbys.has(101, at(31)));
-        assert!(standbys.has(101, at(35)), "nobody has asked for long");
+        assert!(standbys.has(101, at(35)), "no standby has polled recently");
         assert_eq!(standbys.hold(at(70)), 90);
         let status = standbys.status(&three(ALIVE), 100, at(32));
         let lag: Vec<_> = status
@@ -404,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_sent_again_when_there_is_as_much_log() {
+    fn a_new_snapshot_is_sent_when_the_log_outgrows_the_old_one() {
         let with = |snapshot, snapshot_bytes, log_bytes| {
             wants_snapshot(&Kept {
                 snapshot,
