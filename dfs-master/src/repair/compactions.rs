@@ -1,5 +1,7 @@
-//! The rewrites under way: what is copied where, by whom, and how far that is. Forgotten with the
-//! leader: what was copied for it is then a block without a writer, that nothing names.
+//! Tracks running block compactions: their sources, target, minion and stage.
+//!
+//! This is soft state of the leader. After a restart, an unfinished target is an unreferenced block
+//! without a writer.
 
 use crate::engine::command::Move;
 use dfs_proto::id::{BlockId, InodeId, MinionId, SessionId};
@@ -8,160 +10,166 @@ use std::{
     time::Duration,
 };
 
-/// A block that could not be rewritten, and a file that was compacted, are left alone for so long.
-const REST: Duration = Duration::from_secs(300);
-/// Those that are left alone, of each kind, at the most: beyond that the oldest is tried again.
-const RESTING_MAX: usize = 1024;
+/// Cooldown for a block whose compaction failed, and for a file that was defragmented.
+const COOLDOWN: Duration = Duration::from_secs(300);
+/// Maximum cooldown entries of each kind. Beyond that, the oldest entry is evicted.
+const COOLDOWNS_MAX: usize = 1024;
 
-/// How far a rewrite is.
+/// The stage of a compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
-    /// A minion copies.
+    /// A minion is copying the live bytes.
     Copying,
-    /// It has copied so many bytes.
+    /// The minion has finished, after this many bytes.
     Copied(u32),
-    /// The new block is ended, and its replicas are to be sealed.
+    /// The new block is sealed in the tables, and its replicas have yet to be sealed.
     Sealing,
-    /// It came to nothing.
+    /// The compaction failed.
     Failed,
 }
 
-/// One rewrite.
+/// A running compaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Compaction {
-    /// Whose the new block is.
+    /// The session that owns the new block.
     pub session: SessionId,
-    /// Who copies.
+    /// The minion that copies.
     pub by: MinionId,
-    /// The worn block that it was begun for.
+    /// The fragmented block that triggered the compaction.
     pub source: BlockId,
-    /// The file that is compacted, if it was begun for that.
+    /// The file being defragmented, if any.
     pub file: Option<InodeId>,
-    /// All blocks that are copied from.
+    /// All source blocks.
     pub sources: BTreeSet<BlockId>,
-    /// What comes to stand where.
+    /// The source ranges and their offsets in the new block.
     pub moves: Vec<Move>,
-    /// How far it is.
+    /// The current stage.
     pub stage: Stage,
-    /// Since when.
+    /// The time when copying or sealing began.
     pub since: Duration,
 }
 
 impl Compaction {
-    /// Bytes that the new block is to have.
+    /// The expected length of the new block.
     pub fn length(&self) -> u32 {
         self.moves.last().map_or(0, |m| m.at + m.from.bytes())
     }
 }
 
-/// Those under way, by their new blocks.
+/// The running compactions, keyed by their new block.
 #[derive(Debug, Default)]
 pub struct Compactions {
     under_way: BTreeMap<BlockId, Compaction>,
-    resting: BTreeMap<BlockId, Duration>,
-    /// Files that were compacted, until they may be again.
+    cooldowns: BTreeMap<BlockId, Duration>,
+    /// Defragmented files, with the end of their cooldown.
     defragmented: BTreeMap<InodeId, Duration>,
 }
 
 impl Compactions {
-    /// Whether a minion copies into this block.
+    /// Whether the block is the target of a compaction.
     pub fn is_written(&self, block: BlockId) -> bool {
         self.under_way.contains_key(&block)
     }
 
-    /// Whether a worn block may be rewritten now.
+    /// Whether a fragmented block may be compacted now.
     pub fn may_begin(&self, source: BlockId, now: Duration) -> bool {
-        let rests = self.resting.get(&source).is_some_and(|until| *until > now);
-        !rests && !self.is_source(source)
+        let cooling = self
+            .cooldowns
+            .get(&source)
+            .is_some_and(|until| *until > now);
+        !cooling && !self.is_source(source)
     }
 
-    /// Whether a block is being rewritten.
+    /// Whether the block is a source of a compaction.
     pub fn is_source(&self, source: BlockId) -> bool {
         self.under_way
             .values()
             .any(|one| one.sources.contains(&source))
     }
 
-    /// Whether a file may be compacted now: not so often that it is all that is done to a file that
-    /// is being written.
+    /// Whether a file may be defragmented now. The cooldown prevents constant defragmentation of a
+    /// file that is being written.
     pub fn may_defragment(&self, file: InodeId, now: Duration) -> bool {
-        let rests = self.defragmented.get(&file).is_some_and(|until| *until > now);
-        !rests && self.under_way.values().all(|one| one.file != Some(file))
+        let cooling = self
+            .defragmented
+            .get(&file)
+            .is_some_and(|until| *until > now);
+        !cooling && self.under_way.values().all(|one| one.file != Some(file))
     }
 
-    /// Whether a minion copies: one rewrite at a time, to leave its disks to others.
+    /// Whether a minion is compacting. Each runs one compaction at a time, to limit its disk load.
     pub fn is_busy(&self, minion: MinionId) -> bool {
         self.under_way.values().any(|one| one.by == minion)
     }
 
-    /// One begins.
+    /// Records the start of a compaction into `block`.
     pub fn begin(&mut self, block: BlockId, compaction: Compaction) {
         self.under_way.insert(block, compaction);
     }
 
-    /// A minion has copied so much into a block.
+    /// Records that the minion has copied `length` bytes into `block`.
     pub fn copied(&mut self, block: BlockId, length: u32) {
         if let Some(one) = self.under_way.get_mut(&block) {
             one.stage = Stage::Copied(length);
         }
     }
 
-    /// A minion could not copy.
+    /// Records that the minion failed to copy.
     pub fn fail(&mut self, block: BlockId) {
         if let Some(one) = self.under_way.get_mut(&block) {
             one.stage = Stage::Failed;
         }
     }
 
-    /// The new block is ended.
+    /// Records that the new block is sealed in the tables.
     pub fn seal(&mut self, block: BlockId, now: Duration) {
         if let Some(one) = self.under_way.get_mut(&block) {
             (one.stage, one.since) = (Stage::Sealing, now);
         }
     }
 
-    /// What is under way: the new blocks, who copies, how far it is and since when.
+    /// Returns the new block, minion, stage and start time of each compaction.
     pub fn stages(&self) -> Vec<(BlockId, MinionId, Stage, Duration)> {
         let all = self.under_way.iter();
         all.map(|(block, one)| (*block, one.by, one.stage, one.since))
             .collect()
     }
 
-    /// One that is under way.
+    /// Returns the compaction into `block`.
     pub fn get(&self, block: BlockId) -> Option<&Compaction> {
         self.under_way.get(&block)
     }
 
-    /// It is done.
+    /// Removes and returns a completed compaction.
     pub fn end(&mut self, block: BlockId, now: Duration) -> Option<Compaction> {
         let done = self.under_way.remove(&block)?;
         if let Some(file) = done.file {
-            rest(&mut self.defragmented, file, now);
+            start_cooldown(&mut self.defragmented, file, now);
         }
         Some(done)
     }
 
-    /// It came to nothing, and is not begun again for a while.
+    /// Abandons a compaction, and starts the cooldown of its source and file.
     pub fn give_up(&mut self, block: BlockId, now: Duration) {
         let Some(one) = self.under_way.remove(&block) else {
             return;
         };
-        rest(&mut self.resting, one.source, now);
+        start_cooldown(&mut self.cooldowns, one.source, now);
         if let Some(file) = one.file {
-            rest(&mut self.defragmented, file, now);
+            start_cooldown(&mut self.defragmented, file, now);
         }
     }
 }
 
-fn rest<T: Ord + Copy>(resting: &mut BTreeMap<T, Duration>, what: T, now: Duration) {
-    resting.retain(|_, until| *until > now);
-    if resting.len() >= RESTING_MAX {
-        let soonest = resting.iter().min_by_key(|(_, until)| **until);
+fn start_cooldown<T: Ord + Copy>(cooldowns: &mut BTreeMap<T, Duration>, what: T, now: Duration) {
+    cooldowns.retain(|_, until| *until > now);
+    if cooldowns.len() >= COOLDOWNS_MAX {
+        let soonest = cooldowns.iter().min_by_key(|(_, until)| **until);
         if let Some(one) = soonest.map(|(one, _)| *one) {
-            resting.remove(&one);
+            cooldowns.remove(&one);
         }
     }
-    resting.insert(what, now + REST);
+    cooldowns.insert(what, now + COOLDOWN);
 }
 
 #[cfg(test)]
@@ -169,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rewrite_goes_step_by_step_and_rests_when_it_fails() {
+    fn a_compaction_passes_its_stages_and_cools_down_after_a_failure() {
         let (old, new, by, file) = (BlockId(1), BlockId(9), MinionId(3), InodeId(4));
         let mut compactions = Compactions::default();
         let compaction = Compaction {
@@ -194,12 +202,15 @@ mod tests {
         compactions.seal(new, now);
         assert_eq!(compactions.stages(), [(new, by, Stage::Sealing, now)]);
         assert!(compactions.end(new, now).is_some() && compactions.may_begin(old, now));
-        assert!(!compactions.may_defragment(file, now) && compactions.may_defragment(file, now + REST));
+        assert!(
+            !compactions.may_defragment(file, now)
+                && compactions.may_defragment(file, now + COOLDOWN)
+        );
         compactions.begin(new, compaction);
         compactions.fail(new);
         assert_eq!(compactions.stages()[0].2, Stage::Failed);
         compactions.give_up(new, now);
         assert!(!compactions.may_begin(old, now) && !compactions.is_busy(by));
-        assert!(compactions.may_begin(old, now + REST));
+        assert!(compactions.may_begin(old, now + COOLDOWN));
     }
 }

@@ -1,44 +1,45 @@
-//! One replica as its minion tells of it, against the block's row: what is to be done.
+//! Reconciles a replica in a minion's report with the block's row, and decides on an action.
 
 use crate::engine::reader::{BlockRow, BlockState, ReplicaHealth};
 use dfs_proto::{block::ReplicaState, id::MinionId, minion::Task};
 
 use crate::engine::command::ReplicaNews;
 
-/// What is to be done about a replica.
+/// The action to take for a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Remedy {
-    /// Nothing: it is as it should be, or not settled yet.
+    /// The replica is correct, or its state is not final yet.
     Nothing,
-    /// It is left alone, whatever the row says.
+    /// Preserve the replica, regardless of the row.
     Spare,
-    /// The row is to learn this.
+    /// Record this update in the row.
     Tell(ReplicaNews),
-    /// The minion is to do this.
+    /// Send this order to the minion.
     Order(Task),
-    /// It has missed orders to give up dead bytes, and is to carry out the last.
+    /// Resend the latest punch order, because the replica has missed some.
     Punch,
-    /// Its writer is to end the block soon: then it is known what each replica is worth.
+    /// Have the writer seal the block soon, which determines the valid replicas.
     End,
 }
 
-/// What is to be done about a replica that a minion has.
+/// Returns the action for a replica that a minion reports.
 pub fn remedy(minion: MinionId, held: &ReplicaState, row: Option<&BlockRow>) -> Remedy {
     let Some(row) = row else {
-        // Rows are there before bytes, and go after them: nothing will ever name this.
+        // A row is created before its replicas and removed after them, so this is an orphan.
         return Remedy::Order(Task::Drop {
             placement: u32::MAX,
         });
     };
     let Some((_, health)) = row.replicas.iter().find(|(of, _)| *of == minion) else {
         return match row.state {
-            // It was struck off and is back, or is a copy whose minion died before it had told. The others
-            // may have died since: it is read, and counts if it is whole; one too many goes later.
+            // The replica was removed from the row, or its minion died before reporting the copy.
+            // The other replicas may have died since, so it is verified and counts if intact. Any
+            // surplus is dropped later.
             BlockState::Sealed(length) if held.sealed && held.length == length && !held.damaged => {
-                read_first(row, length)
+                verify_first(row, length)
             }
-            // It was ended and moved here, which this log does not know any more: where it is said to be it
-            // may not be.
+            // The block was sealed and moved here in a lost part of the log. The locations in the
+            // row may be stale.
             BlockState::Open if held.sealed => Remedy::Spare,
             _ => Remedy::Order(Task::Drop {
                 placement: row.placement,
@@ -49,40 +50,41 @@ pub fn remedy(minion: MinionId, held: &ReplicaState, row: Option<&BlockRow>) -> 
         BlockState::Collecting => Remedy::Order(Task::Drop {
             placement: row.placement,
         }),
-        // It has lost what it had on its disk, or was asked before the last sync.
+        // The replica lost synced bytes, or the report predates the last sync.
         BlockState::Open if held.length < row.synced => Remedy::End,
-        // Its disk is back, and nobody else has what was written.
+        // The minion's disk is back, and no other replica has the data.
         BlockState::Open if row.counting().count() == 0 => Remedy::Order(Task::Measure),
         BlockState::Open => Remedy::Nothing,
         BlockState::Sealed(length) if held.length < length => match health {
             ReplicaHealth::Whole => Remedy::Tell(ReplicaNews::Worthless),
-            // Nobody may have what it was sealed at: then what is here is wanted.
+            // This replica is needed if no other one reaches the sealed length.
             _ if !row.is_kept_beside(minion) => Remedy::Order(Task::Seal { length }),
             ReplicaHealth::Writing => Remedy::Tell(ReplicaNews::Worthless),
-            // Its bytes are those of the others as far as it goes: it is a source for them until they are
-            // enough, and removed then.
+            // The replica is a valid prefix. It serves as a source until there are enough copies,
+            // and is removed then.
             ReplicaHealth::Lost => Remedy::Nothing,
         },
         BlockState::Sealed(length) if !held.sealed => Remedy::Order(Task::Seal { length }),
         BlockState::Sealed(length) if held.length > length => match health {
-            // It was ended there and then, without this one, which keeps to what it was told.
+            // The block was sealed shorter without this replica, whose own seal is final.
             ReplicaHealth::Lost => Remedy::Nothing,
             _ => Remedy::Tell(ReplicaNews::Worthless),
         },
         BlockState::Sealed(length) => match health {
-            // A damaged one stays as it is: what is whole of it may be wanted yet.
+            // A damaged replica is not punched, because its intact pieces may still be needed.
             ReplicaHealth::Whole if held.punched < row.punched && !held.damaged => Remedy::Punch,
             ReplicaHealth::Whole => Remedy::Nothing,
             ReplicaHealth::Writing => Remedy::Tell(ReplicaNews::Sealed { length }),
             ReplicaHealth::Lost if held.damaged => Remedy::Nothing,
-            // It is back, perhaps with a disk that had failed: it is read before it counts.
-            ReplicaHealth::Lost => read_first(row, length),
+            // The replica is back, perhaps from a failed disk. It must be verified before it
+            // counts.
+            ReplicaHealth::Lost => verify_first(row, length),
         },
     }
 }
 
-/// The minion reads what it has, and it counts if it is whole.
-fn read_first(row: &BlockRow, length: u32) -> Remedy {
+/// Orders the minion to verify its replica, which counts again if intact.
+fn verify_first(row: &BlockRow, length: u32) -> Remedy {
     Remedy::Order(Task::Copy {
         session: row.session,
         length,
@@ -91,9 +93,10 @@ fn read_first(row: &BlockRow, length: u32) -> Remedy {
     })
 }
 
-/// What is to be done about a replica that a minion should have and did not name in its report. Where it
-/// said itself that it was whole it is gone; else it is asked again, because the report may be older than
-/// the block.
+/// Returns the action for a replica that is missing from a minion's report.
+///
+/// A replica that the minion had confirmed as whole is lost. Otherwise the minion is asked again,
+/// because the report may predate the block.
 pub fn missing(minion: MinionId, row: &BlockRow) -> Remedy {
     let health = row
         .replicas
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_minion_holds_is_compared() {
+    fn reported_replicas_are_reconciled_with_their_rows() {
         use ReplicaHealth::{Lost, Whole, Writing};
         let sealed = |health| row(BlockState::Sealed(100), health);
         let kept_beside = |health| {
@@ -157,7 +160,7 @@ mod tests {
         };
         let drop = |placement| Remedy::Order(Task::Drop { placement });
         let seal = Remedy::Order(Task::Seal { length: 100 });
-        let told = Remedy::Tell(ReplicaNews::Sealed { length: 100 });
+        let recorded = Remedy::Tell(ReplicaNews::Sealed { length: 100 });
         let verified = Remedy::Order(Task::Copy {
             session: SessionId(1),
             length: 100,
@@ -177,7 +180,7 @@ mod tests {
                 drop(3),
             ),
             (held(100, true), Some(sealed(Whole)), Remedy::Nothing),
-            (held(100, true), Some(sealed(Writing)), told),
+            (held(100, true), Some(sealed(Writing)), recorded),
             (held(100, true), Some(sealed(Lost)), verified.clone()),
             (held(120, false), Some(sealed(Writing)), seal.clone()),
             (
@@ -186,7 +189,7 @@ mod tests {
                 Remedy::Tell(ReplicaNews::Worthless),
             ),
             (held(90, false), Some(kept_beside(Lost)), Remedy::Nothing),
-            // Perhaps it is the best that there is.
+            // The short replica may be the best one left.
             (held(90, false), Some(sealed(Writing)), seal.clone()),
             (held(90, false), Some(sealed(Lost)), seal),
             (
@@ -216,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_as_the_log_says_is_neither_dropped_nor_ordered_for_ever() {
+    fn replicas_that_contradict_the_log_cause_no_loss_or_endless_orders() {
         use ReplicaHealth::{Lost, Writing};
         let of = |minion, held, row| remedy(minion, &held, Some(&row));
         let sealed = |health| row(BlockState::Sealed(100), health);
@@ -233,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_replica_that_lost_what_was_synced_has_the_block_ended() {
+    fn a_block_is_sealed_when_an_open_replica_loses_synced_bytes() {
         for (synced, expected) in [(5, Remedy::Nothing), (6, Remedy::End)] {
             let row = BlockRow {
                 synced,
@@ -244,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_missed_orders_to_give_bytes_up_gets_the_last() {
+    fn a_replica_that_missed_punch_orders_gets_the_latest() {
         let row = BlockRow {
             punched: 2,
             ..row(BlockState::Sealed(100), ReplicaHealth::Whole)
@@ -266,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_minion_does_not_hold_is_asked_for() {
+    fn an_unreported_replica_is_queried_or_marked_lost() {
         use ReplicaHealth::{Lost, Whole, Writing};
         let sealed = |health| row(BlockState::Sealed(100), health);
         let seal = Remedy::Order(Task::Seal { length: 100 });

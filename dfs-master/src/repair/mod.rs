@@ -1,21 +1,23 @@
-//! Keeping blocks as they should be: what minions hold against what the rows say, orders until they
-//! are carried out, blocks of dead writers, and the survey of what is endangered.
+//! Block maintenance: report reconciliation, re-replication, compaction and hole punching.
+//!
+//! The module also queues orders for minions, seals the blocks of dead writers, and surveys
+//! under-replicated blocks.
 
-mod replica_plan;
+mod compactions;
 mod compare;
-mod replications;
 mod orders;
 mod punches;
 mod rate;
-mod compactions;
+mod replica_plan;
+mod replications;
 mod settle;
 mod survey;
 
-pub use replica_plan::{ReplicaPlan, RepairMinion, MOVED, Wanted, replica_plan};
+pub use compactions::{Compaction, Compactions, Stage};
 pub use compare::{Remedy, missing, remedy};
-pub use replications::{Replicated, Replications};
 pub use orders::OrderQueue;
 pub use punches::Punches;
-pub use compactions::{Compaction, Compactions, Stage};
+pub use replica_plan::{MOVED, RepairMinion, ReplicaPlan, Wanted, replica_plan};
+pub use replications::{Replicated, Replications};
 pub use settle::{Measures, Settling, next};
 pub use survey::{Survey, Tally};

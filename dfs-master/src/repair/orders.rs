@@ -1,7 +1,7 @@
-//! The desk where orders to minions lie until they are reported finished.
+//! Queues orders for minions until the minions report them finished.
 //!
-//! One order for each replica at a time; a newer one takes its place under a higher number, and
-//! what is reported of the older one is passed over.
+//! Each replica has at most one pending order. A newer order replaces it under a higher number, and
+//! the result of the older one is ignored.
 
 use dfs_proto::{
     id::{BlockId, MinionId},
@@ -9,25 +9,26 @@ use dfs_proto::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Orders that wait for one minion, at the most; what does not fit is found again later.
+/// Maximum pending orders per minion. Work that does not fit is rediscovered later.
 const WAITING_MAX: usize = 8192;
-/// Orders in one answer.
+/// Maximum orders per reply.
 const ANSWER_MAX: usize = 256;
-/// Ranges in all of them, beside those of the first: an answer has to fit into a message.
+/// Maximum punch ranges per reply, so that it fits in a message. The first order is always sent.
 const RANGES_MAX: usize = 64 << 10;
 
-/// Orders that are not finished.
+/// The pending orders of all minions.
 #[derive(Debug, Default)]
 pub struct OrderQueue {
     term: u64,
     number: u64,
     waiting: BTreeMap<MinionId, BTreeMap<BlockId, Order>>,
-    /// Minions that are to report again: there was no room for all that followed from the last report.
-    crowded: BTreeSet<MinionId>,
+    /// Minions that must report again, because the orders from their last report overflowed the
+    /// queue.
+    overflowed: BTreeSet<MinionId>,
 }
 
 impl OrderQueue {
-    /// The desk of a leader of this term, which must be higher than that of every leader before.
+    /// Creates a leader's queue. `term` must exceed that of every earlier leader.
     pub fn of(term: u64) -> OrderQueue {
         OrderQueue {
             term,
@@ -35,16 +36,16 @@ impl OrderQueue {
         }
     }
 
-    /// Takes all orders back by which a minion would give up what it has: it has not been heard of, and by
-    /// the time that it is, it may have the last copy.
+    /// Cancels the drop orders of an unresponsive minion, which may hold the last copy when it
+    /// returns.
     pub fn spare(&mut self, minion: MinionId) {
         if let Some(waiting) = self.waiting.get_mut(&minion) {
             waiting.retain(|_, order| !matches!(order.task, Task::Drop { .. }));
         }
     }
 
-    /// Gives an order, unless the same one waits already; answers whether there was room for it, which there
-    /// is for copies from others: few are under way at once.
+    /// Queues an order unless an identical one is pending. Returns `false` if the queue is full.
+    /// Re-replication orders are always accepted, because few run at once.
     pub fn issue(&mut self, minion: MinionId, block: BlockId, task: Task) -> bool {
         let waiting = self.waiting.entry(minion).or_default();
         if waiting.get(&block).is_some_and(|order| order.task == task) {
@@ -65,34 +66,36 @@ impl OrderQueue {
         true
     }
 
-    /// As [`OrderQueue::issue`]; if there is no room the minion reports again, by which the order is found anew.
+    /// Like [`OrderQueue::issue`], but on overflow requests a new report to rediscover the order.
     pub fn issue_or_have_reported(&mut self, minion: MinionId, block: BlockId, task: Task) {
         if !self.issue(minion, block, task) {
-            self.crowded.insert(minion);
+            self.overflowed.insert(minion);
         }
     }
 
-    /// Whether a minion is to report again, and what follows from that fits.
+    /// Whether a minion must report again and its queue has space for the resulting orders.
     pub fn wants_report(&self, minion: MinionId) -> bool {
         let waiting = self.waiting.get(&minion);
         let fits = waiting.is_none_or(|waiting| waiting.len() < WAITING_MAX / 2);
-        fits && self.crowded.contains(&minion)
+        fits && self.overflowed.contains(&minion)
     }
 
-    /// A minion begins to report.
+    /// Records that a minion has started a report.
     pub fn is_reporting(&mut self, minion: MinionId) {
-        self.crowded.remove(&minion);
+        self.overflowed.remove(&minion);
     }
 
-    /// Takes an order back that is not reported finished.
+    /// Cancels a pending order.
     pub fn withdraw(&mut self, minion: MinionId, block: BlockId) {
         if let Some(waiting) = self.waiting.get_mut(&minion) {
             waiting.remove(&block);
         }
     }
 
-    /// The oldest orders for a minion; first those without which bytes may be lost for good, last those to
-    /// read what it has, or to give up a part of it: there may be many, and others wait for the rest.
+    /// Returns a minion's next orders, by priority and then by age.
+    ///
+    /// Urgent copies come first, because they prevent data loss. Verifications and punches come
+    /// last: they can be numerous and would delay orders that have waiters.
     pub fn for_minion(&self, minion: MinionId) -> Vec<Order> {
         let waiting = self
             .waiting
@@ -119,7 +122,7 @@ impl OrderQueue {
         orders
     }
 
-    /// An order is reported finished; answers it, if it is the one that waits.
+    /// Removes and returns the pending order that `finished` refers to, unless it was replaced.
     pub fn finish(&mut self, minion: MinionId, finished: &Finished) -> Option<Order> {
         let waiting = self.waiting.get_mut(&minion)?;
         let order = waiting.get(&finished.block)?;
@@ -129,33 +132,33 @@ impl OrderQueue {
         waiting.remove(&finished.block)
     }
 
-    /// Whether an order for this replica waits.
+    /// Whether an order for this replica is pending.
     pub fn waits(&self, minion: MinionId, block: BlockId) -> bool {
         self.waiting
             .get(&minion)
             .is_some_and(|waiting| waiting.contains_key(&block))
     }
 
-    /// Whether an order to make a copy of this block waits.
+    /// Whether a copy order for this replica is pending.
     pub fn copies(&self, minion: MinionId, block: BlockId) -> bool {
         let waiting = self.waiting.get(&minion);
         let order = waiting.and_then(|waiting| waiting.get(&block));
         order.is_some_and(|order| matches!(order.task, Task::Copy { .. }))
     }
 
-    /// The minions for which an order for this block waits.
+    /// Returns the minions with a pending order for this block.
     pub fn minions_of(&self, block: BlockId) -> Vec<MinionId> {
         let all = self.waiting.iter();
         let of_it = all.filter(|(_, waiting)| waiting.contains_key(&block));
         of_it.map(|(minion, _)| *minion).collect()
     }
 
-    /// How many wait.
+    /// The number of pending orders.
     pub fn len(&self) -> usize {
         self.waiting.values().map(BTreeMap::len).sum()
     }
 
-    /// Whether none waits.
+    /// Whether no order is pending.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -181,7 +184,11 @@ mod tests {
             block: order.block,
             outcome: Ok(None),
         };
-        assert_eq!(order_queue.finish(minion, &done(&orders[0])), None, "an older one");
+        assert_eq!(
+            order_queue.finish(minion, &done(&orders[0])),
+            None,
+            "an older one"
+        );
         let newer = order_queue.for_minion(minion);
         assert!(newer[0].number > orders[0].number && newer[0].term == 7);
         assert_eq!(order_queue.minions_of(block), [minion]);
@@ -200,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_has_no_more_ranges_than_fit() {
+    fn a_reply_limits_the_number_of_punch_ranges() {
         let minion = MinionId(1);
         let mut order_queue = OrderQueue::of(7);
         for block in 0..100 {
@@ -213,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_away_is_not_told_to_drop_what_it_has() {
+    fn drop_orders_of_an_unresponsive_minion_are_cancelled() {
         let minion = MinionId(1);
         let mut order_queue = OrderQueue::of(7);
         order_queue.issue(minion, BlockId(1), Task::Drop { placement: 3 });

@@ -1,17 +1,18 @@
-//! Who has carried out the decisions to give up dead bytes: as long as somebody has not, they are
-//! ordered again. Forgotten with the leader, and learned again by ordering once more.
+//! Tracks which minions have completed a block's latest hole punch, so that the rest are retried.
+//!
+//! This is soft state. A new leader rebuilds it by repeating the orders.
 
 use dfs_proto::id::{BlockId, MinionId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The decisions under way.
+/// The punches in progress.
 #[derive(Debug, Default)]
 pub struct Punches {
     done: BTreeMap<BlockId, (u32, BTreeSet<MinionId>)>,
 }
 
 impl Punches {
-    /// Those of `minions`, which are to carry out the `count`-th decision on a block, that have not.
+    /// Returns those of `minions` that have not completed the block's `count`-th punch.
     pub fn missing(&mut self, block: BlockId, count: u32, minions: &[MinionId]) -> Vec<MinionId> {
         let (last, done) = self.done.entry(block).or_default();
         if count != *last {
@@ -22,7 +23,7 @@ impl Punches {
         missing.copied().collect()
     }
 
-    /// A minion has carried out the `count`-th decision on a block, or has nothing to give up.
+    /// Records that a minion has completed the block's `count`-th punch, or has nothing to punch.
     pub fn carried_out(&mut self, block: BlockId, minion: MinionId, count: u32) {
         let expected = self.done.get_mut(&block);
         if let Some((_, done)) = expected.filter(|(last, _)| *last == count) {
@@ -30,7 +31,7 @@ impl Punches {
         }
     }
 
-    /// Everyone has, or the block goes.
+    /// Stops tracking a block, once all minions are done or the block is collected.
     pub fn forget(&mut self, block: BlockId) {
         self.done.remove(&block);
     }
@@ -41,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_decision_is_missed_until_it_is_carried_out() {
+    fn a_punch_is_pending_until_each_minion_completes_it() {
         let (block, us, them) = (BlockId(9), MinionId(1), MinionId(2));
         let mut punches = Punches::default();
         assert_eq!(punches.missing(block, 1, &[us, them]), [us, them]);

@@ -1,11 +1,11 @@
-//! How fast copies are being made, by what the last minute saw.
+//! Measures the re-replication rate over a sliding window of one minute.
 
 use std::{collections::VecDeque, time::Duration};
 
-/// What lies further back says nothing of now.
+/// The length of the window.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Copies made and bytes in them, in one second.
+/// Copies and bytes completed in one second.
 #[derive(Clone, Copy, Debug)]
 struct Second {
     at: u64,
@@ -13,14 +13,14 @@ struct Second {
     bytes: u64,
 }
 
-/// The last minute, second by second.
+/// The window, in buckets of one second.
 #[derive(Debug, Default)]
 pub struct Rate {
     seconds: VecDeque<Second>,
 }
 
 impl Rate {
-    /// A copy was made.
+    /// Records a completed copy.
     pub fn made(&mut self, bytes: u64, now: Duration) {
         let at = now.as_secs();
         self.seconds.retain(|one| at - one.at < WINDOW.as_secs());
@@ -45,13 +45,13 @@ impl Rate {
         (at.saturating_sub(first) + 1, lately)
     }
 
-    /// Bytes a second.
+    /// Returns the rate in bytes per second.
     pub fn bytes(&self, now: Duration) -> u64 {
         let (seconds, lately) = self.lately(now);
         lately.map(|one| one.bytes).sum::<u64>() / seconds
     }
 
-    /// How long so many copies will take at this rate; `None` if nothing was copied lately.
+    /// Estimates the time for `copies` more copies. Returns `None` if the window is empty.
     pub fn left(&self, copies: u64, now: Duration) -> Option<Duration> {
         let (seconds, lately) = self.lately(now);
         let made = lately.map(|one| one.copies).sum::<u64>();
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_that_of_the_last_minute() {
+    fn the_rate_covers_the_last_minute() {
         let mut rate = Rate::default();
         assert_eq!((rate.bytes(at(5)), rate.left(10, at(5))), (0, None));
         rate.made(600, at(10));
@@ -85,7 +85,7 @@ mod tests {
             (rate.bytes(at(13)), rate.left(3, at(13))),
             (600, Some(at(4)))
         );
-        // It falls while nothing is made, and is forgotten.
+        // The rate decays while idle, and old buckets expire.
         assert_eq!(rate.bytes(at(49)), 60);
         assert_eq!(
             (rate.bytes(at(71)), rate.left(1, at(71))),

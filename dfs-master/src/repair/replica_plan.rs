@@ -1,8 +1,8 @@
-//! What a sealed block needs: one more copy, one copy less, or nothing. Pure.
+//! Plans the next replication step for a sealed block: add a replica, drop one, or do nothing.
 //!
-//! Few steps at a time, each of which leaves no fewer good copies than are wanted, or than there were, and
-//! no byte in fewer places: a copy is made before one is given up. Where there is no other minion for it, it
-//! is made beside a damaged or short one, and then put in its place.
+//! No step leaves fewer good copies than were wanted or present, or any byte in fewer places. A new
+//! replica is created before an old one is dropped. Without a spare minion, it is written beside a
+//! damaged or short replica and then replaces it. This module is pure.
 
 use crate::engine::reader::{BlockRow, ReplicaHealth};
 use dfs_proto::{id::MinionId, minion::Liveness};
@@ -11,37 +11,37 @@ use std::{
     time::Duration,
 };
 
-/// Minions may differ by so many thousandths of their room in what is used.
+/// Tolerated difference in usage between minions, in thousandths of their capacity.
 const UNEVEN: u32 = 50;
 
-/// So many blocks may be on their way to a minion that has not told of them yet.
+/// Allowance for blocks that are in transit to a minion and not yet in its reported usage.
 const COMING: u32 = 5;
 
-/// What is said to be left of a block that has all its copies, and is to be elsewhere.
+/// The value of `left` for a fully replicated block that is only being rebalanced.
 pub const MOVED: usize = usize::MAX;
 
-/// A minion, as far as the care for blocks is concerned.
+/// The planner's view of a minion.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RepairMinion {
-    /// Which.
+    /// The minion.
     pub minion: MinionId,
-    /// The machine it runs on.
+    /// The minion's host.
     pub host: String,
-    /// Its rack; empty where there are none.
+    /// The minion's rack, or empty if it has none.
     pub rack: String,
-    /// Whether it can be counted on.
+    /// The minion's liveness.
     pub liveness: Liveness,
-    /// For how long it has been silent.
+    /// The time since its last heartbeat.
     pub silence: Duration,
-    /// Whether a disk of it works.
+    /// Whether it has a working disk.
     pub has_disk: bool,
-    /// The most bytes that one of its disks may still take.
+    /// The largest free space on any one of its disks, in bytes.
     pub free: u64,
-    /// Thousandths of its room that are used.
+    /// Its usage, in thousandths of its capacity.
     pub fill: u32,
-    /// Thousandths of its room that one block takes.
+    /// The size of one block, in thousandths of its capacity.
     pub share: u32,
-    /// It is being drained: it gets nothing, and what it has is to be elsewhere.
+    /// The minion is draining: it gets no replicas, and its own must move away.
     pub leaves: bool,
 }
 
@@ -55,46 +55,46 @@ impl RepairMinion {
     }
 }
 
-/// What a block needs next.
+/// The next step for a block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReplicaPlan {
-    /// Nothing, or nothing that can be done now.
+    /// No step is needed, or none is possible now.
     Nothing,
-    /// A copy on another minion. The fewer good copies are `left`, the sooner.
+    /// Create a replica. Blocks with fewer good copies `left` have priority.
     Copy {
-        /// Whole copies on minions that are not dead, those that leave among them.
+        /// Intact replicas on minions that are not dead, including draining ones.
         left: usize,
-        /// Where it is best made: the first, unless that has too much to do. What is there of the block is
-        /// replaced when the copy is whole.
+        /// Targets, best first; a busy one is skipped. The finished copy replaces any replica
+        /// already on the target.
         to: Vec<MinionId>,
-        /// Who has bytes of it: whole copies first, of these those that can be counted on.
+        /// Sources: intact replicas first, and among them those on responsive minions.
         from: Vec<MinionId>,
     },
-    /// One copy less: this one is damaged, or on its way out, or one too many.
+    /// Stop counting this replica, because it is damaged, draining or surplus.
     GiveUp(MinionId),
-    /// What is left of a copy that counts no more is to be removed.
+    /// Delete the remains of replicas that no longer count.
     Remove(Vec<MinionId>),
 }
 
-/// What is wished for a block.
+/// The replication targets of a block.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted {
-    /// Copies, of what is under no policy of a directory.
+    /// Wanted copies for data without a directory policy.
     pub copies: usize,
-    /// Copies that are enough for an fsync, of the same.
+    /// Copies that an fsync of such data requires.
     pub least: usize,
-    /// How long the copies of a minion that is dead are waited for, unless only one is left.
+    /// How long to wait for a dead minion's replicas, unless only one copy is left.
     pub patience: Duration,
     /// Bytes that a minion must have free for a copy.
     pub room: u64,
 }
 
 impl Wanted {
-    /// What is wished for this block, of which files under policies may have bytes.
+    /// Adjusts the targets to the policies of the files that have bytes in this block.
     fn of(self, row: &BlockRow, minions: &[RepairMinion]) -> Wanted {
         let stay = minions.iter().filter(|one| !one.leaves).count();
         let copies = row.wants.copies(self.copies, stay);
-        // What policies take for enough is not known of a block: all but one, perhaps.
+        // The row does not record the policies' minimum, so assume all copies but one.
         let of_policies = if row.wants.most == 0 { 0 } else { copies - 1 };
         let least = self.least.max(of_policies).min(copies);
         Wanted {
@@ -105,7 +105,7 @@ impl Wanted {
     }
 }
 
-/// What a block needs next, where its replicas on these minions are `damaged`.
+/// Returns the next step for a block. `damaged` identifies the minions with a damaged replica.
 pub fn replica_plan(
     row: &BlockRow,
     wanted: Wanted,
@@ -136,14 +136,14 @@ pub fn replica_plan(
         match (health, one.liveness) {
             (ReplicaHealth::Lost, Liveness::Alive) => remains.push(*minion),
             (ReplicaHealth::Lost, _) => {}
-            // The block was ended without it.
+            // The block was sealed without this replica.
             (ReplicaHealth::Writing, Liveness::Dead) => {
                 surplus.push(*minion);
                 gone.push(one);
             }
-            // It is being ended.
+            // The replica is being sealed.
             (ReplicaHealth::Writing, Liveness::Alive) => return ReplicaPlan::Nothing,
-            // Nor is one that is silent counted on to end it: an fsync may wait for copies enough.
+            // A suspect minion may never seal its replica, and an fsync may be waiting for copies.
             (_, Liveness::Dead) | (ReplicaHealth::Writing, Liveness::Suspect) => gone.push(one),
             _ if damaged(*minion) => bad.push(one),
             _ if one.leaves => leaving.push(one),
@@ -153,13 +153,13 @@ pub fn replica_plan(
     }
     let copies = wanted.copies;
     let left = good.len() + late.len();
-    // One that is late may yet answer.
+    // Replicas on suspect minions still count, because the minions may return.
     if left < copies {
-        return short(
+        return plan_repair(
             row,
             wanted,
             minions,
-            &Kept {
+            &Replicas {
                 good,
                 late,
                 leaving,
@@ -184,12 +184,12 @@ pub fn replica_plan(
         return ReplicaPlan::GiveUp(one.minion);
     }
     match remains.is_empty() {
-        true => better_place(row, wanted, minions, &good),
+        true => plan_rebalance(row, wanted, minions, &good),
         false => ReplicaPlan::Remove(remains),
     }
 }
 
-struct Kept<'a> {
+struct Replicas<'a> {
     good: Vec<&'a RepairMinion>,
     late: Vec<&'a RepairMinion>,
     leaving: Vec<&'a RepairMinion>,
@@ -198,28 +198,36 @@ struct Kept<'a> {
     remains: Vec<MinionId>,
 }
 
-/// Too few copies are left.
-fn short(row: &BlockRow, wanted: Wanted, minions: &[RepairMinion], kept: &Kept<'_>) -> ReplicaPlan {
-    let stay = kept.good.len() + kept.late.len();
-    let left = stay + kept.leaving.len();
-    // Of what is damaged and what is too short a whole one may come; of nothing, nothing.
-    let is_nothing = left == 0 && kept.bad.is_empty() && kept.remains.is_empty();
-    // A block that ended before its first byte has none to lose, and goes soon.
+/// Plans the next step for an under-replicated block.
+fn plan_repair(
+    row: &BlockRow,
+    wanted: Wanted,
+    minions: &[RepairMinion],
+    found: &Replicas<'_>,
+) -> ReplicaPlan {
+    let stay = found.good.len() + found.late.len();
+    let left = stay + found.leaving.len();
+    // Damaged and short replicas may combine into an intact one, so they count as sources.
+    let is_nothing = left == 0 && found.bad.is_empty() && found.remains.is_empty();
+    // An empty block has no data to lose, and is collected soon.
     if is_nothing || row.sealed() == Some(0) {
         return ReplicaPlan::Nothing;
     }
-    let unended = row.replicas.iter().find(|(of, health)| {
+    let unsealed = row.replicas.iter().find(|(of, health)| {
         let is_dead = |one: &&RepairMinion| one.minion == *of && one.liveness == Liveness::Dead;
-        *health == ReplicaHealth::Writing && kept.gone.iter().any(is_dead)
+        *health == ReplicaHealth::Writing && found.gone.iter().any(is_dead)
     });
-    // Whoever waits until the block has ended wherever it counts, as a rename over a file does, does not wait
-    // for the dead.
-    if let Some((minion, _)) = unended.filter(|_| left >= wanted.least.max(1)) {
+    // A rename over a file waits until all counted replicas are sealed. Such operations must not
+    // wait for a dead minion.
+    if let Some((minion, _)) = unsealed.filter(|_| left >= wanted.least.max(1)) {
         return ReplicaPlan::GiveUp(*minion);
     }
-    let waits = kept.gone.iter().filter(|one| one.silence < wanted.patience);
+    let waits = found
+        .gone
+        .iter()
+        .filter(|one| one.silence < wanted.patience);
     let waits = waits.count();
-    // Of one that comes back a whole copy can be made; of what is left now, perhaps.
+    // A returning minion has an intact replica, whereas the remains might not yield one.
     if (left > 1 && stay + waits >= wanted.copies) || (left == 0 && waits > 0) {
         return ReplicaPlan::Nothing;
     }
@@ -228,17 +236,17 @@ fn short(row: &BlockRow, wanted: Wanted, minions: &[RepairMinion], kept: &Kept<'
         .iter()
         .filter(|one| one.may_take(wanted.room) && !holds(one.minion))
         .collect();
-    let stay = || kept.good.iter().chain(&kept.late);
+    let stay = || found.good.iter().chain(&found.late);
     to.sort_by_key(|one| {
         let host = stay().any(|other| other.host == one.host);
         let rack = stay().any(|other| other.rack == one.rack);
         (host, rack, Reverse(one.free), one.minion)
     });
     if to.is_empty() {
-        // Short and damaged ones are replaced. That takes no room for longer than it takes.
+        // Replace short and damaged replicas in place. This needs extra space only during the copy.
         let is_poor = |one: &&RepairMinion| {
-            let is_bad = kept.bad.iter().any(|bad| bad.minion == one.minion);
-            is_bad || kept.remains.contains(&one.minion)
+            let is_bad = found.bad.iter().any(|bad| bad.minion == one.minion);
+            is_bad || found.remains.contains(&one.minion)
         };
         to = minions.iter().filter(|one| one.may_take(0)).collect();
         to.retain(is_poor);
@@ -246,19 +254,26 @@ fn short(row: &BlockRow, wanted: Wanted, minions: &[RepairMinion], kept: &Kept<'
             return ReplicaPlan::Nothing;
         }
     }
-    let from = kept.good.iter().chain(&kept.leaving).chain(&kept.late);
-    let from = from.chain(&kept.bad).map(|one| one.minion);
+    let from = found.good.iter().chain(&found.leaving).chain(&found.late);
+    let from = from.chain(&found.bad).map(|one| one.minion);
     ReplicaPlan::Copy {
         left,
         to: to.into_iter().map(|one| one.minion).collect(),
-        from: from.chain(kept.remains.iter().copied()).collect(),
+        from: from.chain(found.remains.iter().copied()).collect(),
     }
 }
 
-/// Whether a block that has all it should is better off elsewhere: on a host or in a rack that has no
-/// copy yet, where two share one; or on a minion that is emptier. The copy comes first, and then one too
-/// many is found. Each step makes places more, or goes to a minion that is emptier: there is an end.
-fn better_place(row: &BlockRow, wanted: Wanted, minions: &[RepairMinion], good: &[&RepairMinion]) -> ReplicaPlan {
+/// Plans the rebalancing of a fully replicated block.
+///
+/// A replica moves away from a shared host or rack, or to an emptier minion. The copy comes first;
+/// a later step drops the surplus. Each move adds a failure domain or evens out usage, so
+/// rebalancing terminates.
+fn plan_rebalance(
+    row: &BlockRow,
+    wanted: Wanted,
+    minions: &[RepairMinion],
+    good: &[&RepairMinion],
+) -> ReplicaPlan {
     if good.len() != wanted.copies || row.replicas.len() != wanted.copies {
         return ReplicaPlan::Nothing;
     }
@@ -291,8 +306,8 @@ fn better_place(row: &BlockRow, wanted: Wanted, minions: &[RepairMinion], good: 
     }
 }
 
-/// Of more copies than are wanted, the one that is missed the least: it shares a host, or a rack, with
-/// another, or its minion is the fullest.
+/// Returns the replica to drop first: one that shares a host, then a rack, then the one on the
+/// fullest minion.
 fn least_useful<'a>(good: &[&'a RepairMinion]) -> Option<&'a RepairMinion> {
     let shares = |one: &RepairMinion, what: fn(&RepairMinion) -> &String| {
         let same = good.iter().filter(|other| what(other) == what(one));
@@ -306,5 +321,5 @@ fn least_useful<'a>(good: &[&'a RepairMinion]) -> Option<&'a RepairMinion> {
 }
 
 #[cfg(test)]
-#[path = "care_tests.rs"]
+#[path = "replica_plan_tests.rs"]
 mod tests;

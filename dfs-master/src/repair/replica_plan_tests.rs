@@ -1,4 +1,4 @@
-//! The care for a block against a cluster in which every step is carried out at once.
+//! Tests the replica planner on a model cluster that executes each step immediately.
 
 use super::*;
 use crate::engine::reader::{BlockState, Wants};
@@ -65,7 +65,10 @@ const SOUND: fn(MinionId) -> bool = |_| false;
 fn a_dead_minion_is_waited_for_unless_one_copy_is_left() {
     let row = block(&[1, 2, 3]);
     let all = |third: RepairMinion| vec![minion(1), minion(2), third, minion(4)];
-    assert_eq!(replica_plan(&row, wanted(3), &all(minion(3)), SOUND), ReplicaPlan::Nothing);
+    assert_eq!(
+        replica_plan(&row, wanted(3), &all(minion(3)), SOUND),
+        ReplicaPlan::Nothing
+    );
     assert_eq!(
         replica_plan(&row, wanted(3), &all(dead(3, 40)), SOUND),
         ReplicaPlan::Nothing
@@ -75,7 +78,10 @@ fn a_dead_minion_is_waited_for_unless_one_copy_is_left() {
         to: numbers(&[4]),
         from: numbers(&[1, 2]),
     };
-    assert_eq!(replica_plan(&row, wanted(3), &all(dead(3, 60)), SOUND), copy);
+    assert_eq!(
+        replica_plan(&row, wanted(3), &all(dead(3, 60)), SOUND),
+        copy
+    );
     let two_dead = [minion(1), dead(2, 31), dead(3, 31), minion(4)];
     let copy = ReplicaPlan::Copy {
         left: 1,
@@ -83,7 +89,7 @@ fn a_dead_minion_is_waited_for_unless_one_copy_is_left() {
         from: numbers(&[1]),
     };
     assert_eq!(replica_plan(&row, wanted(3), &two_dead, SOUND), copy);
-    // Where none is left whole, whoever may come back has one.
+    // Without an intact replica, the planner waits for the minion that may bring one back.
     let copy = ReplicaPlan::Copy {
         left: 0,
         to: numbers(&[4]),
@@ -95,11 +101,14 @@ fn a_dead_minion_is_waited_for_unless_one_copy_is_left() {
         assert_eq!(replica_plan(&row, wanted(3), &all, bad), step);
     }
     let none = [dead(1, 90), dead(2, 90), dead(3, 90), minion(4)];
-    assert_eq!(replica_plan(&row, wanted(3), &none, SOUND), ReplicaPlan::Nothing);
+    assert_eq!(
+        replica_plan(&row, wanted(3), &none, SOUND),
+        ReplicaPlan::Nothing
+    );
 }
 
 #[test]
-fn a_damaged_copy_gives_way_to_a_good_one() {
+fn a_damaged_replica_is_replaced() {
     let row = block(&[1, 2]);
     let bad = |of: MinionId| of == MinionId(2);
     let elsewhere = ReplicaPlan::Copy {
@@ -109,7 +118,7 @@ fn a_damaged_copy_gives_way_to_a_good_one() {
     };
     let three = [minion(1), minion(2), minion(3)];
     assert_eq!(replica_plan(&row, wanted(2), &three, bad), elsewhere);
-    // Where there is no other place, in its own. Of two that are damaged a whole one may come.
+    // Without a spare minion, repair is in place. Two damaged replicas may yield an intact one.
     let in_place = |left, to| ReplicaPlan::Copy {
         left,
         to,
@@ -131,7 +140,7 @@ fn a_damaged_copy_gives_way_to_a_good_one() {
 }
 
 #[test]
-fn of_too_many_the_one_beside_another_goes() {
+fn a_surplus_replica_on_a_shared_host_is_dropped_first() {
     let row = block(&[1, 2, 3]);
     let mut all = [minion(1), minion(2), minion(3)];
     all[1].host = "h1".to_owned();
@@ -148,7 +157,7 @@ fn of_too_many_the_one_beside_another_goes() {
 }
 
 #[test]
-fn a_block_that_was_ended_without_a_dead_minion_gets_another_copy() {
+fn a_block_sealed_without_a_dead_minion_gets_another_copy() {
     let mut row = block(&[1, 2, 3]);
     row.replicas[2].1 = ReplicaHealth::Writing;
     let all = [minion(1), minion(2), dead(3, 60), minion(4)];
@@ -159,7 +168,11 @@ fn a_block_that_was_ended_without_a_dead_minion_gets_another_copy() {
     };
     let given_up = ReplicaPlan::GiveUp(MinionId(3));
     assert_eq!(replica_plan(&row, wanted(3), &all, SOUND), given_up);
-    assert_eq!(replica_plan(&row, wanted(3), &all[..3], SOUND), given_up, "at once");
+    assert_eq!(
+        replica_plan(&row, wanted(3), &all[..3], SOUND),
+        given_up,
+        "at once"
+    );
     row.replicas[2].1 = ReplicaHealth::Lost;
     assert_eq!(replica_plan(&row, wanted(3), &all, SOUND), copy);
     row.replicas[2].1 = ReplicaHealth::Writing;
@@ -169,9 +182,9 @@ fn a_block_that_was_ended_without_a_dead_minion_gets_another_copy() {
     assert_eq!(
         replica_plan(&row, wanted(3), &back, SOUND),
         ReplicaPlan::Nothing,
-        "it is being ended"
+        "the replica is being sealed"
     );
-    // A minion that is only silent is waited for, unless one copy is left.
+    // The planner waits for a suspect minion, unless only one copy is left.
     let silent = RepairMinion {
         liveness: Liveness::Suspect,
         silence: Duration::from_secs(3),
@@ -180,7 +193,10 @@ fn a_block_that_was_ended_without_a_dead_minion_gets_another_copy() {
     let all = [minion(1), silent, minion(3), minion(4)];
     let mut row = block(&[1, 2, 3]);
     row.replicas[1].1 = ReplicaHealth::Writing;
-    assert_eq!(replica_plan(&row, wanted(3), &all, SOUND), ReplicaPlan::Nothing);
+    assert_eq!(
+        replica_plan(&row, wanted(3), &all, SOUND),
+        ReplicaPlan::Nothing
+    );
     row.replicas.pop();
     let copy = ReplicaPlan::Copy {
         left: 1,
@@ -191,7 +207,7 @@ fn a_block_that_was_ended_without_a_dead_minion_gets_another_copy() {
 }
 
 #[test]
-fn a_minion_that_leaves_keeps_its_copy_until_another_is_made() {
+fn a_draining_minion_retains_its_replica_until_it_is_copied() {
     let mut all = [minion(1), minion(2), minion(3)];
     all[1].leaves = true;
     let copy = ReplicaPlan::Copy {
@@ -203,7 +219,7 @@ fn a_minion_that_leaves_keeps_its_copy_until_another_is_made() {
     let copied = block(&[1, 2, 3]);
     let given_up = ReplicaPlan::GiveUp(MinionId(2));
     assert_eq!(replica_plan(&copied, wanted(2), &all, SOUND), given_up);
-    // No other place: it stays where it is.
+    // Without a spare minion, the replica stays.
     assert_eq!(
         replica_plan(&block(&[1, 2]), wanted(2), &all[..2], SOUND),
         ReplicaPlan::Nothing
@@ -211,11 +227,14 @@ fn a_minion_that_leaves_keeps_its_copy_until_another_is_made() {
 }
 
 #[test]
-fn a_block_moves_to_where_more_room_is() {
+fn a_block_moves_to_an_emptier_minion() {
     let mut all = [minion(1), minion(2), minion(3)];
     all[0].fill = 60;
     all[2].fill = 10;
-    assert_eq!(replica_plan(&block(&[1, 2]), wanted(2), &all, SOUND), ReplicaPlan::Nothing);
+    assert_eq!(
+        replica_plan(&block(&[1, 2]), wanted(2), &all, SOUND),
+        ReplicaPlan::Nothing
+    );
     all[2].fill = 9;
     let moved = ReplicaPlan::Copy {
         left: MOVED,
@@ -227,17 +246,23 @@ fn a_block_moves_to_where_more_room_is() {
         replica_plan(&block(&[1, 2, 3]), wanted(2), &all, SOUND),
         ReplicaPlan::GiveUp(MinionId(1))
     );
-    // Not to where a few blocks are much.
+    // The block does not move to a minion that a few blocks would overfill.
     all[2].share = 1;
-    assert_eq!(replica_plan(&block(&[1, 2]), wanted(2), &all, SOUND), ReplicaPlan::Nothing);
-    // Not beside another copy.
+    assert_eq!(
+        replica_plan(&block(&[1, 2]), wanted(2), &all, SOUND),
+        ReplicaPlan::Nothing
+    );
+    // The block does not move to the host of another replica.
     all[2].share = 0;
     all[2].host = "h2".to_owned();
-    assert_eq!(replica_plan(&block(&[1, 2]), wanted(2), &all, SOUND), ReplicaPlan::Nothing);
+    assert_eq!(
+        replica_plan(&block(&[1, 2]), wanted(2), &all, SOUND),
+        ReplicaPlan::Nothing
+    );
 }
 
 #[test]
-fn copies_that_share_a_host_or_a_rack_part() {
+fn replicas_that_share_a_host_or_rack_are_separated() {
     let mut all = [minion(1), minion(2), minion(3)];
     all[1].host = "h1".to_owned();
     let moved = ReplicaPlan::Copy {
@@ -251,11 +276,14 @@ fn copies_that_share_a_host_or_a_rack_part() {
     all[1].rack = "r".to_owned();
     assert_eq!(replica_plan(&block(&[1, 2]), wanted(2), &all, SOUND), moved);
     all[2].rack = "r".to_owned();
-    assert_eq!(replica_plan(&block(&[1, 2]), wanted(2), &all, SOUND), ReplicaPlan::Nothing);
+    assert_eq!(
+        replica_plan(&block(&[1, 2]), wanted(2), &all, SOUND),
+        ReplicaPlan::Nothing
+    );
 }
 
 #[test]
-fn what_names_a_removed_minion_is_forgotten_when_there_are_enough_others() {
+fn a_replica_of_a_removed_minion_is_dropped_once_enough_copies_exist() {
     let all = [minion(1), minion(2), minion(3)];
     let mut row = block(&[1, 2, 9]);
     let copy = ReplicaPlan::Copy {
@@ -276,7 +304,7 @@ fn what_names_a_removed_minion_is_forgotten_when_there_are_enough_others() {
 }
 
 #[test]
-fn what_is_not_settled_is_left_alone_and_what_is_lost_removed() {
+fn open_blocks_are_skipped_and_lost_replicas_removed() {
     let all = [minion(1), minion(2)];
     let mut row = block(&[1, 2]);
     row.replicas[1].1 = ReplicaHealth::Lost;
@@ -284,7 +312,7 @@ fn what_is_not_settled_is_left_alone_and_what_is_lost_removed() {
         replica_plan(&row, wanted(1), &all, SOUND),
         ReplicaPlan::Remove(numbers(&[2]))
     );
-    // There is no other place for the second copy.
+    // There is no spare minion for the second copy.
     let in_place = ReplicaPlan::Copy {
         left: 1,
         to: numbers(&[2]),
@@ -292,11 +320,14 @@ fn what_is_not_settled_is_left_alone_and_what_is_lost_removed() {
     };
     assert_eq!(replica_plan(&row, wanted(2), &all, SOUND), in_place);
     row.state = BlockState::Open;
-    assert_eq!(replica_plan(&row, wanted(1), &all, SOUND), ReplicaPlan::Nothing);
+    assert_eq!(
+        replica_plan(&row, wanted(1), &all, SOUND),
+        ReplicaPlan::Nothing
+    );
 }
 
 #[test]
-fn what_is_lost_is_a_source_until_there_are_enough() {
+fn a_lost_replica_is_a_source_until_enough_copies_exist() {
     let mut row = block(&[1, 2, 3]);
     row.replicas[1].1 = ReplicaHealth::Lost;
     row.replicas[2].1 = ReplicaHealth::Lost;
@@ -310,7 +341,7 @@ fn what_is_lost_is_a_source_until_there_are_enough() {
         };
         assert_eq!(replica_plan(&row, wanted(3), &all, damaged), copy);
     }
-    // It may be all that there is.
+    // Lost replicas may be the only sources.
     row.replicas[0].1 = ReplicaHealth::Lost;
     let copy = ReplicaPlan::Copy {
         left: 0,
@@ -323,7 +354,8 @@ fn what_is_lost_is_a_source_until_there_are_enough() {
     let step = replica_plan(&row, wanted(3), &all, SOUND);
     assert_eq!(step, ReplicaPlan::Nothing, "it was never written to");
     row.state = BlockState::Sealed(10);
-    // Where there is no other place, in theirs, also on a full disk, but not on one that leaves.
+    // Without a spare minion, repair is in place: even on a full disk, but not on a draining
+    // minion.
     let mut three = all[..3].to_vec();
     three[1].free = 0;
     let in_place = |left, to| ReplicaPlan::Copy {
@@ -344,7 +376,7 @@ fn what_is_lost_is_a_source_until_there_are_enough() {
     assert_eq!(step, in_place(1, numbers(&[2])));
 }
 
-/// Carries a step out, as the minions and the log would.
+/// Executes a step, as the minions and the log would.
 fn carry_out(row: &mut BlockRow, bad: &mut BTreeSet<MinionId>, step: &ReplicaPlan) {
     match step {
         ReplicaPlan::Nothing => {}
@@ -365,10 +397,10 @@ fn carry_out(row: &mut BlockRow, bad: &mut BTreeSet<MinionId>, step: &ReplicaPla
 }
 
 proptest! {
-    /// From any state it comes to rest, in few steps, with as many good copies as there can be, and never
-    /// fewer on the way than were wanted or there.
+    /// From any state, repair converges in a few steps to as many good copies as possible. No step
+    /// leaves fewer than were wanted or present.
     #[test]
-    fn care_comes_to_an_end_and_never_makes_it_worse(
+    fn repair_converges_and_never_reduces_redundancy(
         copies in 1usize..4,
         minions in prop::collection::vec((0u32..4, 0u8..6, 0u64..300, 0u64..90), 1..8),
         replicas in prop::collection::vec((0usize..8, 0u8..4), 1..6),
@@ -401,7 +433,7 @@ proptest! {
             }
         }
         let liveness = |of: MinionId| all[of.0 as usize - 1].liveness;
-        // Where a block was not ended, nobody knows what there is of it.
+        // The contents of an unsealed replica are unknown.
         let is_gone = |(of, health): &(MinionId, ReplicaHealth)|
             liveness(*of) == Liveness::Dead || *health == ReplicaHealth::Writing;
         let good = |row: &BlockRow, bad: &BTreeSet<MinionId>| row.counting()
@@ -418,13 +450,13 @@ proptest! {
             if step == ReplicaPlan::Nothing {
                 break;
             }
-            // The last one ends each of them.
+            // Once rebalancing has begun, the block stays fully replicated.
             moves += u32::from(matches!(&step, ReplicaPlan::Copy { left: MOVED, .. }));
             prop_assert!(moves == 0 || after >= wish, "{step:?}");
             steps += 1;
-            prop_assert!(steps < 80, "no end: {row:?}");
+            prop_assert!(steps < 80, "does not converge: {row:?}");
         }
-        // At rest: enough, or no place for more, or worth waiting for, or nothing to copy.
+        // The final state has enough copies, no target, a minion to wait for, or no source.
         let leaves = |of: MinionId| all[of.0 as usize - 1].leaves;
         let at_rest = row.counting()
             .filter(|one| !is_gone(one) && !bad.contains(&one.0) && !leaves(one.0)).count();

@@ -1,31 +1,30 @@
-//! The blocks that want one more copy, and the copies under way. Soft state of the leader: the survey
-//! finds again what is forgotten with it.
+//! The re-replication queue: blocks that need another copy, running copies, and retry backoff.
+//!
+//! This is soft state of the leader. The survey rebuilds it after a restart.
 
-use super::{replica_plan::MOVED, rate::Rate};
+use super::{rate::Rate, replica_plan::MOVED};
 use dfs_proto::id::{BlockId, MinionId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-/// A block that could not be copied is left alone for so long, and longer each time.
-const REST: Duration = Duration::from_secs(5);
-const REST_MAX: Duration = Duration::from_secs(300);
-/// One that was left alone for longer is hopeless: a minion that starts anew is back sooner.
+/// The initial backoff after a failed copy. It doubles with each failure.
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// A block with a longer backoff counts as hopeless, because a restarting minion returns sooner.
 const HOPEFUL: Duration = Duration::from_secs(20);
-/// Of a block without a good copy little is to be hoped for from the beginning: there may be very many, and others
-/// have some to lose.
+/// The initial backoff of a block without an intact replica, which is hopeless at once. Such blocks
+/// can be numerous, and must not delay blocks that can still be saved.
 const LOST: Duration = Duration::from_secs(40);
-/// A minion may take so long for a copy: longer than it gives itself.
+/// The timeout of a copy. It exceeds the minion's own timeout.
 const COPY_MAX: Duration = Duration::from_secs(500);
-/// Orders of copies that wait for one minion, at the most: others may be more endangered by the time
-/// that it has carried them out.
-const OF_ONE_MINION: usize = 4;
-/// Blocks that are remembered as wanting a copy, at the most: those with the fewest. The survey finds
-/// the others again.
+/// Maximum pending copies per minion. The limit is low, because more urgent blocks may appear.
+const PER_MINION_MAX: usize = 4;
+/// Maximum queued blocks. Those with the fewest copies stay; the survey rediscovers the rest.
 const WANTING_MAX: usize = 100_000;
 
-/// A copy that is being made.
+/// A running copy.
 #[derive(Clone, Copy, Debug)]
 struct Replication {
     to: MinionId,
@@ -33,40 +32,40 @@ struct Replication {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Rest {
+struct Backoff {
     until: Duration,
     last: Duration,
-    /// Who could not, and how often.
+    /// Failure counts by target minion.
     failed: BTreeMap<MinionId, u32>,
 }
 
-/// What was done so far.
+/// Re-replication counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Replicated {
-    /// Copies made.
+    /// Completed copies.
     pub copies: u64,
-    /// Bytes in them.
+    /// Bytes in those copies.
     pub bytes: u64,
-    /// Attempts that came to nothing.
+    /// Failed attempts.
     pub failures: u64,
 }
 
-/// What wants a copy, and what gets one.
+/// The queued and running re-replications.
 #[derive(Debug, Default)]
 pub struct Replications {
     wanting: BTreeMap<BlockId, usize>,
-    /// The same, by how few copies are left.
+    /// The blocks of `wanting`, ordered by their remaining copies.
     queue: BTreeSet<(usize, BlockId)>,
     under_way: BTreeMap<BlockId, Replication>,
-    resting: BTreeMap<BlockId, Rest>,
-    /// What was done so far.
+    backoffs: BTreeMap<BlockId, Backoff>,
+    /// The totals so far.
     pub replicated: Replicated,
-    /// How fast.
+    /// The recent rate.
     pub rate: Rate,
 }
 
 impl Replications {
-    /// A block has so few good copies `left` that it wants one more.
+    /// Queues a block that has only `left` good copies.
     pub fn want(&mut self, block: BlockId, left: usize) {
         let before = self.wanting.insert(block, left);
         if before == Some(left) {
@@ -75,16 +74,16 @@ impl Replications {
         if let Some(before) = before {
             self.queue.remove(&(before, block));
             if before < left {
-                // Another copy is back: there may be a source that there was not.
-                self.resting.remove(&block);
+                // A replica is back and may serve as a new source.
+                self.backoffs.remove(&block);
             }
         }
         self.queue.insert((left, block));
         if self.wanting.len() > WANTING_MAX {
-            // One that is hopeless, if the first is.
+            // Evict the first block if it is hopeless, and otherwise the least urgent one.
             let hopeless = |(_, first): &&(usize, BlockId)| {
-                let rest = self.resting.get(first);
-                rest.is_some_and(|rest| rest.last > HOPEFUL)
+                let backoff = self.backoffs.get(first);
+                backoff.is_some_and(|backoff| backoff.last > HOPEFUL)
             };
             let first = self.queue.first().filter(hopeless).copied();
             if let Some(one) = first.or_else(|| self.queue.last().copied()) {
@@ -94,47 +93,50 @@ impl Replications {
         }
     }
 
-    /// It wants none.
+    /// Removes a block from the queue.
     pub fn unwant(&mut self, block: BlockId) {
         if let Some(left) = self.wanting.remove(&block) {
             self.queue.remove(&(left, block));
         }
-        self.resting.remove(&block);
+        self.backoffs.remove(&block);
     }
 
-    /// Those that want a copy and get none yet, the most endangered first; but after all others those that
-    /// could not be copied a few times: they may be many, and hopeless.
+    /// Returns the blocks that are ready to be copied, fewest copies first. Blocks that failed
+    /// repeatedly come last, because they may be numerous and unrecoverable.
     pub fn next(&self, now: Duration) -> impl Iterator<Item = BlockId> {
         let waiting = move |hopeless: bool| {
             let all = self.queue.iter().map(|(_, block)| *block);
             all.filter(move |block| {
-                let rest = self.resting.get(block);
-                let rests = rest.is_some_and(|rest| rest.until > now);
-                let is_hopeless = rest.is_some_and(|rest| rest.last > HOPEFUL);
-                is_hopeless == hopeless && !rests && !self.under_way.contains_key(block)
+                let backoff = self.backoffs.get(block);
+                let backing_off = backoff.is_some_and(|backoff| backoff.until > now);
+                let is_hopeless = backoff.is_some_and(|backoff| backoff.last > HOPEFUL);
+                is_hopeless == hopeless && !backing_off && !self.under_way.contains_key(block)
             })
         };
         waiting(false).chain(waiting(true))
     }
 
-    /// Whether a minion has enough to do.
+    /// Whether a minion has reached its limit of pending copies.
     pub fn is_busy(&self, minion: MinionId) -> bool {
         let mut of_it = self.under_way.values().filter(|one| one.to == minion);
-        of_it.nth(OF_ONE_MINION - 1).is_some()
+        of_it.nth(PER_MINION_MAX - 1).is_some()
     }
 
-    /// How often a minion could not copy the block: who could not the least is to try.
+    /// Returns how often a minion failed to copy the block. The one with the fewest failures tries
+    /// next.
     pub fn failures(&self, block: BlockId, minion: MinionId) -> u32 {
-        let rest = self.resting.get(&block);
-        rest.map_or(0, |rest| rest.failed.get(&minion).copied().unwrap_or(0))
+        let backoff = self.backoffs.get(&block);
+        backoff.map_or(0, |backoff| {
+            backoff.failed.get(&minion).copied().unwrap_or(0)
+        })
     }
 
-    /// A minion is ordered to copy a block.
+    /// Records that a minion was ordered to copy a block.
     pub fn begin(&mut self, block: BlockId, to: MinionId, now: Duration) {
         self.under_way.insert(block, Replication { to, since: now });
     }
 
-    /// It has.
+    /// Records a completed copy.
     pub fn end(&mut self, block: BlockId, minion: MinionId, bytes: u32, now: Duration) {
         if self
             .under_way
@@ -146,11 +148,11 @@ impl Replications {
             self.replicated.bytes += u64::from(bytes);
             self.rate.made(u64::from(bytes), now);
         }
-        // What it wants now the survey says.
+        // The survey queues the block again if it needs more copies.
         self.unwant(block);
     }
 
-    /// It could not; the block is tried again later.
+    /// Records a failed copy, and schedules a retry.
     pub fn fail(&mut self, block: BlockId, minion: MinionId, now: Duration) {
         let ours = |one: &Replication| one.to == minion;
         if !self.under_way.get(&block).is_some_and(ours) {
@@ -158,17 +160,17 @@ impl Replications {
         }
         self.under_way.remove(&block);
         self.replicated.failures += 1;
-        let rest = self.resting.entry(block).or_default();
+        let backoff = self.backoffs.entry(block).or_default();
         let least = match self.wanting.get(&block) {
             Some(0) => LOST,
-            _ => REST,
+            _ => BACKOFF_MIN,
         };
-        rest.last = (rest.last * 2).clamp(least, REST_MAX);
-        rest.until = now + rest.last;
-        *rest.failed.entry(minion).or_default() += 1;
+        backoff.last = (backoff.last * 2).clamp(least, BACKOFF_MAX);
+        backoff.until = now + backoff.last;
+        *backoff.failed.entry(minion).or_default() += 1;
     }
 
-    /// A minion has dropped what it had of a block: a copy that it was to make is not under way any more.
+    /// Records that a minion dropped its replica, which cancels its pending copy of the block.
     pub fn dropped(&mut self, block: BlockId, minion: MinionId) {
         if self
             .under_way
@@ -179,7 +181,7 @@ impl Replications {
         }
     }
 
-    /// Gives up on those that take too long, or whose minion `is_gone`; answers which, and where.
+    /// Fails the copies that timed out or whose minion `is_gone`. Returns their blocks and targets.
     pub fn give_up(
         &mut self,
         now: Duration,
@@ -194,8 +196,8 @@ impl Replications {
         late
     }
 
-    /// How many want a copy, those that get one among them; how many have all and are to be elsewhere;
-    /// and how many get a copy.
+    /// Returns the numbers of under-replicated blocks, blocks to rebalance, and running copies. The
+    /// first two include blocks being copied.
     pub fn counts(&self) -> (usize, usize, usize) {
         let moved = self.queue.range((MOVED, BlockId(0))..).count();
         let wanting = self.wanting.len() - moved;
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_endangered_come_first() {
+    fn blocks_with_the_fewest_copies_come_first() {
         let mut replications = Replications::default();
         for (block, left) in [(1, 2), (2, 1), (3, 2), (4, 0)] {
             replications.want(BlockId(block), left);
@@ -234,11 +236,14 @@ mod tests {
             (vec![3, 1], (3, 0, 1))
         );
         replications.end(BlockId(2), A, 7, at(1));
-        assert_eq!((replications.replicated.bytes, replications.counts()), (7, (2, 0, 0)));
+        assert_eq!(
+            (replications.replicated.bytes, replications.counts()),
+            (7, (2, 0, 0))
+        );
     }
 
     #[test]
-    fn what_only_moves_comes_last_and_is_counted_apart() {
+    fn rebalancing_comes_last_and_is_counted_separately() {
         let mut replications = Replications::default();
         replications.want(BlockId(1), MOVED);
         replications.want(BlockId(2), 2);
@@ -249,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_rests_longer_each_time() {
+    fn the_backoff_doubles_with_each_failure() {
         let mut replications = Replications::default();
         replications.want(BlockId(1), 1);
         replications.begin(BlockId(1), A, at(0));
@@ -264,12 +269,15 @@ mod tests {
         assert!(next(&replications, at(14)).is_empty() && next(&replications, at(15)) == [1]);
         replications.begin(BlockId(1), B, at(15));
         assert_eq!(replications.give_up(at(100), |_| false), []);
-        assert_eq!(replications.give_up(at(100), |of| of == B), [(BlockId(1), B)]);
+        assert_eq!(
+            replications.give_up(at(100), |of| of == B),
+            [(BlockId(1), B)]
+        );
         assert_eq!(replications.replicated.failures, 3);
     }
 
     #[test]
-    fn one_that_failed_often_waits_for_all_others() {
+    fn a_block_that_failed_repeatedly_comes_last() {
         let mut replications = Replications::default();
         let mut now = Duration::ZERO;
         replications.want(BlockId(1), 1);
@@ -277,13 +285,13 @@ mod tests {
         for order in [[1, 2], [1, 2], [1, 2], [2, 1]] {
             replications.begin(BlockId(1), A, now);
             replications.fail(BlockId(1), A, now);
-            now += REST_MAX;
+            now += BACKOFF_MAX;
             assert_eq!(next(&replications, now), order);
         }
     }
 
     #[test]
-    fn what_gets_a_source_back_rests_no_longer() {
+    fn a_returning_source_clears_the_backoff() {
         let mut replications = Replications::default();
         replications.want(BlockId(1), 0);
         replications.begin(BlockId(1), A, at(0));
@@ -295,18 +303,21 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_whose_place_an_order_to_drop_took_is_not_waited_for() {
+    fn a_drop_order_cancels_a_pending_copy() {
         let mut replications = Replications::default();
         replications.want(BlockId(1), 1);
         replications.begin(BlockId(1), A, at(0));
         replications.dropped(BlockId(1), B);
         assert_eq!(replications.counts(), (1, 0, 1));
         replications.dropped(BlockId(1), A);
-        assert_eq!((next(&replications, at(0)), replications.replicated.failures), (vec![1], 0));
+        assert_eq!(
+            (next(&replications, at(0)), replications.replicated.failures),
+            (vec![1], 0)
+        );
     }
 
     #[test]
-    fn a_minion_is_given_a_few_at_a_time() {
+    fn pending_copies_per_minion_are_limited() {
         let mut replications = Replications::default();
         for block in 0..4 {
             assert!(!replications.is_busy(A));

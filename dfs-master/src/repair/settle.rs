@@ -1,5 +1,7 @@
-//! Ending blocks: those whose writer is gone are measured on their replicas and sealed by what
-//! those have; those that are sealed are sealed on every replica.
+//! Drives blocks to a sealed state on all replicas.
+//!
+//! If a block's writer is gone, the master measures the replicas and derives the sealed length from
+//! them.
 
 use crate::engine::{
     command::Measured,
@@ -11,60 +13,61 @@ use dfs_proto::{
 };
 use std::collections::{BTreeMap, HashMap};
 
-/// What replicas of blocks without a writer have, as far as it has been told: a length, or `None`
-/// where the minion does not have the replica.
+/// Measured replica lengths of blocks without a writer. `None` means that the replica is absent.
 #[derive(Debug, Default)]
 pub struct Measures {
-    told: HashMap<BlockId, BTreeMap<MinionId, Option<u32>>>,
+    lengths: HashMap<BlockId, BTreeMap<MinionId, Option<u32>>>,
 }
 
 impl Measures {
-    /// A minion has told.
+    /// Records a minion's measurement.
     pub fn tell(&mut self, block: BlockId, minion: MinionId, length: Option<u32>) {
-        self.told.entry(block).or_default().insert(minion, length);
+        self.lengths
+            .entry(block)
+            .or_default()
+            .insert(minion, length);
     }
 
-    /// The block is settled, or the answers are of no use any more.
+    /// Discards a block's measurements, once it is settled or they are stale.
     pub fn forget(&mut self, block: BlockId) {
-        self.told.remove(&block);
+        self.lengths.remove(&block);
     }
 
-    /// The block was ended at `length`: those that have as much are to say so themselves. What others have less is
-    /// remembered, and decides if none of the first can keep the seal.
+    /// Discards the measurements that reach the sealed `length`, because those replicas must
+    /// confirm the seal. Shorter ones remain, and determine the length if no replica confirms.
     pub fn forget_from(&mut self, block: BlockId, length: u32) {
-        if let Some(told) = self.told.get_mut(&block) {
-            told.retain(|_, has| has.unwrap_or(0) < length);
+        if let Some(lengths) = self.lengths.get_mut(&block) {
+            lengths.retain(|_, has| has.unwrap_or(0) < length);
         }
     }
 
-    /// What has been told of a block.
+    /// Returns a block's measurements.
     pub fn of(&self, block: BlockId) -> BTreeMap<MinionId, Option<u32>> {
-        self.told.get(&block).cloned().unwrap_or_default()
+        self.lengths.get(&block).cloned().unwrap_or_default()
     }
 }
 
 /// The next step towards a settled block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Settling {
-    /// These minions are to be ordered to do this.
+    /// Send this order to these minions.
     Order(Vec<MinionId>, Task),
-    /// The block is to be sealed by these measures.
+    /// Seal the block based on these measurements.
     Seal {
-        /// What the replicas have that answered.
+        /// The lengths of the replicas that replied.
         measured: Vec<Measured>,
-        /// Whether no other will answer.
+        /// Whether no further replies are expected.
         waited: bool,
     },
     /// Nothing can be done now.
     Wait,
 }
 
-/// The next step for a block: its writer is there or gone, its replicas are on minions of this
-/// liveness, and have this.
+/// Returns the next step for a block, given its measured `lengths` and the minions' liveness.
 pub fn next(
     row: &BlockRow,
     writer_gone: bool,
-    told: &BTreeMap<MinionId, Option<u32>>,
+    lengths: &BTreeMap<MinionId, Option<u32>>,
     liveness: impl Fn(MinionId) -> Liveness,
 ) -> Settling {
     let kept = || {
@@ -77,12 +80,12 @@ pub fn next(
         BlockState::Open if !writer_gone => Settling::Wait,
         BlockState::Sealed(length) => {
             let is_kept = row.is_kept();
-            // As long as nobody keeps the seal, who could not is measured, and not asked again.
+            // Until a replica confirms the seal, those that failed are measured and not retried.
             let unsealed = || {
                 kept()
                     .filter(|(_, health)| *health == ReplicaHealth::Writing)
                     .map(|(of, _)| *of)
-                    .filter(|of| is_kept || !told.contains_key(of))
+                    .filter(|of| is_kept || !lengths.contains_key(of))
             };
             let ask = unsealed().filter(|of| liveness(*of) == Liveness::Alive);
             let ask: Vec<MinionId> = ask.collect();
@@ -91,14 +94,14 @@ pub fn next(
             }
             match is_kept || unsealed().any(|of| liveness(of) != Liveness::Dead) {
                 true => Settling::Wait,
-                false => seal(row, told),
+                false => seal(row, lengths),
             }
         }
         BlockState::Open => {
             let silent = || {
                 kept()
                     .map(|(of, _)| *of)
-                    .filter(|of| !told.contains_key(of))
+                    .filter(|of| !lengths.contains_key(of))
             };
             let ask: Vec<MinionId> = silent()
                 .filter(|of| liveness(*of) == Liveness::Alive)
@@ -109,17 +112,17 @@ pub fn next(
             if silent().any(|of| liveness(of) != Liveness::Dead) {
                 return Settling::Wait;
             }
-            seal(row, told)
+            seal(row, lengths)
         }
     }
 }
 
-/// The block ends by what was told, unless nobody has even what was synced: then its minions may
-/// come back.
-fn seal(row: &BlockRow, told: &BTreeMap<MinionId, Option<u32>>) -> Settling {
-    // A power cut may have taken the file of a replica that was never synced, everywhere.
+/// Seals the block from the measurements. If no replica has all synced bytes, waits for minions to
+/// return.
+fn seal(row: &BlockRow, lengths: &BTreeMap<MinionId, Option<u32>>) -> Settling {
+    // A power cut can remove a never-synced block file from every minion.
     let has = |(of, _): &(MinionId, ReplicaHealth)| {
-        told.get(of).map(|length| Measured {
+        lengths.get(of).map(|length| Measured {
             minion: *of,
             length: length.unwrap_or(0),
         })
@@ -158,15 +161,15 @@ mod tests {
     }
 
     #[test]
-    fn a_block_without_a_writer_is_measured_where_it_can_be() {
+    fn a_block_without_a_writer_is_measured_on_live_minions() {
         let open = row(BlockState::Open);
-        let mut told = BTreeMap::new();
+        let mut lengths = BTreeMap::new();
         let all_alive = |_| Liveness::Alive;
-        assert_eq!(next(&open, false, &told, all_alive), Settling::Wait);
+        assert_eq!(next(&open, false, &lengths, all_alive), Settling::Wait);
         let both = Settling::Order(vec![A, B], Task::Measure);
-        assert_eq!(next(&open, true, &told, all_alive), both);
+        assert_eq!(next(&open, true, &lengths, all_alive), both);
 
-        told.insert(A, Some(10));
+        lengths.insert(A, Some(10));
         let late = |of| {
             if of == B {
                 Liveness::Suspect
@@ -174,7 +177,7 @@ mod tests {
                 Liveness::Alive
             }
         };
-        assert_eq!(next(&open, true, &told, late), Settling::Wait);
+        assert_eq!(next(&open, true, &lengths, late), Settling::Wait);
         let dead = |of| {
             if of == B {
                 Liveness::Dead
@@ -190,16 +193,16 @@ mod tests {
             measured: measured.clone(),
             waited: true,
         };
-        assert_eq!(next(&open, true, &told, dead), seal);
+        assert_eq!(next(&open, true, &lengths, dead), seal);
 
-        told.insert(B, None);
+        lengths.insert(B, None);
         let nothing = Measured {
             minion: B,
             length: 0,
         };
         let measured = [measured, vec![nothing]].concat();
         assert_eq!(
-            next(&open, true, &told, all_alive),
+            next(&open, true, &lengths, all_alive),
             Settling::Seal {
                 measured,
                 waited: true
@@ -208,24 +211,24 @@ mod tests {
     }
 
     #[test]
-    fn a_seal_that_no_replica_can_keep_is_taken_back() {
+    fn a_seal_that_no_replica_reaches_is_shortened() {
         let mut sealed = row(BlockState::Sealed(7));
         let alive = |_| Liveness::Alive;
-        let mut told = BTreeMap::from([(A, Some(5))]);
+        let mut lengths = BTreeMap::from([(A, Some(5))]);
         let rest = Settling::Order(vec![B], Task::Seal { length: 7 });
-        assert_eq!(next(&sealed, false, &told, alive), rest);
-        told.insert(B, Some(3));
+        assert_eq!(next(&sealed, false, &lengths, alive), rest);
+        lengths.insert(B, Some(3));
         let measured = [(A, 5), (B, 3)].map(|(minion, length)| Measured { minion, length });
         let shorter = Settling::Seal {
             measured: measured.to_vec(),
             waited: true,
         };
-        assert_eq!(next(&sealed, false, &told, alive), shorter);
-        // But not below what was synced, and not while somebody keeps it.
+        assert_eq!(next(&sealed, false, &lengths, alive), shorter);
+        // The seal never drops below the synced length, and stays once a replica has confirmed it.
         sealed.synced = 6;
-        assert_eq!(next(&sealed, false, &told, alive), Settling::Wait);
+        assert_eq!(next(&sealed, false, &lengths, alive), Settling::Wait);
         sealed.replicas[0].1 = ReplicaHealth::Whole;
-        assert_eq!(next(&sealed, false, &told, alive), rest);
+        assert_eq!(next(&sealed, false, &lengths, alive), rest);
     }
 
     #[test]

@@ -1,23 +1,23 @@
-//! Going over all blocks, page by page, and counting those that have too few good copies.
+//! Scans all blocks page by page, and counts the under-replicated ones.
 
 use crate::engine::reader::{BlockRow, BlockState, ReplicaHealth};
 use dfs_proto::id::{BlockId, MinionId};
 use std::collections::BTreeMap;
 
-/// What a round over all blocks found.
+/// The result of one round over all blocks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Tally {
-    /// Blocks with fewer good copies than there should be, by how many are left.
+    /// Counts of under-replicated blocks, indexed by their remaining good copies.
     pub under_replicated: Vec<u64>,
     /// Replicas that each minion should have.
     pub replicas: BTreeMap<MinionId, u64>,
-    /// Blocks.
+    /// The number of blocks.
     pub blocks: u64,
 }
 
 impl Tally {
-    /// Counts a block, where it is `usual` to have so many copies on so many minions, and replicas are good
-    /// unless they are lost, or not `there`.
+    /// Counts a block. `usual` is the default number of copies, and `minions` the cluster size. A
+    /// replica is good if it is not lost and `there` accepts it.
     pub fn count(
         &mut self,
         (block, row): &(BlockId, BlockRow),
@@ -45,30 +45,31 @@ impl Tally {
     }
 }
 
-/// A survey that goes on for ever, round after round. What makes a count void begins a round where the
-/// last one has come to, and not at the first block: else nobody would look at the last ones where minions
-/// come and go all the time.
+/// A continuous scan of all blocks.
+///
+/// An invalidated round restarts at the current position and wraps around. Otherwise, flapping
+/// minions would prevent the scan from reaching the last blocks.
 #[derive(Debug, Default)]
 pub struct Survey {
-    /// Where the round is.
+    /// The last block scanned.
     pub after: Option<BlockId>,
-    /// Where it has begun.
+    /// The position where this round began.
     from: Option<BlockId>,
-    /// It has come to the last block since.
+    /// This round has passed the last block.
     wrapped: bool,
     tally: Tally,
     last: Option<Tally>,
 }
 
 impl Survey {
-    /// What was counted so far is not true any more.
+    /// Discards the current counts, and starts a new round at the current position.
     pub fn restart(&mut self) {
         self.from = self.after;
         self.wrapped = false;
         self.tally = Tally::default();
     }
 
-    /// Counts a page of blocks; an empty one is behind the last.
+    /// Counts a page of blocks. An empty page marks the end of the table.
     pub fn page(
         &mut self,
         page: &[(BlockId, BlockRow)],
@@ -97,7 +98,7 @@ impl Survey {
         self.last = Some(std::mem::take(&mut self.tally));
     }
 
-    /// What the last whole round found; `None` before the end of the first.
+    /// Returns the result of the last complete round, if any.
     pub fn last(&self) -> Option<&Tally> {
         self.last.as_ref()
     }
@@ -139,15 +140,22 @@ mod tests {
         survey.page(&page[..2], (2, 3), |_, _| true);
         survey.page(&[], (2, 3), |_, _| true);
         assert_eq!(survey.last().expect("a round").under_replicated, [0u64; 0]);
-        // Begun anew behind the second block, it comes round to there.
+        // A round restarted after the second block wraps around to that block.
         survey.page(&page[..2], (3, 3), dead);
         survey.restart();
         survey.page(&page[2..], (3, 3), dead);
         survey.page(&[], (3, 3), dead);
-        assert_eq!(survey.last().expect("a round").blocks, 2, "the one before");
+        assert_eq!(
+            survey.last().expect("a round").blocks,
+            2,
+            "the previous round"
+        );
         survey.page(&page[..2], (3, 3), dead);
         survey.page(&page[2..], (3, 3), dead);
         let tally = survey.last().expect("a round");
-        assert_eq!((tally.blocks, &tally.under_replicated[..]), (3, &[1, 1, 1][..]));
+        assert_eq!(
+            (tally.blocks, &tally.under_replicated[..]),
+            (3, &[1, 1, 1][..])
+        );
     }
 }
