@@ -1,5 +1,7 @@
-//! Measures appends and reads through a chain of three minions on this machine: each on a runtime
-//! of its own, on folders below the one named. `store_speed DIR [tcp] [stream] [small]`
+//! Benchmarks appends and reads through a chain of three local minions.
+//!
+//! Each minion has its own runtime and a data directory below `DIR`. Usage: `store_speed DIR [tcp]
+//! [stream] [small]`
 
 #[path = "../tests/common/mod.rs"]
 #[expect(unreachable_pub, dead_code, reason = "shared by two programs")]
@@ -35,25 +37,27 @@ fn main() {
         let data = folder.join(format!("minion{n}"));
         let mut settings = Settings::local(vec![data], vec![at.clone()]);
         settings.threads = Some(if asked("two") { 2 } else { 1 });
-        let (tell, told) = std::sync::mpsc::sync_channel(1);
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         let stop = stop.clone();
         threads.push(std::thread::spawn(move || {
             let own = dfs_host::runtime::runtime(settings.threads).expect("threads");
             own.block_on(async {
                 let clock = Arc::new(SystemClock);
                 let running = daemon::start(settings, clock, stop).await.expect("starts");
-                tell.send(running.addresses).expect("listening");
+                sender.send(running.addresses).expect("listening");
                 running
                     .ended
                     .await
                     .expect("no panic")
-                    .expect("told to stop");
+                    .expect("clean shutdown");
             });
         }));
-        let addresses = told.recv().expect("started");
+        let addresses = receiver.recv().expect("started");
         let kept = usize::from(!tcp);
         places.push((MinionId(n + 1), vec![addresses[kept].clone()]));
-        runtime.block_on(master.until("it beats", |known| known.heartbeats.len() == places.len()));
+        runtime.block_on(master.until("a heartbeat", |known| {
+            known.heartbeats.len() == places.len()
+        }));
     }
     let (streams, smalls) = (all || asked("stream"), all || asked("small"));
     runtime.block_on(measure(&places, streams, smalls));

@@ -1,10 +1,11 @@
-//! Appends: written here and, at the same time, passed on to the next minion of the chain.
+//! Chain replication of appends: writes locally and forwards to the next minions in parallel.
 //!
-//! An append waits for the one before it, for a while: small ones take a shorter way than large ones
-//! (see [`SPREAD_BYTES_MAX`]), and come first to who is at the end of both. From the moment it is
-//! accepted its bytes go two ways at once, and the answer comes when both have arrived: it says what
-//! every replica from here on has. When a minion behind fails, the bytes here stay and the answer
-//! names who failed.
+//! An append waits a limited time for its predecessor. Small appends take a shorter route than
+//! large ones (see [`SPREAD_BYTES_MAX`]) and can overtake them.
+//!
+//! The reply follows once the local write and the forwarding have both completed. It gives the
+//! lengths that this replica and all downstream ones have reached. If a downstream minion fails,
+//! the local bytes stay and the reply names that minion.
 
 use crate::store::{Accepted, Block, Pending, Store};
 use bytes::Bytes;
@@ -23,29 +24,29 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 use tarpc::client::RpcError;
 use tokio::time::{Instant, timeout_at};
 
-/// Payload bytes of one append, at the most.
+/// Maximum payload bytes of one append.
 const APPEND_BYTES_MAX: usize = 8 << 20;
 
-/// Up to so many payload bytes, an append goes from the first minion to all others at once: one
-/// passage less to wait for, where larger ones would have to share the way out.
+/// The chain's head sends appends up to this size to all other minions at once, which saves a hop.
+/// Larger appends would compete for its outbound bandwidth.
 const SPREAD_BYTES_MAX: usize = 64 << 10;
 
-/// How long an append waits for the one before it: as long as a large one may take down the chain
-/// while the small one behind it came at once.
+/// How long an append waits for its predecessor. Covers a large append's trip down the chain after
+/// a small one has overtaken it.
 const PREDECESSOR_WAIT: Duration = Duration::from_secs(2);
 
-/// The longest that any append may take, whatever it asks for.
+/// Upper limit on the timeout that an append requests.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// Payload bytes that are compared at once when an append is repeated.
+/// Payload bytes compared per read when an append is repeated.
 const COMPARED_BYTES: u32 = 512 << 10;
 
-/// The sessions whose appends are refused, as the master told last.
+/// The sessions whose appends are rejected, from the latest heartbeat reply.
 #[derive(Default)]
 pub(crate) struct Fenced(RwLock<HashSet<SessionId>>);
 
 impl Fenced {
-    /// Takes over what the master says.
+    /// Replaces the set with the master's list.
     pub(crate) fn set(&self, sessions: &[SessionId]) {
         let same = {
             let known = self.0.read();
@@ -64,7 +65,7 @@ impl Fenced {
     }
 }
 
-/// Where appends go: the store here, and the minions behind.
+/// Writes appends to the local store and to the downstream minions.
 pub(crate) struct Appender {
     pub(crate) store: Arc<Store>,
     pub(crate) minions: Pool<MinionClient>,
@@ -72,7 +73,7 @@ pub(crate) struct Appender {
 }
 
 impl Appender {
-    /// Appends here and down the chain.
+    /// Appends locally and down the chain.
     pub(crate) async fn append(&self, append: Append) -> Result<Appended, BlockError> {
         self.fenced.check(append.session)?;
         check(&append)?;
@@ -88,7 +89,7 @@ impl Appender {
     async fn append_all(&self, append: &Append, deadline: Instant) -> Result<Appended, BlockError> {
         let (block, here) = self.accept(append, deadline).await?;
         let here = block.settled(here);
-        let (here, next) = tokio::try_join!(here, self.pass_on(append, deadline))?;
+        let (here, next) = tokio::try_join!(here, self.forward(append, deadline))?;
         Ok(match next {
             None => Appended {
                 length: here.length,
@@ -101,7 +102,7 @@ impl Appender {
         })
     }
 
-    /// Has the store take the append, after the one before it.
+    /// Queues the append in the store, after waiting for its predecessor.
     async fn accept(
         &self,
         append: &Append,
@@ -143,7 +144,7 @@ impl Appender {
         }
     }
 
-    /// Whether these are the pieces that are here already.
+    /// Checks that repeated pieces equal the stored ones; fails with `Conflict` otherwise.
     async fn compare(
         &self,
         block: &Arc<Block>,
@@ -173,7 +174,7 @@ impl Appender {
         Ok(())
     }
 
-    /// The answer to an append that is here already.
+    /// Acknowledges an append that is already stored, after a sync if it requests one.
     fn repeated(
         &self,
         block: Arc<Block>,
@@ -184,9 +185,9 @@ impl Appender {
         Ok((block, pending))
     }
 
-    /// Sends the append to the minions behind: a large one to the next, which passes it on, a
-    /// small one to each at once. What they all have; `None` if there are none.
-    async fn pass_on(
+    /// Forwards the append: a large one down the chain, a small one to all downstream minions at
+    /// once. Returns their minimum lengths, or `None` at the end of the chain.
+    async fn forward(
         &self,
         append: &Append,
         deadline: Instant,
@@ -195,11 +196,11 @@ impl Appender {
             return Ok(None);
         };
         if append.bytes.0.len() > SPREAD_BYTES_MAX {
-            let sent = self.pass_to(next, behind, append, deadline);
+            let sent = self.forward_to(next, behind, append, deadline);
             return sent.await.map(Some);
         }
         let each = append.chain.iter();
-        let sent = each.map(|minion| self.pass_to(minion, &[], append, deadline));
+        let sent = each.map(|minion| self.forward_to(minion, &[], append, deadline));
         let sent = try_join_all(sent).await?;
         Ok(sent.into_iter().reduce(|one, other| Appended {
             length: one.length.min(other.length),
@@ -207,14 +208,14 @@ impl Appender {
         }))
     }
 
-    async fn pass_to(
+    async fn forward_to(
         &self,
         (minion, addresses): &(MinionId, Vec<String>),
         behind: &[(MinionId, Vec<String>)],
         append: &Append,
         deadline: Instant,
     ) -> Result<Appended, BlockError> {
-        // What is left for the answer to come back here in time.
+        // Reserve a tenth of the remaining time for the reply.
         let left = deadline.saturating_duration_since(Instant::now()) * 9 / 10;
         let message = Append {
             chain: behind.to_vec(),
@@ -223,8 +224,8 @@ impl Appender {
         };
         let sent = self.send(*minion, addresses, message, left).await;
         sent.map_err(|error| match error {
-            // One further down: whoever asked wants to know which.
-            Said::Block(BlockError::NextFailed { minion, why }) => {
+            // A minion further down failed. The writer needs that minion's id.
+            ForwardError::Block(BlockError::NextFailed { minion, why }) => {
                 BlockError::NextFailed { minion, why }
             }
             error => BlockError::NextFailed {
@@ -240,18 +241,18 @@ impl Appender {
         addresses: &[String],
         message: Append,
         left: Duration,
-    ) -> Result<Appended, Said> {
+    ) -> Result<Appended, ForwardError> {
         let block = message.block;
         let peer = parse(addresses)?;
         let dialed = tokio::time::timeout(left, self.minions.bulk_of(minion, &peer, block.0));
-        let client = dialed.await.map_err(|_| Said::Silent)?;
-        let client = client.map_err(|error| Said::Unreachable(error.to_string()))?;
+        let client = dialed.await.map_err(|_| ForwardError::Silent)?;
+        let client = client.map_err(|error| ForwardError::Unreachable(error.to_string()))?;
         match client.append(within(left), message).await {
-            Ok(answer) => answer.map_err(Said::Block),
-            Err(RpcError::DeadlineExceeded) => Err(Said::Silent),
+            Ok(answer) => answer.map_err(ForwardError::Block),
+            Err(RpcError::DeadlineExceeded) => Err(ForwardError::Silent),
             Err(error) => {
                 self.minions.drop_link(&peer);
-                Err(Said::Unreachable(error.to_string()))
+                Err(ForwardError::Unreachable(error.to_string()))
             }
         }
     }
@@ -259,23 +260,25 @@ impl Appender {
 
 /// How the next minion failed.
 #[derive(Debug, thiserror::Error)]
-enum Said {
+enum ForwardError {
     #[error(transparent)]
     Block(BlockError),
-    #[error("it did not answer in time")]
+    #[error("the request timed out")]
     Silent,
     #[error("{0}")]
     Unreachable(String),
 }
 
-fn parse(addresses: &[String]) -> Result<Vec<Address>, Said> {
+fn parse(addresses: &[String]) -> Result<Vec<Address>, ForwardError> {
     let parsed = addresses.iter().map(|text| text.parse());
     parsed
         .collect::<Result<_, _>>()
-        .map_err(|error: dfs_proto::wire::NotAnAddress| Said::Unreachable(error.to_string()))
+        .map_err(|error: dfs_proto::wire::NotAnAddress| {
+            ForwardError::Unreachable(error.to_string())
+        })
 }
 
-/// Whether an append keeps the rules: contiguous pieces, of the bytes that came with them.
+/// Validates an append: its pieces must be contiguous, within limits and match the payload.
 fn check(append: &Append) -> Result<(), BlockError> {
     let malformed = |why: String| Err(BlockError::Malformed(why));
     let first = append.pieces.first();
@@ -299,7 +302,7 @@ fn check(append: &Append) -> Result<(), BlockError> {
             return malformed(format!("a block has at most {BLOCK_BYTES_MAX} bytes"));
         }
         let Some(payload) = bytes.get(at..at + len) else {
-            return malformed("fewer bytes than the pieces say".into());
+            return malformed("fewer payload bytes than the pieces declare".into());
         };
         if Crc32c::of(payload) != piece.crc {
             return malformed(format!("the bytes at {next} do not match their checksum"));
@@ -309,6 +312,6 @@ fn check(append: &Append) -> Result<(), BlockError> {
     }
     match at == bytes.len() {
         true => Ok(()),
-        false => malformed("more bytes than the pieces say".into()),
+        false => malformed("more payload bytes than the pieces declare".into()),
     }
 }

@@ -1,4 +1,4 @@
-//! The whole daemon: takes its disks, listens, serves, talks with the master; stops when told.
+//! Minion startup and shutdown: opens the disks, binds the listeners and runs the background tasks.
 
 use crate::{
     append::{Appender, Fenced},
@@ -39,37 +39,37 @@ use tokio_util::sync::CancellationToken;
 /// Why a minion could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
-    /// Another process uses a data directory, or it cannot be made.
+    /// A data directory is used by another process or cannot be created.
     #[error(transparent)]
     Folder(#[from] FolderError),
     /// The data directories do not belong together.
     #[error(transparent)]
     Marker(#[from] MarkerError),
-    /// The machine refused something that there is no starting without.
+    /// An operating system call failed during startup.
     #[error("{what}: {why}")]
     Machine {
-        /// What was tried.
+        /// The operation.
         what: String,
-        /// Why not.
+        /// The cause.
         #[source]
         why: io::Error,
     },
-    /// A setting that cannot be meant.
+    /// A setting is invalid.
     #[error("{0}")]
     Setting(String),
-    /// An address is none.
+    /// An address is malformed.
     #[error(transparent)]
     Address(#[from] NotAnAddress),
-    /// It cannot listen.
+    /// A listener cannot be bound.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// The talk with the master ended for good.
+    /// The heartbeat loop failed permanently.
     #[error(transparent)]
     Heartbeat(#[from] HeartbeatError),
 }
 
 impl DaemonError {
-    /// Whether it would be the same each time, because of what was set.
+    /// Whether the configuration causes the error, so that a restart would fail again.
     pub fn is_of_settings(&self) -> bool {
         matches!(
             self,
@@ -80,21 +80,21 @@ impl DaemonError {
     }
 }
 
-/// A minion that serves.
+/// A running minion.
 #[derive(Debug)]
 pub struct Running {
-    /// Where it listens, TCP (or memory) first, then its Unix socket, in the form of
-    /// `dfs_proto::wire::Address`.
+    /// The bound addresses, formatted as `dfs_proto::wire::Address`: TCP (or memory) first, then
+    /// the Unix socket.
     pub addresses: Vec<String>,
-    /// Ends when the minion has stopped.
+    /// Completes when the minion has stopped.
     pub ended: JoinHandle<Result<(), DaemonError>>,
 }
 
 /// A data directory that a minion is started with.
 pub struct DataDisk {
-    /// Where it is, for people.
+    /// The path, for display.
     pub path: String,
-    /// Its files.
+    /// Access to the directory's files.
     pub disk: Arc<dyn Disk>,
 }
 
@@ -148,7 +148,7 @@ pub async fn run(
     running.ended.await.unwrap_or(Ok(()))
 }
 
-/// As [`start`], on disks that need not be the machine's; `seed` is what disks' ids are drawn from.
+/// Like [`start`], but on the given disks, which may be simulated. New disk ids derive from `seed`.
 pub async fn start_on_disks(
     settings: Settings,
     disks: Vec<DataDisk>,
@@ -184,7 +184,7 @@ async fn start_on(
     let bound: Vec<Address> = listeners.iter().map(Listener::address).collect();
     let addresses: Vec<String> = bound.iter().map(Address::to_string).collect();
     let parts = Parts::new(&settings, store, catalog, owner, seed);
-    let (talk, follower) = parts.talk(&settings, &bound, seed)?;
+    let (heartbeats, follower) = parts.heartbeats(&settings, &bound, seed)?;
     let stop = shutdown.child_token();
     let mut serving = JoinSet::new();
     for listener in listeners {
@@ -196,14 +196,14 @@ async fn start_on(
         pace: Arc::clone(&parts.pace),
         period: settings.scrub_period,
         clock,
-        late: Arc::clone(&talk.scrub),
+        late: Arc::clone(&heartbeats.scrub),
     };
     let ended = tokio::spawn(async move {
         let ended = tokio::select! {
             () = scrubber.run() => Ok(()),
             () = follower.run() => Ok(()),
             () = shutdown.cancelled() => Ok(()),
-            error = talk.run() => Err(DaemonError::from(error)),
+            error = heartbeats.run() => Err(DaemonError::from(error)),
         };
         stop.cancel();
         while serving.join_next().await.is_some() {}
@@ -215,7 +215,7 @@ async fn start_on(
 
 type Owner = Option<(FilesystemId, MinionId)>;
 
-/// Checks the markers and recovers the blocks. Blocks.
+/// Checks the markers and recovers the blocks. Blocking.
 fn open(
     settings: &Settings,
     disks: Vec<DataDisk>,
@@ -253,11 +253,11 @@ fn open(
     let store = Store::open(drives, filesystem, clock);
     let store = store.map_err(|why| machine("cannot open the blocks".into(), why))?;
     let catalog = Catalog::open(store.drives(), filesystem);
-    let catalog = catalog.map_err(|why| machine("cannot open the keepsake".into(), why))?;
+    let catalog = catalog.map_err(|why| machine("cannot open the standby copy".into(), why))?;
     Ok((store, catalog, owner))
 }
 
-/// What the tasks of the daemon share.
+/// State shared by the daemon's tasks.
 struct Parts {
     store: Arc<Store>,
     appender: Arc<Appender>,
@@ -281,7 +281,7 @@ impl Parts {
             filesystem: owner.map(|(filesystem, _)| filesystem),
             minion: owner.map(|(_, minion)| minion),
             build: build(),
-            // Its addresses, which the master tells, name it.
+            // Peers learn the socket from the addresses that the master distributes.
             socket: None,
         }));
         let known = Arc::clone(&who);
@@ -310,7 +310,7 @@ impl Parts {
         }
     }
 
-    fn talk(
+    fn heartbeats(
         &self,
         settings: &Settings,
         bound: &[Address],
@@ -329,12 +329,13 @@ impl Parts {
             catalog: Arc::clone(&self.catalog),
             control: Pool::new(self.pools.clone()),
             pace: Arc::clone(&self.pace),
-            // Who is started again and again reads it all the same, and not all minions at once.
+            // A random first delay staggers the minions. It also lets one that restarts often
+            // verify its standby copy.
             scrub: (period, period / 1000 * part),
             master,
         };
         let addresses = advertised(settings, bound, &masters, &host)?;
-        let talk = Talk {
+        let heartbeats = Talk {
             masters,
             scrub: Arc::new(Late::default()),
             registered,
@@ -357,7 +358,7 @@ impl Parts {
             lost: Vec::new(),
             failed: vec![false; self.store.drives().len()],
         };
-        Ok((talk, follower))
+        Ok((heartbeats, follower))
     }
 
     fn serve(
@@ -389,30 +390,30 @@ fn build() -> String {
     dfs_host::version::get().to_owned()
 }
 
-/// What others are told to dial: what was set, else where it listens, under the machine's name if
-/// that is every address.
+/// Returns the addresses for peers to dial: `--advertise` if set, otherwise the bound ones. The
+/// host name replaces a bound wildcard address.
 fn advertised(
     settings: &Settings,
     bound: &[Address],
     masters: &[Address],
     host: &str,
 ) -> Result<Vec<String>, DaemonError> {
-    let mut told: Vec<String> = bound.iter().map(Address::to_string).collect();
+    let mut announced: Vec<String> = bound.iter().map(Address::to_string).collect();
     if let Some(advertise) = &settings.advertise {
-        told[0] = advertise.parse::<Address>()?.to_string();
-        check_advertise(&told[0], masters)?;
+        announced[0] = advertise.parse::<Address>()?.to_string();
+        check_advertise(&announced[0], masters)?;
     } else if let Address::Tcp(at) = &bound[0] {
         let everywhere = at
             .strip_prefix("0.0.0.0:")
             .or_else(|| at.strip_prefix("[::]:"));
         if let Some(port) = everywhere {
-            told[0] = format!("{host}:{port}");
+            announced[0] = format!("{host}:{port}");
         }
     }
-    if let Some(why) = is_out_of_reach(&told[0].parse()?, masters) {
+    if let Some(why) = is_out_of_reach(&announced[0].parse()?, masters) {
         tracing::warn!("{why}");
     }
-    Ok(told)
+    Ok(announced)
 }
 
 /// Rejects an advertised address that cannot be dialed. A wildcard address works within one machine,
@@ -435,18 +436,19 @@ fn check_advertise(address: &str, masters: &[Address]) -> Result<(), DaemonError
     Ok(())
 }
 
-/// Why other machines cannot use this minion, if the master may be on one of them.
-fn is_out_of_reach(told: &Address, masters: &[Address]) -> Option<String> {
+/// Returns a warning if the advertised address is local while a master may be remote.
+fn is_out_of_reach(announced: &Address, masters: &[Address]) -> Option<String> {
     let master = masters.iter().find(|master| !is_local(master))?;
-    is_local(told).then(|| {
+    is_local(announced).then(|| {
         format!(
-            "other machines cannot reach this minion at {told}. If the master at {master} is on another one, or \
-             mounts are, set `listen` to an address of this machine, or `advertise` to what others are to dial"
+            "other machines cannot reach this minion at {announced}. If the master at {master} \
+             or any mount is remote, set `listen` to an address of this machine, or `advertise` \
+             to the address that peers should dial"
         )
     })
 }
 
-/// Whether an address means this machine on whichever machine it is dialed.
+/// Whether an address is reachable only from the same machine.
 fn is_local(address: &Address) -> bool {
     let Address::Tcp(at) = address else {
         return true;
@@ -486,18 +488,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_minion_that_others_cannot_reach_says_so() {
+    fn a_local_address_with_a_remote_master_causes_a_warning() {
         let of = |text: &str| text.parse::<Address>().expect("an address");
-        let says = |told: &str, master: &str| is_out_of_reach(&of(told), &[of(master)]);
-        for (told, master) in [
+        let warning =
+            |announced: &str, master: &str| is_out_of_reach(&of(announced), &[of(master)]);
+        for (announced, master) in [
             ("127.0.0.1:7500", "[::1]:7400"),
             ("here:7500", "10.0.0.1:7400"),
             ("10.0.0.2:1", "m:7400"),
             ("memory:minion", "memory:master"),
         ] {
-            assert_eq!(says(told, master), None, "{told}");
+            assert_eq!(warning(announced, master), None, "{announced}");
         }
-        let why = says("127.0.0.1:7500", "m:7400").expect("nobody reaches it");
+        let why = warning("127.0.0.1:7500", "m:7400").expect("a warning");
         assert!(why.contains("`advertise`"), "{why}");
     }
 

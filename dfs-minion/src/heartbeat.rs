@@ -1,7 +1,7 @@
-//! The talk with the master: register, beat, report what is held, take orders home.
+//! The heartbeat loop: registers with the master, reports replicas and receives orders.
 //!
-//! One task, which tries for ever: the minion serves whether or not a master answers. What the
-//! master was not told, because a beat got no answer, is told with the next one.
+//! One task retries indefinitely, and the minion serves whether or not a master responds. If a
+//! heartbeat gets no reply, the next one repeats its updates.
 
 use crate::{
     append::Fenced,
@@ -29,25 +29,25 @@ use tokio::{
     time::{MissedTickBehavior, sleep},
 };
 
-/// The longest that a call to the master takes.
+/// Timeout of a call to the master.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between attempts to reach a master.
+/// Bounds of the backoff between attempts to reach a master.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 
-/// Why the talk cannot go on, ever.
+/// A permanent failure of the heartbeat loop.
 #[derive(Debug, thiserror::Error)]
 pub enum HeartbeatError {
-    /// The master refuses this minion for good.
+    /// The master rejects this minion permanently.
     #[error(
         "the master at {master} refuses this minion: {why}. If the minion is to join that file \
          system, start it with empty data directories"
     )]
     Refused {
-        /// Which master.
+        /// The master's address.
         master: Address,
-        /// Why.
+        /// The reason.
         why: String,
     },
     /// Another process runs as this minion. The text is the master's.
@@ -61,13 +61,13 @@ pub enum HeartbeatError {
     Marker {
         /// The data directory.
         path: String,
-        /// Why.
+        /// The cause.
         #[source]
         why: io::Error,
     },
 }
 
-/// How this minion introduces itself; what changes is filled in each time.
+/// The constant fields of this minion's registration.
 pub(crate) struct Introduction {
     pub(crate) addresses: Vec<String>,
     pub(crate) host: String,
@@ -76,7 +76,7 @@ pub(crate) struct Introduction {
     pub(crate) accept_new_disks: bool,
 }
 
-/// The talk with the master.
+/// The state of the heartbeat loop.
 pub(crate) struct Talk {
     pub(crate) masters: Vec<Address>,
     pub(crate) control: Pool<ControlClient>,
@@ -86,22 +86,22 @@ pub(crate) struct Talk {
     pub(crate) fenced: Arc<Fenced>,
     pub(crate) who: Who,
     pub(crate) introduction: Introduction,
-    /// Told who registered this minion.
+    /// Publishes the master that registered this minion.
     pub(crate) registered: watch::Sender<Option<Master>>,
-    /// Blocks of drives that failed, which the master was not told of yet.
+    /// Blocks on failed drives that are not yet reported to the master.
     pub(crate) lost: Vec<BlockId>,
-    /// Drives whose failure was noted, by their place in the store.
+    /// Whether each drive's failure is recorded, indexed like the store's drives.
     pub(crate) failed: Vec<bool>,
 }
 
-/// Why one conversation ended.
+/// Why the exchange with one master ended.
 enum Ended {
-    /// Nobody there, no answer, not the leader: try again, elsewhere perhaps.
+    /// The master is unreachable, timed out or is not the leader. Retry with the next address.
     Lost(String),
     /// The registration is not the current one.
-    Forgotten,
-    /// For good.
-    For(HeartbeatError),
+    Unregistered,
+    /// The error is permanent.
+    Fatal(HeartbeatError),
 }
 
 /// Distinct failures that one outage logs at most.
@@ -129,26 +129,26 @@ impl Outage {
 }
 
 impl Talk {
-    /// Talks until something happens that no waiting mends.
+    /// Registers and sends heartbeats until a permanent error occurs.
     pub(crate) async fn run(mut self) -> HeartbeatError {
         let mut outage = Outage::new();
         for turn in 0.. {
             let master = self.masters[turn % self.masters.len()].clone();
             match self.converse(&master, &mut outage).await {
-                Ended::For(error) => return error,
-                Ended::Forgotten => {
-                    tracing::info!(%master, "the master does not know this minion any more");
+                Ended::Fatal(error) => return error,
+                Ended::Unregistered => {
+                    tracing::info!(%master, "the master no longer knows this minion; registering again");
                 }
                 Ended::Lost(why) => {
                     if outage.is_new(&master, &why) {
-                        tracing::warn!(%master, "no master: {why}; trying on");
+                        tracing::warn!(%master, "no master: {why}; retrying");
                     }
                 }
             }
             sleep(outage.wait).await;
             outage.wait = (outage.wait * 2).min(RETRY_MAX);
         }
-        unreachable!("the turns do not end")
+        unreachable!("the loop is infinite")
     }
 
     async fn converse(&mut self, master: &Address, outage: &mut Outage) -> Ended {
@@ -171,7 +171,7 @@ impl Talk {
             error => Ended::Lost(error.to_string()),
         })?;
         let registered = self.register(master, &client).await?;
-        // Who asks for a registration may not know what was lost before it.
+        // Report lost blocks again: after a new registration the master may not know them.
         self.failed.fill(false);
         self.lost.clear();
         self.join(&registered).await?;
@@ -211,9 +211,9 @@ impl Talk {
         let accept = self.introduction.accept_new_disks;
         match client.register(within(TIMEOUT), registration, accept).await {
             Ok(Err(FsError::Invalid(why))) if is_new => {
-                Err(Ended::For(HeartbeatError::Unmounted(why)))
+                Err(Ended::Fatal(HeartbeatError::Unmounted(why)))
             }
-            Ok(Err(FsError::Invalid(why))) => Err(Ended::For(HeartbeatError::Cloned(why))),
+            Ok(Err(FsError::Invalid(why))) => Err(Ended::Fatal(HeartbeatError::Cloned(why))),
             answer => self.answered(master, answer),
         }
     }
@@ -231,7 +231,7 @@ impl Talk {
         }
     }
 
-    /// Becomes who the master says that it is: on the disks first, then in what it says of itself.
+    /// Adopts the identity that the master assigned: first in the disk markers, then in handshakes.
     async fn join(&self, registered: &Registered) -> Result<(), Ended> {
         let (filesystem, minion) = (registered.filesystem, registered.minion);
         let known = {
@@ -257,7 +257,8 @@ impl Talk {
                         why,
                     })
             };
-            // Each by itself first: if this is cut off, none names another that does not know of it.
+            // New markers first name only their own disk. After a crash, no marker then names an
+            // unmarked disk.
             for drive in store.drives().iter().filter(|drive| !drive.is_marked()) {
                 mark(drive, BTreeSet::from([drive.id]))?;
             }
@@ -269,7 +270,7 @@ impl Talk {
             Ok(())
         });
         match marking.await {
-            Ok(marked) => marked.map_err(Ended::For)?,
+            Ok(marked) => marked.map_err(Ended::Fatal)?,
             Err(panicked) => return Err(Ended::Lost(panicked.to_string())),
         }
         self.store.join(filesystem);
@@ -292,7 +293,7 @@ impl Talk {
         self.note_failures();
         measure(&self.store);
         let finished = self.orders.finished();
-        let told = finished.len();
+        let acknowledged = finished.len();
         let changed = self.store.take_changed(REPORT_PAGE_MAX);
         let lost = self.lost.len().min(REPORT_PAGE_MAX);
         let heartbeat = Heartbeat {
@@ -311,7 +312,7 @@ impl Talk {
         let answer = client.heartbeat(within(TIMEOUT), heartbeat).await;
         match self.answered(master, answer) {
             Ok(answer) => {
-                self.orders.told(told);
+                self.orders.acknowledged(acknowledged);
                 self.lost.drain(..lost);
                 Ok(answer)
             }
@@ -364,7 +365,7 @@ impl Talk {
     ) -> Result<T, Ended> {
         match answer {
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(FsError::UnknownMinion(_))) => Err(Ended::Forgotten),
+            Ok(Err(FsError::UnknownMinion(_))) => Err(Ended::Unregistered),
             Ok(Err(error @ FsError::WrongFilesystem { .. })) => Err(refused(master, &error)),
             Ok(Err(error)) => Err(Ended::Lost(error.to_string())),
             Err(error) => {
@@ -376,7 +377,7 @@ impl Talk {
 }
 
 fn refused(master: &Address, why: &dyn std::error::Error) -> Ended {
-    Ended::For(HeartbeatError::Refused {
+    Ended::Fatal(HeartbeatError::Refused {
         master: master.clone(),
         why: why.to_string(),
     })
@@ -406,12 +407,12 @@ fn disks(store: &Store) -> Vec<DiskState> {
     store.drives().iter().map(state).collect()
 }
 
-/// Has each drive look how much room it has, before the next beat.
+/// Checks each drive for a hang and refreshes its free space for the next heartbeat.
 fn measure(store: &Store) {
     for drive in store.drives() {
         drive.watch();
         let measured = Arc::clone(drive);
-        // A queue without room says enough: the figures of before will do.
+        // If the disk queue is full, the previous figures suffice.
         let _ = drive.threads.submit(move || measured.measure());
     }
 }

@@ -1,5 +1,6 @@
-//! What a disk may say to a minion, as functions from bytes to a verdict, for tests and for
-//! cargo-fuzz: each asserts what must hold of what it accepts.
+//! Fuzz targets for the minion's on-disk parsers, shared by tests and cargo-fuzz.
+//!
+//! Each target asserts the invariants of the input that it accepts.
 
 use crate::{
     format::{
@@ -24,10 +25,10 @@ use dfs_proto::{
 };
 use std::{path::Path, sync::Arc};
 
-/// Taken, or refused and why.
+/// `Ok` if the input was accepted, otherwise the reason for rejection.
 pub type Verdict = Result<(), String>;
 
-/// What makes one of bytes.
+/// A fuzz target.
 pub type Parser = fn(&[u8]) -> Verdict;
 
 /// All parsers of this crate, by the names of their targets.
@@ -40,9 +41,9 @@ pub const PARSERS: &[(&str, Parser)] = &[
     ("minion_keepsake", standby::hostile::segment),
 ];
 
-/// The block that all bytes claim to be of.
+/// The block id expected in all inputs.
 pub(crate) const BLOCK: BlockId = BlockId(0x2a);
-/// The file system that all bytes claim to be of.
+/// The file system id expected in all inputs.
 pub(crate) const FILESYSTEM: FilesystemId = FilesystemId(0xf5);
 
 /// Settings of a minion, as TOML.
@@ -56,9 +57,9 @@ pub fn settings(bytes: &[u8]) -> Verdict {
     })
 }
 
-/// The marker of a disk. In the first byte: whether its checksum is put right.
+/// Parses a disk marker. The first byte selects whether its checksum is recomputed.
 pub fn marker(bytes: &[u8]) -> Verdict {
-    let (fix, text) = bytes.split_first().ok_or("nothing is there")?;
+    let (fix, text) = bytes.split_first().ok_or("empty input")?;
     let mut text = String::from_utf8_lossy(text).into_owned();
     if *fix >= 128
         && let Some((said, _)) = text.trim_end().rsplit_once('\n')
@@ -72,10 +73,10 @@ pub fn marker(bytes: &[u8]) -> Verdict {
     Ok(())
 }
 
-/// One part of a block file, or the list of its holes. In the first byte: which, and whether its
-/// checksum is put right.
+/// Parses one part of a block file, or a hole list. The first byte selects the part and whether its
+/// checksum is recomputed.
 pub fn parts(bytes: &[u8]) -> Verdict {
-    let (which, part) = bytes.split_first().ok_or("nothing is there")?;
+    let (which, part) = bytes.split_first().ok_or("empty input")?;
     let mut part = part.to_vec();
     if *which >= 128 {
         match which % 4 {
@@ -115,7 +116,7 @@ pub fn parts(bytes: &[u8]) -> Verdict {
     Ok(())
 }
 
-/// Puts the last four of the first `len` bytes right: the checksum of those before.
+/// Overwrites the last four of the first `len` bytes with the checksum of the preceding bytes.
 fn sum(part: &mut [u8], len: usize, salt: &[u8]) {
     if let Some(part) = part.get_mut(..len)
         && let Some((said, crc)) = part.split_last_chunk_mut::<4>()
@@ -124,11 +125,15 @@ fn sum(part: &mut [u8], len: usize, salt: &[u8]) {
     }
 }
 
-/// The files of a block as a minion finds them at its start: a byte of flags (1: there is a list of
-/// holes; 2: its holes are made; 4: its checksum is put right; 8: so are those of the block's file),
-/// the length of the list (2 bytes), the list, the block's file.
+/// Recovers a block from its files, as at startup.
+///
+/// The input is a flag byte, the hole list's length (2 bytes), the list and the block file. Flags:
+/// - 1: the hole list exists
+/// - 2: its holes are already punched
+/// - 4: recompute the list's checksum
+/// - 8: recompute the block file's checksums
 pub fn block_file(bytes: &[u8]) -> Verdict {
-    let (flags, rest) = bytes.split_first().ok_or("nothing is there")?;
+    let (flags, rest) = bytes.split_first().ok_or("empty input")?;
     let (len, rest) = rest.split_first_chunk().ok_or("no length of the list")?;
     let len = usize::from(u16::from_le_bytes(*len)).min(rest.len());
     let (holes, file) = rest.split_at(len);
@@ -140,7 +145,7 @@ pub fn block_file(bytes: &[u8]) -> Verdict {
         with_checksums(&mut file);
     }
     let disk = SimulatedDisk::new(1, 256 << 20);
-    disk.create_folder(BLOCKS).expect("room");
+    disk.create_folder(BLOCKS).expect("free space");
     let name = format!("{BLOCKS}/{:016x}", BLOCK.0);
     put(&*disk, &name, &file);
     if flags & 1 != 0 {
@@ -153,13 +158,9 @@ pub fn block_file(bytes: &[u8]) -> Verdict {
     }
     let store = open(&disk);
     let found = store.replica(BLOCK);
-    assert_eq!(
-        open(&disk).replica(BLOCK),
-        found,
-        "found at the second look"
-    );
+    assert_eq!(open(&disk).replica(BLOCK), found, "recovery is idempotent");
     let Some(found) = found else {
-        return Err("the file was never begun".to_owned());
+        return Err("the file has no header and no pieces".to_owned());
     };
     read_all(&store, &found)?;
     match found.damaged {
@@ -169,9 +170,9 @@ pub fn block_file(bytes: &[u8]) -> Verdict {
 }
 
 fn put(disk: &dyn Disk, name: &str, bytes: &[u8]) {
-    let file = disk.create(name).expect("room");
-    file.write_at(&[bytes], 0).expect("room");
-    file.sync().expect("room");
+    let file = disk.create(name).expect("free space");
+    file.write_at(&[bytes], 0).expect("free space");
+    file.sync().expect("free space");
 }
 
 fn open(disk: &Arc<SimulatedDisk>) -> Arc<Store> {
@@ -182,8 +183,8 @@ fn open(disk: &Arc<SimulatedDisk>) -> Arc<Store> {
     Arc::new(store.expect("a disk that works"))
 }
 
-/// Reads all of a block: whatever is told is whole pieces without gaps, each with its checksum, and
-/// what cannot be told is damage.
+/// Reads a whole block. Every read must return contiguous pieces with valid checksums, or report a
+/// hole or damage.
 fn read_all(store: &Arc<Store>, found: &ReplicaState) -> Verdict {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let runtime = runtime.expect("a runtime");
@@ -191,19 +192,19 @@ fn read_all(store: &Arc<Store>, found: &ReplicaState) -> Verdict {
     while at < found.length {
         let end = found.length.min(at + READ_BYTES_MAX);
         let read = runtime.block_on(store.read(BLOCK, at, end, None));
-        let told = match read {
-            Ok(told) => told,
+        let reply = match read {
+            Ok(reply) => reply,
             Err(BlockError::Gone(_)) => {
                 at = end;
                 continue;
             }
             Err(damaged @ BlockError::Damaged { .. }) => return Err(damaged.to_string()),
-            Err(other) => panic!("bytes of a block that is here: {other}"),
+            Err(other) => panic!("unexpected read error: {other}"),
         };
-        let bytes = told.bytes.joined();
+        let bytes = reply.bytes.joined();
         let mut from = 0;
         let mut next = None;
-        for piece in &told.pieces {
+        for piece in &reply.pieces {
             assert!(next.is_none_or(|next| next == piece.block_offset), "a gap");
             let upto = from + piece.len as usize;
             assert_eq!(Crc32c::of(&bytes[from..upto]), piece.crc);
@@ -211,13 +212,13 @@ fn read_all(store: &Arc<Store>, found: &ReplicaState) -> Verdict {
             next = Some(piece.block_end());
         }
         assert_eq!(from, bytes.len());
-        assert!(told.pieces[0].block_offset <= at && next >= Some(end));
+        assert!(reply.pieces[0].block_offset <= at && next >= Some(end));
         at = end;
     }
     Ok(())
 }
 
-/// Puts all checksums right that stand where the file's own lengths say.
+/// Recomputes all checksums, located by the lengths in the file itself.
 fn with_checksums(file: &mut [u8]) {
     sum(file, HEADER_BYTES, &[]);
     let mut at = HEADER_BYTES;

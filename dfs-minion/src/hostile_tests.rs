@@ -1,4 +1,4 @@
-//! The minion's parsers before damaged bytes.
+//! Runs the minion's fuzz targets on mutated inputs.
 
 use crate::{
     format::{BlockHeader, Holes, PieceHeader, Trailer, encode_index},
@@ -17,7 +17,7 @@ use dfs_proto::{
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-fn stand(
+fn run_trial(
     name: &str,
     parser: fn(&[u8]) -> Verdict,
     seeds: Vec<Vec<u8>>,
@@ -60,7 +60,8 @@ fn piece(block_offset: u32, payload: &[u8], synced: u32) -> PieceHeader {
     }
 }
 
-/// A block's file with pieces of these lengths, of which the first half is synced.
+/// Builds a block file with pieces of these lengths. Each header marks half the preceding bytes as
+/// synced.
 fn file(lens: &[u32], sealed: bool) -> Vec<u8> {
     let mut bytes = header().encode().to_vec();
     let (mut at, mut starts) = (0, Vec::new());
@@ -100,7 +101,7 @@ fn holes() -> Holes {
     }
 }
 
-/// As they are, and with checksums that are put right.
+/// Returns two seeds: one unchanged, and one whose checksums are recomputed.
 fn twice(which: u8, part: &[u8]) -> [Vec<u8>; 2] {
     [which, 128 + which].map(|which| [&[which][..], part].concat())
 }
@@ -114,7 +115,7 @@ fn hostile_parts() {
     seeds.extend(twice(1, &piece(7, b"payload", 3).encode(BLOCK)));
     seeds.extend(twice(2, &[&trailer[..], &encode_index(&starts)].concat()));
     seeds.extend(twice(3, &holes().encode(BLOCK)));
-    stand("minion_parts", hostile::parts, seeds, 40_000, 1 << 20);
+    run_trial("minion_parts", hostile::parts, seeds, 40_000, 1 << 20);
 }
 
 #[test]
@@ -136,8 +137,8 @@ fn hostile_block_files() {
         let file = file(&lens, sealed);
         seeds.push([&[flags][..], &len.to_le_bytes(), list, &file].concat());
     }
-    // The window of the search behind damage is 1 MiB, and two of them may be there.
-    stand("minion_block", hostile::block_file, seeds, 1500, 16 << 20);
+    // Recovery scans through a 1 MiB window, and two windows may be allocated at once.
+    run_trial("minion_block", hostile::block_file, seeds, 1500, 16 << 20);
 }
 
 #[test]
@@ -149,7 +150,7 @@ fn hostile_markers() {
         disks: [1, 2, 0xab].map(DiskId).into(),
     };
     let seeds = twice(0, marker.text().as_bytes()).to_vec();
-    stand("minion_marker", hostile::marker, seeds, 20_000, 1 << 20);
+    run_trial("minion_marker", hostile::marker, seeds, 20_000, 1 << 20);
 }
 
 #[test]
@@ -158,7 +159,7 @@ fn hostile_manifests() {
                 snapshot 1234\nsnapshot-bytes 5678\noldest 42\nchecksum 00000000\n";
     let fixed = [&[128], text.as_bytes()].concat();
     let parser = standby::hostile::manifest;
-    stand("minion_manifest", parser, vec![fixed], 20_000, 1 << 20);
+    run_trial("minion_manifest", parser, vec![fixed], 20_000, 1 << 20);
 }
 
 #[test]
@@ -167,7 +168,7 @@ fn hostile_standby_copies() {
     let flags = [0, 1, 2, 3, 2 | 9 << 2, 3 | 20 << 2];
     let seeds = flags.map(|flags| [&[flags], &first[..]].concat()).to_vec();
     let parser = standby::hostile::segment;
-    stand("minion_keepsake", parser, seeds, 20_000, 4 << 20);
+    run_trial("minion_keepsake", parser, seeds, 20_000, 4 << 20);
 }
 
 #[test]
@@ -178,5 +179,5 @@ fn hostile_settings() {
         b"disk-threads = 8\nflight = '1.5MiB'\naccept_new_disks = true\nlog-format = 'json'\n",
     ];
     let seeds = seeds.map(<[u8]>::to_vec).to_vec();
-    stand("minion_settings", hostile::settings, seeds, 300, 4 << 20);
+    run_trial("minion_settings", hostile::settings, seeds, 300, 4 << 20);
 }

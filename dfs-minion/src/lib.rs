@@ -1,8 +1,8 @@
-//! The daemon that keeps blocks on disks.
+//! The storage daemon, which stores block replicas on local disks.
 //!
-//! A minion has one or several data directories. It takes appends and passes them on along the
-//! chain, syncs, serves reads with their checksums, tells the master what it holds, and carries
-//! out the master's orders. It never dials a client, and knows neither names nor files.
+//! A minion has one or more data directories. It writes and syncs appends, forwards them along the
+//! chain and serves checksummed reads. It reports its replicas to the master and executes the
+//! master's orders. It never dials a client, and knows neither names nor files.
 
 mod append;
 pub mod daemon;

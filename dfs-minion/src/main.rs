@@ -1,11 +1,11 @@
-//! The program `dfs-minion`: settings, logs, the daemon, an exit code.
+//! Entry point of `dfs-minion`: loads settings, sets up logging and runs the daemon.
 
 use dfs_host::{clock::SystemClock, limits, logs, notify, runtime, settings, signals, version};
 use dfs_minion::{daemon, settings::Settings};
 use std::{process::ExitCode, sync::Arc};
 use tikv_jemallocator::Jemalloc;
 
-/// Gives memory back some seconds after a burst; glibc's keeps it.
+/// Unlike glibc's allocator, jemalloc releases memory within seconds of a burst.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
@@ -27,7 +27,7 @@ fn main() -> ExitCode {
         daemon::run(settings, clock, signals::shutdown()).await
     });
     notify::stopping();
-    // A disk that hangs would keep it from ending.
+    // Do not wait for blocking tasks: a hung disk would prevent the exit.
     runtime.shutdown_background();
     match ended {
         Ok(()) => ExitCode::SUCCESS,

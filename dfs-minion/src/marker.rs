@@ -1,8 +1,8 @@
-//! The marker of a data directory: to which file system, minion and disk it belongs.
+//! The marker file, which ties a data directory to its file system, minion and disk id.
 //!
-//! A few lines of text with a checksum, in the file `marker`, written once when the master has
-//! numbered the minion. It also names the minion's other disks, so that an empty directory where a
-//! disk used to be (it is not mounted) is told from a new disk. Deciding is pure; see `agree`.
+//! `marker` holds a few lines of checksummed text, written once the master has assigned the
+//! minion's id. It also lists the minion's other disks, to distinguish an unmounted disk from a new
+//! one. The pure function `agree` makes that decision.
 
 use dfs_host::disk::{self, Disk};
 use dfs_proto::{
@@ -15,10 +15,10 @@ const FILE: &str = "marker";
 const FILE_NEW: &str = "marker.new";
 const TITLE: &str = "dfs-minion disk, format 1";
 
-/// A marker larger than this is none.
+/// Maximum size of a valid marker.
 const BYTES_MAX: usize = 64 << 10;
 
-/// What a marker says.
+/// A parsed marker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Marker {
     /// The file system.
@@ -27,7 +27,7 @@ pub(crate) struct Marker {
     pub(crate) minion: MinionId,
     /// This disk.
     pub(crate) disk: DiskId,
-    /// All disks of the minion when it was written, this one too.
+    /// All disks of the minion at the time of writing, including this one.
     pub(crate) disks: BTreeSet<DiskId>,
 }
 
@@ -39,14 +39,14 @@ pub enum MarkerError {
     Unreadable {
         /// The data directory.
         path: String,
-        /// Why.
+        /// The cause.
         #[source]
         why: io::Error,
     },
-    /// The file is not one, or is damaged.
+    /// The file is damaged or is not a marker.
     #[error(
-        "{path}/marker is damaged. If this is a disk of this minion, copy the file from a backup, \
-         or take the directory away and start with an empty one: its blocks are copied again"
+        "{path}/marker is damaged. If this is a disk of this minion, copy the file from a \
+         backup, or replace the directory with an empty one: its blocks are then re-replicated"
     )]
     Damaged {
         /// The data directory.
@@ -54,7 +54,7 @@ pub enum MarkerError {
     },
     /// There are blocks without a marker.
     #[error(
-        "{path} has blocks and no marker: it is not known whose they are. Restore {path}/marker, \
+        "{path} has blocks and no marker: their owner is unknown. Restore {path}/marker, \
          or start with an empty directory"
     )]
     Missing {
@@ -69,11 +69,11 @@ pub enum MarkerError {
     Mixed {
         /// A data directory.
         path: String,
-        /// Whose it is.
+        /// The owner of `path`.
         theirs: String,
         /// Another data directory.
         other: String,
-        /// Whose that is.
+        /// The owner of `other`.
         ours: String,
     },
     /// A directory is a copy of another one.
@@ -84,12 +84,12 @@ pub enum MarkerError {
     Copied {
         /// A data directory.
         path: String,
-        /// Another one.
+        /// The other data directory.
         other: String,
-        /// Its disk.
+        /// The disk id that both claim.
         disk: DiskId,
     },
-    /// An empty directory stands where a disk is missing.
+    /// A directory is empty while a known disk is missing.
     #[error(
         "{path} is empty and disk {missing} of this minion is missing. If it is not mounted, mount \
          it; if {path} replaces it, start once with --accept-new-disks"
@@ -102,7 +102,7 @@ pub enum MarkerError {
     },
 }
 
-/// What was found in a data directory.
+/// The result of reading a data directory's marker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Sighting {
     /// The directory.
@@ -111,7 +111,7 @@ pub(crate) struct Sighting {
     pub(crate) marker: Option<Marker>,
 }
 
-/// Whose the disks are: nobody's, if all are new.
+/// Checks that the disks belong together. Returns their owner, or `None` if all are new.
 pub(crate) fn agree(
     sightings: &[Sighting],
     accept_new: bool,
@@ -154,7 +154,7 @@ pub(crate) fn agree(
     }
 }
 
-/// Looks for the marker of a data directory.
+/// Reads the marker of a data directory.
 pub(crate) fn look(path: &str, disk: &dyn Disk, has_blocks: bool) -> Result<Sighting, MarkerError> {
     let path = path.to_owned();
     let read = read(disk).map_err(|why| MarkerError::Unreadable {
@@ -184,7 +184,7 @@ fn read(disk: &dyn Disk) -> io::Result<Option<String>> {
 }
 
 impl Marker {
-    /// Writes it to its disk, durably and in one step.
+    /// Writes the marker atomically and durably.
     pub(crate) fn write(&self, disk: &dyn Disk) -> io::Result<()> {
         disk::replace(disk, FILE, FILE_NEW, &[self.text().as_bytes()])
     }
@@ -270,7 +270,7 @@ mod tests {
             Err(MarkerError::Missing { .. })
         ));
         let wrote = marker(3, 1, &[1]);
-        wrote.write(&*disk).expect("room");
+        wrote.write(&*disk).expect("free space");
         wrote.write(&*disk).expect("again");
         assert_eq!(look("a", &*disk, true).expect("whole").marker, Some(wrote));
         for at in [0, 30, 60, 90] {

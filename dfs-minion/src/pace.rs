@@ -1,27 +1,27 @@
-//! The budget of work that nobody waits for: copies, rewrites, punches.
+//! The rate limiter for background work: re-replication, compaction, punching and scrubbing.
 //!
-//! All of it on one minion shares one rate. While requests come in it makes way: it goes on at an
-//! eighth of the rate, at half of it where a block has one copy left. It never stands still, so that
-//! a minion that is always busy is healed too.
+//! All background work on a minion shares one rate. While requests arrive, it slows to an eighth,
+//! or to half for a block with one replica left. It never stops, so repair progresses even on a
+//! minion that is always busy.
 
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Who works on much asks for its turn in parts, so that who is in a hurry gets one between them.
+/// Large jobs acquire budget in parts of this size, so that urgent work can interleave.
 const PART_BYTES: u32 = 1 << 20;
 
-/// A minion is busy for so long after a request.
+/// How long the minion counts as busy after a request.
 const BUSY_FOR: Duration = Duration::from_millis(20);
-/// Between two looks at whether it still is.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+/// Polling interval while the minion is busy.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How much work makes way.
+/// The share of the rate that work gets while the minion is busy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Urgency {
-    /// An eighth of the rate is left for it.
+    /// An eighth of the rate.
     Someday,
-    /// Half of it: bytes may be lost for good.
+    /// Half of the rate: data is at risk of permanent loss.
     Now,
 }
 
@@ -34,31 +34,31 @@ impl Urgency {
     }
 }
 
-/// When work may go on. Pure: moments are arguments.
+/// Computes when work may proceed. Pure: the caller supplies the time.
 #[derive(Debug)]
 struct Budget {
-    /// Bytes in a second, while nobody else asks for anything.
+    /// Bytes per second on an idle minion.
     rate: u64,
-    /// When somebody asked for something last.
+    /// The time of the last request.
     request: Option<Duration>,
-    /// When the next turn begins, at the soonest.
+    /// The earliest start of the next job.
     next: Duration,
 }
 
 impl Budget {
-    /// How long work on so many bytes, whose turn it is, has to wait before it asks again; `None` if
-    /// it may go on.
+    /// Returns how long the first queued job must wait before polling again, or `None` if it may
+    /// start.
     fn wait(&self, now: Duration, bytes: usize, urgency: Urgency) -> Option<Duration> {
         let makes_way_until = self.next + self.takes(bytes) * (urgency.share() - 1);
         let is_busy = self.request.is_some_and(|last| now < last + BUSY_FOR);
         match self.next.checked_sub(now) {
             Some(early) if !early.is_zero() => Some(early),
-            _ if is_busy && now < makes_way_until => Some(LOOK_AGAIN),
+            _ if is_busy && now < makes_way_until => Some(POLL_INTERVAL),
             _ => None,
         }
     }
 
-    /// Work on so many bytes begins.
+    /// Charges a job of `bytes` that starts now.
     fn begin(&mut self, now: Duration, bytes: usize) {
         self.next = now + self.takes(bytes);
     }
@@ -69,16 +69,16 @@ impl Budget {
     }
 }
 
-/// One budget for all the work of a minion.
+/// The budget shared by all background work of a minion.
 pub(crate) struct Pace {
     epoch: Instant,
     budget: Mutex<Budget>,
-    /// Held by whose turn is next.
+    /// Held by the job at the head of the wait queue.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Pace {
-    /// So many bytes in a second.
+    /// Creates a limiter of `rate` bytes per second.
     pub(crate) fn new(rate: u64) -> Pace {
         Pace {
             epoch: Instant::now(),
@@ -91,19 +91,19 @@ impl Pace {
         }
     }
 
-    /// Somebody asks for something.
+    /// Records a foreground request.
     pub(crate) fn request(&self) {
         self.budget.lock().request = Some(self.epoch.elapsed());
     }
 
-    /// Waits for as many turns as it takes to read a whole block of so many bytes.
+    /// Acquires budget for reading a whole block of `bytes`, in parts.
     pub(crate) async fn turns(&self, bytes: u32, urgency: Urgency) {
         for _ in 0..bytes.div_ceil(PART_BYTES) {
             self.turn(PART_BYTES as usize, urgency).await;
         }
     }
 
-    /// Waits for the turn to work on so many bytes; who came first goes first.
+    /// Acquires budget for `bytes`. Callers are served in arrival order.
     pub(crate) async fn turn(&self, bytes: usize, urgency: Urgency) {
         let _turn = self.turn.lock().await;
         loop {
@@ -131,7 +131,7 @@ mod tests {
     const STEP: usize = 1 << 20;
     const MS: Duration = Duration::from_millis(1);
 
-    /// MiB that are worked on in ten seconds, at a rate of 64 MiB/s, beside a request every so many
+    /// Returns the MiB processed in ten seconds at 64 MiB/s, with one request per `every`
     /// milliseconds.
     fn worked(urgency: Urgency, every: u32) -> u32 {
         let mut budget = Budget {
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn work_takes_its_rate_and_makes_way_for_requests() {
+    fn background_work_reaches_its_rate_and_yields_to_requests() {
         let about = |steps: u32, rate: u32| {
             let least_and_most = rate * 9..=rate * 10 + 1;
             assert!(least_and_most.contains(&steps), "{steps} MiB in 10 s");
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_now_and_then_is_made_way_for_that_long() {
+    fn occasional_requests_throttle_background_work_briefly() {
         let steps = worked(Urgency::Someday, 100);
         // Busy for 20 ms of 100.
         assert!((450..600).contains(&steps), "{steps} MiB in 10 s");

@@ -1,10 +1,10 @@
-//! Reads all that is kept here from the disks, a block now and then, so that what rots is found before
-//! the other copies are gone, and not when somebody wants to read it.
+//! The scrubber: periodically verifies all sealed blocks, to find corruption while intact replicas
+//! still exist.
 //!
-//! Each block has its moment in the period, by its number. So each is read once in a period, however many
-//! there are and however long that takes. Each disk remembers up to which moment that was done: what fell
-//! due while the minion was down, or had too much to do, is made up for. What was found damaged, and not mended
-//! before the minion began anew, is looked at first.
+//! A block's id determines its due time within the period. Each block is thus read once per period,
+//! regardless of block count and read time. Each disk records the progress, so the scrubber catches
+//! up after downtime or overload. After a restart it first rechecks damaged blocks that were not
+//! repaired.
 
 mod mark;
 
@@ -24,36 +24,36 @@ use std::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-/// What is kept is listed so often in a period.
+/// Parts per period. The replicas are listed once per part.
 const PARTS: u32 = 64;
 
-/// A part is at least as long.
+/// Minimum duration of a part.
 const PART_MIN: Duration = Duration::from_millis(10);
 
-/// The longest that one block is read.
-const LOOK_MAX: Duration = Duration::from_secs(120);
+/// Timeout for verifying one block.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Who is late by more than this fraction of the period (1/28) hurries.
+/// Scrubbing becomes urgent when it lags by more than this fraction (1/28) of the period.
 const HURRY_AFTER: u32 = 28;
 
-/// So often a disk is made to remember how far it is ...
+/// Interval between progress writes to the disks.
 const MARK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// ... and so soon after something was found damaged, what that is.
+/// The shorter interval that applies after new damage is found.
 const NEWS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How late the scrubber is, for all to see.
+/// The scrubber's lag, shared with the heartbeat loop.
 #[derive(Default)]
 pub(crate) struct Late(AtomicU64);
 
 impl Late {
-    /// In milliseconds.
+    /// The lag in milliseconds.
     pub(crate) fn millis(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// When the disks were made to remember last, and how often something had been found damaged by then.
+/// The time of the last progress write, and the damage count at that time.
 struct Marked {
     at: Instant,
     damages: u64,
@@ -71,18 +71,18 @@ impl Marked {
     }
 }
 
-/// Reads what is due.
+/// Verifies blocks as they fall due.
 pub(crate) struct Scrubber {
     pub(crate) store: Arc<Store>,
     pub(crate) pace: Arc<Pace>,
-    /// In which each block is read once.
+    /// Each block is read once per period.
     pub(crate) period: Duration,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) late: Arc<Late>,
 }
 
 impl Scrubber {
-    /// Goes over all sealed blocks in each period. Never ends.
+    /// Verifies all sealed blocks in each period. Never returns.
     pub(crate) async fn run(self) {
         let period = self.period.max(PART_MIN);
         let part = (period / PARTS).max(PART_MIN);
@@ -90,13 +90,13 @@ impl Scrubber {
         let marks = threads::blocking(move || marks_of(&drives)).await;
         let marks = marks.unwrap_or_default();
         for block in marks.iter().flat_map(|mark| &mark.damaged) {
-            // Who knows of it can mend it.
+            // Detect the damage again, so that the master can repair it.
             self.read(*block, Urgency::Now).await;
         }
-        // All that fell due before the oldest of them was read.
+        // All blocks due before the oldest mark have been read.
         let oldest = marks.iter().map(|mark| mark.upto).min();
         let mut upto = oldest.unwrap_or(self.now());
-        // A disk that belongs elsewhere is refused before it is written to.
+        // Delay the first write, so that a foreign disk is rejected before it is modified.
         let mut marked = Marked::now(0);
         'parts: loop {
             upto = resumed(upto, self.now(), period);
@@ -104,12 +104,15 @@ impl Scrubber {
             let to = (from + part).min(period);
             upto = begin + (to - from);
             for (due, block) in part_of(self.store.replicas(), period, (from, to)) {
-                if !self.comes(begin + (due - from), part, &mut marked).await {
+                if !self
+                    .wait_until(begin + (due - from), part, &mut marked)
+                    .await
+                {
                     continue 'parts;
                 }
                 self.read(block, self.urgency(period)).await;
             }
-            self.comes(upto, part, &mut marked).await;
+            self.wait_until(upto, part, &mut marked).await;
         }
     }
 
@@ -118,8 +121,9 @@ impl Scrubber {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// Waits for a moment before which all was read. It does not come when the clock is set back.
-    async fn comes(&self, at: Duration, part: Duration, marked: &mut Marked) -> bool {
+    /// Waits until `at` and records progress; all blocks due earlier must have been read. Returns
+    /// false if the clock was set back.
+    async fn wait_until(&self, at: Duration, part: Duration, marked: &mut Marked) -> bool {
         loop {
             let now = self.now();
             let upto = at.min(now);
@@ -131,7 +135,7 @@ impl Scrubber {
             if upto == at || at - now > part {
                 return upto == at;
             }
-            // A machine that sleeps meanwhile wakes up later than that.
+            // Sleep in short steps, because a suspend would prolong one long sleep.
             sleep((at - now).min(NEWS_INTERVAL)).await;
         }
     }
@@ -147,31 +151,32 @@ impl Scrubber {
     async fn read(&self, block: BlockId, urgency: Urgency) {
         let length = (self.store.replica(block)).map_or(0, |replica| replica.length);
         self.pace.turns(length, urgency).await;
-        // It may have gone since, or its disk hangs, which does not keep the others from being read. What is
-        // damaged is noted, and told with the next beat.
-        match timeout(LOOK_MAX, self.store.look(block, true)).await {
+        // A dropped block or a hung disk must not stop the scrub. The store records damage for the
+        // next heartbeat.
+        match timeout(VERIFY_TIMEOUT, self.store.look(block, true)).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::debug!(%block, %error, "not scrubbed"),
             Err(_) => tracing::warn!(%block, "not scrubbed: its disk does not answer"),
         }
     }
 
-    /// Has the disks remember up to which moment all was read, and what is damaged.
+    /// Writes the progress and the damaged blocks to each disk in service.
     fn mark(&self, upto: Duration) {
         let serve = (self.store.drives().iter()).filter(|drive| drive.failed().is_none());
         for drive in serve {
             let marked = Arc::clone(drive);
             let damaged = self.store.damaged_on(drive);
-            // Who has no time or no room for it remembers what it did before, and reads some of it twice.
+            // A busy or full disk retains its old mark, so some blocks may be read twice.
             let _ =
                 (drive.threads).submit(move || drop(Mark { upto, damaged }.write(&*marked.disk)));
         }
     }
 }
 
-/// Where reading goes on that was done up to a moment. Of what is late by several periods one is read, from
-/// the same place in the next one on, so that nothing is left out each time. Where the clock was set back,
-/// what is in doubt is read again.
+/// Returns the time to resume from, given progress up to `upto`.
+///
+/// A lag of several periods is reduced by whole periods, so no part is skipped repeatedly. If the
+/// clock was set back, the interval in doubt is read again.
 fn resumed(upto: Duration, now: Duration, period: Duration) -> Duration {
     let upto = upto.min(now);
     let late = now - upto;
@@ -181,7 +186,7 @@ fn resumed(upto: Duration, now: Duration, period: Duration) -> Duration {
     }
 }
 
-/// What those disks remember that do. Blocks.
+/// Reads the marks of the disks that have one. Blocking.
 fn marks_of(drives: &[Arc<Drive>]) -> Vec<Mark> {
     let marks = drives
         .iter()
@@ -193,22 +198,22 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// How much of its period has passed at a time since 1970.
+/// Returns the offset within the period of a time since 1970.
 fn moment(time: Duration, period: Duration) -> Duration {
     let passed = time.as_nanos() % period.as_nanos().max(1);
     Duration::from_nanos(u64::try_from(passed).unwrap_or(0))
 }
 
-/// The moment of a block. Neighbours are far from each other: multiples of the golden ratio fill a circle
-/// evenly (Knuth, The Art of Computer Programming, 6.4).
+/// Returns a block's due time within the period. Fibonacci hashing spreads consecutive ids evenly
+/// (Knuth, The Art of Computer Programming, 6.4).
 fn due(block: BlockId, period: Duration) -> Duration {
     let part = block.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let nanos = (period.as_nanos() * u128::from(part)) >> 64;
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// The blocks whose moment is in a part of the period, in order: those that are sealed, and not known to
-/// be damaged.
+/// Returns the sealed blocks due in `[from, to)`, sorted by due time. Skips those known to be
+/// damaged.
 fn part_of(
     replicas: Vec<ReplicaState>,
     period: Duration,
@@ -256,14 +261,14 @@ mod tests {
     }
 
     #[test]
-    fn the_calendar_says_where_a_round_is() {
+    fn the_wall_clock_determines_the_position_in_the_period() {
         let at = |days: u64| Duration::from_hours(days * 24);
         assert_eq!(moment(at(14 * 5), PERIOD), Duration::ZERO);
         assert_eq!(moment(at(14 * 5 + 3), PERIOD), Duration::from_hours(3 * 24));
     }
 
     #[test]
-    fn who_cannot_keep_up_leaves_nothing_out() {
+    fn a_lagging_scrubber_skips_no_part() {
         let part = PERIOD / PARTS;
         let start = PERIOD * 1000;
         let (mut upto, mut now, mut read) = (start, start, [0; PARTS as usize]);
@@ -272,7 +277,7 @@ mod tests {
             let number = moment(upto, PERIOD).as_nanos() / part.as_nanos();
             read[usize::try_from(number).expect("below PARTS")] += 1;
             upto += part;
-            // Each part takes half as long again as it may.
+            // Each part takes 1.5 times its allotted time.
             now += part * 3 / 2;
         }
         assert_eq!(read, [12; PARTS as usize]);

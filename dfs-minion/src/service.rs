@@ -1,7 +1,8 @@
-//! What a minion answers: appends, syncs, reads, measures. Checks, hands on, translates nothing.
+//! The minion's RPC handlers and their admission control: appends, syncs, reads and replica
+//! queries.
 //!
-//! tarpc drops a handler whose caller gave up, so whatever has more than one step runs in a task of
-//! its own. Bytes in flight are bounded: whoever comes when there is no room waits, then is refused.
+//! tarpc drops a handler when its caller cancels, so multi-step operations run in their own tasks.
+//! Bytes in flight are bounded. A request over the limit waits and is rejected after a timeout.
 
 use crate::{
     append::Appender,
@@ -24,10 +25,10 @@ use std::{sync::Arc, time::Duration};
 use tarpc::context::Context;
 use tokio::{sync::Semaphore, time::timeout};
 
-/// The longest that a request waits for room, a read for the disk, a sync for the disk.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for a request's admission, for a read and for a sync.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Who this minion is; filled in when a master has registered it.
+/// This minion's identity. A new minion fills it in at registration.
 pub(crate) type Who = Arc<RwLock<Identity>>;
 
 /// The service, one clone for each request.
@@ -37,32 +38,31 @@ pub(crate) struct Service {
     pub(crate) appender: Arc<Appender>,
     pub(crate) who: Who,
     pub(crate) catalog: Arc<Catalog>,
-    /// Makes way for what is asked here.
+    /// Throttles background work while requests arrive.
     pub(crate) pace: Arc<Pace>,
-    /// KiB of appends in flight, of all links.
+    /// KiB of appends in flight, across all links.
     pub(crate) flights: Flights,
-    /// KiB of answers to reads that this link has not sent yet: who does not take its answers
-    /// holds up nobody else.
+    /// KiB of unsent read replies on this link. A client that stops receiving blocks no other link.
     pub(crate) reads: Arc<Semaphore>,
 }
 
-/// Places in a chain.
+/// Positions in a chain.
 const PLACES: usize = COPIES_MAX as usize;
 
-/// KiB of appends in flight, by how many minions are still behind this one: who waits for room at the next
-/// one waits for shorter chains only, and never for somebody who waits for it.
+/// Budgets in KiB for appends in flight, by the number of downstream minions. A forwarded append
+/// waits only for appends with shorter chains, which prevents deadlock.
 #[derive(Clone)]
 pub(crate) struct Flights {
     places: [Arc<Semaphore>; PLACES],
-    /// For what has arrived and waits for such a place.
+    /// Budget for appends that have arrived and await admission.
     waiting: Arc<Semaphore>,
 }
 
-/// KiB of appends that wait for room to be in flight, of all links.
+/// Maximum KiB of appends awaiting admission, across all links.
 const WAITING_KIB: usize = 256 << 10;
 
 impl Flights {
-    /// So many in each place.
+    /// Creates a budget of `kib` for each chain position.
     pub(crate) fn of(kib: usize) -> Flights {
         Flights {
             places: std::array::from_fn(|_| Arc::new(Semaphore::new(kib))),
@@ -75,11 +75,11 @@ impl Flights {
     }
 }
 
-/// KiB of answers to reads in flight on one link.
+/// Maximum KiB of read replies in flight on one link.
 const READ_FLIGHT_KIB: usize = 16 << 10;
 
 impl Service {
-    /// The service for one more link.
+    /// Clones the service for a new link, with its own read budget.
     pub(crate) fn for_link(&self) -> Service {
         Service {
             reads: Arc::new(Semaphore::new(READ_FLIGHT_KIB)),
@@ -87,8 +87,8 @@ impl Service {
         }
     }
 
-    /// Does something that holds `bytes` in memory while `behind` other minions are waited for, in a task
-    /// of its own, once there is room; who waits longer than `PATIENCE` for that is refused.
+    /// Runs `work` in its own task once `bytes` fit the budget for `behind` downstream minions.
+    /// Rejects the request after waiting `WAIT_MAX`.
     async fn within_budget<T: Send + 'static>(
         &self,
         (bytes, behind): (u64, usize),
@@ -98,13 +98,13 @@ impl Service {
         let refused = || BlockError::Unavailable("too many bytes in flight".into());
         let waits = self.flights.waiting.try_acquire_many(kib);
         let waits = waits.map_err(|_| refused())?;
-        let room = self.flights.at(behind).acquire_many_owned(kib);
-        let room = timeout(PATIENCE, room).await;
-        let room = room.ok().and_then(Result::ok).ok_or_else(refused)?;
+        let permit = self.flights.at(behind).acquire_many_owned(kib);
+        let permit = timeout(WAIT_MAX, permit).await;
+        let permit = permit.ok().and_then(Result::ok).ok_or_else(refused)?;
         drop(waits);
         let task = tokio::spawn(async move {
             let answer = work.await;
-            drop(room);
+            drop(permit);
             answer
         });
         task.await
@@ -131,7 +131,7 @@ impl Minion for Service {
         self.pace.request();
         let block = self.store.block(block).ok_or(BlockError::NotHere(block))?;
         let pending = block.sync_to(end)?;
-        match timeout(PATIENCE, block.settled(pending)).await {
+        match timeout(WAIT_MAX, block.settled(pending)).await {
             Ok(synced) => synced.map(drop),
             Err(_) => Err(BlockError::Unavailable("the disk does not answer".into())),
         }
@@ -147,13 +147,13 @@ impl Minion for Service {
     ) -> Result<BlockBytes, BlockError> {
         self.pace.request();
         let kib = end.saturating_sub(start).min(READ_BYTES_MAX) / 1024 + 128;
-        let room = Arc::clone(&self.reads).acquire_many_owned(kib);
-        // A read has one step that matters: it may be dropped half-way.
+        let permit = Arc::clone(&self.reads).acquire_many_owned(kib);
+        // A read is safe to cancel, so it needs no task of its own.
         let read = async {
-            let room = room.await.ok();
-            self.store.read(block, start, end, room).await
+            let permit = permit.await.ok();
+            self.store.read(block, start, end, permit).await
         };
-        match timeout(PATIENCE, read).await {
+        match timeout(WAIT_MAX, read).await {
             Ok(read) => read,
             Err(_) => Err(BlockError::Unavailable("the disk does not answer".into())),
         }
@@ -238,7 +238,8 @@ impl Minion for Service {
         self.within_budget((u64::from(STANDBY_PART_MAX), 0), async move {
             let read = threads::blocking(move || catalog.read(file, offset)).await;
             let read = read.and_then(|read| read);
-            let unable = |why| BlockError::Unavailable(format!("{file:?} of the keepsake: {why}"));
+            let unable =
+                |why| BlockError::Unavailable(format!("{file:?} of the standby copy: {why}"));
             read.map(|bytes| Payload(bytes.into())).map_err(unable)
         })
         .await

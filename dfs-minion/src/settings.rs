@@ -1,4 +1,4 @@
-//! What can be set at a minion: flags, `DFS_MINION_*` in the environment, keys of a TOML file.
+//! Minion settings, from flags, `DFS_MINION_*` environment variables and a TOML file.
 
 use clap::Parser;
 use dfs_host::{
@@ -10,7 +10,7 @@ use dfs_host::{
 };
 use std::{path::PathBuf, time::Duration};
 
-/// Keeps blocks of a dfs file system on the disks of this machine.
+/// Stores blocks of a dfs file system on the disks of this machine.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "dfs-minion", version = dfs_host::version::get())]
 pub struct Settings {
@@ -26,24 +26,23 @@ pub struct Settings {
     #[arg(long, default_value = "127.0.0.1:7500", value_parser = parse_listen)]
     pub listen: String,
 
-    /// What to tell others to dial [default: where it listens; for 0.0.0.0 the host name]
+    /// Address for peers to dial [default: the listen address; for 0.0.0.0 the host name]
     #[arg(long, value_parser = parse_address)]
     pub advertise: Option<String>,
 
-    /// Unix socket for those on this machine, or "none" [default: `socket` in the first data
-    /// directory]
+    /// Unix socket for local peers, or "none" [default: `socket` in the first data directory]
     #[arg(long, value_parser = parse_socket)]
     pub socket: Option<String>,
 
-    /// Name of this machine: copies of a block go to different ones [default: the host name]
+    /// Name of this machine; replicas of a block go to different machines [default: the host name]
     #[arg(long, value_parser = parse_name)]
     pub host: Option<String>,
 
-    /// Rack of this machine, where there are racks
+    /// Rack of this machine, if any
     #[arg(long, default_value = "", value_parser = parse_name)]
     pub rack: String,
 
-    /// Space on each disk that no block may take [default: 2 % of it, 16 MiB to 1 GiB]
+    /// Space to leave free on each disk [default: 2 % of it, 16 MiB to 1 GiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub reserve: Option<u64>,
 
@@ -55,29 +54,29 @@ pub struct Settings {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub threads: Option<u16>,
 
-    /// Bytes of appends that may be in flight together, for each place that this minion has in chains
+    /// Maximum bytes of appends in flight, per chain position
     #[arg(long, value_name = "BYTES", default_value = "48MiB", value_parser = parse_bytes)]
     pub flight: u64,
 
-    /// Bytes in a second that copies, rewrites and other work nobody waits for may take; while
-    /// requests come in an eighth of it, or half where a block has one copy left
+    /// Bytes per second for re-replication, compaction and other background work; under load an
+    /// eighth of it, or half for a block with one replica left
     #[arg(long, value_name = "BYTES", default_value = "64MiB", value_parser = parse_bytes)]
     pub background_rate: u64,
 
-    /// All blocks are read and verified once in so long
+    /// Period in which every block is read and verified once
     #[arg(long, value_name = "TIME", default_value = "14d", value_parser = parse_period)]
     pub scrub_period: Duration,
 
-    /// Take empty data directories as new disks although others of this minion are missing
+    /// Accept empty data directories as new disks even if known disks of this minion are missing
     #[arg(long)]
     pub accept_new_disks: bool,
 
-    /// How it logs.
+    /// Log settings.
     #[command(flatten)]
     pub logs: LogSettings,
 }
 
-/// The least bytes in a second for copies and other work that nobody waits for.
+/// Minimum background rate in bytes per second.
 const BACKGROUND_RATE_MIN: u64 = 8 << 20;
 
 impl Settings {
@@ -116,19 +115,19 @@ impl Settings {
         findings
     }
 
-    /// Whether a minion can work with them; otherwise why not.
+    /// Rejects settings that a minion cannot run with.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self.background_rate {
             rate if rate < BACKGROUND_RATE_MIN => Err(format!(
-                "--background-rate {rate} is too little: blocks that lose copies would wait too long for \
-                 new ones; give at least 8MiB"
+                "--background-rate {rate} is too low: re-replication would take too long; set \
+                 at least 8MiB"
             )),
             _ => Ok(()),
         }
     }
 
-    /// The defaults, for these data directories and these masters, on a free loopback port: what a
-    /// test or a one-machine cluster wants.
+    /// Returns the defaults with these data directories and masters, on a free loopback port. Suits
+    /// tests and single-machine clusters.
     pub fn local(data: Vec<PathBuf>, master: Vec<String>) -> Settings {
         let mut settings = Settings::parse_from(["dfs-minion"]);
         settings.data = data;
@@ -143,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_slow_a_background_is_refused() {
+    fn too_low_a_background_rate_is_rejected() {
         let of = |rate: &str| Settings::parse_from(["dfs-minion", "--background-rate", rate]);
         assert_eq!(of("8MiB").check(), Ok(()));
         let refused = of("7MiB").check().expect_err("too little");
@@ -151,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_of_the_contract_is_understood() {
+    fn the_documented_command_line_parses() {
         let line = "dfs-minion --data /a,/b --master m:7400 --listen 127.0.0.1:0 --socket none \
                     --host h --rack r --reserve 1GiB --log-format json";
         let settings = Settings::parse_from(line.split_whitespace());

@@ -1,4 +1,4 @@
-//! Three minions and a master that only numbers them, in one process over links in memory.
+//! Tests chain replication and orders with three minions and a mock master, over in-memory links.
 
 #[path = "common/mod.rs"]
 #[expect(unreachable_pub, reason = "shared by two programs")]
@@ -58,7 +58,7 @@ impl Cluster {
             cluster.running.push(running);
             let count = n + 1;
             let registered = |known: &common::Known| known.heartbeats.len() == count;
-            cluster.master.until("a minion beats", registered).await;
+            cluster.master.until("a heartbeat", registered).await;
         }
         cluster
     }
@@ -167,10 +167,10 @@ async fn appends_go_down_the_chain_in_any_order_of_arrival() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_alive_is_copied_down_a_chain_and_joined_by_file() {
-    let cluster = Cluster::start("rewrite").await;
+async fn compaction_replicates_live_ranges_and_merges_adjacent_pieces() {
+    let cluster = Cluster::start("compaction").await;
     let head = cluster.client(0).await;
-    // In these blocks a byte's place in its file is its place in the block.
+    // In these blocks, a byte's file offset equals its block offset.
     let append = append_of(BLOCK, 0, content(BLOCK, 0, 3_000_000), 1000, &[]);
     send(&head, append).await.expect("appended");
     let part = |start, end| BlockRange {
@@ -213,7 +213,8 @@ async fn what_is_alive_is_copied_down_a_chain_and_joined_by_file() {
                 let start = u32::try_from(piece.file_offset).expect("small");
                 let payload = bytes.split_to(piece.len as usize);
                 assert!(payload == content(BLOCK, start, piece.len));
-                // In the order of the sources, across their bounds where the file goes on.
+                // Pieces follow the order of the sources, and span sources that are contiguous in
+                // the file.
                 let mut from = start;
                 while from < start + piece.len {
                     if rest.bytes() == 0 {
@@ -234,7 +235,7 @@ async fn what_is_alive_is_copied_down_a_chain_and_joined_by_file() {
     let task = compaction(&[part(2_999_999, 3_000_001)]);
     let other = BlockId(13);
     let failed = cluster.master.order(MinionId(1), 2, other, task).await;
-    let why = failed.outcome.expect_err("there is not so much");
+    let why = failed.outcome.expect_err("the range exceeds the block");
     assert!(why.contains("has only 3000000 bytes"), "{why}");
     cluster.all.cancel();
 }
@@ -262,14 +263,14 @@ async fn a_damaged_and_a_short_replica_make_a_whole_one() {
         urgent: true,
         sources: cluster.chain(sources),
     };
-    // Either alone is not enough.
+    // Neither source suffices alone.
     for (number, sources) in [(2, [0]), (3, [1])] {
         let task = copy(&sources);
         let failed = cluster.master.order(MinionId(3), number, BLOCK, task).await;
         let why = failed.outcome.expect_err("there is no source");
         assert!(why.contains("no source has the bytes at"), "{why}");
     }
-    // Who is asked whether its own is whole says that it is not, and keeps it.
+    // A copy order without sources verifies the local replica, reports the damage and retains it.
     let looked = cluster.master.order(MinionId(1), 5, BLOCK, copy(&[])).await;
     let there = looked.outcome.expect("looked").expect("there");
     assert!(there.damaged && there.length == LENGTH);
@@ -278,7 +279,7 @@ async fn a_damaged_and_a_short_replica_make_a_whole_one() {
     let there = copied.outcome.expect("copied").expect("there");
     assert!(there.sealed && there.length == LENGTH && !there.damaged);
     cluster.check(2, BLOCK, LENGTH).await;
-    // In their own places, too: of the short one nothing was sealed.
+    // Both sources can also be repaired in place, including the short one that was never sealed.
     for (n, number) in [(0, 6), (1, 7)] {
         let minion = MinionId(n + 1);
         let copied = cluster.master.order(minion, number, BLOCK, copy(&[0, 1]));
@@ -305,19 +306,19 @@ async fn a_gap_is_refused_after_a_while_and_malformed_bytes_at_once() {
     let refused = send(&head, wrong).await;
     assert!(matches!(refused, Err(BlockError::Malformed(_))));
     cluster.master.known.lock().fenced.push(SESSION);
-    let told = Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + Duration::from_secs(5);
     loop {
         let append = append_of(BlockId(12), 0, content(BLOCK, 0, 9), 64, &[]);
         match send(&head, append).await {
             Err(BlockError::Fenced(session)) => break assert_eq!(session, SESSION),
-            other => assert!(Instant::now() < told, "not fenced: {other:?}"),
+            other => assert!(Instant::now() < deadline, "not fenced: {other:?}"),
         }
     }
     cluster.all.cancel();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_next_is_named_and_the_others_go_on() {
+async fn a_dead_downstream_minion_is_named_and_the_chain_continues() {
     let mut cluster = Cluster::start("dead").await;
     let head = cluster.client(0).await;
     let chain = cluster.chain(&[1, 2]);
@@ -326,7 +327,7 @@ async fn a_dead_next_is_named_and_the_others_go_on() {
     send(&head, append(0, &chain)).await.expect("appended");
     cluster.stops[2].cancel();
     let dead = cluster.running.pop().expect("three");
-    dead.ended.await.expect("no panic").expect("told to stop");
+    dead.ended.await.expect("no panic").expect("clean shutdown");
     let began = Instant::now();
     let failed = send(&head, append(5_000, &chain)).await;
     assert!(
@@ -340,7 +341,7 @@ async fn a_dead_next_is_named_and_the_others_go_on() {
         "{failed:?}"
     );
     assert!(began.elapsed() < Duration::from_secs(2));
-    // What the first two have they keep, and the same append goes on without the third.
+    // The first two minions retain their data, and the same append succeeds without the third.
     let shorter = cluster.chain(&[1]);
     let reach = send(&head, append(5_000, &shorter))
         .await
@@ -348,7 +349,7 @@ async fn a_dead_next_is_named_and_the_others_go_on() {
     assert_eq!(reach.length, 10_000);
     cluster.check(0, BLOCK, 10_000).await;
     cluster.check(1, BLOCK, 10_000).await;
-    // It comes back with what it had, and is known.
+    // The third minion restarts with its data and identity.
     let (stop, running) = cluster.start_minion(2).await;
     cluster.check(2, BLOCK, 5_000).await;
     stop.cancel();
@@ -356,14 +357,14 @@ async fn a_dead_next_is_named_and_the_others_go_on() {
         .ended
         .await
         .expect("no panic")
-        .expect("told to stop");
+        .expect("clean shutdown");
     cluster.all.cancel();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_next_costs_the_time_that_was_given() {
+async fn a_frozen_downstream_minion_fails_the_append_at_its_timeout() {
     let cluster = Cluster::start("frozen").await;
-    // Somebody who greets and then says nothing more.
+    // A peer that completes the handshake and then never responds.
     let held = Arc::new(Mutex::new(Vec::new()));
     let frozen: Address = "memory:frozen-one".parse().expect("an address");
     let listener = Listener::bind(&frozen).await.expect("free");
@@ -405,27 +406,27 @@ async fn a_frozen_next_costs_the_time_that_was_given() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_disk_is_told_and_a_forgotten_minion_registers_again() {
+async fn a_failed_disk_is_reported_and_an_unknown_minion_registers_again() {
     let cluster = Cluster::start("failed").await;
     let head = cluster.client(0).await;
     let append = append_of(BLOCK, 0, content(BLOCK, 0, 5_000), 4096, &[]);
     send(&head, append).await.expect("appended");
     cluster.master.known.lock().forget = true;
     let again = |known: &common::Known| !known.forget;
-    cluster.master.until("one was forgotten", again).await;
+    cluster.master.until("a heartbeat is rejected", again).await;
     cluster.disks[0].fail_after(1, Fault::SyncError);
     let sync = head.sync(within(common::TIMEOUT), Capability::default(), BLOCK, 5_000);
     let failed = sync.await.expect("the link holds");
     assert_eq!(failed, Err(BlockError::DiskFailed(BLOCK)));
-    let told = |known: &common::Known| known.lost == [BLOCK];
-    cluster.master.until("the block is lost", told).await;
+    let reported = |known: &common::Known| known.lost == [BLOCK];
+    cluster.master.until("the block is lost", reported).await;
     let why = |known: &common::Known| known.heartbeats[&MinionId(1)].disks[0].failed.is_some();
     cluster.master.until("the disk failed", why).await;
     cluster.all.cancel();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_minion_of_another_file_system_stops_and_says_so() {
+async fn a_minion_of_another_file_system_stops_with_an_error() {
     let cluster = Cluster::start("foreign").await;
     for stop in &cluster.stops {
         stop.cancel();

@@ -1,4 +1,4 @@
-//! A minion with two disks, one of which is pulled out, fails, or comes back.
+//! Tests a minion with two disks, one of which is removed, swapped or reattached.
 
 #[path = "common/mod.rs"]
 #[expect(unreachable_pub, reason = "shared by two programs")]
@@ -72,7 +72,9 @@ impl Bench {
         let running = start(settings, Arc::new(SystemClock), stop.clone()).await;
         let running = running.expect("starts");
         self.master
-            .until("a beat", |known| known.heartbeats.contains_key(&MINION))
+            .until("a heartbeat", |known| {
+                known.heartbeats.contains_key(&MINION)
+            })
             .await;
         let client = connect(&running.addresses[0]).await;
         (running, stop, client)
@@ -110,7 +112,7 @@ fn failed(known: &Known, path: &str) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_is_pulled_out_is_lost_and_the_other_serves_on() {
+async fn a_removed_disk_is_reported_lost_and_the_other_still_serves() {
     let bench = Bench::new("pulled").await;
     let (running, stop, client) = bench.start().await;
     let last = bench.fill(&client).await;
@@ -123,7 +125,7 @@ async fn a_disk_that_is_pulled_out_is_lost_and_the_other_serves_on() {
     {
         let known = bench.master.known.lock();
         let why = failed(&known, "/a").expect("noticed");
-        // Whoever looks first: for its marker, or for its free space.
+        // Either the marker check or the free space check may fail first.
         assert!(
             why.contains("marker") || why.contains("free space"),
             "{why}"
@@ -131,7 +133,10 @@ async fn a_disk_that_is_pulled_out_is_lost_and_the_other_serves_on() {
         assert_eq!(failed(&known, "/b"), None);
     }
     let lost = |known: &Known| known.lost.iter().copied().collect::<BTreeSet<_>>() == gone;
-    bench.master.until("its blocks are told lost", lost).await;
+    bench
+        .master
+        .until("its blocks are reported lost", lost)
+        .await;
     for block in &gone {
         assert_eq!(
             read(&client, *block).await,
@@ -155,7 +160,7 @@ async fn a_disk_that_is_pulled_out_is_lost_and_the_other_serves_on() {
         assert_eq!(read(&client, BlockId(block)).await, Ok(()));
     }
 
-    // A master that does not know of it any more is told again.
+    // The minion reports the loss again after a new registration.
     {
         let mut known = bench.master.known.lock();
         known.lost.clear();
@@ -163,7 +168,7 @@ async fn a_disk_that_is_pulled_out_is_lost_and_the_other_serves_on() {
     }
     bench
         .master
-        .until("its blocks are told lost again", lost)
+        .until("its blocks are reported lost again", lost)
         .await;
     bench.master.known.lock().want_report = true;
     let reported = |known: &Known| known.reported.contains_key(&MINION);
@@ -175,7 +180,7 @@ async fn a_disk_that_is_pulled_out_is_lost_and_the_other_serves_on() {
         assert!(named.is_disjoint(&gone) && named.is_superset(&kept));
     }
 
-    // Put back and started anew, it is in service, with all that it had.
+    // After reattachment and a restart, the disk serves all its blocks.
     stop.cancel();
     running.ended.await.expect("no panic").expect("stops well");
     fs::rename(bench.disk("away"), bench.disk("a")).expect("put back");
@@ -188,7 +193,7 @@ async fn a_disk_that_is_pulled_out_is_lost_and_the_other_serves_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn orders_for_what_went_with_a_disk_are_carried_out() {
+async fn orders_for_blocks_on_a_failed_disk_finish() {
     let bench = Bench::new("orders").await;
     let (_running, _stop, client) = bench.start().await;
     bench.fill(&client).await;
@@ -202,11 +207,11 @@ async fn orders_for_what_went_with_a_disk_are_carried_out() {
     let seal = Task::Seal { length: BYTES };
     for (number, task) in (1..).zip([seal, Task::Measure]) {
         let ended = bench.master.order(MINION, number, gone[0], task).await;
-        // It may be there still, which is not nothing.
-        let why = ended.outcome.expect_err("nobody knows");
+        // The failed disk may still hold the block, so the result is an error rather than absence.
+        let why = ended.outcome.expect_err("the replica's state is unknown");
         assert!(why.contains("out of service"), "{why}");
     }
-    // In one batch: what went with its disk is not in the way of what can be dropped.
+    // A block on the failed disk does not prevent other drops in the same batch.
     let order = |number, block| {
         let task = Task::Drop { placement: 1 };
         (
@@ -231,11 +236,11 @@ async fn orders_for_what_went_with_a_disk_are_carried_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_disk_in_its_place_is_noticed() {
+async fn a_swapped_disk_is_detected() {
     let bench = Bench::new("swapped").await;
     let (_running, _stop, _client) = bench.start().await;
     let marker = bench.disk("a").join("marker");
-    // At once: it may be looked at any time.
+    // Replace the marker atomically, because the minion may read it at any time.
     let copy = bench.disk("a").join("copy");
     fs::copy(bench.disk("b").join("marker"), &copy).expect("copied");
     fs::rename(&copy, &marker).expect("put in its place");

@@ -1,8 +1,8 @@
-//! Copies what is alive of worn blocks into a new one, in the order that the master says.
+//! Block compaction: copies the live ranges of fragmented blocks into a new block.
 //!
-//! The bytes are read here, where every one of them is, verified, cut to what is wanted, joined where
-//! they follow each other in a file, and appended down a chain as a writer would. Slowly: whoever
-//! reads and writes files comes first.
+//! The master specifies the ranges and their order; all are local. The minion verifies and trims
+//! the pieces, and merges those that are adjacent in a file. It appends them down a chain like a
+//! writer, throttled in favor of client I/O.
 
 use crate::{
     append::Appender,
@@ -22,24 +22,24 @@ use dfs_proto::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// Bytes of one append.
+/// Target payload bytes per append.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Pieces of one append.
+/// Maximum pieces per append.
 const BATCH_PIECES: usize = 1024;
 
-/// One append may take so long.
+/// Timeout of one append.
 const APPEND_MS: u32 = 10_000;
 
-/// A whole block may take so long, at the least rate and beside others.
+/// Timeout for a whole block. Allows for the minimum rate shared with other background work.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(400);
 
 /// The new block.
 pub(crate) struct Target<'a> {
     pub(crate) block: BlockId,
-    /// Whose it is.
+    /// The session that owns the block.
     pub(crate) session: SessionId,
-    /// Who has it besides this minion.
+    /// The other minions that receive a replica.
     pub(crate) chain: &'a [(MinionId, Vec<String>)],
 }
 
@@ -82,9 +82,9 @@ struct Batch {
 }
 
 impl Batch {
-    /// Adds a part of a piece, from its `from`-th byte on.
+    /// Adds `part`, which starts at byte `from` of the piece `of`.
     fn take(&mut self, of: &Piece, from: u32, mut part: Bytes) {
-        // For people only, who find on a disk what a writer claimed.
+        // The file offset is the writer's unverified claim, stored only for diagnostics.
         let mut file_offset = of.file_offset.saturating_add(u64::from(from));
         self.bytes += part.len();
         if let Some((last, bytes)) = self.pieces.last_mut()

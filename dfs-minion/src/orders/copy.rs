@@ -1,9 +1,10 @@
-//! Copies a sealed block from minions that have it, so that it is here as it is there.
+//! Re-replication: copies a sealed block from other minions.
 //!
-//! Every piece is verified as it arrives, and where one source has damaged bytes or is silent the next
-//! one is asked for them: of several damaged replicas a whole one can come, also in the place of one of
-//! them. What was given up has no bytes any more: zeros take its place, and are given up here too. At the
-//! end all of it is read back from the disk, and only then it is there for others.
+//! Every piece is verified on arrival. If a source is damaged or times out, the next one is tried.
+//! Several damaged replicas can thus yield an intact one, which may replace one of them.
+//!
+//! Punched ranges are written as zeros and then punched locally. The copy becomes visible only
+//! after it has been read back from the disk.
 
 use crate::{
     append::Appender,
@@ -26,67 +27,67 @@ use tokio::time::Instant;
 /// Payload bytes of one read and one append.
 const BATCH_BYTES: u32 = 1 << 20;
 
-/// A source may take so long for one answer.
+/// Timeout of one request to a source.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// After an answer that took so long another source is asked for what follows.
+/// After a reply slower than this, the copy switches to another source.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// A disk may take so long for one append.
+/// Timeout of one local append.
 const APPEND_MAX: Duration = Duration::from_secs(10);
 
-/// A whole block may take so long, at the least rate and beside others.
+/// Timeout for a whole block. Allows for the minimum rate shared with other background work.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Why a block was not copied.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Uncopied {
-    /// No source has what is wanted; what each said.
-    #[error("no source has the bytes at {at}: {said}")]
+pub(crate) enum CopyError {
+    /// No source could supply the requested range.
+    #[error("no source has the bytes at {at}: {errors}")]
     NoSource {
         /// Payload offset.
         at: u32,
-        /// What they said.
-        said: String,
-        /// Whether one of them answered, or broke the link.
-        heard: bool,
+        /// The error of each source.
+        errors: String,
+        /// Whether any source replied or broke the link before the timeout.
+        responded: bool,
     },
-    /// It cannot be kept here.
-    #[error("it cannot be kept here: {0}")]
+    /// The local store failed.
+    #[error("the copy cannot be stored: {0}")]
     Here(#[from] BlockError),
-    /// It was written, and is not what was read back.
-    #[error("what was written cannot be read back: the disk is not to be trusted")]
+    /// Read-back verification failed.
+    #[error("the copy failed read-back verification: the disk is unreliable")]
     NotReadBack,
 }
 
-/// What is to be here.
+/// The replica to create.
 pub(crate) struct Target {
     pub(crate) block: BlockId,
-    /// Whose the block was.
+    /// The session that wrote the block.
     pub(crate) session: SessionId,
     /// Payload bytes.
     pub(crate) length: u32,
-    /// How much the copy makes way for others.
+    /// The copy's priority relative to client I/O.
     pub(crate) urgency: Urgency,
 }
 
-/// Who has it, the one that answered last first.
+/// The minions to copy from, starting with the last one that succeeded.
 struct Sources<'a> {
     appender: &'a Appender,
     block: BlockId,
     minions: Vec<(MinionId, Vec<Address>)>,
-    /// Those that have failed.
+    /// The sources that have failed a request.
     failed: Vec<MinionId>,
 }
 
-/// Copies the target; it is sealed, synced and read back when this is done.
+/// Copies the target. On success the replica is sealed, synced and verified by read-back.
 pub(crate) async fn copy(
     store: &Arc<Store>,
     appender: &Appender,
     pace: &Pace,
     target: &Target,
     sources: &[(MinionId, Vec<String>)],
-) -> Result<ReplicaState, Uncopied> {
+) -> Result<ReplicaState, CopyError> {
     let addresses = |of: &Vec<String>| of.iter().filter_map(|text| text.parse().ok()).collect();
     let minions = sources.iter().map(|(minion, of)| (*minion, addresses(of)));
     let mut sources = Sources {
@@ -95,7 +96,7 @@ pub(crate) async fn copy(
         minions: minions.collect(),
         failed: Vec::new(),
     };
-    if let Some(there) = already(store, target).await? {
+    if let Some(there) = intact_replica(store, target).await? {
         return Ok(there);
     }
     let copy = store.begin_copy(target.block, target.session, target.length)?;
@@ -108,8 +109,11 @@ pub(crate) async fn copy(
                 let end = end.min(at + batch);
                 pace.turn((end - at) as usize, target.urgency).await;
                 match sources.read(at, end, target.length).await {
-                    // Perhaps each of them lacks another part of it, or it has more pieces than an answer.
-                    Err(Uncopied::NoSource { heard: true, .. }) if end - at > 1 => {
+                    // Retry a smaller range: each source may lack a different part, or the pieces
+                    // may not fit one reply.
+                    Err(CopyError::NoSource {
+                        responded: true, ..
+                    }) if end - at > 1 => {
                         batch = (end - at) / 8 + 1;
                         continue;
                     }
@@ -118,7 +122,7 @@ pub(crate) async fn copy(
                         batch = BATCH_BYTES.min(batch * 2);
                         bytes
                     }
-                    // More was given up meanwhile.
+                    // The source has punched more ranges meanwhile.
                     Ok(None) => {
                         given_up = sources.given_up().await?;
                         continue;
@@ -129,7 +133,7 @@ pub(crate) async fn copy(
         at = append(store, &copy, target, step).await?;
     }
     match store.place_copy(&copy, target.length, given_up).await {
-        Err(BlockError::Damaged { .. }) => Err(Uncopied::NotReadBack),
+        Err(BlockError::Damaged { .. }) => Err(CopyError::NotReadBack),
         placed => Ok(placed.and_then(|()| {
             let there = store.replica(target.block);
             there.ok_or(BlockError::NotHere(target.block))
@@ -137,9 +141,12 @@ pub(crate) async fn copy(
     }
 }
 
-/// What is here, if it is whole: an order may be carried out again before the master has heard of its
-/// end. Anything else stays until the copy is there.
-async fn already(store: &Arc<Store>, target: &Target) -> Result<Option<ReplicaState>, BlockError> {
+/// Returns the local replica if it is complete and intact. The master may repeat an order until it
+/// receives the result. Any other local replica stays until the copy replaces it.
+async fn intact_replica(
+    store: &Arc<Store>,
+    target: &Target,
+) -> Result<Option<ReplicaState>, BlockError> {
     let ends = |there: &ReplicaState| there.sealed && there.length == target.length;
     if !store
         .replica(target.block)
@@ -163,13 +170,13 @@ async fn append(
     Ok(pieces.last().map_or(0, Piece::block_end))
 }
 
-/// What stands at an offset, and up to where.
+/// The kind of range at an offset, with its end.
 enum Next {
     GivenUp(u32),
     There(u32),
 }
 
-/// What stands at `at` in a block of this length of which so much was given up.
+/// Classifies the range that starts at `at` as punched or present.
 fn next(given_up: &GivenUp, at: u32, length: u32) -> Next {
     let ranges = &given_up.ranges;
     match ranges.get(ranges.partition_point(|(_, end)| *end <= at)) {
@@ -179,7 +186,7 @@ fn next(given_up: &GivenUp, at: u32, length: u32) -> Next {
     }
 }
 
-/// Pieces of zeros that are nobody's.
+/// Builds zero-filled pieces that belong to no inode.
 fn zeros(start: u32, end: u32) -> (Vec<Piece>, Bytes) {
     let mut pieces = Vec::new();
     let mut at = start;
@@ -199,8 +206,7 @@ fn zeros(start: u32, end: u32) -> (Vec<Piece>, Bytes) {
     (pieces, BytesMut::zeroed((end - start) as usize).freeze())
 }
 
-/// The pieces of an answer, if they are what was asked for: whole pieces from `at` on, undamaged, and
-/// nothing behind `length`.
+/// Validates a reply: its pieces must be intact, contiguous from `at`, and end within `length`.
 fn check(answer: BlockBytes, at: u32, length: u32) -> Result<(Vec<Piece>, Bytes), String> {
     let bytes = answer.bytes.joined();
     let (mut next, mut from) = (at, 0);
@@ -222,7 +228,7 @@ fn check(answer: BlockBytes, at: u32, length: u32) -> Result<(Vec<Piece>, Bytes)
 }
 
 impl Sources<'_> {
-    async fn given_up(&mut self) -> Result<GivenUp, Uncopied> {
+    async fn given_up(&mut self) -> Result<GivenUp, CopyError> {
         let block = self.block;
         let ask = |client: MinionClient| async move {
             let asked = client.given_up(within(ANSWER_MAX), Capability::default(), block);
@@ -232,14 +238,14 @@ impl Sources<'_> {
         self.first(0, ask).await
     }
 
-    /// The whole pieces from `at` on, up to the one that has `end`; `None` where the source says that
-    /// they were given up.
+    /// Reads the whole pieces that cover `[at, end)`. Returns `None` if the source has punched
+    /// them.
     async fn read(
         &mut self,
         at: u32,
         end: u32,
         length: u32,
-    ) -> Result<Option<(Vec<Piece>, Bytes)>, Uncopied> {
+    ) -> Result<Option<(Vec<Piece>, Bytes)>, CopyError> {
         let block = self.block;
         let ask = |client: MinionClient| async move {
             let asked = client.read(within(ANSWER_MAX), Capability::default(), block, at, end);
@@ -252,13 +258,13 @@ impl Sources<'_> {
         self.first(at, ask).await
     }
 
-    /// The answer of the first source that has one; who had none is asked last from then on.
+    /// Returns the first successful reply. A source that fails moves to the end of the list.
     async fn first<T, Answer: Future<Output = Result<T, String>>>(
         &mut self,
         at: u32,
         ask: impl Fn(MinionClient) -> Answer,
-    ) -> Result<T, Uncopied> {
-        let (mut said, mut heard) = (Vec::new(), false);
+    ) -> Result<T, CopyError> {
+        let (mut errors, mut responded) = (Vec::new(), false);
         for _ in 0..self.minions.len() {
             let since = Instant::now();
             let (minion, addresses) = &self.minions[0];
@@ -269,11 +275,11 @@ impl Sources<'_> {
             let answer = match tokio::time::timeout(ANSWER_MAX, dialed).await {
                 Ok(Ok(client)) => {
                     let answer = ask(client).await;
-                    heard |= since.elapsed() < ANSWER_MAX;
+                    responded |= since.elapsed() < ANSWER_MAX;
                     answer
                 }
                 Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err("it did not answer in time".to_owned()),
+                Err(_) => Err("the connection timed out".to_owned()),
             };
             match answer {
                 Ok(answer) => {
@@ -286,16 +292,20 @@ impl Sources<'_> {
                     return Ok(answer);
                 }
                 Err(why) => {
-                    said.push(format!("minion {minion}: {why}"));
+                    errors.push(format!("minion {minion}: {why}"));
                     self.failed.push(*minion);
                 }
             }
             self.minions.rotate_left(1);
         }
-        let said = match said.is_empty() {
-            true => "there is none".to_owned(),
-            false => said.join("; "),
+        let errors = match errors.is_empty() {
+            true => "no sources given".to_owned(),
+            false => errors.join("; "),
         };
-        Err(Uncopied::NoSource { at, said, heard })
+        Err(CopyError::NoSource {
+            at,
+            errors,
+            responded,
+        })
     }
 }

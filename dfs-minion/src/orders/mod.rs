@@ -1,7 +1,8 @@
-//! Orders of the master: carried out in tasks, never an older one after a newer one.
+//! Executes the master's orders (seal, measure, punch, drop, copy, compaction) in background tasks.
 //!
-//! The master repeats an order until it is told how it ended. What is being carried out is not begun
-//! again; what ended is carried out again, which changes nothing.
+//! An older order for a block never runs after a newer one. The master repeats an order until it
+//! receives the result. A repeat of a running order is ignored. A finished order runs again, which
+//! is idempotent.
 
 mod compaction;
 mod copy;
@@ -28,48 +29,49 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Orders that are under way, at the most; the master repeats the others.
+/// Maximum orders in progress. Further orders are ignored until the master repeats them.
 const UNDER_WAY_MAX: usize = 2048;
 
-/// Orders that are carried out at the same time.
+/// Maximum orders that execute concurrently, excluding copies and compactions.
 const AT_ONCE: usize = 8;
 
-/// Copies that are made at the same time.
+/// Maximum concurrent copies.
 const COPIES_AT_ONCE: usize = 2;
 
-/// A punch keeps a disk busy for as long as so many bytes would: it syncs thrice.
+/// Bytes charged to the rate limiter per punch, which syncs three times.
 const PUNCH_BYTES: usize = 512 << 10;
 
-/// The longest that one order takes; afterwards it is reported as failed, and the master decides.
+/// Timeout of one order. On expiry it is reported as failed, and the master decides.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Until what there was too little for is tried again.
+/// Delay before a retry after resource exhaustion.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The orders under way, and how others ended.
+/// The running orders and the unreported results.
 pub(crate) struct Orders {
     store: Arc<Store>,
     appender: Arc<Appender>,
     pace: Arc<Pace>,
-    /// Held by the one rewrite that is under way: it is to leave the disks to others.
+    /// Allows one compaction at a time, to limit disk load.
     compacting: tokio::sync::Mutex<()>,
-    /// Held by the punch that waits for its turn: however many there are, a copy waits for one.
+    /// Admits one punch at a time to the rate limiter, so a copy waits behind at most one.
     punching: tokio::sync::Mutex<()>,
-    /// Copies at the same time.
+    /// Limits concurrent copies.
     copying: Semaphore,
-    /// Held by who reads what is here: there may be a whole disk of it, and copies do not wait for that.
-    looking: Semaphore,
-    /// Blocks that are being copied: of two copies of one block at the same time the one would end the other.
+    /// Limits verifications of local replicas. A whole disk may be queued here without delaying
+    /// copies.
+    verifying: Semaphore,
+    /// Blocks being copied. Two concurrent copies of one block would abort each other.
     copied: Mutex<HashSet<BlockId>>,
     under_way: Mutex<HashSet<(u64, u64)>>,
     finished: Mutex<Vec<Finished>>,
     turns: Semaphore,
-    /// Told when an order has ended.
+    /// Notified when an order finishes.
     pub(crate) ended: Notify,
 }
 
 impl Orders {
-    /// No orders.
+    /// Creates an idle executor.
     pub(crate) fn new(store: Arc<Store>, appender: Arc<Appender>, pace: Arc<Pace>) -> Orders {
         Orders {
             store,
@@ -78,7 +80,7 @@ impl Orders {
             compacting: tokio::sync::Mutex::default(),
             punching: tokio::sync::Mutex::default(),
             copying: Semaphore::new(COPIES_AT_ONCE),
-            looking: Semaphore::new(1),
+            verifying: Semaphore::new(1),
             copied: Mutex::default(),
             under_way: Mutex::default(),
             finished: Mutex::default(),
@@ -87,7 +89,7 @@ impl Orders {
         }
     }
 
-    /// Begins to carry out what is not under way yet.
+    /// Starts the orders that are not already running.
     pub(crate) fn carry_out(self: &Arc<Self>, orders: Vec<Order>) {
         let mut drops = Vec::new();
         for order in orders {
@@ -101,10 +103,7 @@ impl Orders {
             }
             let known = self.store.block(order.block);
             if known.is_some_and(|block| !block.note_order(key)) {
-                self.finish(
-                    &order,
-                    Err("a later order was carried out before it".into()),
-                );
+                self.finish(&order, Err("superseded by a later order".into()));
                 continue;
             }
             match order.task {
@@ -145,7 +144,7 @@ impl Orders {
                     self.punch(order.block, *count, ranges.clone()).await
                 }
                 Task::Drop { .. } | Task::Compaction { .. } | Task::Copy { .. } => {
-                    unreachable!("it has a turn of its own")
+                    unreachable!("dispatched separately")
                 }
             }
         };
@@ -159,12 +158,13 @@ impl Orders {
         loop {
             return match self.store.seal(block, length).await {
                 Ok(replica) => Ok(Some(replica)),
-                // It stays as it is, and its state tells the master that it is worthless.
+                // Leave the replica unchanged. Its state shows the master that it is unusable.
                 Err(BlockError::Short { .. } | BlockError::Sealed { .. }) => {
                     Ok(self.store.replica(block))
                 }
                 Err(BlockError::NotHere(_)) => Ok(None),
-                // For a moment, perhaps; the master gives up who fails a few times.
+                // Possibly transient. Retry here, because the master abandons a replica after a few
+                // failures.
                 Err(BlockError::Unavailable(_)) => {
                     sleep(RETRY).await;
                     continue;
@@ -174,7 +174,7 @@ impl Orders {
         }
     }
 
-    /// Takes its time, and none of the turns of other orders.
+    /// Runs a compaction. It is slow, so it takes none of the permits of other orders.
     async fn compaction(&self, order: Order) {
         let _alone = self.compacting.lock().await;
         let Task::Compaction {
@@ -193,13 +193,13 @@ impl Orders {
         let written =
             compaction::compaction(&self.store, &self.appender, &self.pace, &target, sources);
         let outcome = timeout(compaction::TIMEOUT, written).await;
-        let outcome = outcome.map_err(|_| "it took too long".to_owned());
+        let outcome = outcome.map_err(|_| "the order timed out".to_owned());
         let outcome = outcome.and_then(|done| done.map_err(|error| error.to_string()));
         let there = outcome.map(|()| self.store.replica(order.block));
         self.finish(&order, there);
     }
 
-    /// Takes one of the turns of copies.
+    /// Runs a copy order under its own concurrency limit.
     async fn copy(&self, order: Order) {
         let Task::Copy {
             session,
@@ -211,7 +211,7 @@ impl Orders {
             return;
         };
         let turns = match sources.is_empty() {
-            true => &self.looking,
+            true => &self.verifying,
             false => &self.copying,
         };
         let Ok(_turn) = turns.acquire().await else {
@@ -227,7 +227,7 @@ impl Orders {
             },
         };
         if !self.copied.lock().insert(order.block) {
-            return self.finish(&order, Err("it is being copied already".to_owned()));
+            return self.finish(&order, Err("the block is already being copied".to_owned()));
         }
         let copied = async {
             match sources.is_empty() {
@@ -238,26 +238,26 @@ impl Orders {
             }
         };
         let outcome = timeout(copy::TIMEOUT, copied).await;
-        let outcome = outcome.unwrap_or_else(|_| Err("it took too long".to_owned()));
+        let outcome = outcome.unwrap_or_else(|_| Err("the order timed out".to_owned()));
         if outcome.is_err() && !sources.is_empty() {
             let discarded = timeout(TIMEOUT, self.store.discard_copy(order.block)).await;
             if !matches!(discarded, Ok(Ok(()))) {
-                tracing::warn!(block = %order.block, ?discarded, "what is left of a copy stays");
+                tracing::warn!(block = %order.block, ?discarded, "cannot remove a partial copy");
             }
         }
         self.copied.lock().remove(&order.block);
-        // From now on an older order to drop it is refused; one may have been carried out just now.
+        // Reject older drop orders from now on. One may just have removed the replica.
         let here = self.store.block(order.block);
         let stays = here.is_some_and(|block| block.note_order((order.term, order.number)));
         let outcome = outcome.and_then(|there| match stays {
             true => Ok(Some(there)),
-            false => Err("it was dropped meanwhile".to_owned()),
+            false => Err("the replica was dropped meanwhile".to_owned()),
         });
         self.finish(&order, outcome);
     }
 
-    /// Reads what is here: it counts again if it is whole. If not it stays, because what is whole of it may
-    /// be nowhere else.
+    /// Verifies the local replica, which counts again if intact. A damaged one stays, because its
+    /// intact pieces may exist nowhere else.
     async fn look(&self, block: BlockId, length: u32) -> Result<ReplicaState, String> {
         self.pace.turns(length, Urgency::Now).await;
         let looked = self.store.look(block, true).await;
@@ -273,14 +273,14 @@ impl Orders {
     ) -> Result<Option<ReplicaState>, BlockError> {
         match self.store.punch(block, count, ranges).await {
             Ok(replica) => Ok(Some(replica)),
-            // Nothing to give back, and its state tells the master why.
+            // Nothing is freed. The replica's state shows the master why.
             Err(BlockError::Damaged { .. }) => Ok(self.store.replica(block)),
             Err(BlockError::NotHere(_)) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// All at once, because one sync of the folder serves them all.
+    /// Drops replicas in one batch, so that they share one directory sync.
     async fn drop_all(&self, orders: Vec<Order>) {
         let Ok(_turn) = self.turns.acquire().await else {
             return;
@@ -288,7 +288,7 @@ impl Orders {
         let blocks: Vec<BlockId> = orders.iter().map(|order| order.block).collect();
         let numbers = orders.iter().map(|one| (one.block, (one.term, one.number)));
         let numbers: HashMap<BlockId, (u64, u64)> = numbers.collect();
-        // One that was ordered otherwise while others went stays.
+        // Skip a replica that received a newer order while the batch was running.
         let goes = |block: &Block| {
             let number = numbers.get(&block.id);
             number.is_none_or(|number| block.note_order(*number))
@@ -316,13 +316,13 @@ impl Orders {
         self.ended.notify_one();
     }
 
-    /// How orders ended that the master was not told of yet.
+    /// Returns the results that the master has not acknowledged yet.
     pub(crate) fn finished(&self) -> Vec<Finished> {
         self.finished.lock().clone()
     }
 
-    /// Forgets the first `told`: the master knows.
-    pub(crate) fn told(&self, told: usize) {
-        self.finished.lock().drain(..told);
+    /// Discards the first `acknowledged` results, which the master has received.
+    pub(crate) fn acknowledged(&self, acknowledged: usize) {
+        self.finished.lock().drain(..acknowledged);
     }
 }

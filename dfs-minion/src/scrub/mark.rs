@@ -1,8 +1,7 @@
-//! What a disk remembers of the scrubber: up to which moment all was read, and what was found damaged and is
-//! not mended yet.
+//! The scrubber's per-disk checkpoint: its progress and the damaged blocks that await repair.
 //!
-//! Text in one file, written over once a minute and not synced. After a crash it can be old or torn, and
-//! nothing hangs on it: what is in doubt is read once more, and the blocks that it names are looked at anew.
+//! The text file is overwritten once a minute without a sync. A crash may leave it stale or torn,
+//! which is harmless. Blocks in doubt are read again, and the listed blocks are rechecked.
 
 use dfs_host::disk::Disk;
 use dfs_proto::id::BlockId;
@@ -10,10 +9,10 @@ use std::{fmt::Write, io, time::Duration};
 
 const NAME: &str = "scrubbed";
 
-/// Damaged blocks that are named, at the most: a disk with more has a fault that is found without them.
+/// Maximum damaged blocks listed. A disk with more has a fault that shows without the list.
 const DAMAGED_MAX: usize = 4096;
 
-/// The longest that one is.
+/// Maximum file size.
 const BYTES_MAX: usize = 20 + DAMAGED_MAX * 17;
 
 /// The first line is the time, in seconds since 1970; each line after it is a block, in hexadecimal.
@@ -24,7 +23,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// The mark of a disk; `None` where it is none. Blocks.
+    /// Reads a disk's mark; returns `None` if it is malformed. Blocking.
     pub(super) fn read(disk: &dyn Disk) -> io::Result<Option<Mark>> {
         let mut text = vec![0; BYTES_MAX];
         let length = disk.open(NAME)?.read_at(&mut text, 0)?;
@@ -43,7 +42,7 @@ impl Mark {
         })
     }
 
-    /// Has a disk remember it. Blocks.
+    /// Writes the mark to a disk. Blocking.
     pub(super) fn write(&self, disk: &dyn Disk) -> io::Result<()> {
         let file = match disk.open(NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(NAME)?,
@@ -51,7 +50,7 @@ impl Mark {
         };
         let mut text = format!("{:019}\n", self.upto.as_secs());
         for block in self.damaged.iter().take(DAMAGED_MAX) {
-            writeln!(text, "{:016x}", block.0).expect("memory takes it");
+            writeln!(text, "{:016x}", block.0).expect("writing to a String cannot fail");
         }
         file.write_at(&[text.as_bytes()], 0)?;
         file.set_len(text.len() as u64)
@@ -64,7 +63,7 @@ mod tests {
     use dfs_host::disk::SimulatedDisk;
 
     #[test]
-    fn a_disk_remembers_what_was_read_and_noise_is_no_mark() {
+    fn a_mark_round_trips_and_a_malformed_one_is_ignored() {
         let disk = SimulatedDisk::new(1, 1 << 20);
         assert!(Mark::read(&*disk).is_err(), "it is new");
         for (seconds, damaged) in [(1_800_000_000, 5), (7, 0), (8, 9000)] {

@@ -1,4 +1,4 @@
-//! For tests and measurements: a master that only numbers minions, and a writer of blocks.
+//! A mock master and functions that write blocks, for minion tests and benchmarks.
 
 use bytes::Bytes;
 use dfs_proto::{
@@ -24,7 +24,7 @@ pub const FILESYSTEM: FilesystemId = FilesystemId(0xf00d);
 pub const SESSION: SessionId = SessionId(1 << 40 | 3);
 pub const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What the master knows.
+/// The mock master's state.
 #[derive(Default)]
 pub struct Known {
     pub registered: BTreeMap<MinionId, Registration>,
@@ -82,7 +82,7 @@ impl Control for Master {
         }
         let minion = heartbeat.minion;
         known.heartbeats.insert(minion, heartbeat);
-        let orders = known.orders.iter().filter(|(whom, _)| *whom == minion);
+        let orders = known.orders.iter().filter(|(target, _)| *target == minion);
         Ok(HeartbeatAnswer {
             orders: orders.map(|(_, order)| order.clone()).collect(),
             fenced: known.fenced.clone(),
@@ -103,7 +103,7 @@ impl Control for Master {
 }
 
 impl Master {
-    /// Serves at an address until `shutdown`; where.
+    /// Serves until `shutdown`. Returns the bound address.
     pub async fn start(&self, address: &str, shutdown: CancellationToken) -> String {
         let at: Address = address.parse().expect("an address");
         let listener = Listener::bind(&at).await.expect("free");
@@ -129,7 +129,7 @@ impl Master {
         bound
     }
 
-    /// Waits until something is known.
+    /// Waits until `ready` holds for the master's state.
     pub async fn until(&self, what: &str, ready: impl Fn(&Known) -> bool) {
         let waiting = async {
             while !ready(&self.known.lock()) {
@@ -138,10 +138,10 @@ impl Master {
         };
         tokio::time::timeout(Duration::from_secs(10), waiting)
             .await
-            .unwrap_or_else(|_| panic!("waited in vain until {what}"));
+            .unwrap_or_else(|_| panic!("timed out waiting for: {what}"));
     }
 
-    /// Gives an order and waits for its end.
+    /// Issues an order and waits for its result.
     pub async fn order(
         &self,
         minion: MinionId,
