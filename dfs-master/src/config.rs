@@ -1,4 +1,4 @@
-//! What a master can be told: command line, environment and TOML file, all under the same keys.
+//! The master's settings, read from command line, environment and TOML file under the same keys.
 
 use clap::Parser;
 use dfs_host::{
@@ -9,17 +9,17 @@ use dfs_host::{
 };
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
-/// Bytes that a segment of the log may have.
+/// Allowed sizes of a log segment.
 const SEGMENT_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 30;
 
-/// When the log is synced to disk, in a group of one. With more voters it is always before the
+/// When a single master syncs its log. With more voters, the sync always precedes the
 /// acknowledgement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
 pub enum SyncMode {
-    /// Changes that are part of an fsync before they are acknowledged; all others within 50 ms.
+    /// Sync changes that belong to an fsync before acknowledging them, and all others within 50 ms.
     #[default]
     Group,
-    /// Every change before it is acknowledged.
+    /// Sync every change before acknowledging it.
     Always,
 }
 
@@ -28,12 +28,12 @@ pub enum SyncMode {
 #[command(
     name = "dfs-master",
     version = dfs_host::version::get(),
-    about = "Keeps the names of a dfs file system",
-    after_help = "To make a data folder from what a minion keeps, or from a backup: \
+    about = "Stores the metadata of a dfs file system",
+    after_help = "To rebuild a data folder from a minion's standby copy or from a backup: \
                   dfs-master recover --help, dfs-master restore --help"
 )]
 pub struct Settings {
-    /// Folder for the log, the tables and everything else this master keeps.
+    /// Folder for the log, the tables and the master's other state.
     #[arg(long, default_value = "/var/lib/dfs/master", value_parser = parse_path)]
     pub data: PathBuf,
 
@@ -41,7 +41,7 @@ pub struct Settings {
     #[arg(long, default_value = "127.0.0.1:7400", value_delimiter = ',', value_parser = parse_listen)]
     pub listen: Vec<String>,
 
-    /// Unix socket to listen on besides; `none` for none. Default: DATA/socket.
+    /// Additional Unix socket to listen on; `none` disables it. Default: DATA/socket.
     #[arg(long, value_parser = parse_socket)]
     pub socket: Option<String>,
 
@@ -49,27 +49,28 @@ pub struct Settings {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub copies: Option<u32>,
 
-    /// Copies without which nothing is written. Default: 2, or as many as there are copies.
+    /// Minimum copies required for a write. Default: 2, or as many as there are copies.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub copies_min: Option<u32>,
 
-    /// So often minions say that they live
+    /// Interval between minion heartbeats
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     pub beat_every: Duration,
 
-    /// After so much silence a minion gets no new blocks, and readers prefer others
+    /// Time without a heartbeat until a minion gets no new blocks and readers avoid it
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_duration)]
     pub suspect_after: Duration,
 
-    /// After so much silence a minion is dead: what it has counts as lost
+    /// Time without a heartbeat until a minion is dead and its replicas count as lost
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     pub dead_after: Duration,
 
-    /// After so much silence blocks of a dead minion are copied; at once where one copy is left
+    /// Time without a heartbeat until a dead minion's blocks are re-replicated; blocks with one
+    /// copy left do not wait
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     pub repair_after: Duration,
 
-    /// For so long blocks are left alone that a recovered master knows nothing of
+    /// How long a recovered master preserves blocks that it has no record of
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_period)]
     pub spare_unknown_for: Duration,
 
@@ -77,28 +78,27 @@ pub struct Settings {
     #[arg(long, value_enum, default_value = "group")]
     pub sync: SyncMode,
 
-    /// Bytes of a segment of the log
+    /// Size of a log segment
     #[arg(long, value_name = "BYTES", default_value = "16MiB", value_parser = segment_bytes)]
     pub log_segment: u32,
 
-    /// Bytes of disk kept back for deletes and checkpoints when the disk is full
+    /// Disk space reserved for deletes and checkpoints when the disk is full
     #[arg(long, value_name = "BYTES", default_value = "256MiB", value_parser = parse_bytes)]
     pub reserve: u64,
 
-    /// What is logged.
+    /// Logging settings.
     #[command(flatten)]
     pub logs: LogSettings,
 }
 
-/// Settings that do not go together.
+/// The heartbeat interval and the liveness timeouts contradict each other.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "a minion cannot beat every {heartbeat:?} (--beat-every), be suspect after {suspect:?} \
-     (--suspect-after), dead after {dead:?} (--dead-after) and repaired after {repair:?} \
-     (--repair-after): the first is a second at the least, each longer than the one before, the last at \
-     least as long"
+    "the minion timeouts are out of order; they must satisfy 1s <= --beat-every \
+     ({heartbeat:?}) < --suspect-after ({suspect:?}) < --dead-after ({dead:?}) <= \
+     --repair-after ({repair:?})"
 )]
-pub struct Impatient {
+pub struct TimeoutOrderError {
     /// `beat_every`.
     pub heartbeat: Duration,
     /// `suspect_after`.
@@ -116,7 +116,7 @@ fn segment_bytes(text: &str) -> Result<u32, String> {
         .filter(|_| SEGMENT_BYTES.contains(&bytes));
     // Records are aligned.
     let fitting = fitting.map(|bytes| bytes / 8 * 8);
-    fitting.ok_or_else(|| "a segment has 1MiB at the least and 1GiB at the most".to_owned())
+    fitting.ok_or_else(|| "a segment must be between 1MiB and 1GiB".to_owned())
 }
 
 impl Settings {
@@ -145,13 +145,17 @@ impl Settings {
         findings
     }
 
-    /// Whether the settings go together.
-    pub fn check(&self) -> Result<(), Impatient> {
+    /// Checks that the heartbeat interval and the timeouts are in ascending order.
+    pub fn check(&self) -> Result<(), TimeoutOrderError> {
         let (heartbeat, suspect) = (self.beat_every, self.suspect_after);
         let (dead, repair) = (self.dead_after, self.repair_after);
-        match Duration::from_secs(1) <= heartbeat && heartbeat < suspect && suspect < dead && dead <= repair {
+        match Duration::from_secs(1) <= heartbeat
+            && heartbeat < suspect
+            && suspect < dead
+            && dead <= repair
+        {
             true => Ok(()),
-            false => Err(Impatient {
+            false => Err(TimeoutOrderError {
                 heartbeat,
                 suspect,
                 dead,
@@ -160,8 +164,8 @@ impl Settings {
         }
     }
 
-    /// The defaults, for this data folder, on these addresses and no Unix socket, with a small
-    /// reserve: what a test wants.
+    /// Returns settings for tests: the given folder and addresses, no Unix socket and a small
+    /// reserve.
     pub fn local(data: PathBuf, listen: Vec<String>) -> Settings {
         let mut settings = Settings::parse_from(["dfs-master"]);
         settings.data = data;
@@ -178,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_ends_where_a_record_may() {
+    fn segment_sizes_are_bounded_and_aligned() {
         let of = |size: &str| segment_bytes(size).ok();
         assert_eq!(of("16MiB"), Some(16 << 20));
         assert_eq!(of("0.1GiB"), Some(107_374_176));
@@ -186,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_of_silence_that_contradict_each_other_are_refused_and_named() {
+    fn contradictory_timeouts_are_rejected_by_name() {
         let of = |line: &str| Settings::parse_from(line.split_whitespace()).check();
         assert_eq!(of("dfs-master"), Ok(()));
         let short = "dfs-master --suspect-after 2 --dead-after 4 --repair-after";

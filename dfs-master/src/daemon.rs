@@ -1,9 +1,10 @@
-//! A master as a library: everything a process needs to be one, given its settings, a clock and
-//! a token that ends it. Tests start the same in-process, as many as they like.
+//! Starts, serves and stops a master, given its settings, a clock and a shutdown token.
+//!
+//! Tests use the same code to run any number of masters in one process.
 
 use crate::{
-    cluster::{Standbys, Patience},
-    config::{Impatient, Settings},
+    cluster::{Patience, Standbys},
+    config::{Settings, TimeoutOrderError},
     engine::{
         apply::{Damage, Machine, Settings as TableSettings, Storage},
         command::{Act, Outcome},
@@ -14,12 +15,12 @@ use crate::{
         ticks,
     },
     folder::{self, FolderError},
-    standby::Outgoing,
     lease::{Leases, Moments, SessionTable},
     metrics::Metrics,
     raft::{Group, GroupError, Opening},
     repair::OrderQueue,
     service::{AdminService, ControlService, Counted, MasterService},
+    standby::Outgoing,
 };
 use dfs_host::{
     clock::Clock,
@@ -42,68 +43,68 @@ use tarpc::server::{Channel, request_hook::RequestHook};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Sessions and minions read at a time at the start.
+/// Sessions read per page at startup.
 const PAGE: usize = 1024;
 
 /// Why a master could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
-    /// Another process has the data folder, or it cannot be used.
+    /// The data folder is locked by another process, or is unusable.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// The data folder is not one of a master.
+    /// The data folder is not a valid master folder.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The tables are damaged, or their disk refuses.
+    /// The tables are damaged, or their disk failed.
     #[error("the master's tables: {0}")]
     Tables(#[from] Damage),
-    /// The log.
+    /// The log or its Raft group failed.
     #[error(transparent)]
     Group(#[from] GroupError),
-    /// Settings that do not go together.
+    /// The timeout settings contradict each other.
     #[error(transparent)]
-    Settings(#[from] Impatient),
-    /// An address that is none.
+    Settings(#[from] TimeoutOrderError),
+    /// An address is malformed.
     #[error(transparent)]
     Address(#[from] dfs_proto::wire::NotAnAddress),
-    /// Nobody can be listened to there.
+    /// A listener could not be bound.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// The disk.
+    /// I/O in the data folder failed.
     #[error("the master's data folder: {0}")]
     Io(#[from] std::io::Error),
-    /// The tables are not those of this folder, or cannot be read.
-    #[error("the master cannot begin: {0}")]
+    /// The tables belong to another file system, or cannot be read.
+    #[error("the master cannot start: {0}")]
     Begin(#[from] FsError),
-    /// The log has stopped, and the master with it.
+    /// The log failed, which stops the master.
     #[error(
-        "the master stops because its log cannot be written, or not be applied: {0}. Nothing that was \
-         acknowledged is lost. Restart it when the disk is well again; where what is said to be damaged \
-         stays so, recover it from the minions that keep its log (dfs-master recover)"
+        "the master stops because its log cannot be written or applied: {0}. Nothing that was \
+         acknowledged is lost. Fix the disk and restart the master; if the damage persists, \
+         recover it from a standby minion (dfs-master recover)"
     )]
     Stopped(String),
 }
 
 impl DaemonError {
-    /// Whether it would be the same each time, because of what was set.
+    /// Whether the settings caused the error, so that a restart would fail again.
     pub fn is_of_settings(&self) -> bool {
         matches!(self, DaemonError::Settings(_) | DaemonError::Address(_))
     }
 }
 
-/// A master that serves.
+/// A running master.
 #[derive(Debug)]
 pub struct Running {
-    /// Where it listens, with the real ports: in the order of `listen`, then its Unix socket, in
-    /// the form of `dfs_proto::wire::Address`.
+    /// The bound addresses with their actual ports, formatted as `dfs_proto::wire::Address`. They
+    /// follow the order of `listen`; the Unix socket comes last.
     pub addresses: Vec<String>,
     /// Its file system.
     pub filesystem: FilesystemId,
-    /// Ends when the master has stopped: after the token was cancelled, or because it failed.
+    /// Completes when the master has stopped, after cancellation or a failure.
     pub ended: JoinHandle<Result<(), DaemonError>>,
 }
 
-/// Where a master keeps what it keeps.
+/// The persistent storage of a master.
 pub struct Stores {
     /// Marker, log and reserve.
     pub disk: Arc<dyn Disk>,
@@ -134,8 +135,7 @@ pub async fn start(
     Ok(running)
 }
 
-/// As [`start`], on stores that need not be the machine's. It also gives the leader, for those who
-/// look into it.
+/// Like [`start`], but on stores that may be simulated. Also returns the leader, for inspection.
 pub async fn start_on(
     settings: Settings,
     stores: Stores,
@@ -160,7 +160,7 @@ fn serve_all(
     tokio::spawn(ticks::run(Arc::clone(&leader), shutdown.clone()));
     listen(&leader, listeners, &shutdown);
     let ended = tokio::spawn(async move {
-        let ended = stop_when_told(&leader, &shutdown).await;
+        let ended = wait_and_stop(&leader, &shutdown).await;
         drop(lock);
         ended
     });
@@ -215,24 +215,24 @@ async fn bind(settings: &Settings) -> Result<Vec<Listener>, DaemonError> {
     Ok(listeners)
 }
 
-fn draw() -> std::io::Result<FilesystemId> {
+fn random_filesystem_id() -> std::io::Result<FilesystemId> {
     let half = || SysRng.try_next_u64().map_err(std::io::Error::other);
     Ok(FilesystemId(
         u128::from(half()?) << 64 | u128::from(half()?),
     ))
 }
 
-/// Recovers what is in the stores and leads: everything but the listeners and the ticks.
+/// Recovers the stores and returns the leader. Starts neither listeners nor ticks.
 pub async fn lead(
     settings: &Settings,
     stores: Stores,
     clock: Arc<dyn Clock>,
     shutdown: CancellationToken,
 ) -> Result<Arc<Leader>, DaemonError> {
-    // An earlier leader of this folder has ended: it renews no lease from now on.
+    // Any earlier leader of this folder has stopped, and renews no lease after this point.
     let since = clock.monotonic();
     let Stores { disk, tables } = stores;
-    let drawn = draw()?;
+    let drawn = random_filesystem_id()?;
     let home = folder::open(&*disk, || drawn)?;
     prepare(&tables, home.made)?;
     let metrics = Arc::new(Metrics::default());
@@ -263,7 +263,7 @@ pub async fn lead(
     Ok(leader)
 }
 
-/// Makes the folder of the tables; what an interrupted first start left in it goes.
+/// Creates the tables' folder, and removes the leftovers of an interrupted first start.
 fn prepare(tables: &Storage, made: bool) -> std::io::Result<()> {
     let Storage::Folder(path) = tables else {
         return Ok(());
@@ -274,7 +274,7 @@ fn prepare(tables: &Storage, made: bool) -> std::io::Result<()> {
     dfs_host::folder::create(path)
 }
 
-/// Formats a new file system, checks an old one, and logs the start.
+/// Formats a new file system or verifies an existing one, and logs a new epoch.
 async fn begin(
     group: &Group,
     proposer: &Proposer,
@@ -295,11 +295,18 @@ async fn begin(
         }
     }
     let log_end = group.recovered();
-    // However long the replay of the log takes, which comes before.
-    let epoch_begun = proposer.submit(Act::BeginEpoch { log_end }).await?.outcome();
+    // There is no deadline, because the log replay comes first and may be long.
+    let epoch_begun = proposer
+        .submit(Act::BeginEpoch { log_end })
+        .await?
+        .outcome();
     let epoch_begun = epoch_begun.await?;
     let (_, Outcome::EpochBegun(epoch)) = epoch_begun else {
-        return Err(FsError::Damaged(format!("a start was answered with {:?}", epoch_begun.1)).into());
+        return Err(FsError::Damaged(format!(
+            "unexpected outcome of a new epoch: {:?}",
+            epoch_begun.1
+        ))
+        .into());
     };
     match group.reader().filesystem()? {
         Some(theirs) if theirs == filesystem => Ok(epoch),
@@ -312,12 +319,14 @@ async fn begin(
     }
 }
 
-/// Owner of a new root directory: the person who runs the master. A system user runs it for root: on other
-/// machines its number may be that of anybody.
+/// Returns the owner of a new root directory: the user running the master. A system user maps to
+/// root, because its uid may belong to a different user on other hosts.
 fn owner() -> (u32, u32) {
-    const PEOPLE: u32 = 1000;
+    const FIRST_REGULAR_UID: u32 = 1000;
     let us = std::fs::metadata("/proc/self").map(|us| (us.uid(), us.gid()));
-    us.ok().filter(|us| us.0 >= PEOPLE).unwrap_or((0, 0))
+    us.ok()
+        .filter(|us| us.0 >= FIRST_REGULAR_UID)
+        .unwrap_or((0, 0))
 }
 
 fn assemble(
@@ -335,9 +344,9 @@ fn assemble(
     let recovered = reader.recovered()?.map(|recovered| (recovered, spared_for));
     let now = clock.monotonic();
     let mut reserve = Reserve::open(&*disk, settings.reserve)?;
-    // It is tried again with each tick.
+    // Each tick retries this.
     if let Err(error) = reserve.watch(&*disk) {
-        tracing::error!("no space can be kept back for a full disk: {error}");
+        tracing::error!("cannot reserve space for deletes on a full disk: {error}");
     }
     let leader = Leader {
         filesystem,
@@ -385,7 +394,7 @@ fn assemble(
             .register(minion, row.registration, row.incarnation, now);
         leader.roster.lock().drain(minion, row.drains);
     }
-    // A new session gets the roster in its grant; one from before gets it as its first event.
+    // A new session gets the roster in its grant. An existing one gets it as its first event.
     let roster = Event::Roster(leader.roster.lock().entries());
     let mut after = SessionId(0);
     loop {
@@ -440,7 +449,7 @@ pub fn listen(leader: &Arc<Leader>, listeners: Vec<Listener>, shutdown: &Cancell
             ServiceKind::Admin => {
                 tokio::spawn(answer(channel(link).execute(admin.clone().serve()), ending))
             }
-            // Not offered, so that the handshake has refused it.
+            // The handshake has already rejected this service.
             ServiceKind::Minion => return,
         };
     };
@@ -451,8 +460,8 @@ pub fn listen(leader: &Arc<Leader>, listeners: Vec<Listener>, shutdown: &Cancell
     }
 }
 
-/// Waits for the end: told, or because the log has stopped.
-async fn stop_when_told(leader: &Leader, shutdown: &CancellationToken) -> Result<(), DaemonError> {
+/// Stops the master on shutdown, on a log failure, or when its data folder proves outdated.
+async fn wait_and_stop(leader: &Leader, shutdown: &CancellationToken) -> Result<(), DaemonError> {
     let mut failure = leader.group.failure();
     let failed = failure.wait_for(Option::is_some);
     let mut outdated = leader.outdated.subscribe();

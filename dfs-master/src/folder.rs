@@ -1,8 +1,8 @@
-//! The data folder of a master: whose it is, and whether it is whole.
+//! Validates and initialises the master's data folder through its marker file.
 //!
-//! The marker `dfs-master` says which format and which file system. It is written, as "making",
-//! before anything else, and as "made" once log and tables are there: so what an interrupted first
-//! start left is made anew, and a folder that lost its log, its tables or its marker is refused.
+//! The marker `dfs-master` records the format and the file system id. It is written before anything
+//! else, and again with `made` set once log and tables exist. An interrupted first start is
+//! therefore redone, while a folder that lost its log, tables or marker is rejected.
 
 use dfs_host::disk::{self, Disk};
 use dfs_proto::id::FilesystemId;
@@ -12,16 +12,16 @@ use std::io;
 /// The marker's file.
 const MARKER: &str = "dfs-master";
 const MARKER_NEW: &str = "dfs-master.new";
-/// Says that a later master has taken this one's place.
+/// This file records that a later master has replaced this one.
 const REPLACED: &str = "replaced";
-/// Says that minions have more of the log than there is in this folder.
+/// This file records that the minions' standby copies are ahead of this folder's log.
 const FORGETFUL: &str = "forgetful";
-/// Counts the formats of log and tables together.
+/// The format version of log and tables together.
 const FORMAT: u32 = 1;
-/// What may stand in a folder that is to become a master's.
+/// Files that an uninitialised folder may contain.
 const OTHERS: [&str; 4] = ["lock", "address", "socket", MARKER_NEW];
 
-/// What a marker says.
+/// The contents of the marker.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Marker {
@@ -30,56 +30,57 @@ struct Marker {
     made: bool,
 }
 
-/// Why a folder cannot be a master's.
+/// The reason for rejecting a data folder.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// The disk refused.
+    /// I/O failed.
     #[error("cannot read or write the master's data folder: {0}")]
     Io(#[from] io::Error),
-    /// The marker is no marker.
+    /// The marker cannot be parsed.
     #[error(
-        "the file `dfs-master` in the data folder is damaged: {0}; put it back from a copy of this \
-         folder"
+        "the file `dfs-master` in the data folder is damaged: {0}; restore it from a copy of \
+         this folder"
     )]
     Damaged(String),
-    /// Another format.
+    /// The format version is unsupported.
     #[error(
         "the data folder has format {0} and this build of dfs-master knows format 1: use the build \
          that wrote it, or a newer one"
     )]
     Format(u32),
-    /// A later master has taken its place.
+    /// A master with this later epoch has replaced the folder's master.
     #[error(
-        "this data folder is of a master that was replaced: a later one (boot {0}) of the same file \
-         system was made of a copy, and minions have followed it. Start nothing with this folder: move \
-         it away. Only if that other master is stopped for good, and this one is to go on without what \
-         was changed there, remove the file `replaced` in it and the folder keepsake/ of each minion"
+        "this data folder belongs to a master that was replaced: a newer master (epoch {0}) \
+         was recovered from a copy, and minions have followed it. Do not use this folder: move \
+         it away. Only if the newer master is stopped permanently and you want to discard its \
+         changes, remove the file `replaced` in this folder and the folder keepsake/ of each \
+         minion"
     )]
     Replaced(u64),
-    /// It was set back.
+    /// The folder was rolled back to an earlier state.
     #[error(
-        "the log in this data folder ends before what minions keep of it, and that was synced here: \
-         the folder, its disk or the machine was set back to an earlier state, or has lost what it had \
-         acknowledged. Start nothing with it: move it away, and have another made of what the minions \
-         keep, with `dfs-master recover --from`. Only if the whole file system is to be as it was \
-         earlier, remove the file `forgetful` in it and the folder keepsake/ of each minion, also of \
-         those that are off"
+        "the log in this data folder lacks synced entries that the minions' standby copies \
+         have: the folder, its disk or the machine was set back to an earlier state, or lost \
+         acknowledged writes. Do not use this folder: move it away, and rebuild it from a \
+         standby copy with `dfs-master recover --from`. Only if you want to roll back the whole \
+         file system, remove the file `forgetful` in this folder and the folder keepsake/ of \
+         each minion, including stopped ones"
     )]
     Forgetful,
-    /// Not ours.
+    /// The folder contains this entry but no marker.
     #[error(
-        "the data folder holds {0:?} and no file `dfs-master`, so it is not a master's, or not a \
-         whole one: choose an empty folder with --data, or put the missing file back"
+        "the data folder holds {0:?} and no file `dfs-master`, so it is incomplete or does not \
+         belong to a master: choose an empty folder with --data, or put the missing file back"
     )]
     Foreign(String),
 }
 
-/// Why no start from a folder counts any more.
+/// The reason why a master must not start from a folder again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outdated {
-    /// A later master, of this boot, has taken its place.
+    /// A master with this later epoch has taken over.
     Replaced(u64),
-    /// Minions have more of the log than it has.
+    /// The minions' standby copies are ahead of the folder's log.
     Forgetful,
 }
 
@@ -92,16 +93,16 @@ impl From<Outdated> for FolderError {
     }
 }
 
-/// A folder that is a master's.
+/// A valid data folder.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Home {
     /// The file system.
     pub filesystem: FilesystemId,
-    /// Log and tables are there; else they are to be made.
+    /// Whether log and tables have been created.
     pub made: bool,
 }
 
-/// Looks at a folder; makes an empty one a master's, with this new file system.
+/// Validates a folder. An empty folder gets a marker with the file system id from `new`.
 pub fn open(disk: &dyn Disk, new: impl FnOnce() -> FilesystemId) -> Result<Home, FolderError> {
     if let Some(how) = outdated(disk)? {
         return Err(how.into());
@@ -139,12 +140,12 @@ pub fn open(disk: &dyn Disk, new: impl FnOnce() -> FilesystemId) -> Result<Home,
     Ok(home)
 }
 
-/// Log and tables of a new folder are there, synced.
+/// Records that the log and tables of a new folder exist and are synced.
 pub fn made(disk: &dyn Disk, home: Home) -> Result<(), FolderError> {
     write(disk, Home { made: true, ..home })
 }
 
-/// Notes that no start from this folder counts any more.
+/// Durably marks the folder as outdated, so that later starts fail.
 pub fn end(disk: &dyn Disk, how: Outdated) -> Result<(), FolderError> {
     let (name, text) = match how {
         Outdated::Replaced(by) => (REPLACED, format!("{by}\n")),
@@ -159,7 +160,7 @@ pub fn end(disk: &dyn Disk, how: Outdated) -> Result<(), FolderError> {
     Ok(disk.sync_folder("")?)
 }
 
-/// Whether that was noted. That the file is there counts, whatever it says.
+/// Reads the outdated mark. The file's existence counts, regardless of its contents.
 fn outdated(disk: &dyn Disk) -> Result<Option<Outdated>, FolderError> {
     for name in [REPLACED, FORGETFUL] {
         let file = match disk.open(name) {
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_folder_is_made_and_known_again() {
+    fn a_new_folder_is_initialised_and_reopened() {
         let disk = fresh();
         put(&disk, "lock", "1");
         let home = open(&*disk, || FilesystemId(9)).expect("made");
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_master_that_was_replaced_or_set_back_does_not_begin_again() {
+    fn a_replaced_or_rolled_back_master_does_not_restart() {
         for how in [Outdated::Replaced(4711), Outdated::Forgetful] {
             let disk = fresh();
             let home = open(&*disk, || FilesystemId(9)).expect("made");
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_masters_is_refused() {
+    fn foreign_and_damaged_folders_are_rejected() {
         let foreign = fresh();
         put(&foreign, "holiday.jpg", "x");
         let refused = open(&*foreign, || FilesystemId(9))

@@ -1,4 +1,4 @@
-//! The master's parsers before damaged bytes.
+//! Feeds corrupted input to each of the master's parsers.
 
 use crate::{
     engine::{
@@ -24,7 +24,7 @@ use dfs_proto::{
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-fn stand(
+fn run_trial(
     name: &str,
     parser: fn(&[u8]) -> Verdict,
     seeds: Vec<Vec<u8>>,
@@ -46,7 +46,7 @@ fn name(text: &str) -> Name {
     Name::new(text.as_bytes()).expect("a name")
 }
 
-/// A change of each kind, that the small file system of the bench allows.
+/// Returns one change of each kind, valid on the bench's small file system.
 fn changes() -> Vec<Change> {
     let at = Timestamp::from_nanos(5_000_000_000);
     let extent = Extent {
@@ -210,34 +210,39 @@ fn commands() -> Vec<u8> {
     postcard::to_stdvec(&commands.to_vec()).expect("serialises")
 }
 
-/// The stream of all rows of a small file system.
+/// Returns the snapshot stream of a small file system.
 fn stream() -> Vec<u8> {
     let mut bench = Bench::used();
     for change in &changes()[..9] {
-        // What one before it made impossible is refused.
+        // A change may be rejected because of an earlier one.
         let _ = bench.change(change.clone());
     }
-    bench.machine.checkpoint_now().expect("memory takes it");
+    bench
+        .machine
+        .checkpoint_now()
+        .expect("writes to memory succeed");
     written(&bench.machine)
 }
 
 fn written(machine: &Machine) -> Vec<u8> {
     let mut bytes = Vec::new();
     let snapshot = machine.reader().snapshot().expect("readable");
-    snapshot.write_to(&mut bytes).expect("memory takes it");
+    snapshot
+        .write_to(&mut bytes)
+        .expect("writes to memory succeed");
     bytes
 }
 
 #[test]
 fn hostile_logs() {
     let seeds = raft::hostile::seeds(&commands());
-    stand("master_log", hostile::log, seeds, 2500, 4 << 20);
+    run_trial("master_log", hostile::log, seeds, 2500, 4 << 20);
 }
 
 #[test]
 fn hostile_commands() {
     let seeds = vec![commands(), vec![0]];
-    stand("master_commands", hostile::commands, seeds, 30_000, 4 << 20);
+    run_trial("master_commands", hostile::commands, seeds, 30_000, 4 << 20);
 }
 
 #[test]
@@ -250,7 +255,7 @@ fn hostile_rows() {
         let len = u8::try_from(key.len()).expect("short");
         [&[len][..], &key, &value].concat()
     });
-    stand(
+    run_trial(
         "master_rows",
         hostile::rows,
         seeds.collect(),
@@ -263,7 +268,7 @@ fn hostile_rows() {
 fn hostile_snapshots() {
     let stream = stream();
     let seeds = [0, 128].map(|fix| [&[fix][..], &stream].concat());
-    stand(
+    run_trial(
         "master_snapshot",
         hostile::snapshot,
         seeds.to_vec(),
@@ -285,10 +290,10 @@ fn hostile_changes() {
     let alone = changes
         .iter()
         .map(|change| bytes(std::slice::from_ref(change)));
-    // Some need one of those before them.
+    // Some changes depend on earlier ones.
     seeds.extend(alone.filter(|seed| hostile::changes(seed).is_ok()));
     assert!(seeds.len() > 12, "{} seeds", seeds.len());
-    stand("master_changes", hostile::changes, seeds, 2000, 8 << 20);
+    run_trial("master_changes", hostile::changes, seeds, 2000, 8 << 20);
 }
 
 #[test]
@@ -302,7 +307,7 @@ fn hostile_lists() {
         b"\x20\0\x04\0\xff\xff\xff\xff",
     ];
     let least = [list[0], list[1], list[3], list[5]].concat();
-    stand(
+    run_trial(
         "master_acl",
         hostile::acl,
         vec![list.concat(), least],
@@ -314,7 +319,7 @@ fn hostile_lists() {
 #[test]
 fn hostile_markers() {
     let text = br#"{"format": 1, "filesystem": "0123456789abcdef0123456789abcdef", "made": true}"#;
-    stand(
+    run_trial(
         "master_marker",
         hostile::marker,
         vec![text.to_vec()],
@@ -331,5 +336,5 @@ fn hostile_settings() {
         b"sync = 'always'\nlog_segment = '4MiB'\nreserve = '16MiB'\nlog-format = 'json'\n",
     ];
     let seeds = seeds.map(<[u8]>::to_vec).to_vec();
-    stand("master_settings", hostile::settings, seeds, 300, 4 << 20);
+    run_trial("master_settings", hostile::settings, seeds, 300, 4 << 20);
 }

@@ -1,8 +1,8 @@
-//! The master: the names of a file system, where its bytes are, and who may touch them.
+//! The master: the metadata daemon for the namespace, block locations, sessions and leases.
 //!
-//! Floors: `config`, `folder`, `metrics` · `tables`, `cluster` · `namespace`, `blocks`, `locks`, `quota`,
-//! `policy` · `engine` · `raft`, `repair`, `lease`, `keepsake` · `engine/leader`, `engine/proposer`,
-//! `engine/ticks` · `service` · `daemon` · `recover`.
+//! Layers, lowest first: `config`, `folder`, `metrics` · `tables`, `cluster` · `namespace`,
+//! `blocks`, `locks`, `quota`, `policy` · `engine` · `raft`, `repair`, `lease`, `standby` ·
+//! `engine/leader`, `engine/proposer`, `engine/ticks` · `service` · `daemon` · `recover`.
 
 pub mod blocks;
 pub mod cluster;
@@ -14,7 +14,6 @@ pub mod folder;
 pub mod hostile;
 #[cfg(test)]
 mod hostile_tests;
-pub mod standby;
 pub mod lease;
 pub mod locks;
 pub mod metrics;
@@ -25,4 +24,5 @@ pub mod raft;
 pub mod recover;
 pub mod repair;
 pub mod service;
+pub mod standby;
 pub mod tables;

@@ -1,17 +1,17 @@
-//! The program `dfs-master`: settings, logs, the daemon, an exit code.
+//! Entry point of `dfs-master`: loads the settings, starts logging and runs the daemon.
 
 use dfs_host::{clock::SystemClock, limits, logs, settings, signals, version};
 use dfs_master::{config::Settings, daemon, recover};
 use std::{process::ExitCode, sync::Arc};
 use tikv_jemallocator::Jemalloc;
 
-/// Gives memory back some seconds after a burst; glibc's keeps it.
+/// jemalloc releases memory a few seconds after a burst, while glibc's allocator retains it.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
     version::set(version::describe!());
-    if recover::is_meant(std::env::args_os()) {
+    if recover::is_subcommand(std::env::args_os()) {
         return recover::main();
     }
     let (settings, warnings) = settings::load(Settings::review);
@@ -31,7 +31,7 @@ fn main() -> ExitCode {
     let ended = runtime.block_on(async {
         daemon::run(settings, Arc::new(SystemClock), signals::shutdown()).await
     });
-    // A disk that hangs would keep it from ending.
+    // Waiting for tasks on a hung disk would block the exit.
     runtime.shutdown_background();
     match ended {
         Ok(()) => ExitCode::SUCCESS,

@@ -9,27 +9,27 @@ use std::{
     },
 };
 
-/// Sessions whose calls are counted, at the most: the newest ones.
+/// Calls are counted for at most this many of the newest sessions.
 const SESSIONS_MAX: usize = 1000;
 
-/// What has happened since the start.
+/// Counters since the master's start.
 #[derive(Debug, Default)]
 pub struct Metrics {
     /// Syncs of the log.
     pub log_syncs: AtomicU64,
     /// Entries appended to the log.
     pub log_entries: AtomicU64,
-    /// Commands in them.
+    /// Commands in those entries.
     pub commands: AtomicU64,
-    /// Answers to keepers that had something new.
+    /// Replies to standby minions that carried new data.
     pub standby_answers: AtomicU64,
-    /// Bytes of the log in them.
+    /// Log bytes in those replies.
     pub standby_log_bytes: AtomicU64,
-    /// What sessions asked.
+    /// Calls by session.
     pub calls: Calls,
 }
 
-/// How often which session has asked what, by the name of the call.
+/// Call counts by session and method name.
 #[derive(Debug, Default)]
 pub struct Calls(Mutex<BTreeMap<SessionId, BTreeMap<&'static str, u64>>>);
 
@@ -39,12 +39,12 @@ impl Calls {
         let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *calls.entry(session).or_default().entry(name).or_default() += 1;
         if calls.len() > SESSIONS_MAX {
-            // Ids of sessions grow, so that this is the oldest.
+            // Session ids increase, so the first session is the oldest.
             calls.pop_first();
         }
     }
 
-    /// What a session has asked since this master started.
+    /// Returns a session's call counts since the master's start.
     pub fn of(&self, session: SessionId) -> BTreeMap<String, u64> {
         let calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let of_it = calls.get(&session).into_iter().flatten();
@@ -55,7 +55,7 @@ impl Calls {
 }
 
 impl Metrics {
-    /// Counts an answer to a keeper.
+    /// Counts a reply to a standby minion.
     pub fn note_standby(&self, answer: &Keeping) {
         Metrics::add(&self.standby_answers, 1);
         if let Keeping::Log { bytes, .. } = answer {

@@ -1,4 +1,4 @@
-//! Making a data folder of a copy.
+//! Builds a master's data folder from a standby copy or a backup.
 
 use super::{fault::RecoverError, fetch::Offer};
 use crate::{
@@ -18,18 +18,18 @@ use dfs_proto::id::FilesystemId;
 use std::{io::BufReader, io::Read, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
 
-/// Starts of a master that are passed over: there were not so many after what was kept last.
+/// Minimum epochs to skip. The lost master is assumed to have restarted less often since the copy.
 const EPOCHS_SKIPPED: u64 = 4096;
-/// Numbers of minions that are passed over.
-const MINIONS_PASSED: u32 = 100;
-/// A snapshot until the tables are made of it.
+/// Minion ids to skip.
+const MINIONS_SKIPPED: u32 = 100;
+/// Temporary file for the snapshot until it is installed in the tables.
 const SNAPSHOT: &str = "snapshot.new";
-/// Bytes of a segment of a log that is not copied.
+/// Size of log segments that are created rather than copied.
 const SEGMENT_BYTES: u32 = 16 << 20;
 
-/// What a folder is made of.
+/// The source of a new data folder.
 pub enum Source<'a> {
-    /// What a minion keeps.
+    /// A minion's standby copy.
     StandbyCopy(&'a Offer),
     /// A backup.
     Backup(&'a Path),
@@ -44,21 +44,23 @@ impl Source<'_> {
     }
 }
 
-/// What was made.
+/// A summary of the rebuilt folder.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Made {
     /// The file system.
     pub filesystem: FilesystemId,
-    /// The entry that its tables were as of.
+    /// The log index of the snapshot.
     pub snapshot: u64,
     /// The last entry of the old log.
     pub last: u64,
-    /// The boot that everything new begins after.
+    /// The recovery epoch. All new ids come after it.
     pub epoch: u64,
 }
 
-/// Makes a master's data of a copy, in stores that are empty. `random` is any number: two masters
-/// that are made of the same copy should not have the same. Without `ours` any file system is taken.
+/// Rebuilds a master's data in empty stores.
+///
+/// `random` should differ between masters recovered from the same copy. If `ours` is given, a copy
+/// of any other file system is rejected.
 pub async fn build(
     stores: Stores,
     source: Source<'_>,
@@ -73,7 +75,7 @@ pub async fn build(
             let copied = offer.segments(&*disk).await?;
             let file = disk.create(SNAPSHOT)?;
             offer.snapshot(&*file).await?;
-            let rows = BufReader::with_capacity(1 << 20, Reading { file, offset: 0 });
+            let rows = BufReader::with_capacity(1 << 20, FileReader { file, offset: 0 });
             let name = format!("keepsake/snapshot-{:016x}", offer.standby.kept.snapshot);
             let machine = install(&tables, rows, &at, &name)?;
             disk.remove(SNAPSHOT)?;
@@ -148,7 +150,7 @@ fn log_of(
         LogError::Foreign { file } => RecoverError::Damaged {
             at: at.to_owned(),
             what: format!(
-                "{} is of another file system",
+                "{} belongs to another file system",
                 file.replace("log/", "keepsake/")
             ),
         },
@@ -156,8 +158,7 @@ fn log_of(
     })
 }
 
-/// Applies what is in the log and not in the tables, and logs that everything new begins after what
-/// may have been given out.
+/// Replays the log into the tables, then logs a command that skips all ids that may be in use.
 async fn begin(
     disk: &Arc<dyn Disk>,
     machine: Machine,
@@ -181,7 +182,7 @@ async fn begin(
     let first = Act::Recover {
         log_end: group.recovered(),
         epochs: EPOCHS_SKIPPED + random % EPOCHS_SKIPPED,
-        minions: MINIONS_PASSED,
+        minions: MINIONS_SKIPPED,
     };
     let begun = proposer.propose(first).await;
     ended.cancel();
@@ -194,13 +195,13 @@ async fn begin(
     }
 }
 
-/// Reads a file of a disk from the beginning on.
-struct Reading {
+/// Adapts a disk file to sequential `Read`.
+struct FileReader {
     file: Arc<dyn dfs_host::disk::DiskFile>,
     offset: u64,
 }
 
-impl Read for Reading {
+impl Read for FileReader {
     fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
         let read = self.file.read_at(into, self.offset)?;
         self.offset += read as u64;

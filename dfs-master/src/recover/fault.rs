@@ -1,17 +1,17 @@
-//! Why no master can be made of a copy, and what a person can do.
+//! Errors of `dfs-master recover` and `restore`, with their remedies.
 
 use crate::{engine::apply::Damage, folder::FolderError, raft::GroupError};
 use dfs_host::folder::FolderError as LockError;
 use dfs_proto::{error::FsError, id::FilesystemId, wire::NotAnAddress};
 use std::{io, path::PathBuf};
 
-/// Why a data folder could not be made.
+/// The reason why a data folder could not be rebuilt.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// Another process has the folder, or it cannot be made.
+    /// The folder is locked by another process, or cannot be created.
     #[error(transparent)]
     Lock(#[from] LockError),
-    /// There is something in it.
+    /// The folder is not empty.
     #[error(
         "{} is not empty (there is {found:?}): nothing was changed. Name an empty folder with --data; \
          if a master's data is in this one, start dfs-master with it, or move it away",
@@ -20,69 +20,70 @@ pub enum RecoverError {
     NotEmpty {
         /// The folder.
         folder: PathBuf,
-        /// Something that is there.
+        /// One of its entries.
         found: String,
     },
-    /// An address that is none.
+    /// An address is malformed.
     #[error(transparent)]
     Address(#[from] NotAnAddress),
-    /// The minion does not answer.
-    #[error("the minion at {at} does not give its keepsake: {why}")]
+    /// The minion is unreachable or returned an error.
+    #[error("cannot fetch the standby copy from the minion at {at}: {why}")]
     Silent {
-        /// Where.
+        /// The minion's address.
         at: String,
-        /// Why not.
+        /// The cause.
         why: String,
     },
-    /// There is none.
+    /// The minion has no complete standby copy.
     #[error(
-        "the minion at {at} has no keepsake of a master: ask another one. `dfs status` said which \
-         minions have one, and so does the folder keepsake/ in their data"
+        "the minion at {at} has no standby copy of the master's log: try another minion. \
+         Standby minions appear in earlier output of `dfs status`, and have a folder keepsake/ \
+         in their data"
     )]
     Nothing {
-        /// Where.
+        /// The minion's address.
         at: String,
     },
-    /// It is of another file system.
-    #[error("what is at {at} is of file system {theirs}, not of {ours}: nothing was made of it")]
+    /// The copy belongs to another file system.
+    #[error("the copy at {at} belongs to file system {theirs}, not {ours}: it was not used")]
     Foreign {
-        /// Where it came from.
+        /// The copy's address or path.
         at: String,
-        /// The file system that was meant.
+        /// The expected file system.
         ours: FilesystemId,
-        /// The file system that it is of.
+        /// The copy's file system.
         theirs: FilesystemId,
     },
-    /// It is damaged.
+    /// The copy is damaged.
     #[error(
-        "the copy at {at} is damaged: {what}. Nothing was made of it: take another minion's, or a \
+        "the copy at {at} is damaged: {what}. It was not used: try another minion's copy, or a \
          backup (dfs-master restore)"
     )]
     Damaged {
-        /// Where it came from.
+        /// The copy's address or path.
         at: String,
-        /// Which file, where, and what is wrong there.
+        /// The file, the offset and the defect.
         what: String,
     },
-    /// The disk of the new folder.
+    /// I/O in the new folder failed.
     #[error("the folder cannot be written: {0}")]
     Disk(#[from] io::Error),
-    /// The log that was made does not go on.
+    /// The rebuilt log cannot be opened or written.
     #[error(transparent)]
     Group(#[from] GroupError),
-    /// The marker.
+    /// The marker cannot be written.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The new master refuses its first command.
-    #[error("the master that was made does not begin: {0}")]
+    /// The new master rejected its first command.
+    #[error("the recovered master cannot start: {0}")]
     Begin(#[from] FsError),
-    /// None of several could be used.
+    /// None of several copies is usable.
     #[error("none of these copies can be used:\n{0}")]
     None(String),
 }
 
 impl RecoverError {
-    /// Tables that cannot be made of a copy.
+    /// Converts an error from installing a snapshot in the tables.
     pub(super) fn tables(at: &str, file: &str, damage: Damage) -> RecoverError {
         match damage {
             Damage::Disk(why) => RecoverError::Disk(io::Error::other(why)),

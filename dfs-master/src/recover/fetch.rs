@@ -1,4 +1,4 @@
-//! Getting a keepsake from a minion, over the wire.
+//! Downloads a standby copy of the master's log and snapshot from a minion.
 
 use super::fault::RecoverError;
 use crate::raft::{Copied, place_segment};
@@ -12,20 +12,20 @@ use dfs_proto::{
 use std::time::Duration;
 use tarpc::client::RpcError;
 
-/// How long an answer may take.
+/// The timeout of each call.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A keepsake that a minion offers.
+/// A standby copy that a minion offers.
 pub struct Offer {
-    /// Where.
+    /// The minion's address.
     pub at: String,
-    /// What it is.
+    /// The description of the copy.
     pub standby: StandbyCopy,
     client: MinionClient,
 }
 
 impl Offer {
-    /// Asks a minion what it has.
+    /// Queries a minion for its standby copy.
     pub async fn ask(address: &Address) -> Result<Offer, RecoverError> {
         let at = address.to_string();
         let greeting = Greeting {
@@ -55,7 +55,7 @@ impl Offer {
         }
     }
 
-    /// What goes before what where there are several: the later master's, then the longer one.
+    /// The key that ranks offers: the later epoch wins, then the longer log.
     pub fn reach(&self) -> (u64, u64) {
         (self.standby.kept.epoch, self.standby.kept.index)
     }
@@ -76,7 +76,7 @@ impl Offer {
         Ok(part.0)
     }
 
-    /// Copies what is left of a file to another.
+    /// Downloads a file from `offset` to its end, and returns its length.
     async fn copy(
         &self,
         from: StandbyFile,
@@ -106,8 +106,7 @@ impl Offer {
         }
     }
 
-    /// Copies the segments of the log to their place; `None` where the snapshot has all that is in
-    /// them.
+    /// Copies the log segments to `disk`. Returns `None` if the snapshot covers all their entries.
     pub(super) async fn segments(&self, disk: &dyn Disk) -> Result<Option<Copied>, RecoverError> {
         let kept = &self.standby.kept;
         if kept.index <= kept.snapshot {
@@ -126,7 +125,7 @@ impl Offer {
                 false => SEGMENT_HEADER_BYTES,
             };
             if came < u64::from(expected) {
-                return Err(self.damaged(format!("{name} at byte {came}: it ends there")));
+                return Err(self.damaged(format!("{name} at byte {came}: the file is truncated")));
             }
         }
         Ok(Some(Copied {

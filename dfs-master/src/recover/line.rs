@@ -1,4 +1,4 @@
-//! `dfs-master recover` and `dfs-master restore`: a command line, one folder, an exit code.
+//! The command-line interface of `dfs-master recover` and `dfs-master restore`.
 
 use super::{
     build::{Made, Source, build},
@@ -23,56 +23,55 @@ use std::{
     sync::Arc,
 };
 
-/// Makes a data folder for dfs-master where the old one is lost.
+/// Rebuilds a lost data folder of dfs-master.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "dfs-master", version = dfs_host::version::get())]
 pub enum Line {
-    /// From the keepsake of the master's log that a minion has
+    /// Rebuild from a minion's standby copy of the master's log
     Recover {
-        /// Address of the minion; of several, separated by commas, the one with the longest log is
-        /// taken, and another where that is damaged
+        /// Minion addresses, separated by commas; the longest undamaged log is used
         #[arg(long, value_name = "ADDR", value_delimiter = ',', required = true,
               value_parser = parse_address)]
         from: Vec<String>,
 
-        /// Folder to make: an empty one, or none yet
+        /// Folder to create; it must be empty or absent
         #[arg(long, value_parser = parse_path)]
         data: PathBuf,
 
-        /// The file system that is meant, as `dfs status` shows it; any other is refused
+        /// Expected file system id, as shown by `dfs status`; any other is rejected
         #[arg(long, value_name = "ID")]
         filesystem: Option<FilesystemId>,
 
-        /// What is logged.
+        /// Logging settings.
         #[command(flatten)]
         logs: LogSettings,
     },
-    /// From a backup that `dfs backup` has written
+    /// Rebuild from a backup written by `dfs backup`
     Restore {
-        /// The backup
+        /// The backup file
         file: PathBuf,
 
-        /// Folder to make: an empty one, or none yet
+        /// Folder to create; it must be empty or absent
         #[arg(long, value_parser = parse_path)]
         data: PathBuf,
 
-        /// The file system that is meant, as `dfs status` shows it; any other is refused
+        /// Expected file system id, as shown by `dfs status`; any other is rejected
         #[arg(long, value_name = "ID")]
         filesystem: Option<FilesystemId>,
 
-        /// What is logged.
+        /// Logging settings.
         #[command(flatten)]
         logs: LogSettings,
     },
 }
 
-/// Whether a command line of dfs-master is one of these.
-pub fn is_meant(mut args: impl Iterator<Item = OsString>) -> bool {
+/// Whether the arguments select `recover` or `restore`.
+pub fn is_subcommand(mut args: impl Iterator<Item = OsString>) -> bool {
     let first = args.nth(1);
     first.is_some_and(|first| first == "recover" || first == "restore")
 }
 
-/// Does what the command line of this process says.
+/// Parses this process's arguments and runs the subcommand.
 pub fn main() -> ExitCode {
     let line = Line::parse();
     match &line {
@@ -97,7 +96,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Makes the folder; what there is to say of it.
+/// Rebuilds the folder, and returns a summary for display.
 pub async fn run(line: Line) -> Result<String, RecoverError> {
     match line {
         Line::Recover {
@@ -113,7 +112,7 @@ pub async fn run(line: Line) -> Result<String, RecoverError> {
             ..
         } => {
             let made = make(&data, Source::Backup(&file), filesystem).await?;
-            Ok(told(&made, &data, &file.display().to_string(), ""))
+            Ok(summary(&made, &data, &file.display().to_string(), ""))
         }
     }
 }
@@ -131,7 +130,7 @@ async fn recover(
             Err(error) => refused.push(error),
         }
     }
-    // One of them is meant: which, nobody can know.
+    // Copies of different file systems are ambiguous without `--filesystem`.
     if let [first, .., last] = offers.as_slice()
         && let (ours, theirs) = (first.standby.filesystem, last.standby.filesystem)
         && ours != theirs
@@ -146,15 +145,15 @@ async fn recover(
         match made {
             Ok(made) => {
                 for error in refused {
-                    eprintln!("passed over: {error}");
+                    eprintln!("skipped: {error}");
                 }
                 let heard = format!(
-                    "\nThe minion heard of the master last {} s ago; what was acknowledged after \
-                     entry {} is lost.",
+                    "\nThe minion last reached the master {} s ago; changes acknowledged after \
+                     entry {} are lost.",
                     offer.standby.age_ms / 1000,
                     made.last
                 );
-                return Ok(told(&made, data, &offer.at, &heard));
+                return Ok(summary(&made, data, &offer.at, &heard));
             }
             Err(
                 error @ (RecoverError::Damaged { .. }
@@ -173,10 +172,11 @@ async fn recover(
     }
 }
 
-fn told(made: &Made, data: &Path, at: &str, more: &str) -> String {
+fn summary(made: &Made, data: &Path, at: &str, more: &str) -> String {
     format!(
-        "{} is the data folder of a master of file system {}: made of what is at {at}, a snapshot as \
-         of entry {} and the log up to entry {}.{more}\nStart dfs-master with its settings and --data {}",
+        "{} is the data folder of a master of file system {}: rebuilt from {at}, with a \
+         snapshot as of entry {} and the log up to entry {}.{more}\nStart dfs-master with its \
+         settings and --data {}",
         data.display(),
         made.filesystem,
         made.snapshot,
@@ -185,7 +185,7 @@ fn told(made: &Made, data: &Path, at: &str, more: &str) -> String {
     )
 }
 
-/// Makes a folder, which must be empty; one that could not be made is empty again.
+/// Builds the data in an empty folder. On failure, empties the folder again.
 async fn make(
     data: &Path,
     source: Source<'_>,
@@ -196,7 +196,7 @@ async fn make(
     let all = fs::read_dir(data)?;
     for entry in all {
         let found = entry?.file_name().to_string_lossy().into_owned();
-        // A file system of its own has the second.
+        // The root of a dedicated file system contains `lost+found`.
         if ![dfs_host::folder::LOCK_FILE, "lost+found"].contains(&found.as_str()) {
             return Err(RecoverError::NotEmpty {
                 folder: data.to_owned(),
@@ -215,7 +215,7 @@ async fn make(
     let made = made.await;
     if made.is_err() {
         for folder in ["log", "tables"] {
-            // What cannot be removed is refused at the next attempt, by name.
+            // If the removal fails, the next attempt rejects the leftover by name.
             let _ = fs::remove_dir_all(data.join(folder));
         }
         let _ = fs::remove_file(data.join("snapshot.new"));

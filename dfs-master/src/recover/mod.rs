@@ -1,8 +1,8 @@
-//! A master's data folder made anew: from the keepsake on a minion, or from a backup.
+//! Disaster recovery: rebuilds a master's data folder from a standby copy or a backup.
 //!
-//! `dfs-master recover` and `dfs-master restore` are what a person runs when a master's machine is
-//! lost. `fetch` gets the copy and `build` makes a folder of it, verified as at any start; only when all
-//! of it is there the folder gets its marker, so that what was interrupted is never taken for whole.
+//! An operator runs `dfs-master recover` or `dfs-master restore` after losing the master's host.
+//! `fetch` downloads the copy. `build` creates the folder and verifies it like a normal start. The
+//! marker is written last, so an interrupted recovery never passes as complete.
 
 mod build;
 mod fault;
@@ -12,4 +12,4 @@ mod line;
 pub use build::{Made, Source, build};
 pub use fault::RecoverError;
 pub use fetch::Offer;
-pub use line::{Line, is_meant, main, run};
+pub use line::{Line, is_subcommand, main, run};

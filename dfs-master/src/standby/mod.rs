@@ -1,4 +1,4 @@
-//! What this master sends to those who keep a copy of it: snapshots, part by part.
+//! Sends snapshots of the master's tables to standby minions and backups.
 
 mod outgoing;
 

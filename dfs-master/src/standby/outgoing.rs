@@ -1,8 +1,8 @@
-//! Snapshots on their way out, to keepers and into backups.
+//! Streams snapshots of the tables, in parts, to standby minions and backup clients.
 //!
-//! Each has a thread that reads the tables as of its moment, no further ahead than a few parts. Who
-//! takes them asks for one part after the other, and gets the last one again if the answer was lost.
-//! One that nobody asks for is given up after a minute.
+//! Each stream has a thread that reads a point-in-time view a few parts ahead. The recipient
+//! requests the parts in order, and may repeat the last request after a lost reply. An idle stream
+//! expires after a minute.
 
 use crate::engine::reader::Snapshot;
 use bytes::{Bytes, BytesMut};
@@ -19,17 +19,17 @@ use tokio::sync::{Semaphore, mpsc};
 
 /// Parts that are read ahead.
 const AHEAD: usize = 2;
-/// After so long nobody asks any more.
-const GIVEN_UP: Duration = Duration::from_secs(60);
-/// Backups under way, at the most.
+/// A stream expires after this time without a request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum concurrent backups.
 const BACKUPS_MAX: usize = 2;
 
-/// Whom a snapshot is for.
+/// The recipient of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Whom {
-    /// A keeper has one on its way.
+    /// A standby minion, which has at most one stream.
     StandbyMinion(MinionId),
-    /// A backup, by its stream.
+    /// A backup, identified by its stream number.
     Backup(u64),
 }
 
@@ -38,12 +38,12 @@ type Read = Result<Bytes, FsError>;
 /// One snapshot.
 struct Stream {
     number: u64,
-    /// The entry that it is as of, and the segment with the one after that.
+    /// The snapshot's log index, and the segment that holds the next entry.
     of: (u64, u32),
     parts: mpsc::Receiver<Read>,
     /// The offset of the next part.
     offset: u64,
-    /// The part before, should it be asked for again.
+    /// The previous part, cached for a retry.
     before: Option<SnapshotPart>,
 }
 
@@ -53,14 +53,14 @@ struct Entry {
     stream: Arc<tokio::sync::Mutex<Stream>>,
 }
 
-/// All snapshots on their way.
+/// All outgoing snapshot streams.
 pub struct Outgoing {
     next: Mutex<u64>,
     all: Mutex<BTreeMap<Whom, Entry>>,
 }
 
 impl Outgoing {
-    /// None yet, of the master of this boot.
+    /// Creates an empty set whose stream numbers are unique to `epoch`.
     pub fn of(epoch: u64) -> Outgoing {
         Outgoing {
             next: Mutex::new(epoch << COUNTER_BITS),
@@ -68,8 +68,10 @@ impl Outgoing {
         }
     }
 
-    /// Begins one for a keeper, in place of the one that is on its way there; or for a backup, unless
-    /// there are many. `oldest` is the segment with the entry after it. Where it begins.
+    /// Starts a stream, and returns its recipient and start position.
+    ///
+    /// A stream to a standby minion replaces its previous one. A backup fails if too many are
+    /// running. `oldest` is the segment that holds the first entry after the snapshot.
     pub fn begin(
         &self,
         standby_minion: Option<MinionId>,
@@ -82,14 +84,14 @@ impl Outgoing {
             *next += 1;
             *next
         };
-        let whom = standby_minion.map_or(Whom::Backup(number), Whom::StandbyMinion);
+        let recipient = standby_minion.map_or(Whom::Backup(number), Whom::StandbyMinion);
         let mut all = self.all.lock();
         let backups = all.keys().filter(|w| matches!(w, Whom::Backup(_)));
         if standby_minion.is_none() && backups.count() >= BACKUPS_MAX {
             let why = "two backups are being written already; try again when one of them is done";
             return Err(FsError::Unavailable(why.to_owned()));
         }
-        // In a simulation all of it is read before the first part is taken.
+        // A simulation reads the whole snapshot before the first part is consumed.
         let ahead = threads::simulated().map_or(AHEAD, |_| Semaphore::MAX_PERMITS);
         let (sender, parts) = mpsc::channel(ahead);
         let of = (rows.position().index, oldest);
@@ -107,25 +109,25 @@ impl Outgoing {
             used: now,
             stream: Arc::new(tokio::sync::Mutex::new(stream)),
         };
-        all.insert(whom, entry);
+        all.insert(recipient, entry);
         let begins = StreamSpot {
             stream: number,
             offset: 0,
         };
-        Ok((whom, begins))
+        Ok((recipient, begins))
     }
 
-    /// The part at a place, or the one before it again; `None` if that stream is not on its way there
-    /// any more.
+    /// Returns the part at `at`, which must be the next or the previous one. Returns `None` for any
+    /// other offset, or if the stream no longer exists.
     pub async fn part(
         &self,
-        whom: Whom,
+        recipient: Whom,
         at: StreamSpot,
         now: Duration,
     ) -> Result<Option<SnapshotPart>, FsError> {
         let stream = {
             let mut all = self.all.lock();
-            let entry = all.get_mut(&whom);
+            let entry = all.get_mut(&recipient);
             let Some(entry) = entry.filter(|entry| entry.number == at.stream) else {
                 return Ok(None);
             };
@@ -134,15 +136,15 @@ impl Outgoing {
         };
         let part = stream.lock().await.part(at.offset).await;
         if !matches!(part, Ok(Some(_))) {
-            self.all.lock().remove(&whom);
+            self.all.lock().remove(&recipient);
         }
         part
     }
 
-    /// Gives up those that nobody has asked for in a minute.
+    /// Drops the streams that have been idle for a minute.
     pub fn sweep(&self, now: Duration) {
         let mut all = self.all.lock();
-        all.retain(|_, entry| now < entry.used + GIVEN_UP);
+        all.retain(|_, entry| now < entry.used + IDLE_TIMEOUT);
     }
 }
 
@@ -171,7 +173,7 @@ impl Stream {
     }
 }
 
-/// Reads the rows into parts, until that is all or nobody takes them any more.
+/// Serialises the rows into parts, until the end or until the receiver is dropped.
 fn read(rows: &Snapshot, sender: mpsc::Sender<Read>) {
     let mut parts = Parts {
         part: BytesMut::new(),
@@ -179,12 +181,12 @@ fn read(rows: &Snapshot, sender: mpsc::Sender<Read>) {
     };
     let written = rows.write_to(&mut parts);
     if let Err(error) = written {
-        // Else the part before would be taken for the last. Who has gone does not hear it.
+        // Without the error, a truncated snapshot would look complete. The receiver may be gone.
         let _ = parts.put(Err(error.into()));
     }
 }
 
-/// Cuts what is written into parts and sends them.
+/// A writer that splits its input into parts and sends them.
 struct Parts {
     part: BytesMut,
     sender: mpsc::Sender<Read>,
@@ -201,7 +203,7 @@ impl Parts {
             Some(_) => self.sender.try_send(part).is_ok(),
             None => self.sender.blocking_send(part).is_ok(),
         };
-        let gone = || io::Error::other("nobody takes it any more");
+        let gone = || io::Error::other("the snapshot's receiver is gone");
         taken.then_some(()).ok_or_else(gone)
     }
 }
