@@ -1,7 +1,9 @@
-//! How fast a master makes files: alone and from many callers, in the process and over its Unix
-//! socket. `cargo run --release -p dfs-master --example create_rate [multi]`; with `multi` on a
-//! runtime of two threads. Prints operations per second, microseconds a call, CPU microseconds a
-//! call (client and server together) and log entries per sync.
+//! Measures the master's file creation rate, with 1 and 64 callers, in-process and over a Unix
+//! socket.
+//!
+//! Run `cargo run --release -p dfs-master --example create_rate [multi]`.
+//! `multi` selects a runtime with two threads. The output has operations per second, latency, CPU
+//! time per call (client and master together) and log entries per sync.
 
 use dfs_host::clock::SystemClock;
 use dfs_master::{
@@ -54,21 +56,21 @@ fn cpu() -> f64 {
 }
 
 #[derive(Clone)]
-enum Way {
+enum Transport {
     Inside(Arc<Leader>),
     Socket(MasterClient),
 }
 
-impl Way {
+impl Transport {
     async fn change(&self, ticket: Ticket, change: Change) {
         match self {
-            Way::Inside(leader) => drop(
+            Transport::Inside(leader) => drop(
                 leader
                     .change(ticket, change, CancellationToken::new())
                     .await
                     .expect("made"),
             ),
-            Way::Socket(client) => {
+            Transport::Socket(client) => {
                 let answer = client.change(within(TIMEOUT), ticket, change).await;
                 drop(answer.expect("called").expect("made"));
             }
@@ -76,7 +78,7 @@ impl Way {
     }
 }
 
-async fn measure(leader: &Arc<Leader>, way: &Way, what: &str, callers: u64, each: u64) {
+async fn measure(leader: &Arc<Leader>, transport: &Transport, what: &str, callers: u64, each: u64) {
     let hello = SessionHello {
         host: "here".to_owned(),
         purpose: "measuring".to_owned(),
@@ -99,7 +101,7 @@ async fn measure(leader: &Arc<Leader>, way: &Way, what: &str, callers: u64, each
     let tasks: Vec<_> = sessions
         .into_iter()
         .map(|session| {
-            let way = way.clone();
+            let transport = transport.clone();
             tokio::spawn(async move {
                 for sequence in 1..=each {
                     let ticket = Ticket {
@@ -107,7 +109,8 @@ async fn measure(leader: &Arc<Leader>, way: &Way, what: &str, callers: u64, each
                         sequence,
                         all_below: sequence,
                     };
-                    way.change(ticket, make(&format!("{session}-{sequence}")))
+                    transport
+                        .change(ticket, make(&format!("{session}-{sequence}")))
                         .await;
                 }
             })
@@ -158,14 +161,14 @@ async fn run(sync: SyncMode) {
             .expect("dialed")
             .link,
     );
-    for (name, way) in [
-        ("inside", Way::Inside(Arc::clone(&leader))),
-        ("Unix socket", Way::Socket(client)),
+    for (name, transport) in [
+        ("inside", Transport::Inside(Arc::clone(&leader))),
+        ("Unix socket", Transport::Socket(client)),
     ] {
         let what = format!("{sync:?} sync, {name}");
         let scale = if sync == SyncMode::Group { 10 } else { 1 };
-        measure(&leader, &way, &what, 1, 2_000 * scale).await;
-        measure(&leader, &way, &what, 64, 200 * scale).await;
+        measure(&leader, &transport, &what, 1, 2_000 * scale).await;
+        measure(&leader, &transport, &what, 64, 200 * scale).await;
     }
     stop.cancel();
     leader.group.stop().await.expect("stopped");

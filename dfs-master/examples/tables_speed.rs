@@ -1,6 +1,6 @@
-//! How fast the machine applies, how much memory and disk a file takes, how long opening takes.
+//! Measures the tables: apply rate, memory and disk space per file, and time to open.
 //!
-//! `cargo run --release -p dfs-master --example tables_speed -- FOLDER [FILES]`
+//! Run `cargo run --release -p dfs-master --example tables_speed -- FOLDER [FILES]`.
 
 use dfs_master::engine::{
     apply::{Machine, Settings, Storage},
@@ -40,7 +40,7 @@ impl Bench {
         self.machine.apply(at, &commands).expect("applies");
     }
 
-    /// Applies changes in batches, and says how long one takes.
+    /// Applies changes in batches, and prints the time per change.
     fn run(&mut self, what: &str, count: usize, mut change: impl FnMut(usize) -> (Change, Grant)) {
         let began = moment(&self.clock);
         for from in (0..count).step_by(BATCH) {
@@ -74,8 +74,7 @@ fn report(what: &str, count: usize, took: (Duration, Duration)) {
     );
 }
 
-/// Moments to measure between: by the clock, and time of this thread on a CPU, which does not count
-/// what others on the machine take.
+/// Returns the monotonic time and this thread's CPU time, which excludes other load on the machine.
 fn moment(clock: &dfs_host::clock::SystemClock) -> (Duration, Duration) {
     use dfs_host::clock::Clock;
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
@@ -104,10 +103,7 @@ fn directory(i: usize) -> InodeId {
     InodeId(1_000 + u64::try_from(i / 1000).expect("few"))
 }
 
-#[expect(
-    clippy::too_many_lines,
-    reason = "a measurement, told from top to bottom"
-)]
+#[expect(clippy::too_many_lines, reason = "a linear sequence of measurements")]
 fn main() {
     let mut args = std::env::args().skip(1);
     let folder = PathBuf::from(args.next().expect("a folder"));

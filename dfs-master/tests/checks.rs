@@ -1,5 +1,5 @@
-//! What `dfs check` asks of a leader: blocks as they are, care for replicas that are not what they should
-//! be, and a check of the tables, which puts right what is off.
+//! Tests the admin calls behind `dfs check`: block listing, replica repair, and table audit and
+//! repair.
 
 use dfs_host::{clock::ManualClock, disk::SimulatedDisk};
 use dfs_master::{
@@ -71,7 +71,7 @@ impl World {
         let leader = daemon::lead(&settings, stores, clock.clone(), stop)
             .await
             .expect("leads");
-        // One that is new leaves alone what it does not know.
+        // A newly started leader does not drop unknown blocks.
         clock.advance(Duration::from_secs(10));
         let admin = AdminService {
             leader: Arc::clone(&leader),
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// The orders that the minion gets.
+    /// Sends a heartbeat, and returns the minion's orders.
     async fn orders(&self) -> Vec<Order> {
         self.heartbeat().await.orders
     }
@@ -120,7 +120,7 @@ impl World {
             .clone()
             .heartbeat(within(SOON), heartbeat)
             .await;
-        answer.expect("heard")
+        answer.expect("accepted")
     }
 
     fn service(&self) -> MasterService {
@@ -193,7 +193,7 @@ impl World {
     ) -> Logged<Option<Attr>> {
         let service = self.service();
         let found = service.lookup(within(SOON), session, parent, name(text));
-        found.await.expect("told")
+        found.await.expect("succeeds")
     }
 
     fn row(&self, inode: InodeId) -> InodeRow {
@@ -201,7 +201,7 @@ impl World {
         view.row(inode).expect("reads").expect("there")
     }
 
-    /// Has an inode say that it has five links.
+    /// Corrupts an inode's link count to five.
     async fn miscount(&self, inode: InodeId) {
         let found = Box::new(self.row(inode));
         let right = Box::new(InodeRow {
@@ -224,12 +224,12 @@ impl World {
             hurry: true,
         };
         loop {
-            let told = self.admin.clone().check_tables(within(SOON), wish).await;
-            let told = told.expect("told");
-            if told.ended {
-                return told;
+            let reply = self.admin.clone().check_tables(within(SOON), wish).await;
+            let reply = reply.expect("succeeds");
+            if reply.ended {
+                return reply;
             }
-            wish.run = Some(told.run);
+            wish.run = Some(reply.run);
         }
     }
 }
@@ -250,13 +250,16 @@ fn replica(block: BlockId, sealed: bool) -> ReplicaState {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tables_are_checked_in_the_background_and_put_right() {
+async fn tables_are_checked_in_the_background_and_repaired() {
     let world = World::new().await;
     world.block().await;
-    let told = world.check(false).await;
-    assert_eq!((told.faults.len(), told.failure, told.fixed), (0, None, 0));
-    assert!(told.rows > 0);
-    // What a mend can put right it can put wrong.
+    let reply = world.check(false).await;
+    assert_eq!(
+        (reply.faults.len(), reply.failure, reply.fixed),
+        (0, None, 0)
+    );
+    assert!(reply.rows > 0);
+    // Use a fix to corrupt the totals.
     let wrong = Fix::Totals {
         inodes: 5,
         stored: -1,
@@ -265,13 +268,13 @@ async fn tables_are_checked_in_the_background_and_put_right() {
     };
     let done = world.leader.act(Act::Fix(vec![wrong])).await;
     assert_eq!(done, Ok(Outcome::Done));
-    let told = world.check(false).await;
-    assert_eq!((told.faults.len(), told.fixed), (1, 0), "{told:?}");
-    assert!(told.faults[0].fixable && told.faults[0].what.contains("totals"));
-    let told = world.check(true).await;
-    assert_eq!((told.faults.len(), told.fixed), (1, 1), "{told:?}");
-    let told = world.check(true).await;
-    assert_eq!((told.faults.len(), told.fixed), (0, 0), "{told:?}");
+    let reply = world.check(false).await;
+    assert_eq!((reply.faults.len(), reply.fixed), (1, 0), "{reply:?}");
+    assert!(reply.faults[0].fixable && reply.faults[0].what.contains("totals"));
+    let reply = world.check(true).await;
+    assert_eq!((reply.faults.len(), reply.fixed), (1, 1), "{reply:?}");
+    let reply = world.check(true).await;
+    assert_eq!((reply.faults.len(), reply.fixed), (0, 0), "{reply:?}");
     let wish = TablesWish {
         run: Some(1),
         ..TablesWish::default()
@@ -281,11 +284,11 @@ async fn tables_are_checked_in_the_background_and_put_right() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_minion_should_not_hold_it_is_told_to_drop() {
+async fn a_minion_is_ordered_to_drop_orphaned_replicas() {
     let world = World::new().await;
     let minion = world.minion.minion;
     let block = world.block().await;
-    // Given out by this master or an earlier one, and not known any more.
+    // This id was allocated by this master or an earlier one, and no longer has a row.
     let stranger = BlockId(block.0 - 1);
     let held = vec![replica(stranger, true), replica(block, true)];
     let compare = |minion, held| world.admin.clone().compare(within(SOON), minion, held);
@@ -296,7 +299,7 @@ async fn what_a_minion_should_not_hold_it_is_told_to_drop() {
         .filter(|order| matches!(order.task, Task::Drop { .. }));
     let dropped: Vec<BlockId> = drops.map(|order| order.block).collect();
     assert_eq!(dropped, [stranger], "{orders:?}");
-    // What an order waits for is none of a check's business.
+    // The check skips replicas with a pending order.
     compare(minion, vec![replica(stranger, true)])
         .await
         .expect("compared");
@@ -311,51 +314,47 @@ async fn what_a_minion_should_not_hold_it_is_told_to_drop() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_that_goes_does_not_wait_for_a_dead_minion() {
+async fn garbage_collection_does_not_wait_for_a_dead_minion() {
     let world = World::new().await;
     world.block().await;
-    let told = || world.admin.clone().blocks(within(SOON), BlockId(0), 10);
-    assert_eq!(told().await.expect("told").len(), 1);
+    let reply = || world.admin.clone().blocks(within(SOON), BlockId(0), 10);
+    assert_eq!(reply().await.expect("succeeds").len(), 1);
     let mut ticks = Ticks::default();
     for second in 0..=30 {
-        let left = told().await.expect("told").len();
+        let left = reply().await.expect("succeeds").len();
         assert_eq!(left, 1, "{second} s: its minion may yet drop it");
         assert_eq!(ticks.tick(&world.leader).await, Failed::new());
         world.clock.advance(Duration::from_secs(1));
     }
     assert_eq!(ticks.tick(&world.leader).await, Failed::new());
-    assert_eq!(told().await, Ok(Vec::new()));
+    assert_eq!(reply().await, Ok(Vec::new()));
     assert!(
         world.heartbeat().await.report,
-        "it is told then what to drop"
+        "the returning minion must report its replicas"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blocks_are_told_and_bad_replicas_looked_after() {
+async fn blocks_are_listed_and_bad_replicas_handled() {
     let world = World::new().await;
     let minion = world.minion.minion;
     let block = world.block().await;
-    let told = world
+    let reply = world
         .admin
         .clone()
         .blocks(within(SOON), BlockId(0), 10)
         .await;
-    let told = told.expect("told");
-    assert_eq!(told.len(), 1);
+    let reply = reply.expect("succeeds");
+    assert_eq!(reply.len(), 1);
     assert_eq!(
-        (told[0].block, told[0].sealed, told[0].goes),
+        (reply[0].block, reply[0].sealed, reply[0].goes),
         (block, Some(100), false)
     );
-    assert_eq!(told[0].replicas[0].minion, minion);
-    assert_eq!(told[0].replicas[0].standing, Standing::Writing);
+    assert_eq!(reply[0].replicas[0].minion, minion);
+    assert_eq!(reply[0].replicas[0].standing, Standing::Writing);
     let ids = vec![BlockId(3), block];
     let same = world.admin.clone().blocks_of(within(SOON), ids).await;
-    assert_eq!(
-        same.as_ref(),
-        Ok(&told),
-        "one that is not known is left out"
-    );
+    assert_eq!(same.as_ref(), Ok(&reply), "an unknown block is omitted");
     let none = world.admin.clone().blocks(within(SOON), block, 10).await;
     assert_eq!(none, Ok(Vec::new()));
 
@@ -370,33 +369,33 @@ async fn blocks_are_told_and_bad_replicas_looked_after() {
         .clone()
         .heal(within(SOON), vec![bad(false)])
         .await;
-    replicated.expect("heard");
-    let told = world
+    replicated.expect("accepted");
+    let reply = world
         .admin
         .clone()
         .blocks_of(within(SOON), vec![block])
         .await;
     assert_eq!(
-        told.expect("told")[0].ordered,
+        reply.expect("succeeds")[0].ordered,
         [minion],
-        "it is asked for it again"
+        "the minion is queried again"
     );
     let replicated = world
         .admin
         .clone()
         .heal(within(SOON), vec![bad(true)])
         .await;
-    replicated.expect("heard");
+    replicated.expect("accepted");
     let status = world
         .admin
         .clone()
         .status(within(SOON))
         .await
-        .expect("told");
+        .expect("succeeds");
     assert_eq!(status.damaged_replicas, 1);
 }
 
-/// Has a session forget what it is to, and notes that.
+/// Spawns a task that acknowledges and records a session's recalls.
 fn listen(
     service: MasterService,
     session: SessionId,
@@ -405,13 +404,13 @@ fn listen(
     tokio::spawn(async move {
         let mut after = 0;
         loop {
-            let told = service
+            let reply = service
                 .clone()
                 .events(within(SOON), session, after, 0)
                 .await;
-            let told = told.expect("told");
-            after = told.last;
-            for event in told.events {
+            let reply = reply.expect("succeeds");
+            after = reply.last;
+            for event in reply.events {
                 if let Event::Recall(recall) = event {
                     recalled.lock().push((session, recall.inode));
                 }
@@ -421,7 +420,7 @@ fn listen(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_keeps_what_is_put_right_forgets_it() {
+async fn fixing_an_inode_recalls_its_leases() {
     let world = World::new().await;
     let (makes, keeps) = (world.session().await, world.session().await);
     let inode = world.file(makes).await;
@@ -430,8 +429,8 @@ async fn who_keeps_what_is_put_right_forgets_it() {
     let recalled = Arc::new(Mutex::new(Vec::new()));
     let listeners =
         [makes, keeps].map(|session| listen(world.service(), session, Arc::clone(&recalled)));
-    let told = world.check(true).await;
-    assert_eq!((told.faults.len(), told.fixed), (1, 1), "{told:?}");
+    let reply = world.check(true).await;
+    assert_eq!((reply.faults.len(), reply.fixed), (1, 1), "{reply:?}");
     assert_eq!(world.row(inode).links, 1);
     recalled.lock().sort_unstable();
     assert_eq!(*recalled.lock(), [(makes, inode), (keeps, inode)]);
@@ -439,22 +438,22 @@ async fn who_keeps_what_is_put_right_forgets_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_lost_its_names_is_found_again() {
+async fn an_orphaned_inode_moves_to_lost_and_found() {
     let world = World::new().await;
     let session = world.session().await;
     let listener = listen(world.service(), session, Arc::default());
     let inode = world.file(session).await;
     world.miscount(inode).await;
-    // The last name goes while it says that it has others.
+    // Unlink the last name while the link count claims that there are more.
     let unlink = Change::Unlink {
         parent: InodeId::ROOT,
         name: name("f"),
     };
     world.change(session, 2, unlink).await;
-    let told = world.check(true).await;
-    assert_eq!((told.faults.len(), told.fixed), (1, 2), "{told:?}");
-    let told = world.check(true).await;
-    assert_eq!((told.faults.len(), told.failure), (0, None));
+    let reply = world.check(true).await;
+    assert_eq!((reply.faults.len(), reply.fixed), (1, 2), "{reply:?}");
+    let reply = world.check(true).await;
+    assert_eq!((reply.faults.len(), reply.failure), (0, None));
     let place = world.lookup(session, InodeId::ROOT, "lost+found").await;
     let place = place.answer.expect("is there").inode;
     let text = format!("#{inode}");

@@ -1,6 +1,7 @@
-//! A whole master on a disk that loses power at random calls, again and again: what was synced is
-//! there, the rest is a prefix, nobody gets an id twice, and the same session goes on unless it saw
-//! what was lost.
+//! Crash test: repeatedly cuts the power of a whole master at random disk calls.
+//!
+//! Synced changes must survive, the rest must form a prefix, and no id may be allocated twice. A
+//! session continues unless it saw a lost change.
 
 use dfs_host::{
     clock::SystemClock,
@@ -29,18 +30,18 @@ use tokio_util::sync::CancellationToken;
 const SOON: Duration = Duration::from_secs(30);
 const LIVES: u32 = 6;
 
-/// What a client remembers over the deaths of its master.
+/// Client state that outlives the master's crashes.
 #[derive(Default)]
 struct Client {
     session: Option<SessionId>,
     sequence: u64,
     seen: u64,
-    /// Names in the order of their making, with what they name. Those below `synced` are safe.
+    /// Names and their inodes, in creation order. The first `synced` are durable.
     acknowledged: Vec<(String, InodeId)>,
     synced: usize,
     /// A change that was sent and not answered.
     in_flight: Option<(Ticket, String)>,
-    /// Every inode that was ever told.
+    /// Every inode that the master ever returned.
     inodes: BTreeMap<InodeId, String>,
     names: u64,
 }
@@ -84,7 +85,8 @@ impl Client {
         self.acknowledged.push((name.to_owned(), attr.inode));
     }
 
-    /// After a restart: compares what is there with what was told, and goes on.
+    /// Verifies the namespace against the acknowledged changes after a restart, and resumes the
+    /// session.
     async fn resume(&mut self, service: &MasterService, leader: &Leader) {
         let mut there = Vec::new();
         for (name, inode) in &self.acknowledged {
@@ -118,11 +120,11 @@ impl Client {
                 .events(within(SOON), session, 0, self.seen)
                 .await;
             match events {
-                Ok(told) => {
-                    assert!(!lost, "it saw what was lost, and was let go on");
-                    // It has forgotten what it was told to forget.
+                Ok(batch) => {
+                    assert!(!lost, "the session saw a lost change and was not ended");
+                    // Acknowledge the cache invalidation.
                     let service = service.clone();
-                    let confirmed = service.events(within(SOON), session, told.last, self.seen);
+                    let confirmed = service.events(within(SOON), session, batch.last, self.seen);
                     confirmed.await.expect("goes on");
                 }
                 Err(FsError::SessionEnded(_)) => {
@@ -142,7 +144,7 @@ impl Client {
         }
     }
 
-    /// Changes until the power goes.
+    /// Makes changes until the power fails.
     async fn work(&mut self, service: &MasterService, rng: &mut StdRng) -> Result<(), FsError> {
         if self.session.is_none() {
             let hello = SessionHello {
@@ -205,7 +207,7 @@ async fn life(
     disk.fail_after(rng.random_range(1..60), Fault::PowerCut);
     let ended = tokio::time::timeout(SOON, client.work(&service, rng))
         .await
-        .expect("the power goes");
+        .expect("the power fails");
     assert!(matches!(ended, Err(FsError::Unavailable(_))), "{ended:?}");
     stop.cancel();
     let failed = leader.group.failure().borrow().clone();

@@ -1,5 +1,4 @@
-//! A master that is started anew while minions are dead for good: it has not heard of them, and gives up
-//! nothing because of what they once had.
+//! Tests that a restarted master drops no live replica on account of replicas on dead minions.
 
 use dfs_host::{clock::ManualClock, disk::SimulatedDisk};
 use dfs_master::{
@@ -84,7 +83,7 @@ async fn register(control: &ControlService, number: u32) -> Registered {
     registered.expect("registered")
 }
 
-/// The file becomes the block.
+/// Returns a commit that points the file at the whole block.
 fn commit() -> Change {
     let extent = Extent {
         file_offset: 0,
@@ -109,7 +108,7 @@ fn commit() -> Change {
     }
 }
 
-/// A block that was written to the first two of these, which have died since, and was copied to the others.
+/// Creates a block that was written to the first two minions and re-replicated to the others.
 async fn replicated(leader: &Leader, minions: &[MinionId]) {
     let session = SessionId(9);
     let act = async |act| leader.act(act).await.expect("is done");
@@ -178,12 +177,12 @@ async fn replicated(leader: &Leader, minions: &[MinionId]) {
     }
 }
 
-/// A minion beats, reports its replica if it is asked to, and is ordered nothing.
-async fn attend(control: &ControlService, who: &Registered) {
+/// Sends a heartbeat, asserts that there are no orders, and reports the replica if asked.
+async fn heartbeat_and_report(control: &ControlService, member: &Registered) {
     let heartbeat = Heartbeat {
-        minion: who.minion,
-        incarnation: who.incarnation,
-        disks: vec![disk(who.minion.0)],
+        minion: member.minion,
+        incarnation: member.incarnation,
+        disks: vec![disk(member.minion.0)],
         scrub_late_ms: 0,
         volumes: Vec::new(),
         finished: Vec::new(),
@@ -192,11 +191,11 @@ async fn attend(control: &ControlService, who: &Registered) {
     };
     let answer = control.clone().heartbeat(within(SOON), heartbeat).await;
     let answer = answer.expect("answered");
-    assert_eq!(answer.orders, [], "of {}", who.minion);
+    assert_eq!(answer.orders, [], "of {}", member.minion);
     if answer.report {
         let report = Report {
-            minion: who.minion,
-            incarnation: who.incarnation,
+            minion: member.minion,
+            incarnation: member.incarnation,
             page: 0,
             last: true,
             replicas: vec![ReplicaState {
@@ -214,7 +213,7 @@ async fn attend(control: &ControlService, who: &Registered) {
 }
 
 #[tokio::test]
-async fn copies_of_the_living_stay_when_the_master_is_started_anew() {
+async fn replicas_on_live_minions_survive_a_master_restart() {
     let world = World {
         disk: SimulatedDisk::new(1, 16 << 20),
         tables: Arc::default(),
@@ -235,10 +234,10 @@ async fn copies_of_the_living_stay_when_the_master_is_started_anew() {
     let control = world.lead().await;
     let mut ticks = Ticks::default();
     for step in 0..100 {
-        // Who lives is heard of a moment after the start.
+        // The live minions resume their heartbeats shortly after the start.
         if step > 4 {
             for living in &minions[2..] {
-                attend(&control, living).await;
+                heartbeat_and_report(&control, living).await;
             }
         }
         assert_eq!(ticks.tick(&control.leader).await, Failed::new());

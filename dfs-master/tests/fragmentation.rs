@@ -1,6 +1,7 @@
-//! Dead bytes of blocks against an oracle that knows for each unit of a block which files name it:
-//! random overwrites, truncations, punches, clones and removals, decisions in between, and a writer
-//! that comes late with bytes it has not committed.
+//! Tests hole punching, compaction and garbage collection against an oracle of block references.
+//!
+//! The workload mixes random overwrites, truncations, punches and clones with maintenance steps. A
+//! late writer also commits bytes from blocks that are already sealed.
 
 use dfs_master::engine::{
     apply::{Machine, Settings, Storage},
@@ -27,28 +28,28 @@ use std::{
 };
 
 const SESSION: SessionId = SessionId(7);
-/// Bytes of a unit: everything is done in whole ones.
+/// The size of a unit. All operations use whole units.
 const UNIT: u32 = 16 << 10;
 const FILES: u64 = 3;
 const FILE_UNITS: usize = 200;
 const BLOCK_UNITS: u32 = 256;
-/// Dead bytes next to each other that make a hole, and those that are given up whatever else is.
+/// The minimum run of dead units for a hole, and the gain that always triggers a punch.
 const HOLE_UNITS: u32 = 2;
 const GAIN_UNITS: u32 = 64;
 
-/// Blocks that others were copied to have ids from here on.
+/// The first id of compaction target blocks.
 const COMPACTED: BlockId = BlockId(1_000_000);
 
 type Unit = (BlockId, u32);
 
-/// The machine, and what it must say.
+/// The state machine and its expected state.
 struct World {
     machine: Machine,
     index: u64,
     sequence: u64,
     random: StdRng,
     files: BTreeMap<InodeId, Vec<Option<Unit>>>,
-    /// The block that is written, and how far.
+    /// The open block and its length in units.
     open: (BlockId, u32),
     /// Sealed blocks, with their lengths in units.
     sealed: BTreeMap<BlockId, u32>,
@@ -158,7 +159,7 @@ impl World {
         self.change(allocate, grant).expect("placed");
     }
 
-    /// Ends the open block, which its minions keep, and begins another.
+    /// Seals the open block on all replicas, and allocates another.
     fn seal(&mut self) {
         let (block, units) = self.open;
         let length = units * UNIT;
@@ -171,7 +172,7 @@ impl World {
         self.allocate();
     }
 
-    /// Somewhere in a file.
+    /// Returns a random range of a random file.
     fn range(&mut self) -> (InodeId, usize, usize) {
         let inode = InodeId(10 + self.random.random_range(0..FILES));
         let longest = match self.random.random_range(0..4) {
@@ -232,7 +233,7 @@ impl World {
         }
     }
 
-    /// A commit of bytes that stood in a sealed block all the time, uncommitted or not.
+    /// Commits a random range of a sealed block, whether or not it was committed before.
     fn write_late(&mut self) {
         let Some(n) =
             (!self.sealed.is_empty()).then(|| self.random.random_range(0..self.sealed.len()))
@@ -250,7 +251,7 @@ impl World {
         let last = units - u32::try_from(len).expect("few");
         let from = self.random.random_range(0..=last);
         let late = self.commit(inode, at, block, from, len);
-        // A block that others were copied to has a writer of its own.
+        // A compaction target belongs to another session.
         let foreign = block >= COMPACTED;
         match foreign || self.punched.contains_key(&block) {
             true => {
@@ -288,7 +289,7 @@ impl World {
         }
     }
 
-    fn give_up(&mut self) {
+    fn truncate_or_punch(&mut self) {
         let (inode, at, len) = self.range();
         let units = self.files.get_mut(&inode).expect("is there");
         let start = at as u64 * u64::from(UNIT);
@@ -309,14 +310,14 @@ impl World {
                 kill_privileges: false,
             }
         };
-        self.change(change, Grant::Nothing).expect("given up");
+        self.change(change, Grant::Nothing).expect("deallocated");
     }
 
     fn alive(&self) -> BTreeSet<Unit> {
         self.files.values().flatten().flatten().copied().collect()
     }
 
-    /// Runs of units of a block that no file names.
+    /// Returns the runs of unreferenced units in a block.
     fn dead_runs(&self, block: BlockId) -> Vec<(u32, u32)> {
         let alive = self.alive();
         let mut runs: Vec<(u32, u32)> = Vec::new();
@@ -329,7 +330,7 @@ impl World {
         runs
     }
 
-    /// Judges every worn block, and looks at each whether that was right.
+    /// Runs the punch decision on every fragmented block, and verifies each result.
     fn decide(&mut self) {
         let fragmented = self.reader().fragmented(BlockId(0), 1000).expect("reads");
         let undecided = fragmented.iter().filter(|(.., decided)| !decided);
@@ -362,14 +363,14 @@ impl World {
                 let has = before.as_ref().map_or(0, |before| bytes(&before.ranges));
                 assert!(
                     bytes(&expected) - has < GAIN_UNITS * UNIT,
-                    "{block} keeps too much"
+                    "{block} retains too many dead bytes"
                 );
                 assert_eq!(holes, before, "nothing changes without a decision");
             }
         }
     }
 
-    /// Blocks that nothing names go as a whole; what is punched of others is dead.
+    /// Collects garbage, and verifies that only unreferenced blocks are removed.
     fn collect_garbage(&mut self) {
         let outcome = self.act(Act::CollectGarbage {
             before: Timestamp::from_nanos(1 << 60),
@@ -397,7 +398,7 @@ impl World {
         }
     }
 
-    /// Moves what is alive of a sealed block to a new one, while files change.
+    /// Compacts the live bytes of a sealed block into a new one, while files change.
     fn compaction(&mut self) {
         let blocks: Vec<BlockId> = self.sealed.keys().copied().collect();
         let Some(n) = (!blocks.is_empty()).then(|| self.random.random_range(0..blocks.len()))
@@ -417,7 +418,7 @@ impl World {
             inode: file,
             extents: layout.extents,
         };
-        // A file that can be joined, or a block.
+        // Defragment the file if possible, and otherwise compact the block.
         let joined = cut.sources(|block| self.sealed.contains_key(&block));
         self.joined += u32::from(joined.is_some());
         let sources = joined.unwrap_or(alive);
@@ -452,7 +453,7 @@ impl World {
             let Outcome::Swapped(changed) = swapped else {
                 panic!("{swapped:?}");
             };
-            self.have_moved(block, some, &changed);
+            self.apply_moves(block, some, &changed);
             for (before, after) in before.into_iter().zip(self.attrs()) {
                 let version = after.data_version;
                 let same = Attr {
@@ -465,8 +466,8 @@ impl World {
         }
     }
 
-    /// Files have bytes of `block` where these were moved from.
-    fn have_moved(&mut self, block: BlockId, some: &[Move], changed: &[InodeId]) {
+    /// Applies the moves into `block` to the oracle, and verifies the list of changed files.
+    fn apply_moves(&mut self, block: BlockId, some: &[Move], changed: &[InodeId]) {
         let place = |unit: &Unit| {
             let inside = |m: &&Move| {
                 let (from, to) = (m.from.start / UNIT, m.from.end / UNIT);
@@ -491,8 +492,8 @@ impl World {
         self.files.keys().map(attr).collect()
     }
 
-    /// Where the rows say that each unit of each file is.
-    fn files_are_right(&self) {
+    /// Verifies each file's extents against the oracle.
+    fn verify_files(&self) {
         for (inode, units) in &self.files {
             let mut found = vec![None; FILE_UNITS];
             let mut from = 0;
@@ -507,7 +508,7 @@ impl World {
                 }
                 from = layout.until;
             }
-            assert!(found == *units, "inode {inode} is made of other bytes");
+            assert!(found == *units, "inode {inode} has the wrong extents");
         }
     }
 
@@ -516,12 +517,12 @@ impl World {
             0..66 => self.write(),
             66..73 => self.write_late(),
             73..87 => self.clone_range(),
-            _ => self.give_up(),
+            _ => self.truncate_or_punch(),
         }
     }
 
-    fn is_right(&self) {
-        self.files_are_right();
+    fn verify(&self) {
+        self.verify_files();
         let reader = self.reader();
         assert_eq!(check(&reader.view_tables()), Ok(Vec::new()));
         let audited = audit(&reader.view_tables(), &mut |_| true);
@@ -530,7 +531,11 @@ impl World {
         for (block, holes) in &self.punched {
             for (from, to) in &holes.ranges {
                 let named = alive.range((*block, from / UNIT)..(*block, to / UNIT));
-                assert_eq!(named.count(), 0, "{block} has files that name what is gone");
+                assert_eq!(
+                    named.count(),
+                    0,
+                    "{block} has punched ranges that files still reference"
+                );
             }
         }
         for block in self.sealed.keys() {
@@ -542,7 +547,7 @@ impl World {
 }
 
 #[test]
-fn only_bytes_that_nothing_names_are_given_up() {
+fn only_unreferenced_bytes_are_freed() {
     let (mut punches, mut refused, mut joined) = (0, 0, 0);
     for seed in 0..12 {
         let mut world = world(seed);
@@ -554,10 +559,10 @@ fn only_bytes_that_nothing_names_are_given_up() {
                 _ => world.collect_garbage(),
             }
             if step % 10 == 0 {
-                world.is_right();
+                world.verify();
             }
         }
-        world.is_right();
+        world.verify();
         punches += world.punched.values().map(|holes| holes.count).sum::<u32>();
         refused += world.refused;
         joined += world.joined;

@@ -1,4 +1,4 @@
-//! Policies that are passed on while names move: nothing that should follow is overlooked.
+//! Tests that policy propagation misses no inode during concurrent renames and links.
 
 use dfs_master::engine::{
     apply::{Machine, Settings, Storage},
@@ -31,7 +31,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// Two directories, and ten files in the first, numbered as their inodes are from 200 on.
+    /// Creates two directories, and ten files with inode ids from 200 in the first.
     fn new() -> Bench {
         let storage = Storage::Memory(Arc::default());
         let mut bench = Bench {
@@ -139,7 +139,7 @@ impl Bench {
         attr.expect("it is there").answer.policy
     }
 
-    /// Passes on all that is to be, and looks whether all fits.
+    /// Finishes the propagation, and checks the tables for consistency.
     fn end(&mut self) {
         self.count(10_000);
         let reader = self.machine.reader();
@@ -155,7 +155,7 @@ fn name(text: &str) -> Name {
 }
 
 #[test]
-fn what_moves_within_a_directory_before_what_was_looked_at_follows() {
+fn an_entry_renamed_behind_the_scan_cursor_gets_the_policy() {
     let mut bench = Bench::new();
     bench.make(FOLDER, "from", Make::Directory, InodeId(300));
     bench.make(InodeId(300), "inside", Make::Directory, InodeId(301));
@@ -171,7 +171,7 @@ fn what_moves_within_a_directory_before_what_was_looked_at_follows() {
 }
 
 #[test]
-fn the_last_name_counts_and_a_quota_changes_no_policy() {
+fn the_newest_link_sets_the_policy_and_a_quota_does_not() {
     let mut bench = Bench::new();
     bench.set(OTHER, Some(ONE));
     bench.link(InodeId(200), OTHER, "linked");
@@ -187,8 +187,8 @@ fn the_last_name_counts_and_a_quota_changes_no_policy() {
         limits: Some(limits),
     });
     bench.end();
-    assert_eq!(bench.policy(200), None, "it was only counted");
-    // Where a policy changes, it counts.
+    assert_eq!(bench.policy(200), None, "a quota recount changes no policy");
+    // A policy change does apply to the linked file.
     let more = Copies {
         wanted: 2,
         least: 1,

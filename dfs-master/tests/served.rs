@@ -1,4 +1,4 @@
-//! A whole master in this process, served over memory links, with a minion that is only pretended.
+//! Tests a whole in-process master over memory links, with fake minions.
 
 use dfs_host::clock::SystemClock;
 use dfs_master::{config::Settings, daemon};
@@ -55,7 +55,7 @@ impl Served {
             .ended
             .await
             .expect("no panic")
-            .expect("stopped well");
+            .expect("stopped cleanly");
     }
 }
 
@@ -164,18 +164,18 @@ async fn names_and_sessions_survive_a_restart() {
 
     let served = Served::start(data.path(), "restart").await;
     let master: MasterClient = served.client().await;
-    let told = master
+    let reply = master
         .events(within(SOON), session, 0, index)
         .await
         .expect("called");
-    let told = told.expect("the log has all");
-    assert!(told.synced_index >= index);
-    assert_eq!(told.events.first(), Some(&Event::ForgetAll));
-    let told = master
-        .events(within(SOON), session, told.last, index)
+    let reply = reply.expect("the log is complete");
+    assert!(reply.synced_index >= index);
+    assert_eq!(reply.events.first(), Some(&Event::ForgetAll));
+    let reply = master
+        .events(within(SOON), session, reply.last, index)
         .await
         .expect("called");
-    assert!(told.expect("confirmed").events.is_empty());
+    assert!(reply.expect("confirmed").events.is_empty());
     let repeat = change(&master, ticket(session, 100), make("f99"))
         .await
         .expect("repeated");
@@ -202,7 +202,7 @@ async fn names_and_sessions_survive_a_restart() {
     assert_eq!(
         events,
         Err(FsError::SessionEnded(session)),
-        "it saw more than there is"
+        "the session is ahead of the log"
     );
     let fenced = change(&master, ticket(session, 102), make("h")).await;
     assert_eq!(fenced, Err(FsError::SessionEnded(session)));
@@ -210,7 +210,7 @@ async fn names_and_sessions_survive_a_restart() {
 }
 
 #[tokio::test]
-async fn who_keeps_attributes_is_not_told_of_accesses() {
+async fn access_time_updates_recall_no_leases() {
     let data = tempfile::tempdir().expect("a folder");
     let served = Served::start(data.path(), "accesses").await;
     let master: MasterClient = served.client().await;
@@ -231,11 +231,11 @@ async fn who_keeps_attributes_is_not_told_of_accesses() {
     let accesses = Change::Access {
         accesses: vec![access],
     };
-    let told = change(&master, ticket(reads, 2), accesses).await;
-    assert_eq!(told.expect("done").answer, Changed::Done);
+    let reply = change(&master, ticket(reads, 2), accesses).await;
+    assert_eq!(reply.expect("done").answer, Changed::Done);
     let now = getattr(reads).await.expect("called").expect("there").answer;
     assert_eq!(now.atime, access.atime);
-    // A change that it is told of, so that what it was told before is known.
+    // The chmod's recall is a barrier: any earlier recall would arrive before it.
     let set = SetAttr {
         mode: Some(0o600),
         ..SetAttr::default()
@@ -244,16 +244,16 @@ async fn who_keeps_attributes_is_not_told_of_accesses() {
     let listen = async {
         let (mut after, mut recalls) = (0, Vec::new());
         while recalls.is_empty() {
-            let told = master.events(within(SOON), keeps, after, 0).await;
-            let told = told.expect("called").expect("told");
-            after = told.last;
-            recalls.extend(told.events.into_iter().filter_map(|event| match event {
+            let reply = master.events(within(SOON), keeps, after, 0).await;
+            let reply = reply.expect("called").expect("succeeds");
+            after = reply.last;
+            recalls.extend(reply.events.into_iter().filter_map(|event| match event {
                 Event::Recall(recall) => Some(recall.inode),
                 _ => None,
             }));
         }
         let acknowledged = master.events(within(SOON), keeps, after, 0).await;
-        acknowledged.expect("called").expect("told");
+        acknowledged.expect("called").expect("succeeds");
         recalls
     };
     let (changed, recalls) = tokio::join!(chmod, listen);
@@ -262,13 +262,13 @@ async fn who_keeps_attributes_is_not_told_of_accesses() {
     served.stop().await;
 }
 
-async fn status_tells_all_of_them(served: &Served) {
+async fn assert_status(served: &Served) {
     let admin: AdminClient = served.client().await;
     let status = admin
         .status(within(SOON))
         .await
         .expect("called")
-        .expect("told");
+        .expect("succeeds");
     assert_eq!(
         (status.minions.len(), status.sessions.len(), status.copies),
         (3, 1, 3)
@@ -281,7 +281,7 @@ async fn status_tells_all_of_them(served: &Served) {
 }
 
 #[tokio::test]
-async fn minions_register_beat_and_get_blocks() {
+async fn minions_register_send_heartbeats_and_get_blocks() {
     let data = tempfile::tempdir().expect("a folder");
     let served = Served::start(data.path(), "minions").await;
     let master: MasterClient = served.client().await;
@@ -307,12 +307,12 @@ async fn minions_register_beat_and_get_blocks() {
         minions.iter().map(|m| m.minion.0).collect::<Vec<_>>(),
         [1, 2, 3]
     );
-    let told = master
+    let reply = master
         .events(within(SOON), session, 0, 0)
         .await
         .expect("called")
-        .expect("told");
-    assert!(matches!(told.events.last(), Some(Event::Roster(all)) if all.len() == 3));
+        .expect("succeeds");
+    assert!(matches!(reply.events.last(), Some(Event::Roster(all)) if all.len() == 3));
 
     let placed = change(&master, ticket(session, 2), allocate())
         .await
@@ -344,11 +344,11 @@ async fn minions_register_beat_and_get_blocks() {
             .heartbeat(within(SOON), live)
             .await
             .expect("called")
-            .expect("heard")
+            .expect("accepted")
             .report
     );
 
-    status_tells_all_of_them(&served).await;
+    assert_status(&served).await;
     served.stop().await;
 }
 

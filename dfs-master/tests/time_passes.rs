@@ -1,5 +1,6 @@
-//! A leader on a simulated disk and a clock that the test moves: sessions expire, the disk fills and
-//! empties, a sync fails, or takes as long as the test wants.
+//! Tests session and lease expiry, a full disk, and failed or slow log syncs on a leader.
+//!
+//! The leader runs on a simulated disk and a manual clock.
 
 use dfs_host::{
     clock::ManualClock,
@@ -70,6 +71,11 @@ impl World {
     }
 }
 
+fn service_of(leader: &Arc<Leader>) -> MasterService {
+    let leader = Arc::clone(leader);
+    MasterService { leader }
+}
+
 fn name(name: &str) -> Name {
     Name::new(name.as_bytes()).expect("a name")
 }
@@ -116,12 +122,10 @@ async fn change(
 }
 
 #[tokio::test]
-async fn a_session_that_does_not_renew_is_fenced_and_a_late_tick_forgives() {
+async fn a_session_expires_without_renewal_but_not_by_a_master_stall() {
     let world = World::new();
     let leader = world.lead().await;
-    let service = MasterService {
-        leader: Arc::clone(&leader),
-    };
+    let service = service_of(&leader);
     let (silent, lively) = (open(&service).await, open(&service).await);
     let mut ticks = Ticks::default();
     assert_eq!(ticks.tick(&leader).await, Failed::new());
@@ -129,7 +133,7 @@ async fn a_session_that_does_not_renew_is_fenced_and_a_late_tick_forgives() {
     assert_eq!(ticks.tick(&leader).await, Failed::new());
     change(&service, silent, 1, make("a"))
         .await
-        .expect("forgiven: nobody could be heard");
+        .expect("a master stall expires no session");
     for _ in 0..31 {
         world.clock.advance(Duration::from_secs(1));
         assert!(leader.session_table.lock().renew(lively, leader.now()));
@@ -143,24 +147,22 @@ async fn a_session_that_does_not_renew_is_fenced_and_a_late_tick_forgives() {
 }
 
 #[tokio::test]
-async fn a_session_that_nobody_watches_over_ends() {
+async fn a_session_without_a_session_entry_ends() {
     let world = World::new();
     let leader = world.lead().await;
-    let service = MasterService {
-        leader: Arc::clone(&leader),
-    };
+    let service = service_of(&leader);
     let (broken, lively) = (open(&service).await, open(&service).await);
     let open_sessions = || {
         let rows = leader.reader.sessions(SessionId(0), 10).expect("reads");
         let open = rows.into_iter().filter(|(_, row)| !row.ended);
         open.map(|(session, _)| session).collect::<Vec<_>>()
     };
-    // As if its end had been begun, and its caller had hung up before it was logged.
+    // Simulate a caller that disconnects before the session's end is logged.
     leader.session_table.lock().end(broken);
     let mut ticks = Ticks::default();
     for second in 0..=32 {
         assert_eq!(ticks.tick(&leader).await, Failed::new());
-        // Before, it may be about to open.
+        // For the first 30 s, the session might still be opening.
         let ended = second > 30;
         assert_eq!(open_sessions().contains(&broken), !ended, "{second}");
         world.clock.advance(Duration::from_secs(1));
@@ -170,12 +172,10 @@ async fn a_session_that_nobody_watches_over_ends() {
 }
 
 #[tokio::test]
-async fn a_full_disk_turns_read_only_deletes_work_and_it_comes_back() {
+async fn a_full_disk_allows_only_deletes_until_space_returns() {
     let world = World::new();
     let leader = world.lead().await;
-    let service = MasterService {
-        leader: Arc::clone(&leader),
-    };
+    let service = service_of(&leader);
     let session = open(&service).await;
     let mut ticks = Ticks::default();
     assert_eq!(ticks.tick(&leader).await, Failed::new());
@@ -193,7 +193,7 @@ async fn a_full_disk_turns_read_only_deletes_work_and_it_comes_back() {
     let admin = AdminService {
         leader: Arc::clone(&leader),
     };
-    let status = admin.clone().status(within(SOON)).await.expect("told");
+    let status = admin.clone().status(within(SOON)).await.expect("succeeds");
     assert!(
         status.alarms[0].what.contains("read-only"),
         "{:?}",
@@ -213,7 +213,7 @@ async fn a_full_disk_turns_read_only_deletes_work_and_it_comes_back() {
     change(&service, session, 4, make("b"))
         .await
         .expect("writable again");
-    let status = admin.status(within(SOON)).await.expect("told");
+    let status = admin.status(within(SOON)).await.expect("succeeds");
     assert!(
         !status
             .alarms
@@ -223,12 +223,10 @@ async fn a_full_disk_turns_read_only_deletes_work_and_it_comes_back() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_lets_the_log_go_and_a_restart_goes_on_from_it() {
+async fn a_checkpoint_purges_the_log_and_survives_a_restart() {
     let world = World::new();
     let leader = world.lead().await;
-    let service = MasterService {
-        leader: Arc::clone(&leader),
-    };
+    let service = service_of(&leader);
     let session = open(&service).await;
     for sequence in 1..=60 {
         let set = Change::SetXattr {
@@ -264,9 +262,7 @@ async fn a_checkpoint_lets_the_log_go_and_a_restart_goes_on_from_it() {
 async fn a_failed_sync_of_the_log_stops_the_master_and_loses_nothing() {
     let world = World::new();
     let leader = world.lead().await;
-    let service = MasterService {
-        leader: Arc::clone(&leader),
-    };
+    let service = service_of(&leader);
     let session = open(&service).await;
     change(&service, session, 1, make("a")).await.expect("made");
     change(&service, session, 2, Change::Sync)
@@ -280,13 +276,13 @@ async fn a_failed_sync_of_the_log_stops_the_master_and_loses_nothing() {
     let why = failure
         .wait_for(Option::is_some)
         .await
-        .expect("told")
+        .expect("succeeds")
         .clone()
         .expect("some");
     assert!(why.contains("sync"), "{why}");
     assert!(
         change(&service, session, 5, make("c")).await.is_err(),
-        "nothing is taken after it"
+        "no change is accepted after the failure"
     );
     drop((leader, service));
     world.disk.crash(Crash::Power);
@@ -294,28 +290,32 @@ async fn a_failed_sync_of_the_log_stops_the_master_and_loses_nothing() {
     leader
         .reader
         .lookup(InodeId::ROOT, &name("a"))
-        .expect("what was synced is there");
+        .expect("the synced file exists");
 }
 
-/// Has a session hear what it is told, and forget that at once.
-fn attend(service: &MasterService, session: SessionId) -> AbortHandle {
+/// Spawns a task that acknowledges a session's events immediately.
+fn acknowledge_events(service: &MasterService, session: SessionId) -> AbortHandle {
     let service = service.clone();
     let attending = tokio::spawn(async move {
         let mut after = 0;
         loop {
-            let told = service
+            let reply = service
                 .clone()
                 .events(within(SOON), session, after, 0)
                 .await;
-            let Ok(told) = told else { return };
-            after = told.last;
+            let Ok(reply) = reply else { return };
+            after = reply.last;
         }
     });
     attending.abort_handle()
 }
 
-/// Begins a change whose entry stays on its way to the disk, and is given up by who asked for it.
-async fn give_up(world: &World, leader: &Leader, asked: impl Future<Output = Logged<Changed>>) {
+/// Starts a change, stalls its log sync, and cancels the request.
+async fn abandon_stalled_change(
+    world: &World,
+    leader: &Leader,
+    asked: impl Future<Output = Logged<Changed>>,
+) {
     let before = leader.group.progress().0;
     world.disk.hold_syncs(true);
     let is_in_the_log = async {
@@ -328,7 +328,7 @@ async fn give_up(world: &World, leader: &Leader, asked: impl Future<Output = Log
         () = is_in_the_log => {}
     }
     if std::env::var_os("DFS_LONG").is_some_and(|long| !long.is_empty()) {
-        // Longer than anybody waits.
+        // This exceeds every timeout.
         tokio::time::sleep(Duration::from_secs(61)).await;
     }
 }
@@ -343,11 +343,11 @@ fn grow(file: InodeId) -> Change {
     }
 }
 
-/// What a session is told of the size of a file, and whether it may keep that.
+/// Returns the file size that a session sees, and whether the session may cache it.
 async fn size(service: &MasterService, session: SessionId, file: InodeId) -> (u64, bool) {
-    let told = service.clone().getattr(within(SOON), session, file).await;
-    let told = told.expect("there");
-    (told.answer.size, told.leased)
+    let reply = service.clone().getattr(within(SOON), session, file).await;
+    let reply = reply.expect("there");
+    (reply.answer.size, reply.leased)
 }
 
 /// Whether a session gets the write lease on a file.
@@ -357,15 +357,13 @@ async fn claims(service: &MasterService, session: SessionId, file: InodeId) -> b
 }
 
 #[tokio::test]
-async fn what_a_change_may_yet_change_nobody_keeps_and_then_everybody_may() {
+async fn no_lease_is_granted_until_an_abandoned_change_is_applied() {
     let world = World::new();
     let leader = world.lead_syncing(SyncMode::Always).await;
-    let service = MasterService {
-        leader: Arc::clone(&leader),
-    };
+    let service = service_of(&leader);
     let (mine, other) = (open(&service).await, open(&service).await);
-    attend(&service, mine);
-    attend(&service, other);
+    acknowledge_events(&service, mine);
+    acknowledge_events(&service, other);
     let made = change(&service, mine, 1, make("a")).await.expect("made");
     let Changed::Made { attr, .. } = made.answer else {
         panic!("{made:?}")
@@ -386,7 +384,7 @@ async fn what_a_change_may_yet_change_nobody_keeps_and_then_everybody_may() {
         let grown = change(&service, mine, 3, grow(file)).await;
         grown.expect("grown")
     };
-    give_up(&world, &leader, asked).await;
+    abandon_stalled_change(&world, &leader, asked).await;
     for session in [other, mine] {
         assert_eq!(size(&service, session, file).await, (0, false));
         assert!(!claims(&service, session, file).await);
@@ -399,12 +397,13 @@ async fn what_a_change_may_yet_change_nobody_keeps_and_then_everybody_may() {
         }
     };
     let known = tokio::time::timeout(SOON, known).await;
-    known.expect("the mark goes when the change is known to be made");
+    known.expect("leases resume once the change is applied");
     assert_eq!(size(&service, other, file).await, (5, true));
     assert!(claims(&service, other, file).await);
 }
 
-/// A session of before with a file, which it has open or not, and one that has heard of the new leader.
+/// Restarts the leader with two sessions. The silent one has created a file, and holds it open if
+/// `open_file`. The returned one has acknowledged the new leader.
 async fn under_a_new_leader(open_file: bool) -> (World, MasterService, SessionId, InodeId) {
     let world = World::new();
     let leader = world.lead().await;
@@ -427,39 +426,39 @@ async fn under_a_new_leader(open_file: bool) -> (World, MasterService, SessionId
     drop(service);
     let leader = world.lead().await;
     let service = MasterService { leader };
-    let told = service.clone().events(within(SOON), other, 0, 0).await;
-    let heard = told.expect("known").last;
-    let told = service.clone().events(within(SOON), other, heard, 0).await;
-    told.expect("it has forgotten");
+    let reply = service.clone().events(within(SOON), other, 0, 0).await;
+    let heard = reply.expect("known").last;
+    let reply = service.clone().events(within(SOON), other, heard, 0).await;
+    reply.expect("the invalidation is acknowledged");
     (world, service, other, attr.inode)
 }
 
 #[tokio::test]
-async fn what_no_silent_session_has_open_is_answered_at_once_under_a_new_leader() {
+async fn a_new_leader_serves_files_that_no_silent_session_has_open() {
     let (world, service, other, file) = under_a_new_leader(false).await;
     let at_once = size(&service, other, file);
-    let told = tokio::time::timeout(SOON, at_once).await;
-    assert_eq!(told.expect("nobody can have written to it"), (0, true));
+    let reply = tokio::time::timeout(SOON, at_once).await;
+    assert_eq!(reply.expect("the file has no writer"), (0, true));
     let asked = service.clone();
     let listed = asked.readdir(within(SOON), other, InodeId::ROOT, 0, 10, true);
     let listed = tokio::time::timeout(SOON, listed).await;
     assert!(listed.expect("at once").expect("there").leased);
-    // What the silent one keeps of it must not be used any more before it changes.
+    // The silent session's leases must expire before the directory changes.
     let mut changing = Box::pin(change(&service, other, 1, make("b")));
-    assert!(!is_done(&mut changing).await, "it is waited for");
+    assert!(!is_done(&mut changing).await, "waits for the lease");
     world.clock.advance(Duration::from_secs(9));
     assert!(change(&service, other, 2, make("c")).await.is_ok());
 }
 
 #[tokio::test]
-async fn what_a_silent_session_may_have_written_waits_for_it_under_a_new_leader() {
+async fn a_new_leader_delays_files_that_a_silent_session_has_open() {
     let (_world, service, other, file) = under_a_new_leader(true).await;
     let mut asking = Box::pin(size(&service, other, file));
     assert!(!is_done(&mut asking).await, "it may have been written");
     let asked = service.clone();
     let listing = asked.readdir(within(SOON), other, InodeId::ROOT, 0, 10, true);
     let mut listing = Box::pin(listing);
-    assert!(!is_done(&mut listing).await, "its size is told there, too");
+    assert!(!is_done(&mut listing).await, "it includes the size");
     let asked = service.clone();
     let names = asked.readdir(within(SOON), other, InodeId::ROOT, 0, 10, false);
     let names = tokio::time::timeout(SOON, names).await;
@@ -470,12 +469,13 @@ async fn what_a_silent_session_may_have_written_waits_for_it_under_a_new_leader(
     assert!(listing.await.expect("there").leased);
 }
 
-/// A session that writes to a file and one that has it open, too; neither was heard of for a while.
+/// Creates two sessions with a file open, the first with the write lease. Both have been silent for
+/// almost a lease term.
 async fn a_writer_and_another(world: &World) -> (MasterService, [SessionId; 2], InodeId) {
     let leader = world.lead().await;
     let service = MasterService { leader };
     let sessions = [open(&service).await, open(&service).await];
-    let attending = sessions.map(|session| attend(&service, session));
+    let attending = sessions.map(|session| acknowledge_events(&service, session));
     let made = change(&service, sessions[0], 1, make("a"))
         .await
         .expect("made");
@@ -497,9 +497,9 @@ async fn a_writer_and_another(world: &World) -> (MasterService, [SessionId; 2], 
     (service, sessions, attr.inode)
 }
 
-/// For so long a silent session may use what it was leased; the master waits half a second more.
+/// The time for which a silent session may use its leases, plus the master's margin of 0.5 s.
 const SILENT: Duration = Duration::from_millis(8500);
-/// Waiting takes its time, also where the clock is moved by hand.
+/// The remaining lease time. It is short, because waits take real time even with a manual clock.
 const NEARLY: Duration = Duration::from_millis(200);
 
 fn is_open(service: &MasterService, session: SessionId) -> bool {
@@ -507,29 +507,26 @@ fn is_open(service: &MasterService, session: SessionId) -> bool {
 }
 
 #[tokio::test]
-async fn a_writer_that_is_silent_is_fenced_when_its_lease_is_over() {
+async fn a_silent_writer_is_fenced_when_its_lease_expires() {
     let world = World::new();
     let (service, [writer, other], file) = a_writer_and_another(&world).await;
     let mut asking = Box::pin(size(&service, other, file));
     assert!(!is_done(&mut asking).await, "it may still write");
     world.clock.advance(NEARLY);
-    assert!(
-        !is_done(&mut asking).await,
-        "what it sent may not be read yet"
-    );
+    assert!(!is_done(&mut asking).await, "a commit may be in flight");
     assert!(is_open(&service, writer));
     world.clock.advance(Duration::from_secs(1));
     assert_eq!(asking.await, (0, true));
-    assert!(!is_open(&service, writer), "what it has is lost");
+    assert!(!is_open(&service, writer), "the writer is fenced");
 }
 
 #[tokio::test]
-async fn a_writer_that_lives_has_a_minute_to_commit() {
+async fn a_live_writer_has_a_minute_to_commit() {
     let world = World::new();
     let (service, [writer, other], file) = a_writer_and_another(&world).await;
-    // It acknowledges one after the other, as it would, and is about to come to what it is asked.
-    let tell = |_| (service.leader.session_table.lock()).tell(writer, Event::ForgetAll);
-    let before: Vec<u64> = (0..9).filter_map(tell).collect();
+    // The writer acknowledges a backlog of events one by one, and has not reached the recall yet.
+    let send = |_| (service.leader.session_table.lock()).tell(writer, Event::ForgetAll);
+    let before: Vec<u64> = (0..9).filter_map(send).collect();
     let mut asking = Box::pin(size(&service, other, file));
     for (second, number) in (0..).step_by(7).zip(&before) {
         assert!(!is_done(&mut asking).await, "after {second} s");
@@ -540,31 +537,31 @@ async fn a_writer_that_lives_has_a_minute_to_commit() {
         service.leader.session_table.lock().after(writer, *number);
     }
     assert_eq!(asking.await, (0, true));
-    assert!(!is_open(&service, writer), "others do not wait for ever");
+    assert!(!is_open(&service, writer), "fenced after a minute");
 }
 
 #[tokio::test]
-async fn a_reader_that_is_silent_is_passed_over_and_stays() {
+async fn a_silent_reader_loses_its_lease_but_not_its_session() {
     let world = World::new();
     let (service, [writer, reader], file) = a_writer_and_another(&world).await;
-    attend(&service, writer);
+    acknowledge_events(&service, writer);
     let known = size(&service, reader, file).await;
     assert_eq!(known, (0, true));
     let mut changing = Box::pin(change(&service, writer, 3, grow(file)));
-    assert!(!is_done(&mut changing).await, "it may still be told");
+    assert!(!is_done(&mut changing).await, "the reader's lease is valid");
     world.clock.advance(NEARLY);
     changing.await.expect("changed");
-    assert!(is_open(&service, reader), "it has lost nothing");
+    assert!(is_open(&service, reader), "the reader is not fenced");
 }
 
 #[tokio::test]
-async fn who_reads_bytes_takes_turns_with_those_who_write_without_a_pause() {
+async fn continuous_writers_do_not_starve_a_reader() {
     let world = World::new();
     let (service, [writer, other], file) = a_writer_and_another(&world).await;
     let reader = open(&service).await;
-    attend(&service, reader);
+    acknowledge_events(&service, reader);
     for session in [writer, other] {
-        attend(&service, session);
+        acknowledge_events(&service, session);
         let service = service.clone();
         tokio::spawn(async move {
             loop {
@@ -573,28 +570,29 @@ async fn who_reads_bytes_takes_turns_with_those_who_write_without_a_pause() {
         });
     }
     let part = FileRange { start: 0, end: 1 };
-    // Events are numbered: so many were told so far.
-    let told = |session| {
+    // Events are numbered, so a new event's number counts those sent so far.
+    let event_count = |session| {
         let mut session_table = service.leader.session_table.lock();
         session_table
             .tell(session, Event::ForgetAll)
-            .expect("it attends")
+            .expect("the session is open")
     };
-    let before = told(writer) + told(other);
+    let before = event_count(writer) + event_count(other);
     let (reads, mut kept) = (50, 0);
     for _ in 0..reads {
-        // It has nothing of the file in hand that one of them could wait for.
+        // The reader has no operation in flight on the file that a writer could wait for.
         let view = (service.clone()).view(within(SOON), reader, file, part, u64::MAX);
         kept += u64::from(view.await.expect("there").leased);
     }
-    let asked = told(writer) + told(other) - before;
-    // Without turns it is hundreds for each: who reads takes the file from one writer, and the next has it.
+    let asked = event_count(writer) + event_count(other) - before;
+    // Without a wait queue, each read causes hundreds of recalls, as writers keep retaking the
+    // lease.
     assert!(asked <= reads * 10, "{asked} events for {reads} reads");
-    // Where this machine stands still, it is answered in time all the same.
-    assert!(kept >= reads * 4 / 5, "{kept} of {reads} may be kept");
+    // If the host stalls, a read is still answered in time, but without a lease.
+    assert!(kept >= reads * 4 / 5, "{kept} of {reads} got a lease");
 }
 
-/// Whether something is answered while all that can go on does.
+/// Whether the future completes within 100 ms.
 async fn is_done<T>(asked: &mut (impl Future<Output = T> + Unpin)) -> bool {
     let moment = Duration::from_millis(100);
     tokio::time::timeout(moment, asked).await.is_ok()

@@ -1,4 +1,4 @@
-//! What reads set, in the model: the latest access time of those that saw the inode as it is.
+//! Models access times: the latest read that saw the inode's current ctime sets its atime.
 
 use crate::plain::{Answer, Plain};
 use dfs_proto::{change::Access, time::Timestamp};

@@ -1,4 +1,4 @@
-//! The model's extended attributes, and among them its access-control lists: written from acl(5), entry by entry, as slowly as that.
+//! Models extended attributes and POSIX ACLs, following acl(5) literally.
 
 use crate::plain::{Answer, Inode};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ const DEFAULT: &[u8] = b"system.posix_acl_default";
 /// Each entry as "tag", or "tag id" of users and groups, and its three rights.
 type Entries = Vec<(String, [bool; 3])>;
 
-/// The list as getfacl(1) would say it; `None` if it is none.
+/// Parses an ACL into entries like those of getfacl(1). Returns `None` if it is invalid.
 fn read(bytes: &[u8]) -> Option<Entries> {
     let entries = bytes.strip_prefix(&[2, 0, 0, 0])?;
     if entries.len() % 8 != 0 {
@@ -26,7 +26,7 @@ fn read(bytes: &[u8]) -> Option<Entries> {
     let mut list = Vec::new();
     for entry in entries.chunks(8) {
         let id = u32::from_le_bytes(entry[4..].try_into().expect("four"));
-        let who = match (entry[0], id) {
+        let subject = match (entry[0], id) {
             (1, _) => "1 user".to_owned(),
             (2, u32::MAX) | (8, u32::MAX) => return None,
             (2, id) => format!("2 user {id}"),
@@ -39,10 +39,10 @@ fn read(bytes: &[u8]) -> Option<Entries> {
         if entry[1] != 0 || entry[2] > 7 || entry[3] != 0 {
             return None;
         }
-        list.push((who, [4, 2, 1].map(|right| entry[2] & right != 0)));
+        list.push((subject, [4, 2, 1].map(|right| entry[2] & right != 0)));
     }
-    // The digits in front are their order; of users and of groups there may be any number.
-    let digits: String = list.iter().map(|(who, _)| &who[..1]).collect();
+    // The leading digits give the required order. Named users and groups may repeat.
+    let digits: String = list.iter().map(|(subject, _)| &subject[..1]).collect();
     let mut once = digits.replace(['2', '4'], "");
     let named = once.len() < digits.len();
     let ordered = digits
@@ -58,9 +58,9 @@ fn read(bytes: &[u8]) -> Option<Entries> {
 
 fn write(list: &Entries) -> Vec<u8> {
     let mut bytes = vec![2, 0, 0, 0];
-    for (who, rights) in list {
-        let tag = [1, 2, 4, 8, 16, 32][usize::from(who.as_bytes()[0] - b'1')];
-        let id = who
+    for (subject, rights) in list {
+        let tag = [1, 2, 4, 8, 16, 32][usize::from(subject.as_bytes()[0] - b'1')];
+        let id = subject
             .splitn(3, ' ')
             .nth(2)
             .map(|id| id.parse().expect("ours"));
@@ -73,9 +73,9 @@ fn write(list: &Entries) -> Vec<u8> {
     bytes
 }
 
-/// Which entry each of the three parts of a mode is.
+/// Returns the indices of the entries for the mode's owner, group and other bits.
 fn parts(list: &Entries) -> [usize; 3] {
-    let at = |wanted: &str| list.iter().position(|(who, _)| who == wanted);
+    let at = |wanted: &str| list.iter().position(|(subject, _)| subject == wanted);
     let middle = at("5 mask").or(at("3 group"));
     [at("1 user"), middle, at("6 other")].map(|at| at.expect("a valid list has it"))
 }
@@ -127,7 +127,7 @@ pub(crate) fn remove(now: Timestamp, inode: &mut Inode, name: &[u8]) -> Answer {
     Ok(())
 }
 
-/// setxattr(2) of a list; nothing removes it.
+/// setxattr(2) of an ACL. An empty value removes it.
 fn set(now: Timestamp, inode: &mut Inode, name: &[u8], value: &[u8], kill: bool) -> Answer {
     if value.is_empty() || value == [2, 0, 0, 0] {
         return remove(now, inode, name);
@@ -155,7 +155,7 @@ fn set(now: Timestamp, inode: &mut Inode, name: &[u8], value: &[u8], kill: bool)
     Ok(())
 }
 
-/// chmod(2): the entries that the mode speaks of say what it says.
+/// chmod(2): copies the mode bits to the corresponding ACL entries.
 pub(crate) fn after_chmod(inode: &mut Inode) {
     if let Some(bytes) = inode.xattrs.get_mut(ACCESS) {
         let mut list = read(bytes).expect("only valid lists are kept");
@@ -168,7 +168,7 @@ pub(crate) fn after_chmod(inode: &mut Inode) {
     }
 }
 
-/// What a new inode begins with; its mode is what was asked for.
+/// Applies the parent's default ACL, or else the umask, to a new inode with the requested mode.
 pub(crate) fn begin(inode: &mut Inode, above: &Inode, umask: u16) {
     if inode.kind == FileKind::Symlink {
         return;
@@ -181,7 +181,7 @@ pub(crate) fn begin(inode: &mut Inode, above: &Inode, umask: u16) {
         inode.xattrs.insert(DEFAULT.to_vec(), default.clone());
     }
     let mut list = read(default).expect("only valid lists are kept");
-    // Both must allow it: the list, and the mode that was asked for.
+    // Both the ACL and the requested mode must grant a permission.
     for (part, at) in parts(&list).into_iter().enumerate() {
         for right in 0..3 {
             let both = list[at].1[right] && inode.mode & bit(part, right) != 0;
@@ -196,7 +196,7 @@ pub(crate) fn begin(inode: &mut Inode, above: &Inode, umask: u16) {
     }
 }
 
-/// A list set or removed: mostly a valid one.
+/// Returns a random change that sets or removes an ACL, usually a valid one.
 pub(crate) fn change(random: &mut StdRng, inode: InodeId) -> Change {
     let name = [ACCESS, DEFAULT][random.random_range(0..2)];
     let name = Bytes::from_static(name);

@@ -1,4 +1,4 @@
-//! The model's blocks: commits, seals, what replicas have and what is lost with them.
+//! Models blocks: commits, seals, replica states and the loss of unsynced data.
 
 use crate::plain::{Answer, Block, Bytes, Health, Plain};
 use dfs_master::engine::command::{Grant, Measured, ReplicaNews};
@@ -12,7 +12,7 @@ use dfs_proto::{
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Plain {
-    /// The block that the driver granted.
+    /// Adds the block that the driver granted.
     pub(crate) fn allocate(&mut self, session: SessionId, grant: &Grant) {
         let Grant::Block {
             block, replicas, ..
@@ -72,7 +72,7 @@ impl Plain {
         }
     }
 
-    /// All replicas answered, and none had confirmed the seal.
+    /// Seals a block from the measurements of all replicas, unless one has confirmed a seal.
     pub(crate) fn measured(&mut self, now: Timestamp, id: BlockId, measured: &[Measured]) {
         let named = self.named_end(id);
         let Some(block) = self.blocks.get_mut(&id) else {
@@ -249,14 +249,14 @@ impl Plain {
             if block.synced >= extent.block_end() {
                 continue;
             }
-            let gives_up = match &inode.bytes {
+            let overwrites_synced = match &inode.bytes {
                 Bytes::None => false,
                 Bytes::Inline(_) => true,
                 Bytes::Cells(cells) => cells
                     .range(extent.file_offset..extent.range().end)
                     .any(|(_, (of, at))| *at < self.blocks[of].synced),
             };
-            if gives_up {
+            if overwrites_synced {
                 return Err("SyncFirst");
             }
         }

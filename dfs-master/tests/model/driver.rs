@@ -1,4 +1,4 @@
-//! Random commands that are often allowed, and often enough not.
+//! Generates random commands for the model test, both valid and invalid ones.
 
 use crate::{
     acls,
@@ -25,7 +25,7 @@ use dfs_proto::{
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use std::collections::BTreeMap;
 
-/// Where commands come from.
+/// The command generator.
 pub(crate) struct Driver {
     pub(crate) random: StdRng,
     next_id: u64,
@@ -57,7 +57,7 @@ impl Driver {
         self.next_id
     }
 
-    /// An inode: mostly one that is there.
+    /// Picks an inode, usually an existing one.
     fn inode(&mut self, plain: &Plain) -> InodeId {
         if self.one_in(40) {
             return InodeId(u64::from(self.up_to(60)));
@@ -173,7 +173,7 @@ impl Driver {
         Act::Replicas(all)
     }
 
-    /// What is left of a block whose writer is gone, or that no replica has confirmed.
+    /// Generates replica measurements for a block that is sealed or has lost its writer.
     fn measured(&mut self, plain: &Plain) -> Option<Act> {
         let lonely: Vec<BlockId> = plain
             .blocks
@@ -264,7 +264,7 @@ impl Driver {
         }
     }
 
-    /// Reads of what is there mostly, seen as it is mostly, some of them twice.
+    /// Generates accesses, usually of existing inodes with their current ctime. Inodes may repeat.
     fn access(&mut self, now: Timestamp, plain: &Plain) -> Change {
         let mut accesses = Vec::new();
         for _ in 0..self.up_to(6) {
@@ -284,7 +284,8 @@ impl Driver {
         Change::Access { accesses }
     }
 
-    /// Locks and unlocks of few owners and few bytes, mostly of what the session holds open.
+    /// Generates a lock or unlock among few owners and bytes, usually on a file open in the
+    /// session.
     fn lock(&mut self, session: SessionId, plain: &Plain) -> Change {
         let open = plain.opens.iter().filter(|(of, _)| *of == session);
         let open: Vec<InodeId> = open.map(|(_, inode)| *inode).take(3).collect();
@@ -419,7 +420,7 @@ impl Driver {
         (change, grant)
     }
 
-    /// A block: mostly an open one of the session.
+    /// Picks a block, usually an open one of the session.
     fn block(&mut self, session: SessionId, plain: &Plain) -> BlockId {
         let own: Vec<BlockId> = plain
             .blocks
@@ -573,7 +574,7 @@ impl Driver {
         *length = end.max(*length);
     }
 
-    /// Mostly bytes just appended; now and then some that were there.
+    /// Generates an extent, usually of newly appended bytes and sometimes of older ones.
     fn extent(&mut self, session: SessionId, plain: &Plain) -> Extent {
         let block = self.block(session, plain);
         let length = self.lengths.get(&block).copied().unwrap_or(0);

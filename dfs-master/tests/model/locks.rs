@@ -1,4 +1,4 @@
-//! Locks as a map of bytes: who has locked which byte of which inode, and how.
+//! Models byte-range locks as a map with one entry per locked byte and owner.
 
 use crate::plain::{Answer, Plain};
 use dfs_proto::{
@@ -9,10 +9,10 @@ use dfs_proto::{
 };
 use std::collections::BTreeMap;
 
-/// By inode, byte, session and owner.
+/// Lock kinds by inode, byte, session and owner.
 pub(crate) type Bytes = BTreeMap<(InodeId, u64, SessionId, u64), LockKind>;
 
-/// The locks of one inode as the reader tells them, byte by byte.
+/// Expands the locks of one inode into single bytes.
 pub(crate) fn of(held: &[LockHeld]) -> BTreeMap<(u64, SessionId, u64), LockKind> {
     let bytes = held.iter().flat_map(|lock| {
         let bytes = lock.range.start..lock.range.end;
@@ -21,7 +21,7 @@ pub(crate) fn of(held: &[LockHeld]) -> BTreeMap<(u64, SessionId, u64), LockKind>
     bytes.collect()
 }
 
-/// All that is locked, of one owner or of two; which may be in each other's way.
+/// Returns a change that replaces a session's locks with those of a few owners, which may conflict.
 pub(crate) fn of_two(inode: InodeId, wish: LockWish) -> Change {
     let FileRange { start, end } = wish.range;
     let half = |owner: u64| LockWish {
@@ -79,8 +79,8 @@ impl Plain {
         Ok(())
     }
 
-    /// All that a session has locked of an inode is this, or what it was.
-    pub(crate) fn keep_locks(
+    /// Atomically replaces a session's locks on an inode.
+    pub(crate) fn replace_locks(
         &mut self,
         session: SessionId,
         inode: InodeId,
@@ -90,7 +90,7 @@ impl Plain {
             return Err("Stale");
         }
         let before = self.locks.clone();
-        self.forget_locks(session, Some(&[inode]));
+        self.release_locks(session, Some(&[inode]));
         for wish in held {
             if let Err(refusal) = self.lock(session, inode, wish) {
                 self.locks = before;
@@ -100,8 +100,8 @@ impl Plain {
         Ok(())
     }
 
-    /// A session has let go of inodes, or, with none named, of everything.
-    pub(crate) fn forget_locks(&mut self, session: SessionId, inodes: Option<&[InodeId]>) {
+    /// Releases a session's locks on `inodes`, or on all inodes for `None`.
+    pub(crate) fn release_locks(&mut self, session: SessionId, inodes: Option<&[InodeId]>) {
         self.locks.retain(|(inode, _, of, _), _| {
             *of != session || inodes.is_some_and(|inodes| !inodes.contains(inode))
         });

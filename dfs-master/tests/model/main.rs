@@ -1,6 +1,7 @@
-//! The model test: random commands to the machine and to a file system of plain maps, with equal
-//! answers and equal state after every one, and the machine closed, or killed and replayed, at
-//! random.
+//! Model test: applies random commands to the state machine and to a file system of plain maps.
+//!
+//! Replies and state must match after every command. At random, the machine is closed cleanly, or
+//! killed and replayed.
 
 mod accesses;
 mod acls;
@@ -49,7 +50,7 @@ struct Pair {
     storage: Storage,
     machine: Option<Machine>,
     plain: Plain,
-    /// Entries since the last checkpoint, with what came of them.
+    /// Entries since the last checkpoint, with their outcomes.
     log: Vec<(Position, Vec<Command>, Vec<Outcome>)>,
     index: u64,
     /// How often each kind of change had each kind of answer.
@@ -94,7 +95,7 @@ impl Pair {
         self.machine.as_ref().expect("it is open").reader()
     }
 
-    /// One command to both.
+    /// Applies one command to the machine and the model.
     fn step(&mut self, command: Command) {
         let Command { now, act } = command.clone();
         let change = match &act {
@@ -102,7 +103,7 @@ impl Pair {
             _ => None,
         };
         let reader = self.reader();
-        self.plain.look_at(&reader, change);
+        self.plain.import_quota_state(&reader, change);
         match &act {
             Act::Change {
                 ticket,
@@ -111,23 +112,23 @@ impl Pair {
             } => self.change(now, ticket.session, change, grant, &command),
             Act::Quota { directory, limits } => {
                 let outcome = self.apply(vec![command]).remove(0);
-                let came = match &outcome {
+                let actual = match &outcome {
                     Outcome::Done => Ok(()),
                     Outcome::Refused(error) => Err(error),
                     other => panic!("{other:?}"),
                 };
-                self.note("Quota", came.err().map(kind));
-                self.plain.quota(*directory, *limits, came);
+                self.note("Quota", actual.err().map(kind));
+                self.plain.quota(*directory, *limits, actual);
             }
             Act::Policy { directory, copies } => {
                 let outcome = self.apply(vec![command]).remove(0);
-                let came = match &outcome {
+                let actual = match &outcome {
                     Outcome::Done => Ok(()),
                     Outcome::Refused(error) => Err(error),
                     other => panic!("{other:?}"),
                 };
-                self.note("Policy", came.err().map(kind));
-                self.plain.policy(*directory, *copies, came);
+                self.note("Policy", actual.err().map(kind));
+                self.plain.policy(*directory, *copies, actual);
             }
             Act::CollectGarbage { .. } => {
                 let unused = self.plain.unused();
@@ -153,7 +154,7 @@ impl Pair {
         }
     }
 
-    /// A session's change to both.
+    /// Applies a session's change to the machine and the model.
     fn change(
         &mut self,
         now: Timestamp,
@@ -171,7 +172,7 @@ impl Pair {
             .as_ref()
             .err()
             .is_some_and(|kind| quotas::is_quota(kind));
-        // What the model cannot know has not happened there either.
+        // The model skips a change whose quota refusal it cannot predict.
         if self.plain.quotas.strict || !refused {
             let expected = self.plain.change(now, session, change, grant);
             let expected = expected.map_err(str::to_owned);
@@ -187,11 +188,11 @@ impl Pair {
     }
 
     fn note(&mut self, what: &str, refused: Option<String>) {
-        let came = refused.unwrap_or_else(|| "done".to_owned());
-        *self.seen.entry((what.to_owned(), came)).or_default() += 1;
+        let actual = refused.unwrap_or_else(|| "done".to_owned());
+        *self.seen.entry((what.to_owned(), actual)).or_default() += 1;
     }
 
-    /// One inode, as both have it.
+    /// Compares one inode between the machine and the model.
     fn compare(&self, id: InodeId) {
         let view = match self.reader().view(id) {
             Ok(view) => view.answer,
@@ -324,8 +325,8 @@ impl Pair {
         assert_eq!(audited, Ok(Faults::default()));
     }
 
-    /// Closes the machine well, or kills it: then it begins from its last checkpoint, and what the
-    /// log has after that leads to the same again.
+    /// Closes or kills the machine, and reopens it. Replay from the last checkpoint must reproduce
+    /// the outcomes.
     fn reopen(&mut self, killed: bool) {
         let mut machine = self.machine.take().expect("it is open");
         if !killed {
@@ -353,7 +354,7 @@ impl Pair {
     }
 }
 
-/// Content byte by byte.
+/// Expands file content into the model's per-byte form.
 fn bytes_of(content: Content) -> Bytes {
     match content {
         Content::Inline(bytes) => Bytes::Inline(bytes.to_vec()),
@@ -434,7 +435,7 @@ fn run(storage: Storage, seed: u64, steps: u32) {
         }
     }
     pair.compare_all();
-    // A driver that only ever fails, or never does, shows nothing.
+    // The run is meaningful only if it covers many successes and failures.
     assert!(pair.seen.len() > 40, "{:#?}", pair.seen);
     let mut wanted = vec![
         ("CloneRange", "done"),
@@ -448,37 +449,37 @@ fn run(storage: Storage, seed: u64, steps: u32) {
         ("Commit, foreseen", "QuotaOfBytes"),
         ("Rename, foreseen", "CrossesQuota"),
     ];
-    wanted.retain(|(what, came)| {
-        let seen = ((*what).to_owned(), (*came).to_owned());
+    wanted.retain(|(what, actual)| {
+        let seen = ((*what).to_owned(), (*actual).to_owned());
         !pair.seen.contains_key(&seen)
     });
     assert!(wanted.is_empty(), "{wanted:?} of {:#?}", pair.seen);
-    for came in ["done", "Invalid", "NoDefaultAcl"] {
-        let seen = ("SetXattr".to_owned(), came.to_owned());
+    for actual in ["done", "Invalid", "NoDefaultAcl"] {
+        let seen = ("SetXattr".to_owned(), actual.to_owned());
         assert!(pair.seen.contains_key(&seen), "{:#?}", pair.seen);
     }
 }
 
-/// Commands in the short run; `DFS_MODEL_STEPS` asks for another number.
+/// The number of commands in the short run. `DFS_MODEL_STEPS` overrides it.
 fn steps(usual: u32) -> u32 {
     let asked = std::env::var("DFS_MODEL_STEPS").ok();
     asked.and_then(|steps| steps.parse().ok()).unwrap_or(usual)
 }
 
 #[test]
-fn random_commands_in_memory_do_what_the_model_does() {
+fn random_commands_in_memory_match_the_model() {
     run(Storage::Memory(Arc::default()), 1, steps(3_000));
 }
 
 #[test]
-fn random_commands_on_disk_do_what_the_model_does() {
+fn random_commands_on_disk_match_the_model() {
     let folder = tempfile::tempdir().expect("a folder");
     run(Storage::Folder(folder.path().to_owned()), 3, steps(1_500));
 }
 
 #[test]
 #[ignore = "the long run: a minute or so"]
-fn a_hundred_thousand_random_commands_do_what_the_model_does() {
+fn a_hundred_thousand_random_commands_match_the_model() {
     for seed in 10..14 {
         run(Storage::Memory(Arc::default()), seed, 20_000);
     }

@@ -1,4 +1,4 @@
-//! The model's rename.
+//! Models rename in its three modes: replace, no-replace and exchange.
 
 use crate::plain::{Answer, Inode, Plain};
 use dfs_proto::{attr::FileKind, change::RenameMode, id::InodeId, name::Name, time::Timestamp};

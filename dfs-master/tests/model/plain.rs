@@ -1,7 +1,7 @@
-//! The model: a whole file system as plain maps, byte by byte.
+//! The reference model: a whole file system as plain maps.
 //!
-//! Written from what the operations promise and not from how they work, as simply as possible: every
-//! byte of a file is a cell that says which byte of which block it is.
+//! The model follows the specification, not the implementation, and is as simple as possible. Each
+//! file byte is a cell that points to one byte of a block.
 
 use crate::acls;
 use dfs_master::engine::command::{Act, Grant};
@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The bytes of a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Bytes {
-    /// Zeros.
+    /// No bytes are stored; the file reads as zeros.
     None,
-    /// Beside the inode.
+    /// The bytes are stored with the inode.
     Inline(Vec<u8>),
-    /// Each at an offset: which byte of which block.
+    /// A map from file offset to block and block offset.
     Cells(BTreeMap<u64, (BlockId, u32)>),
 }
 
@@ -42,11 +42,11 @@ pub(crate) struct Inode {
     pub(crate) xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Entries of a directory.
     pub(crate) entries: BTreeMap<Name, InodeId>,
-    /// What its blocks had to be synced to when it was written.
+    /// The length to which each block must be synced to make the file's writes durable.
     pub(crate) unsynced: BTreeMap<BlockId, u32>,
 }
 
-/// What is known of a replica.
+/// The state of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Health {
     Writing,
@@ -63,7 +63,7 @@ pub(crate) struct Block {
     pub(crate) replicas: BTreeMap<MinionId, Health>,
 }
 
-/// Everything.
+/// The whole file system.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Plain {
     pub(crate) inodes: BTreeMap<InodeId, Inode>,
@@ -112,14 +112,14 @@ impl Inode {
         match &mut self.bytes {
             Bytes::None => {}
             Bytes::Inline(bytes) => {
-                bytes.truncate(usize::try_from(size).expect("the model has it, and small"))
+                bytes.truncate(usize::try_from(size).expect("model values exist and are small"))
             }
             Bytes::Cells(cells) => drop(cells.split_off(&size)),
         }
         self.drop_empty();
     }
 
-    /// Without a byte there is no row of bytes, and nothing to be synced.
+    /// Normalises a file without stored bytes: it has no content row and needs no sync.
     pub(crate) fn drop_empty(&mut self) {
         let empty = match &self.bytes {
             Bytes::None => true,
@@ -148,7 +148,7 @@ impl Inode {
             Bytes::Inline(bytes) => bytes.len(),
             Bytes::Cells(cells) => cells.len(),
         };
-        u64::try_from(len).expect("the model has it, and small")
+        u64::try_from(len).expect("model values exist and are small")
     }
 }
 
@@ -184,7 +184,7 @@ impl Plain {
             }
             _ => self.names_of(id),
         };
-        u32::try_from(count).expect("the model has it, and small")
+        u32::try_from(count).expect("model values exist and are small")
     }
 
     fn is_held(&self, id: InodeId) -> bool {
@@ -219,7 +219,7 @@ impl Plain {
         self.inodes.get_mut(&id).ok_or("Stale")
     }
 
-    /// What is no session's change.
+    /// Applies a command that is not a session's change.
     pub(crate) fn act(&mut self, now: Timestamp, act: &Act) {
         match act {
             Act::OpenSession { session, .. } => drop(self.sessions.insert(*session)),
@@ -241,7 +241,7 @@ impl Plain {
         }
     }
 
-    /// Sealed blocks that no file has a byte of, and that are not being reclaimed.
+    /// Returns the unreferenced sealed blocks that are not being collected yet.
     pub(crate) fn unused(&self) -> BTreeSet<BlockId> {
         let sealed = self
             .blocks
@@ -276,14 +276,14 @@ impl Plain {
         if !self.sessions.remove(&session) {
             return;
         }
-        self.forget_locks(session, None);
+        self.release_locks(session, None);
         let written: Vec<BlockId> = self.blocks.keys().copied().collect();
         for id in written {
             let unnamed = self.named_end(id) == 0;
             let block = self
                 .blocks
                 .get_mut(&id)
-                .expect("the model has it, and small");
+                .expect("model values exist and are small");
             if block.session == session && block.sealed.is_none() && unnamed {
                 block.sealed = Some(0);
                 block.synced = 0;
@@ -299,14 +299,14 @@ impl Plain {
     }
 
     fn close(&mut self, session: SessionId, inodes: &[InodeId]) {
-        self.forget_locks(session, Some(inodes));
+        self.release_locks(session, Some(inodes));
         for id in inodes {
             self.opens.remove(&(session, *id));
             self.drop_if_gone(*id);
         }
     }
 
-    /// A session's change; says what went wrong by the name of the error.
+    /// Applies a session's change. A failure returns the name of the error.
     pub(crate) fn change(
         &mut self,
         now: Timestamp,
@@ -314,7 +314,8 @@ impl Plain {
         change: &Change,
         grant: &Grant,
     ) -> Answer {
-        // Only a commit may fail after it has changed something, but for what quotas do not allow.
+        // Only commits and quota violations can fail after modifying the state, and need a
+        // rollback.
         let commit = matches!(change, Change::Commit { .. });
         let before = (commit || self.quotas.strict).then(|| self.clone());
         let answer = self.try_change(now, session, change, grant);
@@ -463,7 +464,7 @@ impl Plain {
             }
             Change::MakeUnnamed { .. } | Change::LinkUnnamed { .. } => unreachable!("not driven"),
             Change::Access { accesses } => self.access(now, accesses),
-            Change::Locks { inode, held } => self.keep_locks(session, *inode, held),
+            Change::Locks { inode, held } => self.replace_locks(session, *inode, held),
         }
     }
 
@@ -493,7 +494,7 @@ impl Plain {
             Make::Directory if inherits => inode.mode |= 0o2000,
             Make::Symlink(target) => {
                 inode.mode = 0o777;
-                inode.size = u64::try_from(target.len()).expect("the model has it, and small");
+                inode.size = u64::try_from(target.len()).expect("model values exist and are small");
                 inode.bytes = Bytes::Inline(target.to_vec());
             }
             _ => {}
@@ -506,7 +507,7 @@ impl Plain {
         let above = self
             .inodes
             .get_mut(&parent)
-            .expect("the model has it, and small");
+            .expect("model values exist and are small");
         above.entries.insert(name.clone(), id);
         above.modify(now);
     }
@@ -539,12 +540,12 @@ impl Plain {
         let above = self
             .inodes
             .get_mut(&parent)
-            .expect("the model has it, and small");
+            .expect("model values exist and are small");
         above.entries.remove(name);
         above.modify(now);
         self.inodes
             .get_mut(&id)
-            .expect("the model has it, and small")
+            .expect("model values exist and are small")
             .touch(now);
         self.drop_if_gone(id);
     }

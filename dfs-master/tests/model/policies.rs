@@ -1,4 +1,4 @@
-//! Policies as the tree says: what is in and below a directory is under its policy.
+//! Models replication policies: a directory's policy applies to its whole subtree.
 
 use crate::{driver::Driver, kind, plain::Plain};
 use dfs_master::engine::{
@@ -17,12 +17,12 @@ pub(crate) struct Policies {
 }
 
 impl Plain {
-    /// Sets a policy or takes it away; `came` is what the machine made of it.
+    /// Sets or removes a policy, and verifies the machine's `actual` result.
     pub(crate) fn policy(
         &mut self,
         directory: InodeId,
         copies: Option<Copies>,
-        came: Result<(), &FsError>,
+        actual: Result<(), &FsError>,
     ) {
         let there = self.inodes.get(&directory);
         let named = there.is_some() && self.links(directory) > 0;
@@ -36,9 +36,9 @@ impl Plain {
             None if !has => Err("Invalid"),
             Some(_) | None => Ok(()),
         };
-        let came = came.map_err(kind);
+        let actual = actual.map_err(kind);
         assert_eq!(
-            came,
+            actual,
             expected.map_err(str::to_owned),
             "{directory}: {copies:?}"
         );
@@ -49,8 +49,10 @@ impl Plain {
         }
     }
 
-    /// The policies of the machine are these; and when all is passed on, each inode with one name is
-    /// under that of the nearest directory above, and no block wants less than its files.
+    /// Compares the machine's policies with the model's.
+    ///
+    /// After propagation, each inode with one name has its nearest ancestor's policy. No block
+    /// wants fewer copies than its files.
     pub(crate) fn compare_policies(&self, reader: &Reader) {
         let all = reader.policies(InodeId(0), 1000).expect("reads");
         assert_eq!(
@@ -94,7 +96,7 @@ impl Plain {
 }
 
 impl Driver {
-    /// A policy of a directory.
+    /// Generates a command that sets or removes a directory's policy.
     pub(crate) fn policy(&mut self, plain: &Plain) -> Act {
         let directory = self.of_kind(plain, true);
         let wanted = 1 + self.up_to(3);

@@ -1,8 +1,9 @@
-//! Quotas as sums over the tree: what is in and below a directory is counted in its quota.
+//! Models quotas as sums over directory subtrees.
 //!
-//! What the tree does not tell is taken from the machine: of an inode without a name, or with names
-//! on both sides of a border (or that ever had such), where it is counted; and while something is
-//! still being counted, whether a change is refused for a quota.
+//! The tree does not determine two facts, so the model takes them from the machine:
+//!
+//! - the quotas of an inode that has no name, or ever had names on both sides of a quota boundary;
+//! - whether a quota rejects a change while a recount is running.
 
 use crate::{
     driver::Driver,
@@ -20,26 +21,26 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Quotas {
     pub(crate) limits: BTreeMap<InodeId, Limits>,
-    /// Whether a change that quotas do not allow is known to be refused, and no other.
+    /// Whether the model can predict quota refusals exactly.
     pub(crate) strict: bool,
-    /// Inodes that the tree says too little of, and the quotas that they are counted in.
+    /// Inodes whose quotas the tree does not determine, with the quotas that count them.
     loose: BTreeMap<InodeId, Vec<InodeId>>,
 }
 
-/// The directories that an inode has names in, each as often.
+/// Each inode's parent directories, with one entry per name.
 type Parents = BTreeMap<InodeId, Vec<InodeId>>;
 
 /// Inodes and bytes.
 type Sum = (u64, u64);
 
-/// Whether an error is that of a quota.
+/// Whether an error is a quota error.
 pub(crate) fn is_quota(kind: &str) -> bool {
     ["QuotaOfInodes", "QuotaOfBytes", "CrossesQuota"].contains(&kind)
 }
 
 impl Plain {
-    /// Takes from the machine what the tree does not tell.
-    pub(crate) fn look_at(&mut self, reader: &Reader, change: Option<&Change>) {
+    /// Imports from the machine the state that the tree does not determine.
+    pub(crate) fn import_quota_state(&mut self, reader: &Reader, change: Option<&Change>) {
         let parents = self.parents();
         let split: Vec<InodeId> = self
             .inodes
@@ -97,8 +98,8 @@ impl Plain {
         parents
     }
 
-    /// The quotas that a directory is below, itself included, the nearest first; none if it is not
-    /// in the tree.
+    /// Returns the quotas on a directory and its ancestors, nearest first. Returns `None` for a
+    /// removed directory.
     fn around(&self, parents: &Parents, directory: InodeId) -> Option<Vec<InodeId>> {
         let mut quotas = Vec::new();
         let mut at = directory;
@@ -113,7 +114,7 @@ impl Plain {
         }
     }
 
-    /// The different places where an inode may be counted, by its names.
+    /// Returns the distinct quota chains of an inode's names.
     fn homes(&self, parents: &Parents, id: InodeId) -> BTreeSet<Vec<InodeId>> {
         let directories = match self.inodes[&id].kind {
             FileKind::Directory => vec![id],
@@ -123,7 +124,7 @@ impl Plain {
         around.flatten().collect()
     }
 
-    /// What is counted in each quota, of the inodes that `of` has too.
+    /// Returns the usage of each quota, counting only inodes that also exist in `of`.
     fn sums(&self, of: &Plain) -> BTreeMap<InodeId, Sum> {
         let parents = self.parents();
         let mut sums: BTreeMap<InodeId, Sum> = BTreeMap::new();
@@ -142,17 +143,17 @@ impl Plain {
         sums
     }
 
-    /// What is counted in a quota.
+    /// Returns the usage of a quota.
     pub(crate) fn counted(&self, directory: InodeId) -> Sum {
         self.sums(self).get(&directory).copied().unwrap_or_default()
     }
 
-    /// Whether what has come of a change is allowed: nothing has grown beyond a limit.
+    /// Checks that no usage has grown beyond its limit since `before`.
     pub(crate) fn within_limits(&mut self, before: &Plain) -> Answer {
         if !self.quotas.strict {
             return Ok(());
         }
-        // What has lost its last name and is open is counted where it was.
+        // An open inode that lost its last name stays in its previous quotas.
         let (then, now) = (before.parents(), self.parents());
         let ids = self
             .inodes
@@ -182,7 +183,7 @@ impl Plain {
         Ok(())
     }
 
-    /// Whether an entry of `from` may become one of `to`, as far as borders go.
+    /// Whether quota boundaries allow moving an entry from `from` to `to`.
     pub(crate) fn may_move(&self, id: InodeId, from: InodeId, to: InodeId) -> Answer {
         let inode = &self.inodes[&id];
         let alone = match inode.kind {
@@ -197,7 +198,7 @@ impl Plain {
         }
     }
 
-    /// Whether an inode may get a name in `to`, as far as borders go.
+    /// Whether quota boundaries allow linking an inode into `to`.
     pub(crate) fn may_link(&self, id: InodeId, to: InodeId) -> Answer {
         let parents = self.parents();
         let here = self.homes(&parents, id).into_iter().next();
@@ -207,12 +208,12 @@ impl Plain {
         }
     }
 
-    /// Sets a quota or takes it away; `came` is what the machine made of it.
+    /// Sets or removes a quota, and verifies the machine's `actual` result.
     pub(crate) fn quota(
         &mut self,
         directory: InodeId,
         limits: Option<Limits>,
-        came: Result<(), &FsError>,
+        actual: Result<(), &FsError>,
     ) {
         let there = self.inodes.get(&directory);
         let named = there.is_some() && self.links(directory) > 0;
@@ -224,18 +225,18 @@ impl Plain {
             None if !has => Err("Invalid"),
             Some(_) | None => Ok(()),
         };
-        let came = came.map_err(kind);
-        // What was taken away just now cannot always be given back before that is done.
-        if came
+        let actual = actual.map_err(kind);
+        // A quota may be unavailable until its recent removal has completed.
+        if actual
             .as_ref()
             .err()
-            .is_some_and(|came| came == "Unavailable")
+            .is_some_and(|actual| actual == "Unavailable")
             && !has
         {
             return;
         }
         assert_eq!(
-            came,
+            actual,
             expected.map_err(str::to_owned),
             "{directory}: {limits:?}"
         );
@@ -246,9 +247,9 @@ impl Plain {
         }
     }
 
-    /// The quotas of the machine are these, and when all is counted, count what is there.
+    /// Compares the machine's limits with the model's, and also its usage once counting is done.
     pub(crate) fn compare_quotas(&mut self, reader: &Reader) {
-        self.look_at(reader, None);
+        self.import_quota_state(reader, None);
         let rows = reader.quotas(InodeId(0), 1000).expect("reads");
         let limits: BTreeMap<InodeId, Limits> =
             rows.iter().map(|(id, row)| (*id, row.limits)).collect();
@@ -264,7 +265,7 @@ impl Plain {
 }
 
 impl Driver {
-    /// A quota of a directory, mostly close to what is there.
+    /// Generates a quota command, usually with limits close to the current usage.
     pub(crate) fn quota(&mut self, plain: &Plain) -> Act {
         let has: Vec<InodeId> = plain.quotas.limits.keys().copied().collect();
         let known = has.choose(&mut self.random).copied();

@@ -1,4 +1,4 @@
-//! The model's ranges: given up, allocated, cloned.
+//! Models range operations: hole punching, fallocate and cloning.
 
 use crate::plain::{Answer, Bytes, Inode, Plain};
 use dfs_proto::{
@@ -11,11 +11,11 @@ use dfs_proto::{
 use std::collections::BTreeMap;
 
 fn small(offset: u64) -> usize {
-    usize::try_from(offset).expect("the model has it, and small")
+    usize::try_from(offset).expect("model offsets are small")
 }
 
 impl Inode {
-    /// What is in `range` reads as zeros, and is not stored where it need not be.
+    /// Zeroes `range`, and deallocates it where possible.
     pub(crate) fn punch(&mut self, range: FileRange) {
         match &mut self.bytes {
             Bytes::None => {}
@@ -35,7 +35,7 @@ impl Inode {
         self.drop_empty();
     }
 
-    /// The cells in `range`, as far from `at` as they were from its start.
+    /// Returns the cells in `range`, shifted so that the range starts at `at`.
     fn cells(&self, range: FileRange, at: u64) -> BTreeMap<u64, (BlockId, u32)> {
         match &self.bytes {
             Bytes::Cells(cells) => cells
