@@ -1,4 +1,4 @@
-//! Asking a master how things are, over the wire, from a test that is not asynchronous.
+//! Blocking wrappers that query a master's status over the wire.
 
 use crate::wait;
 use dfs_proto::{
@@ -9,9 +9,9 @@ use dfs_proto::{
 use std::time::Duration;
 
 /// How long a healthy master may take to answer.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The state of the cluster, or why the master did not tell.
+/// Returns the cluster status, or the error as text.
 pub fn status(master: &str) -> Result<Status, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -24,12 +24,12 @@ pub fn status(master: &str) -> Result<Status, String> {
             service: ServiceKind::Admin,
             filesystem: None,
         };
-        let dialed = dial(&address, &greeting, PATIENCE)
+        let dialed = dial(&address, &greeting, TIMEOUT)
             .await
             .map_err(|e| e.to_string())?;
         let admin = AdminClient::over(dialed.link);
         let answer = admin
-            .status(within(PATIENCE))
+            .status(within(TIMEOUT))
             .await
             .map_err(|error| error.to_string())?;
         answer.map_err(|error| error.to_string())

@@ -1,6 +1,4 @@
-//! System calls that tests make and std does not offer.
-//!
-//! Each is wrapped safe, with an `io::Result`, in a few lines.
+//! Safe wrappers for system calls that the tests need and std lacks.
 
 #![expect(unsafe_code, reason = "calls into libc that have no safe form in std")]
 
@@ -30,11 +28,11 @@ fn check(result: libc::c_int) -> io::Result<()> {
 /// Sends a signal to one process.
 pub fn signal(pid: u32, signal: libc::c_int) -> io::Result<()> {
     let pid = libc::pid_t::try_from(pid).map_err(io::Error::other)?;
-    // SAFETY: kill takes two numbers and touches no memory of ours.
+    // SAFETY: kill takes two integers and accesses no user memory.
     check(unsafe { libc::kill(pid, signal) })
 }
 
-/// Takes a mount point out of the tree at once, busy or not.
+/// Lazily unmounts a mount point, even a busy one (MNT_DETACH).
 pub fn detach(path: &Path) -> io::Result<()> {
     let path = c_path(path)?;
     // SAFETY: the path is a string that ends in a zero byte and lives until the call returns.
@@ -43,11 +41,11 @@ pub fn detach(path: &Path) -> io::Result<()> {
 
 /// Whether the caller is root.
 pub fn is_root() -> bool {
-    // SAFETY: geteuid takes nothing, cannot fail and touches no memory of ours.
+    // SAFETY: geteuid has no arguments, cannot fail and accesses no user memory.
     unsafe { libc::geteuid() == 0 }
 }
 
-/// Exchanges two names in one step, or refuses to replace the second (renameat2(2)).
+/// Renames with flags such as RENAME_EXCHANGE or RENAME_NOREPLACE (renameat2(2)).
 pub fn rename_flags(from: &Path, to: &Path, flags: libc::c_uint) -> io::Result<()> {
     let (from, to) = (c_path(from)?, c_path(to)?);
     // SAFETY: both paths end in a zero byte and live until the call returns.
@@ -65,7 +63,7 @@ pub fn rename_flags(from: &Path, to: &Path, flags: libc::c_uint) -> io::Result<(
 /// Free and total bytes, and the file system's magic (statfs(2)).
 pub fn statfs(path: &Path) -> io::Result<(u64, u64, i64)> {
     let path = c_path(path)?;
-    // SAFETY: all fields of statfs are numbers, for which zero is a value.
+    // SAFETY: all fields of statfs are integers, for which zero is valid.
     let mut found: libc::statfs = unsafe { std::mem::zeroed() };
     // SAFETY: the path ends in a zero byte, the structure is ours and large enough.
     check(unsafe { libc::statfs(path.as_ptr(), &raw mut found) })?;
@@ -73,7 +71,7 @@ pub fn statfs(path: &Path) -> io::Result<(u64, u64, i64)> {
     Ok((found.f_bavail * unit, found.f_blocks * unit, found.f_type))
 }
 
-/// Reserves or punches (fallocate(2)).
+/// Allocates a range or punches a hole (fallocate(2)).
 pub fn fallocate(file: &File, mode: i32, offset: u64, len: u64) -> io::Result<()> {
     let offset = libc::off_t::try_from(offset).map_err(io::Error::other)?;
     let len = libc::off_t::try_from(len).map_err(io::Error::other)?;
@@ -81,7 +79,7 @@ pub fn fallocate(file: &File, mode: i32, offset: u64, len: u64) -> io::Result<()
     check(unsafe { libc::fallocate(file.as_raw_fd(), mode, offset, len) })
 }
 
-/// Where data (SEEK_DATA) or a hole (SEEK_HOLE) begins, from `offset` on (lseek(2)).
+/// Returns the offset of the next data (SEEK_DATA) or hole (SEEK_HOLE) from `offset` (lseek(2)).
 pub fn seek(file: &File, offset: u64, whence: i32) -> io::Result<u64> {
     let offset = libc::off_t::try_from(offset).map_err(io::Error::other)?;
     // SAFETY: the descriptor is open as long as `file`; the rest are numbers.
@@ -89,7 +87,7 @@ pub fn seek(file: &File, offset: u64, whence: i32) -> io::Result<u64> {
     u64::try_from(found).map_err(|_| io::Error::last_os_error())
 }
 
-/// Copies inside the kernel or below it (copy_file_range(2)); gives how many bytes.
+/// Calls copy_file_range(2), and returns the number of bytes copied.
 pub fn copy_range(from: (&File, u64), to: (&File, u64), len: usize) -> io::Result<usize> {
     let mut at_from = libc::off_t::try_from(from.1).map_err(io::Error::other)?;
     let mut at_to = libc::off_t::try_from(to.1).map_err(io::Error::other)?;
@@ -165,14 +163,14 @@ pub fn remove_xattr(path: &Path, name: &str) -> io::Result<()> {
     check(unsafe { libc::lremovexattr(path.as_ptr(), name.as_ptr()) })
 }
 
-/// A file handle, as the kernel gives it out: its type, and bytes.
+/// A kernel file handle: a header followed by opaque bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileHandle(Vec<u8>);
 
-/// Of the head of a handle: how many bytes follow, and their type.
+/// The size of a handle's header, which holds its length and type.
 const HANDLE_HEAD: usize = 8;
 
-/// Bytes that follow, at the most (MAX_HANDLE_SZ).
+/// The maximum length after the header (MAX_HANDLE_SZ).
 const HANDLE_BYTES_MAX: u8 = 128;
 
 /// The handle of a file, links not followed (name_to_handle_at(2)).
@@ -181,8 +179,8 @@ pub fn handle_of(path: &Path) -> io::Result<FileHandle> {
     let mut handle = vec![0; HANDLE_HEAD + usize::from(HANDLE_BYTES_MAX)];
     handle[0] = HANDLE_BYTES_MAX;
     let mut mount: libc::c_int = 0;
-    // SAFETY: the path ends in a zero byte; the kernel writes a number to `mount`, and to `handle`
-    // no more behind its head than the head says there is room for.
+    // SAFETY: the path ends in a zero byte. The kernel writes one integer to `mount`, and stays
+    // within the capacity that the header of `handle` declares.
     let got = unsafe {
         libc::syscall(
             libc::SYS_name_to_handle_at,
@@ -198,11 +196,11 @@ pub fn handle_of(path: &Path) -> io::Result<FileHandle> {
     Ok(FileHandle(handle))
 }
 
-/// Opens what a handle is of, on the mount that a directory is on (open_by_handle_at(2)). Needs root.
+/// Opens a handle on the mount that contains `directory` (open_by_handle_at(2)). Needs root.
 pub fn open_by_handle(directory: &File, handle: &FileHandle, flags: i32) -> io::Result<File> {
     let flags = flags | libc::O_CLOEXEC;
-    // SAFETY: the directory is open during the call; the kernel reads the handle's head, and behind
-    // it the bytes that the head counts.
+    // SAFETY: the directory is open during the call. The kernel reads only the handle's header and
+    // the length that it declares.
     let opened = unsafe {
         libc::syscall(
             libc::SYS_open_by_handle_at,
@@ -212,14 +210,13 @@ pub fn open_by_handle(directory: &File, handle: &FileHandle, flags: i32) -> io::
         )
     };
     match i32::try_from(opened) {
-        // SAFETY: the descriptor was opened just now and is nobody else's.
+        // SAFETY: the descriptor was just opened and has no other owner.
         Ok(descriptor) if descriptor >= 0 => Ok(unsafe { File::from_raw_fd(descriptor) }),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// Whether the calling thread may do this with a file, by the user that it accesses files as
-/// (faccessat(2) with AT_EACCESS).
+/// Checks access to a file with the calling thread's effective ids (faccessat(2) with AT_EACCESS).
 pub fn may(path: &Path, what: libc::c_int) -> bool {
     let Ok(path) = c_path(path) else {
         return false;
@@ -229,12 +226,12 @@ pub fn may(path: &Path, what: libc::c_int) -> bool {
     may == 0
 }
 
-/// Does something as a user without groups but their own, in a thread of its own. Needs root.
+/// Runs `work` on a new thread as `user`, without supplementary groups. Needs root.
 pub fn as_user<T: Send>(user: u32, work: impl FnOnce() -> T + Send) -> T {
     let there = || {
-        // SAFETY: these take numbers, and no list of groups, and touch no memory of ours. They are
-        // system calls of this thread: those of libc would change all threads. File accesses go by
-        // the effective ids; with the one of root the rights of root go, too.
+        // SAFETY: the calls take integers and an empty group list, and access no user memory. Raw
+        // system calls affect only this thread, whereas libc's wrappers change all threads. File
+        // access uses the effective ids, and leaving uid 0 drops root's capabilities.
         let changed = unsafe {
             libc::syscall(libc::SYS_setgroups, 0, std::ptr::null::<libc::gid_t>()) == 0
                 && libc::syscall(libc::SYS_setresgid, -1, user, -1) == 0
@@ -242,36 +239,40 @@ pub fn as_user<T: Send>(user: u32, work: impl FnOnce() -> T + Send) -> T {
         };
         assert!(
             changed,
-            "root may be anyone: {}",
+            "cannot switch the user: {}",
             io::Error::last_os_error()
         );
         work()
     };
-    std::thread::scope(|scope| scope.spawn(there).join().expect("it ended well"))
+    std::thread::scope(|scope| {
+        scope
+            .spawn(there)
+            .join()
+            .expect("the thread does not panic")
+    })
 }
 
 /// Gives the calling thread a table of open descriptors of its own (unshare(2)).
 pub fn part_descriptors() -> io::Result<()> {
-    // SAFETY: unshare takes a number and touches no memory of ours.
+    // SAFETY: unshare takes an integer and accesses no user memory.
     check(unsafe { libc::unshare(libc::CLONE_FILES) })
 }
 
-/// close(2) with its error: that is where a write that failed late is told.
+/// Calls close(2) and returns its error, which reports delayed write failures.
 pub fn close(file: File) -> io::Result<()> {
     let descriptor = file.into_raw_fd();
-    // SAFETY: the descriptor was owned by `file`, which gave it up; nobody else closes it.
+    // SAFETY: `file` has released ownership of the descriptor, so it is closed only here.
     check(unsafe { libc::close(descriptor) })
 }
 
-/// Bytes locked, or to be locked, as fcntl(2) says it: F_RDLCK, F_WRLCK or F_UNLCK, the first byte,
-/// how many (0: all to the end), and of a lock that was found the process.
+/// An fcntl(2) lock: type (F_RDLCK, F_WRLCK or F_UNLCK), start, length (0 means to the end), and
+/// the pid of a conflicting holder.
 pub type Flock = (libc::c_int, i64, i64, i32);
 
-/// A lock command of fcntl(2): F_SETLK, F_SETLKW, F_GETLK and their F_OFD_ forms. Gives the lock
-/// back as the kernel left it.
+/// Runs F_SETLK, F_SETLKW, F_GETLK or an F_OFD_ form. Returns the lock as the kernel updated it.
 pub fn fcntl_lock(file: &File, command: libc::c_int, lock: Flock) -> io::Result<Flock> {
     let (kind, start, len, _) = lock;
-    // SAFETY: all fields of flock are numbers, for which zero is a value.
+    // SAFETY: all fields of flock are integers, for which zero is valid.
     let mut asked: libc::flock = unsafe { std::mem::zeroed() };
     asked.l_type = libc::c_short::try_from(kind).map_err(io::Error::other)?;
     asked.l_whence = libc::c_short::try_from(libc::SEEK_SET).map_err(io::Error::other)?;
@@ -284,31 +285,32 @@ pub fn fcntl_lock(file: &File, command: libc::c_int, lock: Flock) -> io::Result<
 
 extern "C" fn nothing(_: libc::c_int) {}
 
-/// Has a signal interrupt system calls of this process, and do nothing else.
+/// Installs an empty handler, so that the signal only interrupts system calls.
 pub fn interrupted_by(signal: libc::c_int) -> io::Result<()> {
-    // SAFETY: all fields of sigaction are numbers and a mask, for which zero is a value.
+    // SAFETY: the fields of sigaction are integers and a mask, for which zero is valid.
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
     action.sa_sigaction = nothing as extern "C" fn(libc::c_int) as libc::sighandler_t;
     // SAFETY: the action is read during the call; its handler does nothing, so it may run anywhere.
     check(unsafe { libc::sigaction(signal, &raw const action, std::ptr::null_mut()) })
 }
 
-/// The calling thread, as the kernel numbers it.
+/// Returns the kernel's id of the calling thread.
 pub fn thread_id() -> libc::pid_t {
-    // SAFETY: gettid takes nothing, cannot fail and touches no memory of ours.
+    // SAFETY: gettid has no arguments, cannot fail and accesses no user memory.
     unsafe { libc::gettid() }
 }
 
 /// Sends a signal to one thread of this process.
 pub fn signal_thread(thread: libc::pid_t, signal: libc::c_int) -> io::Result<()> {
     let process = libc::pid_t::try_from(std::process::id()).map_err(io::Error::other)?;
-    // SAFETY: tgkill takes three numbers and touches no memory of ours.
+    // SAFETY: tgkill takes three integers and accesses no user memory.
     let sent = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, signal) };
     check(i32::try_from(sent).unwrap_or(-1))
 }
 
-/// The bytes of a file from its beginning in this process's memory, shared (mmap(2) with MAP_SHARED).
-/// The kernel may change them at any time, so they are only copied in and out.
+/// A shared mapping of the start of a file (mmap(2) with MAP_SHARED).
+///
+/// The kernel may change the bytes at any time, so they are only copied, never borrowed.
 #[derive(Debug)]
 pub struct Mapping {
     start: *mut u8,
@@ -318,8 +320,8 @@ pub struct Mapping {
 impl Mapping {
     /// Maps the first `len` bytes of a file that is open for reading and writing.
     pub fn new(file: &File, len: usize) -> io::Result<Mapping> {
-        // SAFETY: the kernel chooses where, so nothing of ours is replaced; the descriptor is open as
-        // long as `file`.
+        // SAFETY: the kernel chooses the address, so no existing mapping is replaced. The
+        // descriptor is open as long as `file`.
         let start = unsafe {
             libc::mmap(
                 std::ptr::null_mut(),
@@ -341,40 +343,41 @@ impl Mapping {
     pub fn read(&self, at: usize, len: usize) -> Vec<u8> {
         assert!(at + len <= self.len, "within the mapping");
         let mut bytes = vec![0; len];
-        // SAFETY: the range is within what was mapped, which lasts as long as `self`; `bytes` is ours.
+        // SAFETY: the range is within the mapping, which lives as long as `self`. `bytes` is a
+        // separate buffer.
         unsafe { std::ptr::copy_nonoverlapping(self.start.add(at), bytes.as_mut_ptr(), len) };
         bytes
     }
 
-    /// Puts bytes at `at`.
+    /// Writes bytes at `at`.
     pub fn write(&mut self, at: usize, bytes: &[u8]) {
         assert!(at + bytes.len() <= self.len, "within the mapping");
-        // SAFETY: the range is within what was mapped for writing, which lasts as long as `self`.
+        // SAFETY: the range is within the writable mapping, which lives as long as `self`.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), self.start.add(at), bytes.len()) };
     }
 
-    /// msync(2) of all of it, with MS_SYNC.
+    /// Syncs the whole mapping (msync(2) with MS_SYNC).
     pub fn sync(&self) -> io::Result<()> {
-        // SAFETY: the range is what was mapped; msync changes nothing of ours.
+        // SAFETY: the range is exactly the mapping, and msync does not modify it.
         check(unsafe { libc::msync(self.start.cast(), self.len, libc::MS_SYNC) })
     }
 }
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: the range is what was mapped, and nobody has a reference into it.
+        // SAFETY: the range is exactly the mapping, and no references into it exist.
         unsafe { libc::munmap(self.start.cast(), self.len) };
     }
 }
 
-/// Watches of inotify(7), each of one file or directory.
+/// An inotify(7) instance that watches files and directories.
 #[derive(Debug)]
 pub struct Watches(File);
 
 impl Watches {
-    /// None yet.
+    /// Creates an instance without watches.
     pub fn new() -> io::Result<Watches> {
-        // SAFETY: takes a number, gives a descriptor that nobody else owns.
+        // SAFETY: inotify_init1 takes an integer and returns a new descriptor.
         let descriptor = unsafe { libc::inotify_init1(libc::IN_NONBLOCK | libc::IN_CLOEXEC) };
         if descriptor < 0 {
             return Err(io::Error::last_os_error());
@@ -383,7 +386,7 @@ impl Watches {
         Ok(Watches(unsafe { File::from_raw_fd(descriptor) }))
     }
 
-    /// Watches everything that happens to what is at `path`; its number.
+    /// Watches all events on `path`, and returns the watch descriptor.
     pub fn add(&self, path: &Path) -> io::Result<i32> {
         let path = c_path(path)?;
         // SAFETY: the path ends in a zero byte and lives until the call returns.
@@ -396,7 +399,7 @@ impl Watches {
         Ok(number)
     }
 
-    /// What has happened since the last call: the number of the watch, and what (IN_CREATE and so on).
+    /// Returns the events since the last call, as watch descriptor and mask (IN_CREATE and so on).
     pub fn happened(&self) -> io::Result<Vec<(i32, u32)>> {
         let mut events = Vec::new();
         let mut bytes = [0; 4096];
@@ -406,7 +409,7 @@ impl Watches {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(events),
                 Err(error) => return Err(error),
             };
-            // Each: watch, what, cookie, length of the name, 4 bytes each, and the name.
+            // An event has four 4-byte fields (watch, mask, cookie, name length), then the name.
             let mut rest = &bytes[..len];
             while let Some((head, after)) = rest.split_first_chunk::<16>() {
                 let word = |at: usize| [head[at], head[at + 1], head[at + 2], head[at + 3]];

@@ -1,8 +1,8 @@
-//! Starts processes from a thread that has nothing open on any mount.
+//! Spawns processes from a thread that has no file open on any mount.
 //!
-//! A new process has copies of its parent's descriptors until it runs its program, and closing one
-//! of a file on a FUSE mount is a flush that waits for the mount. Started from a thread that has
-//! such a file open, a master would wait for the master that it is about to become.
+//! A child holds copies of its parent's descriptors until exec. Closing one on a FUSE mount sends a
+//! flush and waits for the mount. A restarted master would thus deadlock: its exec waits for a
+//! flush that needs the master.
 
 use crate::kernel;
 use std::{
@@ -17,23 +17,23 @@ use std::{
     thread,
 };
 
-/// What to start, where it says what it says, and who is told of it.
+/// A command, its output file, and the channel for the result.
 type Order = (Command, PathBuf, SyncSender<io::Result<Child>>);
 
-/// The thread; it parts with this process's table of descriptors before there is a mount.
+/// The launcher thread. It unshares its descriptor table before any mount exists.
 static LAUNCHER: LazyLock<SyncSender<Order>> = LazyLock::new(|| {
     let (sender, orders) = sync_channel::<Order>(1);
     thread::spawn(move || {
         kernel::part_descriptors().expect("every thread may have its own descriptors");
         for (command, output, answer) in orders {
-            // Who asked may have panicked meanwhile.
+            // The caller may have panicked meanwhile.
             let _ = answer.send(spawn_here(command, &output));
         }
     });
     sender
 });
 
-/// Starts a process that reads nothing and appends what it says to a file.
+/// Spawns a process with no stdin, appending stdout and stderr to a file.
 pub(crate) fn spawn(command: Command, output: &Path) -> io::Result<Child> {
     let (answer, child) = sync_channel(1);
     let order = (command, output.to_path_buf(), answer);

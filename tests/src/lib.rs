@@ -1,8 +1,7 @@
-//! What tests of the whole need: clusters of real processes or within one, mounts that always
-//! come down, and the checkers that decide whether something was lost.
+//! The end-to-end test harness: clusters, self-cleaning mounts, and checkers for data loss.
 //!
-//! Deciders are never an eye on a log: [`ledger`] knows what was acknowledged, [`tree`] compares
-//! two trees, [`stall`] knows the longest wait, and [`logs`] refuses errors nobody announced.
+//! All checks are automatic. [`ledger`] tracks acknowledged writes, [`tree`] compares directory
+//! trees, [`stall`] measures the longest wait, and [`logs`] rejects unannounced errors.
 
 pub mod admin;
 pub mod cluster;
@@ -21,7 +20,7 @@ pub mod stall;
 pub mod tree;
 pub mod wait;
 
-/// Whether the long forms are asked for (`scripts/test --long`).
+/// Whether the long test variants are enabled (`scripts/test --long`).
 pub fn long() -> bool {
     std::env::var_os("DFS_LONG").is_some_and(|value| !value.is_empty())
 }

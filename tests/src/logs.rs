@@ -1,29 +1,28 @@
-//! What daemons said, and whether they may have said it: ERROR and WARN lines that a test does not
-//! announce fail it.
+//! Reads daemon logs, and finds the WARN and ERROR lines that a test has not announced.
 
 use std::{fs, path::Path};
 
-/// How loud a line is.
+/// The severity of a line.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Level {
-    /// The system's state changed, or less.
+    /// INFO or lower.
     Info,
-    /// Odd, but it went on.
+    /// An anomaly that the daemon survived.
     Warn,
-    /// A person must look; also what is no log line at all, as a panic's message.
+    /// An error that needs an operator, or output that is not a log line, such as a panic.
     Error,
 }
 
 /// A line of a log.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// How loud.
+    /// The severity.
     pub level: Level,
-    /// All of it.
+    /// The whole line.
     pub text: String,
 }
 
-/// The lines of a log in JSON.
+/// Parses a JSON log.
 pub fn lines(log: &Path) -> Vec<Line> {
     let text = fs::read_to_string(log).unwrap_or_default();
     text.lines()
@@ -48,18 +47,17 @@ fn level(line: &str) -> Level {
     }
 }
 
-/// What fuser says when the kernel does not want an answer any more: a close that nobody waits for was
-/// answered while the mount was being detached.
+/// fuser logs this when it replies to an asynchronous close while the mount is being detached.
 const LATE_ANSWER: &str = "Failed to send FUSE reply: No such file or directory";
 
-/// What daemons say of each other where a machine stood still for some seconds.
+/// Timeout warnings that daemons log when the host stalls for a few seconds.
 const LATE: [&str; 3] = [
     "has not been heard of for",
     "the kernel does not forget",
     "no master: the request exceeded its deadline",
 ];
 
-/// Why a writer moves on to another block then.
+/// The reasons that a writer logs for switching blocks after such a stall.
 const LATE_APPEND: [&str; 4] = [
     "no answer within",
     "did not answer in time",
@@ -67,7 +65,7 @@ const LATE_APPEND: [&str; 4] = [
     "the append starts beyond them",
 ];
 
-/// Whether a line says no more than that something came late. That it came is for the tests to see.
+/// Whether a line only reports a delay. The tests themselves check that the work completed.
 fn is_late(text: &str) -> bool {
     let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
     text.contains(LATE_ANSWER)
@@ -75,7 +73,7 @@ fn is_late(text: &str) -> bool {
         || text.contains("moving on to another block") && has(&LATE_APPEND)
 }
 
-/// Lines that are WARN or louder and hold none of the `announced` words.
+/// Returns the WARN and ERROR lines that contain none of the `announced` words.
 pub fn unannounced(log: &Path, announced: &[String]) -> Vec<String> {
     let loud = lines(log)
         .into_iter()

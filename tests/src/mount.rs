@@ -1,5 +1,7 @@
-//! A mount that comes down whatever happens: the daemon asked, then killed, the kernel's side
-//! aborted, the mount point detached.
+//! Runs a dfs-fuse mount for a test, and always removes it afterwards.
+//!
+//! Cleanup sends SIGTERM, aborts the FUSE connection, kills the daemon and detaches the mount
+//! point.
 
 use crate::{kernel, process::Daemon, wait};
 use std::{
@@ -12,10 +14,10 @@ use std::{
 /// How long a mount may take to answer after its start.
 const START: Duration = Duration::from_secs(20);
 
-/// How long it may take to flush and leave.
+/// The timeout for flushing and unmounting.
 const LEAVE: Duration = Duration::from_secs(90);
 
-/// What statfs(2) says of a FUSE mount.
+/// The file system type that statfs(2) reports for FUSE.
 const FUSE_MAGIC: i64 = 0x6573_5546;
 
 /// One dfs-fuse and its mount point.
@@ -45,45 +47,45 @@ impl Mount {
         }
     }
 
-    /// Starts it, and waits until it answers. A dead mount point in its place is its own to clear.
+    /// Starts the daemon, and waits until the mount responds. The daemon clears a dead mount
+    /// itself.
     pub fn start(&mut self) {
         self.daemon.start();
         let point = self.point.clone();
-        // A dead mount point does not answer statfs, and the folder below says that it is another
-        // file system. The kernel gives the numbers of connections out again, so they cannot tell
-        // the old one from the new.
+        // statfs fails on a dead mount, and reports another type for the underlying folder.
+        // Connection numbers cannot identify the new mount, because the kernel reuses them.
         self.daemon.wait_ready(START, || {
             kernel::statfs(&point).is_ok_and(|(_, _, magic)| magic == FUSE_MAGIC)
         });
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.point
     }
 
-    /// The daemon behind it.
+    /// The dfs-fuse process.
     pub fn daemon(&mut self) -> &mut Daemon {
         &mut self.daemon
     }
 
-    /// kill -9 of the daemon: the mount point stays, dead.
+    /// Kills the daemon with SIGKILL, which leaves a dead mount.
     pub fn kill(&mut self) {
         self.daemon.kill();
     }
 
-    /// kill -9, clears the dead mount point and mounts again.
+    /// Kills the daemon with SIGKILL and mounts again.
     pub fn restart(&mut self) {
         self.kill();
         self.start();
     }
 
-    /// Asks the daemon to flush and leave; its exit code.
+    /// Asks the daemon to flush and unmount, and returns its exit code.
     pub fn leave(&mut self) -> Option<i32> {
         self.daemon.terminate(LEAVE)
     }
 
-    /// Requests that the kernel has sent and that are not answered.
+    /// Returns the number of unanswered kernel requests.
     pub fn waiting(&self) -> Option<u64> {
         let connection = connection(&self.point)?;
         fs::read_to_string(control(connection, "waiting"))
@@ -120,7 +122,7 @@ fn connection_now(point: &Path) -> Option<u32> {
     connection(point)
 }
 
-/// The number of the kernel's connection behind a FUSE mount point, read without touching it.
+/// Returns the FUSE connection number of a mount point, without accessing the mount.
 pub fn connection(point: &Path) -> Option<u32> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let of = |line: &str| {

@@ -1,4 +1,4 @@
-//! Bytes that say where they belong, so that a lost, stale, torn or misplaced one is recognised.
+//! Writes and verifies offset-dependent data, to detect lost, stale, torn or misplaced bytes.
 
 use crate::wait::{self, Stopwatch};
 use std::{
@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-/// Bytes that are written and read at once.
+/// Bytes per read or write call.
 const STEP: usize = 1 << 20;
 
 /// Fills `into` with the bytes of stream `seed` from `offset` on, a multiple of 8.
@@ -19,7 +19,7 @@ pub fn fill(seed: u64, offset: u64, into: &mut [u8]) {
     }
 }
 
-/// A number that looks like no other (splitmix64's finish).
+/// Hashes a number with the finaliser of SplitMix64.
 pub fn mix(number: u64) -> u64 {
     let mut z = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -27,12 +27,12 @@ pub fn mix(number: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// What a long read or write went through.
+/// The latency of the calls of a long read or write.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pace {
     /// The longest single call.
     pub longest: Duration,
-    /// All of them.
+    /// The sum over all calls.
     pub total: Duration,
 }
 
@@ -47,16 +47,16 @@ impl Pace {
     }
 }
 
-/// What was written, and how.
+/// The result of writing a stream.
 #[derive(Clone, Copy, Debug)]
 pub struct Written {
-    /// How much.
+    /// The number of bytes written.
     pub bytes: u64,
-    /// What the calls went through.
+    /// The latency of the calls.
     pub pace: Pace,
 }
 
-/// The largest file that is written until something happens.
+/// The size limit of a file that `write_until` writes.
 const UNTIL_BYTES_MAX: u64 = 1 << 30;
 
 /// Writes `bytes` of stream `seed` to a new file, then fsyncs it.
@@ -65,8 +65,7 @@ pub fn write(path: &Path, seed: u64, bytes: u64) -> io::Result<Pace> {
     write_steps(file, seed, bytes, || false).map(|written| written.pace)
 }
 
-/// Writes stream `seed` to a new file until `over`, at a pace that leaves others some room, then
-/// fsyncs it.
+/// Writes stream `seed` to a new file at a throttled rate until `over`, then fsyncs it.
 pub fn write_until(path: &Path, seed: u64, over: impl Fn() -> bool) -> io::Result<Written> {
     let file = File::create(path)?;
     write_steps(file, seed, UNTIL_BYTES_MAX, || {
@@ -114,7 +113,7 @@ pub fn verify(path: &Path, seed: u64, bytes: u64) -> io::Result<Pace> {
                 .count();
             let place = at + first as u64;
             return Err(io::Error::other(format!(
-                "{}: other bytes from {place} on ({zeros} zeros)",
+                "{}: wrong bytes from offset {place} ({zeros} zeros)",
                 path.display()
             )));
         }

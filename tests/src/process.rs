@@ -1,4 +1,4 @@
-//! Daemons as processes: started from the build's folder, logged, killed by their id.
+//! Starts, signals and inspects daemon processes, and captures their logs.
 
 use crate::{kernel, launcher, logs, wait};
 use std::{
@@ -14,12 +14,12 @@ use std::{
     time::Duration,
 };
 
-/// Where the build put the binaries: `DFS_BIN`, or the folder above that of this test.
+/// Returns a binary's path, in `DFS_BIN` or else in the parent of this test's folder.
 pub fn binary(name: &str) -> PathBuf {
     let folder = std::env::var_os("DFS_BIN")
         .map(PathBuf::from)
         .unwrap_or_else(|| {
-            let test = std::env::current_exe().expect("a test knows where it is");
+            let test = std::env::current_exe().expect("the path of the test binary");
             test.ancestors()
                 .nth(2)
                 .expect("deps/ is in the build's folder")
@@ -46,7 +46,7 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// A daemon that is not started yet; what it says goes to `log`.
+    /// Describes a daemon without starting it. Its output goes to `log`.
     pub fn new(name: &str, program: &str, arguments: Vec<OsString>, log: PathBuf) -> Daemon {
         Daemon {
             name: name.to_owned(),
@@ -58,7 +58,7 @@ impl Daemon {
         }
     }
 
-    /// What it is called in messages.
+    /// The daemon's name in messages.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -68,12 +68,12 @@ impl Daemon {
         &mut self.arguments
     }
 
-    /// Changes the words that stand before it at the next start: a command that becomes it.
+    /// Changes the command prefix for the next start. The prefix must exec the daemon.
     pub fn before(&mut self) -> &mut Vec<OsString> {
         &mut self.before
     }
 
-    /// Starts it. It must not run.
+    /// Starts the daemon, which must not be running.
     pub fn start(&mut self) {
         assert!(self.child.is_none(), "{} runs already", self.name);
         let program = [self.program.clone().into_os_string()];
@@ -94,14 +94,14 @@ impl Daemon {
             .id()
     }
 
-    /// Whether it runs (a frozen one does).
+    /// Whether the process is alive, even if frozen.
     pub fn runs(&mut self) -> bool {
         self.child
             .as_mut()
             .is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// Waits until `ready`, and panics with its log when it ends before or takes too long.
+    /// Waits until `ready`. Panics with the log if the daemon exits or the wait times out.
     pub fn wait_ready(&mut self, timeout: Duration, mut ready: impl FnMut() -> bool) {
         let came = wait::poll(timeout, || {
             let runs = self.runs();
@@ -111,13 +111,13 @@ impl Daemon {
             let how = if came.is_none() {
                 "is not ready in time"
             } else {
-                "ended at its start"
+                "exited during startup"
             };
             panic!("{} {how}:\n{}", self.name, logs::tail(&self.log, 40));
         }
     }
 
-    /// kill -9, and waits until it is gone.
+    /// Sends SIGKILL, and waits for the exit.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -125,14 +125,14 @@ impl Daemon {
         }
     }
 
-    /// SIGTERM, and waits until it is gone; its exit code. Killed, with a panic, if it stays.
+    /// Sends SIGTERM, and returns the exit code. On timeout, kills the daemon and panics.
     pub fn terminate(&mut self, timeout: Duration) -> Option<i32> {
         let pid = self.pid();
         kernel::signal(pid, libc::SIGTERM).expect("a child of ours");
         self.wait_end(timeout)
     }
 
-    /// Waits for its end; its exit code. Killed, with a panic, if it stays.
+    /// Waits for the exit code. On timeout, kills the daemon and panics.
     pub fn wait_end(&mut self, timeout: Duration) -> Option<i32> {
         let child = self.child.as_mut().expect("was started");
         let ended = wait::poll(timeout, || child.try_wait().expect("a child of ours"));
@@ -148,17 +148,17 @@ impl Daemon {
         status.code()
     }
 
-    /// SIGSTOP: it stands still, its connections stay up.
+    /// Sends SIGSTOP. The daemon's connections stay open.
     pub fn freeze(&self) {
         kernel::signal(self.pid(), libc::SIGSTOP).expect("a child of ours");
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn thaw(&self) {
         kernel::signal(self.pid(), libc::SIGCONT).expect("a child of ours");
     }
 
-    /// All that it has said, over all its starts.
+    /// The log file, which spans all restarts.
     pub fn log(&self) -> &Path {
         &self.log
     }
@@ -182,7 +182,7 @@ impl Drop for Daemon {
     }
 }
 
-/// Every process and the letter of its state, of one process group, for messages.
+/// Lists the members of a process group with their states, for display.
 pub fn states_of_group(group: u32) -> String {
     let all = processes()
         .into_iter()
@@ -199,11 +199,11 @@ pub fn stuck(word: &str) -> Vec<String> {
         .collect()
 }
 
-/// Whether a thread of a process waits for something that no signal ends (state D).
+/// Whether any thread of a process is in uninterruptible sleep (state D).
 pub fn has_stuck_thread(pid: u32) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task"));
     let threads = threads.into_iter().flatten().flatten();
-    // A thread has the same files there as a process, though it is not listed.
+    // /proc has an unlisted directory for each thread, with the same files as for a process.
     let mut threads =
         threads.filter_map(|entry| process(entry.file_name().to_str()?.parse().ok()?));
     threads.any(|thread| thread.state == 'D')
@@ -237,16 +237,14 @@ fn process(pid: u32) -> Option<Process> {
     })
 }
 
-/// The slow machine, as one can have it: a process that runs for a part of the time only.
-///
-/// Stops a process and lets it go on, in turns, until it is dropped.
+/// Simulates a slow host by alternately stopping and resuming a process, until dropped.
 pub struct Duty {
     over: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Duty {
-    /// Stops the process for `stopped`, then lets it run for `running`, and again.
+    /// Repeatedly stops the process for `stopped` and lets it run for `running`.
     pub fn start(pid: u32, stopped: Duration, running: Duration) -> Duty {
         let over = Arc::new(AtomicBool::new(false));
         let until = over.clone();

@@ -1,8 +1,7 @@
-//! Where a test keeps its files: a folder of its own that goes when the test ends, and small disks
-//! that can fill up.
+//! Temporary folders for tests, and small loop-mounted disks that can fill up.
 //!
-//! Folders carry the id of the process that made them, so that what a killed test left behind,
-//! mounts included, is cleared away by the next one.
+//! Folder names contain the owner's process id. The next test can therefore remove the folders and
+//! mounts that a killed test left behind.
 
 use crate::{kernel, shell};
 use std::{
@@ -29,11 +28,11 @@ impl Folder {
         }
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let path = root.join(format!("{PREFIX}{}-{count}", std::process::id()));
-        fs::create_dir_all(&path).expect("the folder for temporary files takes one more");
+        fs::create_dir_all(&path).expect("the temporary directory is writable");
         Folder { path }
     }
 
-    /// Where it is.
+    /// The folder's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -48,7 +47,7 @@ impl Default for Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         if std::thread::panicking() && std::env::var_os("DFS_KEEP").is_some() {
-            eprintln!("kept for you to look at: {}", self.path.display());
+            eprintln!("test folder preserved: {}", self.path.display());
             return;
         }
         clear(&self.path);
@@ -84,18 +83,18 @@ fn clear(path: &Path) {
     if let Err(error) = fs::remove_dir_all(path)
         && error.kind() != io::ErrorKind::NotFound
     {
-        eprintln!("{} stays: {error}", path.display());
+        eprintln!("cannot remove {}: {error}", path.display());
     }
 }
 
-/// A small ext4 file system of its own, on a file, mounted; gone when dropped.
+/// A small loop-mounted ext4 file system, removed on drop.
 #[derive(Debug)]
 pub struct SmallDisk {
     point: PathBuf,
 }
 
 impl SmallDisk {
-    /// Makes one of `mebibytes` at `point`, backed by a file beside it. Needs root.
+    /// Mounts a new disk of `mebibytes` at `point`, backed by a file beside it. Needs root.
     pub fn new(point: &Path, mebibytes: u64) -> SmallDisk {
         let image = point.with_extension("ext4");
         let file = fs::File::create(&image).expect("a file beside the mount point");
@@ -107,25 +106,25 @@ impl SmallDisk {
             "PATH=$PATH:/sbin:/usr/sbin mkfs.ext4 -q -m 0 -F {image}"
         ));
         shell::ok(&format!("mount -o loop {image} {at}"));
-        // The loop device holds the file open, so it goes with the mount.
+        // The loop device holds the file open until the unmount.
         fs::remove_file(point.with_extension("ext4")).expect("was just made");
         SmallDisk {
             point: point.to_path_buf(),
         }
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.point
     }
 
-    /// Fills it until `leave` bytes are free; the file that does so can be removed again.
+    /// Fills the disk until `leave` bytes are free. Returns the ballast file, for later removal.
     pub fn fill(&self, leave: u64) -> PathBuf {
         let (free, _, _) = kernel::statfs(&self.point).expect("a mounted disk answers");
         let ballast = self.point.join("ballast");
-        let file = fs::File::create(&ballast).expect("room for a name");
+        let file = fs::File::create(&ballast).expect("the ballast file is created");
         let bytes = free.saturating_sub(leave);
-        kernel::fallocate(&file, 0, 0, bytes.max(1)).expect("ext4 reserves what is free");
+        kernel::fallocate(&file, 0, 0, bytes.max(1)).expect("ext4 allocates the free space");
         ballast
     }
 }

@@ -1,7 +1,7 @@
-//! The stall meter: the longest time that a small operation on a mount had to wait.
+//! Measures the worst latency of small operations on a mount.
 //!
-//! A thread does a small read, a stat and a small write with fsync every 100 ms, and notes how long
-//! each took and whether it failed.
+//! Every 100 ms a thread does a small write with fsync, a stat and a read. It records their
+//! durations and errors.
 
 use crate::wait::{self, Stopwatch};
 use std::{
@@ -18,37 +18,37 @@ use std::{
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// What the meter saw.
+/// The meter's results.
 #[derive(Clone, Debug, Default)]
 pub struct Stalls {
-    /// The longest wait, and what for.
+    /// The longest wait.
     pub longest: Duration,
-    /// What that operation was.
+    /// The operation that waited longest.
     pub what: &'static str,
-    /// Rounds of all three operations that were done.
+    /// Completed rounds of all three operations.
     pub rounds: u64,
     /// Operations that failed.
     pub errors: Vec<String>,
 }
 
-/// A meter that runs.
+/// A running meter.
 pub struct Meter {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Stalls>,
 }
 
 impl Meter {
-    /// Starts one on a mount; it keeps its files in a folder `.stall` there.
+    /// Starts a meter, with its files in the folder `.stall` of the mount.
     pub fn start(mount: &Path) -> Meter {
         let folder = mount.join(".stall");
-        fs::create_dir_all(&folder).expect("a healthy mount takes a folder");
+        fs::create_dir_all(&folder).expect("mkdir succeeds on a healthy mount");
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || run(&folder, &stopped));
         Meter { stop, thread }
     }
 
-    /// Ends it, once its operation in flight is answered.
+    /// Stops the meter after its current round, and returns the results.
     pub fn end(self) -> Stalls {
         self.stop.store(true, Ordering::SeqCst);
         self.thread.join().expect("the meter does not panic")
@@ -91,7 +91,7 @@ fn note(stalls: &mut Stalls, what: &'static str, watch: Stopwatch, result: io::R
     }
 }
 
-/// Large enough to go to the minions and not inline to the master.
+/// Writes enough bytes to be stored on minions rather than inline on the master.
 fn write(path: &PathBuf, round: u64) -> io::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(&vec![u8::try_from(round % 251).expect("below 251"); 8192])?;
@@ -109,7 +109,7 @@ fn read(path: &PathBuf, round: u64) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "{} bytes, or not those of round {round}",
+        "read {} bytes that differ from the write of round {round}",
         bytes.len()
     )))
 }

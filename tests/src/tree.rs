@@ -1,5 +1,5 @@
-//! Two trees compared: names, kinds, modes, owners, link counts, sizes, contents, targets,
-//! extended attributes and times.
+//! Compares two directory trees: names, kinds, modes, owners, link counts, sizes, contents, symlink
+//! targets, extended attributes and times.
 
 use crate::kernel;
 use std::{
@@ -11,11 +11,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Differences that are reported before the comparison gives up.
+/// The comparison stops after this many differences.
 const FINDINGS_MAX: usize = 20;
 
-/// What differs between two trees, first the place, then what is there and what was expected; empty
-/// when they are equal. Access times, and sizes of directories, are not compared.
+/// Returns the differences between two trees, each with its path, actual and expected value. Access
+/// times and directory sizes are ignored.
 pub fn differences(expected: &Path, found: &Path) -> Vec<String> {
     let mut comparison = Comparison::default();
     if let Err(error) = comparison.folder(expected, found) {
@@ -32,7 +32,7 @@ struct Comparison {
 }
 
 impl Comparison {
-    fn say(&mut self, place: &Path, what: &str) {
+    fn report(&mut self, place: &Path, what: &str) {
         self.findings.push(format!("{}: {what}", place.display()));
     }
 
@@ -40,10 +40,10 @@ impl Comparison {
         self.attributes(expected, found)?;
         let (wanted, there) = (names(expected)?, names(found)?);
         for name in wanted.keys().filter(|name| !there.contains_key(*name)) {
-            self.say(&found.join(name), "is missing");
+            self.report(&found.join(name), "is missing");
         }
         for name in there.keys().filter(|name| !wanted.contains_key(*name)) {
-            self.say(&found.join(name), "should not be there");
+            self.report(&found.join(name), "should not be there");
         }
         for (name, path) in wanted {
             if self.findings.len() >= FINDINGS_MAX {
@@ -62,7 +62,7 @@ impl Comparison {
             fs::symlink_metadata(found)?,
         );
         if wanted.file_type() != there.file_type() {
-            self.say(found, "is of another kind");
+            self.report(found, "is of another kind");
         } else if wanted.is_dir() {
             self.folder(expected, found)?;
         } else {
@@ -70,11 +70,11 @@ impl Comparison {
             if wanted.nlink() > 1 {
                 let known = *self.links.entry(wanted.ino()).or_insert(there.ino());
                 if known != there.ino() {
-                    self.say(found, "is not linked to its other name");
+                    self.report(found, "is not linked to its other name");
                 }
             }
             if wanted.is_symlink() && fs::read_link(expected)? != fs::read_link(found)? {
-                self.say(found, "points elsewhere");
+                self.report(found, "points elsewhere");
             }
             if wanted.is_file() && wanted.len() == there.len() {
                 self.content(expected, found)?;
@@ -94,12 +94,12 @@ impl Comparison {
             .map(|((what, wanted), (_, there))| (what, wanted, there))
         {
             if wanted != there {
-                self.say(found, &format!("{what} is {there}, expected {wanted}"));
+                self.report(found, &format!("{what} is {there}, expected {wanted}"));
             }
         }
         let (wanted, there) = (xattrs(expected)?, xattrs(found)?);
         if wanted != there {
-            self.say(
+            self.report(
                 found,
                 &format!("has attributes {there:?}, expected {wanted:?}"),
             );
@@ -118,7 +118,7 @@ impl Comparison {
             }
             there.read_exact(&mut right[..len])?;
             if let Some(first) = (0..len).find(|i| left[*i] != right[*i]) {
-                self.say(found, &format!("differs at byte {}", at + first));
+                self.report(found, &format!("differs at byte {}", at + first));
                 return Ok(());
             }
             at += len;
@@ -126,7 +126,7 @@ impl Comparison {
     }
 }
 
-/// What is compared, each with its name.
+/// Returns the attributes to compare, with their labels.
 fn facts(of: &Metadata) -> Vec<(&'static str, String)> {
     let is_folder = of.is_dir();
     let mut facts = vec![
@@ -151,7 +151,7 @@ fn names(folder: &Path) -> io::Result<BTreeMap<OsString, PathBuf>> {
         .collect()
 }
 
-/// Extended attributes that a file system keeps for its users.
+/// Returns the extended attributes outside the `security` namespace.
 fn xattrs(path: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
     let names = kernel::xattr_names(path)?.into_iter();
     let kept = names.filter(|name| !name.to_string_lossy().starts_with("security."));

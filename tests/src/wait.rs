@@ -1,7 +1,7 @@
-//! Waiting for other processes: for a condition, with a deadline, never for a time.
+//! Polls for conditions in other processes, with deadlines instead of fixed sleeps.
 //!
-//! The only place of the tests that reads a clock or sleeps: what is waited for happens outside of
-//! this process and tells nobody.
+//! This is the only test module that reads a clock or sleeps. Polling is necessary because other
+//! processes send no notifications.
 
 #![expect(
     clippy::disallowed_methods,
@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Time that passes.
+/// Measures elapsed real time.
 #[derive(Clone, Copy, Debug)]
 pub struct Stopwatch(Instant);
 
@@ -32,7 +32,7 @@ impl Stopwatch {
     }
 }
 
-/// Asks again and again until there is an answer; `None` when `timeout` has passed without one.
+/// Calls `ask` until it returns a value. Returns `None` after `timeout`.
 pub fn poll<T>(timeout: Duration, mut ask: impl FnMut() -> Option<T>) -> Option<T> {
     let watch = Stopwatch::start();
     loop {
@@ -46,14 +46,17 @@ pub fn poll<T>(timeout: Duration, mut ask: impl FnMut() -> Option<T>) -> Option<
     }
 }
 
-/// Waits until `holds`; panics when it does not within `timeout`, saying `what` was waited for.
+/// Waits until `holds`. After `timeout`, panics with the description `what`.
 pub fn until(timeout: Duration, what: &str, mut holds: impl FnMut() -> bool) {
     let came = poll(timeout, || holds().then_some(()));
-    assert!(came.is_some(), "waited {timeout:?} in vain for {what}");
+    assert!(
+        came.is_some(),
+        "timed out after {timeout:?} waiting for {what}"
+    );
 }
 
-/// The longest that this machine has given a process nothing to run on since this was first asked: no
-/// program on it can be held to answer sooner.
+/// Returns the host's longest scheduling stall since the first call. Latency limits must allow for
+/// it.
 pub fn stood_still() -> Duration {
     static LONGEST: AtomicU64 = AtomicU64::new(0);
     static START: Once = Once::new();
@@ -70,7 +73,7 @@ pub fn stood_still() -> Duration {
     Duration::from_millis(LONGEST.load(Ordering::Relaxed))
 }
 
-/// Says that it is over when it goes, in a panic as well: threads that go on until then must not go on for ever.
+/// Sets a stop flag on drop, so that background threads end even after a panic.
 pub struct Ends<'a>(pub &'a AtomicBool);
 
 impl Drop for Ends<'_> {
@@ -79,7 +82,7 @@ impl Drop for Ends<'_> {
     }
 }
 
-/// Lets a fault last this long: the one wait that is about time itself.
+/// Sleeps to let a fault last. This is the only wait for a fixed time.
 pub fn last(duration: Duration) {
     std::thread::sleep(duration);
 }

@@ -1,7 +1,7 @@
-//! Counts what a thread has allocated. `unsafe` because an allocator cannot be written without.
+//! A global allocator that measures each thread's peak heap usage. Allocators require `unsafe`.
 //!
-//! Each thread has its own count, so that tests that run at the same time do not disturb each other;
-//! what a thread frees for another one makes its count too small, never too large.
+//! Counts are per thread, so concurrent tests do not interfere. Freeing another thread's memory
+//! makes the freeing thread's count too low, never too high.
 #![allow(unsafe_code, reason = "the trait of allocators is unsafe")]
 
 use std::{
@@ -9,8 +9,8 @@ use std::{
     cell::Cell,
 };
 
-/// The system's allocator, which remembers how much is allocated and how much has been at most. A
-/// test has it as its `#[global_allocator]`.
+/// Wraps the system allocator and tracks current and peak usage. A test installs it as its
+/// `#[global_allocator]`.
 pub struct Counting;
 
 thread_local! {
@@ -18,7 +18,7 @@ thread_local! {
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
-/// Runs `work` and tells how much more than before this thread had allocated at most.
+/// Runs `work`, and returns its result and this thread's peak additional allocation.
 pub fn peak_of<R>(work: impl FnOnce() -> R) -> (R, usize) {
     let before = NOW.get();
     PEAK.set(before);
@@ -28,7 +28,7 @@ pub fn peak_of<R>(work: impl FnOnce() -> R) -> (R, usize) {
 }
 
 fn add(bytes: usize) {
-    // A thread that ends may have lost its counters, and nobody reads them any more.
+    // An exiting thread may have lost its counters, which are no longer needed.
     let _ = NOW.try_with(|now| {
         now.set(now.get().wrapping_add_unsigned(bytes));
         let _ = PEAK.try_with(|peak| peak.set(peak.get().max(now.get())));
@@ -39,10 +39,10 @@ fn remove(bytes: usize) {
     let _ = NOW.try_with(|now| now.set(now.get().wrapping_sub_unsigned(bytes)));
 }
 
-// SAFETY: every call is passed on to the system's allocator as it came; counting touches no memory
-// but two counters of the thread, which need no allocation and no destructor.
+// SAFETY: every call is forwarded unchanged to the system allocator. Counting accesses only two
+// thread-local counters, which need no allocation and no destructor.
 unsafe impl GlobalAlloc for Counting {
-    // SAFETY: the caller keeps the contract of `GlobalAlloc`, which is that of `System`.
+    // SAFETY: the caller upholds the contract of `GlobalAlloc`, which `System` shares.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         add(layout.size());
         // SAFETY: as above.
@@ -65,7 +65,7 @@ unsafe impl GlobalAlloc for Counting {
 
     // SAFETY: as for `alloc`.
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        // Old and new stand side by side while bytes are moved.
+        // The old and the new allocation coexist during the move.
         add(bytes);
         remove(layout.size());
         // SAFETY: as above.

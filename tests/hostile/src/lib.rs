@@ -1,8 +1,8 @@
-//! Bytes that nobody honest writes, and what every parser has to make of them.
+//! A deterministic mutation fuzzer that tests parsers with corrupted input.
 //!
-//! A parser stands a trial as a function from bytes to a verdict, which asserts by itself what must
-//! hold of what it accepts. The same function is a target of cargo-fuzz (fuzz/), so that an input
-//! that was found there is replayed here, and stays as a file in fuzz/found. See docs/testing.md.
+//! Each parser is wrapped in a function from bytes to a verdict, which asserts the invariants of
+//! accepted input. The same function is a cargo-fuzz target (fuzz/). Failing inputs are stored in
+//! fuzz/found and replayed here. See docs/testing.md.
 
 mod allocator;
 mod mutate;
@@ -16,31 +16,36 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What a parser makes of bytes: taken, or refused and why.
+/// A parser's result: accepted, or rejected with a reason.
 pub type Verdict = Result<(), String>;
 
-/// A parser and what is demanded of it.
+/// A parser with its test inputs and limits.
 pub struct Trial<'a> {
-    /// Name of the target of cargo-fuzz.
+    /// The name of the cargo-fuzz target.
     pub name: &'a str,
     /// The parser.
     pub parser: fn(&[u8]) -> Verdict,
-    /// Valid inputs; each must be taken.
+    /// Valid inputs, which the parser must accept.
     pub seeds: Vec<Vec<u8>>,
-    /// How many damaged inputs it gets; a hundred times as many in the long form.
+    /// The number of mutated inputs. `DFS_LONG` multiplies it by 100.
     pub inputs: usize,
-    /// What it may allocate for one of them, in bytes.
+    /// The allocation limit per input, in bytes.
     pub allocated_max: usize,
 }
 
 impl Trial<'_> {
-    /// Has the parser judge seeds, what was found before, and damaged seeds. With `DFS_SEEDS=FOLDER`
-    /// only writes the seeds to FOLDER/NAME; with `DFS_REPLAY=FILE` only has it judge that file.
+    /// Runs the parser on the seeds, on past failures and on mutated seeds.
+    ///
+    /// `DFS_SEEDS=FOLDER` only writes the seeds to FOLDER/NAME. `DFS_REPLAY=FILE` only parses that
+    /// file.
     pub fn run(&self) {
         let name = self.name;
         let manifest = fs::read_to_string(top().join("fuzz/Cargo.toml")).expect("is there");
         let listed = manifest.contains(&format!("name = \"{name}\""));
-        assert!(listed, "{name} is no target: name it in fuzz/Cargo.toml");
+        assert!(
+            listed,
+            "{name} is not a fuzz target: add it to fuzz/Cargo.toml"
+        );
         if let Some(folder) = std::env::var_os("DFS_SEEDS") {
             return self.write_seeds(&Path::new(&folder).join(name));
         }
@@ -65,7 +70,7 @@ impl Trial<'_> {
             refused += usize::from(self.judge(&bytes).is_err());
         }
         println!("{name}: {refused} of {inputs} refused");
-        // Else the trial shows nothing: of each kind there must be some.
+        // The trial is meaningful only with both accepted and rejected inputs.
         assert!((inputs / 50..inputs).contains(&refused), "{refused}");
     }
 
@@ -81,11 +86,9 @@ impl Trial<'_> {
         }));
         judged.unwrap_or_else(|panic| {
             let file = std::env::temp_dir().join(format!("hostile-{}", self.name));
-            fs::write(&file, bytes).expect("room for an input");
+            fs::write(&file, bytes).expect("the input is saved");
             let (file, name) = (file.display(), self.name);
-            eprintln!(
-                "{name}: input in {file}; when mended, keep it as a file in fuzz/found/{name}"
-            );
+            eprintln!("{name}: input in {file}; after the fix, add it to fuzz/found/{name}");
             resume_unwind(panic)
         })
     }
@@ -111,6 +114,6 @@ fn top() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.ancestors()
         .nth(2)
-        .expect("two below the top")
+        .expect("the crate is two levels below the root")
         .to_path_buf()
 }

@@ -1,6 +1,6 @@
-//! Damage: what becomes of valid bytes on a bad disk, a bad wire, or in bad hands.
+//! Mutates valid input to imitate disk corruption, network errors and attacks.
 
-/// The generator of Steele, Lea and Flood (splitmix64): the same numbers for the same seed.
+/// A deterministic random generator: SplitMix64 (Steele, Lea and Flood).
 pub struct Random(pub u64);
 
 impl Random {
@@ -12,7 +12,7 @@ impl Random {
         n ^ (n >> 31)
     }
 
-    /// A number below `end`; 0 where there is none.
+    /// Returns a number below `end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
         usize::try_from(self.number() % end.max(1) as u64).expect("below a usize")
     }
@@ -28,14 +28,14 @@ impl Random {
         self.below(n) == 0
     }
 
-    /// A part of `len` bytes: where it begins and ends.
+    /// Returns the start and end of a random range within `len` bytes.
     fn part(&mut self, len: usize) -> (usize, usize) {
         let from = self.below(len);
         let most = if self.one_in(4) { len } else { 64 };
         (from, (from + 1 + self.below(most)).min(len))
     }
 
-    /// A number that parsers stumble over.
+    /// Returns a boundary value that is likely to expose parser bugs.
     fn edge(&mut self, len: usize) -> u64 {
         let len = len as u64;
         match self.below(8) {
@@ -76,7 +76,7 @@ fn damage(random: &mut Random, bytes: &mut Vec<u8>, other: &[u8]) {
         4 => bytes.truncate(at),
         5 => bytes[from..to].fill(0),
         6 => drop(bytes.drain(from..to)),
-        // A part twice, or in another place.
+        // Duplicate a range at another offset.
         7 => {
             let part = bytes[from..to].to_vec();
             bytes.splice(at..at, part);
@@ -98,7 +98,7 @@ fn damage(random: &mut Random, bytes: &mut Vec<u8>, other: &[u8]) {
             }
         }
         _ => {
-            // The same as postcard spells it.
+            // Insert a boundary value as a postcard varint.
             let mut number = random.edge(len);
             let mut spelled = Vec::new();
             while number > 0x7f {

@@ -1,5 +1,6 @@
-//! Hosts on one machine: network namespaces joined by a bridge. What one host sends to another can be
-//! made to vanish, as on a network that is cut: nobody is told, and connections stay up.
+//! Simulates hosts as bridged network namespaces, with partitions and bandwidth limits.
+//!
+//! A partition drops packets silently, so connections stay open.
 
 use crate::shell;
 use std::{
@@ -7,10 +8,10 @@ use std::{
     sync::atomic::{AtomicU8, Ordering},
 };
 
-/// The hardware address of nobody.
-const NOBODY: &str = "02:00:00:00:00:01";
+/// A MAC address that no host has.
+const BLACK_HOLE: &str = "02:00:00:00:00:01";
 
-/// Hosts of one test, gone with it.
+/// The hosts of one test, deleted on drop.
 #[derive(Debug)]
 pub(super) struct Hosts {
     bridge: String,
@@ -22,7 +23,7 @@ pub(super) struct Hosts {
 #[derive(Debug, Clone)]
 pub struct Host {
     namespace: String,
-    /// The other end of its cable.
+    /// The bridge's end of its veth pair.
     port: String,
     address: String,
 }
@@ -45,7 +46,7 @@ impl Hosts {
         }
     }
 
-    /// One more host.
+    /// Adds a host.
     pub(super) fn add(&mut self) -> Host {
         let number = self.hosts.len() + 1;
         let Hosts {
@@ -90,22 +91,22 @@ impl Host {
         &self.address
     }
 
-    /// The words before a command that runs on it, with the files and mounts of everybody.
+    /// Returns the command prefix that runs a program on this host. Files and mounts stay shared.
     pub fn runs(&self) -> [String; 2] {
         let namespace = format!("--net=/run/netns/{}", self.namespace);
         ["nsenter".to_owned(), namespace]
     }
 
-    /// What it sends to `other` vanishes from now on.
+    /// Starts dropping the packets from this host to `other`.
     pub fn lose(&self, other: &Host) {
         let Host { namespace, .. } = self;
         let to = &other.address;
         shell::ok(&format!(
-            "ip -n {namespace} neigh replace {to} lladdr {NOBODY} dev eth0 nud permanent"
+            "ip -n {namespace} neigh replace {to} lladdr {BLACK_HOLE} dev eth0 nud permanent"
         ));
     }
 
-    /// What it sends and what it is sent goes at so many megabits a second from now on.
+    /// Limits both directions to `megabits` per second.
     pub fn narrow(&self, megabits: u32) {
         let Host {
             namespace, port, ..
@@ -116,7 +117,7 @@ impl Host {
         ));
     }
 
-    /// All of it goes as fast as it can again.
+    /// Removes the bandwidth limit.
     pub fn widen(&self) {
         let Host {
             namespace, port, ..
@@ -126,7 +127,7 @@ impl Host {
         ));
     }
 
-    /// What it sends to `other` arrives again.
+    /// Stops dropping the packets from this host to `other`.
     pub fn find(&self, other: &Host) {
         let Host { namespace, .. } = self;
         let to = &other.address;

@@ -1,7 +1,7 @@
-//! A cluster of real processes on free loopback ports, its data in a folder that goes with it.
+//! Runs a test cluster of real processes on free loopback ports, with data in a temporary folder.
 //!
-//! Each daemon can be killed, frozen and started again on the address it had. When a test ends
-//! well, what the daemons said is read: WARN and ERROR lines that were not announced fail it.
+//! Each daemon can be killed, frozen, and restarted on its old address. At the end, any WARN or
+//! ERROR log line that the test has not announced fails it.
 
 mod hosts;
 
@@ -29,16 +29,16 @@ use std::{
     time::Duration,
 };
 
-/// How long a daemon may take to serve.
+/// The startup timeout of a daemon.
 const START: Duration = Duration::from_secs(20);
 
-/// One cluster at a time in this process: what is measured on two cores is measured alone.
-static TURN: Mutex<()> = Mutex::new(());
+/// Serialises the clusters of this process, so that they do not disturb measurements on two cores.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
-/// What a cluster is made of.
+/// The configuration of a cluster.
 #[derive(Clone, Debug)]
 pub struct Shape {
-    /// How many minions.
+    /// The number of minions.
     pub minions: usize,
     /// Copies of each block.
     pub copies: u32,
@@ -48,17 +48,17 @@ pub struct Shape {
     pub minion: Vec<String>,
     /// More arguments for each mount.
     pub mount: Vec<String>,
-    /// Mounts to begin with.
+    /// The initial number of mounts.
     pub mounts: usize,
-    /// Whether it stands beside another cluster of the same test.
+    /// Whether the cluster runs alongside another one of the same test.
     pub beside: bool,
     /// Whether each process has a host of its own.
     pub hosts: bool,
-    /// Whether what daemons do to their disks is recorded, so that the power can be cut.
+    /// Whether disk operations are recorded, for simulated power cuts.
     pub recorded: bool,
-    /// Mebibytes of a small disk of its own for the master.
+    /// The size of a dedicated small disk for the master, in MiB.
     pub master_disk: Option<u64>,
-    /// Mebibytes of a small disk of its own for each minion.
+    /// The size of a dedicated small disk for each minion, in MiB.
     pub minion_disk: Option<u64>,
     /// Mebibytes of one small disk that all daemons share.
     pub shared_disk: Option<u64>,
@@ -83,7 +83,7 @@ impl Default for Shape {
     }
 }
 
-/// A cluster that runs. Fields are dropped in this order: mounts first, the folder last.
+/// A running cluster. Fields are dropped in this order: mounts first, the folder last.
 pub struct Cluster {
     /// The mounts.
     pub mounts: Vec<Mount>,
@@ -104,16 +104,17 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A master, three minions, three copies, one mount.
+    /// Starts a master, three minions and one mount, with three copies.
     pub fn start() -> Cluster {
         Cluster::of(Shape::default())
     }
 
-    /// A cluster of this shape, once all of it serves.
+    /// Starts a cluster of this shape, and waits until it is ready.
     pub fn of(shape: Shape) -> Cluster {
-        // From now on it is known.
+        // The first call starts the host stall detector.
         wait::stood_still();
-        let turn = (!shape.beside).then(|| TURN.lock().unwrap_or_else(PoisonError::into_inner));
+        let turn =
+            (!shape.beside).then(|| ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner));
         let folder = Folder::new();
         let mut disks = Vec::new();
         if let Some(mebibytes) = shape.shared_disk {
@@ -159,7 +160,7 @@ impl Cluster {
         cluster
     }
 
-    /// Where the master listens.
+    /// The master's address.
     pub fn address(&self) -> &str {
         &self.address
     }
@@ -214,7 +215,7 @@ impl Cluster {
         self.minions.push(minion);
     }
 
-    /// Mounts once more.
+    /// Adds a mount.
     pub fn add_mount(&mut self) {
         let name = format!("mount-{}", self.mounts.len() + 1);
         let host = self.new_host(&name);
@@ -244,7 +245,7 @@ impl Cluster {
         admin::wait_alive(&self.address, self.minions.len(), START);
     }
 
-    /// What the master says of the cluster.
+    /// Returns the master's cluster status.
     pub fn status(&self) -> Status {
         admin::status(&self.address).expect("a healthy master answers")
     }
@@ -253,7 +254,7 @@ impl Cluster {
     pub fn taken(&self) -> u64 {
         let folders = (0..self.minions.len()).map(|minion| self.minion_data(minion).join("blocks"));
         let files = folders.flat_map(|folder| fs::read_dir(folder).expect("a folder"));
-        // What is removed meanwhile takes nothing.
+        // A file that is removed concurrently counts as empty.
         let bytes = files.map(|file| {
             file.and_then(|file| file.metadata())
                 .map_or(0, |m| m.st_blocks() * 512)
@@ -261,25 +262,25 @@ impl Cluster {
         bytes.sum()
     }
 
-    /// Waits until the master was told of all that was read through a mount so far.
+    /// Waits until a mount has flushed all pending access times to the master.
     pub fn wait_accesses_told(&self, mount: usize) {
-        // What is read last and has the highest number is told last.
+        // The marker is read last and has the highest inode id, so its access time is flushed last.
         let marker = self.mounts[mount].path().join("read-last");
         fs::create_dir(&marker).expect("made");
         assert_eq!(fs::read_dir(&marker).expect("reads").count(), 0);
         let read = fs::metadata(&marker).expect("there").st_atime_nsec();
         let (dfs, master) = (binary("dfs"), &self.address);
         let ask = format!("{} stat --master {master} /read-last", dfs.display());
-        let told = format!(".{read:09} UTC");
+        let expected = format!(".{read:09} UTC");
         wait::until(START, "access times", || {
             let said = shell::ok(&ask);
             let mut lines = said.lines();
-            lines.any(|line| line.starts_with("accessed") && line.ends_with(&told))
+            lines.any(|line| line.starts_with("accessed") && line.ends_with(&expected))
         });
         fs::remove_dir(&marker).expect("removed");
     }
 
-    /// kill -9 of the master and a new start at once.
+    /// Kills the master with SIGKILL and restarts it immediately.
     pub fn restart_master(&mut self) {
         self.master.kill();
         self.start_master();
@@ -297,8 +298,8 @@ impl Cluster {
         start(&mut self.minions[minion], &data);
     }
 
-    /// The power goes everywhere: nothing runs any more, and disks have what was synced, and of the
-    /// rest any part. The mounts go first: what daemons do after that nobody has heard of.
+    /// Cuts the power everywhere. Disks retain the synced data and a random part of the rest.
+    /// Mounts are killed first, so that no later work of the daemons is acknowledged.
     pub fn cut_power(&mut self, random: &mut StdRng) {
         self.mounts.iter_mut().for_each(Mount::kill);
         self.cut_power_of_master(random);
@@ -308,13 +309,13 @@ impl Cluster {
         }
     }
 
-    /// The power of the master goes.
+    /// Cuts the master's power.
     pub fn cut_power_of_master(&mut self, random: &mut StdRng) {
         self.master.kill();
         self.lay_out(&self.master_data(), random);
     }
 
-    /// What a disk could hold takes the place of its recording.
+    /// Replaces a recording with one possible disk state after a power cut.
     fn lay_out(&mut self, data: &Path, random: &mut StdRng) {
         let recording = self.recordings.remove(data).expect("it is recorded");
         let mut replay = Replay::new(recording.end());
@@ -324,21 +325,20 @@ impl Cluster {
             .expect("the local file system works");
     }
 
-    /// Lines with this in them may be WARN or ERROR in this test.
+    /// Allows WARN and ERROR lines that contain any of `words` in this test.
     pub fn announce(&mut self, words: &[&str]) {
         self.announced
             .extend(words.iter().map(|word| (*word).to_owned()));
     }
 
-    /// Ends the cluster: mounts flush and leave, daemons are asked to stop and do, and nothing was
-    /// said that was not announced.
+    /// Unmounts and stops all daemons. Asserts clean exits and no unannounced warnings.
     pub fn end(mut self) {
         for mount in &mut self.mounts {
             if mount.daemon().runs() {
                 assert_eq!(
                     mount.leave(),
                     Some(0),
-                    "{} leaves well",
+                    "{} unmounts cleanly",
                     mount.daemon().name()
                 );
             }
@@ -349,7 +349,7 @@ impl Cluster {
                 assert_eq!(
                     daemon.terminate(patience),
                     Some(0),
-                    "{} stops well",
+                    "{} stops cleanly",
                     daemon.name()
                 );
             }
@@ -357,7 +357,7 @@ impl Cluster {
         self.check_logs();
     }
 
-    /// Fails when a daemon said WARN or ERROR without announcement.
+    /// Fails if a daemon logged an unannounced WARN or ERROR line.
     pub fn check_logs(&mut self) {
         let mounts = self.mounts.iter_mut().map(Mount::daemon);
         let daemons = self
@@ -428,13 +428,13 @@ fn daemon_arguments(data: &Path, shape: &Shape, host: Option<&Host>) -> Vec<OsSt
     let mut arguments: Vec<OsString> = vec!["--data".into(), data.into()];
     arguments.extend(["--listen", &listen, "--log-format", "json"].map(OsString::from));
     if shape.recorded {
-        // A recording has no sockets.
+        // The recording file system does not support sockets.
         arguments.extend(["--socket", "none"].map(OsString::from));
     }
     arguments
 }
 
-/// Starts a daemon and waits until it says where it serves.
+/// Starts a daemon, and waits until it has written its address file.
 fn start(daemon: &mut Daemon, data: &Path) {
     let _ = fs::remove_file(data.join("address"));
     daemon.start();
@@ -450,7 +450,7 @@ fn address_in(data: &Path) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Has the daemon listen where it listens now at its next start too.
+/// Pins the daemon's current address for later starts.
 fn keep_address(daemon: &mut Daemon, data: &Path) -> String {
     let address = address_in(data).expect("it serves");
     for argument in daemon.arguments() {
@@ -461,7 +461,7 @@ fn keep_address(daemon: &mut Daemon, data: &Path) -> String {
     address
 }
 
-/// Whether this test can have small disks and mounts of its own; says so where it cannot.
+/// Whether the test runs as root, as small disks require. Prints a skip notice otherwise.
 pub fn is_root() -> bool {
     let root = kernel::is_root();
     if !root {

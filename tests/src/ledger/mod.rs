@@ -1,10 +1,11 @@
-//! The ledger: what was acknowledged, kept outside of the file system under test.
+//! A durability checker that records acknowledged operations outside the file system under test.
 //!
-//! A [`Scribe`] owns a directory and does random creates, overwrites, appends, truncations, renames
-//! and unlinks in it. Each is written down before it starts and after it was acknowledged, so that
-//! after a fault at most one operation is in doubt: everything else must be there, whole, and the
-//! one in doubt must have happened entirely, not at all, or, where it writes many blocks, block by
-//! block. Every 4 KiB says who wrote it, to which file, in which version, at which index.
+//! A [`Scribe`] owns a directory and runs random creates, overwrites, appends, truncations, renames
+//! and unlinks in it. It records each operation before the start and after the acknowledgement, so
+//! a fault leaves at most one in doubt.
+//!
+//! All other operations must be intact. The one in doubt must be atomic, or atomic per block for a
+//! multi-block write. Every 4 KiB block is stamped with its writer, file, version and index.
 
 mod scribe;
 mod stamp;

@@ -1,4 +1,4 @@
-//! One owner of a directory: does, remembers, and checks.
+//! Runs random file operations in one directory, records them, and verifies them after a fault.
 
 use super::stamp::{BLOCK, Stamp};
 use crate::kernel;
@@ -11,34 +11,34 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Names that a scribe uses.
+/// The number of file names that a scribe uses.
 const NAMES: u32 = 12;
 
 /// The longest file, in blocks.
 const BLOCKS_MAX: u32 = 80;
 
-/// What has to return before an operation counts as acknowledged.
+/// The call that must return before an operation counts as acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Acknowledge {
     /// fsync of the file, and of the directory where a name changed: survives everything.
     Fsync,
-    /// Each write to a file that was opened with O_SYNC: as an fsync.
+    /// Each write to a file opened with O_SYNC: as durable as fsync.
     Write,
     /// close: survives the death of every process, not a power cut.
     Close,
 }
 
-/// A file as it must be: who it is, and the version of each block.
+/// The expected content of a file: its id and the version of each block.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Content {
     file: u32,
     versions: Vec<u32>,
 }
 
-/// An operation, as it is written down before it starts.
+/// An operation, as recorded before it starts.
 #[derive(Clone, Debug)]
 enum Entry {
-    /// The file under a name becomes this.
+    /// Changes the named file's content to `after`.
     Write {
         name: u32,
         after: Content,
@@ -55,16 +55,16 @@ enum Entry {
 /// The blocks of a file as they were found.
 type Blocks = Vec<Result<Stamp, String>>;
 
-/// The owner of a directory.
+/// The only writer of a directory, with its record of operations.
 #[derive(Debug)]
 pub struct Scribe {
     folder: PathBuf,
     number: u32,
     acknowledge: Acknowledge,
     random: StdRng,
-    /// What was acknowledged.
+    /// The acknowledged content, by file name.
     files: BTreeMap<u32, Content>,
-    /// What was begun and not acknowledged.
+    /// The operation that was started but not acknowledged.
     in_doubt: Option<Entry>,
     version: u32,
     /// Operations that were acknowledged.
@@ -75,7 +75,7 @@ impl Scribe {
     /// A scribe with a new folder below `mount`.
     pub fn new(mount: &Path, number: u32, seed: u64, acknowledge: Acknowledge) -> Scribe {
         let folder = mount.join(format!("scribe-{number}"));
-        fs::create_dir(&folder).expect("a healthy mount takes a folder");
+        fs::create_dir(&folder).expect("mkdir succeeds on a healthy mount");
         File::open(mount)
             .and_then(|top| top.sync_all())
             .expect("a healthy mount syncs");
@@ -96,7 +96,7 @@ impl Scribe {
         self.done
     }
 
-    /// Works until `stop` says so or an operation fails, whose error it gives back.
+    /// Runs operations until `stop` returns true or one fails.
     pub fn work(&mut self, stop: impl Fn() -> bool) -> io::Result<()> {
         while !stop() {
             self.step()?;
@@ -104,7 +104,7 @@ impl Scribe {
         Ok(())
     }
 
-    /// One operation. When it fails it stays in doubt until [`Scribe::verify`] has looked.
+    /// Runs one operation. A failed one stays in doubt until [`Scribe::verify`] resolves it.
     pub fn step(&mut self) -> io::Result<()> {
         let entry = self.choose();
         let before = self.content_before(&entry);
@@ -148,7 +148,7 @@ impl Scribe {
         }
     }
 
-    /// What a file shall become: longer, shorter, or other in the middle.
+    /// Returns the content after a random truncation, append or overwrite.
     fn change(&mut self, mut content: Content) -> Content {
         self.version += 1;
         let len = u32::try_from(content.versions.len()).expect("a short file");
@@ -210,7 +210,7 @@ impl Scribe {
         }
         match self.acknowledge {
             Acknowledge::Fsync => file.sync_all()?,
-            // O_SYNC is about writes.
+            // O_SYNC does not cover truncation.
             Acknowledge::Write if cut => file.sync_all()?,
             Acknowledge::Write | Acknowledge::Close => {}
         }
@@ -225,8 +225,9 @@ impl Scribe {
         }
     }
 
-    /// Looks at everything: what was acknowledged must be there, what is in doubt must be possible.
-    /// Says what is wrong; where nothing is, what is there becomes the state to go on from.
+    /// Verifies that all acknowledged data exists and that the operation in doubt left a legal
+    /// state. Returns the violations. If there are none, the observed state becomes the new
+    /// baseline.
     pub fn verify(&mut self) -> Vec<String> {
         let mut found = BTreeMap::new();
         let mut wrong = Vec::new();
@@ -296,7 +297,7 @@ impl Scribe {
         wrong
     }
 
-    /// Takes what is there, after it was found possible, for what is acknowledged.
+    /// Adopts the verified state as the acknowledged one.
     fn adopt(&mut self, found: &BTreeMap<u32, Blocks>) {
         self.in_doubt = None;
         let known = |blocks: &Blocks| {
@@ -348,7 +349,7 @@ fn expected(content: &Content, at: usize, scribe: u32) -> Stamp {
     }
 }
 
-/// The files after an operation that was done.
+/// Returns the files after applying `entry`.
 fn applied(files: &BTreeMap<u32, Content>, entry: &Entry) -> BTreeMap<u32, Content> {
     let mut files = files.clone();
     match entry {
@@ -356,7 +357,7 @@ fn applied(files: &BTreeMap<u32, Content>, entry: &Entry) -> BTreeMap<u32, Conte
             files.insert(*name, after.clone());
         }
         Entry::Rename { from, to } => {
-            let moved = files.remove(from).expect("chosen from those there are");
+            let moved = files.remove(from).expect("the source exists");
             files.insert(*to, moved);
         }
         Entry::Unlink { name } => {
@@ -370,17 +371,17 @@ fn index(number: u32) -> usize {
     usize::try_from(number).expect("32 bits fit")
 }
 
-/// Whether a file is there exactly as it must be.
+/// Checks that a file matches its expected content exactly.
 fn matches(must: Option<&Content>, found: Option<&Blocks>, scribe: u32) -> Result<(), String> {
     match (must, found) {
         (None, None) => Ok(()),
-        (None, Some(_)) => Err("is there, and was removed".to_owned()),
+        (None, Some(_)) => Err("exists although it was removed".to_owned()),
         (Some(_), None) => Err("is missing".to_owned()),
         (Some(must), Some(found)) => between(Some(must), must, Some(found), scribe),
     }
 }
 
-/// Whether a file is on its way from `before` to `after`, block by block.
+/// Checks that each block of a file matches either `before` or `after`.
 fn between(
     before: Option<&Content>,
     after: &Content,
@@ -438,7 +439,7 @@ mod tests {
             .files
             .iter()
             .find(|(_, c)| c.versions.len() > 2)
-            .expect("one long");
+            .expect("a long file exists");
         let path = scribe.path(*name);
         let file = OpenOptions::new()
             .write(true)

@@ -1,11 +1,11 @@
-//! 4 KiB that say where they belong.
+//! Self-identifying 4 KiB blocks, which reveal stale, torn and misplaced writes.
 
 use crate::pattern;
 
 /// Bytes of a block of the ledger.
 pub(super) const BLOCK: usize = 4096;
 
-/// Who wrote a block, to which file, in which version, at which index.
+/// The identity of a block: writer, file, version and index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Stamp {
     pub(super) scribe: u32,
@@ -22,7 +22,7 @@ impl Stamp {
         one ^ (u64::from(self.version) << 32 | u64::from(self.index))
     }
 
-    /// The block.
+    /// Generates the block's bytes.
     pub(super) fn block(self) -> Vec<u8> {
         let mut block = vec![0; BLOCK];
         pattern::fill(self.seed(), 0, &mut block);
@@ -36,7 +36,7 @@ impl Stamp {
         block
     }
 
-    /// Which block this is, or what it is instead.
+    /// Parses and verifies a block, or describes its damage.
     pub(super) fn read(block: &[u8]) -> Result<Stamp, String> {
         if block.iter().all(|byte| *byte == 0) {
             return Err("zeros".to_owned());
@@ -68,7 +68,7 @@ impl Stamp {
 }
 
 #[test]
-fn stamps_read_back_and_damage_is_told_apart() {
+fn stamps_round_trip_and_damage_is_classified() {
     let stamp = Stamp {
         scribe: 1,
         file: 2,

@@ -1,62 +1,62 @@
-//! What happened to the files of a folder, in order.
+//! The ordered log of file operations that a recording captures.
 
 use std::{
     path::PathBuf,
     sync::{Mutex, PoisonError},
 };
 
-/// One thing that happened. Files go by a number of their own, since names change.
+/// A recorded operation. Files are identified by number, because names change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// A folder was made.
     Folder(PathBuf),
-    /// A new empty file got a name.
+    /// An empty file was created.
     Create {
-        /// Which file.
+        /// The file.
         file: u64,
-        /// Its name, below the top.
+        /// The path, relative to the root.
         path: PathBuf,
     },
     /// Bytes were written.
     Write {
-        /// To which file.
+        /// The file.
         file: u64,
-        /// Where.
+        /// The offset in the file.
         offset: u64,
-        /// What.
+        /// The data.
         bytes: Vec<u8>,
     },
-    /// A file was cut or extended.
+    /// A file was truncated or extended.
     SetLen {
-        /// Which.
+        /// The file.
         file: u64,
-        /// To how many bytes.
+        /// The new length.
         len: u64,
     },
-    /// A file was synced, and with it, as a journal does it, every name before.
+    /// A file was synced. As with a journal, this also persists all earlier name changes.
     Sync {
-        /// Which.
+        /// The file.
         file: u64,
     },
     /// A folder was synced.
     SyncFolder,
-    /// A name changed; what had the new one is gone.
+    /// A file was renamed, replacing any existing target.
     Rename {
         /// The old name.
         from: PathBuf,
-        /// The new one.
+        /// The new name.
         to: PathBuf,
     },
-    /// A name went.
+    /// A file was unlinked.
     Remove(PathBuf),
 }
 
-/// All that happened so far.
+/// The events so far.
 #[derive(Default, Debug)]
 pub struct History(Mutex<Vec<Event>>);
 
 impl History {
-    /// Adds to it.
+    /// Appends an event.
     pub(super) fn push(&self, event: Event) {
         self.0
             .lock()
@@ -64,7 +64,7 @@ impl History {
             .push(event);
     }
 
-    /// Takes it out.
+    /// Removes and returns all events.
     pub fn take(&self) -> Vec<Event> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -1,9 +1,9 @@
-//! A file system that passes one folder through and remembers every write and every sync, so that
-//! a power cut at any moment can be replayed afterwards, thousands of times, from one run.
+//! Records writes and syncs through a passthrough file system, to replay power cuts afterwards.
 //!
-//! For what maps its file and so cannot run on the simulated disk. [`Recording`] mounts it,
-//! [`History`] is what happened, [`Replay`] walks through it and lays out what a disk could hold
-//! after a cut: everything that was synced, and of the rest any part, torn at 512 bytes.
+//! One run yields thousands of cuts at any point. This serves code that maps its files and so
+//! cannot use the simulated disk. [`Recording`] mounts the file system, and [`History`] holds the
+//! events. [`Replay`] builds possible disk states: all synced data plus any part of the rest, torn
+//! at 512 bytes.
 
 mod history;
 mod passthrough;
@@ -20,7 +20,7 @@ mod tests {
     use rand::{SeedableRng, rngs::StdRng};
 
     #[test]
-    fn what_was_recorded_replays_to_the_same_files() {
+    fn a_recording_replays_to_the_same_files() {
         if !kernel::is_root() {
             return;
         }

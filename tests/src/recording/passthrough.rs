@@ -1,5 +1,4 @@
-//! The file system itself: every call goes to the folder below, and what changes something is
-//! remembered once it has succeeded.
+//! A FUSE file system that forwards calls to a backing folder and records each successful change.
 
 use super::history::{Event, History};
 use fuser::{
@@ -49,7 +48,7 @@ impl Recording {
         })
     }
 
-    /// Unmounts and gives back what happened.
+    /// Unmounts, and returns the recorded events.
     pub fn end(mut self) -> Vec<Event> {
         self.leave();
         self.history.take()
@@ -69,7 +68,7 @@ impl Drop for Recording {
     }
 }
 
-/// Names, numbers and handles.
+/// Maps between paths, inode numbers and open handles.
 struct Files {
     paths: HashMap<u64, PathBuf>,
     numbers: HashMap<PathBuf, u64>,

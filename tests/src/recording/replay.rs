@@ -1,4 +1,4 @@
-//! From a history to the folders that a power cut could leave.
+//! Replays a recorded history to build the disk states that a power cut could leave.
 
 use super::history::Event;
 use rand::{RngExt, rngs::StdRng};
@@ -8,21 +8,21 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What a disk writes as a whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
 
-/// A walk through a history.
+/// A cursor over a history.
 #[derive(Debug)]
 pub struct Replay {
     events: Vec<Event>,
     at: usize,
-    /// Contents that are on the disk for sure.
+    /// Durable file contents.
     synced: BTreeMap<u64, Vec<u8>>,
-    /// What was done to contents since, in order.
+    /// Unsynced content changes, in order.
     pending: BTreeMap<u64, Vec<Event>>,
-    /// Names that are on the disk for sure.
+    /// Durable names.
     names: Names,
-    /// What was done to names since, in order.
+    /// Unsynced name changes, in order.
     pending_names: Vec<Event>,
 }
 
@@ -74,7 +74,7 @@ fn index(number: u64) -> usize {
 }
 
 impl Replay {
-    /// A walk that stands before the first event.
+    /// Creates a cursor before the first event.
     pub fn new(events: Vec<Event>) -> Replay {
         Replay {
             events,
@@ -86,7 +86,7 @@ impl Replay {
         }
     }
 
-    /// Goes on by one event and shows it; `None` at the end.
+    /// Applies and returns the next event, or `None` at the end.
     pub fn step(&mut self) -> Option<&Event> {
         let event = self.events.get(self.at)?;
         self.at += 1;
@@ -113,7 +113,7 @@ impl Replay {
         }
     }
 
-    /// Lays out in an empty folder what the disk could hold if the power went now.
+    /// Fills an empty folder with a random state that a power cut at this point could leave.
     pub fn cut(&self, random: &mut StdRng, into: &Path) -> io::Result<()> {
         let mut names = self.names.clone();
         let kept = random.random_range(0..=self.pending_names.len());
@@ -129,8 +129,8 @@ impl Replay {
         Ok(())
     }
 
-    /// What of a file could be on the disk: all, nothing, a beginning, or any sectors of what was
-    /// not synced.
+    /// Returns a file's synced content plus all, none, a prefix or random sectors of its unsynced
+    /// writes.
     fn content(&self, file: u64, random: &mut StdRng) -> Vec<u8> {
         let mut content = self.synced.get(&file).cloned().unwrap_or_default();
         let pending = self
@@ -156,7 +156,7 @@ impl Replay {
     }
 }
 
-/// Writes some sectors of an event; none if it is not `reached` by the disk.
+/// Applies random sectors of an event, or none if the event has not `reached` the disk.
 fn tear(content: &mut Vec<u8>, event: &Event, random: &mut StdRng, reached: bool) {
     match event {
         _ if !reached => {}
@@ -182,7 +182,7 @@ mod tests {
     use rand::SeedableRng;
 
     #[test]
-    fn what_was_synced_is_always_there_and_the_rest_is_torn_by_sectors() {
+    fn synced_data_survives_and_the_rest_tears_by_sector() {
         let write = |offset, byte| Event::Write {
             file: 1,
             offset,

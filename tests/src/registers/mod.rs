@@ -1,52 +1,54 @@
-//! Whether what several clients did to a register can be told as if one had done it after the other.
+//! A linearizability checker for concurrent reads and writes of a single register.
 //!
-//! A register holds one value. Each operation on it has a moment at which it was asked for and, unless
-//! nobody knows how it ended, one at which it was answered; it took effect at some moment between. The
-//! history is *linearizable* if such moments can be chosen so that every read finds what was written last.
-//! The search is exact: as time passes it keeps every state that the register can be in, each with the
-//! operations under way that it already counts (after Wing and Gong, and Lowe). It takes long only where
-//! many operations are under way at once. Whose values they are, and what a mixture of two is, is for the
-//! caller to say.
+//! Each operation has a start time and, unless its outcome is unknown, an end time. It takes effect
+//! at some point in between. A history is *linearizable* if those points can be chosen so that
+//! every read returns the latest write.
+//!
+//! The search is exact (after Wing and Gong, and Lowe). It tracks every possible register state,
+//! along with the pending operations already applied to it. It is slow only when many operations
+//! overlap. The caller maps data to values, including a mixture of two writes.
 
 use std::{
     collections::{BTreeSet, HashSet},
     fmt::Write,
 };
 
-/// What a register holds. The caller gives each write a value of its own, so that a read tells whose it is.
+/// A register value. The caller makes each written value unique, so that a read identifies its
+/// write.
 pub type Value = u64;
 
-/// What was done.
+/// The kind and value of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Deed {
-    /// It holds this from then on.
+    /// Stores this value.
     Write(Value),
-    /// It held this.
+    /// Returned this value.
     Read(Value),
 }
 
-/// One operation, in units of one clock.
+/// An operation. All times come from one clock.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// When it was asked for.
+    /// The time of the call.
     pub start: u64,
-    /// When it was answered; `None` if nobody knows whether it happened, or will.
+    /// The time of the reply, or `None` if the operation may take effect at any later time or
+    /// never.
     pub end: Option<u64>,
-    /// What it was.
+    /// The read or write.
     pub deed: Deed,
-    /// Who did it and how, for messages.
+    /// The client and its method, for display.
     pub by: String,
 }
 
-/// A state that the register can be in: what it holds, and which operations under way have happened.
+/// A possible state: the register's value, and the pending operations that have taken effect.
 type State = (Value, BTreeSet<usize>);
 
-/// Finds an order of the operations that explains all answers, or says which answer cannot be explained.
+/// Checks that the history is linearizable, or describes the first operation that is not.
 pub fn check(initial: Value, operations: &[Operation]) -> Result<(), String> {
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
     for (number, operation) in operations.iter().enumerate() {
         if operation.end.is_none() && !was_read(operation, operations) {
-            // It can be told as never having happened.
+            // An unobserved operation with an unknown outcome can be omitted.
             continue;
         }
         events.push((operation.start, false, number));
@@ -54,7 +56,7 @@ pub fn check(initial: Value, operations: &[Operation]) -> Result<(), String> {
             events.push((end, true, number));
         }
     }
-    // At the same moment questions come before answers: clocks are coarse, and this accuses nobody.
+    // Calls sort before replies at equal times, so a coarse clock causes no false failures.
     events.sort_unstable();
     let mut open: BTreeSet<usize> = BTreeSet::new();
     let mut states: HashSet<State> = HashSet::from([(initial, BTreeSet::new())]);
@@ -73,7 +75,7 @@ pub fn check(initial: Value, operations: &[Operation]) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether somebody read what an operation wrote.
+/// Whether any read returned the value that an operation wrote.
 fn was_read(operation: &Operation, operations: &[Operation]) -> bool {
     let Deed::Write(value) = operation.deed else {
         return false;
@@ -81,7 +83,7 @@ fn was_read(operation: &Operation, operations: &[Operation]) -> bool {
     operations.iter().any(|one| one.deed == Deed::Read(value))
 }
 
-/// The states in which `number` has happened by its answer, which no longer counts as under way.
+/// Returns the states in which operation `number` has taken effect and is no longer pending.
 fn answered(
     states: &HashSet<State>,
     number: usize,
@@ -113,8 +115,8 @@ fn answered(
     next
 }
 
-/// How many operations before the one that cannot be explained are told.
-const TOLD: usize = 15;
+/// The number of preceding operations that a failure message shows.
+const CONTEXT: usize = 15;
 
 fn explain(number: usize, states: &HashSet<State>, operations: &[Operation]) -> String {
     let wrong = &operations[number];
@@ -134,19 +136,19 @@ fn explain(number: usize, states: &HashSet<State>, operations: &[Operation]) -> 
         })
         .collect();
     around.sort_by_key(|one| one.start);
-    for one in &around[around.len().saturating_sub(TOLD)..] {
+    for one in &around[around.len().saturating_sub(CONTEXT)..] {
         let _ = writeln!(text, "  {}", line(one));
     }
     text
 }
 
-/// What is wrong with an answer, as far as a sentence can say it.
+/// Returns a one-line diagnosis of a non-linearizable operation.
 fn verdict(wrong: &Operation, operations: &[Operation]) -> String {
     let Deed::Read(value) = wrong.deed else {
         return "a read that was answered before rules it out".to_owned();
     };
     let Some(writer) = operations.iter().find(|one| one.deed == Deed::Write(value)) else {
-        return format!("{value} was never written, or is what it held at first");
+        return format!("{value} was never written, or is the initial value");
     };
     if wrong.end.is_some_and(|end| end < writer.start) {
         return format!("{value} was written only later");
@@ -158,11 +160,11 @@ fn verdict(wrong: &Operation, operations: &[Operation]) -> String {
     });
     match (newer, newer.and_then(|newer| newer.end)) {
         (Some(newer), Some(end)) => format!(
-            "it is old: {:?} had been answered {} us before it was asked",
+            "the value is old: {:?} completed {} us before the read began",
             newer.deed,
             (wrong.start - end) / 1000
         ),
-        _ => format!("an earlier read had found what came after {value}, or it came and went"),
+        _ => format!("an earlier read saw a value newer than {value}, or it was overwritten"),
     }
 }
 
@@ -186,40 +188,40 @@ mod tests {
     };
     use proptest::prelude::*;
 
-    fn history(told: &[(u64, u64, super::Deed)]) -> Vec<Operation> {
+    fn history(case: &[(u64, u64, super::Deed)]) -> Vec<Operation> {
         let one = |&(start, end, deed): &(u64, u64, super::Deed)| Operation {
             start,
             end: (end > 0).then_some(end),
             deed,
             by: "one".to_owned(),
         };
-        told.iter().map(one).collect()
+        case.iter().map(one).collect()
     }
 
     #[test]
-    fn what_one_could_have_done_passes() {
-        for told in [
+    fn linearizable_histories_pass() {
+        for case in [
             &[(1, 2, Write(1)), (3, 4, Read(1))][..],
             &[(1, 2, Read(0)), (3, 4, Write(1))],
-            // A write under way may be seen or not, and by the one and not yet by the other.
+            // A pending write may be visible to one read and not yet to another.
             &[(1, 9, Write(1)), (2, 3, Read(0)), (4, 5, Read(1))],
             &[(1, 9, Write(1)), (2, 6, Read(1)), (3, 5, Read(0))],
             // Two writes at once, in either order.
             &[(1, 5, Write(1)), (2, 4, Write(2)), (6, 7, Read(1))],
             &[(1, 5, Write(1)), (2, 4, Write(2)), (6, 7, Read(2))],
-            // Nobody knows how it ended: it may come much later, or never.
+            // A write with an unknown outcome may take effect much later, or never.
             &[(1, 0, Write(1)), (2, 3, Read(0)), (8, 9, Read(1))],
             &[(1, 0, Write(1)), (2, 3, Write(2)), (8, 9, Read(2))],
             // The same value twice is two writes.
             &[(1, 2, Write(1)), (3, 4, Write(0)), (5, 6, Read(0))],
         ] {
-            check(0, &history(told)).expect("linearizable");
+            check(0, &history(case)).expect("linearizable");
         }
     }
 
     #[test]
-    fn what_nobody_could_have_done_is_found() {
-        for (told, why) in [
+    fn non_linearizable_histories_fail() {
+        for (case, why) in [
             (&[(1, 2, Write(1)), (3, 4, Read(0))][..], "Read(0)"),
             (&[(1, 2, Read(1)), (3, 4, Write(1))], "only later"),
             (&[(1, 2, Write(1)), (3, 4, Read(7))], "never written"),
@@ -227,12 +229,12 @@ mod tests {
                 &[(1, 2, Write(1)), (3, 4, Write(2)), (5, 6, Read(1))],
                 "is old",
             ),
-            // Seen, and then not seen any more.
+            // A visible write disappears again.
             (
                 &[(1, 9, Write(1)), (2, 3, Read(1)), (4, 5, Read(0))],
                 "Read(0)",
             ),
-            // Two who see two writes in different orders.
+            // Two reads imply different orders of two writes.
             (
                 &[
                     (1, 5, Write(1)),
@@ -247,7 +249,7 @@ mod tests {
                 "Read(0)",
             ),
         ] {
-            let found = check(0, &history(told)).expect_err("not linearizable");
+            let found = check(0, &history(case)).expect_err("not linearizable");
             assert!(found.contains(why), "{found}");
         }
     }
@@ -272,8 +274,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_search_says_what_every_order_says(
-            told in prop::collection::vec((0_u64..20, 0_u64..6, any::<bool>(), 0_u64..4, 0..10), 0..7)
+        fn the_search_agrees_with_brute_force(
+            case in prop::collection::vec((0_u64..20, 0_u64..6, any::<bool>(), 0_u64..4, 0..10), 0..7)
         ) {
             let one = |(start, lasts, writes, value, known): (u64, u64, bool, u64, i32)| Operation {
                 start,
@@ -281,8 +283,8 @@ mod tests {
                 deed: if writes { Write(value) } else { Read(value) },
                 by: String::new(),
             };
-            let told: Vec<Operation> = told.into_iter().map(one).collect();
-            prop_assert_eq!(check(0, &told).is_ok(), slow_check(0, &told));
+            let case: Vec<Operation> = case.into_iter().map(one).collect();
+            prop_assert_eq!(check(0, &case).is_ok(), slow_check(0, &case));
         }
     }
 }
