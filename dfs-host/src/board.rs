@@ -1,12 +1,12 @@
-//! What is going on in a process at this moment, and since when: for people who ask why nothing
-//! moves. Whoever begins something that can last writes it on the board, and takes it off at its
-//! end.
+//! A registry of the operations in flight in a process, with their ages, for diagnosing stalls.
+//!
+//! An operation that may take long adds a row when it starts and drops the row when it ends.
 
 use crate::clock::Clock;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
-/// What is going on, the oldest first.
+/// The operations in flight, oldest first.
 pub struct Board<T> {
     clock: Arc<dyn Clock>,
     rows: Mutex<Rows<T>>,
@@ -15,7 +15,7 @@ pub struct Board<T> {
 struct Rows<T> {
     /// The number of the next row.
     next: u64,
-    /// By number, and so by age.
+    /// Keyed by row number, and therefore ordered by age.
     all: BTreeMap<u64, (Duration, T)>,
 }
 
@@ -40,7 +40,7 @@ impl<T> Board<T> {
         })
     }
 
-    /// Writes something on the board, until the row is dropped.
+    /// Registers an operation until the returned row is dropped.
     pub fn write(self: &Arc<Self>, what: T) -> Row<T> {
         let now = self.clock.monotonic();
         let mut rows = self.rows.lock();
@@ -53,8 +53,7 @@ impl<T> Board<T> {
         }
     }
 
-    /// What is on the board, and how long it has been there; the oldest first, and no more than
-    /// `most`.
+    /// Returns up to `most` operations with their ages, oldest first.
     pub fn read(&self, most: usize) -> Vec<(Duration, T)>
     where
         T: Clone,
@@ -66,27 +65,27 @@ impl<T> Board<T> {
         rows.map(aged).collect()
     }
 
-    /// How many rows there are.
+    /// Returns the number of rows.
     pub fn len(&self) -> usize {
         self.rows.lock().all.len()
     }
 
-    /// Whether nothing is going on.
+    /// Whether no operation is in flight.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// Something that is going on, until it is dropped.
+/// A guard that keeps an operation registered until it is dropped.
 #[derive(Debug)]
-#[must_use = "it is on the board until this is dropped"]
+#[must_use = "dropping the row unregisters the operation"]
 pub struct Row<T> {
     board: Arc<Board<T>>,
     number: u64,
 }
 
 impl<T> Row<T> {
-    /// Changes what is written there.
+    /// Updates the operation's description.
     pub fn change(&self, how: impl FnOnce(&mut T)) {
         if let Some((_, what)) = self.board.rows.lock().all.get_mut(&self.number) {
             how(what);
@@ -107,7 +106,7 @@ mod tests {
     use crate::clock::ManualClock;
 
     #[test]
-    fn what_goes_on_is_there_with_its_age_until_it_ends() {
+    fn an_operation_is_listed_with_its_age_until_it_ends() {
         let clock = Arc::new(ManualClock::new());
         let board = Board::new(clock.clone());
         assert!(board.is_empty());

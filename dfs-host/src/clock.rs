@@ -1,16 +1,16 @@
-//! The one place that reads clocks; everything else is handed a `now`.
+//! Monotonic and wall clocks behind a trait that tests can replace. No other code reads a clock.
 
 use dfs_proto::time::Timestamp;
 use nix::time::{ClockId, clock_gettime};
 use std::time::{Duration, SystemTime};
 
-/// A source of time. Deciders take moments as arguments; owners of mutable worlds hold a clock and
-/// read it once per event.
+/// A source of time. Pure logic takes the time as an argument; owners of mutable state hold a clock
+/// and read it once per event.
 pub trait Clock: Send + Sync + 'static {
-    /// Time since some moment before this process did anything; never goes back.
+    /// Returns the time since a fixed point before the process started. Never decreases.
     fn monotonic(&self) -> Duration;
 
-    /// What the calendar says. May jump.
+    /// Returns the wall-clock time, which may jump.
     fn wall(&self) -> Timestamp;
 }
 
@@ -18,11 +18,11 @@ pub trait Clock: Send + Sync + 'static {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 
-/// What is added to the time since the machine started, so that subtracting from it is safe.
+/// Offset added to the uptime, so that subtracting from it does not underflow.
 const HEAD_START: Duration = Duration::from_secs(3600);
 
 impl Clock for SystemClock {
-    /// The time that the machine was asleep counts: leases have run out while it was.
+    /// Includes time spent in suspend, because leases expire during it.
     fn monotonic(&self) -> Duration {
         let now = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has had it since 2.6.39");
         Duration::from(now) + HEAD_START
@@ -41,7 +41,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that stands still until a test moves it.
+/// A clock that moves only when a test advances it.
 #[derive(Debug, Default)]
 pub struct ManualClock {
     monotonic_ns: std::sync::atomic::AtomicU64,
@@ -53,7 +53,7 @@ impl ManualClock {
         ManualClock::default()
     }
 
-    /// Moves both clocks on.
+    /// Advances both the monotonic and the wall clock.
     pub fn advance(&self, by: Duration) {
         let nanos = u64::try_from(by.as_nanos()).expect("a test's step is below 584 years");
         self.monotonic_ns

@@ -1,7 +1,7 @@
-//! A data folder belongs to one process at a time, and is private to its user.
+//! Locks a data folder for one process and keeps it private to its user.
 //!
-//! The lock is flock(2) on the file `lock` in it, so that it ends with the process however that
-//! ends. The file says who holds it, for the message to the second comer.
+//! The lock is flock(2) on the folder's `lock` file, so it is released however the process ends.
+//! The file names the holder, for the error message of a second process.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -16,7 +16,7 @@ pub const LOCK_FILE: &str = "lock";
 /// The permission bits of the group and of other users.
 const SHARED: u32 = 0o077;
 
-/// The right to use a folder; ends when it is dropped.
+/// An exclusive lock on a folder, released on drop.
 #[derive(Debug)]
 pub struct FolderLock {
     _file: File,
@@ -25,25 +25,25 @@ pub struct FolderLock {
 /// Why a folder cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error("another {holder} uses {}; stop it first, or choose another folder", .path.display())]
     InUse {
         /// The folder.
         path: PathBuf,
-        /// Who uses it: `dfs-master (pid 4711)`.
+        /// The lock holder, such as `dfs-master (pid 4711)`.
         holder: String,
     },
-    /// It cannot be made or written to.
+    /// The folder cannot be created or written to.
     #[error("cannot use the folder {}: {source}; is it there, and does it belong to this user?", .path.display())]
     Unusable {
         /// The folder.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
 }
 
-/// Locks a folder for this process; makes it if it is not there.
+/// Locks a folder for this process, creating it if needed.
 pub fn lock(path: &Path) -> Result<FolderLock, FolderError> {
     let unusable = |source| FolderError::Unusable {
         path: path.to_owned(),
@@ -71,11 +71,14 @@ pub fn lock(path: &Path) -> Result<FolderLock, FolderError> {
     let program = std::env::current_exe().ok();
     let program = program.as_deref().and_then(Path::file_name);
     let program = program.map_or("process".into(), |name| name.to_string_lossy());
-    // For people, who do without where the disk is full.
+    // The holder's name is informational, so a full disk must not fail the lock.
     let emptied = file.set_len(0);
-    let told = emptied.and_then(|()| writeln!(file, "{program} (pid {})", std::process::id()));
-    if let Err(error) = told {
-        tracing::warn!("cannot say in {} who has it: {error}", path.display());
+    let recorded = emptied.and_then(|()| writeln!(file, "{program} (pid {})", std::process::id()));
+    if let Err(error) = recorded {
+        tracing::warn!(
+            "cannot record the lock holder in {}: {error}",
+            path.display()
+        );
     }
     Ok(FolderLock { _file: file })
 }
@@ -147,8 +150,8 @@ fn restrict_tree(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(metadata.mode() & !SHARED))
 }
 
-/// Says in a folder where its daemon listens, for people and scripts on this machine: who do without where the
-/// disk is full.
+/// Records the daemon's listen addresses in its folder, for local operators and scripts. A failure,
+/// such as a full disk, is only logged.
 pub fn note_addresses(folder: &Path, addresses: &[String]) {
     let text = addresses.join("\n") + "\n";
     let fresh = folder.join("address.new");
@@ -173,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_for_one() {
+    fn a_folder_lock_is_exclusive() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = folder.path().join("a/b");
         let first = lock(&path).expect("is free");
@@ -185,8 +188,8 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_cannot_be_is_named() {
-        let error = lock(Path::new("/proc/nothing/here")).expect_err("cannot be");
+    fn the_error_names_a_folder_that_cannot_be_created() {
+        let error = lock(Path::new("/proc/nothing/here")).expect_err("cannot be created");
         assert!(error.to_string().contains("/proc/nothing/here"), "{error}");
     }
 }

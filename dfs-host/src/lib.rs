@@ -1,7 +1,7 @@
-//! What every dfs process needs of the machine it runs on: clocks, disks, settings, logs, signals.
+//! Operating-system support for every dfs process: clocks, disks, settings, logs and signals.
 //!
-//! Stands between dfs-proto and the daemons. Everything in here could be said of any daemon; what
-//! knows a block or a name belongs elsewhere.
+//! The crate sits between dfs-proto and the daemons. Its code applies to any daemon; code about
+//! blocks or the namespace belongs elsewhere.
 
 pub mod board;
 pub mod clock;

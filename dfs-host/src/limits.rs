@@ -1,14 +1,14 @@
-//! What a process may have open.
+//! Raises the process's limit on open file descriptors.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// Lets this process open as many files and connections as whoever started it allows at all. The
-/// limit that counts at first (1024, mostly) is low for the sake of programs that use select(2).
+/// Raises the soft limit on open files to the hard limit. The usual soft limit of 1024 exists for
+/// programs that use select(2).
 pub fn open_files() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
     if let Err(error) = raised {
-        tracing::debug!("the limit of open files stays as it is: {error}");
+        tracing::debug!("cannot raise the limit on open files: {error}");
     }
 }
 
@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_that_is_allowed_may_be_used() {
+    fn the_soft_limit_is_raised_to_the_hard_limit() {
         open_files();
         let (now, most) = getrlimit(Resource::RLIMIT_NOFILE).expect("is known");
         assert_eq!(now, most);

@@ -1,4 +1,4 @@
-//! Logs: one line for each event on stderr, for people or for machines.
+//! Sets up logging to stderr: one line per event, as text or JSON.
 
 use clap::ValueEnum;
 use nix::{sys::stat::fstat, unistd};
@@ -38,38 +38,38 @@ const CRATES: &[&str] = &[
     "tokio_util",
 ];
 
-/// What is logged unless told otherwise.
+/// The filter used if none is configured.
 const DEFAULT_FILTER: &str = "info";
 
-/// What libraries log unless they are named. tarpc logs each call at INFO, each deadline that passes at
-/// ERROR (on both sides) and each call of a broken connection at WARN: all of that reaches a caller
-/// of ours as an error, and is logged where it is handled.
+/// Library log levels, unless the filter overrides them. tarpc logs each call at INFO, each expired
+/// deadline at ERROR on both sides, and each call on a broken connection at WARN. Those failures
+/// reach our callers as errors and are logged there.
 const LIBRARIES: &str = "tarpc=off,openraft=error";
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum LogFormat {
-    /// For people; coloured on a terminal.
+    /// Plain text; coloured on a terminal.
     #[default]
     Human,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// The settings of every program's logs, to be flattened into its own.
+/// Log settings that each program flattens into its own.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct LogSettings {
-    /// How log lines look
+    /// Format of log lines
     #[arg(long, value_enum, default_value_t)]
     pub log_format: LogFormat,
 
-    /// What is logged, as `level` and `module=level`
+    /// Log filter, as `level` and `module=level`
     #[arg(long, value_name = "FILTER", default_value = DEFAULT_FILTER, value_parser = parse_filter)]
     pub log: String,
 }
 
 impl LogSettings {
-    /// Begins to log so.
+    /// Initializes logging with these settings.
     pub fn init(&self) {
         init(self.log_format, &self.log);
     }
@@ -126,12 +126,12 @@ fn directive(text: &str) -> Result<String, String> {
 }
 
 fn chosen(filter: &str) -> Result<EnvFilter, ParseError> {
-    // What comes later counts.
+    // Later directives override earlier ones.
     EnvFilter::try_new(format!("{LIBRARIES},{filter}"))
 }
 
-/// Begins to log. A filter that cannot be read is reported and replaced by the usual one; a second call
-/// changes nothing.
+/// Initializes logging. An invalid filter is reported and replaced by the default. A second call
+/// has no effect.
 pub fn init(format: LogFormat, filter: &str) {
     let (chosen, error) = match chosen(filter) {
         Ok(chosen) => (chosen, None),
@@ -154,13 +154,13 @@ pub fn init(format: LogFormat, filter: &str) {
     let begun = match format {
         LogFormat::Json => registry.with(stderr.json().flatten_event(true)).try_init(),
         LogFormat::Human => {
-            let people = stderr
+            let human = stderr
                 .with_target(false)
                 .with_ansi(io::stderr().is_terminal());
             // The journal stamps each line itself.
             match is_journal() {
-                true => registry.with(people.without_time()).try_init(),
-                false => registry.with(people).try_init(),
+                true => registry.with(human.without_time()).try_init(),
+                false => registry.with(human).try_init(),
             }
         }
     };

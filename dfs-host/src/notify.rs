@@ -1,24 +1,24 @@
-//! What the service manager is told (sd_notify). Without one, nothing happens.
+//! Reports the daemon's state to systemd through sd_notify. Does nothing outside systemd.
 
 use sd_notify::NotifyState;
 
-/// The daemon serves.
+/// Reports that the daemon is serving.
 pub fn ready() {
-    tell(&[NotifyState::Ready]);
+    send(&[NotifyState::Ready]);
 }
 
-/// The daemon is going down.
+/// Reports that the daemon is shutting down.
 pub fn stopping() {
-    tell(&[NotifyState::Stopping]);
+    send(&[NotifyState::Stopping]);
 }
 
-/// What the daemon is doing, in one line for `systemctl status`.
+/// Sets the one-line status that `systemctl status` shows.
 pub fn status(line: &str) {
-    tell(&[NotifyState::Status(line)]);
+    send(&[NotifyState::Status(line)]);
 }
 
-fn tell(state: &[NotifyState<'_>]) {
+fn send(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
-        tracing::debug!(%error, "the service manager could not be told");
+        tracing::debug!(%error, "cannot notify the service manager");
     }
 }

@@ -1,12 +1,12 @@
-//! The threads that a daemon's tasks run on.
+//! Builds a daemon's tokio runtime.
 
 use std::{io, thread};
 use tokio::runtime::{Builder, Runtime};
 
-/// A runtime on so many threads; half of the processors, but at most 8, where nothing is said.
+/// Builds a runtime with `threads` threads. The default is half of the processors, at most 8.
 ///
-/// One thread does without the hand-overs between several, which cost more than they bring on a
-/// small machine: a request then wakes one thread and not two or three.
+/// A single thread avoids cross-thread hand-offs, which do not pay off on a small machine. A
+/// request then wakes one thread instead of two or three.
 pub fn runtime(threads: Option<u16>) -> io::Result<Runtime> {
     let processors = thread::available_parallelism().map_or(2, usize::from);
     let threads = threads.map_or((processors / 2).clamp(1, 8), usize::from);

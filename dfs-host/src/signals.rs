@@ -1,11 +1,11 @@
-//! Signals: SIGTERM and SIGINT ask a daemon to end; SIGHUP reopens its log file.
+//! Signal handling: SIGTERM and SIGINT shut a daemon down, and SIGHUP reopens its log file.
 
 use crate::logs;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// A token that SIGTERM or SIGINT cancels. Whoever presses Ctrl-C once more does not want to wait:
-/// a second SIGINT ends the process at once, as without a handler. To be called in a tokio runtime.
+/// Returns a token that SIGTERM or SIGINT cancels. A further SIGINT exits immediately, without a
+/// graceful shutdown. Must be called within a tokio runtime.
 pub fn shutdown() -> CancellationToken {
     let token = CancellationToken::new();
     let cancelled = token.clone();
@@ -43,7 +43,7 @@ async fn reopen_logs(mut hangup: Option<Signal>) {
 
 fn listen(kind: SignalKind) -> Option<Signal> {
     signal(kind)
-        .inspect_err(|error| tracing::error!(%error, "signals cannot be listened for"))
+        .inspect_err(|error| tracing::error!(%error, "cannot install a signal handler"))
         .ok()
 }
 

@@ -1,9 +1,8 @@
-//! Work that blocks, beside the tasks of a runtime.
+//! Runs blocking work on dedicated threads, or as runtime tasks under simulation.
 //!
-//! In a daemon it has threads of its own. In a simulation there is one thread, and its time is not
-//! the machine's: there, whatever would have a thread is a task of the runtime, so that the same
-//! seed gives the same run and a host that dies takes its work along. A thread that simulates says
-//! so once ([`simulate`]); all that is started on it asks [`simulated`].
+//! A simulation has one thread and virtual time. Running the work as tasks keeps a seed
+//! reproducible, and stops the work when its simulated host dies. The simulating thread calls
+//! [`simulate`] once; everything started on it checks [`simulated`].
 
 use std::{
     cell::Cell,
@@ -20,24 +19,24 @@ use tokio::{
     time::Instant,
 };
 
-/// How long a disk lets its next caller wait, in the simulation.
+/// Returns the simulated latency of the next disk call.
 pub type Latency = fn() -> Duration;
 
 thread_local! {
     static SIMULATION: Cell<Option<Latency>> = const { Cell::new(None) };
 }
 
-/// From now on this thread simulates machines: what blocks is a task, and takes so long.
+/// Puts this thread into simulation mode: blocking work runs as a task, delayed by `latency`.
 pub fn simulate(latency: Latency) {
     SIMULATION.set(Some(latency));
 }
 
-/// Whether this thread simulates, and how long work that blocks takes then.
+/// Returns the latency of blocking work if this thread is in simulation mode.
 pub fn simulated() -> Option<Latency> {
     SIMULATION.get()
 }
 
-/// Runs `work`, which blocks, beside the runtime's tasks. Fails if it panicked.
+/// Runs blocking `work` without stalling the runtime. Fails if the work panics.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
@@ -50,7 +49,7 @@ pub async fn blocking<T: Send + 'static>(
     }
 }
 
-/// Starts `work`, which blocks and ends by itself.
+/// Starts blocking `work` in the background. The work must end by itself.
 pub fn start(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     match simulated() {
         Some(latency) => {
@@ -67,45 +66,45 @@ pub fn start(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()>
     }
 }
 
-/// What a [`Stepper`] does after a step.
+/// The action of a [`Stepper`] after a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rest {
-    /// Takes the next step.
+    /// Runs the next step immediately.
     Not,
-    /// Waits for its bell, so long at the most.
+    /// Sleeps until woken, for at most this long.
     For(Duration),
-    /// Ends.
+    /// Exits the loop.
     Done,
 }
 
-/// Who takes steps that block, one after the other, and rests between them until its bell rings.
+/// A background loop that runs blocking steps in sequence, and sleeps between them until woken.
 pub struct Stepper {
-    bell: Arc<Bell>,
+    wakeup: Arc<Wakeup>,
     ended: watch::Receiver<()>,
 }
 
-struct Bell {
-    rung: AtomicBool,
-    /// The thread that listens, but for the simulation's tasks.
+struct Wakeup {
+    pending: AtomicBool,
+    /// The thread to wake; unset under simulation.
     thread: OnceLock<Thread>,
     task: Notify,
 }
 
 impl Stepper {
-    /// Starts it. A step learns whether the rest before it went on for as long as it was meant to:
-    /// a ring ends it, and one that comes while a step is taken ends the next one at once.
+    /// Starts the loop. The argument of `step` is true if the preceding sleep timed out. A wake-up
+    /// ends the current sleep or, during a step, the next one.
     pub fn start(
         name: &str,
         mut step: impl FnMut(bool) -> Rest + Send + 'static,
     ) -> io::Result<Stepper> {
-        let bell = Arc::new(Bell {
-            rung: AtomicBool::new(false),
+        let wakeup = Arc::new(Wakeup {
+            pending: AtomicBool::new(false),
             thread: OnceLock::new(),
             task: Notify::new(),
         });
-        // Dropped with the stepper's last step, also where that panics.
+        // The sender is dropped after the last step, even on a panic.
         let (end, ended) = watch::channel(());
-        let listening = Arc::clone(&bell);
+        let listening = Arc::clone(&wakeup);
         if let Some(latency) = simulated() {
             tokio::spawn(async move {
                 let _end = end;
@@ -135,33 +134,33 @@ impl Stepper {
                     };
                 }
             })?;
-            // Before anybody can ring: whoever rings finds it.
-            let _ = bell.thread.set(thread.thread().clone());
+            // Set before the stepper is returned, so every wake-up finds the thread.
+            let _ = wakeup.thread.set(thread.thread().clone());
         }
-        Ok(Stepper { bell, ended })
+        Ok(Stepper { wakeup, ended })
     }
 
-    /// Rings its bell.
+    /// Wakes the loop.
     pub fn ring(&self) {
-        self.bell.rung.store(true, Ordering::Release);
-        match self.bell.thread.get() {
+        self.wakeup.pending.store(true, Ordering::Release);
+        match self.wakeup.thread.get() {
             Some(thread) => thread.unpark(),
-            None => self.bell.task.notify_one(),
+            None => self.wakeup.task.notify_one(),
         }
     }
 
-    /// Waits until it has taken its last step.
+    /// Waits until the last step has finished.
     pub async fn ended(&self) {
-        // The sender says nothing, and is dropped at the end.
+        // The sender never sends; dropping it signals the end.
         let _ = self.ended.clone().changed().await;
     }
 }
 
-impl Bell {
-    /// Whether the bell was silent for so long.
+impl Wakeup {
+    /// Sleeps until woken. Returns true if `limit` elapsed first.
     fn rest(&self, limit: Duration) -> bool {
         let begun = Instant::now();
-        while !self.rung.swap(false, Ordering::Acquire) {
+        while !self.pending.swap(false, Ordering::Acquire) {
             let Some(left) = limit.checked_sub(begun.elapsed()) else {
                 return true;
             };
@@ -177,12 +176,12 @@ mod tests {
     use std::sync::mpsc;
 
     #[test]
-    fn a_stepper_rests_until_its_bell_rings_or_the_time_is_over() {
-        let (tell, told) = mpsc::sync_channel(0);
+    fn a_stepper_sleeps_until_woken_or_timed_out() {
+        let (sender, receiver) = mpsc::sync_channel(0);
         let mut steps = 0;
         let stepper = Stepper::start("test", move |rested| {
             steps += 1;
-            tell.send((steps, rested)).expect("heard");
+            sender.send((steps, rested)).expect("received");
             match steps {
                 1 => Rest::Not,
                 2 | 3 => Rest::For(Duration::from_secs(3600)),
@@ -191,33 +190,33 @@ mod tests {
             }
         });
         let stepper = stepper.expect("a thread");
-        assert_eq!(told.recv(), Ok((1, false)));
-        assert_eq!(told.recv(), Ok((2, false)));
+        assert_eq!(receiver.recv(), Ok((1, false)));
+        assert_eq!(receiver.recv(), Ok((2, false)));
         stepper.ring();
-        assert_eq!(told.recv(), Ok((3, false)));
+        assert_eq!(receiver.recv(), Ok((3, false)));
         stepper.ring();
-        assert_eq!(told.recv(), Ok((4, false)));
-        assert_eq!(told.recv(), Ok((5, true)));
+        assert_eq!(receiver.recv(), Ok((4, false)));
+        assert_eq!(receiver.recv(), Ok((5, true)));
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         runtime.expect("a runtime").block_on(stepper.ended());
-        assert!(told.recv().is_err(), "it ended");
+        assert!(receiver.recv().is_err(), "it ended");
     }
 
     #[test]
-    fn a_ring_during_a_step_ends_the_next_rest() {
-        let (tell, told) = mpsc::sync_channel(0);
+    fn a_wakeup_during_a_step_ends_the_next_sleep() {
+        let (sender, receiver) = mpsc::sync_channel(0);
         let (go, gate) = mpsc::sync_channel::<()>(0);
         let stepper = Stepper::start("test", move |rested| {
             gate.recv().expect("let go");
-            tell.send(rested).expect("heard");
+            sender.send(rested).expect("received");
             Rest::For(Duration::from_secs(3600))
         });
         let stepper = stepper.expect("a thread");
         stepper.ring();
         go.send(()).expect("waits");
-        assert_eq!(told.recv(), Ok(false));
-        // Without the ring it would rest for an hour.
+        assert_eq!(receiver.recv(), Ok(false));
+        // Without the wake-up, the stepper would sleep for an hour.
         go.send(()).expect("waits");
-        assert_eq!(told.recv(), Ok(false));
+        assert_eq!(receiver.recv(), Ok(false));
     }
 }

@@ -1,4 +1,4 @@
-//! The TOML file of settings: keys with one value or a list of values, all as text.
+//! Parses the TOML settings file into keys with one or more text values.
 //!
 //! This module checks encoding and syntax. The program's clap struct defines keys and values.
 

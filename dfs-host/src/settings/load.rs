@@ -1,9 +1,9 @@
-//! Filling a program's settings: flags before environment, before the file, before defaults.
+//! Loads a program's settings from flags, environment, file and defaults, in that precedence.
 //!
-//! A program describes its settings once, as a clap struct. Here each of them also becomes an
+//! A program describes its settings once, as a clap struct. Each setting also becomes an
 //! environment variable (`DFS_MINION_DISK_THREADS` for `--disk-threads` of `dfs-minion`) and a key
-//! of the file named by `--config` (`disk-threads = 8`). The loader trims and checks each value of
-//! the file and the environment, then hands it to clap as the default of its flag.
+//! in the `--config` file (`disk-threads = 8`). The loader trims and checks each value from the
+//! file and the environment, then hands it to clap as the flag's default.
 
 use super::{
     error::{Origin, SettingsError, WRONG},
@@ -56,13 +56,12 @@ pub fn load<T: Parser>(review: impl FnOnce(&T) -> Vec<Finding>) -> (T, Warnings)
     process::exit(i32::from(printed.is_err()))
 }
 
-/// The settings that this command line, the environment and the file give.
+/// Loads settings from `args`, the environment and the configured file.
 pub fn try_load<T: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<T, SettingsError> {
     fill(args, None).map(|loaded| loaded.settings)
 }
 
-/// The settings that this command line, the environment and a file at `path` with this text give;
-/// a file that the command line names is not read.
+/// Like [`try_load`], but uses `text` as the file at `path`. A file named in `args` is not read.
 pub fn try_load_text<T: Parser>(
     args: impl IntoIterator<Item = OsString>,
     path: &Path,
@@ -105,7 +104,7 @@ fn fill<T: Parser>(
         }
         findings.extend(relative(&arg, &setting));
         origins.insert(setting.key, setting.origin);
-        let values = setting.values.into_iter().map(kept);
+        let values = setting.values.into_iter().map(leaked);
         command = command.mut_arg(arg.get_id(), |arg| {
             arg.required(false).env(None).default_values(values)
         });
@@ -149,7 +148,7 @@ fn with_variables(command: Command) -> Command {
             return arg;
         }
         let name = format!("DFS_{program}_{}", arg.get_id());
-        arg.env(kept(name.to_uppercase().replace('-', "_")))
+        arg.env(leaked(name.to_uppercase().replace('-', "_")))
     });
     command.arg(check)
 }
@@ -278,8 +277,8 @@ fn unknown(command: &Command, key: &str) -> String {
     }
 }
 
-/// Text for as long as the process lives: settings are loaded once, and clap wants it so.
-fn kept(text: String) -> &'static str {
+/// Leaks a string, because clap needs `'static` text. Settings are loaded only once.
+fn leaked(text: String) -> &'static str {
     Box::leak(text.into_boxed_str())
 }
 
@@ -292,16 +291,16 @@ mod tests {
     #[derive(Parser, Debug, PartialEq)]
     #[command(name = "dfs-thing", version)]
     struct Thing {
-        /// Where
+        /// A list
         #[arg(long, value_delimiter = ',')]
         data: Vec<PathBuf>,
-        /// Who
+        /// A required value
         #[arg(long)]
         master: String,
-        /// How many
+        /// A number with a default
         #[arg(long, default_value_t = 3)]
         copies_min: u32,
-        /// Whether
+        /// A switch
         #[arg(long)]
         verbose: bool,
         /// A variable that every test process has

@@ -1,24 +1,24 @@
-//! Sizes and durations as people write them: `256MiB`, `1.5GB`, `75s`, `250ms`.
+//! Parses and formats sizes and durations with units: `256MiB`, `1.5GB`, `75s`, `250ms`.
 //!
 //! For use as value parsers: `#[arg(long, value_parser = parse_bytes)]`.
 
 use std::{fmt::Write, time::Duration};
 
-/// A text that is no size or no duration.
+/// The text is not a valid size or duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnitError {
-    /// It does not begin with a number.
+    /// The text does not begin with a number.
     #[error("{0:?} does not begin with a number; write it like {1}")]
     NoNumber(String, &'static str),
     /// The unit is unknown.
-    #[error("{0:?} is no unit; use one of {1}")]
+    #[error("{0:?} is not a unit; use one of {1}")]
     Unit(String, &'static str),
-    /// Larger than can be counted.
+    /// The value overflows 64 bits.
     #[error("{0:?} is too large")]
     TooLarge(String),
 }
 
-/// Names of units and what they stand for, the largest last.
+/// Unit names and their multipliers.
 type Units = &'static [(&'static str, u64)];
 
 const BYTES: Units = &[
@@ -82,7 +82,7 @@ fn parse(
     {
         return Err(no_number());
     }
-    // Beyond 18 places nothing of a fraction is left in a whole number of the smallest unit.
+    // Digits beyond 18 decimal places are worth less than the smallest unit.
     let fraction = &fraction[..fraction.len().min(18)];
     if whole.is_empty() || fraction.is_empty() {
         return Err(no_number());
@@ -100,7 +100,7 @@ fn parse(
     sum.ok_or_else(too_large)
 }
 
-/// Bytes for people, with three digits that say something: `812 B`, `1.50 GiB`, `37.2 MiB`.
+/// Formats a size with three significant digits: `812 B`, `1.50 GiB`, `37.2 MiB`.
 pub fn show_bytes(bytes: u64) -> String {
     const NAMES: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if bytes < 1024 {
@@ -126,7 +126,7 @@ pub fn show_bytes(bytes: u64) -> String {
     let mut shown = (rounded / tens).to_string();
     if places > 0 {
         let width = places as usize;
-        write!(shown, ".{:0width$}", rounded % tens).expect("a string takes everything");
+        write!(shown, ".{:0width$}", rounded % tens).expect("writing to a string cannot fail");
     }
     format!("{shown} {}", NAMES[name])
 }
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused_with_the_way_to_say_it() {
+    fn invalid_sizes_are_rejected_with_a_hint() {
         for (text, says) in [
             ("", "256MiB"),
             ("MiB", "256MiB"),
