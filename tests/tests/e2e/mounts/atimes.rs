@@ -1,4 +1,4 @@
-//! Access times in the manner of relatime: ext4 is the oracle.
+//! Tests relatime access times, with ext4 as the oracle.
 
 use dfs_tests::{
     cluster::{Cluster, Shape, is_root},
@@ -16,10 +16,10 @@ use std::{
 
 fn accessed(path: &Path) -> SystemTime {
     let found = fs::symlink_metadata(path).expect("there");
-    found.accessed().expect("Linux tells it")
+    found.accessed().expect("Linux has atimes")
 }
 
-/// All times of a file but that of the last access.
+/// Returns a file's mtime, ctime and size.
 fn changed(path: &Path) -> [i64; 5] {
     let found = fs::symlink_metadata(path).expect("there");
     let (written, changed) = (found.mtime(), found.ctime());
@@ -45,7 +45,7 @@ fn access_times_move_as_on_a_local_disk() {
     cluster.end();
 }
 
-/// A file, a directory and a link in a folder.
+/// Creates a file, a directory and a symlink in `folder`.
 fn three(folder: &Path) -> [PathBuf; 3] {
     let all = ["file", "directory", "link"].map(|name| folder.join(name));
     fs::write(&all[0], "content").expect("written");
@@ -64,7 +64,7 @@ fn read(three: &[PathBuf; 3]) {
 }
 
 #[test]
-fn what_was_read_is_told_to_the_master_and_what_is_set_stays() {
+fn access_times_reach_the_master_and_explicit_ones_win() {
     let mut cluster = Cluster::of(Shape {
         mounts: 2,
         ..Shape::default()
@@ -89,7 +89,7 @@ fn what_was_read_is_told_to_the_master_and_what_is_set_stays() {
         made.map(|(_, others)| others)
     );
 
-    // What is set after a read holds, on whatever mount, while the read is still to be told.
+    // An atime set on any mount overrides an earlier read that has not been reported yet.
     let old = UNIX_EPOCH + Duration::from_secs(1_000_000);
     for setter in [&there[0], &here[0]] {
         shell::ok(&format!("chmod 600 {}", here[0].display()));
@@ -104,7 +104,7 @@ fn what_was_read_is_told_to_the_master_and_what_is_set_stays() {
         assert_eq!(accessed(&there[0]), old, "{}", setter.display());
     }
 
-    // A read just before the end of a mount is told, too; and all of it outlives the master.
+    // Unmounting reports pending reads, and the times survive a master restart.
     read(&here);
     let times = here.each_ref().map(|path| accessed(path));
     assert!(times[0] > old);
@@ -117,7 +117,7 @@ fn what_was_read_is_told_to_the_master_and_what_is_set_stays() {
 }
 
 #[test]
-fn mounts_that_are_not_to_set_access_times_set_none() {
+fn mount_options_disable_access_time_updates() {
     let cluster = Cluster::start();
     let known = three(cluster.path());
     let mut known = known.each_ref().map(|path| accessed(path));
@@ -132,7 +132,7 @@ fn mounts_that_are_not_to_set_access_times_set_none() {
         let arguments = ["-o", options];
         let mut mount = Mount::new(options, &point, cluster.address(), &arguments, log);
         let these = ["file", "directory", "link"].map(|name| point.join(name));
-        // A new mount knows what the master does: mounts before it have told all they had to.
+        // A new mount sees the master's times: the earlier mounts have reported all their reads.
         assert_eq!(
             these.each_ref().map(|path| accessed(path)),
             known,

@@ -1,7 +1,7 @@
-//! How often a mount asks the master for what people do all day.
+//! Tests how many calls to the master common workloads cost.
 //!
-//! The master counts the calls of each session (`dfs status --json` shows them). `events`, which hangs and
-//! renews the session whatever the mount does, is not counted here.
+//! The master counts the calls of each session (`dfs status --json` shows them). The long poll
+//! `events` renews the session regardless of the workload and is not counted here.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -15,10 +15,10 @@ use std::{
     time::Duration,
 };
 
-/// How long it may take until nobody fights over the root any more.
+/// Timeout for contention on the root directory to subside.
 const SOON: Duration = Duration::from_secs(10);
 
-/// Calls by their names.
+/// Call counts by method name.
 type Calls = BTreeMap<String, u64>;
 
 /// A cluster whose calls are counted.
@@ -37,13 +37,14 @@ impl Counted {
         Counted { cluster, paths }
     }
 
-    /// Has the mounts tell what was read so far, which they do in the background.
+    /// Waits until the mounts have reported their access times, which they do in the background.
     fn settle(&self) {
         (0..self.paths.len()).for_each(|mount| self.cluster.wait_accesses_told(mount));
-        // What tells that was made and removed in the root, by one after the other: so often that nobody
-        // is leased it, perhaps, for a while.
+        // That wait creates and removes marker files in the root from each mount. The contention
+        // may suspend leases on the root for a while.
         for (mount, path) in self.paths.iter().enumerate() {
-            // Those that tests look at through the root, too; not read, because that is told as well.
+            // Also stats the directories that tests use. Listing them would cause new access
+            // reports.
             let inside = ["", "warm", "r"].map(|name| path.join(name));
             let look = || inside.iter().for_each(|one| drop(fs::metadata(one)));
             wait::until(SOON, "a lease on the root", || {
@@ -53,7 +54,7 @@ impl Counted {
         }
     }
 
-    /// What a mount has asked since the master started.
+    /// Returns a mount's calls since the master started.
     fn so_far(&self, mount: usize) -> Calls {
         let sessions = self.cluster.status().sessions.into_iter();
         let path = self.paths[mount].display().to_string();
@@ -63,7 +64,7 @@ impl Counted {
         calls
     }
 
-    /// What it asks while `body` runs.
+    /// Returns a mount's calls while `body` runs.
     fn during(&self, mount: usize, body: impl FnOnce()) -> Calls {
         let before = self.so_far(mount);
         body();
@@ -80,7 +81,7 @@ fn sum(calls: &Calls) -> u64 {
     calls.values().sum()
 }
 
-/// Files of a directory that is warm on both mounts.
+/// Creates a directory of files, caches them on both mounts, and returns their names.
 fn warm(counted: &Counted, files: usize) -> Vec<String> {
     fs::create_dir(counted.paths[0].join("warm")).expect("made");
     let names: Vec<String> = (0..files).map(|n| format!("warm/f{n}")).collect();
@@ -101,7 +102,7 @@ fn warm(counted: &Counted, files: usize) -> Vec<String> {
 }
 
 #[test]
-fn what_is_warm_asks_the_master_nothing() {
+fn cached_files_need_no_calls_to_the_master() {
     let counted = Counted::new();
     let names = warm(&counted, 200);
     for mount in [0, 1] {
@@ -144,12 +145,12 @@ fn a_second_git_status_asks_the_master_nothing() {
          git -c user.name=a -c user.email=a@example.org -c gc.auto=0 commit -qm one; git status -s"
     ));
     counted.settle();
-    // Without a lock of the index, which is a name that is made and removed each time.
+    // Avoids git's index lock, a file that is created and removed on every run.
     let mut quiet = counted.during(0, || {
         let said = shell::ok(&format!("git --no-optional-locks -C {at} status -s"));
         assert_eq!(said, "");
     });
-    // What was open before is closed at the master some time later, many files in one call.
+    // Closes of earlier files reach the master later, in batches.
     let closed = quiet.remove("close");
     assert!(closed <= Some(10), "{closed:?}");
     assert_eq!(quiet, Calls::new());
@@ -161,13 +162,13 @@ fn a_second_git_status_asks_the_master_nothing() {
 }
 
 #[test]
-fn reads_are_told_together_and_once() {
+fn access_times_are_reported_once_and_in_batches() {
     let counted = Counted::new();
-    let told = |mount| counted.so_far(mount).get("access").copied().unwrap_or(0);
+    let reports = |mount| counted.so_far(mount).get("access").copied().unwrap_or(0);
     let files = 200;
     let names = warm(&counted, files);
-    // One call for what tells that all is told; the rest was read within a few seconds.
-    let first = told(1);
+    // One call is for the marker file of `settle`. All other reads fell within a few seconds.
+    let first = reports(1);
     println!("{files} files read: {first} calls");
     assert!((1..=10).contains(&first), "{first}");
     let all = names.iter().map(|name| counted.paths[1].join(name));
@@ -177,7 +178,7 @@ fn reads_are_told_together_and_once() {
         all.join(" ")
     ));
     counted.settle();
-    assert_eq!(told(1), first + 1, "nothing but what tells that");
+    assert_eq!(reports(1), first + 1, "only the marker file is reported");
     counted.cluster.end();
 }
 
@@ -198,7 +199,7 @@ fn a_small_file_is_made_with_two_calls() {
     counted.cluster.end();
 }
 
-/// Entries that one call at the least brings, with a few calls to begin with.
+/// The minimum average number of entries per call, including a few initial calls.
 const LISTED_AT_ONCE: u64 = 500;
 
 #[test]
@@ -236,7 +237,7 @@ fn locks_of_a_file_that_one_mount_uses_ask_the_master_nothing() {
         shell::ok(&format!("sqlite3 {path} < {}", script.display()));
     });
     let asked = |name| calls.get(name).copied().unwrap_or(0);
-    // The first lock after it was opened; what is locked then is told when it is closed.
+    // Only the first lock after the open needs a call. Later locks are reported at close.
     assert!(asked("lock") <= 1, "{calls:?}");
     assert_eq!((asked("unlock"), asked("locks")), (0, 0), "{calls:?}");
     let rows = format!(

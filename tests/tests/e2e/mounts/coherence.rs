@@ -1,4 +1,4 @@
-//! Two machines cannot tell that they are two: what one mount has done, the other sees at once.
+//! Tests metadata coherence: a change on one mount is immediately visible on another.
 
 use dfs_tests::{
     cluster::{Cluster, Shape, is_root},
@@ -17,10 +17,10 @@ use std::{
     time::Duration,
 };
 
-/// Random steps, also in the short form.
+/// The number of random steps in the short form.
 const STEPS: usize = 400;
 
-/// Names that the steps play with.
+/// The number of distinct names that the steps use.
 const NAMES: usize = 6;
 
 fn two_mounts() -> Cluster {
@@ -30,7 +30,7 @@ fn two_mounts() -> Cluster {
     })
 }
 
-/// What one name should be.
+/// The expected state of one name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Wanted {
     /// `None` for a directory.
@@ -38,14 +38,14 @@ struct Wanted {
     mode: u32,
 }
 
-/// A directory that two mounts change in turn, and what it should be.
+/// A directory that two mounts change alternately, and its expected state.
 struct Play {
     mounts: [PathBuf; 2],
     wanted: BTreeMap<String, Wanted>,
     random: StdRng,
     step: usize,
-    /// The last steps, for whoever reads a failure.
-    told: VecDeque<String>,
+    /// The most recent steps, for failure messages.
+    trace: VecDeque<String>,
 }
 
 impl Play {
@@ -57,7 +57,7 @@ impl Play {
             wanted: BTreeMap::new(),
             random: StdRng::seed_from_u64(seed),
             step: 0,
-            told: VecDeque::new(),
+            trace: VecDeque::new(),
         }
     }
 
@@ -65,7 +65,7 @@ impl Play {
         format!("n{}", self.random.random_range(0..NAMES))
     }
 
-    /// One step through one of the mounts, and a look through both.
+    /// Applies one random change through one of the mounts.
     fn step(&mut self) -> io::Result<()> {
         self.step += 1;
         let at = self.mounts[self.random.random_range(0..2)].clone();
@@ -73,10 +73,10 @@ impl Play {
         let path = at.join(&name);
         let known = self.wanted.get(&name).cloned();
         let what = self.random.random_range(0..8);
-        if self.told.len() == 30 {
-            self.told.pop_front();
+        if self.trace.len() == 30 {
+            self.trace.pop_front();
         }
-        self.told
+        self.trace
             .push_back(format!("{} {what} {}", self.step, path.display()));
         let is_file = known.as_ref().is_some_and(|known| known.content.is_some());
         match (what, known) {
@@ -167,10 +167,10 @@ impl Play {
                     (w.content.is_none(), len, w.mode)
                 });
                 let mount = mount.display();
-                let told = &self.told;
+                let trace = &self.trace;
                 assert_eq!(
                     found, wanted,
-                    "step {step}: {name} through {mount}; {told:#?}"
+                    "step {step}: {name} through {mount}; {trace:#?}"
                 );
             }
         }
@@ -220,7 +220,7 @@ fn mounts_agree_over_a_restart_of_the_master() {
 }
 
 #[test]
-fn what_is_leased_is_answered_without_the_master() {
+fn leased_data_is_served_without_the_master() {
     let cluster = two_mounts();
     let dir = cluster.mounts[0].path().join("quiet");
     fs::create_dir(&dir).expect("made");
@@ -251,7 +251,7 @@ fn what_is_leased_is_answered_without_the_master() {
 }
 
 #[test]
-fn mounts_that_fight_over_a_directory_agree_in_the_end() {
+fn mounts_contending_for_a_directory_converge() {
     let cluster = two_mounts();
     let paths = [0, 1].map(|n: usize| cluster.mounts[n].path().join("storm"));
     fs::create_dir(&paths[0]).expect("made");
@@ -274,7 +274,7 @@ fn mounts_that_fight_over_a_directory_agree_in_the_end() {
     cluster.end();
 }
 
-/// Makes, moves, removes and looks at a few names; the longest that one operation took.
+/// Creates, renames, removes and stats a few names. Returns the longest operation's duration.
 fn fight(path: &Path, seed: u64) -> Duration {
     let mut random = StdRng::seed_from_u64(seed);
     let mut longest = Duration::ZERO;
@@ -289,7 +289,7 @@ fn fight(path: &Path, seed: u64) -> Duration {
         };
         longest = longest.max(watch.elapsed());
         if let Err(error) = done {
-            // Somebody else was faster: the name is gone, or is another file by now.
+            // Another thread won the race: the name is gone or refers to another file.
             let lost = [Some(libc::ENOENT), Some(libc::ESTALE)];
             assert!(lost.contains(&error.raw_os_error()), "{error}");
         }
@@ -297,10 +297,10 @@ fn fight(path: &Path, seed: u64) -> Duration {
     longest
 }
 
-/// The first knows without asking that a directory of its own has no such names. When others change it so
-/// often that all names are recalled at once, it has to take that back, too.
+/// A mount answers negative lookups locally in a directory that it created. Frequent remote changes
+/// recall all names at once, which must also invalidate those negative entries.
 #[test]
-fn a_name_that_was_not_there_is_seen_when_it_is() {
+fn a_remote_create_invalidates_the_negative_cache() {
     let cluster = two_mounts();
     for round in 0..10 {
         let paths = [0, 1].map(|n: usize| cluster.mounts[n].path().join(format!("d{round}")));
@@ -323,9 +323,9 @@ fn a_name_that_was_not_there_is_seen_when_it_is() {
     cluster.end();
 }
 
-/// As `exec 3<>fifo; rm fifo; cat <&3`, and a shell whose directory was removed.
+/// Models `exec 3<>fifo; rm fifo; cat <&3`, and a shell whose directory was removed.
 #[test]
-fn what_is_open_outlives_its_name_whoever_removes_it() {
+fn an_open_inode_survives_removal_by_any_mount() {
     let cluster = two_mounts();
     let here = cluster.mounts[0].path();
     for remover in &cluster.mounts {
@@ -344,10 +344,10 @@ fn what_is_open_outlives_its_name_whoever_removes_it() {
         fs::remove_file(there.join("fifo")).expect("removed");
         fs::remove_file(there.join("file")).expect("removed");
         for (what, open) in [("folder", &folder), ("fifo", &pipe), ("file", &file)] {
-            let told = open
+            let attr = open
                 .metadata()
                 .unwrap_or_else(|error| panic!("{what}: {error}"));
-            assert_eq!(told.nlink(), 0, "{what}");
+            assert_eq!(attr.nlink(), 0, "{what}");
         }
         pipe.write_all(b"still").expect("a pipe");
         let mut read = [0; 5];
@@ -360,7 +360,7 @@ fn what_is_open_outlives_its_name_whoever_removes_it() {
     cluster.end();
 }
 
-/// Editors save so: a listing that is under way must not miss the file.
+/// Editors save by rename. A listing in progress must not miss the replaced file.
 #[test]
 fn a_file_that_is_replaced_is_in_every_listing() {
     const FILES: usize = 2000;
@@ -373,12 +373,12 @@ fn a_file_that_is_replaced_is_in_every_listing() {
     for round in 0..10 {
         let mut listed = 0;
         for (nth, entry) in fs::read_dir(&dir).expect("opens").enumerate() {
-            let name = entry.expect("is told").file_name();
+            let name = entry.expect("is listed").file_name();
             listed += usize::from(name.to_string_lossy().starts_with('f'));
             if nth % 200 == 0 {
                 let saved = dir.join("saved");
                 fs::write(&saved, "").expect("made");
-                // One that has yet to be told, perhaps from what waits in memory.
+                // Replaces an entry that has not been returned yet but may already be buffered.
                 let after = dir.join(format!("f{}", (nth + 1100 + round) % FILES));
                 fs::rename(&saved, after).expect("replaced");
             }
@@ -389,7 +389,7 @@ fn a_file_that_is_replaced_is_in_every_listing() {
 }
 
 #[test]
-fn what_is_mounted_inside_stays_while_others_change_names() {
+fn a_bind_mount_survives_remote_namespace_changes() {
     if !is_root() {
         return println!("left out: binding a directory needs root");
     }
@@ -407,7 +407,7 @@ fn what_is_mounted_inside_stays_while_others_change_names() {
     let bind = format!("mount --bind {} {}", outside.display(), inside.display());
     shell::ok(&bind);
     for n in 0..100 {
-        // Looked at by one, changed by the other: recalled each time, and hot in the end.
+        // One mount caches and the other changes: each round recalls, until the directory is hot.
         let name = format!("n{n}");
         assert!(!busy[0].join(&name).exists());
         fs::write(busy[1].join(&name), "").expect("made");
@@ -431,9 +431,9 @@ fn a_frozen_mount_is_waited_for_no_longer_than_its_lease() {
     fs::rename(paths[0].join("a"), paths[0].join("b")).expect("moved");
     let took = watch.elapsed();
     cluster.mounts[1].daemon().thaw();
-    // Its lease, and another one if the machine stood still.
+    // Allows one lease term, plus another in case the machine stalled.
     assert!(took < Duration::from_secs(25), "a rename took {took:?}");
-    assert!(!paths[1].join("a").exists(), "it keeps what it may not");
+    assert!(!paths[1].join("a").exists(), "the old name is still cached");
     assert_eq!(fs::read(paths[1].join("b")).expect("read"), b"one");
     cluster.end();
 }

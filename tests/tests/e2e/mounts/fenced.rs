@@ -1,5 +1,6 @@
-//! A mount that dies or stands still while it holds bytes that are not synced, leases and locks: the
-//! others go on within a bound, and nothing is lost but what it had not synced.
+//! Tests fencing of a mount that dies or freezes while it holds unsynced data, leases and locks.
+//!
+//! The other mounts must continue within a bounded time, and only the unsynced data may be lost.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -14,14 +15,14 @@ use std::{
     time::Duration,
 };
 
-/// A session lasts 30 s after its last renewal, which is at the most 2.5 s before the fault; the rest is
-/// for a busy machine: if that stands still, all sessions are given another term.
+/// Timeout for a session to expire. It lasts 30 s after its last renewal, at most 2.5 s before the
+/// fault. The margin is for a busy machine: a stall renews all sessions.
 const TERM: Duration = Duration::from_secs(75);
 
-/// What nobody is waited for takes less, also on a busy machine.
+/// The time limit for an operation that waits for no other mount, even on a busy machine.
 const AT_ONCE: Duration = Duration::from_secs(4);
 
-/// Bytes of the files: more than the master keeps itself.
+/// The file size, above the inline limit.
 const BYTES: usize = 20_000;
 
 fn version(number: u64) -> Vec<u8> {
@@ -30,22 +31,22 @@ fn version(number: u64) -> Vec<u8> {
     bytes
 }
 
-/// What the mount that is lost has open and under way.
+/// The files that the failing mount has open.
 struct Held {
     /// Written and synced.
     synced: File,
     /// A whole file overwritten in one write, not synced.
     overwritten: File,
-    /// Made longer in one write, not synced.
+    /// Extended by one write, not synced.
     appended: File,
-    /// Made, written in one write, not synced.
+    /// Created and written once, not synced.
     fresh: File,
-    /// Locked whole, and written before.
+    /// Written earlier, then locked entirely.
     locked: File,
 }
 
 impl Held {
-    /// Everything is under way on `mine`; `others` has looked at all of it before.
+    /// Opens and writes the files on `mine`, after `others` has cached the existing ones.
     fn take(mine: &Path, others: &Path) -> io::Result<Held> {
         fs::create_dir(mine.join("quiet"))?;
         for name in ["closed", "overwritten", "appended", "locked", "quiet/file"] {
@@ -76,7 +77,7 @@ impl Held {
     }
 }
 
-/// The longest that one operation of the others waited, and for what.
+/// The duration and name of the surviving mount's longest operation.
 #[derive(Default)]
 struct Waits(Duration, String);
 
@@ -96,15 +97,15 @@ impl Waits {
     }
 }
 
-/// What the others find and do while the mount is gone.
+/// Verifies and changes the files on the surviving mount while the other is down.
 fn go_on(others: &Path, waits: &mut Waits) {
     let mut read = |name: &str| waits.time(&format!("read {name}"), || fs::read(others.join(name)));
-    assert!(read("closed") == version(1), "what was closed is whole");
+    assert!(read("closed") == version(1), "the closed file is intact");
     assert!(
         read("quiet/file") == version(1),
-        "what was only read is whole"
+        "the unmodified file is intact"
     );
-    assert!(read("synced") == version(2), "what was synced is whole");
+    assert!(read("synced") == version(2), "the synced file is intact");
     let overwritten = read("overwritten");
     assert!(
         overwritten == version(1) || overwritten == version(2),
@@ -114,13 +115,13 @@ fn go_on(others: &Path, waits: &mut Waits) {
     let (appended, both) = (read("appended"), [version(1), version(2)].concat());
     assert!(
         appended == version(1) || appended == both,
-        "its end is there or not: {} bytes",
+        "the append is all or nothing: {} bytes",
         appended.len()
     );
     let fresh = read("fresh");
     assert!(
         fresh.is_empty() || fresh == version(2),
-        "its bytes are there or not: {} bytes",
+        "the write is all or nothing: {} bytes",
         fresh.len()
     );
     let at = |name: &str| others.join(name);
@@ -132,7 +133,7 @@ fn go_on(others: &Path, waits: &mut Waits) {
     assert!(waits.time("read", || fs::read(at("new"))) == version(3));
 }
 
-/// Takes the lock that the mount had, and is so sure that its session is over.
+/// Takes the failed mount's lock, which proves that its session has ended.
 fn take_lock(others: &Path, waits: &mut Waits) -> File {
     let mut options = OpenOptions::new();
     let opened = options.read(true).write(true).open(others.join("locked"));
@@ -157,7 +158,7 @@ fn two_mounts() -> (Cluster, PathBuf, PathBuf) {
 }
 
 #[test]
-fn a_killed_mount_loses_only_what_it_had_not_synced() {
+fn a_killed_mount_loses_only_unsynced_data() {
     let (mut cluster, mine, others) = two_mounts();
     let held = Held::take(&mine, &others).expect("a healthy mount");
     cluster.mounts[0].kill();
@@ -174,11 +175,12 @@ fn a_killed_mount_loses_only_what_it_had_not_synced() {
 }
 
 #[test]
-fn a_mount_that_dies_with_the_master_holds_up_only_what_it_may_have_written() {
+fn a_mount_dying_with_the_master_blocks_only_reads_of_its_dirty_files() {
     let (mut cluster, mine, others) = two_mounts();
     fs::write(others.join("theirs"), version(1)).expect("writes");
     assert!(mine.join("theirs").exists());
-    // Elsewhere: a listing of where it is tells its size, and waits for that.
+    // Uses a subdirectory: listing the file's parent returns its size, and would wait for the
+    // writer.
     fs::create_dir(mine.join("away")).expect("is made");
     let held = File::create(mine.join("away/held")).expect("is made");
     held.write_all_at(&version(2), 0).expect("writes");
@@ -190,7 +192,7 @@ fn a_mount_that_dies_with_the_master_holds_up_only_what_it_may_have_written() {
     let names = waits.time("list", || fs::read_dir(&others).map(Iterator::count));
     assert_eq!(names, 2);
     assert!(waits.0 < AT_ONCE, "{:?} to {}", waits.0, waits.1);
-    let found = waits.time("read what was held", || fs::read(others.join("away/held")));
+    let found = waits.time("read the dirty file", || fs::read(others.join("away/held")));
     assert!(found.is_empty() || found == version(2), "{}", found.len());
     waits.time("create", || fs::write(others.join("new"), version(3)));
     waits.judge();
@@ -198,9 +200,9 @@ fn a_mount_that_dies_with_the_master_holds_up_only_what_it_may_have_written() {
     cluster.end();
 }
 
-/// It may not be answered for longer than a lease lasts, and not be fenced yet when it is back.
+/// A mount can be unresponsive for longer than its lease and return before it is fenced.
 #[test]
-fn what_a_frozen_mount_had_written_before_the_master_died_goes_over_nothing_newer() {
+fn a_frozen_mount_overwrites_no_newer_data_after_a_master_restart() {
     overtake_a_frozen_mount(false);
 }
 
@@ -236,7 +238,7 @@ fn overtake_a_frozen_mount(restart_again: bool) {
         cluster.restart_master();
     }
     cluster.mounts[0].daemon().thaw();
-    // It goes on in one session or the other, and has sent what it is going to.
+    // After this write the mount has resumed, in the old session or a new one, and has flushed.
     fs::write(mine.join("new"), "new").expect("goes on");
     drop(files);
     for _ in 0..2 {
@@ -254,7 +256,7 @@ fn overtake_a_frozen_mount(restart_again: bool) {
 }
 
 #[test]
-fn a_frozen_mount_says_what_it_lost_and_works_again() {
+fn a_frozen_mount_reports_lost_writes_and_recovers() {
     let (mut cluster, mine, others) = two_mounts();
     let held = Held::take(&mine, &others).expect("a healthy mount");
     cluster.mounts[0].daemon().freeze();
@@ -300,7 +302,7 @@ fn a_frozen_mount_says_what_it_lost_and_works_again() {
     cluster.end();
 }
 
-/// The mount has learned that its session is over, says so, and does nothing under a lock that it lost.
+/// Asserts that the mount logs the end of its session and rejects writes under the lost lock.
 fn fenced(cluster: &mut Cluster, held: &Held) {
     let log = cluster.mounts[0].daemon().log().to_owned();
     wait::until(TERM, "the mount to say that its session is over", || {
@@ -312,12 +314,12 @@ fn fenced(cluster: &mut Cluster, held: &Held) {
     assert_eq!(errno, Some(libc::EIO));
 }
 
-/// Both mounts see what the other does, without anybody having mounted anew.
+/// Asserts that both mounts see each other's changes, without a remount.
 fn go_on_together(mine: &Path, others: &Path) {
     for (here, there) in [(mine, others), (others, mine)] {
         for (round, name) in (10..).zip(["overwritten", "appended", "fresh", "locked", "after"]) {
             let file = File::create(here.join(name)).expect("is made");
-            file.lock().expect("nobody has it");
+            file.lock().expect("is unlocked");
             file.write_all_at(&version(round), 0).expect("writes");
             file.sync_all().expect("is synced");
             drop(file);

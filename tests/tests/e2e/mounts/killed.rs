@@ -1,4 +1,4 @@
-//! kill -9 of a mount while the kernel is being told to forget pages that somebody reads.
+//! Tests kill -9 of a mount while it invalidates pages that a process is reading.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -13,13 +13,13 @@ use std::{
 
 const BYTES: u64 = 8 << 20;
 
-/// How long who uses a mount may hang after it was killed.
+/// The longest that an application may hang after its mount is killed.
 const RELEASED: Duration = Duration::from_secs(5);
 
-/// A thread of the mount's waits, inside the kernel, for a page that is being read; the read waits for the mount. No
-/// signal ends that: somebody has to tell the kernel that nobody will answer.
+/// A mount thread waits in the kernel for a page under read, and that read waits for the mount. No
+/// signal breaks this deadlock: the FUSE connection must be aborted.
 #[test]
-fn who_reads_is_released_when_the_mount_is_killed_while_it_waits_for_the_kernel() {
+fn killing_a_mount_during_invalidation_releases_blocked_readers() {
     let mut cluster = Cluster::of(Shape {
         mounts: 2,
         ..Shape::default()
@@ -30,7 +30,7 @@ fn who_reads_is_released_when_the_mount_is_killed_while_it_waits_for_the_kernel(
     let file = File::open(&here).expect("opens");
     let theirs = File::options().write(true).open(&there).expect("opens");
     cluster.minions.iter().for_each(|minion| minion.freeze());
-    // Not in a scope, which would wait for them also when this fails.
+    // Unscoped threads: a scope would wait for them forever if the test fails.
     let reads = thread::spawn(move || file.read_at(&mut [0; 4096], 0));
     wait::until(RELEASED, "the read to be asked for", || {
         cluster.mounts[0].waiting() > Some(0)
@@ -45,7 +45,7 @@ fn who_reads_is_released_when_the_mount_is_killed_while_it_waits_for_the_kernel(
         reads.is_finished()
     });
     let read = reads.join().expect("ends");
-    read.expect_err("nobody answers");
+    read.expect_err("the mount is dead");
     cluster.minions.iter().for_each(|minion| minion.thaw());
     writes.join().expect("ends").expect("is written");
     cluster.mounts[0].restart();

@@ -1,4 +1,4 @@
-//! What several mounts see of each other.
+//! Tests coherence, locking and quotas across several mounts.
 
 mod atimes;
 mod bytes;

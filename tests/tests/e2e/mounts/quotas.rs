@@ -1,4 +1,4 @@
-//! Quotas on directories, as two mounts and `df` see them.
+//! Tests directory quotas through two mounts and `df`.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -17,7 +17,7 @@ use std::{
 const SOON: Duration = Duration::from_secs(20);
 const MIB: u64 = 1 << 20;
 
-/// One copy: what is written is not what is tested.
+/// Starts a cluster with a single replica, because replication is not under test.
 fn cluster(mounts: usize) -> Cluster {
     Cluster::of(Shape {
         minions: 1,
@@ -32,12 +32,12 @@ fn quota(arguments: &str) -> String {
     shell::ok(&format!("{} quota {arguments}", binary("dfs").display()))
 }
 
-/// Whether an error is that of a quota.
+/// Whether the error is EDQUOT.
 fn is_over(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::EDQUOT)
 }
 
-/// Writes a file of one byte's repeats and closes it: the error of either.
+/// Writes `bytes` constant bytes and closes the file. Returns the first write or close error.
 fn fill(path: &Path, bytes: u64) -> io::Result<()> {
     let file = File::create(path)?;
     let part = vec![7; 1 << 16];
@@ -50,7 +50,7 @@ fn fill(path: &Path, bytes: u64) -> io::Result<()> {
     kernel::close(file)
 }
 
-/// What `df` prints of a path, by the names of its columns.
+/// Returns the named `df` columns for a path.
 fn df(path: &Path, columns: &str) -> Vec<u64> {
     let said = shell::ok(&format!("df -B1 --output={columns} {}", path.display()));
     let line = said.lines().last().expect("a line of figures");
@@ -61,7 +61,7 @@ fn df(path: &Path, columns: &str) -> Vec<u64> {
 }
 
 #[test]
-fn what_a_quota_does_not_allow_is_refused_on_every_mount() {
+fn a_quota_is_enforced_on_every_mount() {
     let cluster = cluster(2);
     let [here, there] = [0, 1].map(|mount| cluster.mounts[mount].path().join("d"));
     fs::create_dir(&here).expect("a directory");
@@ -70,10 +70,10 @@ fn what_a_quota_does_not_allow_is_refused_on_every_mount() {
     assert_eq!(df(&there, "size,used,avail"), [8 * MIB, 0, 8 * MIB]);
     assert_eq!(df(&there, "itotal,iused,iavail"), [20, 1, 19]);
 
-    // Many small files end at the inodes, whoever makes them.
+    // Small files hit the inode limit, on either mount.
     for number in 0..19 {
         let at = if number % 2 == 0 { &here } else { &there };
-        fs::write(at.join(format!("small-{number}")), b"small").expect("there is room");
+        fs::write(at.join(format!("small-{number}")), b"small").expect("fits the quota");
     }
     for at in [&here, &there] {
         let error = File::create(at.join("one-more")).expect_err("there is no inode left");
@@ -82,10 +82,10 @@ fn what_a_quota_does_not_allow_is_refused_on_every_mount() {
         assert!(is_over(&error), "{error}");
     }
     assert_eq!(df(&here, "itotal,iused,iavail"), [20, 20, 0]);
-    fs::write(cluster.path().join("beside"), b"x").expect("elsewhere all goes on");
+    fs::write(cluster.path().join("beside"), b"x").expect("is outside the quota");
     fs::remove_file(there.join("small-0")).expect("removes");
 
-    // A big one ends at the bytes, and says so before all of it is sent.
+    // A large file hits the byte limit, and fails before all of it is sent.
     let big = here.join("small-2");
     let error = fill(&big, 24 * MIB).expect_err("it is larger than the quota");
     assert!(is_over(&error), "{error}");
@@ -96,25 +96,23 @@ fn what_a_quota_does_not_allow_is_refused_on_every_mount() {
     let left = df(&there, "used,avail");
     assert!(left[0] <= 8 * MIB, "{left:?}");
 
-    // What is there can be written over, and made less; then there is room again.
-    fill(&big, 7 * MIB).expect("there is room for so much");
+    // Existing data can be overwritten and truncated. Truncating frees quota.
+    fill(&big, 7 * MIB).expect("fits the quota");
     let file = OpenOptions::new().write(true).open(there.join("small-2"));
     let file = file.expect("opens");
     file.write_all_at(&vec![9; 4 << 20], MIB).expect("is taken");
     file.sync_all().expect("no byte more is stored");
-    file.set_len(MIB).expect("is made less");
+    file.set_len(MIB).expect("is truncated");
     drop(file);
-    fill(&there.join("small-4"), 5 * MIB).expect("there is room again");
+    fill(&there.join("small-4"), 5 * MIB).expect("fits after the truncate");
     let used = df(&here, "used")[0];
     assert!((6 * MIB..7 * MIB).contains(&used), "{used}");
-    let error = fill(&here.join("small-6"), 3 * MIB).expect_err("not for so much");
+    let error = fill(&here.join("small-6"), 3 * MIB).expect_err("exceeds the quota");
     assert!(is_over(&error), "{error}");
     fs::remove_file(here.join("small-4")).expect("removes");
-    // The other mount has closed it just now, and tells so within a moment.
-    wait::until(SOON, "nobody to have it open", || {
-        df(&here, "used")[0] < 4 * MIB
-    });
-    fill(&here.join("small-6"), 3 * MIB).expect("it is a place for others");
+    // The other mount has just closed the file, and reports the close shortly.
+    wait::until(SOON, "the last close", || df(&here, "used")[0] < 4 * MIB);
+    fill(&here.join("small-6"), 3 * MIB).expect("reuses the freed quota");
 
     let removed = quota(&format!("remove {}", there.display()));
     assert!(removed.contains("/d"), "{removed}");
@@ -130,7 +128,7 @@ fn a_write_beyond_the_quota_fails_and_smaller_ones_succeed() {
     quota(&format!("set {} --bytes 1MiB", at.display()));
     let file = File::create(at.join("file")).expect("is made");
     file.write_all_at(&[1; 1000], 0).expect("is taken");
-    file.sync_all().expect("there is room");
+    file.sync_all().expect("fits the quota");
     file.write_all_at(&[5; 100], 0).expect("is inside it");
     let wrote = file.write_all_at(&vec![2; 2 << 20], 1000);
     assert!(wrote.as_ref().is_err_and(is_over), "{wrote:?}");
@@ -141,20 +139,20 @@ fn a_write_beyond_the_quota_fails_and_smaller_ones_succeed() {
     assert_eq!(
         kept,
         [[5; 100].as_slice(), &[1; 900]].concat(),
-        "what was inside"
+        "accepted writes survive"
     );
-    file.write_all_at(&[3; 1000], 0).expect("inside it goes on");
+    file.write_all_at(&[3; 1000], 0).expect("overwrites");
     file.sync_all().expect("an overwrite fits");
-    wait::until(SOON, "the size to be what is committed", || {
+    wait::until(SOON, "the committed size", || {
         file.metadata().is_ok_and(|attr| attr.size() == 1000)
     });
     let error = kernel::fallocate(&file, 0, 0, 4 * MIB).expect_err("it never fits");
     assert!(is_over(&error), "{error}");
     file.set_len(1 << 30).expect("a hole takes nothing");
     file.write_all_at(&[4; 1000], 100 * MIB).expect("is taken");
-    file.sync_all().expect("there is room for so much");
+    file.sync_all().expect("fits the quota");
     assert_eq!(df(&at, "used")[0].div_ceil(4096), 1);
-    // What makes room does not wait for what has none.
+    // A truncate that frees space does not wait for writes that exceed the quota.
     let wrote = file.write_all_at(&vec![2; 2 << 20], 1 << 30);
     assert!(wrote.as_ref().err().is_none_or(is_over), "{wrote:?}");
     file.set_len(100 * MIB + 500).expect("is cut");
@@ -171,7 +169,7 @@ fn a_write_beyond_the_quota_fails_and_smaller_ones_succeed() {
 }
 
 #[test]
-fn a_quota_counts_what_was_there_while_it_changes() {
+fn a_new_quota_counts_an_existing_tree_during_changes() {
     let mut cluster = cluster(2);
     let at = cluster.path().join("d");
     for directory in 0..20 {
@@ -183,7 +181,7 @@ fn a_quota_counts_what_was_there_while_it_changes() {
     }
     let (inside, outside) = (at.join("0/deep"), cluster.path().join("outside"));
     fs::create_dir(&outside).expect("a directory");
-    // Somebody works in it meanwhile.
+    // Another mount changes the tree during the count.
     let busy = cluster.mounts[1].path().join("d");
     let work = shell::start(&format!(
         "cd {}; for i in $(seq 100); do echo more > m$i; mv m$i {}/deep/m$i; ln {}/deep/m$i l$i; done",
@@ -200,16 +198,16 @@ fn a_quota_counts_what_was_there_while_it_changes() {
         (!said.contains("counting")).then_some(())
     };
     assert!(wait::poll(SOON, counted).is_some(), "all is counted");
-    let told = shell::ok(&format!("find {} | wc -l", at.display()));
-    // A hard link is another name, and no inode.
-    let inodes: u64 = told.trim().parse::<u64>().expect("a number") - 100;
+    let listed = shell::ok(&format!("find {} | wc -l", at.display()));
+    // A hard link adds a name but no inode.
+    let inodes: u64 = listed.trim().parse::<u64>().expect("a number") - 100;
     assert_eq!(df(&at, "iused"), [inodes]);
     assert_eq!(df(&inside, "itotal,iused"), [10_000, inodes]);
     let stored = 20 * 30 * 100 + 100 * 5;
     let bytes = quota(&format!("show {}", inside.display()));
     assert!(bytes.contains("59.1 KiB"), "{stored} bytes: {bytes}");
 
-    // A quota inside is counted in both.
+    // A nested quota's content counts against both quotas.
     quota(&format!("set {} --inodes 40", inside.display()));
     let said = quota(&format!("list --master {}", cluster.address()));
     assert!(
@@ -233,7 +231,7 @@ fn a_quota_counts_what_was_there_while_it_changes() {
     cluster.end();
 }
 
-/// One inode moves with its count; what is more is for `mv` to copy.
+/// A single inode moves between quotas with its usage. A tree gets EXDEV, so `mv` copies it.
 fn renames_keep_the_counts(at: &Path, outside: &Path, inodes: u64) {
     fs::rename(at.join("1/deep/deeper/1"), outside.join("1")).expect("a file moves");
     assert_eq!(df(at, "iused"), [inodes - 1]);
@@ -248,7 +246,7 @@ fn renames_keep_the_counts(at: &Path, outside: &Path, inodes: u64) {
         outside.display()
     ));
     assert_eq!(df(at, "iused"), [inodes - 34]);
-    // A directory with a quota of its own is known as a whole.
+    // A directory with its own quota has a known total, so it can move.
     fs::rename(at.join("0/deep"), outside.join("deep")).expect("it moves");
     assert_eq!(df(at, "iused"), [inodes - 34 - 32]);
     assert_eq!(df(&outside.join("deep"), "itotal,iused"), [40, 32]);

@@ -1,5 +1,7 @@
-//! A log that every mount appends to: each record is there once, whole, and who reads along never sees
-//! what nobody wrote.
+//! Tests concurrent O_APPEND writes from several mounts.
+//!
+//! Each record must appear exactly once and intact. Concurrent readers must never see unwritten
+//! bytes.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -18,18 +20,18 @@ use std::{
     time::Duration,
 };
 
-/// What each record begins with; then its length and its id, 4 bytes each.
+/// The magic at the start of each record. The length and the id follow, 4 bytes each.
 const MARK: &[u8; 4] = b"dfsR";
 const HEAD: usize = 12;
 const RECORD_MAX: usize = 9000;
 
-/// A record: everything in it follows from its id and its length.
+/// Builds a record whose content is derived from its id and length.
 fn record(id: u32, len: usize) -> Vec<u8> {
     let mut record = vec![0; len];
-    let told = u32::try_from(len).expect("small");
-    pattern::fill(u64::from(id) << 32 | u64::from(told), 0, &mut record);
+    let length = u32::try_from(len).expect("small");
+    pattern::fill(u64::from(id) << 32 | u64::from(length), 0, &mut record);
     record[..4].copy_from_slice(MARK);
-    record[4..8].copy_from_slice(&told.to_le_bytes());
+    record[4..8].copy_from_slice(&length.to_le_bytes());
     record[8..HEAD].copy_from_slice(&id.to_le_bytes());
     record
 }
@@ -37,16 +39,15 @@ fn record(id: u32, len: usize) -> Vec<u8> {
 /// Reads a log from its beginning as it grows.
 #[derive(Default)]
 struct Tail {
-    /// Where the bytes begin that are not understood yet.
+    /// The offset of the first unparsed byte.
     at: u64,
     rest: Vec<u8>,
-    /// Ids, each with how often it came.
+    /// The number of occurrences of each id.
     found: BTreeMap<u32, usize>,
 }
 
 impl Tail {
-    /// Reads what the file's size says is there: all of it, or on a mount that `writes` itself what is
-    /// there already.
+    /// Reads up to the file's reported size. A short read is allowed on a mount that `writes` too.
     fn follow(&mut self, file: &File, writes: bool) -> Result<(), String> {
         let size = file.metadata().map_err(|error| error.to_string())?.len();
         let known = self.at + self.rest.len() as u64;
@@ -67,11 +68,11 @@ impl Tail {
             ));
         }
         self.rest.append(&mut bytes);
-        self.understand()
+        self.parse()
     }
 
-    /// Takes the whole records off; the last one may be under way.
-    fn understand(&mut self) -> Result<(), String> {
+    /// Verifies and consumes complete records. The last record may be incomplete.
+    fn parse(&mut self) -> Result<(), String> {
         while let Some((id, len)) = self.head()? {
             let wanted = record(id, len);
             let there = self.rest.len().min(len);
@@ -117,7 +118,7 @@ impl Tail {
     }
 }
 
-/// Appends records to the file, each with one write(2), through one open file or a new one for each.
+/// Appends records with one write(2) each. Reopens the file for each record unless `holds` is set.
 fn append(path: &Path, writer: u32, records: u32, holds: bool) -> io::Result<()> {
     let mut random = StdRng::seed_from_u64(u64::from(writer));
     let open = || OpenOptions::new().append(true).open(path);
@@ -136,13 +137,13 @@ fn append(path: &Path, writer: u32, records: u32, holds: bool) -> io::Result<()>
     Ok(())
 }
 
-/// How long a tail may need to see the last records when all is written and closed.
+/// Timeout for a reader to see the last records after all writers have closed the file.
 const SOON: Duration = Duration::from_secs(10);
 
-/// Between two looks of a tail, so that it leaves the writers a processor.
+/// The pause between a reader's polls, which leaves CPU time to the writers.
 const PACE: Duration = Duration::from_millis(1);
 
-/// Appends from the mounts in `from`, two writers each, and reads along on every mount.
+/// Appends with two writers on each mount in `from`, while every mount tails the log.
 fn append_and_follow(cluster: &Cluster, from: &[usize]) {
     let paths: Vec<PathBuf> = cluster
         .mounts
@@ -228,9 +229,9 @@ fn a_log_that_every_mount_appends_to_has_each_record_once() {
     cluster.end();
 }
 
-/// `: > log` while another process on the same mount appends: what comes after that is at the new end.
+/// After `: > log`, concurrent appends on the same mount land at the new end of the file.
 #[test]
-fn a_log_that_is_emptied_begins_anew() {
+fn appends_after_a_truncate_start_at_the_new_end() {
     let cluster = Cluster::of(Shape::default());
     let path = cluster.path().join("log");
     let mut options = OpenOptions::new();
@@ -253,7 +254,7 @@ fn a_log_that_is_emptied_begins_anew() {
                 Some(at) => Err(io::Error::other(format!("round {round}: a zero at {at}"))),
             }
         });
-        // Whatever went wrong: the writer waits for it.
+        // Stops the writer before any failure is reported, or it would run forever.
         over.store(true, Ordering::SeqCst);
         writer.join().expect("does not panic");
         emptied.expect("nothing but lines");
@@ -261,9 +262,9 @@ fn a_log_that_is_emptied_begins_anew() {
     cluster.end();
 }
 
-/// The same at the moment when both open it, and the mount does not know it yet: another wrote it.
+/// The truncating and the appending open race on an uncached file that another mount wrote.
 #[test]
-fn what_is_appended_while_another_opens_to_empty_has_no_hole_before_it() {
+fn an_append_racing_a_truncating_open_leaves_no_hole() {
     let cluster = Cluster::of(Shape {
         mounts: 2,
         ..Shape::default()
@@ -275,7 +276,7 @@ fn what_is_appended_while_another_opens_to_empty_has_no_hole_before_it() {
         fs::write(&elsewhere, [b'x'; 100]).expect("written");
         thread::scope(|scope| {
             let emptied = scope.spawn(|| File::create(&here));
-            // Sometimes a little before, sometimes a little after.
+            // Varies which open comes first.
             wait::last(Duration::from_micros(round % 10 * 100));
             let log = OpenOptions::new().append(true).open(&here);
             log.and_then(|mut log| log.write_all(b"line\n"))
@@ -288,9 +289,9 @@ fn what_is_appended_while_another_opens_to_empty_has_no_hole_before_it() {
     cluster.end();
 }
 
-/// As fdopen(3) does with "a".
+/// Sets O_APPEND with fcntl(2), as fdopen(3) does for mode "a".
 #[test]
-fn a_file_may_be_appended_to_from_some_time_on_and_no_more_later() {
+fn o_append_can_be_set_and_cleared_on_an_open_file() {
     let cluster = Cluster::of(Shape {
         mounts: 2,
         ..Shape::default()
@@ -327,14 +328,14 @@ fn a_file_may_be_appended_to_from_some_time_on_and_no_more_later() {
 }
 
 #[test]
-fn a_log_that_is_wrong_is_found() {
+fn the_checker_detects_a_corrupt_log() {
     let log = [record(1, 50), record(2, 5000), record(3, 12)].concat();
     let read = |bytes: &[u8]| {
         let mut tail = Tail {
             rest: bytes.to_vec(),
             ..Tail::default()
         };
-        tail.understand().map(|()| tail.found.len())
+        tail.parse().map(|()| tail.found.len())
     };
     assert_eq!(read(&log), Ok(3));
     assert_eq!(read(&log[..log.len() - 20]), Ok(1), "the last is under way");

@@ -1,4 +1,4 @@
-//! A file that is mapped into memory on one mount and written on another, and the other way round.
+//! Tests coherence between shared memory mappings and writes on different mounts.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -12,7 +12,7 @@ use std::{
     path::Path,
 };
 
-/// Bytes of the file: some pages, the last one not whole.
+/// The file size: several pages, the last one partial.
 const BYTES: usize = 5 * 4096 + 100;
 
 fn open(path: &Path) -> File {
@@ -34,8 +34,8 @@ impl Side {
         Side { name, file, map }
     }
 
-    /// Fails where the mapping, a read, or a read through a new open file is not what it should be.
-    fn look(&self, path: &Path, wanted: &[u8], after: &str) {
+    /// Asserts the content through the mapping, the open file and a fresh open.
+    fn verify(&self, path: &Path, wanted: &[u8], after: &str) {
         let mapped = self.map.read(0, BYTES);
         let mut read = vec![0; BYTES];
         let len = self.file.read_at(&mut read, 0).expect("reads");
@@ -51,7 +51,7 @@ impl Side {
             let differs: Vec<usize> = differs.collect();
             assert!(
                 differs.is_empty(),
-                "{how} on the {name} {after}: {} bytes from {} on are not what they should be",
+                "{how} on the {name} {after}: {} bytes from {} on are wrong",
                 differs.len(),
                 differs[0]
             );
@@ -59,11 +59,11 @@ impl Side {
     }
 }
 
-/// How a round changes bytes.
+/// The write methods that a round can use.
 const WAYS: [&str; 3] = ["a mapping and msync", "write", "write and fsync"];
 
-/// Changes random ranges on one side or the other, in each of `ways`, and looks from both after each.
-fn change_and_look(ways: &[&str]) {
+/// Changes random ranges on either mount using `ways`, and verifies both mounts after each change.
+fn change_and_verify(ways: &[&str]) {
     let cluster = Cluster::of(Shape {
         mounts: 2,
         ..Shape::default()
@@ -100,7 +100,7 @@ fn change_and_look(ways: &[&str]) {
         let from = side.name;
         let after = format!("after round {round}, {way} of {len} bytes at {at} on the {from}");
         for at in [1 - here, here] {
-            sides[at].look(&paths[at], &wanted, &after);
+            sides[at].verify(&paths[at], &wanted, &after);
         }
     }
     drop(sides);
@@ -108,18 +108,18 @@ fn change_and_look(ways: &[&str]) {
 }
 
 #[test]
-fn a_mapping_shows_what_another_mount_has_synced() {
-    change_and_look(&[WAYS[0], WAYS[2]]);
+fn a_mapping_shows_synced_writes_of_another_mount() {
+    change_and_verify(&[WAYS[0], WAYS[2]]);
 }
 
 #[test]
-fn a_mapping_shows_what_another_mount_has_written() {
-    change_and_look(&WAYS);
+fn a_mapping_shows_unsynced_writes_of_another_mount() {
+    change_and_verify(&WAYS);
 }
 
-/// A program that still runs has changed a file through a mapping, and has not synced it.
+/// A running program still has unsynced dirty pages in a mapping when the mount stops.
 #[test]
-fn a_mount_that_is_stopped_sends_what_was_changed_through_a_mapping() {
+fn a_stopping_mount_flushes_dirty_mapped_pages() {
     let mut cluster = Cluster::start();
     let path = cluster.path().join("mapped");
     fs::write(&path, vec![7; BYTES]).expect("is written");

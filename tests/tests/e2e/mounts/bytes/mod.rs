@@ -1,4 +1,4 @@
-//! What one mount reads of what another writes.
+//! Tests the coherence of file data across mounts.
 
 mod append;
 mod mapping;

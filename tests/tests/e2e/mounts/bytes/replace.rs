@@ -1,4 +1,4 @@
-//! A file that is written and at once renamed into place on one mount is whole and new on another.
+//! Tests that other mounts see complete, current content after a replacing rename or an overwrite.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-/// Bytes of a version: below what a master keeps itself, above it, and more than a piece of a block.
+/// Returns a version's size: below the inline limit, above it, or larger than one piece.
 fn len(version: u64) -> usize {
     [100, 5000, 70_000][usize::try_from(version % 3).expect("small")]
 }
@@ -30,7 +30,7 @@ fn content(version: u64) -> Vec<u8> {
     content
 }
 
-/// The version that a file holds whole, or what is wrong with it.
+/// Returns the version of an intact file, or a description of the mismatch.
 fn version(found: &[u8]) -> Result<u64, String> {
     let head = found.first_chunk::<8>();
     let head = head.ok_or_else(|| format!("{} bytes", found.len()))?;
@@ -52,7 +52,7 @@ fn version(found: &[u8]) -> Result<u64, String> {
 fn save(at: &Path, number: u64) -> io::Result<()> {
     let new = at.join("new");
     let mut file = File::create(&new)?;
-    // In two parts, so that a rename that passed by the second would show.
+    // Two writes expose a rename that overtakes the second one.
     let content = content(number);
     let (first, second) = content.split_at(content.len() / 2);
     file.write_all(first)?;
@@ -78,7 +78,7 @@ fn times(short: u64) -> u64 {
 fn a_file_renamed_right_after_its_write_is_new_and_whole_elsewhere() {
     let (cluster, paths) = two_mounts();
     for number in 1..=times(500) {
-        // Each mount in turn; the other reads at once.
+        // The mounts alternate as writer, and the other one reads immediately.
         let turn = usize::from(number % 2 == 0);
         save(&paths[turn], number).expect("is saved");
         let seen = &paths[1 - turn].join("file");
@@ -132,10 +132,10 @@ fn a_reader_never_finds_a_version_older_than_the_last_rename() {
     cluster.end();
 }
 
-/// Written over in place with as many bytes, which the kernel of the other mount has as they were: the first who
-/// opens it there has them forgotten, and the next come while that is under way.
+/// A same-size overwrite leaves stale pages in the other mount's kernel. The first open there
+/// invalidates them, and further opens arrive during that invalidation.
 #[test]
-fn all_who_open_a_file_at_once_see_what_was_written_over_elsewhere() {
+fn concurrent_opens_all_see_an_overwrite_by_another_mount() {
     let (cluster, [here, there]) = two_mounts();
     let path = there.join("file");
     let bytes = |round: u64| vec![round.to_le_bytes()[0]; 20_000];
@@ -148,7 +148,7 @@ fn all_who_open_a_file_at_once_see_what_was_written_over_elsewhere() {
                 for round in 1..=rounds {
                     barrier.wait();
                     let found = fs::read(here.join("file")).expect("is read");
-                    // Nobody stops, as the others wait for all.
+                    // Counts instead of panicking: the other threads wait at the barrier.
                     old.fetch_add(u64::from(found != bytes(round)), Ordering::Relaxed);
                     barrier.wait();
                 }
@@ -162,15 +162,15 @@ fn all_who_open_a_file_at_once_see_what_was_written_over_elsewhere() {
             barrier.wait();
         }
     });
-    assert_eq!(old.into_inner(), 0, "reads of what was written over");
+    assert_eq!(old.into_inner(), 0, "stale reads");
     cluster.end();
 }
 
-/// Two mounts write to one file without a pause, and take it from each other. A third only looks, and has its turn
-/// like them: an open, a read and the question for the size wait for those who came before, and not for a moment
-/// without a writer, which never comes.
+/// Two mounts write one file continuously and recall each other's leases, while a third only reads.
+/// Its open, read and stat must queue behind earlier requests. Waiting for the writers to pause
+/// would starve it.
 #[test]
-fn who_only_reads_is_answered_while_two_others_write() {
+fn two_writing_mounts_do_not_starve_a_reader() {
     let cluster = Cluster::of(Shape {
         mounts: 3,
         ..Shape::default()

@@ -1,5 +1,6 @@
-//! One mount, and two in turns, change one file in every way that there is, against a vector: what fsx
-//! does, and what it does not.
+//! An fsx-style test that checks random operations on one file against an in-memory model.
+//!
+//! It runs on one mount or alternates between two, and includes operations that fsx lacks.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -16,24 +17,24 @@ use std::{
     path::PathBuf,
 };
 
-/// The file is never larger.
+/// The maximum file size.
 const BYTES_MAX: usize = 300_000;
 
-/// Bytes that one operation is about, at the most.
+/// The maximum length of one operation.
 const LEN_MAX: usize = 70_000;
 
-/// What ends the turn of a mount.
+/// The action that ends a mount's turn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum End {
-    /// It closes the file, and opens it for its next turn.
+    /// Close the file, and reopen it for the next turn.
     Close,
-    /// It keeps the file open, and syncs it.
+    /// Sync the file and leave it open.
     Sync,
-    /// It keeps the file open.
+    /// Leave the file open without syncing.
     Nothing,
 }
 
-/// What can be done to a file, each with how often in proportion.
+/// The operations and their relative weights.
 const OPERATIONS: &[(&str, u32)] = &[
     ("read", 10),
     ("read directly", 4),
@@ -52,7 +53,7 @@ const OPERATIONS: &[(&str, u32)] = &[
     ("fdatasync", 2),
 ];
 
-/// The file on two mounts, and what it should be.
+/// The file on two mounts, and its expected content.
 struct Turns {
     paths: [PathBuf; 2],
     held: [Option<File>; 2],
@@ -60,19 +61,19 @@ struct Turns {
     model: Vec<u8>,
     random: StdRng,
     operation: u64,
-    /// The last operations, for whoever reads a failure.
-    told: VecDeque<String>,
+    /// The most recent operations, for failure messages.
+    trace: VecDeque<String>,
 }
 
 impl Turns {
-    fn tell(&mut self, what: String) {
-        if self.told.len() == 25 {
-            self.told.pop_front();
+    fn record(&mut self, what: String) {
+        if self.trace.len() == 25 {
+            self.trace.pop_front();
         }
-        self.told.push_back(format!("{}: {what}", self.operation));
+        self.trace.push_back(format!("{}: {what}", self.operation));
     }
 
-    /// Panics with the last operations where `found` is not what the file holds from `at` on.
+    /// Panics with the recent operations if `found` differs from the model at offset `at`.
     fn compare(&self, how: &str, at: usize, found: &[u8]) {
         let wanted = &self.model[at..(at + found.len()).min(self.model.len())];
         let differs = (0..wanted.len()).find(|n| found[*n] != wanted[*n]);
@@ -82,40 +83,40 @@ impl Turns {
         let first = differs.unwrap_or(wanted.len());
         let zeros = found[first..].iter().take_while(|byte| **byte == 0).count();
         panic!(
-            "{how}: byte {} is not what it should be ({zeros} zeros from there; {} of {} bytes); {:#?}\n{}",
+            "{how}: byte {} is wrong ({zeros} zeros from there; {} of {} bytes); {:#?}\n{}",
             at + first,
             found.len(),
             wanted.len(),
-            self.told,
+            self.trace,
             self.again(at + first),
         );
     }
 
-    /// What a byte is now, in every way to read it: whose cache is wrong, if one is.
+    /// Re-reads a byte, directly and buffered, on each mount, to identify a stale cache.
     fn again(&self, at: usize) -> String {
-        let mut told = format!("wanted {}", self.model[at]);
+        let mut trace = format!("wanted {}", self.model[at]);
         for (flags, how) in [(libc::O_DIRECT, "directly"), (0, "through pages")] {
             for (mount, path) in self.paths.iter().enumerate() {
                 let opened = OpenOptions::new().read(true).custom_flags(flags).open(path);
                 let mut found = [0];
                 let read = opened.and_then(|file| file.read_exact_at(&mut found, at as u64));
                 let found = read.map(|()| found[0]);
-                let _ = write!(told, "; {how} through mount {mount} {found:?}");
+                let _ = write!(trace, "; {how} through mount {mount} {found:?}");
             }
         }
-        told
+        trace
     }
 
-    /// A range of the file, perhaps beyond its end.
+    /// Picks a random range that may extend beyond the end of the file.
     fn range(&mut self, end: usize) -> (usize, usize) {
         let at = self.random.random_range(0..=end.min(BYTES_MAX - 1));
         let len = self.random.random_range(1..=LEN_MAX.min(BYTES_MAX - at));
-        // Many small ones, as programs do.
+        // Favours small ranges, as real programs do.
         let small = self.random.random_bool(0.4);
         (at, if small { len.min(900) } else { len })
     }
 
-    /// A range within the file, if it has any bytes.
+    /// Picks a random range within the file, unless the file is empty.
     fn range_within(&mut self) -> Option<(usize, usize)> {
         let size = self.model.len().checked_sub(1)?;
         let (at, len) = self.range(size);
@@ -134,7 +135,7 @@ impl Turns {
         self.model[at..at + bytes.len()].copy_from_slice(bytes);
     }
 
-    /// One turn of one mount: some operations, and what ends it; the other one looks.
+    /// Runs a few operations on one mount, ends its turn, and verifies both mounts.
     fn turn(&mut self) -> io::Result<()> {
         let mount = self.random.random_range(0..2);
         let file = match self.held[mount].take() {
@@ -161,9 +162,9 @@ impl Turns {
         }
         for through in [1 - mount, mount] {
             let size = fs::metadata(&self.paths[through])?.len();
-            let told = &self.told;
+            let trace = &self.trace;
             let wanted = self.model.len() as u64;
-            assert_eq!(size, wanted, "the size through mount {through}: {told:#?}");
+            assert_eq!(size, wanted, "the size through mount {through}: {trace:#?}");
         }
         if self.random.random_bool(0.1) {
             for through in [1 - mount, mount] {
@@ -183,11 +184,11 @@ impl Turns {
                 let Some((at, len)) = self.range_within() else {
                     return Ok(());
                 };
-                self.tell(format!("{through}: {len} bytes at {at}"));
+                self.record(format!("{through}: {len} bytes at {at}"));
                 match what {
                     "write a mapping" => self.write_mapping(file, at, len),
                     "copy" => self.copy(file, at, len),
-                    "punch" | "zero" => self.give_up(what, file, at, len),
+                    "punch" | "zero" => self.punch_or_zero(what, file, at, len),
                     _ => self.read(what, mount, file, (at, len)),
                 }
             }
@@ -233,7 +234,7 @@ impl Turns {
     }
 
     fn copy(&mut self, file: &File, from: usize, len: usize) -> io::Result<()> {
-        // Not over itself, which is refused.
+        // The kernel rejects overlapping ranges.
         let to = match self.random.random_bool(0.5) {
             true => from + len,
             false => from.saturating_sub(len),
@@ -243,7 +244,7 @@ impl Turns {
         while done < len {
             let (source, target) = ((from + done) as u64, (to + done) as u64);
             let copied = kernel::copy_range((file, source), (file, target), len - done)?;
-            assert_ne!(copied, 0, "bytes to copy are there: {:#?}", self.told);
+            assert_ne!(copied, 0, "bytes to copy are there: {:#?}", self.trace);
             done += copied;
         }
         let bytes = self.model[from..from + len].to_vec();
@@ -251,7 +252,7 @@ impl Turns {
         Ok(())
     }
 
-    fn give_up(&mut self, what: &str, file: &File, at: usize, len: usize) -> io::Result<()> {
+    fn punch_or_zero(&mut self, what: &str, file: &File, at: usize, len: usize) -> io::Result<()> {
         let mode = match what {
             "punch" => libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE,
             _ => libc::FALLOC_FL_ZERO_RANGE | libc::FALLOC_FL_KEEP_SIZE,
@@ -265,7 +266,7 @@ impl Turns {
         let size = self.model.len();
         let beyond = (size + 5000).min(BYTES_MAX - 1);
         let (at, len) = self.range(beyond);
-        self.tell(format!(
+        self.record(format!(
             "{what} through mount {mount}: {len} bytes at {at}, {size} before"
         ));
         match what {
@@ -325,11 +326,11 @@ fn take_turns(mounts: usize, end: End, operations: u64) {
         model: Vec::new(),
         random: StdRng::seed_from_u64(11),
         operation: 0,
-        told: VecDeque::new(),
+        trace: VecDeque::new(),
     };
     while turns.operation < operations {
         let done = turns.turn();
-        done.unwrap_or_else(|error| panic!("{error}: {:#?}", turns.told));
+        done.unwrap_or_else(|error| panic!("{error}: {:#?}", turns.trace));
     }
     drop(turns);
     cluster.end();

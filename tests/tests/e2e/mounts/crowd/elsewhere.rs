@@ -1,5 +1,5 @@
-//! While one mount makes, moves and removes a thousand names a second, another goes on in its own
-//! directories as if nothing was.
+//! Tests that 1,000 namespace changes a second on one mount do not disturb unrelated directories on
+//! another.
 
 use dfs_tests::{
     cluster::{Cluster, Shape, is_root},
@@ -16,14 +16,15 @@ use std::{
     time::Duration,
 };
 
-/// Names that are changed in a second, by all threads.
+/// Namespace changes per second, across all threads.
 const RATE: u32 = 1000;
 const THREADS: u32 = 8;
 
-/// Files of the quiet directory.
+/// The number of files in the quiet directory.
 const QUIET: usize = 200;
 
-/// Makes, moves and removes names until it is over, at its share of the rate; counts what it did.
+/// Creates, renames and removes files at one thread's share of the rate until `over` is set. Counts
+/// the operations in `done`.
 fn storm(folder: &Path, over: &AtomicBool, done: &AtomicU64) {
     let clock = Stopwatch::start();
     let pace = Duration::from_secs(1) / (RATE / THREADS);
@@ -36,7 +37,7 @@ fn storm(folder: &Path, over: &AtomicBool, done: &AtomicU64) {
             &|| fs::remove_file(&moved),
         ];
         for step in steps {
-            step().expect("nobody else is here");
+            step().expect("the directory is private to this thread");
             done.fetch_add(1, Ordering::Relaxed);
             due += pace;
             wait::last(due.saturating_sub(clock.elapsed()));
@@ -47,7 +48,7 @@ fn storm(folder: &Path, over: &AtomicBool, done: &AtomicU64) {
     }
 }
 
-/// The median time of a stat of the files of a quiet directory, one after the other.
+/// Returns the median latency of sequential stats in the quiet directory.
 fn stat_median(quiet: &Path, rounds: usize) -> Duration {
     let names: Vec<PathBuf> = (0..QUIET).map(|n| quiet.join(format!("f{n}"))).collect();
     let mut took: Vec<Duration> = Vec::new();
@@ -61,7 +62,7 @@ fn stat_median(quiet: &Path, rounds: usize) -> Duration {
     took[took.len() / 2]
 }
 
-/// What stays on the mount that is left alone, looked at again and again.
+/// State on the quiet mount that must survive: a bind mount, inotify watches and an open file.
 struct Stays {
     inside: PathBuf,
     bound: Option<PathBuf>,
@@ -73,35 +74,35 @@ struct Stays {
 impl Stays {
     fn look(&self) {
         if let Some(bound) = &self.bound {
-            let found = fs::read(bound.join("file")).expect("what is bound stays bound");
+            let found = fs::read(bound.join("file")).expect("the bind mount survives");
             assert_eq!(found, b"bound");
         }
         let lost = libc::IN_IGNORED | libc::IN_UNMOUNT | libc::IN_DELETE_SELF | libc::IN_MOVE_SELF;
         for (_, what) in self.watches.happened().expect("the watches can be read") {
-            assert_eq!(what & lost, 0, "a watch went: {what:x}");
+            assert_eq!(what & lost, 0, "a watch was lost: {what:x}");
         }
         let (mut found, mut wanted) = (vec![0; 9000], vec![0; 9000]);
         self.open.read_exact_at(&mut found, 0).expect("stays open");
         pattern::fill(6, 0, &mut wanted);
-        assert!(found == wanted, "an open file stays what it was");
+        assert!(found == wanted, "the open file is unchanged");
     }
 
-    /// The watch still tells.
-    fn tells(&self) {
+    /// Asserts that the watch still delivers events.
+    fn assert_watch_works(&self) {
         File::create(self.inside.join("told")).expect("made");
-        let (mut told, soon) = (false, Duration::from_secs(5));
+        let (mut notified, soon) = (false, Duration::from_secs(5));
         wait::until(soon, "an event of the watched directory", || {
             let events = self.watches.happened().expect("can be read");
             let is_it = |(number, what): &(i32, u32)| {
                 *number == self.watched && what & libc::IN_CREATE != 0
             };
-            told |= events.iter().any(is_it);
-            told
+            notified |= events.iter().any(is_it);
+            notified
         });
     }
 }
 
-/// A process that stands in `inside` and fails when the kernel no longer knows where that is.
+/// Starts a process with `inside` as its working directory. It fails if the kernel loses that path.
 fn stand(inside: &Path, stop: &Path) -> shell::Running {
     shell::start(&format!(
         "cd {inside}
@@ -132,7 +133,7 @@ fn a_thousand_names_a_second_elsewhere_disturb_nothing() {
         .collect();
     for folder in &folders {
         fs::create_dir_all(folder).expect("made");
-        // The calm mount has looked at them once, so that it is told of what changes.
+        // The quiet mount lists each directory once, so that it receives recalls for them.
         let name = folder.strip_prefix(&busy).expect("below it");
         assert_eq!(fs::read_dir(calm.join(name)).expect("listed").count(), 0);
     }
@@ -161,7 +162,7 @@ fn a_thousand_names_a_second_elsewhere_disturb_nothing() {
     let during = meanwhile[meanwhile.len() / 2];
     println!("{rate:.0} names a second; a stat took {before:?} before, {during:?} meanwhile");
     stays.look();
-    stays.tells();
+    stays.assert_watch_works();
     fs::write(&stop, "").expect("the local file system works");
     let ended = standing.end(lasts * 2 + Duration::from_secs(60));
     assert!(ended.status.success(), "{}: {}", ended.status, ended.output);
@@ -169,9 +170,9 @@ fn a_thousand_names_a_second_elsewhere_disturb_nothing() {
         shell::ok(&format!("umount {}", bound.display()));
     }
     drop(stays);
-    // The machine may have become slower, which is not what is measured, and no excuse for much.
+    // Compensates, up to a limit, for the machine itself having slowed down.
     let before = before.max(stat_median(&quiet, 50).min(before * 3));
-    // On a busy machine with two processors the storm itself takes what a stat needs.
+    // On a busy two-core machine the storm competes with the stats for CPU time.
     let most = if long() { 2 } else { 4 };
     assert!(
         during <= before * most,

@@ -1,4 +1,4 @@
-//! A large directory that is listed while others change it.
+//! Tests listing a large directory while other mounts change it.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -22,7 +22,7 @@ fn stays(number: usize) -> String {
     format!("stays-{number:07}")
 }
 
-/// Makes names that stay, from all mounts.
+/// Creates the permanent entries through the given mounts.
 fn fill(folders: &[&Path], names: usize) {
     thread::scope(|scope| {
         for filler in 0..FILLERS {
@@ -36,14 +36,14 @@ fn fill(folders: &[&Path], names: usize) {
     });
 }
 
-/// Makes, moves and removes other names all over the directory until it is over.
-fn change(folder: &Path, who: usize, over: &AtomicBool, changes: &AtomicU64) {
+/// Creates, renames and removes temporary entries throughout the directory until `over` is set.
+fn change(folder: &Path, writer: usize, over: &AtomicBool, changes: &AtomicU64) {
     for round in 0_u64.. {
         if over.load(Ordering::SeqCst) {
             return;
         }
-        // Before, between and after those that stay, whatever order they are listed in.
-        let name = |kind: &str| folder.join(format!("{kind}{who}-{}", round % 50));
+        // These names fall before, between and after the permanent ones, in any listing order.
+        let name = |kind: &str| folder.join(format!("{kind}{writer}-{}", round % 50));
         File::create(name("a")).expect("is made");
         fs::rename(name("a"), name("z")).expect("is moved");
         fs::remove_file(name("z")).expect("is removed");
@@ -51,7 +51,7 @@ fn change(folder: &Path, who: usize, over: &AtomicBool, changes: &AtomicU64) {
     }
 }
 
-/// One listing, to its end: nothing twice, and nothing missing that was there all the time.
+/// Lists the directory once, asserting no duplicates and no missing permanent entries.
 fn list(folder: &Path, names: usize) {
     let mut found = HashSet::new();
     for entry in fs::read_dir(folder).expect("opens") {
@@ -76,7 +76,7 @@ fn list(folder: &Path, names: usize) {
 }
 
 #[test]
-fn a_large_directory_is_listed_whole_while_others_change_it() {
+fn a_large_listing_is_complete_during_remote_changes() {
     let cluster = Cluster::of(Shape {
         mounts: 3,
         ..Shape::default()
@@ -89,18 +89,18 @@ fn a_large_directory_is_listed_whole_while_others_change_it() {
         .collect();
     fs::create_dir(&folders[0]).expect("made");
     let watch = Stopwatch::start();
-    // A million are made by one mount, which need not tell the others of each.
+    // The long form creates its million files on one mount, which avoids a recall per file.
     let from = if long() { 1 } else { folders.len() };
     let from: Vec<&Path> = folders[..from].iter().map(PathBuf::as_path).collect();
     fill(&from, names);
     println!("{names} names made in {:?}", watch.elapsed());
     let (over, changes) = (AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
-        for who in [1, 2, 1, 2].into_iter().enumerate() {
-            let (folder, over, changes) = (&folders[who.1], &over, &changes);
-            scope.spawn(move || change(folder, who.0, over, changes));
+        for writer in [1, 2, 1, 2].into_iter().enumerate() {
+            let (folder, over, changes) = (&folders[writer.1], &over, &changes);
+            scope.spawn(move || change(folder, writer.0, over, changes));
         }
-        // The threads above end in any case, also when a listing is wrong.
+        // Catches a failed listing so that the threads above are always stopped.
         let listed = std::panic::catch_unwind(|| {
             for listing in 0..listings {
                 let (watch, from) = (Stopwatch::start(), changes.load(Ordering::Relaxed));
@@ -122,7 +122,7 @@ fn a_large_directory_is_listed_whole_while_others_change_it() {
     cluster.end();
 }
 
-/// The names in an open directory, from its beginning; the next reading begins there, too.
+/// Lists an open directory from the start, then rewinds it.
 fn names_in(directory: &mut Dir) -> BTreeSet<String> {
     let entries = directory.iter().map(|entry| {
         let entry = entry.expect("is listed");
@@ -131,8 +131,7 @@ fn names_in(directory: &mut Dir) -> BTreeSet<String> {
     entries.filter(|name| !name.starts_with('.')).collect()
 }
 
-/// The kernel keeps what it has listed; not when somebody has changed it, also elsewhere, and also
-/// for who has it open.
+/// The kernel caches listings. A change on any mount must invalidate them, also for open handles.
 #[test]
 fn a_listing_is_new_at_every_open_and_every_rewind() {
     let cluster = Cluster::of(Shape {
@@ -164,8 +163,8 @@ fn a_listing_is_new_at_every_open_and_every_rewind() {
             _ => {}
         }
         assert_eq!(names_in(&mut open()), names, "opened anew, round {round}");
-        // What several mounts keep changing is forgotten a moment after it was listed.
-        wait::until(Duration::from_secs(1), "the names of now", || {
+        // The listing of a contended directory is invalidated shortly after it is read.
+        wait::until(Duration::from_secs(1), "a current listing", || {
             names_in(&mut held) == names
         });
     }

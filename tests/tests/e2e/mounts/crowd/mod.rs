@@ -1,4 +1,4 @@
-//! Many names that mounts change at the same time.
+//! Tests heavy concurrent namespace changes from several mounts.
 
 mod elsewhere;
 mod listing;

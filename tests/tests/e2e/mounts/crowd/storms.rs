@@ -1,8 +1,8 @@
-//! Storms of changes in one directory from three mounts: all see the same in the end, and as much of it
-//! as can be foretold is as foretold.
+//! Tests that three mounts converge on the expected state after concurrent changes to one
+//! directory.
 //!
-//! Names that only one thread changes are as it left them, on every mount. Tokens are moved
-//! by everybody, never over another: each is there once in the end, whoever moved it where.
+//! Each thread's private names must match its model on every mount. All threads rename shared token
+//! files without replacing, so each token must end up existing exactly once.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -24,20 +24,20 @@ const MOUNTS: usize = 3;
 /// Threads on each mount.
 const THREADS: usize = 2;
 
-/// Names of each thread's own.
+/// The number of private names per thread.
 const OWN: usize = 12;
 
-/// Tokens, and the places that they are moved between.
+/// The number of tokens, and of the names that they move between.
 const TOKENS: usize = 20;
 const PLACES: usize = 40;
 
-/// One thread's names, each with what the file holds and may be done to it.
+/// One thread's files, each with its content and mode.
 type Model = BTreeMap<String, (String, u32)>;
 
 struct Player {
     number: usize,
     random: StdRng,
-    /// Its own mount's view of the directory, and another's.
+    /// The directory on this thread's mount. `there` is the same directory on another mount.
     here: PathBuf,
     there: PathBuf,
     model: Model,
@@ -83,8 +83,8 @@ impl Player {
         self.look(step, &name)
     }
 
-    /// Nobody else changes this name, so that every mount knows it as it is: this one at once, another,
-    /// which changes names in the same directory, when its own changes of now have returned.
+    /// Verifies a private name. This mount must be current immediately. Another mount that changes
+    /// the same directory must be current once its changes in flight have returned.
     fn look(&self, step: usize, name: &str) -> io::Result<()> {
         let wanted = self.model.get(name);
         let wanted = wanted.map(|(content, mode)| (content.len() as u64, *mode));
@@ -110,7 +110,7 @@ impl Player {
         let moved = kernel::rename_flags(&place(from), &place(to), libc::RENAME_NOREPLACE);
         match moved.as_ref().map_err(io::Error::raw_os_error) {
             Ok(()) => self.moved += 1,
-            // Nothing was there, something was in the way, or somebody else moved it in this moment.
+            // The source is missing, the target exists, or another thread just moved the token.
             Err(Some(libc::ENOENT | libc::EEXIST | libc::ESTALE)) => {}
             Err(_) => return moved,
         }
@@ -118,10 +118,10 @@ impl Player {
     }
 }
 
-/// How long a mount's own changes may take, on a busy machine.
+/// Timeout for a mount's changes in flight, on a busy machine.
 const SOON: Duration = Duration::from_secs(5);
 
-/// Size and mode of what is there.
+/// Returns the size and mode of a path, if it exists.
 fn look_at(path: &Path) -> io::Result<Option<(u64, u32)>> {
     match fs::symlink_metadata(path) {
         Ok(found) => Ok(Some((found.len(), found.permissions().mode() & 0o777))),
@@ -130,7 +130,7 @@ fn look_at(path: &Path) -> io::Result<Option<(u64, u32)>> {
     }
 }
 
-/// Everything that is foretold, from the models of all threads.
+/// Verifies the directory against the tokens and the models of all threads.
 fn judge(folder: &Path, players: &[Player]) {
     let (mut tokens, mut found) = (BTreeSet::new(), BTreeSet::new());
     for entry in fs::read_dir(folder).expect("listed") {
@@ -159,7 +159,7 @@ fn judge(folder: &Path, players: &[Player]) {
 }
 
 #[test]
-fn a_storm_from_three_mounts_ends_as_foretold() {
+fn concurrent_changes_from_three_mounts_match_the_model() {
     let cluster = Cluster::of(Shape {
         mounts: MOUNTS,
         ..Shape::default()

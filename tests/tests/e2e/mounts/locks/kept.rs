@@ -1,5 +1,6 @@
-//! Locks that a mount keeps itself, because nobody else has any of the file: others see them as if
-//! they were kept by the master, whatever happens to it or to the mount.
+//! Tests delegated locks, which a mount manages locally while no other mount locks the file.
+//!
+//! Other mounts must see them like locks at the master, even if the master or the mount fails.
 
 use super::*;
 use dfs_proto::session::LockKind::{self, Exclusive, Shared};
@@ -9,7 +10,7 @@ use std::sync::atomic::{
     Ordering::{AcqRel, Acquire, Relaxed, Release},
 };
 
-/// Locks and unlocks, so that what is locked now has not been told to the master.
+/// Locks and unlocks once to get the delegation, then takes locks that the master has not seen.
 fn lock_unseen(file: &File) {
     set(file, EXCLUSIVE, 0, 10).expect("free");
     set(file, UNLOCKED, 0, 0).expect("held");
@@ -25,7 +26,7 @@ fn judge_unseen(theirs: &File) {
 }
 
 #[test]
-fn what_a_mount_has_locked_by_itself_shuts_out_others() {
+fn delegated_locks_exclude_other_owners() {
     let cluster = cluster(2);
     let paths = paths(&cluster, "kept");
     let (ours, theirs) = (open(&paths[0]), open(&paths[1]));
@@ -42,17 +43,17 @@ fn what_a_mount_has_locked_by_itself_shuts_out_others() {
     let found = found.expect("asked");
     assert_eq!((found.0, found.1, found.2), (EXCLUSIVE, 20, 10));
     judge_unseen(&theirs);
-    // What was unlocked, or closed, is in nobody's way, whether the master knows that yet or not.
+    // A lock released by unlock or close never conflicts, even before the master learns of it.
     drop(theirs);
     drop(ours);
     for _ in 0..20 {
         let ours = open(&paths[0]);
         lock_unseen(&ours);
         drop(ours);
-        set(&open(&paths[1]), EXCLUSIVE, 0, 0).expect("nobody has it open");
+        set(&open(&paths[1]), EXCLUSIVE, 0, 0).expect("the holder has closed it");
     }
     let (ours, theirs) = (open(&paths[0]), open(&paths[1]));
-    // By itself again, once the other has closed it; and a wait of another process is woken.
+    // The delegation returns after the other mount closes the file. A local waiter is woken.
     drop(theirs);
     set(&ours, UNLOCKED, 0, 0).expect("held");
     lock_unseen(&ours);
@@ -71,7 +72,7 @@ fn what_a_mount_has_locked_by_itself_shuts_out_others() {
 }
 
 #[test]
-fn what_a_mount_has_locked_by_itself_outlives_the_master() {
+fn delegated_locks_survive_a_master_restart() {
     let mut cluster = cluster(2);
     cluster.announce(&[""]);
     let paths = paths(&cluster, "kept");
@@ -82,7 +83,7 @@ fn what_a_mount_has_locked_by_itself_outlives_the_master() {
     set(&theirs, UNLOCKED, 0, 0).expect("held");
     set(&ours, UNLOCKED, 0, 0).expect("held");
     drop(theirs);
-    // Nor does another get what a mount has locked that cannot say so; until its session is ended.
+    // The delegated locks of an unresponsive mount stay in force until its session ends.
     lock_unseen(&ours);
     cluster.mounts[0].daemon().freeze();
     cluster.restart_master();
@@ -97,7 +98,7 @@ fn what_a_mount_has_locked_by_itself_outlives_the_master() {
     cluster.end();
 }
 
-/// Bytes that are locked, and who has them: minus one for one alone, else how many share it.
+/// The lock state of each byte: -1 if exclusive, otherwise the number of shared holders.
 struct Witness([AtomicI64; 8]);
 
 impl Witness {
@@ -128,14 +129,14 @@ impl Witness {
     }
 }
 
-/// Locks and unlocks at random until it is told to stop; answers how often it had a lock.
+/// Locks and unlocks random ranges until `stop` is set. Returns the number of locks acquired.
 fn lock_at_random(path: &Path, seed: u64, witness: &Witness, stop: &AtomicBool) -> u64 {
     kernel::part_descriptors().expect("a table of its own");
     let mut random = StdRng::seed_from_u64(seed);
     let mut file = open(path);
     let mut locked = 0;
     while !stop.load(Acquire) {
-        // Alone for a while, now and then: the others sleep at other times.
+        // Random sleeps occasionally leave one thread locking alone.
         if random.random_ratio(1, 60) {
             wait::last(Duration::from_millis(random.random_range(1..40)));
         }
@@ -149,10 +150,10 @@ fn lock_at_random(path: &Path, seed: u64, witness: &Witness, stop: &AtomicBool) 
         } else {
             Shared
         };
-        let as_told = if kind == Exclusive { EXCLUSIVE } else { SHARED };
+        let lock_type = if kind == Exclusive { EXCLUSIVE } else { SHARED };
         let done = match random.random_ratio(1, 3) {
-            true => set_and_wait(&file, as_told, range.0, range.1),
-            false => set(&file, as_told, range.0, range.1),
+            true => set_and_wait(&file, lock_type, range.0, range.1),
+            false => set(&file, lock_type, range.0, range.1),
         };
         if let Err(error) = done {
             assert_eq!(error.raw_os_error(), Some(libc::EAGAIN), "{error}");
@@ -170,7 +171,7 @@ fn lock_at_random(path: &Path, seed: u64, witness: &Witness, stop: &AtomicBool) 
 }
 
 #[test]
-fn no_two_have_what_one_must_have_alone_whoever_keeps_the_locks() {
+fn mutual_exclusion_holds_while_the_delegation_moves() {
     let mut cluster = cluster(2);
     cluster.announce(&[""]);
     let paths = paths(&cluster, "storm");

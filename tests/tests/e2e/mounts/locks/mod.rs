@@ -1,6 +1,7 @@
-//! flock(2) and fcntl(2) between mounts.
+//! Tests flock(2) and fcntl(2) locks across mounts.
 //!
-//! A thread with descriptors of its own is to the kernel what a process is: another owner of locks.
+//! The kernel treats a thread with its own descriptor table as a separate lock owner, like a
+//! process.
 
 mod kept;
 mod kinds;
@@ -23,7 +24,7 @@ const SHARED: i32 = libc::F_RDLCK;
 const EXCLUSIVE: i32 = libc::F_WRLCK;
 const UNLOCKED: i32 = libc::F_UNLCK;
 
-/// Within this a lock that became free is taken, on a busy machine.
+/// Timeout for acquiring a released lock on a busy machine.
 const SOON: Duration = Duration::from_secs(5);
 
 fn cluster(mounts: usize) -> Cluster {
@@ -33,7 +34,7 @@ fn cluster(mounts: usize) -> Cluster {
     })
 }
 
-/// A file on each mount.
+/// Creates a file and returns its path on each mount.
 fn paths(cluster: &Cluster, name: &str) -> Vec<PathBuf> {
     std::fs::write(cluster.path().join(name), b"0").expect("a file");
     let mounts = cluster.mounts.iter();
@@ -61,7 +62,7 @@ fn is_refused<T: std::fmt::Debug>(result: io::Result<T>) -> bool {
     errno(result) == Some(libc::EAGAIN)
 }
 
-/// Runs `body` as another process would, as far as locks go; it ends with its files.
+/// Runs `body` as a separate lock owner, whose files are closed when it ends.
 fn as_another<T: Send>(body: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
@@ -72,13 +73,13 @@ fn as_another<T: Send>(body: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-/// What comes over a channel soon.
+/// Receives from a channel within `SOON`.
 fn soon<T>(from: &mpsc::Receiver<T>) -> T {
     from.recv_timeout(SOON).expect("it comes soon")
 }
 
 #[test]
-fn flock_shuts_out_other_mounts() {
+fn flock_excludes_other_mounts() {
     let cluster = cluster(2);
     let paths = paths(&cluster, "flock");
     let (ours, theirs) = (open(&paths[0]), open(&paths[1]));
@@ -96,7 +97,7 @@ fn flock_shuts_out_other_mounts() {
     wait::until(SOON, "the lock of a closed file", || {
         second.try_lock().is_ok()
     });
-    // Commands that wait, each a process of its own.
+    // Blocking lock requests from separate processes.
     drop(second);
     let script = format!(
         "for i in 1 2 3 4 5 6 7 8; do
@@ -132,7 +133,7 @@ fn fcntl_locks_ranges_between_mounts() {
     assert!(is_refused(set(&theirs, SHARED, 59, 1)));
     assert!(is_refused(set(&theirs, SHARED, 70, 1)));
     assert!(is_refused(set(&ours, EXCLUSIVE, 60, 10)));
-    // F_GETLK tells what is in the way: the first of it, whose, and from where to where.
+    // F_GETLK reports the first conflicting lock, with its owner and range.
     let test = |file, kind, start, len| {
         kernel::fcntl_lock(file, libc::F_GETLK, (kind, start, len, 0)).expect("answers")
     };
@@ -141,8 +142,8 @@ fn fcntl_locks_ranges_between_mounts() {
     assert_eq!(test(&theirs, EXCLUSIVE, 62, 2), (SHARED, 60, 10, us));
     assert_eq!(test(&ours, SHARED, 5000, 1), (EXCLUSIVE, 100, 0, us));
     assert_eq!(test(&theirs, SHARED, 60, 10).0, UNLOCKED);
-    // One process, one owner: another open file of it on the same mount is not shut out, and its
-    // close takes all that the process has locked of the file.
+    // A process is one owner, so its second handle on the same mount does not conflict. Closing
+    // that handle releases all the process's locks on the file.
     let again = open(&paths[0]);
     set(&again, EXCLUSIVE, 0, 40).expect("ours");
     as_another(|| assert!(is_refused(set(&again, SHARED, 0, 1))));
@@ -150,7 +151,7 @@ fn fcntl_locks_ranges_between_mounts() {
     set(&theirs, EXCLUSIVE, 0, 0).expect("all of it is free");
     drop(theirs);
     set(&ours, EXCLUSIVE, 0, 0).expect("the close has unlocked");
-    // A file open for reading only is unlocked by its close, too.
+    // Closing a read-only handle releases its locks too.
     set(&ours, UNLOCKED, 0, 0).expect("held");
     let reading = File::open(&paths[1]).expect("opens");
     set(&reading, SHARED, 0, 0).expect("free");
@@ -170,31 +171,33 @@ fn a_wait_for_a_lock_is_woken_by_the_unlock_or_a_signal() {
     let ours = open(&paths[0]);
     set(&ours, EXCLUSIVE, 0, 10).expect("free");
     std::thread::scope(|scope| {
-        let (tell, told) = mpsc::sync_channel(1);
+        let (sender, receiver) = mpsc::sync_channel(1);
         let theirs = open(&paths[1]);
         let waits = scope.spawn(move || {
-            tell.send(kernel::thread_id()).expect("they listen");
+            sender
+                .send(kernel::thread_id())
+                .expect("the channel is open");
             let interrupted = errno(set_and_wait(&theirs, EXCLUSIVE, 0, 10));
-            tell.send(0).expect("they listen");
+            sender.send(0).expect("the channel is open");
             set_and_wait(&theirs, EXCLUSIVE, 0, 10).expect("is unlocked in the end");
-            tell.send(0).expect("they listen");
+            sender.send(0).expect("the channel is open");
             interrupted
         });
-        let thread = soon(&told);
+        let thread = soon(&receiver);
         wait::last(Duration::from_millis(500));
-        assert!(told.try_recv().is_err(), "it waits");
+        assert!(receiver.try_recv().is_err(), "it waits");
         kernel::signal_thread(thread, libc::SIGUSR1).expect("sent");
-        soon(&told);
-        // Longer than one call of the mount's hangs at the master.
+        soon(&receiver);
+        // The long form outlasts one long poll of the mount at the master.
         wait::last(Duration::from_secs(if long() { 25 } else { 1 }));
-        assert!(told.try_recv().is_err(), "it waits");
+        assert!(receiver.try_recv().is_err(), "it waits");
         let watch = wait::Stopwatch::start();
         set(&ours, UNLOCKED, 0, 10).expect("held");
-        soon(&told);
+        soon(&receiver);
         assert!(watch.elapsed() < Duration::from_secs(3), "{watch:?}");
         assert_eq!(waits.join().expect("ends"), Some(libc::EINTR));
     });
-    // A command that waits can be killed, and leaves nothing behind.
+    // A blocked command can be killed, and leaves no lock behind.
     let theirs = open(&paths[1]);
     ours.lock().expect("free");
     let watch = wait::Stopwatch::start();
@@ -207,7 +210,7 @@ fn a_wait_for_a_lock_is_woken_by_the_unlock_or_a_signal() {
 }
 
 #[test]
-fn a_wait_that_would_close_a_ring_is_refused() {
+fn a_wait_that_would_deadlock_is_refused() {
     let cluster = cluster(2);
     let paths = paths(&cluster, "ring");
     let (ours, theirs) = (open(&paths[0]), open(&paths[1]));
@@ -224,7 +227,7 @@ fn a_wait_that_would_close_a_ring_is_refused() {
     cluster.end();
 }
 
-/// Adds to the number in a file under a lock, `times` times.
+/// Increments the counter in a file `times` times, under a lock.
 fn count(path: &Path, times: u32, locked: impl Fn(&File, bool)) {
     let file = open(path);
     for _ in 0..times {
@@ -240,16 +243,16 @@ fn count(path: &Path, times: u32, locked: impl Fn(&File, bool)) {
 }
 
 #[test]
-fn a_counter_under_a_lock_counts_everyone() {
+fn a_counter_under_a_lock_loses_no_increment() {
     let cluster = cluster(3);
     let times = if long() { 400 } else { 40 };
     let fcntl = |file: &File, lock: bool| {
         let kind = if lock { EXCLUSIVE } else { UNLOCKED };
-        set_and_wait(file, kind, 0, 1).expect("comes at last");
+        set_and_wait(file, kind, 0, 1).expect("is granted");
     };
     let flock = |file: &File, lock: bool| {
         let done = if lock { file.lock() } else { file.unlock() };
-        done.expect("comes at last");
+        done.expect("is granted");
     };
     for name in ["fcntl", "flock"] {
         let paths = paths(&cluster, name);
@@ -300,7 +303,7 @@ fn locks_end_with_the_mount_that_held_them() {
     let (ours, theirs) = (open(&paths[0]), open(&paths[1]));
     set(&ours, EXCLUSIVE, 0, 10).expect("free");
     if long() {
-        // Nobody says good-bye: the session must expire first.
+        // A killed mount cannot close its session, which must expire first.
         cluster.announce(&[""]);
         cluster.mounts[0].kill();
         assert!(is_refused(set(&theirs, EXCLUSIVE, 0, 10)));
@@ -308,8 +311,8 @@ fn locks_end_with_the_mount_that_held_them() {
         assert_eq!(cluster.mounts[0].leave(), Some(0));
     }
     let watch = wait::Stopwatch::start();
-    set_and_wait(&theirs, EXCLUSIVE, 0, 10).expect("the others go on");
-    // A term after the last renewal, which is the end of the call that hung when it was killed.
+    set_and_wait(&theirs, EXCLUSIVE, 0, 10).expect("the lock is released");
+    // The session expires one term after its last renewal: the end of the poll pending at the kill.
     assert!(watch.elapsed() < Duration::from_secs(45), "{watch:?}");
     cluster.end();
 }
@@ -342,8 +345,8 @@ fn a_file_whose_lock_was_lost_fails_until_it_is_closed() {
     cluster.end();
 }
 
-/// The tool that is made for this, of the package ctdb, whose daemon nobody needs: it is unpacked beside
-/// the other tools, where the system has none.
+/// Finds ctdb's lock tester. If it is not installed, unpacks the package into the tools cache,
+/// which avoids installing the ctdb daemon.
 fn ping_pong() -> Option<String> {
     let script = r#"
         command -v ping_pong && exit
@@ -359,14 +362,16 @@ fn ping_pong() -> Option<String> {
 }
 
 #[test]
-fn ping_pong_goes_round() {
+fn ping_pong_passes_on_three_mounts() {
     let Some(ping_pong) = ping_pong() else {
-        eprintln!("left out: ping_pong is not installed, nor to be had; it comes with ctdb");
+        eprintln!(
+            "left out: ping_pong is not installed and cannot be downloaded; it comes with ctdb"
+        );
         return;
     };
     let cluster = cluster(3);
     let paths = paths(&cluster, "ping");
-    // With -rw each checks that it reads what the others wrote under the lock.
+    // With -rw, each process verifies the data that the other processes wrote under the lock.
     let seconds = if long() { 60 } else { 6 };
     let one = |path: &PathBuf| format!("timeout {seconds} {ping_pong} -rw {} 4 &", path.display());
     let all: String = paths.iter().map(one).collect();

@@ -1,4 +1,4 @@
-//! Whether what the players did can be told as if one machine had done it.
+//! Checks the players' history for linearizability, allowing for documented kernel exceptions.
 
 use super::versions::{ABSENT, is_mixed, parts};
 use super::{FIRST, Mixture, PAGE, Player, Register};
@@ -9,22 +9,23 @@ fn mount_of(by: &str) -> Option<String> {
     by.split(" thread").next().map(str::to_owned)
 }
 
-/// Until when the mount of a write may see it before others do: its end, or the moment at which it was
-/// told that it failed, though it may be done yet.
-type Told = HashMap<Value, u64>;
+/// The time at which each failed write returned its error. Such a write may still take effect.
+///
+/// The writing mount may see a write ahead of other mounts until the write returns or fails.
+type FailureTimes = HashMap<Value, u64>;
 
-fn seen_early_until(value: Value, write: &Operation, told: &Told) -> u64 {
-    let end = write.end.or_else(|| told.get(&value).copied());
+fn seen_early_until(value: Value, write: &Operation, failed_at: &FailureTimes) -> u64 {
+    let end = write.end.or_else(|| failed_at.get(&value).copied());
     end.unwrap_or(u64::MAX)
 }
 
-/// Whether writes that were under way on the same mount explain what was read: the kernel locks no page
-/// for a read of bytes that it has.
+/// Checks that concurrent writes on the same mount explain a torn read. The kernel does not lock a
+/// page to read cached bytes.
 fn explain(
     mixture: &Mixture,
     register: Register,
     history: &[(usize, usize, Operation)],
-    told: &Told,
+    failed_at: &FailureTimes,
 ) -> Result<(), String> {
     let writes = history.iter().filter_map(|(of, page, one)| match one.deed {
         Deed::Write(value) if (*of, *page) == (mixture.register, 0) => Some((value, one)),
@@ -34,7 +35,7 @@ fn explain(
     let is_begun = |value: Value, one: &Operation| {
         mount_of(&one.by) == mount_of(&mixture.by)
             && one.start <= end
-            && seen_early_until(value, one, told) >= start
+            && seen_early_until(value, one, failed_at) >= start
     };
     let writes: Vec<(Value, &Operation)> = writes.collect();
     let begun = writes.iter().filter(|(value, one)| is_begun(*value, one));
@@ -53,10 +54,11 @@ fn explain(
     }
 }
 
-/// Without reads of a write by the same mount that was still under way: the kernel puts bytes into the
-/// page cache before it passes them on, so that readers on that mount can be ahead of all others, and
-/// nobody can change that from outside of the kernel (docs/semantics.md).
-fn without_early_sights(operations: &[Operation], told: &Told) -> Vec<Operation> {
+/// Removes reads that saw a write still in flight on the same mount.
+///
+/// The kernel fills the page cache before it forwards a write, so local readers can be ahead of
+/// other mounts. Only the kernel could prevent this (docs/semantics.md).
+fn without_early_reads(operations: &[Operation], failed_at: &FailureTimes) -> Vec<Operation> {
     let mount = |one: &Operation| mount_of(&one.by);
     let writes = operations.iter().filter_map(|one| match one.deed {
         Deed::Write(value) if value != ABSENT => Some((value, one)),
@@ -65,7 +67,7 @@ fn without_early_sights(operations: &[Operation], told: &Told) -> Vec<Operation>
     let writes: HashMap<Value, &Operation> = writes.collect();
     let is_early = |one: &&Operation| match one.deed {
         Deed::Read(value) => writes.get(&value).is_some_and(|write| {
-            mount(write) == mount(one) && one.start < seen_early_until(value, write, told)
+            mount(write) == mount(one) && one.start < seen_early_until(value, write, failed_at)
         }),
         Deed::Write(_) => false,
     };
@@ -73,10 +75,11 @@ fn without_early_sights(operations: &[Operation], told: &Told) -> Vec<Operation>
     kept.cloned().collect()
 }
 
-/// Without reads of a file by the mount that was just renaming another one over it: its kernel goes on with
-/// the name that it has until the rename has returned, when others may have looked already
-/// (docs/semantics.md).
-fn without_late_sights(operations: &[Operation]) -> Vec<Operation> {
+/// Removes reads that overlap a replacing rename on the same mount.
+///
+/// That kernel uses the old dentry until the rename returns, although other mounts may already see
+/// the new file (docs/semantics.md).
+fn without_late_reads(operations: &[Operation]) -> Vec<Operation> {
     let is_under_way = |read: &Operation| {
         let mut writes = operations
             .iter()
@@ -94,30 +97,30 @@ fn without_late_sights(operations: &[Operation]) -> Vec<Operation> {
     kept.cloned().collect()
 }
 
-/// Findings that are told of each kind.
-const TOLD: usize = 5;
+/// The maximum number of findings reported per kind.
+const FINDINGS_MAX: usize = 5;
 
-/// Fails unless it can. The longest operation.
+/// Asserts that the history is linearizable. Returns the duration of the longest operation.
 pub(super) fn judge(registers: &[Register], players: Vec<Player>) -> Duration {
     let mut wrong: Vec<String> = Vec::new();
     let mut history: Vec<(usize, usize, Operation)> = Vec::new();
     let mut mixtures: Vec<Mixture> = Vec::new();
     let (mut stale, mut failed, mut longest) = (0, 0, Duration::ZERO);
-    let mut told = Told::new();
+    let mut failed_at = FailureTimes::new();
     for mut player in players {
         stale += player.stale;
         failed += player.failed;
-        told.extend(player.told);
+        failed_at.extend(player.failed_at);
         longest = longest.max(player.longest);
         history.append(&mut player.history);
         wrong.append(&mut player.wrong);
         mixtures.append(&mut player.mixtures);
     }
     for mixture in &mixtures {
-        wrong.extend(explain(mixture, registers[mixture.register], &history, &told).err());
+        wrong.extend(explain(mixture, registers[mixture.register], &history, &failed_at).err());
     }
     let torn = wrong.len();
-    wrong.truncate(TOLD);
+    wrong.truncate(FINDINGS_MAX);
     let (mut broken, mut early) = (0, 0);
     for (number, register) in registers.iter().enumerate() {
         for page in 0..register.bytes.div_ceil(PAGE) {
@@ -129,8 +132,8 @@ pub(super) fn judge(registers: &[Register], players: Vec<Player>) -> Duration {
                 continue;
             }
             let excused = match register.replaced {
-                true => check(FIRST, &without_late_sights(&of_it)),
-                false => check(FIRST, &without_early_sights(&of_it, &told)),
+                true => check(FIRST, &without_late_reads(&of_it)),
+                false => check(FIRST, &without_early_reads(&of_it, &failed_at)),
             };
             match excused {
                 Ok(()) => early += 1,
@@ -143,12 +146,12 @@ pub(super) fn judge(registers: &[Register], players: Vec<Player>) -> Duration {
     }
     let steps = history.iter().filter(|(_, page, _)| *page == 0).count();
     println!(
-        "{steps} operations, {failed} failed, {stale} stale, the longest {longest:?}, {torn} wrong by themselves, {} read while they were \
-         written, {broken} pages with no explanation, {early} with one but for early sights of own \
-         writes",
+        "{steps} operations, {failed} failed, {stale} stale, the longest {longest:?}, {torn} \
+         invalid, {} torn reads, {broken} pages not linearizable, {early} linearizable except \
+         for reads during local writes",
         mixtures.len()
     );
-    wrong.truncate(2 * TOLD);
+    wrong.truncate(2 * FINDINGS_MAX);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(steps > 100, "only {steps} operations were done");
     assert!(stale * 50 < steps, "{stale} opens were stale");

@@ -1,9 +1,9 @@
-//! Files as registers: whatever several mounts write and read at the same time can be told as if one
-//! machine had done it.
+//! Tests that concurrent reads and writes from several mounts are linearizable, with files as
+//! registers.
 //!
-//! A file that is written in place is a register for each of its pages, because that is what the kernel's
-//! page cache promises of a read on a local disk too; a read that passes by the page cache, and any read
-//! of a file that was renamed into place, must find one version from the first byte to the last.
+//! A file written in place is one register per page, which matches the page cache's guarantee on a
+//! local disk. A direct read, and any read of a file renamed into place, must return a single
+//! version throughout.
 
 mod judge;
 mod parted;
@@ -30,30 +30,30 @@ use std::{
 };
 use versions::{ALL, IN_PLACE, PAGE, REPLACED, Register, content, values};
 
-/// What the registers hold at first.
+/// The initial value of every register.
 const FIRST: Value = 1;
 
 /// Threads on each mount.
 const THREADS: usize = 2;
 
-/// From when on what was written must be seen.
+/// The point from which a write must be visible.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Seen {
-    /// From the return of close(2) or fsync(2); perhaps from its open on.
+    /// When close(2) or fsync(2) returns. The write may be visible as early as the open.
     FromClose,
-    /// From the return of write(2), and not before it was called.
+    /// When write(2) returns. The write must not be visible before the call.
     FromWrite,
 }
 
-/// How a read that passes by the kernel's pages is told of.
-const PAST_PAGES: &str = "open O_DIRECT and read";
+/// The history label of a read that bypasses the page cache.
+const DIRECT_READ: &str = "open O_DIRECT and read";
 
-/// Each has a directory of its own.
+/// Returns a register's path. Each register has its own directory.
 fn file_of(mount: &Path, register: Register) -> PathBuf {
     mount.join(register.name).join("file")
 }
 
-/// A read through the page cache that found pages which are of no version.
+/// A buffered read that returned a page matching no single version.
 struct Mixture {
     register: usize,
     span: (u64, u64),
@@ -62,18 +62,18 @@ struct Mixture {
     what: String,
 }
 
-/// One thread on one mount, and what it did.
+/// One thread on one mount, with its history.
 struct Player {
     name: String,
     mount: PathBuf,
-    /// Which of how many it is.
+    /// The index of its mount, out of `mounts`.
     at: usize,
     mounts: usize,
     registers: &'static [Register],
     seen: Seen,
     clock: Stopwatch,
     random: StdRng,
-    /// Distinguishes its values from those of others.
+    /// Makes this player's values unique.
     number: u64,
     written: u64,
     held: Vec<(File, Vec<Value>)>,
@@ -81,13 +81,13 @@ struct Player {
     history: Vec<(usize, usize, Operation)>,
     mixtures: Vec<Mixture>,
     wrong: Vec<String>,
-    /// Opens of a file that was not there any more.
+    /// The number of opens that failed with ESTALE.
     stale: usize,
-    /// The write that is under way: register, start, how, value.
+    /// The write in flight: register, start time, label, value.
     begun: Option<(usize, u64, &'static str, Value)>,
-    /// Writes that failed, where they may, and when that was told.
-    told: Vec<(Value, u64)>,
-    /// Operations that failed, where they may.
+    /// The value of each failed write, and when its error was returned.
+    failed_at: Vec<(Value, u64)>,
+    /// The number of tolerated failures.
     failed: usize,
     /// The longest operation.
     longest: Duration,
@@ -102,7 +102,7 @@ impl Player {
         file_of(&self.mount, self.registers[register])
     }
 
-    /// Notes what happened to every page.
+    /// Records one operation per page.
     fn note(&mut self, register: usize, (start, end): (u64, u64), how: &str, deeds: &[Deed]) {
         let name = &self.name;
         let pages = deeds.iter().enumerate().map(|(page, deed)| {
@@ -122,13 +122,13 @@ impl Player {
         self.history.extend(pages);
     }
 
-    /// A write that nobody has answered may be done at any time, or never.
+    /// Records the write in flight as unacknowledged: it may take effect at any time, or never.
     fn perhaps_wrote(&mut self) {
         let Some((register, start, how, value)) = self.begun.take() else {
             return;
         };
         let before = self.history.len();
-        self.told.push((value, self.now()));
+        self.failed_at.push((value, self.now()));
         self.wrote(register, (start, start), how, value);
         for (_, _, one) in &mut self.history[before..] {
             one.end = None;
@@ -141,7 +141,8 @@ impl Player {
         self.note(register, span, how, &vec![Deed::Write(value); pages]);
     }
 
-    /// One operation; an error is wrong, unless it is one that may come while something is cut off.
+    /// Runs one operation. An error counts as a violation unless a partition (`may_fail`) excuses
+    /// it.
     fn step_or_note(&mut self, may_fail: bool) {
         let start = self.now();
         let outcome = self.step();
@@ -149,24 +150,24 @@ impl Player {
         self.longest = self.longest.max(took);
         let Err(error) = outcome else { return };
         self.perhaps_wrote();
-        // Names that others replace faster than they can be opened: the open has done nothing, and
-        // docs/semantics.md allows it.
+        // Another mount replaced the name faster than it could be opened. The open had no effect,
+        // and docs/semantics.md allows this.
         if error.raw_os_error() == Some(libc::ESTALE) {
             self.stale += 1;
         } else if may_fail {
             self.failed += 1;
             for register in 0..self.registers.len() {
-                // A handle that lost its session fails until it is closed; the next may fail, too.
+                // A handle that lost its session fails until it is closed. Reopening may fail too.
                 let _ = self.hold(register);
             }
         } else {
             let name = &self.name;
-            let what = format!("{name}: what it began at {start} ns failed: {error}");
+            let what = format!("{name}: the operation started at {start} ns failed: {error}");
             self.wrong.push(what);
         }
     }
 
-    /// One operation.
+    /// Runs one random operation.
     fn step(&mut self) -> io::Result<()> {
         let register = self.random.random_range(0..self.registers.len());
         let what = self.random.random_range(0..10);
@@ -175,7 +176,7 @@ impl Player {
             (false, 2) => self.write_through_held(register),
             (true, 0..=2) if self.replaces(register) => self.replace(register),
             (_, 0..=5) => self.read(register, "open and read", 0),
-            (_, 6..=7) => self.read(register, PAST_PAGES, libc::O_DIRECT),
+            (_, 6..=7) => self.read(register, DIRECT_READ, libc::O_DIRECT),
             (false, _) => self.read_held(register),
             (true, _) => self.read_replaced(register),
         }
@@ -200,7 +201,8 @@ impl Player {
             .map(|end| self.wrote(register, (start, end), "write in place", value))
     }
 
-    /// Writes at once and closes; until when it may take to be seen.
+    /// Writes with one call and closes the file. Returns the time by which the write must be
+    /// visible.
     fn write_and_close(&mut self, register: usize, file: File, content: &[u8]) -> io::Result<u64> {
         let len = file.write_at(content, 0)?;
         let returned = self.now();
@@ -231,8 +233,10 @@ impl Player {
         Ok(())
     }
 
-    /// A file is renamed over by one mount only, which changes nothing else in its directory: a mount that
-    /// changes names there itself may see them as they were for longer (docs/semantics.md).
+    /// Whether this player's mount is the only one that renames over the register.
+    ///
+    /// That mount changes nothing else in the directory. A mount that changes a directory may see
+    /// stale names in it for longer (docs/semantics.md).
     fn replaces(&self, register: usize) -> bool {
         register % self.mounts == self.at
     }
@@ -257,12 +261,13 @@ impl Player {
         let found = self.contents(register, &file)?;
         let end = self.now();
         drop(file);
-        if let Some(values) = self.understand(register, &found, how, (start, end)) {
+        if let Some(values) = self.record_read(register, &found, how, (start, end)) {
             let whole = values.iter().all(|value| *value == values[0]);
             if (flags != 0 || self.registers[register].replaced) && !whole {
                 let name = self.registers[register].name;
-                let who = &self.name;
-                let what = format!("{who}: {how} of {name} at {start} ns: a mixture, {values:x?}");
+                let actor = &self.name;
+                let what =
+                    format!("{actor}: {how} of {name} at {start} ns: a mixture, {values:x?}");
                 self.wrong.push(what);
             }
         }
@@ -273,11 +278,11 @@ impl Player {
         let start = self.now();
         let found = self.contents(register, &self.held[register].0)?;
         let span = (start, self.now());
-        self.understand(register, &found, "read through a held file", span);
+        self.record_read(register, &found, "read through a held file", span);
         Ok(())
     }
 
-    /// A file that was replaced stays what it was for those who have it open.
+    /// Checks that an open handle still reads the same content after its file is replaced.
     fn read_replaced(&mut self, register: usize) -> io::Result<()> {
         let (file, before) = &self.held[register];
         let found = self.contents(register, file)?;
@@ -308,7 +313,7 @@ impl Player {
         Ok(())
     }
 
-    /// What one read(2) finds.
+    /// Returns the result of a single read(2).
     fn contents(&self, register: usize, file: &File) -> io::Result<Vec<u8>> {
         let mut found = vec![0; self.registers[register].bytes + 1];
         let len = file.read_at(&mut found, 0)?;
@@ -316,7 +321,7 @@ impl Player {
         Ok(found)
     }
 
-    fn understand(
+    fn record_read(
         &mut self,
         register: usize,
         found: &[u8],
@@ -330,18 +335,18 @@ impl Player {
                 Some(values)
             }
             Err(what) => {
-                let (name, who) = (self.registers[register].name, &self.name);
+                let (name, actor) = (self.registers[register].name, &self.name);
                 let what = format!(
-                    "{who}: {how} of {name} at {span:?} ns: {} bytes: {what}",
+                    "{actor}: {how} of {name} at {span:?} ns: {} bytes: {what}",
                     found.len()
                 );
-                if self.registers[register].replaced || how == PAST_PAGES {
+                if self.registers[register].replaced || how == DIRECT_READ {
                     self.wrong.push(what);
                 } else {
                     self.mixtures.push(Mixture {
                         register,
                         span,
-                        by: who.clone(),
+                        by: actor.clone(),
                         found: found.to_vec(),
                         what,
                     });
@@ -352,17 +357,18 @@ impl Player {
     }
 }
 
-/// What is played.
+/// The parameters of a run.
 #[derive(Clone, Copy)]
 struct Game {
     registers: &'static [Register],
     seen: Seen,
     seed: u64,
-    /// On so many mounts, from the first on, operations may fail: something is cut off.
+    /// The number of mounts, counted from the first, whose operations may fail due to a partition.
     cut_off: usize,
 }
 
-/// Players on every mount until `meanwhile` is over; what they did, checked. The longest operation.
+/// Runs players on every mount until `meanwhile` returns, then checks their history. Returns the
+/// duration of the longest operation.
 fn play(cluster: &mut Cluster, game: Game, meanwhile: impl FnOnce(&mut Cluster)) -> Duration {
     let Game {
         registers,
@@ -403,7 +409,7 @@ fn play(cluster: &mut Cluster, game: Game, meanwhile: impl FnOnce(&mut Cluster))
                 wrong: Vec::new(),
                 stale: 0,
                 begun: None,
-                told: Vec::new(),
+                failed_at: Vec::new(),
                 failed: 0,
                 longest: Duration::ZERO,
             };
@@ -435,7 +441,7 @@ fn cluster(mounts: usize) -> Cluster {
     })
 }
 
-/// With two mounts, and with three.
+/// Runs once with two mounts and once with three.
 fn play_for_a_while(registers: &'static [Register], seen: Seen) {
     for mounts in [2, 3] {
         let mut cluster = cluster(mounts);
@@ -481,7 +487,7 @@ fn files_are_registers_that_all_mounts_share() {
 }
 
 #[test]
-fn what_write_has_returned_for_every_mount_reads() {
+fn a_write_is_visible_on_every_mount_when_it_returns() {
     play_for_a_while(IN_PLACE, Seen::FromWrite);
 }
 

@@ -1,6 +1,7 @@
-//! Registers on a network that is cut: each process on a host of its own, and what some of them send
-//! to others vanishes for a while. Whatever is cut off, whoever is answered is answered right, nobody
-//! waits beyond the deadline of operations, and all is well again without a hand.
+//! Tests linearizability under network partitions, with each process on its own virtual host.
+//!
+//! Every successful operation must be correct, none may exceed its deadline, and the cluster must
+//! recover unattended.
 
 use super::{ALL, Game, Seen, play};
 use dfs_tests::{
@@ -14,13 +15,13 @@ use std::{
     time::Duration,
 };
 
-/// Nothing takes longer: the deadline of operations (75 s), on a machine that also does other things.
+/// The operation deadline (75 s) plus a margin for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(80);
 
-/// After a cut, the longest time until everything is whole again.
-const HEALED: Duration = Duration::from_secs(60);
+/// Timeout for full recovery after a partition.
+const RECOVERY: Duration = Duration::from_secs(60);
 
-/// Who loses what it sends to whom.
+/// A partition: its label and the (sender, receiver) pairs whose packets are dropped.
 type Cut = (&'static str, &'static [(&'static str, &'static str)]);
 
 const CUTS: &[Cut] = &[
@@ -58,12 +59,12 @@ const CUTS: &[Cut] = &[
             ("minion-3", "minion-1"),
         ],
     ),
-    ("what the master says to a mount", &[("master", "mount-1")]),
-    ("what a minion says to a mount", &[("minion-2", "mount-1")]),
+    ("one way, master to mount", &[("master", "mount-1")]),
+    ("one way, minion to mount", &[("minion-2", "mount-1")]),
 ];
 
 #[test]
-fn files_stay_registers_on_a_network_that_is_cut() {
+fn files_stay_registers_under_network_partitions() {
     if !is_root() {
         return;
     }
@@ -77,7 +78,7 @@ fn files_stay_registers_on_a_network_that_is_cut() {
         registers: ALL,
         seen: Seen::FromClose,
         seed: 17,
-        // Nobody cuts the other off from the master, and a minion is nobody's only way.
+        // The second mount always reaches the master, and no mount depends on a single minion.
         cut_off: 1,
     };
     let lasts: &[u64] = if long() { &[5, 60] } else { &[3] };
@@ -97,7 +98,7 @@ fn files_stay_registers_on_a_network_that_is_cut() {
         }
     });
     assert!(longest < DEADLINE, "something took {longest:?}");
-    wait::until(HEALED, "all copies", || {
+    wait::until(RECOVERY, "all copies", || {
         let status = cluster.status();
         status.surveyed && status.under_replicated.iter().all(|blocks| *blocks == 0)
     });
@@ -107,18 +108,18 @@ fn files_stay_registers_on_a_network_that_is_cut() {
     cluster.end();
 }
 
-/// Both mounts write, sync and see each other's names.
+/// Waits until both mounts can write, sync and see each other's files.
 fn works_again(cluster: &Cluster) {
     for (at, mount) in cluster.mounts.iter().enumerate() {
         let name = format!("works-{at}");
         let path = mount.path().join(&name);
-        wait::until(HEALED, "a mount to work again", || {
+        wait::until(RECOVERY, "a mount to work again", || {
             let synced = fs::write(&path, "yes").and_then(|()| File::open(&path)?.sync_all());
             synced.is_ok()
         });
         for other in &cluster.mounts {
             let path = other.path().join(&name);
-            wait::until(HEALED, "a name to be seen elsewhere", || {
+            wait::until(RECOVERY, "a name to be seen elsewhere", || {
                 fs::read(&path).is_ok_and(|found| found == b"yes")
             });
         }

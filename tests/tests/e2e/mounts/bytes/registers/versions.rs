@@ -1,12 +1,13 @@
-//! What a file that is a register holds: versions whose every page says whose it is, so that an old, torn
-//! or foreign one is told apart.
+//! Generates and verifies register files, in which every page identifies its version.
+//!
+//! This makes stale, torn and foreign pages detectable.
 
 use dfs_tests::{pattern, registers::Value};
 
-/// Bytes of the kernel's page.
+/// The kernel's page size.
 pub(super) const PAGE: usize = 4096;
 
-/// A page that is not there: the file ends before it.
+/// The value of a page beyond the end of the file.
 pub(super) const ABSENT: Value = 0;
 
 /// A file, and how it is written.
@@ -14,7 +15,7 @@ pub(super) const ABSENT: Value = 0;
 pub(super) struct Register {
     pub(super) name: &'static str,
     pub(super) bytes: usize,
-    /// New files are renamed over it; else it is written in place.
+    /// Whether the file is replaced by rename rather than written in place.
     pub(super) replaced: bool,
 }
 
@@ -46,7 +47,7 @@ pub(super) const REPLACED: &[Register] = &[
 
 pub(super) const ALL: &[Register] = &[IN_PLACE[0], IN_PLACE[1], REPLACED[0], REPLACED[1]];
 
-/// The bytes of a version: every page begins with its value, and all of it follows from it.
+/// Returns a version's content. Each page starts with the value, and the rest is derived from it.
 pub(super) fn content(value: Value, bytes: usize) -> Vec<u8> {
     let mut content = vec![0; bytes];
     for (at, page) in (0..).zip(content.chunks_mut(PAGE)) {
@@ -56,7 +57,7 @@ pub(super) fn content(value: Value, bytes: usize) -> Vec<u8> {
     content
 }
 
-/// The value of each page that was read, or what is wrong with it.
+/// Returns the value of each page read, or a description of the first invalid page.
 pub(super) fn values(found: &[u8], register: Register) -> Result<Vec<Value>, String> {
     let mut values = vec![ABSENT; register.bytes.div_ceil(PAGE)];
     for (at, page) in found.chunks(PAGE).enumerate() {
@@ -85,8 +86,8 @@ pub(super) fn values(found: &[u8], register: Register) -> Result<Vec<Value>, Str
     Ok(values)
 }
 
-/// Whether each page that was read is of one version, or of two of which one is of `begun`: the kernel copies
-/// a write into a page while it copies that out to a reader.
+/// Whether each page is one version, or a mix of two of which one is in `begun`. The kernel can
+/// copy a write into a page while it copies that page to a reader.
 pub(super) fn is_mixed(found: &[u8], register: Register, begun: &[Value], all: &[Value]) -> bool {
     let of = |versions: &[Value]| -> Vec<Vec<u8>> {
         let contents = versions.iter().map(|value| content(*value, register.bytes));
@@ -99,12 +100,12 @@ pub(super) fn is_mixed(found: &[u8], register: Register, begun: &[Value], all: &
             let cut = |whole: &[u8]| whole[at * PAGE..][..page.len()].to_vec();
             begun.iter().any(|new| {
                 let mut others = all.iter().chain([new]);
-                others.any(|old| is_woven(page, &cut(new), &cut(old)))
+                others.any(|old| is_interleaved(page, &cut(new), &cut(old)))
             }) || all.iter().any(|one| cut(one) == page)
         })
 }
 
-/// What of which version was found, in order.
+/// Describes which version each range of `found` matches, in order.
 pub(super) fn parts(found: &[u8], all: &[Value]) -> String {
     let mut parts: Vec<String> = Vec::new();
     let contents = |value: &Value| (*value, content(*value, found.len()));
@@ -127,14 +128,15 @@ pub(super) fn parts(found: &[u8], all: &[Value]) -> String {
     parts.join(", ")
 }
 
-/// Whether each byte of the page is of one or of the other: one copies past the other, and is passed.
-fn is_woven(page: &[u8], one: &[u8], other: &[u8]) -> bool {
+/// Whether each byte comes from one of two versions. The two copies can overtake each other
+/// repeatedly.
+fn is_interleaved(page: &[u8], one: &[u8], other: &[u8]) -> bool {
     let mut bytes = page.iter().zip(one.iter().zip(other));
     bytes.all(|(found, (one, other))| found == one || found == other)
 }
 
 #[test]
-fn a_page_that_was_read_while_it_was_written_is_of_two_versions() {
+fn a_page_read_during_a_write_may_mix_two_versions() {
     let register = IN_PLACE[1];
     let (one, two) = (content(7, register.bytes), content(8, register.bytes));
     let mixed = |cut: usize, begun: &[Value]| {
@@ -153,7 +155,7 @@ fn a_page_that_was_read_while_it_was_written_is_of_two_versions() {
 }
 
 #[test]
-fn versions_and_mixtures_are_told_apart() {
+fn versions_are_distinguished_from_torn_pages() {
     let register = IN_PLACE[1];
     let (one, two) = (content(7, register.bytes), content(8, register.bytes));
     assert_eq!(values(&one, register), Ok(vec![7; 5]));
