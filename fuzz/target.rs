@@ -1,4 +1,6 @@
-//! Every target: the parser that has its name. What must hold the parser asserts itself.
+//! The shared cargo-fuzz target, which runs the parser named like its binary.
+//!
+//! Each parser asserts its own invariants.
 #![no_main]
 
 use std::sync::LazyLock;

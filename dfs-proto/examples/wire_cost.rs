@@ -1,8 +1,9 @@
-//! What the wire costs: processor seconds per gigabyte (both ends in this process) and the latency
-//! of small calls, over TCP and Unix sockets.
+//! Benchmarks the RPC layer over TCP and Unix sockets: CPU seconds per gigabyte, and small-call
+//! latency.
 //!
-//! `cargo run --release -p dfs-proto --example wire_cost [SECONDS_PER_ROW]`. Processor time is that
-//! of the whole process as the kernel counts it (10 ms steps), so that other load disturbs little.
+//! Run `cargo run --release -p dfs-proto --example wire_cost [SECONDS_PER_ROW]`. Both ends run in
+//! this process. CPU time is the kernel's count for the process (10 ms ticks), so other load has
+//! little effect.
 
 use bytes::Bytes;
 use dfs_proto::{
@@ -235,7 +236,7 @@ async fn start(at: &Address) -> MinionClient {
     MinionClient::over(dialed.link)
 }
 
-/// Bare sockets, as the limit: a request of 64 bytes, an answer of `answer` bytes.
+/// Measures raw sockets as a baseline: a 64-byte request and a reply of `answer` bytes.
 async fn bare(name: &str, at: &Address, answer: usize, span: Duration) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let (mut here, mut there): (Box<dyn ByteStream>, Box<dyn ByteStream>) = match at {
@@ -263,7 +264,7 @@ async fn bare(name: &str, at: &Address, answer: usize, span: Duration) {
             there.write_all(&answer).await.expect("writes");
         }
     });
-    // In a task of its own, as a tarpc dispatch is: the main task is not a worker's.
+    // Spawned like a tarpc dispatch task, because the main task runs outside the runtime's pool.
     let task = tokio::spawn(async move {
         let (begin, cpu) = (Instant::now(), processor_seconds());
         let (mut calls, mut buffer) = (0.0, vec![0; answer]);

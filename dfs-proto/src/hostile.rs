@@ -1,5 +1,6 @@
-//! What strangers may say to a process, as functions from bytes to a verdict, for tests and for
-//! cargo-fuzz: each asserts what must hold of what it accepts.
+//! Fuzz entry points for the wire's parsers of untrusted input, used by tests and cargo-fuzz.
+//!
+//! Each maps bytes to a verdict, and asserts invariants of the input that it accepts.
 
 use crate::{
     checksum::Crc32c,
@@ -20,13 +21,13 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::{fmt::Debug, io::Cursor, str::FromStr};
 use tarpc::{ClientMessage, Response};
 
-/// Taken, or refused and why.
+/// Acceptance, or the reason for rejection.
 pub type Verdict = Result<(), String>;
 
-/// What makes one of bytes.
+/// A fuzz entry point.
 pub type Parser = fn(&[u8]) -> Verdict;
 
-/// All parsers of this crate, by the names of their targets.
+/// All parsers of this crate, by fuzz target name.
 pub const PARSERS: &[(&str, Parser)] = &[
     ("wire_stream", stream),
     ("wire_message", message),
@@ -37,31 +38,31 @@ pub const PARSERS: &[(&str, Parser)] = &[
 /// Bytes of a frame before its table.
 const PREFIX_BYTES: usize = 20;
 
-/// Who listens (1 byte) to which bytes of a link. Above 128 the checksums of all frames are put
-/// right, so that what is behind them is reached.
+/// Parses a link's byte stream. The first byte selects the receiving endpoint. From 128 up, frame
+/// checksums are corrected so that the input reaches the decoder.
 pub fn stream(bytes: &[u8]) -> Verdict {
-    let (who, said) = bytes.split_first().ok_or("nobody listens")?;
-    let said = match who {
-        0..128 => said.to_vec(),
-        _ => with_checksums(said),
+    let (endpoint, input) = bytes.split_first().ok_or("empty input")?;
+    let input = match endpoint {
+        0..128 => input.to_vec(),
+        _ => with_checksums(input),
     };
-    hear(who % 8, said)
+    receive_as(endpoint % 8, input)
 }
 
-/// Who listens (1 byte) to a message that comes in a whole frame.
+/// Parses a message wrapped in a valid frame. The first byte selects the receiving endpoint.
 pub fn message(bytes: &[u8]) -> Verdict {
-    let (who, message) = bytes.split_first().ok_or("nobody listens")?;
+    let (endpoint, message) = bytes.split_first().ok_or("empty input")?;
     let len = u32::try_from(message.len()).map_err(|error| error.to_string())?;
     let mut frame = vec![0xd5, b'F', 1, 1];
     frame.extend(len.to_le_bytes());
     frame.extend([0; 12]);
     frame.extend(message);
-    hear(who % 8, with_checksums(&frame))
+    receive_as(endpoint % 8, with_checksums(&frame))
 }
 
-/// The same bytes with right checksums in every frame, as far as its lengths are those of a frame.
-fn with_checksums(said: &[u8]) -> Vec<u8> {
-    let mut bytes = said.to_vec();
+/// Corrects the checksums of every frame, as far as its length fields allow.
+fn with_checksums(input: &[u8]) -> Vec<u8> {
+    let mut bytes = input.to_vec();
     let mut at = 0;
     while let Some(frame) = bytes
         .get_mut(at..)
@@ -98,22 +99,21 @@ fn with_checksums(said: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn hear(who: u8, said: Vec<u8>) -> Verdict {
-    match who {
-        0 => listen::<ClientMessage<MinionRequest>, Response<MinionResponse>>(said),
-        1 => listen::<ClientMessage<MasterRequest>, Response<MasterResponse>>(said),
-        2 => listen::<ClientMessage<ControlRequest>, Response<ControlResponse>>(said),
-        3 => listen::<ClientMessage<AdminRequest>, Response<AdminResponse>>(said),
-        4 => listen::<Response<MinionResponse>, ClientMessage<MinionRequest>>(said),
-        5 => listen::<Response<MasterResponse>, ClientMessage<MasterRequest>>(said),
-        6 => listen::<Response<ControlResponse>, ClientMessage<ControlRequest>>(said),
-        _ => listen::<Response<AdminResponse>, ClientMessage<AdminRequest>>(said),
+fn receive_as(endpoint: u8, input: Vec<u8>) -> Verdict {
+    match endpoint {
+        0 => listen::<ClientMessage<MinionRequest>, Response<MinionResponse>>(input),
+        1 => listen::<ClientMessage<MasterRequest>, Response<MasterResponse>>(input),
+        2 => listen::<ClientMessage<ControlRequest>, Response<ControlResponse>>(input),
+        3 => listen::<ClientMessage<AdminRequest>, Response<AdminResponse>>(input),
+        4 => listen::<Response<MinionResponse>, ClientMessage<MinionRequest>>(input),
+        5 => listen::<Response<MasterResponse>, ClientMessage<MasterRequest>>(input),
+        6 => listen::<Response<ControlResponse>, ClientMessage<ControlRequest>>(input),
+        _ => listen::<Response<AdminResponse>, ClientMessage<AdminRequest>>(input),
     }
 }
 
-/// Receives what is said until the link ends; whatever is a message must arrive as the same message
-/// when it is sent on.
-fn listen<Item, SinkItem>(said: Vec<u8>) -> Verdict
+/// Receives messages until the link ends, and asserts that each survives a round trip.
+fn listen<Item, SinkItem>(input: Vec<u8>) -> Verdict
 where
     Item: Incoming + Outgoing + Gist + Unpin,
     SinkItem: Outgoing + Incoming + Unpin,
@@ -123,24 +123,27 @@ where
         .build()
         .expect("a runtime");
     runtime.block_on(async {
-        let link = Link::other(Cursor::new(said), "stranger");
+        let link = Link::other(Cursor::new(input), "stranger");
         let mut codec = transport::<Item, SinkItem>(link);
-        while let Some(heard) = codec.next().await {
-            let heard = heard.map_err(|error| error.to_string())?;
-            let gist = heard.gist();
+        while let Some(decoded) = codec.next().await {
+            let decoded = decoded.map_err(|error| error.to_string())?;
+            let gist = decoded.gist();
             let (here, there) = tokio::io::duplex(FRAME_BYTES_MAX);
             let mut sender = transport::<SinkItem, Item>(Link::other(here, "sender"));
             let mut receiver = transport::<Item, SinkItem>(Link::other(there, "receiver"));
-            sender.send(heard).await.expect("what fitted fits again");
+            sender
+                .send(decoded)
+                .await
+                .expect("a received message fits a frame");
             let again = receiver.next().await.expect("a frame");
-            let again = again.expect("what was sent in order is a message");
-            assert!(again.gist() == gist, "another message arrives");
+            let again = again.expect("a re-encoded message decodes");
+            assert!(again.gist() == gist, "the round trip changed the message");
         }
         Ok(())
     })
 }
 
-/// What a message says, without what passes while it is on its way.
+/// A message's comparable content, without fields that change in transit.
 trait Gist {
     fn gist(&self) -> Vec<u8>;
 }
@@ -156,22 +159,22 @@ impl<T: Serialize> Gist for ClientMessage<T> {
 }
 
 impl<T: Serialize> Gist for Response<T> {
-    /// Without the kind of a refusal, at which nobody looks: tarpc 0.38 writes it as a signed number
-    /// and reads it as an unsigned one.
+    /// Omits the unused error kind: tarpc 0.38 writes it as a signed number and reads it as an
+    /// unsigned one.
     fn gist(&self) -> Vec<u8> {
-        let said = self.message.as_ref().map_err(|refused| &refused.detail);
-        bytes_of(&(self.request_id, said))
+        let input = self.message.as_ref().map_err(|refused| &refused.detail);
+        bytes_of(&(self.request_id, input))
     }
 }
 
 fn bytes_of(words: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(words).expect("plain words serialise")
+    postcard::to_stdvec(words).expect("plain data serialises")
 }
 
-/// A record of the handshake, and what it says to those of our version. In the first byte: whether
-/// its checksum is put right.
+/// Parses a handshake record and decodes its body in this protocol version. The first byte selects
+/// whether the checksum is corrected.
 pub fn handshake(bytes: &[u8]) -> Verdict {
-    let (fix, record) = bytes.split_first().ok_or("nothing is said")?;
+    let (fix, record) = bytes.split_first().ok_or("empty input")?;
     let mut record = record.to_vec();
     if *fix >= 128 && record.len() >= 16 {
         let sum = Crc32c::of_parts([&record[..12], &record[16..]]).0;
@@ -181,28 +184,28 @@ pub fn handshake(bytes: &[u8]) -> Verdict {
     let received = received.map_err(|error| error.to_string())?;
     let body = &received.body;
     match received.kind {
-        Kind::Greeting => say_again::<Greeting>(received.version, Kind::Greeting, body),
-        Kind::Welcome => say_again::<Identity>(received.version, Kind::Welcome, body),
-        Kind::Refusal => say_again::<Refusal>(received.version, Kind::Refusal, body),
+        Kind::Greeting => round_trip::<Greeting>(received.version, Kind::Greeting, body),
+        Kind::Welcome => round_trip::<Identity>(received.version, Kind::Welcome, body),
+        Kind::Refusal => round_trip::<Refusal>(received.version, Kind::Refusal, body),
     }
 }
 
-fn say_again<T>(version: u16, kind: Kind, body: &[u8]) -> Verdict
+fn round_trip<T>(version: u16, kind: Kind, body: &[u8]) -> Verdict
 where
     T: Serialize + DeserializeOwned + PartialEq + Debug,
 {
-    let said: T = postcard::from_bytes(body).map_err(|error| error.to_string())?;
-    let again = handshake::encode(version, kind, &said);
+    let input: T = postcard::from_bytes(body).map_err(|error| error.to_string())?;
+    let again = handshake::encode(version, kind, &input);
     let again = futures::executor::block_on(handshake::receive(&mut &again[..]));
-    let again = again.expect("our own record is one");
+    let again = again.expect("a re-encoded record decodes");
     assert_eq!((again.version, again.kind), (version, kind));
-    assert_eq!(postcard::from_bytes::<T>(&again.body), Ok(said));
+    assert_eq!(postcard::from_bytes::<T>(&again.body), Ok(input));
     Ok(())
 }
 
-/// Words that people and files write: an address, the id of a file system, a name.
+/// Parses text from users and files: an address, a file system id or a name.
 pub fn words(bytes: &[u8]) -> Verdict {
-    let (which, word) = bytes.split_first().ok_or("no word")?;
+    let (which, word) = bytes.split_first().ok_or("empty input")?;
     if which % 3 == 0 {
         let name = Name::new(word).map_err(|error| error.to_string())?;
         assert_eq!(name.as_bytes(), word);

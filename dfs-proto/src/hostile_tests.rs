@@ -1,4 +1,4 @@
-//! The wire's parsers before damaged bytes.
+//! Runs the wire's parsers on corrupted input.
 
 use crate::{
     block::{Capability, Piece, ReplicaState},
@@ -32,10 +32,10 @@ use tokio::io::AsyncReadExt;
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// What a link may allocate, its other end, and the pipe between them: some frames at the most.
+/// The allocation limit for both ends of a link and the pipe between them: a few frames.
 const ALLOCATED_MAX: usize = 64 << 20;
 
-/// The bytes of a message.
+/// Encodes a message as a frame.
 fn frame<Item: Incoming, SinkItem: Outgoing>(message: SinkItem) -> Vec<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -149,7 +149,7 @@ fn registration() -> Registration {
     }
 }
 
-/// Frames, each with the number of who understands it.
+/// Returns seed frames, each with the number of the endpoint that decodes it.
 fn frames() -> Vec<(u8, Vec<u8>)> {
     let mut frames = Vec::new();
     let measure = MinionRequest::Measure {
@@ -205,7 +205,12 @@ fn frames() -> Vec<(u8, Vec<u8>)> {
     frames
 }
 
-fn stand(name: &str, parser: fn(&[u8]) -> hostile::Verdict, seeds: Vec<Vec<u8>>, inputs: usize) {
+fn run_trial(
+    name: &str,
+    parser: fn(&[u8]) -> hostile::Verdict,
+    seeds: Vec<Vec<u8>>,
+    inputs: usize,
+) {
     assert!(hostile::PARSERS.iter().any(|(target, _)| *target == name));
     let allocated_max = ALLOCATED_MAX;
     let trial = Trial {
@@ -222,21 +227,21 @@ fn stand(name: &str, parser: fn(&[u8]) -> hostile::Verdict, seeds: Vec<Vec<u8>>,
 fn hostile_streams() {
     let frames = frames();
     let mut seeds = Vec::new();
-    for (who, bytes) in &frames {
-        seeds.push([&[*who][..], bytes].concat());
-        seeds.push([&[128 + *who][..], bytes, bytes].concat());
+    for (endpoint, bytes) in &frames {
+        seeds.push([&[*endpoint][..], bytes].concat());
+        seeds.push([&[128 + *endpoint][..], bytes, bytes].concat());
     }
-    stand("wire_stream", hostile::stream, seeds, 3000);
+    run_trial("wire_stream", hostile::stream, seeds, 3000);
 }
 
 #[test]
 fn hostile_messages() {
-    let whole = |(who, bytes): &(u8, Vec<u8>)| {
+    let whole = |(endpoint, bytes): &(u8, Vec<u8>)| {
         let alone = bytes[8..12] == [0; 4];
-        alone.then(|| [&[*who][..], &bytes[20..]].concat())
+        alone.then(|| [&[*endpoint][..], &bytes[20..]].concat())
     };
     let seeds = frames().iter().filter_map(whole).collect();
-    stand("wire_message", hostile::message, seeds, 6000);
+    run_trial("wire_message", hostile::message, seeds, 6000);
 }
 
 #[test]
@@ -264,7 +269,7 @@ fn hostile_handshakes() {
     ];
     let fixed = |fix: u8| records.iter().map(move |r| [&[fix][..], r].concat());
     let seeds = fixed(0).chain(fixed(128)).collect();
-    stand("wire_handshake", hostile::handshake, seeds, 20_000);
+    run_trial("wire_handshake", hostile::handshake, seeds, 20_000);
 }
 
 #[test]
@@ -280,5 +285,5 @@ fn hostile_words() {
         b"\x020123456789abcdef0123456789abcdef",
     ];
     let seeds = words.map(<[u8]>::to_vec).to_vec();
-    stand("wire_words", hostile::words, seeds, 20_000);
+    run_trial("wire_words", hostile::words, seeds, 20_000);
 }

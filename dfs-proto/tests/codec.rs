@@ -1,4 +1,4 @@
-//! Whatever is sent arrives as it was, however the stream is cut into pieces, or not at all.
+//! Property tests of the codec: messages arrive intact or not at all, however the stream is split.
 
 use bytes::Bytes;
 use dfs_proto::{
@@ -29,8 +29,8 @@ struct Sample {
 
 type Codec = Framed<Response<Sample>, Response<Sample>>;
 
-/// A stream that gives and takes at most `step` bytes at a time and keeps one waiting every other
-/// time. What was written is kept for the test.
+/// A stream that transfers at most `step` bytes per call and returns `Pending` on every other call.
+/// It records the written bytes.
 struct Choppy {
     incoming: Vec<u8>,
     at: usize,
@@ -113,7 +113,7 @@ fn runtime() -> tokio::runtime::Runtime {
     builder.enable_time().build().expect("a runtime")
 }
 
-/// The bytes of these messages on a stream that takes `step` bytes at a time.
+/// Encodes messages onto a stream that accepts `step` bytes at a time.
 fn sent(messages: &[Response<Sample>], step: usize) -> Vec<u8> {
     let written = Arc::new(Mutex::new(Vec::new()));
     let stream = Choppy {
@@ -133,8 +133,8 @@ fn sent(messages: &[Response<Sample>], step: usize) -> Vec<u8> {
     written.lock().expect("whole").clone()
 }
 
-/// The messages in these bytes on a stream that gives `step` bytes at a time, and whether it ended
-/// without an error.
+/// Decodes `bytes`, delivered `step` at a time. Returns the messages and whether the stream ended
+/// cleanly.
 fn received(bytes: Vec<u8>, step: usize) -> (Vec<Response<Sample>>, bool) {
     let stream = Choppy {
         incoming: bytes,
@@ -156,7 +156,7 @@ fn received(bytes: Vec<u8>, step: usize) -> (Vec<Response<Sample>>, bool) {
     })
 }
 
-/// Lengths around every limit that the codec knows, and others.
+/// Generates lengths around each codec threshold, and arbitrary ones.
 fn length() -> impl Strategy<Value = usize> {
     prop_oneof![
         Just(0),
@@ -202,7 +202,7 @@ fn messages() -> impl Strategy<Value = Vec<Response<Sample>>> {
     vec((any::<u64>(), sample()).prop_map(message), 1..4)
 }
 
-/// How many bytes at a time.
+/// Generates the number of bytes per transfer.
 fn step() -> impl Strategy<Value = usize> {
     prop_oneof![1usize..40, 40usize..20_000, Just(usize::MAX)]
 }
@@ -211,7 +211,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn what_is_sent_arrives(messages in messages(), out in 200usize..20_000, into in step()) {
+    fn messages_round_trip(messages in messages(), out in 200usize..20_000, into in step()) {
         let bytes = sent(&messages, out);
         let into = into.max(bytes.len() / 20_000);
         prop_assert_eq!(received(bytes, into), (messages, true));
@@ -234,7 +234,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_cut_short_is_an_error(
+    fn a_truncated_frame_is_an_error(
         messages in messages(),
         place in any::<prop::sample::Index>(),
     ) {
@@ -251,7 +251,7 @@ proptest! {
 }
 
 #[test]
-fn what_does_not_fit_a_frame_is_said_to_the_asker() {
+fn an_oversized_reply_becomes_an_error_reply() {
     let mut sample = Sample {
         before: Vec::new(),
         payloads: vec![Payload(Bytes::from(vec![0; 3 << 20])); 3],

@@ -1,4 +1,4 @@
-//! Calls with payloads over every transport, and every way in which a handshake can fail.
+//! Tests calls with payloads over every transport, and handshake and bind failures.
 
 use bytes::Bytes;
 use dfs_proto::{
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A minion that remembers nothing: blocks are full of their own number.
+/// A stateless mock minion whose blocks are filled with the low byte of their id.
 #[derive(Clone)]
 struct Echo;
 
@@ -221,8 +221,8 @@ async fn the_wrong_file_system_and_service_are_named() {
     assert!(matches!(error, DialError::NoSuchService { .. }), "{error}");
 }
 
-/// Opens a connection, says `says` after a greeting if `greets`, and keeps it open.
-async fn intrude(address: &Address, greets: bool, says: &[u8]) -> tokio::net::TcpStream {
+/// Connects, greets if `greets` is set, sends `input`, and returns the open stream.
+async fn intrude(address: &Address, greets: bool, input: &[u8]) -> tokio::net::TcpStream {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let at = address.to_string();
     let mut stream = tokio::net::TcpStream::connect(at).await.expect("connects");
@@ -240,13 +240,13 @@ async fn intrude(address: &Address, greets: bool, says: &[u8]) -> tokio::net::Tc
         stream.read_exact(&mut welcome).await.expect("is welcome");
         assert_eq!(welcome[6], 2);
     }
-    // The other side may have hung up by now, as it should.
-    stream.write_all(says).await.ok();
+    // The listener may already have closed the connection, as it should.
+    stream.write_all(input).await.ok();
     stream
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn intruders_are_shown_out_while_others_are_served() {
+async fn misbehaving_peers_are_dropped_while_valid_calls_succeed() {
     use tokio::io::AsyncReadExt;
     let (address, _running) = start(&"127.0.0.1:0".parse().unwrap()).await;
     let dialed = dial(&address, &greeting(), SECOND).await.expect("a link");
@@ -256,7 +256,7 @@ async fn intruders_are_shown_out_while_others_are_served() {
         let garbage = vec![round; 300];
         expelled.push(intrude(&address, false, &garbage).await);
         expelled.push(intrude(&address, true, &garbage).await);
-        // Silent ones, and one that stops in the middle of its greeting.
+        // One silent peer, and one that stops in the middle of its greeting.
         if round % 10 == 0 {
             expelled.push(intrude(&address, false, &[]).await);
             expelled.push(intrude(&address, false, b"\xd5dfs\x01").await);
@@ -271,13 +271,13 @@ async fn intruders_are_shown_out_while_others_are_served() {
     }
     let answer = honest.whoami(within(SECOND * 5)).await;
     assert_eq!(answer.expect("is served"), Some(MinionId(3)));
-    // Half a frame of one connection does not disturb those that come after it.
+    // A partial frame on one connection does not block later connections.
     let _half = intrude(&address, true, b"\xd5F\x01").await;
     dial(&address, &greeting(), SECOND).await.expect("a link");
 }
 
 #[tokio::test]
-async fn what_cannot_be_listened_on_says_what_to_do() {
+async fn bind_errors_name_the_remedy() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("socket");
     let (address, running) = start(&"127.0.0.1:0".parse().unwrap()).await;
@@ -307,9 +307,9 @@ async fn what_cannot_be_listened_on_says_what_to_do() {
         .to_string();
     assert!(error.contains("--socket"), "{error}");
     drop(listener);
-    assert!(!path.exists(), "the socket went with its listener");
+    assert!(!path.exists(), "dropping the listener removes the socket");
 
-    // What a killed process leaves behind is replaced; what is no socket is not.
+    // A stale socket is replaced, but a regular file is not.
     drop(std::os::unix::net::UnixListener::bind(&path).expect("listens"));
     assert!(path.exists());
     drop(

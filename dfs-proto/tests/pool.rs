@@ -1,4 +1,4 @@
-//! Links to many peers: opened when needed, opened again when they broke, never the wrong ones.
+//! Tests of the connection pool: dialing on demand, reconnects, backoff and identity checks.
 
 use dfs_proto::{
     block::{Capability, ReplicaState},
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A minion that says who it is, and by `sync`, over which of its links it was asked.
+/// A mock minion that reports its id and, through `measure`, the link that carried the call.
 #[derive(Clone)]
 struct Named {
     minion: MinionId,
@@ -129,7 +129,7 @@ async fn run(at: &Address, minion: u32) -> Running {
     run_with(at, minion, None).await
 }
 
-/// One that says that it listens at this socket as well.
+/// Starts a minion that also advertises this Unix socket.
 async fn run_with(at: &Address, minion: u32, socket: Option<String>) -> Running {
     let listener = Listener::bind(at).await.expect("listens");
     let address = listener.address();
@@ -170,7 +170,7 @@ fn pool(settings: PoolSettings) -> Pool<MinionClient> {
     Pool::new(settings)
 }
 
-async fn who(client: &MinionClient) -> MinionId {
+async fn id_of(client: &MinionClient) -> MinionId {
     client
         .whoami(within(SECOND * 5))
         .await
@@ -208,19 +208,19 @@ async fn one_control_link_and_bulk_links_by_key() {
 }
 
 #[tokio::test]
-async fn a_peer_of_this_machine_is_asked_over_its_socket() {
+async fn a_local_peer_is_called_over_its_unix_socket() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("socket");
     let socket = path.to_str().map(str::to_owned);
     let remote = run_with(&tcp(), 1, socket.clone()).await;
     let peer = [remote.address.clone()];
-    // Nobody is there yet.
+    // The socket has no listener yet.
     let client = pool(PoolSettings::default()).control(&peer).await;
-    assert_eq!(who(&client.expect("a link")).await, MinionId(1));
+    assert_eq!(id_of(&client.expect("a link")).await, MinionId(1));
     let here = Address::Unix(path);
     let other = run_with(&here, 2, socket.clone()).await;
     let client = pool(PoolSettings::default()).control(&peer).await;
-    assert_eq!(who(&client.expect("a link")).await, MinionId(1));
+    assert_eq!(id_of(&client.expect("a link")).await, MinionId(1));
     drop(other);
     let near = loop {
         match Listener::bind(&here).await {
@@ -232,7 +232,7 @@ async fn a_peer_of_this_machine_is_asked_over_its_socket() {
         }
     };
     let client = pool(PoolSettings::default()).control(&peer).await;
-    assert_eq!(who(&client.expect("a link")).await, MinionId(1));
+    assert_eq!(id_of(&client.expect("a link")).await, MinionId(1));
     assert_eq!(near.links.load(Ordering::Relaxed), 1);
     assert_eq!(remote.links.load(Ordering::Relaxed), 3);
 }
@@ -255,7 +255,7 @@ async fn a_restarted_peer_is_dialed_again() {
     let peer = [address.clone()];
     let pool = pool(PoolSettings::default());
     let client = pool.control(&peer).await.expect("a link");
-    assert_eq!(who(&client).await, MinionId(1));
+    assert_eq!(id_of(&client).await, MinionId(1));
     drop(running);
     let broken = async { while client.whoami(within(SECOND)).await.is_ok() {} };
     timeout(SECOND * 5, broken).await.expect("the link ends");
@@ -277,14 +277,14 @@ async fn a_restarted_peer_is_dialed_again() {
         }
     };
     let client = timeout(SECOND * 5, back).await.expect("is found again");
-    assert_eq!(who(&client).await, MinionId(1));
+    assert_eq!(id_of(&client).await, MinionId(1));
     assert_eq!(running.links.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
-async fn a_peer_that_is_not_there_fails_fast_between_attempts() {
-    let nobody = run(&tcp(), 1).await.address;
-    let peer = [nobody];
+async fn an_unreachable_peer_fails_fast_between_attempts() {
+    let closed = run(&tcp(), 1).await.address;
+    let peer = [closed];
     let gone = async {
         while tokio::net::TcpStream::connect(peer[0].to_string())
             .await
@@ -297,7 +297,7 @@ async fn a_peer_that_is_not_there_fails_fast_between_attempts() {
         backoff_max: SECOND * 10,
         ..PoolSettings::default()
     });
-    let first = pool.control(&peer).await.expect_err("nobody is there");
+    let first = pool.control(&peer).await.expect_err("no listener");
     assert!(matches!(first, DialError::Unreachable { .. }), "{first}");
     let begin = Instant::now();
     for _ in 0..100 {
@@ -308,7 +308,7 @@ async fn a_peer_that_is_not_there_fails_fast_between_attempts() {
 }
 
 #[tokio::test]
-async fn a_silent_peer_times_out_even_for_callers_that_gave_up() {
+async fn a_silent_peer_times_out_even_after_a_caller_cancels() {
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0")
         .await
         .expect("listens");
@@ -330,7 +330,7 @@ async fn a_silent_peer_times_out_even_for_callers_that_gave_up() {
 }
 
 #[tokio::test]
-async fn another_minion_is_not_taken_for_the_one_expected() {
+async fn a_minion_with_an_unexpected_id_is_rejected() {
     let folder = tempfile::tempdir().expect("a folder");
     let other = run(&Address::Unix(folder.path().join("socket")), 9).await;
     let right = run(&tcp(), 4).await;
@@ -341,12 +341,12 @@ async fn another_minion_is_not_taken_for_the_one_expected() {
         .control(&both)
         .await
         .expect("the socket of this machine comes first");
-    assert_eq!(who(&client).await, MinionId(9));
+    assert_eq!(id_of(&client).await, MinionId(9));
     let client = pool
         .control_of(MinionId(4), &both)
         .await
         .expect("the next address");
-    assert_eq!(who(&client).await, MinionId(4));
+    assert_eq!(id_of(&client).await, MinionId(4));
 
     let only = [other.address.clone()];
     let error = pool
@@ -359,13 +359,13 @@ async fn another_minion_is_not_taken_for_the_one_expected() {
 }
 
 #[tokio::test]
-async fn a_socket_of_another_machine_is_passed_over() {
+async fn a_socket_of_another_machine_is_skipped() {
     let right = run(&tcp(), 4).await;
     let pool = pool(PoolSettings::default());
     let elsewhere = Address::Unix("/nonexistent/dfs/socket".into());
     let peer = [elsewhere.clone(), right.address.clone()];
     assert_eq!(
-        who(&pool.control(&peer).await.expect("a link")).await,
+        id_of(&pool.control(&peer).await.expect("a link")).await,
         MinionId(4)
     );
     let error = pool.control(&[elsewhere]).await.expect_err("not here");
@@ -393,13 +393,13 @@ async fn peers_are_bounded_and_calls_under_way_keep_their_links() {
     }
     for (n, client) in clients.iter().enumerate() {
         assert_eq!(
-            who(client).await,
+            id_of(client).await,
             MinionId(u32::try_from(n + 1).expect("few"))
         );
     }
     let first = std::slice::from_ref(&running[0].address);
     assert_eq!(
-        who(&pool.control(first).await.expect("a link")).await,
+        id_of(&pool.control(first).await.expect("a link")).await,
         MinionId(1)
     );
     assert_eq!(

@@ -1,4 +1,4 @@
-//! The bytes of docs/protocol.md are those that the code sends and understands.
+//! Checks the golden bytes in docs/protocol.md against the encoder and decoder.
 
 use bytes::Bytes;
 use dfs_proto::{
@@ -74,7 +74,7 @@ fn identity() -> Identity {
     }
 }
 
-/// What a dialer sends to a listener that answers with `answer`, and what it makes of that.
+/// Dials a mock listener that replies with `answer`. Returns the greeting sent and the dial result.
 async fn dialed(answer: Vec<u8>) -> (Vec<u8>, Result<Identity, DialError>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("listens");
     let address = Address::Tcp(listener.local_addr().expect("bound").to_string());
@@ -93,7 +93,7 @@ async fn dialed(answer: Vec<u8>) -> (Vec<u8>, Result<Identity, DialError>) {
     (greeting, dialed.map(|dialed| dialed.identity))
 }
 
-/// What a listener answers to these bytes before it closes or waits for more.
+/// Sends these bytes to a listener and returns its reply.
 async fn answered(greeting: &[u8]) -> Vec<u8> {
     let anywhere = Address::Tcp("127.0.0.1:0".to_owned());
     let listener = Listener::bind(&anywhere).await.expect("listens");
@@ -109,7 +109,7 @@ async fn answered(greeting: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).await.expect("connects");
     stream.write_all(greeting).await.expect("sends");
     let mut answer = Vec::new();
-    // A close before all was read shows as a reset.
+    // Closing with unread input appears as a reset.
     stream.read_to_end(&mut answer).await.ok();
     running.cancel();
     answer
@@ -154,17 +154,17 @@ async fn versions_that_differ_are_both_named() {
 }
 
 #[tokio::test]
-async fn what_is_no_handshake_is_not_answered() {
+async fn an_invalid_handshake_gets_no_reply() {
     assert_eq!(answered(b"GET / HTTP/1.1\r\nHost: dfs\r\n\r\n").await, b"");
     let mut damaged = golden()["greeting"].clone();
     damaged[17] ^= 4;
     assert_eq!(answered(&damaged).await, b"");
     let (_, found) = dialed(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec()).await;
     let text = found.expect_err("foreign").to_string();
-    assert!(text.contains("is no dfs daemon"), "{text}");
+    assert!(text.contains("is not a dfs daemon"), "{text}");
 }
 
-/// The record with a checksum that is right.
+/// Recomputes a record's checksum.
 fn resummed(mut record: Vec<u8>) -> Vec<u8> {
     let sum = dfs_proto::checksum::Crc32c::of_parts([&record[..12], &record[16..]]);
     record[12..16].copy_from_slice(&sum.0.to_le_bytes());
@@ -255,7 +255,7 @@ async fn answers_are_as_documented() {
     }
 }
 
-/// The last change: the numbers of those before it have not moved.
+/// Pins a late variant of `Change`, which detects any insertion or removal before it.
 #[test]
 fn changes_are_as_documented() {
     let moment = |seconds| Timestamp { seconds, nanos: 5 };

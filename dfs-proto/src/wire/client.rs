@@ -1,15 +1,15 @@
-//! The clients of the four services, made over a link.
+//! Builds tarpc clients for the four services on top of a link.
 
 use super::{codec::transport, handshake::ServiceKind, transport::Link};
 use crate::service::{AdminClient, ControlClient, MasterClient, MinionClient};
 
-/// A client of a service, as the pool makes it.
+/// An RPC client that the pool can construct.
 pub trait Client: Clone + Send + Sync + 'static {
-    /// Which service it speaks to.
+    /// The service that the client calls.
     const SERVICE: ServiceKind;
 
-    /// A client over a link whose handshake is done. Its dispatch is a task of the current runtime,
-    /// and ends with the link or with the last clone of the client.
+    /// Builds a client on a link after its handshake. The dispatch task runs on the current
+    /// runtime, and ends with the link or the client's last clone.
     fn over(link: Link) -> Self;
 }
 
@@ -20,7 +20,7 @@ macro_rules! client {
 
             fn over(link: Link) -> Self {
                 let made = $client::new(tarpc::client::Config::default(), transport(link));
-                // The codec has logged why a link ended, and every caller is told.
+                // The codec has already logged the error, and every pending call receives it.
                 tokio::spawn(async { drop(made.dispatch.await) });
                 made.client
             }

@@ -1,4 +1,4 @@
-//! Opening a link, and every way in which that can fail, in sentences.
+//! Opens outgoing links: connects, performs the handshake, and describes any failure.
 
 use super::{
     handshake::{
@@ -14,96 +14,98 @@ use std::{io, sync::Arc, time::Duration};
 pub struct Dialed {
     /// The link.
     pub link: Link,
-    /// Who is at the other end.
+    /// The peer's identity.
     pub identity: Identity,
 }
 
-/// Why there is no link.
+/// The reason why a link could not be opened.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DialError {
-    /// Nobody could be reached there.
+    /// The connection failed.
     #[error("cannot reach {address}: {why}")]
     Unreachable {
-        /// Where.
+        /// The dialed address.
         address: Address,
-        /// What kind of error it was.
+        /// The I/O error's kind.
         kind: io::ErrorKind,
-        /// In words.
+        /// The I/O error's text.
         why: String,
     },
-    /// No connection, or no answer to the greeting, in time.
+    /// The connection or the handshake timed out.
     #[error("{address} did not answer within {} ms", .timeout.as_millis())]
     TimedOut {
-        /// Where.
+        /// The dialed address.
         address: Address,
-        /// The time it had.
+        /// The time allowed.
         timeout: Duration,
     },
-    /// Somebody answered, but not in our protocol.
-    #[error("what listens at {address} is no dfs daemon, or the way to it is damaged: {why}")]
+    /// The peer's reply is not a valid dfs handshake.
+    #[error(
+        "the listener at {address} is not a dfs daemon, or the connection corrupts data: {why}"
+    )]
     Foreign {
-        /// Where.
+        /// The dialed address.
         address: Address,
-        /// In words.
+        /// The cause.
         why: String,
     },
-    /// It speaks another version.
+    /// The peer uses another protocol version.
     #[error(
         "{address} speaks version {theirs} of the protocol and this program version {ours}: \
          use builds of the same release"
     )]
     Version {
-        /// Where.
+        /// The dialed address.
         address: Address,
         /// Our version.
         ours: u16,
-        /// Its version.
+        /// The peer's version.
         theirs: u16,
     },
-    /// It belongs to another file system.
+    /// The peer belongs to another file system.
     #[error("{address} belongs to file system {theirs}, not to {ours}")]
     WrongFilesystem {
-        /// Where.
+        /// The dialed address.
         address: Address,
-        /// The file system that we belong to.
+        /// Our file system.
         ours: FilesystemId,
-        /// The one that it belongs to.
+        /// The peer's file system.
         theirs: FilesystemId,
     },
-    /// It does not have the service.
+    /// The peer does not offer the service.
     #[error("{address} has no {service} service: is it the address of another daemon?")]
     NoSuchService {
-        /// Where.
+        /// The dialed address.
         address: Address,
-        /// What was asked for.
+        /// The requested service.
         service: ServiceKind,
     },
-    /// It is another minion than expected.
+    /// The peer is not the expected minion.
     #[error("minion {expected} was expected at {address}, and {} is there",
         .found.map_or("none that has registered".to_owned(), |m| format!("minion {m}")))]
     WrongMinion {
-        /// Where.
+        /// The dialed address.
         address: Address,
-        /// Who was expected.
+        /// The expected minion.
         expected: MinionId,
-        /// Who is there.
+        /// The peer's minion id, if it has one.
         found: Option<MinionId>,
     },
     /// The last attempts failed and the next one is not due yet.
     #[error("{last} (next attempt in {} ms)", .wait.as_millis())]
     BackingOff {
-        /// Until the next attempt.
+        /// The time until the next attempt.
         wait: Duration,
-        /// How the last attempt failed.
+        /// The last attempt's error.
         last: Arc<DialError>,
     },
     /// The only address is a socket that is not on this machine.
     #[error("{address} is not on this machine, and no other address is known")]
     NoSocket {
-        /// Where.
+        /// The socket's address.
         address: Address,
     },
-    /// The attempt was given up because this program is going down.
+    /// The attempt was cancelled because this program is shutting down.
     #[error("this program is going down")]
     Stopped,
     /// There was no address to dial.
@@ -149,7 +151,7 @@ fn unreachable(address: &Address, error: &io::Error) -> DialError {
     }
 }
 
-/// Exchanges greeting and welcome, and checks who is there.
+/// Exchanges greeting and welcome, and checks the peer's identity.
 async fn introduce(
     link: &mut Link,
     address: &Address,
@@ -181,7 +183,7 @@ async fn introduce(
             let refusal = postcard::from_bytes(&record.body).map_err(damaged)?;
             return Err(refused(address, refusal));
         }
-        Kind::Greeting => return Err(foreign("it greeted instead of answering".to_owned())),
+        Kind::Greeting => return Err(foreign("the peer replied with a greeting".to_owned())),
     };
     match (greeting.filesystem, identity.filesystem) {
         (Some(ours), Some(theirs)) if ours != theirs => Err(DialError::WrongFilesystem {
@@ -198,7 +200,7 @@ fn refused(address: &Address, refusal: Refusal) -> DialError {
     match refusal {
         Refusal::Version => DialError::Foreign {
             address,
-            why: "it refused a version that is its own".to_owned(),
+            why: "the peer rejected its own protocol version".to_owned(),
         },
         Refusal::Filesystem { listener, dialer } => DialError::WrongFilesystem {
             address,

@@ -1,9 +1,9 @@
-//! Who speaks: what both ends of a link say before the first frame.
+//! The connection handshake, which exchanges protocol version, service and identity before any
+//! frame.
 //!
-//! A record each way, of a shape that stays the same for all versions of the protocol, so that two
-//! versions can at least tell each other that they differ: magic, version, kind, length and checksum
-//! of the body, body. The one who dialed sends a greeting; the one who listens answers with a
-//! welcome or a refusal, and closes after the latter.
+//! The dialer sends a greeting. The listener replies with a welcome, or with a refusal and then
+//! closes. Each record holds magic, version, kind, body length, checksum and body. This layout
+//! never changes, so any two versions can report their mismatch.
 
 use crate::{
     checksum::Crc32c,
@@ -13,22 +13,21 @@ use serde::{Deserialize, Serialize};
 use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Version of everything that is said after the handshake. Raised by every change that the other
-/// side would not understand.
+/// The version of the protocol after the handshake. Increment it for every incompatible change.
 pub const PROTOCOL_VERSION: u16 = 7;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;
 const BODY_BYTES_MAX: usize = 1024;
 
-/// What one dials for.
+/// The service that a dialer requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ServiceKind {
     /// Client -> master.
     Master,
     /// Minion -> master.
     Control,
-    /// Anyone -> minion.
+    /// Client or minion -> minion.
     Minion,
     /// `dfs` -> master.
     Admin,
@@ -45,45 +44,45 @@ impl fmt::Display for ServiceKind {
     }
 }
 
-/// Said by who dials.
+/// The dialer's handshake message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Greeting {
-    /// What it wants.
+    /// The requested service.
     pub service: ServiceKind,
-    /// The file system that it belongs to; `None` before it knows.
+    /// The dialer's file system; `None` if not yet known.
     pub filesystem: Option<FilesystemId>,
 }
 
-/// Said by who listens.
+/// The listener's handshake message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The file system that it belongs to; `None` before it knows.
+    /// The listener's file system; `None` if not yet known.
     pub filesystem: Option<FilesystemId>,
-    /// Which minion it is, if it is one that has registered.
+    /// The listener's id, if it is a registered minion.
     pub minion: Option<MinionId>,
-    /// Its build, for people.
+    /// The build version, for display.
     pub build: String,
-    /// The path of a Unix socket that it listens on as well, for who is on the same machine.
+    /// The path of the listener's additional Unix socket, for peers on the same host.
     pub socket: Option<String>,
 }
 
-/// Said by who listens, instead of its identity. New variants go at the end.
+/// The listener's rejection, sent instead of its identity. Add variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Refusal {
-    /// It speaks another version (its own stands in the record).
+    /// The protocol versions differ; the record carries the listener's.
     Version,
-    /// It belongs to another file system.
+    /// The file systems differ.
     Filesystem {
         listener: FilesystemId,
         dialer: FilesystemId,
     },
-    /// It does not have this service.
+    /// The listener does not offer this service.
     Service(ServiceKind),
-    /// It did not understand; in words.
+    /// The greeting is malformed; the text gives the cause.
     Malformed(String),
 }
 
-/// What a record is.
+/// The type of a handshake record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Greeting = 1,
@@ -91,7 +90,7 @@ pub(crate) enum Kind {
     Refusal = 3,
 }
 
-/// A record as it was received; its body means something to those of the same version only.
+/// A received record. Its body can be decoded only by the same protocol version.
 #[derive(Debug)]
 pub(crate) struct Record {
     pub(crate) version: u16,
@@ -110,9 +109,9 @@ pub(crate) enum NotARecord {
     Damaged,
 }
 
-/// The bytes of a record.
+/// Encodes a record.
 pub(crate) fn encode(version: u16, kind: Kind, body: &impl Serialize) -> Vec<u8> {
-    let body = postcard::to_stdvec(body).expect("plain words serialise");
+    let body = postcard::to_stdvec(body).expect("plain data serialises");
     let len = u32::try_from(body.len()).expect("bodies are short");
     let mut bytes = Vec::with_capacity(HEAD_BYTES + body.len());
     bytes.extend_from_slice(&MAGIC);

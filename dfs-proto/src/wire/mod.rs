@@ -1,10 +1,12 @@
-//! The wire: how two processes of a cluster find each other, introduce themselves and exchange
-//! tarpc messages.
+//! The RPC transport between cluster processes: addresses, handshake, framing and connection pools.
 //!
-//! [`Address`] names a listener, [`Link`] is a connection whatever carries it (TCP, a Unix socket,
-//! memory), [`dial`] and [`serve`] open links and exchange the handshake, [`Framed`] turns a link
-//! into a tarpc transport, and [`Pool`] keeps links to many peers alive. The bytes are described in
-//! docs/protocol.md.
+//! - [`Address`] names a listener.
+//! - [`Link`] is a connection over TCP, a Unix socket or memory.
+//! - [`dial`] and [`serve`] open links and perform the handshake.
+//! - [`Framed`] turns a link into a tarpc transport.
+//! - [`Pool`] maintains links to many peers.
+//!
+//! docs/protocol.md specifies the byte format.
 
 mod client;
 mod codec;

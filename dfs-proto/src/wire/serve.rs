@@ -1,4 +1,4 @@
-//! Accepting links and answering on them.
+//! The listening side of the RPC layer: accepts links, performs handshakes and dispatches requests.
 
 use super::{
     codec::{Framed, transport},
@@ -18,26 +18,26 @@ use tokio_util::sync::CancellationToken;
 /// Time for the whole handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connections at most that have not yet greeted.
+/// The maximum number of pending handshakes.
 const HANDSHAKES_MAX: usize = 1024;
-/// Requests of one link that are being answered, at the most: the next one is read when one of them is.
+/// The maximum number of concurrent requests per link. Reading pauses at the limit.
 const REQUESTS_MAX: usize = 8192;
-/// Wait after the system refused to hand out a connection.
+/// The delay after a failed accept.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// A link whose handshake is done.
 #[derive(Debug)]
 pub struct Accepted {
-    /// What the other side wants.
+    /// The requested service.
     pub service: ServiceKind,
     /// The link.
     pub link: Link,
-    /// Where it comes from, for logs.
+    /// The peer's address, for logs.
     pub from: String,
 }
 
-/// Accepts links until `shutdown`. Each is asked for its greeting within a time of its own, and
-/// given to `services` if version, file system and service are right.
+/// Accepts links until `shutdown`. Each handshake has its own timeout. A link goes to `services` if
+/// its version, file system and service match.
 pub async fn serve(
     mut listener: Listener,
     identity: Arc<dyn Fn() -> Identity + Send + Sync>,
@@ -46,7 +46,7 @@ pub async fn serve(
 ) {
     let offered: Arc<[ServiceKind]> = listener.offers().into();
     let mut handshakes = JoinSet::new();
-    // The handshakes under way (and some that are over), oldest first.
+    // Pending handshakes, and some finished ones, oldest first.
     let mut oldest = VecDeque::new();
     loop {
         let accepted = tokio::select! {
@@ -66,7 +66,7 @@ pub async fn serve(
             }
             Err(error) => {
                 tracing::warn!(address = %listener.address(), "cannot accept connections: {error}");
-                // Out of file descriptors, most likely, and nothing tells when there are more.
+                // Probably out of file descriptors. No event signals a free one, so poll.
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }
@@ -74,13 +74,13 @@ pub async fn serve(
             oldest.pop_front();
         }
         if oldest.len() > HANDSHAKES_MAX {
-            // Honest ones take milliseconds: the oldest is the least likely to be one.
+            // Legitimate handshakes take milliseconds, so abort the oldest.
             oldest.pop_front().inspect(AbortHandle::abort);
         }
     }
 }
 
-/// Does the handshake; whoever does not pass is told why, if it can be told, and logged.
+/// Performs the handshake. A rejection is logged, and its reason is sent to the peer if possible.
 async fn welcome(
     mut link: Link,
     identity: &(dyn Fn() -> Identity + Send + Sync),
@@ -140,9 +140,9 @@ async fn greeting(link: &mut Link) -> Result<Greeting, (Option<Refusal>, String)
     }
     let malformed = |why: String| (Some(Refusal::Malformed(why.clone())), why);
     if record.kind != Kind::Greeting {
-        return Err(malformed("it answered instead of greeting".to_owned()));
+        return Err(malformed("the first record is not a greeting".to_owned()));
     }
-    postcard::from_bytes(&record.body).map_err(|e| malformed(format!("its greeting: {e}")))
+    postcard::from_bytes(&record.body).map_err(|e| malformed(format!("invalid greeting: {e}")))
 }
 
 fn objection(
@@ -175,34 +175,34 @@ where
     BaseChannel::with_defaults(transport(link))
 }
 
-/// Answers the requests of one link until it ends or `shutdown`:
+/// Serves the requests of one link until it ends or `shutdown` fires:
 /// `answer(channel(link).execute(service.serve()), shutdown)`.
 ///
-/// Every request is a task of its own, which is dropped when its deadline passes or the caller gives
-/// up: what must not stop half-way belongs in a further task.
+/// Requests run concurrently. Each is dropped when its deadline passes or its caller cancels, so a
+/// handler must spawn any work that is not cancellation-safe.
 pub async fn answer<R>(requests: impl Stream<Item = R>, shutdown: CancellationToken)
 where
     R: Future<Output = ()> + Send + 'static,
 {
     let mut requests = std::pin::pin!(requests);
-    let room = Arc::new(Semaphore::new(REQUESTS_MAX));
+    let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
     loop {
         let request = async {
-            let room = room.clone().acquire_owned().await.ok()?;
-            Some((requests.next().await?, room))
+            let permit = permits.clone().acquire_owned().await.ok()?;
+            Some((requests.next().await?, permit))
         };
         let request = tokio::select! {
             () = shutdown.cancelled() => return,
             request = request => request,
         };
-        let Some((request, room)) = request else {
+        let Some((request, permit)) = request else {
             return;
         };
         let mut request = Box::pin(request);
         if futures::poll!(&mut request).is_pending() {
             tokio::spawn(async move {
                 request.await;
-                drop(room);
+                drop(permit);
             });
         }
     }

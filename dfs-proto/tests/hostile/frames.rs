@@ -1,9 +1,9 @@
-//! Frames that nobody honest sends, the same ones for the same seed.
+//! Generates malformed frames deterministically from a seed.
 
 use dfs_hostile::Random;
 use dfs_proto::checksum::Crc32c;
 
-/// A frame with right checksums around anything.
+/// Wraps arbitrary content in a frame with valid checksums.
 pub(crate) fn frame(message: &[u8], table: &[(u32, u32)], payloads: &[u8]) -> Vec<u8> {
     let rows = table
         .iter()
@@ -16,7 +16,7 @@ pub(crate) fn frame(message: &[u8], table: &[(u32, u32)], payloads: &[u8]) -> Ve
     [&head[..], &table_bytes, message, payloads].concat()
 }
 
-/// A prefix whose own checksum is right.
+/// Builds a prefix with a valid checksum.
 pub(crate) fn prefix(flags: u8, message: u32, payloads: u32, sum: u32) -> Vec<u8> {
     let mut bytes = vec![0xd5, b'F', 1, flags];
     for word in [message, payloads, sum] {
@@ -38,8 +38,8 @@ fn varint(mut n: u64, into: &mut Vec<u8>) {
     }
 }
 
-/// A message that begins like one and goes on with numbers of all sizes, which are taken for
-/// variants, lengths, counts and times.
+/// Generates a plausible message start followed by numbers of all sizes, which decode as variants,
+/// lengths, counts and times.
 pub(crate) fn message(random: &mut Random, most: usize) -> Vec<u8> {
     let mut message = vec![random.below(3).to_le_bytes()[0]];
     varint(random.number() % 100, &mut message);
@@ -59,7 +59,7 @@ pub(crate) fn message(random: &mut Random, most: usize) -> Vec<u8> {
     message
 }
 
-/// One hostile stream; `honest` are frames that the receiver understands.
+/// Generates one hostile stream from the valid frames in `honest`.
 pub(crate) fn hostile(random: &mut Random, honest: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = Vec::new();
     if random.one_in(3) {
@@ -71,7 +71,7 @@ pub(crate) fn hostile(random: &mut Random, honest: &[Vec<u8>]) -> Vec<u8> {
         1 => bytes.extend(mutated(random, victim)),
         2 => bytes.extend(&victim[..random.below(victim.len())]),
         3 => {
-            // Lengths beyond all limits, announced with a right checksum.
+            // Oversized lengths under a valid checksum.
             let any = |random: &mut Random| {
                 let shift = random.below(32);
                 u32::MAX >> shift
@@ -94,7 +94,7 @@ pub(crate) fn hostile(random: &mut Random, honest: &[Vec<u8>]) -> Vec<u8> {
             bytes.extend(frame(&message, &[], &[]));
         }
         7 => {
-            // An honest message, damaged, under checksums that are right.
+            // A mutated message under valid checksums.
             let inner = mutated(random, victim.get(20..).unwrap_or(&[]));
             bytes.extend(frame(&inner, &[], &[]));
         }
@@ -114,7 +114,7 @@ fn mutated(random: &mut Random, victim: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A table that does not fit the message, or the bytes that follow.
+/// Builds a frame whose table contradicts its message or payload bytes.
 fn with_payloads(random: &mut Random, victim: &[u8]) -> Vec<u8> {
     let payload = random.bytes(6000);
     let len = u32::try_from(payload.len()).expect("short");
@@ -133,11 +133,11 @@ fn with_payloads(random: &mut Random, victim: &[u8]) -> Vec<u8> {
     frame(&inner, &table, &payload)
 }
 
-/// How many [`bombs`] there are.
+/// The number of [`bombs`].
 pub(crate) const BOMBS: usize = 4 * 15 * 4;
 
-/// Messages of the greatest length that unfold to the most memory: one byte again and again, behind
-/// beginnings that lead to lists.
+/// Generates maximum-length messages that expand to the most memory: a header that opens a list,
+/// then one repeated byte.
 pub(crate) fn bombs() -> impl Iterator<Item = Vec<u8>> {
     (0..4u8).flat_map(|kind| {
         (0..15u8).flat_map(move |variant| {
@@ -148,10 +148,10 @@ pub(crate) fn bombs() -> impl Iterator<Item = Vec<u8>> {
 
 fn bomb(kind: u8, variant: u8, case: usize) -> Vec<u8> {
     let mut message = match kind {
-        // A request with much time left.
+        // A request with a long timeout.
         0 => vec![0, 5, 0xc0, 0xcf, 0x24, variant],
         1 => vec![0, 5, 0xff, 0xff, 0xff, 0xff, 0x0f, variant],
-        // Answers that say that all went well, once and twice.
+        // Replies with one and with two levels of `Ok`.
         2 => vec![5, 0, variant],
         _ => vec![5, 0, variant, 0],
     };

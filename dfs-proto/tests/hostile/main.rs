@@ -1,4 +1,4 @@
-//! What the other side may send, whoever it is: never a panic, a hang, or memory beyond a frame.
+//! Tests that malformed input from a peer never causes a panic, a hang or unbounded allocation.
 
 mod frames;
 
@@ -36,16 +36,16 @@ use tokio_util::sync::CancellationToken;
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// Frames in all.
+/// The total number of generated streams.
 const STREAMS: usize = 100_000;
-/// What a link may allocate: a frame, and what the lists of its message become.
+/// The allocation limit per link: one frame plus its decoded lists.
 const ALLOCATED_MAX: usize = 2 * FRAME_BYTES_MAX;
 
-/// A minion that takes everything and has nothing.
+/// A stub minion that accepts every append and stores nothing.
 #[derive(Clone)]
-struct Deaf;
+struct Stub;
 
-impl Minion for Deaf {
+impl Minion for Stub {
     async fn append(self, _: tarpc::context::Context, _: Append) -> Result<Appended, BlockError> {
         let (length, synced) = (0, 0);
         Ok(Appended { length, synced })
@@ -137,9 +137,9 @@ impl Minion for Deaf {
     }
 }
 
-/// A peer that says these bytes, hangs up, and takes whatever it is told.
+/// A mock peer that sends fixed bytes, then closes, and discards all replies.
 struct Caller {
-    says: Vec<u8>,
+    input: Vec<u8>,
     said: usize,
     at_once: usize,
 }
@@ -150,7 +150,7 @@ impl AsyncRead for Caller {
         _: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let rest = &self.says[self.said..];
+        let rest = &self.input[self.said..];
         let now = rest.len().min(self.at_once).min(into.remaining());
         into.put_slice(&rest[..now]);
         self.said += now;
@@ -176,17 +176,17 @@ impl AsyncWrite for Caller {
     }
 }
 
-fn link(says: Vec<u8>, at_once: usize) -> Link {
+fn link(input: Vec<u8>, at_once: usize) -> Link {
     let said = 0;
     let caller = Caller {
-        says,
+        input,
         said,
         at_once,
     };
     Link::other(caller, "hostile")
 }
 
-/// Counts the lines that our own code logs for people.
+/// Counts the lines that dfs crates log at INFO or above.
 struct Lines;
 
 static LINES: AtomicUsize = AtomicUsize::new(0);
@@ -211,7 +211,7 @@ impl tracing::Subscriber for Lines {
     fn exit(&self, _: &tracing::span::Id) {}
 }
 
-/// The bytes of a message.
+/// Encodes a message as a frame.
 async fn bytes_of<Item: Incoming, SinkItem: Outgoing>(message: SinkItem) -> Vec<u8> {
     let (here, mut there) = tokio::io::duplex(1 << 20);
     let mut codec: Framed<Item, SinkItem> = transport(Link::other(here, "honest"));
@@ -222,7 +222,7 @@ async fn bytes_of<Item: Incoming, SinkItem: Outgoing>(message: SinkItem) -> Vec<
     bytes
 }
 
-/// Frames that a minion understands.
+/// Returns valid frames of the minion service.
 async fn honest() -> Vec<Vec<u8>> {
     let append = |len: usize| {
         let bytes = Payload(Bytes::from(vec![3; len]));
@@ -268,10 +268,10 @@ async fn listen<Item: Incoming, SinkItem: Outgoing>(link: Link) {
     while let Some(Ok(_)) = codec.next().await {}
 }
 
-/// Gives the stream to one of those who listen in a cluster.
-async fn hear(who: usize, link: Link) {
-    let ends = match who {
-        0..=3 => Some(channel(link).execute(Deaf.serve())),
+/// Feeds the stream to the numbered endpoint.
+async fn feed(endpoint: usize, link: Link) {
+    let ends = match endpoint {
+        0..=3 => Some(channel(link).execute(Stub.serve())),
         4 => return listen::<ClientMessage<MasterRequest>, Response<MasterResponse>>(link).await,
         5 => return listen::<ClientMessage<ControlRequest>, Response<ControlResponse>>(link).await,
         6 => return listen::<ClientMessage<AdminRequest>, Response<AdminResponse>>(link).await,
@@ -287,7 +287,7 @@ async fn hear(who: usize, link: Link) {
 
 const LISTENERS: usize = 11;
 
-/// One after the other, because memory and lines are counted for the whole process.
+/// Serialises the tests, because memory and log lines are counted process-wide.
 static ALONE: Mutex<()> = Mutex::new(());
 
 struct Trial {
@@ -299,7 +299,7 @@ struct Trial {
 impl Trial {
     fn begin() -> Trial {
         let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-        // The first one sets it for all.
+        // Only the first test's call takes effect.
         tracing::subscriber::set_global_default(Lines).ok();
         let mut builder = tokio::runtime::Builder::new_current_thread();
         Trial {
@@ -309,36 +309,36 @@ impl Trial {
         }
     }
 
-    /// Lets a listener hear a stream; how many lines it logged.
-    fn hear(&mut self, number: usize, who: usize, says: Vec<u8>, at_once: usize) -> usize {
-        let said = says.len();
+    /// Feeds a stream to an endpoint and returns the number of lines logged.
+    fn feed(&mut self, number: usize, endpoint: usize, input: Vec<u8>, at_once: usize) -> usize {
+        let said = input.len();
         let before = LINES.load(Ordering::Relaxed);
         let (ended, peak) = peak_of(|| {
             self.runtime.block_on(async {
-                let heard = hear(who, link(says, at_once));
-                tokio::time::timeout(Duration::from_secs(60), heard).await
+                let fed = feed(endpoint, link(input, at_once));
+                tokio::time::timeout(Duration::from_secs(60), fed).await
             })
         });
-        assert!(ended.is_ok(), "stream {number} hangs listener {who}");
+        assert!(ended.is_ok(), "stream {number} hangs listener {endpoint}");
         let lines = LINES.load(Ordering::Relaxed) - before;
         assert!(lines <= 1, "stream {number}: {lines} lines");
         assert!(
             peak <= ALLOCATED_MAX,
-            "stream {number} of {said} bytes makes listener {who} allocate {peak} bytes"
+            "stream {number} of {said} bytes makes listener {endpoint} allocate {peak} bytes"
         );
         self.worst = self.worst.max(peak);
         lines
     }
 
-    /// A quarter of all streams.
+    /// Runs a quarter of all streams.
     fn streams(&mut self, seed: u64) {
         let honest = self.runtime.block_on(honest());
         let mut random = Random(seed);
         let mut refused = 0;
         for number in 0..STREAMS / 4 {
-            let says = hostile(&mut random, &honest);
-            let at_once = 1 + random.below(says.len() + 1);
-            refused += self.hear(number, number % LISTENERS, says, at_once);
+            let input = hostile(&mut random, &honest);
+            let at_once = 1 + random.below(input.len() + 1);
+            refused += self.feed(number, number % LISTENERS, input, at_once);
         }
         println!("{refused} refused; at most {} bytes allocated", self.worst);
         assert!(refused > STREAMS / 8, "only {refused} were hostile enough");
@@ -366,17 +366,17 @@ fn hostile_frames_are_refused_within_bounds_4() {
 }
 
 #[test]
-fn messages_do_not_unfold_beyond_two_frames() {
+fn decoding_allocates_at_most_two_frames() {
     let mut trial = Trial::begin();
-    for (number, says) in bombs().enumerate() {
-        // The first half of them are requests, the others answers.
+    for (number, input) in bombs().enumerate() {
+        // The first half are requests, and the rest are replies.
         let listeners = if number < BOMBS / 2 {
             3..7
         } else {
             7..LISTENERS
         };
-        for who in listeners {
-            trial.hear(number, who, says.clone(), usize::MAX);
+        for endpoint in listeners {
+            trial.feed(number, endpoint, input.clone(), usize::MAX);
         }
     }
     println!("at most {} bytes allocated", trial.worst);

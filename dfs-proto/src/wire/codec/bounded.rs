@@ -1,9 +1,8 @@
-//! Deserialising what a stranger sent, in bounded memory.
+//! Deserialises untrusted messages in bounded memory.
 //!
-//! One byte on the wire can stand for an element of a hundred bytes in a list. So every element of a
-//! list is charged with its size, and a message whose lists would become larger
-//! than [`LISTS_BYTES_MAX`] is refused half-way. Texts and byte strings need no charge: they are as
-//! long as what was received. A wrapper around any deserialiser, which passes all else on.
+//! One byte on the wire can expand to a list element of a hundred bytes. A wrapper around the
+//! deserialiser therefore charges each element's size, and aborts above [`LISTS_BYTES_MAX`]. It
+//! forwards everything else. Strings and byte strings are not charged, because they do not expand.
 
 use super::frame::MESSAGE_BYTES_MAX;
 use serde::de::{
@@ -12,11 +11,11 @@ use serde::de::{
 };
 use std::{cell::Cell, fmt};
 
-/// The elements of all lists of a message, as they lie in memory: of the longest lists that are sent, those of
-/// pieces, whatever fits into a message.
+/// The limit on the in-memory size of a message's lists. It admits a message full of pieces, the
+/// longest list in use.
 pub(super) const LISTS_BYTES_MAX: usize = 3 * MESSAGE_BYTES_MAX;
 
-/// A message from the front of `bytes`, and what is left of them.
+/// Decodes a message from the front of `bytes`, and returns it with the remaining bytes.
 pub(super) fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), postcard::Error> {
     let mut inner = postcard::Deserializer::from_bytes(bytes);
     let left = Cell::new(LISTS_BYTES_MAX);
@@ -28,12 +27,12 @@ pub(super) fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), post
     Ok((message, inner.finalize()?))
 }
 
-/// A part of the deserialiser, or of what it deserialises into, with the bound around it.
+/// Wraps a deserialiser, visitor or accessor with the memory budget.
 struct Bounded<'a, T> {
     inner: T,
-    /// Bytes that lists may still take.
+    /// The remaining budget for lists, in bytes.
     left: &'a Cell<usize>,
-    /// Whether the parts of what comes are elements of a list.
+    /// Whether the value being visited is a list or map.
     list: bool,
 }
 
@@ -41,7 +40,8 @@ impl<T> Bounded<'_, T> {
     fn charge<Element, E: Error>(&self) -> Result<(), E> {
         if self.list {
             let left = self.left.get().checked_sub(size_of::<Element>());
-            let left = left.ok_or_else(|| E::custom("a message with more in it than allowed"))?;
+            let left =
+                left.ok_or_else(|| E::custom("the message's lists exceed the memory limit"))?;
             self.left.set(left);
         }
         Ok(())
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_within_the_bound_reads_back() {
+    fn a_message_within_the_bound_round_trips() {
         let message = Everything::Struct {
             map: BTreeMap::from([("a".to_owned(), vec![1, 2, 3])]),
             list: vec![
@@ -324,7 +324,7 @@ mod tests {
 
     /// A file that is synced after each short line has a piece for each.
     #[test]
-    fn as_many_pieces_as_fit_into_a_message_are_taken() {
+    fn a_message_full_of_pieces_is_accepted() {
         let piece = |number: u32| Piece {
             block_offset: number,
             len: 1,
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_charged_by_what_they_become() {
+    fn lists_are_charged_by_their_size_in_memory() {
         let fits = LISTS_BYTES_MAX / size_of::<String>();
         for (len, taken) in [(fits, true), (fits + 1, false)] {
             let bytes = postcard::to_stdvec(&vec![String::new(); len]).expect("serialises");

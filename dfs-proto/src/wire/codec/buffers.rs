@@ -1,8 +1,8 @@
-//! Buffers for received payloads: exactly as long as the payload, aligned to 4 KiB so that they can
-//! be written with direct I/O, and used again.
+//! A pool of receive buffers for payloads, aligned to 4 KiB for direct I/O.
 //!
-//! A fresh buffer of a mebibyte costs 256 page faults, more than copying a mebibyte into it; so what
-//! was given back is kept, by power of two, up to a bound for the whole process.
+//! Each buffer exposes exactly the payload's length. A fresh mebibyte costs 256 page faults, which
+//! is more than copying into it. Released buffers are therefore pooled in power-of-two classes, up
+//! to a process-wide limit.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -12,31 +12,31 @@ use std::sync::{
 };
 
 const ALIGNMENT: usize = 4096;
-/// The smallest and the largest class, as powers of two; larger ones are not kept.
+/// The smallest and largest size class, as powers of two. Larger buffers are not pooled.
 const SMALLEST: u32 = 13;
 const LARGEST: u32 = 23;
-/// Bytes that may be kept for later, in all classes together.
-const KEPT_BYTES_MAX: usize = 64 << 20;
+/// The maximum number of pooled bytes over all classes.
+const POOLED_BYTES_MAX: usize = 64 << 20;
 
-/// Buffers of one size; the last one given back is the first one taken again, because it is the one
-/// that the processor's cache still knows.
+/// The buffers of one size class. Reuse is LIFO, because the latest buffer is likely still in the
+/// CPU cache.
 type Class = Mutex<Vec<Vec<u8>>>;
 
-struct Kept {
+struct BufferPool {
     classes: Vec<Class>,
     bytes: AtomicUsize,
 }
 
-static KEPT: LazyLock<Kept> = LazyLock::new(|| Kept {
+static POOL: LazyLock<BufferPool> = LazyLock::new(|| BufferPool {
     classes: (SMALLEST..=LARGEST).map(|_| Class::default()).collect(),
     bytes: AtomicUsize::new(0),
 });
 
-/// Which class has buffers for `len` bytes, and how many they hold.
+/// Returns the size class for `len` bytes, and its buffer size.
 fn class_of(len: usize) -> (Option<&'static Class>, usize) {
     let size = len.next_power_of_two().max(1 << SMALLEST);
     let class = (size.trailing_zeros() - SMALLEST) as usize;
-    match KEPT.classes.get(class) {
+    match POOL.classes.get(class) {
         Some(queue) => (Some(queue), size),
         None => (None, len),
     }
@@ -50,13 +50,13 @@ pub(crate) struct Buffer {
 }
 
 impl Buffer {
-    /// A buffer of `len` bytes; what is in it is of no meaning.
+    /// Returns a buffer of `len` bytes with arbitrary content.
     pub(crate) fn take(len: usize) -> Buffer {
         let (class, size) = class_of(len);
-        let kept = class.and_then(|class| class.lock().pop());
-        let memory = match kept {
+        let pooled = class.and_then(|class| class.lock().pop());
+        let memory = match pooled {
             Some(memory) => {
-                KEPT.bytes.fetch_sub(memory.len(), Ordering::Relaxed);
+                POOL.bytes.fetch_sub(memory.len(), Ordering::Relaxed);
                 memory
             }
             None => vec![0; size + ALIGNMENT],
@@ -65,12 +65,12 @@ impl Buffer {
         Buffer { memory, start, len }
     }
 
-    /// Its bytes.
+    /// Returns the bytes to fill.
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         &mut self.memory[self.start..][..self.len]
     }
 
-    /// The same bytes, shared; the memory is kept for later when the last of them is dropped.
+    /// Converts to shared bytes. The memory returns to the pool when the last reference is dropped.
     pub(crate) fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
@@ -89,9 +89,9 @@ impl Drop for Buffer {
         let (Some(class), _) = class_of(self.len) else {
             return;
         };
-        let before = KEPT.bytes.fetch_add(bytes, Ordering::Relaxed);
-        if before + bytes > KEPT_BYTES_MAX {
-            KEPT.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let before = POOL.bytes.fetch_add(bytes, Ordering::Relaxed);
+        if before + bytes > POOLED_BYTES_MAX {
+            POOL.bytes.fetch_sub(bytes, Ordering::Relaxed);
         } else {
             class.lock().push(memory);
         }
@@ -115,9 +115,9 @@ mod tests {
     }
 
     #[test]
-    fn no_more_than_the_bound_is_kept() {
+    fn the_pool_stays_within_its_limit() {
         let many: Vec<_> = (0..100).map(|_| Buffer::take(1 << 20)).collect();
         drop(many);
-        assert!(KEPT.bytes.load(Ordering::Relaxed) <= KEPT_BYTES_MAX);
+        assert!(POOL.bytes.load(Ordering::Relaxed) <= POOLED_BYTES_MAX);
     }
 }

@@ -1,21 +1,20 @@
-//! The shape of a frame: a prefix of fixed size, a table of payloads, a message, the payloads.
+//! The frame format: a fixed-size prefix, a payload table, a message, and the payloads.
 //!
-//! Every length is checked against its limit before anything is allocated for it, and the prefix
-//! has a checksum of its own, so that a flipped bit in a length is found at once and not after a
-//! wait for bytes that never come. Nothing here touches a socket.
+//! Every length is checked against its limit before allocation. The prefix has its own checksum, so
+//! a corrupt length fails immediately instead of causing an endless wait. This module does no I/O.
 
 use crate::checksum::Crc32c;
 use std::io;
 
 /// Bytes of the prefix.
 pub(crate) const PREFIX_BYTES: usize = 20;
-/// Bytes of the table for each payload: its length, its checksum.
+/// The size of a table row: one payload's length and checksum.
 pub(crate) const ROW_BYTES: usize = 8;
 /// The longest serialised message, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 2 << 20;
 /// The most payloads that a frame may carry.
 pub const PAYLOADS_MAX: usize = 256;
-/// The most bytes that the payloads of a frame may have together.
+/// The maximum total size of a frame's payloads.
 pub const PAYLOADS_BYTES_MAX: usize = 8 << 20;
 /// The longest frame, in bytes.
 pub const FRAME_BYTES_MAX: usize =
@@ -23,24 +22,24 @@ pub const FRAME_BYTES_MAX: usize =
 
 /// First bytes of every frame.
 const MAGIC: [u8; 2] = [0xd5, b'F'];
-/// Version of the shape of frames.
+/// The version of the frame format.
 const FRAME_VERSION: u8 = 1;
 /// The table holds the checksums of the payloads.
 const FLAG_PAYLOADS_SUMMED: u8 = 1;
 
-/// Why bytes are not a frame.
+/// The reason why a frame is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// Not the first bytes of a frame.
+    /// The magic bytes are wrong.
     #[error("these bytes are not the beginning of a frame: {0:02x?}")]
     Magic([u8; 2]),
-    /// A frame of another shape.
+    /// The frame version is unsupported.
     #[error("frame version {0} where 1 was expected")]
     Version(u8),
-    /// Flags that nobody knows.
+    /// Unknown flags are set.
     #[error("unknown frame flags {0:#04x}")]
     Flags(u8),
-    /// The checksum of the prefix is not that of its bytes.
+    /// The prefix fails its checksum.
     #[error("the prefix of a frame is damaged")]
     PrefixDamaged,
     /// A message longer than allowed.
@@ -52,47 +51,47 @@ pub enum FrameError {
     /// Payloads longer than allowed, or an empty one.
     #[error("payloads of {0} bytes in a frame; 1 to {PAYLOADS_BYTES_MAX} are allowed")]
     PayloadsLength(usize),
-    /// The checksum of table and message is not that of their bytes.
+    /// The table and message fail their checksum.
     #[error("the message of a frame is damaged")]
     MessageDamaged,
-    /// The checksum of a payload is not that of its bytes.
+    /// A payload fails its checksum.
     #[error("payload {0} of a frame is damaged")]
     PayloadDamaged(usize),
-    /// The message does not mean anything here.
+    /// The message cannot be deserialised.
     #[error("the message of a frame cannot be decoded: {0}")]
     Undecodable(postcard::Error),
-    /// The message is followed by bytes, or the frame has payloads, that belong to nothing.
-    #[error("a frame with more in it than its message needs")]
+    /// The frame has trailing bytes or unreferenced payloads.
+    #[error("a frame has trailing bytes or unreferenced payloads")]
     Surplus,
 }
 
-/// Why a link is of no more use, or a message could not be sent.
+/// A link failure, or a failure to send one message.
 #[derive(Debug, thiserror::Error)]
 pub enum WireError {
     /// The connection broke.
     #[error("the connection broke: {0}")]
     Io(#[from] io::Error),
-    /// What arrived is not a frame of this protocol.
+    /// A received frame is invalid.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The message to be sent does not fit into a frame; the link is still good.
+    /// The outgoing message does not fit into a frame; the link remains usable.
     #[error("the message is too large to be sent: {0}")]
     TooLarge(FrameError),
     /// The link ended in the middle of a frame.
     #[error("the connection ended in the middle of a frame")]
     Truncated,
-    /// The peer sent a part of a frame and then nothing, or took nothing of what was sent to it.
+    /// The peer stopped sending in the middle of a frame, or stopped reading.
     #[error("the peer stopped in the middle of a frame")]
     Stalled,
     /// The listener's heartbeats stopped arriving.
     #[error("the connection is lost: the peer's heartbeats are missing")]
     Silent,
-    /// Something was to be sent after the link had ended.
+    /// A send was attempted after the link had ended.
     #[error("the connection has ended")]
     Ended,
 }
 
-/// What the prefix of a frame says.
+/// A decoded frame prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Prefix {
     pub(crate) message_bytes: usize,
@@ -160,7 +159,7 @@ impl Prefix {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Row {
     pub(crate) len: usize,
-    /// Checksum of the payload; 0 where payloads are not summed.
+    /// Checksum of the payload; 0 if payload checksums are off.
     pub(crate) sum: Crc32c,
 }
 
@@ -174,7 +173,7 @@ impl Row {
     }
 }
 
-/// The rows of a table whose checksum was found right, appended to `rows`.
+/// Decodes a table whose checksum is already verified, and appends to `rows`.
 pub(crate) fn decode_table(table: &[u8], rows: &mut Vec<Row>) -> Result<(), FrameError> {
     let mut total = 0;
     for row in table.chunks_exact(ROW_BYTES) {

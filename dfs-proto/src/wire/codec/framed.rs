@@ -1,7 +1,7 @@
-//! A link as a tarpc transport: messages in postcard, payloads beside them.
+//! Adapts a link to a tarpc transport, with postcard messages and out-of-line payloads.
 //!
-//! An error ends the link: it is logged once, here, and given to whoever waits for an answer. So
-//! does a peer that stops in the middle of a frame, or takes nothing of what is sent to it.
+//! An error ends the link; it is logged once, here, and returned to all pending calls. The link
+//! also ends if the peer stalls in the middle of a frame or stops reading.
 
 use super::{
     frame::WireError,
@@ -20,7 +20,7 @@ use std::{
 };
 use tokio::io::AsyncWrite;
 
-/// The tarpc transport over a link, whose handshake is done.
+/// Builds the tarpc transport for a link after its handshake.
 pub fn transport<Item: Incoming, SinkItem: Outgoing>(link: Link) -> Framed<Item, SinkItem> {
     Framed {
         reader: Reader::default(),
@@ -50,11 +50,11 @@ pub struct Framed<Item, SinkItem> {
 }
 
 impl<Item, SinkItem> Framed<Item, SinkItem> {
-    /// Ends the link for good, and says why, once.
+    /// Closes the link permanently and logs the cause once.
     fn end(&mut self, error: WireError) -> WireError {
         if !self.ended {
             self.ended = true;
-            self.link.give_up();
+            self.link.mark_closed();
             let peer = self.link.peer();
             match &error {
                 WireError::Io(_) | WireError::Truncated | WireError::Silent => {
@@ -66,7 +66,7 @@ impl<Item, SinkItem> Framed<Item, SinkItem> {
         error
     }
 
-    /// Writes some of what is queued; an error ends the link.
+    /// Writes some of the queued bytes; an error ends the link.
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), WireError>> {
         if self.ended {
             return Poll::Ready(Err(WireError::Ended));
@@ -127,7 +127,7 @@ impl<Item: Incoming, SinkItem: Outgoing> Stream for Framed<Item, SinkItem> {
         match message {
             Ok(Some(message)) => Poll::Ready(Some(Ok(message))),
             Ok(None) => {
-                this.link.give_up();
+                this.link.mark_closed();
                 Poll::Ready(None)
             }
             Err(error) => Poll::Ready(Some(Err(this.end(error)))),
@@ -203,12 +203,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_stops_amid_a_frame_is_given_up() {
+    async fn a_peer_that_stalls_within_a_frame_times_out() {
         let (here, mut there) = duplex(1000);
         let link = Link::other(here, "test");
         let watch = link.watch();
         let mut codec = impatient(link);
-        // Nothing at all is no reason.
+        // Silence between frames is not a stall.
         let waited = tokio::time::timeout(Duration::from_millis(100), codec.next()).await;
         assert!(waited.is_err() && watch.is_open());
         there.write_all(&[0xd5, b'F', 1]).await.expect("takes it");
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_takes_nothing_is_given_up() {
+    async fn a_peer_that_stops_reading_times_out() {
         let (here, _there) = duplex(1000);
         let mut codec = impatient(Link::other(here, "test"));
         let ended = codec.send(answer(2000)).await;
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_peer_is_not_given_up() {
+    async fn a_slow_peer_does_not_time_out() {
         let (here, there) = duplex(100);
         let mut codec = impatient(Link::other(here, "test"));
         codec.writing = Stall::after(Duration::from_millis(400));
@@ -238,7 +238,7 @@ mod tests {
             let mut ticks = tokio::time::interval(Duration::from_millis(80));
             loop {
                 ticks.tick().await;
-                // One look at the link per tick: 100 bytes at most.
+                // One poll per tick reads at most 100 bytes.
                 if let Poll::Ready(Some(next)) = futures::poll!(slow.next()) {
                     break next;
                 }

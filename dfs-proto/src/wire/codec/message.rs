@@ -1,8 +1,8 @@
-//! tarpc's messages as they stand on the wire.
+//! The wire encoding of tarpc's requests, cancellations and responses.
 //!
-//! A request carries its time left in milliseconds instead of tarpc's context: a hostile duration
-//! would overflow the clock arithmetic in tarpc, and trace ids of processes that do not trace are
-//! noise. Answers are tarpc's own `Response`.
+//! A request carries its remaining time in milliseconds instead of tarpc's context. A hostile
+//! duration would overflow tarpc's clock arithmetic, and trace ids are unused. Replies use tarpc's
+//! own `Response`.
 
 use super::bounded;
 use crate::wire::deadline::within;
@@ -11,27 +11,27 @@ use std::time::Duration;
 use tarpc::{ClientMessage, Request, Response, ServerError};
 use tokio::time::Instant;
 
-/// The longest time that a request may take to be answered, whatever it asks for.
+/// The upper bound on any request's timeout.
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
 /// A message that can be sent.
 pub trait Outgoing {
-    /// Serialises it with `how`.
+    /// Serialises the message with `how`.
     fn put<S: serde::Serializer>(&self, how: S) -> Result<S::Ok, S::Error>;
 
-    /// What to send when it turned out to be too large for a frame: `Some` for an answer, whose
-    /// asker is to be told; `None` for a request, whose caller is told here.
+    /// Returns the substitute for a message too large for a frame. A reply becomes an error reply.
+    /// A request returns `None` and fails locally.
     fn instead(&self, why: String) -> Option<Self>
     where
         Self: Sized;
 
-    /// Whether it is an answer: then nothing more is read while many answers wait to be sent.
+    /// Whether the message is a reply. If so, reading pauses while the send queue is full.
     const ANSWER: bool;
 }
 
 /// A message that can be received.
 pub trait Incoming: Sized {
-    /// Deserialises it from `bytes`; what is left of them belongs to nothing.
+    /// Deserialises a message, and returns it with the unconsumed bytes.
     fn take(bytes: &[u8]) -> Result<(Self, &[u8]), postcard::Error>;
 }
 
@@ -78,9 +78,7 @@ impl<T: Serialize> Outgoing for ClientMessage<T> {
             ClientMessage::Cancel { request_id, .. } => {
                 ClientOut::Cancel::<T> { id: *request_id }.serialize(how)
             }
-            _ => Err(serde::ser::Error::custom(
-                "a message that tarpc learned since",
-            )),
+            _ => Err(serde::ser::Error::custom("unsupported tarpc message type")),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Messages to bytes and back: frames, payloads beside them, and a link as a tarpc transport.
+//! The wire codec: encodes messages and payloads as frames, and adapts a link to a tarpc transport.
 
 mod bounded;
 mod buffers;

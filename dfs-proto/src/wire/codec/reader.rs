@@ -1,8 +1,8 @@
-//! The receiving half of the codec: bytes of a link into messages.
+//! The receiving half of the codec: decodes a link's bytes into messages.
 //!
-//! Small reads until the head of a frame (prefix, table, message) is complete and its checksums are
-//! right, then each payload straight into a buffer of its own. Never holds more than one frame and
-//! one read beyond it.
+//! The reader makes small reads until a frame's head (prefix, table, message) is complete and
+//! verified. It then reads each payload directly into its own buffer. It holds at most one frame
+//! plus one read.
 
 use super::{
     buffers::Buffer,
@@ -20,40 +20,39 @@ use std::{
 };
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// Bytes read at once while no payload is awaited.
+/// The read size outside payloads.
 const READ_BYTES: usize = 16 << 10;
 
-/// What has been received and not yet given out.
+/// Received bytes not yet returned as messages.
 #[derive(Default)]
 pub(super) struct Reader {
-    /// Bytes that were read; `[start, end)` are not yet used up, the next read goes to
-    /// `[end, limit)`.
+    /// The read buffer: `[start, end)` is unconsumed, and the next read fills `[end, limit)`.
     buffer: Vec<u8>,
     start: usize,
     end: usize,
     limit: usize,
-    /// The frame whose payloads are being read; its table and message stand at `start`.
+    /// The frame whose payloads are being read; its table and message begin at `start`.
     prefix: Option<Prefix>,
     rows: Vec<Row>,
     payloads: VecDeque<Bytes>,
-    /// The payload being read, and how much of it is there.
+    /// The payload being read, and the number of bytes received of it.
     filling: Option<(Buffer, usize)>,
-    /// All bytes ever received.
+    /// Total bytes received.
     received: u64,
 }
 
 impl Reader {
-    /// All bytes ever received.
+    /// Returns the total bytes received.
     pub(super) fn received(&self) -> u64 {
         self.received
     }
 
-    /// Whether a part of a frame is there and the rest is awaited.
+    /// Whether a frame is partly received.
     pub(super) fn is_amid_frame(&self) -> bool {
         self.start != self.end || self.prefix.is_some()
     }
 
-    /// The next message; `None` when the link ended after the last one.
+    /// Returns the next message, or `None` if the link ended between frames.
     pub(super) fn poll_message<Item: Incoming>(
         &mut self,
         link: &mut (impl AsyncRead + Unpin),
@@ -81,19 +80,19 @@ impl Reader {
         }
     }
 
-    /// The next prefix, when all of its table and message are in the buffer and right.
+    /// Returns the next prefix once its table and message are buffered and verified.
     fn take_head(&mut self) -> Result<Option<Prefix>, FrameError> {
         let there = &self.buffer[self.start..self.end];
         let Some((prefix, rest)) = there.split_first_chunk::<PREFIX_BYTES>() else {
-            self.make_room(PREFIX_BYTES);
+            self.reserve(PREFIX_BYTES);
             return Ok(None);
         };
         let prefix = Prefix::decode(prefix)?;
         let Some(head) = rest.get(..prefix.head_bytes()) else {
-            // Room grows with what has arrived, not with what was announced: whoever sends a prefix and
-            // then nothing holds no more memory than whoever sends nothing at all.
+            // Grow with the received bytes, not the announced length. A peer that sends only a
+            // prefix then costs no more memory than an idle one.
             let arrived = there.len();
-            self.make_room((PREFIX_BYTES + prefix.head_bytes()).min(2 * arrived));
+            self.reserve((PREFIX_BYTES + prefix.head_bytes()).min(2 * arrived));
             return Ok(None);
         };
         if Crc32c::of(head) != prefix.sum {
@@ -105,9 +104,9 @@ impl Reader {
         Ok(Some(prefix))
     }
 
-    /// Makes room for `bytes` from `start` on, and for a read of a useful size. What grew for a long
-    /// message shrinks again, so that the bytes of payloads are not read in here.
-    fn make_room(&mut self, bytes: usize) {
+    /// Reserves `bytes` from `start`, and at least one full read. Shrinks the buffer after a long
+    /// message, so that payload bytes bypass it.
+    fn reserve(&mut self, bytes: usize) {
         let wanted = bytes.max(READ_BYTES);
         if self.start + wanted > self.buffer.len() || self.buffer.len() > 2 * wanted {
             self.buffer.copy_within(self.start..self.end, 0);
@@ -169,7 +168,7 @@ impl Reader {
         Poll::Ready(Ok(()))
     }
 
-    /// A buffer for the next payload, with those of its bytes that were read together with the head.
+    /// Allocates the next payload's buffer, and moves in any bytes read along with the head.
     fn begin_payload(&mut self, prefix: &Prefix, len: usize) -> (Buffer, usize) {
         let mut buffer = Buffer::take(len);
         let body = self.start + prefix.head_bytes();
@@ -180,7 +179,7 @@ impl Reader {
         (buffer, early)
     }
 
-    /// The message whose payloads are all there.
+    /// Decodes the message once all its payloads have arrived.
     fn take_message<Item: Incoming>(&mut self, prefix: &Prefix) -> Result<Item, WireError> {
         let head = &self.buffer[self.start..][..prefix.head_bytes()];
         let message = &head[prefix.payloads * ROW_BYTES..];

@@ -1,4 +1,4 @@
-//! Notices that a link waits without anything moving.
+//! Detects a link on which a pending read or write makes no progress.
 
 use futures::ready;
 use std::{
@@ -9,15 +9,15 @@ use std::{
 };
 use tokio::time::{Instant, Sleep, sleep};
 
-/// For so long at least, and for twice as long at most, nothing has moved on a stalled link.
+/// The check period. A stall is detected after one to two periods without progress.
 const STALL: Duration = Duration::from_secs(30);
 
-/// The watch of one direction of a link. To be asked only while something is awaited; it sets its
-/// alarm at most once per period, however much moves in between.
+/// The stall timer for one direction of a link. Poll it only while I/O is pending. It rearms at
+/// most once per period, regardless of traffic.
 pub(super) struct Stall {
     period: Duration,
     alarm: Option<Pin<Box<Sleep>>>,
-    /// What had moved when the alarm was set.
+    /// The byte count when the timer was armed.
     moved: u64,
 }
 
@@ -28,7 +28,7 @@ impl Default for Stall {
 }
 
 impl Stall {
-    /// A watch with another period than usual.
+    /// Creates a timer with a custom period.
     pub(super) fn after(period: Duration) -> Stall {
         let (alarm, moved) = (None, 0);
         Stall {
@@ -38,7 +38,8 @@ impl Stall {
         }
     }
 
-    /// Ready when nothing has moved for a whole period; `moved` counts all bytes since ever.
+    /// Ready after a whole period without progress. `moved` is the total number of bytes
+    /// transferred.
     pub(super) fn poll(&mut self, moved: u64, cx: &mut Context<'_>) -> Poll<()> {
         let alarm = self.alarm.get_or_insert_with(|| {
             self.moved = moved;

@@ -1,7 +1,7 @@
-//! The sending half of the codec: messages into bytes of a link.
+//! The sending half of the codec: encodes messages as frames and writes them to a link.
 //!
-//! Prefixes, tables and messages of many frames are gathered in one buffer, payloads are queued as
-//! they are, and all of it leaves in vectored writes.
+//! Prefixes, tables and messages of many frames share one staging buffer. Payloads are queued
+//! without copying. Vectored writes send both.
 
 use super::{
     frame::{
@@ -21,41 +21,42 @@ use std::{
 };
 use tokio::io::AsyncWrite;
 
-/// No more messages are accepted for sending while so many bytes wait.
+/// A link accepts no more messages while this many bytes are queued.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
-/// Nor while all links of this process have so many ...
+/// The same limit for all links of the process together.
 const ALL_BYTES_MAX: usize = 256 << 20;
-/// ... unless this one has fewer: who takes what is sent to it goes on beside thousands that do not.
+/// A link with fewer queued bytes is exempt from the process limit, so stalled peers cannot block a
+/// healthy one.
 const FAIR_BYTES: usize = 64 << 10;
-/// What all links of this process have: memory is one for all of them.
+/// Bytes queued on all links of the process.
 static ALL_BYTES: AtomicUsize = AtomicUsize::new(0);
-/// Slices of one vectored write.
+/// The maximum number of slices in one vectored write.
 const SLICES_MAX: usize = 64;
-/// The buffer of messages to be sent is given back when it grew beyond this.
+/// The staging buffer shrinks to this capacity once it drains.
 const STAGING_KEPT_BYTES_MAX: usize = 256 << 10;
 
-/// A stretch of what is to be sent.
+/// A segment of the send queue.
 enum Part {
-    /// So many bytes of the staging buffer.
+    /// This many bytes of the staging buffer.
     Staged(usize),
     Payload(Bytes),
 }
 
-/// What is to be sent.
+/// A link's send queue.
 pub(super) struct Writer {
-    /// Prefixes, tables, messages; the first `sent` bytes are gone.
+    /// Prefixes, tables and messages; the first `sent` bytes are already written.
     staging: Vec<u8>,
     sent: usize,
-    /// What to send, in order.
+    /// The segments to send, in order.
     parts: VecDeque<Part>,
     /// Bytes in all parts.
     queued: usize,
     sums_payloads: bool,
-    /// Payloads of the message at hand, each as its slices.
+    /// The current message's payloads, each as a list of slices.
     payloads: Vec<Vec<Bytes>>,
-    /// The receiving side, when it waits for answers to leave.
+    /// The receiving half, while it waits for queued replies to drain.
     reader_waits: Option<Waker>,
-    /// All bytes ever written.
+    /// Total bytes written.
     written: u64,
 }
 
@@ -73,23 +74,23 @@ impl Writer {
         }
     }
 
-    /// All bytes ever written.
+    /// Returns the total bytes written.
     pub(super) fn written(&self) -> u64 {
         self.written
     }
 
-    /// Wakes `reader` when no longer full.
+    /// Wakes `reader` once the queue is no longer full.
     pub(super) fn wake_when_not_full(&mut self, reader: &Waker) {
         self.reader_waits = Some(reader.clone());
     }
 
-    /// Whether so much waits that no more should be accepted.
+    /// Whether the queue is too long to accept more messages.
     pub(super) fn is_full(&self) -> bool {
         let all = || ALL_BYTES.load(Ordering::Relaxed);
         self.queued >= QUEUED_BYTES_MAX || (self.queued >= FAIR_BYTES && all() >= ALL_BYTES_MAX)
     }
 
-    /// Whether nothing waits.
+    /// Whether the queue is empty.
     pub(super) fn is_empty(&self) -> bool {
         self.queued == 0
     }
@@ -153,7 +154,7 @@ impl Writer {
             let len = payload.iter().map(Bytes::len).sum();
             self.staging.extend_from_slice(&Row { len, sum }.encode());
         }
-        // The table goes first, so that a reader can check it before it looks at the message.
+        // The table goes first, so that the receiver can check it before decoding the message.
         let table = self.payloads.len() * ROW_BYTES;
         self.staging[begin + PREFIX_BYTES..].rotate_right(table);
         let prefix = Prefix {
@@ -166,7 +167,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes some of what is queued.
+    /// Writes some of the queued bytes.
     pub(super) fn poll_write(
         &mut self,
         link: &mut (impl AsyncWrite + Unpin),
@@ -190,12 +191,12 @@ impl Writer {
             return Poll::Ready(Err(io::Error::from(io::ErrorKind::WriteZero).into()));
         }
         self.written += written as u64;
-        self.forget(written);
+        self.consume(written);
         Poll::Ready(Ok(()))
     }
 
-    /// Takes `written` bytes off the front.
-    fn forget(&mut self, mut written: usize) {
+    /// Removes `written` bytes from the front of the queue.
+    fn consume(&mut self, mut written: usize) {
         self.queued -= written;
         ALL_BYTES.fetch_sub(written, Ordering::Relaxed);
         while written > 0 {

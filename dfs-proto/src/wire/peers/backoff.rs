@@ -1,19 +1,19 @@
-//! How long to wait before a peer that could not be reached is tried again.
+//! Exponential backoff with jitter for redialing an unreachable peer.
 
 use std::time::Duration;
 
 /// Bounds of the wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Backoff {
-    /// About the wait after the first failure; doubles with every further one.
+    /// The nominal wait after the first failure; doubles with each further one.
     pub(super) min: Duration,
     /// The longest wait.
     pub(super) max: Duration,
 }
 
 impl Backoff {
-    /// The wait after `failures` failures in a row (1 at least): half of it to all of it, by `salt`,
-    /// so that those who lost a peer together do not come back together.
+    /// Returns the wait after `failures` consecutive failures (at least 1). `salt` picks 50 to 100
+    /// % of the nominal wait, so that clients do not reconnect in lockstep.
     pub(super) fn wait(&self, failures: u32, salt: u64) -> Duration {
         let doubled = 2u32.saturating_pow(failures.saturating_sub(1).min(31));
         let whole = self.min.saturating_mul(doubled).min(self.max);

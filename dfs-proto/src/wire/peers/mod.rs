@@ -1,4 +1,4 @@
-//! Links to many peers that are kept alive.
+//! Connection pooling, reconnect backoff and reachability probes.
 
 mod backoff;
 mod peer;

@@ -1,7 +1,7 @@
-//! The links to one peer, and what became of the attempts to open them.
+//! The pooled links to one peer, with their dial attempts and backoff state.
 //!
-//! An attempt is a task of its own: callers that give up do not cancel it, and those that ask while
-//! it runs wait for the same one.
+//! Each attempt runs as its own task. It survives cancelled callers, and concurrent callers share
+//! it.
 
 use super::backoff::Backoff;
 use crate::id::{FilesystemId, MinionId};
@@ -24,24 +24,24 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// How a pool behaves.
+/// The configuration of a pool.
 #[derive(Clone)]
 pub struct PoolSettings {
     /// Links for bulk data to each peer; at least one is opened.
     pub bulk_links: usize,
     /// Time to open a link, handshake included, over all addresses of a peer.
     pub dial_timeout: Duration,
-    /// About the wait after the first failed attempt; doubles with every further one.
+    /// The nominal wait after the first failed attempt; doubles with each further one.
     pub backoff_min: Duration,
     /// The longest wait between attempts.
     pub backoff_max: Duration,
-    /// A peer that was not asked for so long may be dropped.
+    /// A peer unused for this long may be evicted.
     pub idle: Duration,
-    /// Peers kept at most.
+    /// The maximum number of peers.
     pub peers_max: usize,
     /// Seed of the jitter in waits.
     pub seed: u64,
-    /// The file system that we belong to, as soon as it is known.
+    /// Returns our file system id, once it is known.
     pub filesystem: Arc<dyn Fn() -> Option<FilesystemId> + Send + Sync>,
 }
 
@@ -50,7 +50,7 @@ impl Default for PoolSettings {
         PoolSettings {
             bulk_links: 2,
             dial_timeout: Duration::from_secs(1),
-            // A daemon that restarts is found again within a second.
+            // Reconnects to a restarted daemon within a second.
             backoff_min: Duration::from_millis(50),
             backoff_max: Duration::from_secs(1),
             idle: Duration::from_secs(60),
@@ -70,7 +70,7 @@ pub(super) struct Peer<C> {
     trouble: Mutex<Trouble>,
 }
 
-/// Place for one link.
+/// Holds one link, or the attempt to open it.
 struct Slot<C> {
     client: Option<(C, LinkWatch)>,
     dialing: Option<Dialing<C>>,
@@ -78,7 +78,7 @@ struct Slot<C> {
 
 type Dialing<C> = Shared<BoxFuture<'static, Result<C, DialError>>>;
 
-/// What went wrong since the last success.
+/// The failures since the last success.
 #[derive(Default)]
 struct Trouble {
     failures: u32,
@@ -87,7 +87,7 @@ struct Trouble {
 }
 
 impl<C: Client> Peer<C> {
-    /// A peer with `links` places, without a link yet.
+    /// Creates a peer with `links` empty slots.
     pub(super) fn new(
         settings: Arc<PoolSettings>,
         links: usize,
@@ -109,12 +109,12 @@ impl<C: Client> Peer<C> {
         }
     }
 
-    /// Who it must be.
+    /// Returns the expected minion id, if any.
     pub(super) fn minion(&self) -> Option<MinionId> {
         self.minion
     }
 
-    /// The client over the link at place `at`, opened if need be.
+    /// Returns the client in slot `at`, dialing if needed.
     pub(super) async fn client(self: &Arc<Self>, at: usize) -> Result<C, DialError> {
         let dialing = {
             let mut slot = self.slots[at].lock();
@@ -139,7 +139,7 @@ impl<C: Client> Peer<C> {
         dialing.await
     }
 
-    /// Drops what is of no more use.
+    /// Drops the clients of closed links.
     pub(super) fn drop_ended(&self) {
         for slot in &self.slots {
             let mut slot = slot.lock();
@@ -153,7 +153,7 @@ impl<C: Client> Peer<C> {
         }
     }
 
-    /// Opens a link for place `at` and puts it there.
+    /// Opens a link and stores it in slot `at`.
     async fn open(self: Arc<Self>, at: usize) -> Result<C, DialError> {
         let dialed = self.dial().await;
         let mut slot = self.slots[at].lock();
@@ -198,8 +198,8 @@ impl<C: Client> Peer<C> {
         trouble.last = Some((Instant::now() + wait, Arc::new(error.clone())));
     }
 
-    /// A link to the first address that leads to the peer; a socket of this machine before others.
-    /// Each address gets its share of the time that is left.
+    /// Dials the addresses until one reaches the peer, local Unix sockets first. Each address gets
+    /// an equal share of the remaining time.
     async fn dial(&self) -> Result<Dialed, DialError> {
         let greeting = Greeting {
             service: C::SERVICE,
@@ -222,7 +222,7 @@ impl<C: Client> Peer<C> {
             let share = end.saturating_duration_since(Instant::now()) / left;
             match dial(address, &greeting, share)
                 .await
-                .and_then(|d| self.is_right(d, address))
+                .and_then(|d| self.check_minion(d, address))
             {
                 Ok(dialed) => return Ok(self.nearer(dialed, &greeting, end).await),
                 Err(error) => failed = error,
@@ -231,24 +231,24 @@ impl<C: Client> Peer<C> {
         Err(failed)
     }
 
-    /// A link to the same daemon over its socket, where that is on this machine: it takes half the
-    /// processor time.
+    /// Switches to the daemon's Unix socket if it is on this host, which halves the CPU cost.
     async fn nearer(&self, dialed: Dialed, greeting: &Greeting, end: Instant) -> Dialed {
         let socket = dialed.identity.socket.as_ref().map(PathBuf::from);
-        let socket = socket.filter(|path| dialed.link.returns() && path.exists());
+        let socket = socket.filter(|path| dialed.link.is_same_host() && path.exists());
         let Some(socket) = socket.map(Address::Unix) else {
             return dialed;
         };
         let left = end.saturating_duration_since(Instant::now());
         match dial(&socket, greeting, left).await {
             Ok(nearer) if nearer.identity == dialed.identity => nearer,
-            // It belongs to another user, or to another machine with the same address.
+            // The socket belongs to another user, or the daemon is on another host with the same
+            // address.
             _ => dialed,
         }
     }
 
-    /// Refuses another minion than the one that should be there.
-    fn is_right(&self, dialed: Dialed, address: &Address) -> Result<Dialed, DialError> {
+    /// Rejects a peer that is not the expected minion.
+    fn check_minion(&self, dialed: Dialed, address: &Address) -> Result<Dialed, DialError> {
         match self.minion {
             Some(expected) if dialed.identity.minion != Some(expected) => {
                 Err(DialError::WrongMinion {

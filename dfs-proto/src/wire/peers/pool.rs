@@ -1,9 +1,9 @@
-//! Links to many peers, opened when they are needed and opened again when they broke.
+//! A connection pool that dials peers on demand and reconnects after failures.
 //!
-//! Each peer has one link for small calls, which must not wait behind bulk data, and several for
-//! bulk, chosen by key: the same key keeps to the same link, so that what is sent in order arrives
-//! in order. A peer that cannot be reached fails fast until its next attempt is due. A link that
-//! broke is noticed by itself; the next call opens a new one.
+//! Each peer has one control link, so that small calls never queue behind bulk data. It also has
+//! several bulk links; a key always maps to the same one, which preserves order. Calls to an
+//! unreachable peer fail fast until the next attempt is due. The pool detects a broken link and
+//! replaces it on the next call.
 
 use super::peer::{Peer, PoolSettings};
 use crate::id::MinionId;
@@ -18,7 +18,7 @@ pub struct Pool<C> {
     peers: Arc<Mutex<Peers<C>>>,
 }
 
-/// By addresses; several entries where different minions were expected at the same ones.
+/// Keyed by address list, with one entry per minion id expected at those addresses.
 type Peers<C> = HashMap<Vec<Address>, Vec<Entry<C>>>;
 
 struct Entry<C> {
@@ -49,17 +49,17 @@ impl<C: Client> Pool<C> {
         self.peer(None, peer).client(0).await
     }
 
-    /// The link for bulk data to the peer at these addresses; the same key, the same link.
+    /// The bulk link to the peer at these addresses. Equal keys use the same link.
     pub async fn bulk(&self, peer: &[Address], key: u64) -> Result<C, DialError> {
-        self.peer(None, peer).client(self.place_of(key)).await
+        self.peer(None, peer).client(self.slot_of(key)).await
     }
 
-    /// As [`Pool::control`], and the peer must be this minion.
+    /// Like [`Pool::control`], but verifies that the peer is this minion.
     pub async fn control_of(&self, minion: MinionId, peer: &[Address]) -> Result<C, DialError> {
         self.peer(Some(minion), peer).client(0).await
     }
 
-    /// As [`Pool::bulk`], and the peer must be this minion.
+    /// Like [`Pool::bulk`], but verifies that the peer is this minion.
     pub async fn bulk_of(
         &self,
         minion: MinionId,
@@ -67,22 +67,22 @@ impl<C: Client> Pool<C> {
         key: u64,
     ) -> Result<C, DialError> {
         self.peer(Some(minion), peer)
-            .client(self.place_of(key))
+            .client(self.slot_of(key))
             .await
     }
 
-    /// Drops the links of a peer that have ended; those that still work stay. Calls do without
-    /// this: it gives memory back at once instead of at the next call.
+    /// Drops a peer's closed links. This is optional: it only frees their memory before the next
+    /// call would.
     pub fn drop_link(&self, peer: &[Address]) {
         for entry in self.peers.lock().get(peer).into_iter().flatten() {
             entry.peer.drop_ended();
         }
     }
 
-    /// Where the bulk link for `key` stands; place 0 is that for small calls.
-    fn place_of(&self, key: u64) -> usize {
+    /// Returns the bulk slot for `key`; slot 0 is the control link.
+    fn slot_of(&self, key: u64) -> usize {
         let links = self.settings.bulk_links.max(1) as u64;
-        // Fibonacci hashing: block ids count up by one.
+        // Fibonacci hashing, because block ids are sequential.
         let mixed = key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         1 + usize::try_from(mixed % links).expect("fewer than 2^32 links")
     }
@@ -97,7 +97,7 @@ impl<C: Client> Pool<C> {
                 return entry.peer.clone();
             }
         }
-        self.make_room(&mut peers, now);
+        self.evict(&mut peers, now);
         let links = 1 + self.settings.bulk_links.max(1);
         let peer = Arc::new(Peer::new(self.settings.clone(), links, addresses, minion));
         let entry = Entry {
@@ -108,9 +108,9 @@ impl<C: Client> Pool<C> {
         peer
     }
 
-    /// Drops idle peers, and if that leaves no room for one more, the one not used for the longest
-    /// time. Calls that are under way keep their links until they are answered.
-    fn make_room(&self, peers: &mut Peers<C>, now: Instant) {
+    /// Evicts idle peers, then the least recently used one if the pool is still full. Calls in
+    /// flight keep their links until they complete.
+    fn evict(&self, peers: &mut Peers<C>, now: Instant) {
         let keep_since = |since: Instant, peers: &mut Peers<C>| {
             peers.retain(|_, entries| {
                 entries.retain(|entry| entry.used >= since);

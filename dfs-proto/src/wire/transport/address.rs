@@ -1,8 +1,8 @@
-//! Where a daemon listens.
+//! Parses and formats listener addresses: TCP, Unix socket or in-memory.
 
 use std::{fmt, path::PathBuf, str::FromStr};
 
-/// Where a daemon listens, as people write it and as minions tell it to the master.
+/// A daemon's listen address, as used in settings and in minion registrations.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Address {
     /// `host:port`, also `[::1]:7400`.
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_read_back_what_they_print() {
+    fn addresses_round_trip_through_text() {
         for text in [
             "127.0.0.1:7400",
             "[::1]:7400",
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused() {
+    fn invalid_addresses_are_rejected() {
         for text in [
             "",
             "host",

@@ -1,7 +1,7 @@
-//! A connection, whatever carries it.
+//! A byte-stream connection that hides whether it runs over TCP, a Unix socket or memory.
 //!
-//! The one seam between the wire and what is below it: a transport is an `AsyncRead + AsyncWrite`.
-//! A link remembers who is at the other end (for logs), and tells a [`LinkWatch`] when it is over.
+//! A transport only has to be `AsyncRead + AsyncWrite`. A link stores its peer's address for logs,
+//! and updates its [`LinkWatch`] when it closes.
 
 use std::{
     fmt, io,
@@ -17,7 +17,7 @@ use tokio::{
     net::{TcpStream, UnixStream},
 };
 
-/// What a transport that is not built in (TLS, a simulated network) must be.
+/// The requirements on a custom transport, such as TLS or a simulated network.
 pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> ByteStream for T {}
 
@@ -28,19 +28,19 @@ enum Carrier {
     Other(Box<dyn ByteStream>),
 }
 
-/// A connection after or before its handshake: bytes in both directions.
+/// A bidirectional connection, before or after its handshake.
 pub struct Link {
     carrier: Carrier,
     peer: Arc<str>,
     open: Arc<AtomicBool>,
 }
 
-/// Tells whether a link that someone else owns is still of use.
+/// Observes whether a link is still usable, without owning it.
 #[derive(Clone, Debug)]
 pub struct LinkWatch(Arc<AtomicBool>);
 
 impl LinkWatch {
-    /// Whether nothing has gone wrong with the link, and its owner still has it.
+    /// Whether the link has neither failed nor been dropped.
     pub fn is_open(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
@@ -72,7 +72,7 @@ impl Link {
         Link::over(Carrier::Other(Box::new(stream)), peer)
     }
 
-    /// Who is at the other end, for logs.
+    /// Returns the peer's address, for logs.
     pub fn peer(&self) -> &str {
         &self.peer
     }
@@ -82,13 +82,13 @@ impl Link {
         LinkWatch(self.open.clone())
     }
 
-    /// Tells the watches that the link is of no use any more.
-    pub(crate) fn give_up(&self) {
+    /// Marks the link as closed for all watches.
+    pub(crate) fn mark_closed(&self) {
         self.open.store(false, Ordering::Release);
     }
 
-    /// Whether both ends have one address: then it is a machine's link to itself.
-    pub(crate) fn returns(&self) -> bool {
+    /// Whether this is a TCP link with the same IP address at both ends.
+    pub(crate) fn is_same_host(&self) -> bool {
         let Carrier::Tcp(stream) = &self.carrier else {
             return false;
         };
@@ -98,7 +98,7 @@ impl Link {
         ends.is_ok_and(|(here, there)| here.ip() == there.ip())
     }
 
-    /// Whether the bytes leave this machine's memory on their way, so that bits may flip.
+    /// Whether the bytes may leave this host's memory, and so be corrupted in transit.
     pub(crate) fn leaves_memory(&self) -> bool {
         !matches!(self.carrier, Carrier::Unix(_) | Carrier::Memory(_))
     }
@@ -106,7 +106,7 @@ impl Link {
 
 impl Drop for Link {
     fn drop(&mut self) {
-        self.give_up();
+        self.mark_closed();
     }
 }
 

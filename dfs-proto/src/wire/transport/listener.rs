@@ -1,11 +1,11 @@
-//! Where links come from.
+//! Binds a TCP, Unix-socket or in-memory address and accepts links on it.
 
 use super::{address::Address, link::Link, memory::MemoryListener, tcp, unix::SocketFile};
 use crate::wire::handshake::ServiceKind;
 use std::io;
 use tokio::net::TcpListener;
 
-/// A place to be dialed at.
+/// A bound listener.
 pub struct Listener {
     kind: Bound,
     address: Address,
@@ -18,13 +18,13 @@ enum Bound {
     Memory(MemoryListener),
 }
 
-/// Why nobody can be dialed there.
+/// An address could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}: {why}{}", remedy(.address, .why))]
 pub struct ListenError {
-    /// Where.
+    /// The address.
     pub address: Address,
-    /// Why not.
+    /// The cause.
     #[source]
     pub why: io::Error,
 }
@@ -81,14 +81,13 @@ impl Listener {
         })
     }
 
-    /// The same, and greetings that want another service than these are refused; without this, all
-    /// are accepted.
+    /// Restricts the listener to these services. By default it accepts greetings for any service.
     pub fn offering(mut self, services: &[ServiceKind]) -> Listener {
         self.offered = services.to_vec();
         self
     }
 
-    /// Where it listens: with the real port where 0 was asked for.
+    /// Returns the bound address, with the actual port if port 0 was requested.
     pub fn address(&self) -> Address {
         self.address.clone()
     }

@@ -1,7 +1,7 @@
-//! Listeners and links inside one process, by name.
+//! The in-process transport: named listeners and in-memory links.
 //!
-//! A name leads straight to its listener, through a pipe in memory; or through the [`Network`] of
-//! the thread, where a simulation has given it one.
+//! A link is a direct pipe to the listener, unless a simulation has installed a [`Network`] on the
+//! thread.
 
 use super::link::Link;
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use tokio::{
     sync::mpsc::{Receiver, Sender, channel, error::TrySendError},
 };
 
-/// Bytes that may be under way in each direction.
+/// The pipe's capacity in each direction.
 const PIPE_BYTES: usize = 256 << 10;
 /// Connections that may wait to be accepted.
 const BACKLOG: usize = 128;
@@ -24,19 +24,19 @@ thread_local! {
     static NETWORK: RefCell<Option<Rc<dyn Network>>> = const { RefCell::new(None) };
 }
 
-/// A link to be, or why there is none.
+/// A connection attempt in progress.
 pub type Dialing = Pin<Box<dyn Future<Output = io::Result<Link>> + Send>>;
 
-/// What lies between the names that are dialed and their listeners, in a simulation.
+/// A simulated network between dialers and named listeners.
 pub trait Network {
-    /// Has those who dial `name` come in at `incoming`, until its other end is dropped.
+    /// Delivers connections for `name` to `incoming`, until its receiver is dropped.
     fn listen(&self, name: &str, incoming: Sender<Link>) -> io::Result<()>;
 
     /// Dials `name`.
     fn connect(&self, name: &str) -> Dialing;
 }
 
-/// Puts a network between the names that this thread listens at and dials from now on.
+/// Routes this thread's future in-memory listeners and dials through `network`.
 pub fn simulate(network: Rc<dyn Network>) {
     NETWORK.set(Some(network));
 }
@@ -52,7 +52,7 @@ pub(crate) struct MemoryListener {
 }
 
 impl MemoryListener {
-    /// Takes a name; `AddrInUse` if another listener has it.
+    /// Binds a name; fails with `AddrInUse` if another listener has it.
     pub(crate) fn bind(name: &str) -> io::Result<MemoryListener> {
         let (sender, incoming) = channel(BACKLOG);
         if let Some(network) = network() {
@@ -70,7 +70,7 @@ impl MemoryListener {
         })
     }
 
-    /// The next connection; never ends by itself.
+    /// Waits indefinitely for the next connection.
     pub(crate) async fn accept(&mut self) -> Link {
         match self.incoming.recv().await {
             Some(link) => link,
@@ -81,7 +81,7 @@ impl MemoryListener {
 
 impl Drop for MemoryListener {
     fn drop(&mut self) {
-        // A network notices by itself that nobody takes what comes in.
+        // A simulated network detects the closed receiver by itself.
         let mut names = NAMES.lock();
         let ours = |sender: &Sender<Link>| sender.is_closed();
         self.incoming.close();

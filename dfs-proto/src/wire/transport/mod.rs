@@ -1,4 +1,4 @@
-//! What carries bytes: addresses, and links over TCP, Unix sockets and memory behind one seam.
+//! Byte transports: addresses, listeners and links over TCP, Unix sockets and memory.
 
 mod address;
 mod link;

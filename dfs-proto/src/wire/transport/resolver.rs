@@ -1,7 +1,7 @@
-//! The addresses behind host names, also where a name server is slow.
+//! Resolves host names in the background, so that dialing succeeds despite slow DNS.
 //!
-//! A machine whose first name server is gone finds each name after 5 seconds, and whoever dials has one.
-//! So a lookup goes on when the attempt that began it is over, and the next attempt takes the answer.
+//! If a host's first name server is down, each lookup takes 5 seconds, but a dial times out after
+//! one. A lookup therefore outlives its attempt, and the next attempt uses the result.
 
 use futures::{
     FutureExt,
@@ -10,18 +10,18 @@ use futures::{
 use parking_lot::Mutex;
 use std::{collections::HashMap, future::Future, io, net::SocketAddr, sync::Arc};
 
-/// Where a name leads, or why nobody knows.
+/// The addresses of a name, or the lookup error.
 type Answer = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
-/// Lookups that run, and answers that nobody has taken yet.
+/// Lookups in progress, and results not yet consumed.
 #[derive(Default)]
 pub(super) struct Resolver {
     open: Mutex<HashMap<String, Shared<BoxFuture<'static, Answer>>>>,
 }
 
 impl Resolver {
-    /// Where `name` leads, as `look` says. Each answer serves those who wait for it or, where nobody does,
-    /// who asks next: a name may lead elsewhere tomorrow.
+    /// Resolves `name` with `look`. A result serves the current waiters or, if there are none, the
+    /// next caller. It is not cached further, because addresses change.
     pub(super) async fn resolve<F>(&self, name: &str, look: impl FnOnce(String) -> F) -> Answer
     where
         F: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
@@ -37,7 +37,7 @@ impl Resolver {
         };
         let answer = lookup.clone().await;
         let mut open = self.open.lock();
-        // Another may have begun the next lookup by now.
+        // Another caller may already have started the next lookup.
         if open.get(name).is_some_and(|other| other.ptr_eq(&lookup)) {
             open.remove(name);
         }
@@ -52,7 +52,7 @@ mod tests {
 
     type Found = io::Result<Vec<SocketAddr>>;
 
-    /// A name server that answers when it is told to.
+    /// A mock lookup that completes when the test sends its result.
     fn slow(answer: Receiver<Found>) -> impl FnOnce(String) -> BoxFuture<'static, Found> {
         |_| async { answer.await.unwrap() }.boxed()
     }
@@ -62,11 +62,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_found_after_its_attempt_serves_the_next_and_no_later_one() {
+    async fn a_late_result_serves_only_the_next_attempt() {
         let resolver = Resolver::default();
         let (server, answer) = oneshot::channel();
-        let given_up = resolver.resolve("m1:7100", slow(answer)).now_or_never();
-        assert!(given_up.is_none());
+        let abandoned = resolver.resolve("m1:7100", slow(answer)).now_or_never();
+        assert!(abandoned.is_none());
         server.send(Ok(vec![place(1)])).unwrap();
         let (_unused, never) = oneshot::channel();
         let found = resolver.resolve("m1:7100", slow(never)).await;
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_nobody_knows_is_an_error_each_time() {
+    async fn an_unknown_name_fails_every_time() {
         let resolver = Resolver::default();
         for _ in 0..2 {
             let unknown = |_| async { Err(io::Error::other("no such name")) };

@@ -1,19 +1,19 @@
-//! Links over TCP.
+//! Connects and accepts TCP links, with no-delay and keepalive set.
 
 use super::{link::Link, resolver::Resolver};
 use socket2::{SockRef, TcpKeepalive};
 use std::{io, net::SocketAddr, sync::LazyLock, time::Duration};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 
-/// A link on which nothing was said for so long is asked whether it still lives.
+/// The idle time before the first keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
-/// Between two such questions.
+/// The interval between keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// A machine that acknowledges nothing for so long, questions included, is gone. A frozen process
-/// is not: its kernel acknowledges.
+/// A host that acknowledges neither data nor probes for this long is considered down. This does not
+/// detect a frozen process, whose kernel still acknowledges.
 const SILENCE: Duration = Duration::from_secs(25);
 
-/// Names are looked up for the whole process.
+/// The process-wide resolver.
 static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::default);
 
 /// Connects to `host:port`.
@@ -38,8 +38,8 @@ pub(super) async fn accept(listener: &TcpListener) -> io::Result<Link> {
     Ok(Link::tcp(stream, &from.to_string()))
 }
 
-/// Small frames must not wait for the acknowledgement of the ones before them, and a machine that
-/// lost its power must be noticed although it says nothing.
+/// Disables Nagle's algorithm so that small frames are not delayed. Enables keepalive to detect a
+/// host that lost power.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);

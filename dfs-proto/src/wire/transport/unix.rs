@@ -1,4 +1,4 @@
-//! Links over Unix sockets: half the processor time of TCP between processes of one machine.
+//! Links over Unix sockets, which cost half the CPU time of TCP within one host.
 
 use super::link::Link;
 use std::{
@@ -37,9 +37,8 @@ pub(super) struct SocketFile {
 }
 
 impl SocketFile {
-    /// Listens at `path`, for processes of the same user and root. A socket file that nobody listens
-    /// at (of a process that was killed) is replaced; `AddrInUse` if somebody does, or if the file
-    /// is not a socket.
+    /// Listens at `path` for processes of the same user and root. Replaces a stale socket left by a
+    /// killed process. Fails with `AddrInUse` if the socket is live, or the file is not a socket.
     pub(super) async fn bind(path: &Path) -> io::Result<SocketFile> {
         let (short, _folder) = shorten(path)?;
         let owner = UnixStream::pair()?.0.peer_cred()?.uid();
@@ -84,7 +83,7 @@ impl SocketFile {
 }
 
 impl Drop for SocketFile {
-    /// Removes the file, unless a successor has put its own in its place.
+    /// Removes the file, unless a successor has replaced it.
     fn drop(&mut self) {
         if fs::symlink_metadata(&self.path).is_ok_and(|there| there.ino() == self.inode) {
             let _ = fs::remove_file(&self.path);
