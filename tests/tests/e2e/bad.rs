@@ -1,4 +1,4 @@
-//! Daemons that are started wrongly refuse, with the reason and the remedy, and harm nothing.
+//! Tests that misconfigured daemons refuse to start, report cause and remedy, and damage nothing.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -6,7 +6,7 @@ use dfs_tests::{
 };
 use std::{fs, path::Path, time::Duration};
 
-/// Runs a daemon that must not start; what it said.
+/// Runs a daemon that must fail to start, and returns its output.
 fn refused(program: &str, arguments: &str) -> String {
     let program = process::binary(program);
     let command = format!(
@@ -67,7 +67,7 @@ fn a_second_daemon_on_the_same_data_is_refused() {
 }
 
 #[test]
-fn a_mount_point_that_lives_is_refused_and_a_dead_one_is_taken_over() {
+fn a_live_mount_point_is_refused_and_a_dead_one_is_taken_over() {
     let mut cluster = Cluster::start();
     let (path, master) = (cluster.path().to_owned(), cluster.address().to_owned());
     fs::write(path.join("file"), "text").expect("writes");
@@ -85,7 +85,7 @@ fn a_mount_point_that_lives_is_refused_and_a_dead_one_is_taken_over() {
     assert_eq!(fs::read(path.join("file")).expect("lives on"), b"text");
 
     cluster.mounts[0].kill();
-    let dead = fs::metadata(path.join("none")).expect_err("nobody answers");
+    let dead = fs::metadata(path.join("none")).expect_err("the mount is dead");
     assert_eq!(dead.raw_os_error(), Some(libc::ENOTCONN));
     cluster.mounts[0].start();
     assert_eq!(fs::read(path.join("file")).expect("is mounted"), b"text");
@@ -156,7 +156,7 @@ fn listing(data: &Path) -> String {
 }
 
 #[test]
-fn a_misspelt_setting_is_refused_with_the_nearest() {
+fn a_misspelt_setting_is_refused_with_a_suggestion() {
     let cluster = Cluster::of(Shape {
         minions: 0,
         mounts: 0,
@@ -172,7 +172,7 @@ fn a_misspelt_setting_is_refused_with_the_nearest() {
 }
 
 #[test]
-fn a_damaged_master_says_which_file_and_never_starts_with_less() {
+fn a_master_with_a_corrupt_log_names_the_file_and_refuses_to_start() {
     let mut cluster = Cluster::start();
     cluster.announce(&[""]);
     let at = cluster.path().display().to_string();
@@ -187,10 +187,10 @@ fn a_damaged_master_says_which_file_and_never_starts_with_less() {
         .iter()
         .rposition(|byte| *byte != 0)
         .expect("not empty");
-    // Zeros may be between two records, where nothing is damaged.
+    // Skips zeros: they may be padding between records, where a flipped bit is harmless.
     let middle = (end / 2..end).find(|at| healthy[*at] != 0);
     let mut damaged = healthy.clone();
-    damaged[middle.expect("the last is none")] ^= 1;
+    damaged[middle.expect("has a non-zero byte")] ^= 1;
     fs::write(&log, &damaged).expect("is written");
     let data = cluster.master_data();
     let said = refused(

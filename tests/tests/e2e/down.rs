@@ -1,4 +1,4 @@
-//! Nobody is there to answer: nothing hangs.
+//! Tests that no system call hangs while all daemons are down.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -39,13 +39,13 @@ fn with_every_daemon_down_nothing_hangs() {
     }
     let reading = shell::start(&format!("cat {place}/file > /dev/null"));
     let dfs = process::binary("dfs");
-    wait::until(Duration::from_secs(3), "somebody to say why", || {
+    wait::until(Duration::from_secs(3), "dfs why to report the wait", || {
         let why = format!("{} why --timeout 200ms {place}/file", dfs.display());
         let said = shell::start(&why).end(Duration::from_secs(10)).output;
         said.contains("has waited for") && said.contains("the mount waits for")
     });
     let ended = reading.end(Duration::from_secs(30));
-    assert!(!ended.status.success(), "nobody has the bytes");
+    assert!(!ended.status.success(), "no replica is reachable");
     assert!(
         ended.output.contains("Input/output error"),
         "{}",

@@ -1,4 +1,4 @@
-//! Space comes back from blocks of which some bytes are needed still.
+//! Tests that punching and compaction free the dead space of partly live blocks.
 
 use dfs_tests::{cluster::Cluster, kernel, long, pattern, shell, wait};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-/// Waits until the minions take at most so many bytes.
+/// Waits until the minions use at most `most` bytes.
 fn wait_used(cluster: &Cluster, most: u64) {
     let patience = Duration::from_secs(90);
     let came = wait::poll(patience, || (cluster.taken() <= most).then_some(()));
@@ -21,12 +21,12 @@ fn wait_used(cluster: &Cluster, most: u64) {
 }
 
 #[test]
-fn a_hole_in_a_large_file_comes_back_on_the_minions() {
-    // So many at the least, however busy the machine is.
+fn punching_a_large_file_frees_space_on_the_minions() {
+    // The minimum number of replicas, even on a busy machine.
     const COPIES: u64 = 2;
     let mut cluster = Cluster::start();
     let path = cluster.path().join("large");
-    // The first block is full, and so ended.
+    // Fills the first block, which seals it.
     pattern::write(&path, 1, 100 << 20).expect("is written");
     let file = OpenOptions::new().write(true).open(&path).expect("opens");
     file.sync_all().expect("is synced");
@@ -36,7 +36,7 @@ fn a_hole_in_a_large_file_comes_back_on_the_minions() {
     let (at, len) = (8 << 20, 40 << 20);
     let punch = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
     kernel::fallocate(&file, punch, at, len).expect("is punched");
-    // At the edges a piece stays on each side.
+    // One piece remains at each edge of the hole.
     wait_used(&cluster, before - COPIES * (len - (256 << 10)));
     let status = cluster.status();
     assert!(status.alarms.is_empty(), "{:?}", status.alarms);
@@ -64,7 +64,7 @@ fn a_hole_in_a_large_file_comes_back_on_the_minions() {
     cluster.end();
 }
 
-/// What each page of a file was filled with last.
+/// A file, with the seed last written to each page.
 struct Pages {
     file: File,
     seeds: Vec<u64>,
@@ -75,7 +75,7 @@ struct Pages {
 const PAGE: usize = 4096;
 
 impl Pages {
-    /// A file of so many bytes that was written from front to back.
+    /// Writes a file of `bytes` bytes sequentially.
     fn write(path: &Path, bytes: u64) -> Pages {
         pattern::write(path, 0, bytes).expect("is written");
         let file = OpenOptions::new().read(true).write(true).open(path);
@@ -90,7 +90,7 @@ impl Pages {
         }
     }
 
-    /// Writes 4 or 16 KiB somewhere, and now and then has it on disk; the bytes written.
+    /// Writes 4 or 16 KiB at a random offset, syncing occasionally. Returns the length written.
     fn overwrite(&mut self) -> u64 {
         let pages = if self.random.random_range(0..3) == 0 {
             4
@@ -125,9 +125,9 @@ impl Pages {
 /// Copies of each block.
 const COPIES: u64 = 3;
 
-/// What a file that is written takes on top of 1.5 times its size: the block that the mount writes,
-/// and one that is being rewritten beside what it is rewritten into.
-const BESIDE: u64 = 3 * (64 << 20);
+/// Space allowed beyond 1.5 times the file size during writes: the mount's open block, plus the
+/// source and target of one compaction.
+const OVERHEAD: u64 = 3 * (64 << 20);
 
 #[test]
 fn a_file_overwritten_at_random_does_not_grow_beyond_its_size_and_a_half() {
@@ -157,8 +157,8 @@ fn a_file_overwritten_at_random_does_not_grow_beyond_its_size_and_a_half() {
     let rate = written / clock.elapsed().as_secs().max(1);
     eprintln!("{written} bytes written, {rate} a second, at most {most} bytes taken");
     let changed = pages.file.metadata().expect("is there");
-    // What is being written dies faster than it is rewritten: it settles when that rests. An open
-    // block stays beside the rest, and pieces have headers.
+    // Overwrites outpace compaction, so usage settles only after they stop. The margin covers one
+    // open block and the piece headers.
     wait_used(&cluster, COPIES * (size * 3 / 2 + 72 * (1 << 20)));
     shell::drop_caches();
     pages.check(&path);
@@ -175,9 +175,9 @@ fn a_file_overwritten_at_random_does_not_grow_beyond_its_size_and_a_half() {
     );
     let status = cluster.status();
     assert!(status.alarms.is_empty(), "{:?}", status.alarms);
-    // Readers have their 10 s, and then minions take their time, before space comes back.
+    // Space is freed only after the 10 s grace period for readers, plus the minions' own delay.
     let lately = rate * 30;
-    let steady = COPIES * (size * 3 / 2 + BESIDE + lately);
+    let steady = COPIES * (size * 3 / 2 + OVERHEAD + lately);
     assert!(
         most <= steady,
         "minions took {most} bytes, more than {steady}"

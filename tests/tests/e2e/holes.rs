@@ -1,4 +1,4 @@
-//! Holes: where they are, how they are made, and copies that move no bytes.
+//! Tests sparse files and clones: SEEK_DATA, SEEK_HOLE, fallocate and copy_file_range.
 
 use dfs_tests::{cluster::Cluster, kernel, long, pattern, shell, wait};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
@@ -10,14 +10,14 @@ use std::{
     time::Duration,
 };
 
-/// A file to read and write, made if it is not there.
+/// Opens a file for reading and writing, creating it if needed.
 fn open(path: &Path) -> File {
     let mut how = OpenOptions::new();
     let how = how.read(true).write(true).create(true).truncate(false);
     how.open(path).expect("opens")
 }
 
-/// The stretches of data that SEEK_DATA and SEEK_HOLE tell of.
+/// Returns the data ranges that SEEK_DATA and SEEK_HOLE report.
 fn data(file: &File) -> Vec<(u64, u64)> {
     let mut found = Vec::new();
     let mut at = 0;
@@ -38,13 +38,13 @@ fn errno<T>(result: io::Result<T>) -> Option<i32> {
     result.err().and_then(|error| error.raw_os_error())
 }
 
-/// Bytes that stat(2) says are stored.
+/// Returns the allocated bytes according to stat(2).
 fn stored(file: &File) -> u64 {
     file.metadata().expect("is open").blocks() * 512
 }
 
 #[test]
-fn holes_are_told_where_nothing_was_written() {
+fn seek_reports_unwritten_ranges_as_holes() {
     let mut cluster = Cluster::start();
     let path = cluster.path().join("sparse");
     let file = open(&path);
@@ -82,7 +82,7 @@ fn holes_are_told_where_nothing_was_written() {
     );
     assert_eq!(kernel::seek(&file, 3, libc::SEEK_DATA).ok(), Some(3));
 
-    // Small enough to stand beside its inode, and longer than what was written to it.
+    // An inline file, extended beyond its data.
     let small = open(&cluster.path().join("small"));
     assert_eq!(
         errno(kernel::seek(&small, 0, libc::SEEK_HOLE)),
@@ -94,7 +94,7 @@ fn holes_are_told_where_nothing_was_written() {
     assert_eq!(data(&small), [(0, 4)]);
     drop((file, small));
 
-    // Another mount finds the same, and tools that look for holes keep them.
+    // Another mount reports the same ranges, and sparse-aware tools preserve the holes.
     cluster.add_mount();
     let there = cluster.mounts[1].path().join("sparse");
     let file = File::open(&there).expect("is there");
@@ -117,7 +117,7 @@ const KEEP: i32 = libc::FALLOC_FL_KEEP_SIZE;
 const PUNCH: i32 = libc::FALLOC_FL_PUNCH_HOLE | KEEP;
 const ZERO: i32 = libc::FALLOC_FL_ZERO_RANGE;
 
-/// What is where, as it should be.
+/// The expected content of a file.
 struct Expected(Vec<u8>);
 
 impl Expected {
@@ -153,25 +153,25 @@ impl Expected {
 }
 
 #[test]
-fn a_range_can_be_given_up_zeroed_and_allocated() {
+fn a_range_can_be_punched_zeroed_and_allocated() {
     let mut cluster = Cluster::start();
     let path = cluster.path().join("f");
     let file = open(&path);
     let mut expected = Expected(Vec::new());
     expected.write(0, &[7; 3000]);
     file.write_all_at(&[7; 3000], 0).expect("is written");
-    kernel::fallocate(&file, PUNCH, 100, 200).expect("beside the inode");
+    kernel::fallocate(&file, PUNCH, 100, 200).expect("punches inline data");
     expected.zero(100, 200);
     expected.check(&file, "punched while it was small");
     kernel::fallocate(&file, PUNCH, 2000, 9000).expect("over the end");
     expected.zero(2000, 9000);
     expected.check(&file, "punched over the end");
-    assert_eq!(stored(&file), 2048, "the end is not kept");
+    assert_eq!(stored(&file), 2048, "the tail is freed");
 
     let bytes: Vec<u8> = (0..300_000_u32).map(|i| (i % 251) as u8).collect();
     file.write_all_at(&bytes, 1000).expect("is written");
     expected.write(1000, &bytes);
-    kernel::fallocate(&file, PUNCH, 5_000, 100_000).expect("what is dirty too");
+    kernel::fallocate(&file, PUNCH, 5_000, 100_000).expect("punches dirty data");
     expected.zero(5_000, 100_000);
     expected.check(&file, "punched while it was dirty");
     file.sync_all().expect("is synced");
@@ -185,9 +185,9 @@ fn a_range_can_be_given_up_zeroed_and_allocated() {
     expected.zero(290_000, 50_000);
     expected.grow(340_000);
     expected.check(&file, "zeroed, and longer");
-    kernel::fallocate(&file, 0, 400_000, 1).expect("there is room");
+    kernel::fallocate(&file, 0, 400_000, 1).expect("has free space");
     expected.grow(400_001);
-    kernel::fallocate(&file, KEEP, 0, 1 << 20).expect("there is room");
+    kernel::fallocate(&file, KEEP, 0, 1 << 20).expect("has free space");
     expected.check(&file, "allocated");
     assert_eq!(data(&file), [(0, 5_000), (105_000, 290_000)]);
 
@@ -206,9 +206,9 @@ fn a_range_can_be_given_up_zeroed_and_allocated() {
         let refused = kernel::fallocate(&file, mode, 0, 4096);
         assert_eq!(errno(refused), Some(libc::EOPNOTSUPP), "{mode}");
     }
-    expected.check(&file, "what was refused has done nothing");
+    expected.check(&file, "after rejected calls");
 
-    // What fsync has promised survives, holes included; another mount sees the same.
+    // Synced content survives a crash, holes included, and another mount sees it.
     file.write_all_at(&[9; 20_000], 150_000)
         .expect("is written");
     expected.write(150_000, &[9; 20_000]);
@@ -227,7 +227,7 @@ fn a_range_can_be_given_up_zeroed_and_allocated() {
 }
 
 #[test]
-fn a_punch_by_a_stranger_takes_privileges_away() {
+fn an_unprivileged_punch_clears_setuid_and_setgid() {
     let cluster = Cluster::start();
     let path = cluster.path().join("program");
     shell::ok(&format!(
@@ -241,7 +241,7 @@ fn a_punch_by_a_stranger_takes_privileges_away() {
     cluster.end();
 }
 
-/// Kibibytes that the minions' files take on their disks.
+/// Returns the disk usage of all minions in KiB.
 fn on_minions(cluster: &Cluster) -> u64 {
     let folders = (0..cluster.minions.len()).map(|minion| cluster.minion_data(minion));
     let folders: Vec<String> = folders.map(|path| path.display().to_string()).collect();
@@ -253,7 +253,7 @@ fn on_minions(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn a_copy_moves_no_bytes_and_both_files_live_on() {
+fn a_clone_moves_no_bytes_and_is_independent_of_its_source() {
     let mut cluster = Cluster::start();
     let at = cluster.path().to_path_buf();
     let bytes = 100 << 20;
@@ -271,14 +271,14 @@ fn a_copy_moves_no_bytes_and_both_files_live_on() {
     let copy = File::open(at.join("copy")).expect("is there");
     assert_eq!(stored(&copy), bytes);
 
-    // Each is changed without the other, and stays when the other goes.
+    // Changing or removing one file does not affect the other.
     let changed = open(&at.join("copy"));
     changed
         .write_all_at(&[9; 5000], 70_001)
         .expect("is written");
     kernel::fallocate(&changed, PUNCH, 50 << 20, 1 << 20).expect("is punched");
     drop(changed);
-    pattern::verify(&at.join("big"), 1, bytes).expect("the source is what it was");
+    pattern::verify(&at.join("big"), 1, bytes).expect("the source is unchanged");
     shell::ok(&format!("cd {}; cp big again; rm big copy", at.display()));
     cluster.mounts[0].restart();
     shell::drop_caches();
@@ -287,7 +287,7 @@ fn a_copy_moves_no_bytes_and_both_files_live_on() {
 }
 
 #[test]
-fn what_another_mount_wrote_just_now_is_cloned_when_it_is_synced() {
+fn recent_writes_of_another_mount_are_cloned_once_synced() {
     let mut cluster = Cluster::start();
     cluster.add_mount();
     let (here, there) = (cluster.mounts[0].path(), cluster.mounts[1].path());
@@ -310,7 +310,7 @@ fn what_another_mount_wrote_just_now_is_cloned_when_it_is_synced() {
 }
 
 #[test]
-fn what_one_mount_punches_and_clones_the_next_open_on_another_sees() {
+fn punches_and_clones_are_visible_to_the_next_open_on_another_mount() {
     let mut cluster = Cluster::start();
     cluster.add_mount();
     let (here, there) = (cluster.mounts[0].path(), cluster.mounts[1].path());
@@ -345,7 +345,7 @@ fn what_one_mount_punches_and_clones_the_next_open_on_another_sees() {
 }
 
 #[test]
-fn what_a_dead_mount_had_not_synced_is_copied() {
+fn unsynced_data_of_a_dead_mount_can_be_copied() {
     let mut cluster = Cluster::start();
     cluster.add_mount();
     cluster.announce(&["session"]);
@@ -356,7 +356,7 @@ fn what_a_dead_mount_had_not_synced_is_copied() {
     let (source, copy) = (cluster.path().join("f"), cluster.path().join("copy"));
     wait::until(Duration::from_secs(2), "the name here", || source.exists());
     fs::copy(&source, &copy).expect("is copied");
-    // Its leases hold the new name up for 8 s, its session lives for 30 s.
+    // The dead mount's leases delay the create by 8 s. Its session lasts 30 s.
     assert!(
         watch.elapsed() < Duration::from_secs(20),
         "{:?}",
@@ -404,7 +404,7 @@ fn random_copies_agree_with_vectors() {
                             break;
                         }
                     }
-                    // Within one file the end moves with what is copied.
+                    // A copy within one file can move the end of its own source.
                     if copied >= bytes.len() {
                         break;
                     }

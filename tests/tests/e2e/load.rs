@@ -1,5 +1,6 @@
-//! Very much to do: many writers at once, and files that come and go for long. Memory is bounded by
-//! what was configured, and what is deleted comes back.
+//! Load tests with many concurrent writers and sustained file churn.
+//!
+//! Memory must stay within the configured bounds, and the space of deleted files must be freed.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -16,17 +17,17 @@ use std::{
     time::Duration,
 };
 
-/// What a mount may hold that is configured: its cache and what is not sent yet.
+/// A mount's configured memory: its cache plus its dirty data.
 const CONFIGURED: u64 = (128 + 64) << 20;
 
-/// Nobody else waits for longer, however many write.
-const OTHERS: Duration = Duration::from_secs(10);
+/// The longest stall allowed on another mount, regardless of the number of writers.
+const STALL_MAX: Duration = Duration::from_secs(10);
 
 const BLOCK: u64 = 64 << 20;
 const COPIES: u64 = 3;
 
-/// What any daemon may hold besides.
-const BESIDE: u64 = 128 << 20;
+/// Memory that any daemon may use beyond the configured amount.
+const OVERHEAD: u64 = 128 << 20;
 
 /// Anonymous memory of the master, the minions and the mounts, each with its name.
 fn memory(cluster: &mut Cluster) -> Vec<(String, u64)> {
@@ -73,10 +74,10 @@ fn very_many_writers_are_served_within_bounds() {
     let memory = memory(&mut cluster);
     println!("{writers} writers in {:?}: {memory:?}", watch.elapsed());
     println!("others: {stalls:?}");
-    assert!(stalls.longest < OTHERS, "{stalls:?}");
+    assert!(stalls.longest < STALL_MAX, "{stalls:?}");
     assert_eq!(stalls.errors, Vec::<String>::new());
     for (name, bytes) in memory {
-        assert!(bytes < CONFIGURED + BESIDE, "{name} holds {bytes} bytes");
+        assert!(bytes < CONFIGURED + OVERHEAD, "{name} holds {bytes} bytes");
     }
     for writer in 0..writers {
         let path = cluster.mounts[1].path().join(format!("writer-{writer}"));
@@ -88,13 +89,13 @@ fn very_many_writers_are_served_within_bounds() {
     cluster.end();
 }
 
-/// Files of all sizes that are made and deleted, a few at a time.
+/// Creates and deletes files of mixed sizes, with only a few existing at a time.
 fn churn(folder: &Path, seed: u64, operations: u64) {
     let mut random = SmallRng::seed_from_u64(seed);
     let mut there: Vec<u64> = Vec::new();
     let path = |number: u64| folder.join(format!("{seed}-{number}"));
     for number in 0..operations / 2 {
-        // As many as mail, builds and caches have: what is large is not what wears names out.
+        // Sizes as in mail, builds and caches: small files are the ones that stress the namespace.
         let bytes = match random.random_range(0..256) {
             0 => random.random_range(100_000..400_000),
             1..32 => random.random_range(5_000..50_000),
@@ -112,11 +113,11 @@ fn churn(folder: &Path, seed: u64, operations: u64) {
     }
 }
 
-/// At once, on both mounts together.
+/// Concurrent writers across both mounts.
 const WRITERS: u64 = 16;
 
 #[test]
-fn files_that_come_and_go_leave_nothing_behind() {
+fn file_churn_leaks_no_memory_blocks_or_inodes() {
     let mut cluster = Cluster::of(Shape {
         mounts: 2,
         ..Shape::default()
@@ -130,7 +131,7 @@ fn files_that_come_and_go_leave_nothing_behind() {
     for folder in &folders {
         fs::create_dir(folder).expect("made");
     }
-    // Each third does the same: what grows with what was done and not with what is there shows.
+    // Three equal phases expose memory that grows with past operations rather than with live files.
     let operations: u64 = if long() { 10_000_000 } else { 3_000 };
     let mut seen: Vec<Vec<(String, u64)>> = Vec::new();
     for third in 0..3 {
@@ -149,7 +150,7 @@ fn files_that_come_and_go_leave_nothing_behind() {
         let most = second + second / 8 + (24 << 20);
         assert!(*third < most, "{name} had {second} bytes, and has {third}");
     }
-    // The blocks that the mounts write to are kept until they are full, whatever is in them.
+    // A mount's open blocks are not collected until they are full, even if all their data is dead.
     let patience = Duration::from_secs(120);
     for (most, what) in [(4 * COPIES * BLOCK, "open blocks"), (1 << 20, "nothing")] {
         let came = wait::poll(patience, || (cluster.taken() < most).then_some(()));

@@ -1,4 +1,4 @@
-//! Promises of docs/semantics.md and docs/failures.md, shown on real daemons and a real mount.
+//! End-to-end tests of docs/semantics.md and docs/failures.md, on real daemons and real mounts.
 
 mod bad;
 mod crash;

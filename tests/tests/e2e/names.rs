@@ -1,4 +1,4 @@
-//! Names, paths and inodes at the edges of what is allowed.
+//! Tests limits and edge cases of names, paths and inodes.
 
 use dfs_tests::{cluster::Cluster, shell, wait};
 use nix::{fcntl::OFlag, sys::stat::Mode};
@@ -52,14 +52,15 @@ fn paths_may_be_as_deep_as_the_kernel_allows() {
         path.push(&part);
     }
     fs::create_dir_all(&path).expect("deep folders");
-    let room = 4095 - path.as_os_str().len() - 1;
-    let file = path.join("f".repeat(room));
+    let remaining = 4095 - path.as_os_str().len() - 1;
+    let file = path.join("f".repeat(remaining));
     assert_eq!(file.as_os_str().len(), 4095);
     fs::write(&file, b"deep").expect("4,095 bytes are a path");
     assert_eq!(fs::read(&file).expect("is read"), b"deep");
-    let error = fs::write(path.join("f".repeat(room + 1)), b"").expect_err("4,096 are too many");
+    let error =
+        fs::write(path.join("f".repeat(remaining + 1)), b"").expect_err("4,096 are too many");
     assert_eq!(error.raw_os_error(), Some(libc::ENAMETOOLONG));
-    // Deeper than any one path can say.
+    // Nests deeper than PATH_MAX.
     let deeper =
         "for i in $(seq 40); do mkdir $(printf 'e%.0s' $(seq 200)); cd e*; done; echo x > f; cat f";
     shell::ok(&format!(
@@ -71,10 +72,10 @@ fn paths_may_be_as_deep_as_the_kernel_allows() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_as_posix_says() {
+fn invalid_namespace_operations_return_posix_errors() {
     let cluster = Cluster::start();
     let at = cluster.path();
-    let errno = |result: io::Result<()>| result.expect_err("cannot be").raw_os_error();
+    let errno = |result: io::Result<()>| result.expect_err("is invalid").raw_os_error();
     fs::create_dir_all(at.join("a/b")).expect("folders");
     fs::write(at.join("f"), b"").expect("a file");
     assert_eq!(

@@ -1,5 +1,5 @@
-//! A minion dies or freezes in the middle of reading and writing, or the master is started anew: the
-//! command goes on after a pause that is bounded, and every byte is right.
+//! Tests that I/O resumes after a bounded pause, with correct data, when a minion dies or freezes
+//! or the master restarts.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -17,12 +17,12 @@ use std::{
 
 const KILLED: Duration = Duration::from_secs(2);
 const FROZEN: Duration = Duration::from_secs(6);
-/// Until a second one that is silent is not waited for any more, and others have copies of what it had.
+/// The pause allowed for timing out a second silent minion and re-replicating its data.
 const KILLED_TOO: Duration = Duration::from_secs(10);
-/// Besides the time that the master needs to start.
+/// The pause allowed beyond the master's startup time.
 const MASTER_KILLED: Duration = Duration::from_secs(1);
 
-/// Small caches, so that readers ask the minions.
+/// Starts a cluster with a small mount cache, so that reads reach the minions.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::of(Shape {
         mount: vec!["--cache-bytes=16MiB".into()],
@@ -32,7 +32,7 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Writes one file while `fault` happens, and goes on until it is over; the longest pause.
+/// Writes one file until `fault` returns. Returns the bytes written and the longest pause.
 fn write_during(path: &Path, fault: impl FnOnce()) -> (u64, Duration) {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -49,7 +49,7 @@ fn write_during(path: &Path, fault: impl FnOnce()) -> (u64, Duration) {
     })
 }
 
-/// Reads a file again and again, from the minions, while `fault` happens; the longest pause.
+/// Reads a file repeatedly from the minions until `fault` returns. Returns the longest pause.
 fn read_during(path: &Path, seed: u64, bytes: u64, fault: impl FnOnce()) -> Duration {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -74,7 +74,7 @@ fn read_during(path: &Path, seed: u64, bytes: u64, fault: impl FnOnce()) -> Dura
 fn a_minion_killed_under_a_writer_is_a_short_pause() {
     let mut cluster = cluster();
     let folder = cluster.path().to_path_buf();
-    // With the sync at its end.
+    // The baseline pause includes the final sync.
     let (_, usual) = write_during(&folder.join("usual"), || wait::last(Duration::from_secs(2)));
     for minion in 0..3 {
         let meter = Meter::start(&folder);
@@ -97,8 +97,8 @@ fn a_minion_killed_under_a_writer_is_a_short_pause() {
     cluster.end();
 }
 
-/// What was written while one minion was away has a copy less, and one alone is left when another dies. Its
-/// fsync waits for one more, and not until the second counts as dead.
+/// Data written while one minion is down has two replicas, and only one after another minion dies.
+/// Its fsync must wait for one new replica, not for the second minion to be declared dead.
 #[test]
 fn a_minion_killed_when_another_is_just_back_is_a_bounded_pause() {
     let mut cluster = cluster();
@@ -150,7 +150,7 @@ fn a_frozen_minion_is_a_bounded_pause() {
     let path = folder.join("file");
     let bytes = 64 << 20;
     pattern::write(&path, 4, bytes).expect("is written");
-    // The last one is dead by then, and its blocks have copies elsewhere.
+    // The longest freeze gets the minion declared dead and its blocks re-replicated.
     let lasts: &[u64] = if long() { &[3, 20, 120] } else { &[9] };
     for (minion, seconds) in lasts.iter().enumerate() {
         let frozen = Duration::from_secs(*seconds);
@@ -184,12 +184,12 @@ fn a_frozen_minion_is_a_bounded_pause() {
     cluster.end();
 }
 
-/// Does something again and again until it is `over`; how long it took at the most.
+/// Repeats `operation` until `over` is set. Returns its longest duration.
 fn repeat(over: &AtomicBool, mut operation: impl FnMut(u64) -> std::io::Result<()>) -> Duration {
     let mut longest = Duration::ZERO;
     for number in 0.. {
         let watch = Stopwatch::start();
-        operation(number).expect("nobody is told of it");
+        operation(number).expect("applications see no error");
         longest = longest.max(watch.elapsed());
         if over.load(Ordering::SeqCst) {
             break;
@@ -199,8 +199,8 @@ fn repeat(over: &AtomicBool, mut operation: impl FnMut(u64) -> std::io::Result<(
     longest
 }
 
-/// One mount makes files and reads what the other writes, so that each has something to give up that an
-/// operation of its own holds on to.
+/// One mount creates files and reads the other's writes. Each mount thus has a lease to release
+/// that one of its own operations is using.
 #[test]
 fn a_killed_master_is_a_short_pause() {
     let mut cluster = Cluster::of(Shape {

@@ -1,5 +1,6 @@
-//! Conformance suites of others, fsx and pjdfstest, installed from crates.io into a folder outside
-//! of the repository.
+//! Runs the conformance suites fsx and pjdfstest on a mount.
+//!
+//! Both are installed from crates.io into a folder outside the repository.
 
 use dfs_tests::{
     cluster::{Cluster, is_root},
@@ -12,11 +13,11 @@ use std::{
     time::Duration,
 };
 
-/// A long run of fsx on a busy machine.
+/// Timeout for a long fsx run on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(3600);
 
-/// The binary of a crate, at the version that the lists below were made for; installed if it is not
-/// there yet, unoptimized, as it waits for the file system anyway.
+/// Returns a crate's binary, pinned to the version that the lists below assume. Installs it if
+/// needed, unoptimized because it is I/O-bound.
 fn tool(name: &str, version: &str) -> PathBuf {
     let home = std::env::var_os("HOME").map(PathBuf::from).expect("is set");
     let cache = std::env::var_os("XDG_CACHE_HOME").map_or(home.join(".cache"), PathBuf::from);
@@ -36,7 +37,7 @@ fn tool(name: &str, version: &str) -> PathBuf {
     path
 }
 
-/// What fsx does besides reading, writing, mapping and truncating, in proportion.
+/// The relative weights of fsx operations.
 const FSX: &str = "[weights]
 close_open = 0.2
 invalidate = 0.1
@@ -58,17 +59,17 @@ copy_file_range = 0.7
 fn fsx_finds_nothing() {
     let fsx = tool("fsx", "0.3.2");
     let cluster = Cluster::start();
-    let told = cluster.folder().join("fsx.toml");
-    fs::write(&told, FSX).expect("the local file system works");
+    let config = cluster.folder().join("fsx.toml");
+    fs::write(&config, FSX).expect("the local file system works");
     let file = cluster.path().join("fsx");
-    // fsx never unmaps what it has mapped and grows slower with the square of its operations, on
-    // any file system: many runs instead of a long one.
+    // fsx never unmaps its mappings and slows down quadratically on any file system. Many short
+    // runs replace one long run.
     let (runs, operations) = if long() { (63, 8_000) } else { (1, 4_000) };
     for seed in 1..=runs {
         let script = format!(
             "{} -f {} -N {operations} -S {seed} {}",
             fsx.display(),
-            told.display(),
+            config.display(),
             file.display()
         );
         let ended = shell::start(&script).end(PATIENCE);
@@ -77,7 +78,8 @@ fn fsx_finds_nothing() {
     cluster.end();
 }
 
-/// What pjdfstest is told of this machine, beside another file system, and whether it may mount anew.
+/// The fixed part of pjdfstest's configuration. The test adds a second file system and the remount
+/// setting.
 const PJDFSTEST: &str = r#"
 [dummy_auth]
 entries = [["nobody", "nogroup"], ["daemon", "daemon"]]
@@ -89,12 +91,13 @@ utimensat = {}
 utime_now = {}
 "#;
 
-/// It mounts anew with mount(8), which wants a program for our type that need not be installed here.
+/// A wrapper for pjdfstest's remounts. Plain mount(8) would need mount.dfs, which may not be
+/// installed.
 const MOUNT: &str = "#!/bin/sh
 exec /bin/mount -i \"$@\"
 ";
 
-/// The kernel tells no limit of links of a file system in user space.
+/// The kernel reports no link limit for a FUSE file system.
 const SKIPPED: &str = "link::link_count_max";
 
 #[test]
@@ -108,20 +111,20 @@ fn pjdfstest_finds_nothing() {
     let mount = cluster.folder().join("mount");
     fs::write(&mount, MOUNT).expect("the local file system works");
     fs::set_permissions(&mount, Permissions::from_mode(0o755)).expect("it is ours");
-    // Those that have the file system read-only come first and alone: others leave files open that are
-    // removed, and then it stays writable.
+    // The read-only cases run first and alone. Other cases leave unlinked files open, which
+    // prevents a read-only remount.
     let (mut passed, mut rest) = (0, Vec::new());
     for (remount, which) in [(true, "erofs"), (false, "")] {
-        let told = cluster.folder().join("pjdfstest.toml");
+        let config = cluster.folder().join("pjdfstest.toml");
         let settings = format!(
             "{PJDFSTEST}secondary_fs = \"{folder}\"
              [settings]\nnaptime = 0.01\nallow_remount = {remount}"
         );
-        fs::write(&told, settings).expect("the local file system works");
+        fs::write(&config, settings).expect("the local file system works");
         let suite = shell::start(&format!(
             "PATH={folder}:$PATH {} --configuration-file {} --path {} {which}",
             pjdfstest.display(),
-            told.display(),
+            config.display(),
             cluster.path().display()
         ));
         let said = suite.end(PATIENCE).output;

@@ -1,4 +1,5 @@
-//! Disks that fill up: the writer is told, deletes work, nothing is lost, and space comes back.
+//! Tests full disks: writers get ENOSPC, deletes work, no data is lost, and freed space is
+//! reusable.
 
 mod programs;
 
@@ -14,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-/// Three minions with 200 MB each; none where no disks can be mounted.
+/// Starts three minions with 200 MB each. Returns `None` without the privilege to mount disks.
 fn on_small_disks(mounts: usize) -> Option<Cluster> {
     let shape = Shape {
         mounts,
@@ -28,7 +29,7 @@ fn on_small_disks(mounts: usize) -> Option<Cluster> {
 }
 
 #[test]
-fn full_minions_tell_the_writer_and_take_more_when_space_comes_back() {
+fn full_minions_return_enospc_until_space_is_freed() {
     let Some(cluster) = on_small_disks(1) else {
         return;
     };
@@ -50,7 +51,7 @@ fn full_minions_tell_the_writer_and_take_more_when_space_comes_back() {
 }
 
 #[test]
-fn one_full_minion_is_passed_over() {
+fn one_full_minion_is_skipped() {
     if !is_root() {
         return;
     }
@@ -65,7 +66,8 @@ fn one_full_minion_is_passed_over() {
     pattern::write(&at.join("before"), 1, 20 << 20).expect("is written");
     let ballast = cluster.disks()[1].fill(2 << 20);
     for seed in 2..6 {
-        pattern::write(&at.join(format!("{seed}")), seed, 40 << 20).expect("others have room");
+        pattern::write(&at.join(format!("{seed}")), seed, 40 << 20)
+            .expect("other minions have space");
     }
     fs::remove_file(ballast).expect("is there");
     wait::until(Duration::from_secs(60), "all copies", || {
@@ -85,10 +87,10 @@ fn one_full_minion_is_passed_over() {
     cluster.end();
 }
 
-/// Of three copies one can be written for now, fewer than there have to be: what a program wrote before it asks
-/// for a sync is kept until the other minion is back.
+/// Only one of three replicas is writable, which is below the minimum. The mount must retain
+/// unsynced writes until the other minion returns.
 #[test]
-fn what_was_written_waits_where_one_minion_is_full_and_another_away() {
+fn fsync_waits_while_one_minion_is_full_and_another_is_down() {
     let Some(mut cluster) = on_small_disks(1) else {
         return;
     };
@@ -108,7 +110,7 @@ fn what_was_written_waits_where_one_minion_is_full_and_another_away() {
         }
     };
     append(&mut log, 50);
-    log.sync_all().expect("all have room");
+    log.sync_all().expect("all minions have space");
     cluster.minions[1].kill();
     let ballast = cluster.disks()[0].fill(1 << 20);
     append(&mut log, 150);
@@ -128,9 +130,10 @@ fn what_was_written_waits_where_one_minion_is_full_and_another_away() {
     cluster.end();
 }
 
-/// The kernel cuts a file to the size that it knows when such a write beyond it fails: it may know an old one.
+/// When an extending direct write fails, the kernel truncates the file to its cached size. That
+/// size may be stale.
 #[test]
-fn a_direct_write_without_room_cuts_off_nothing_that_another_mount_wrote() {
+fn a_failed_direct_write_truncates_no_data_of_another_mount() {
     let Some(cluster) = on_small_disks(2) else {
         return;
     };
@@ -143,13 +146,13 @@ fn a_direct_write_without_room_cuts_off_nothing_that_another_mount_wrote() {
         .expect("opens");
     let mut theirs = File::options().append(true).open(&there).expect("opens");
     theirs.write_all(&vec![2; 1 << 20]).expect("is written");
-    theirs.sync_all().expect("there is room");
+    theirs.sync_all().expect("has free space");
     let full: Vec<_> = cluster
         .disks()
         .iter()
         .map(|disk| disk.fill(1 << 20))
         .collect();
-    // Any address will do for the kernel, but for the length.
+    // The kernel needs no aligned buffer here. Only the length matters.
     let failed = direct.write_all_at(&vec![3; 64 << 20], 2 << 20);
     let error = failed.expect_err("the disks are full");
     assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{error}");
@@ -164,7 +167,7 @@ fn a_direct_write_without_room_cuts_off_nothing_that_another_mount_wrote() {
 }
 
 #[test]
-fn a_full_master_is_read_only_but_lets_go() {
+fn a_full_master_is_read_only_except_for_deletes() {
     if !is_root() {
         return;
     }
@@ -180,21 +183,21 @@ fn a_full_master_is_read_only_but_lets_go() {
         fs::write(at.join(format!("d/{number}")), format!("{number}")).expect("is written");
     }
     let ballast = cluster.disks()[0].fill(1 << 20);
-    // Always under a new name: a file that is there may still be made empty.
+    // Uses a new name each time, because truncating an existing file is still allowed.
     let mut more = 0;
     let refused = wait::poll(Duration::from_secs(60), || {
         more += 1;
         fs::write(at.join(format!("more-{more}")), vec![7; 4000]).err()
     });
     let error = refused.expect("a full master refuses");
-    let told = [libc::ENOSPC, libc::EROFS];
+    let errnos = [libc::ENOSPC, libc::EROFS];
     assert!(
         error
             .raw_os_error()
-            .is_some_and(|errno| told.contains(&errno)),
+            .is_some_and(|errno| errnos.contains(&errno)),
         "{error}"
     );
-    assert!(!cluster.status().alarms.is_empty(), "people are told");
+    assert!(!cluster.status().alarms.is_empty(), "an alarm is raised");
     for number in 0..250 {
         fs::remove_file(at.join(format!("d/{number}"))).expect("deletes work");
     }

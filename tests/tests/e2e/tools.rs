@@ -1,4 +1,4 @@
-//! Ordinary tools on real data, as people use them.
+//! Runs everyday tools (cp, git, tar, SQLite, rsync, vim, fio) on a mount, with real data.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -72,7 +72,7 @@ fn git_works_from_init_to_clone() {
 }
 
 #[test]
-fn tar_finds_no_difference_to_what_it_unpacked() {
+fn an_unpacked_tree_matches_its_tar_archive() {
     let cluster = Cluster::start();
     let at = cluster.path().display();
     let archive = cluster.folder().join("tree.tar");
@@ -199,7 +199,7 @@ fn a_close_is_seen_by_the_next_open_on_another_mount() {
 }
 
 #[test]
-fn fio_verifies_what_it_wrote() {
+fn fio_verifies_its_writes() {
     let mut cluster = Cluster::start();
     let at = cluster.path().display().to_string();
     let size = if long() { "512m" } else { "24m" };
@@ -223,10 +223,10 @@ fn fio_verifies_what_it_wrote() {
     cluster.end();
 }
 
-/// Databases write past the page cache, many pages at once. The kernel forgets the pages before, and takes in again
-/// what somebody reads before the new bytes are there.
+/// Databases issue many direct writes concurrently. The kernel invalidates the pages before each
+/// write, and a concurrent read can cache the old bytes again.
 #[test]
-fn what_is_written_past_the_page_cache_is_read_through_it() {
+fn buffered_reads_see_direct_writes() {
     const BYTES: usize = 256 << 10;
     let cluster = Cluster::start();
     let path = cluster.path().join("file");
@@ -282,7 +282,7 @@ fn hard_links_and_unlinked_files_behave() {
     shell::drop_caches();
     let bytes = std::io::read_to_string(&open).expect("an open file stays readable");
     assert_eq!(bytes.len(), 100_000);
-    // And it takes what is written to it, as if it had a name.
+    // An unlinked file still accepts writes.
     let more = vec![2; 3 << 20];
     open.write_all_at(&more, 100_000).expect("is written");
     open.sync_all().expect("is synced");
@@ -293,9 +293,10 @@ fn hard_links_and_unlinked_files_behave() {
     cluster.end();
 }
 
-/// Programs make and rename in the directory that they go over, as `for f in *` does not. What is new is not for them.
+/// Unlike `for f in *`, programs create and rename entries while they list a directory. That
+/// listing must not return the new entries.
 #[test]
-fn who_renames_what_he_lists_comes_to_an_end() {
+fn a_listing_terminates_while_its_entries_are_renamed() {
     const FILES: usize = 700;
     let cluster = Cluster::start();
     let at = cluster.path().join("d");
@@ -313,6 +314,6 @@ fn who_renames_what_he_lists_comes_to_an_end() {
     }
     assert_eq!(renamed, FILES);
     let names = fs::read_dir(&at).expect("is listed").count();
-    assert_eq!(names, 2 * FILES, "who begins anew sees all");
+    assert_eq!(names, 2 * FILES, "a new listing has all entries");
     cluster.end();
 }

@@ -1,4 +1,4 @@
-//! kill -9 of every daemon and the mount, in any order: what was acknowledged is there, whole.
+//! Tests that acknowledged operations survive kill -9 of all daemons and the mount, in any order.
 
 mod names;
 mod power;
@@ -28,7 +28,7 @@ fn scribes(mount: &Path, count: u32, seed: u64) -> Vec<Scribe> {
         .collect()
 }
 
-/// Has all scribes work until `meanwhile` has returned; their errors.
+/// Runs all scribes until `meanwhile` returns, and returns their errors.
 fn work_while(scribes: &mut [Scribe], meanwhile: impl FnOnce()) -> Vec<String> {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -53,7 +53,7 @@ fn verify(scribes: &mut [Scribe]) {
 }
 
 #[test]
-fn what_was_acknowledged_survives_the_death_of_everything() {
+fn acknowledged_operations_survive_a_crash_of_all_processes() {
     let seed = 11;
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::start();
@@ -110,7 +110,7 @@ fn work_goes_on_while_daemons_die_one_by_one() {
             cluster.restart_master();
             wait::last(Duration::from_millis(500));
         });
-        assert_eq!(errors, Vec::<String>::new(), "nobody is told of it");
+        assert_eq!(errors, Vec::<String>::new(), "applications see no error");
         verify(&mut scribes);
     }
     cluster.mounts[0].restart();

@@ -1,5 +1,6 @@
-//! Names that are made, moved and removed in two directories, in an order that a number says: what is
-//! there after the power went can be held against each moment of it.
+//! A seeded workload of creates, renames and unlinks in two directories.
+//!
+//! After a power cut, the namespace must match some prefix of the workload.
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
@@ -12,49 +13,49 @@ use std::{
 
 const FOLDERS: [&str; 2] = ["names-0", "names-1"];
 
-/// A directory, and a number in it.
+/// A directory index and a file number.
 type Place = (usize, u64);
 
-enum Deed {
+enum Operation {
     Make(Place),
     Move(Place, Place),
     Remove(Place),
 }
 
-/// What is there after so many deeds, and what comes next.
-struct Moment {
+/// The expected namespace after `done` operations, and the generator of the next one.
+struct Model {
     random: StdRng,
     there: BTreeSet<Place>,
     done: u64,
 }
 
-impl Moment {
-    fn first(seed: u64) -> Moment {
-        Moment {
+impl Model {
+    fn first(seed: u64) -> Model {
+        Model {
             random: StdRng::seed_from_u64(seed),
             there: BTreeSet::new(),
             done: 0,
         }
     }
 
-    /// The next deed, as done.
-    fn next(&mut self) -> Deed {
+    /// Generates the next operation and applies it to the model.
+    fn next(&mut self) -> Operation {
         let number = self.done;
         self.done += 1;
         let new = (self.random.random_range(0..2), number);
         let old = (self.there.iter()).nth(self.random.random_range(0..20));
-        let (deed, old) = match (self.random.random_range(0..10), old.copied()) {
-            (0..2, Some(old)) => (Deed::Remove(old), Some(old)),
-            (2..5, Some(old)) => (Deed::Move(old, new), Some(old)),
-            _ => (Deed::Make(new), None),
+        let (operation, old) = match (self.random.random_range(0..10), old.copied()) {
+            (0..2, Some(old)) => (Operation::Remove(old), Some(old)),
+            (2..5, Some(old)) => (Operation::Move(old, new), Some(old)),
+            _ => (Operation::Make(new), None),
         };
         if let Some(old) = old {
             self.there.remove(&old);
         }
-        if !matches!(deed, Deed::Remove(_)) {
+        if !matches!(operation, Operation::Remove(_)) {
             self.there.insert(new);
         }
-        deed
+        operation
     }
 }
 
@@ -62,7 +63,7 @@ fn path(root: &Path, (folder, number): Place) -> PathBuf {
     root.join(FOLDERS[folder]).join(number.to_string())
 }
 
-/// Makes the directories, for good.
+/// Creates the directories durably.
 pub(super) fn begin(root: &Path) {
     for folder in FOLDERS {
         fs::create_dir(root.join(folder)).expect("made");
@@ -71,15 +72,15 @@ pub(super) fn begin(root: &Path) {
     top.sync_all().expect("is synced");
 }
 
-/// Does one thing after the other, none of it synced, until one fails or `stop` says so; how many were
-/// answered.
+/// Runs operations without syncing until one fails or `stop` is set. Returns the number
+/// acknowledged.
 pub(super) fn work(root: &Path, seed: u64, stop: &AtomicBool) -> u64 {
-    let mut moment = Moment::first(seed);
-    let perform = |deed| -> io::Result<()> {
-        match deed {
-            Deed::Make(new) => File::create_new(path(root, new)).map(drop),
-            Deed::Move(old, new) => fs::rename(path(root, old), path(root, new)),
-            Deed::Remove(old) => fs::remove_file(path(root, old)),
+    let mut moment = Model::first(seed);
+    let perform = |operation| -> io::Result<()> {
+        match operation {
+            Operation::Make(new) => File::create_new(path(root, new)).map(drop),
+            Operation::Move(old, new) => fs::rename(path(root, old), path(root, new)),
+            Operation::Remove(old) => fs::remove_file(path(root, old)),
         }
     };
     while !stop.load(Ordering::SeqCst) {
@@ -90,7 +91,7 @@ pub(super) fn work(root: &Path, seed: u64, stop: &AtomicBool) -> u64 {
     moment.done
 }
 
-/// After how many of the `answered` deeds all was as it is now.
+/// Returns the length of the workload prefix that matches the namespace. Panics if none does.
 pub(super) fn moment(root: &Path, seed: u64, answered: u64) -> u64 {
     let mut found = BTreeSet::new();
     for (folder, name) in FOLDERS.iter().enumerate() {
@@ -100,11 +101,14 @@ pub(super) fn moment(root: &Path, seed: u64, answered: u64) -> u64 {
             found.insert((folder, number.expect("ours")));
         }
     }
-    let mut moment = Moment::first(seed);
-    // One more may have been done without an answer.
+    let mut moment = Model::first(seed);
+    // One more operation may have been applied but not acknowledged.
     while moment.there != found && moment.done <= answered {
         moment.next();
     }
-    assert_eq!(moment.there, found, "no moment in {answered} deeds was so");
+    assert_eq!(
+        moment.there, found,
+        "no prefix of {answered} operations matches"
+    );
     moment.done
 }

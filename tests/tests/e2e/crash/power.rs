@@ -1,8 +1,8 @@
-//! The power goes, everywhere at once or under the master alone: what was synced is there, names are
-//! those of a moment, and all serve again without a hand.
+//! Tests power cuts of the whole cluster and of the master alone.
 //!
-//! Each daemon has its data on a recording of all writes and syncs; a cut leaves what was synced, and
-//! of the rest any part, torn by sectors.
+//! Synced data must survive, the namespace must be a prefix of its history, and the daemons must
+//! recover unattended. Each daemon's storage records all writes and syncs. A cut preserves the
+//! synced writes and a random subset of the rest, torn at sector boundaries.
 
 use super::{names, verify, work_while};
 use dfs_tests::{
@@ -28,8 +28,8 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Has scribes work, and somebody who changes names, until `cut` has returned; how many changes of names
-/// were answered, and errors.
+/// Runs the scribes and the namespace workload until `cut` returns. Returns the number of
+/// acknowledged namespace changes and the scribes' errors.
 fn work_until(
     cluster: &mut Cluster,
     seed: u64,
@@ -62,7 +62,7 @@ fn scribes(cluster: &Cluster, seed: u64) -> Vec<Scribe> {
 }
 
 #[test]
-fn what_was_synced_survives_a_power_cut_of_everything() {
+fn synced_data_survives_a_power_cut_of_everything() {
     if !is_root() {
         return;
     }
@@ -91,7 +91,7 @@ fn what_was_synced_survives_a_power_cut_of_everything() {
 }
 
 #[test]
-fn what_was_synced_survives_a_power_cut_of_the_master() {
+fn synced_data_survives_a_power_cut_of_the_master() {
     if !is_root() {
         return;
     }
@@ -99,8 +99,8 @@ fn what_was_synced_survives_a_power_cut_of_the_master() {
         let mut random = StdRng::seed_from_u64(1000 + round);
         let mut cluster = cluster();
         let mut scribes = scribes(&cluster, round);
-        // A mount that has seen changes which are gone begins a new session; what was under way and
-        // not synced fails, and is in doubt.
+        // A mount that has seen lost changes starts a new session. Unsynced operations in flight
+        // fail, and their outcome is unknown.
         let (changed, errors) = work_until(&mut cluster, round, &mut scribes, |cluster| {
             wait::last(Duration::from_millis(random.random_range(100..1500)));
             cluster.cut_power_of_master(&mut random);
@@ -118,7 +118,8 @@ fn what_was_synced_survives_a_power_cut_of_the_master() {
         verify(&mut scribes);
         let done: u64 = scribes.iter().map(Scribe::done).sum();
         println!(
-            "round {round}: {done} synced operations all there, {found} of {changed} changes of names, {} told",
+            "round {round}: {done} synced operations all there, {found} of {changed} changes \
+             of names, {} errors",
             errors.len()
         );
         cluster.end();

@@ -1,6 +1,6 @@
-//! A backup is written while the file system is used, and becomes a master's folder.
+//! Tests taking a metadata backup under load and restoring it as a master's data folder.
 
-use super::{KEPT, documented, fill, refused, verify, wait_kept};
+use super::{CATCH_UP, documented, fill, refused, verify, wait_standbys};
 use dfs_tests::{
     cluster::{Cluster, Shape},
     shell::{self, Ended},
@@ -60,7 +60,7 @@ fn a_backup_is_written_under_load_and_restored() {
     refused(&shell::run(&line), "is there already");
     let after = folder.join("after");
     fs::write(&after, b"after").expect("is written");
-    wait_kept(&cluster);
+    wait_standbys(&cluster);
     cluster.master.kill();
 
     let data = cluster.master_data();
@@ -77,11 +77,11 @@ fn a_backup_is_written_under_load_and_restored() {
     println!("{}", restored.output);
     cluster.start_master();
     cluster.wait_alive();
-    wait::until(KEPT, "the mount to work again", || {
+    wait::until(CATCH_UP, "the mount to work again", || {
         File::create(folder.join("new")).is_ok()
     });
     assert!(!after.exists(), "it was not in the backup");
     verify(&files);
-    wait_kept(&cluster);
+    wait_standbys(&cluster);
     cluster.end();
 }

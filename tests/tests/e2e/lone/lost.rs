@@ -1,7 +1,9 @@
-//! kill -9 of the master under load, and its data folder gone: a minion has all that was synced up to
-//! a moment before, and what the old folder knows does no harm when it comes back.
+//! Tests recovery from a standby copy after the master is killed under load and its data is lost.
+//!
+//! Only the last moments of synced changes may be missing. Restarting the old data folder must be
+//! harmless.
 
-use super::{KEPT, fill, recover, refused, through, verify, wait_kept};
+use super::{CATCH_UP, fill, recover, refused, through, verify, wait_standbys};
 use dfs_tests::{
     cluster::{Cluster, Shape},
     pattern, wait,
@@ -17,10 +19,10 @@ use std::{
     time::Duration,
 };
 
-/// What a keeper may not have yet when it should be up to date.
+/// The maximum lag of a healthy standby minion.
 const LAG: Duration = Duration::from_secs(1);
 
-/// Files that were written and synced, one after the other, and when.
+/// A workload that writes and syncs files in sequence and records when each sync returned.
 struct Load {
     folder: PathBuf,
     watch: wait::Stopwatch,
@@ -36,7 +38,7 @@ impl Load {
         [100, 40_000, 300_000][usize::try_from(number % 3).expect("small")]
     }
 
-    /// Writes on whatever happens, until it is `over`; one that fails does not count.
+    /// Writes files until `over` is set. Failed files are not recorded.
     fn run(&self, over: &AtomicBool) {
         for number in 0.. {
             if over.load(Ordering::SeqCst) {
@@ -46,7 +48,10 @@ impl Load {
             match written {
                 Ok(_) => {
                     let now = self.watch.elapsed();
-                    self.synced.lock().expect("whole").push((number, now));
+                    self.synced
+                        .lock()
+                        .expect("not poisoned")
+                        .push((number, now));
                 }
                 Err(error) => println!("load-{number}: {error}"),
             }
@@ -54,7 +59,7 @@ impl Load {
     }
 
     fn done(&self) -> usize {
-        self.synced.lock().expect("whole").len()
+        self.synced.lock().expect("not poisoned").len()
     }
 
     fn is_there(&self, number: u64) -> bool {
@@ -62,10 +67,10 @@ impl Load {
     }
 }
 
-/// Flips a bit in the first record of the oldest segment of a keepsake; its file's name.
+/// Flips a bit in the first record of a standby copy's oldest segment. Returns the file name.
 fn damage(minion: &Path) -> String {
     let folder = minion.join("keepsake");
-    let names = fs::read_dir(&folder).expect("it keeps something");
+    let names = fs::read_dir(&folder).expect("has a standby copy");
     let names = names.map(|entry| entry.expect("reads").file_name());
     let mut names: Vec<String> = names.map(|name| name.to_string_lossy().into()).collect();
     names.sort();
@@ -91,7 +96,7 @@ fn a_lost_master_is_recovered_from_a_minion_under_load() {
     });
     cluster.announce(&[""]);
     let files = fill(cluster.path(), "before");
-    let standbys = wait_kept(&cluster);
+    let standbys = wait_standbys(&cluster);
     let load = Load {
         folder: cluster.path().to_path_buf(),
         watch: wait::Stopwatch::start(),
@@ -102,7 +107,7 @@ fn a_lost_master_is_recovered_from_a_minion_under_load() {
     let killed = std::thread::scope(|scope| {
         let writing = scope.spawn(|| load.run(&over));
         let ends = wait::Ends(&over);
-        wait::until(KEPT, "some load", || {
+        wait::until(CATCH_UP, "some load", || {
             load.watch.elapsed() > 3 * LAG && load.done() > 20
         });
         cluster.master.kill();
@@ -125,7 +130,7 @@ fn a_lost_master_is_recovered_from_a_minion_under_load() {
         cluster.wait_alive();
         println!("down for {:?}", load.watch.elapsed() - killed);
         let done = load.done();
-        wait::until(KEPT, "the load to go on", || load.done() > done + 10);
+        wait::until(CATCH_UP, "the load to go on", || load.done() > done + 10);
         drop(ends);
         writing.join().expect("does not panic");
         killed
@@ -137,15 +142,15 @@ fn a_lost_master_is_recovered_from_a_minion_under_load() {
         ..load
     };
     prefix(&load, killed);
-    old_one_returns(&mut cluster, &lost, &load);
+    restart_replaced_master(&mut cluster, &lost, &load);
     verify(&files);
     cluster.end();
 }
 
-/// What was synced more than a moment before the end is there, and nothing that was synced later
-/// than something that is missing; all that was synced under the new master.
+/// Asserts that the surviving files are a prefix of those synced before the kill, short by at most
+/// `LAG`. All files synced under the new master must exist too.
 fn prefix(load: &Load, killed: Duration) {
-    let synced = load.synced.lock().expect("whole").clone();
+    let synced = load.synced.lock().expect("not poisoned").clone();
     let before = synced.iter().filter(|(_, when)| *when < killed);
     let before: Vec<(u64, Duration)> = before.copied().collect();
     let missing = before
@@ -156,7 +161,7 @@ fn prefix(load: &Load, killed: Duration) {
         assert!(*when + LAG > killed, "load-{number} was synced at {when:?}");
         assert!(
             !load.is_there(*number),
-            "load-{number} is later than what is missing"
+            "load-{number} survived although an earlier file is missing"
         );
     }
     println!(
@@ -170,17 +175,17 @@ fn prefix(load: &Load, killed: Duration) {
     }
 }
 
-/// The old folder, started again, is told by minions that it was replaced; it stops, and stays so.
-/// Nothing that the new master has is touched.
-fn old_one_returns(cluster: &mut Cluster, lost: &Path, load: &Load) {
-    wait_kept(cluster);
+/// Restarts the old data folder. That master must learn from the minions that it was replaced, and
+/// stop permanently without damaging the new master's data.
+fn restart_replaced_master(cluster: &mut Cluster, lost: &Path, load: &Load) {
+    wait_standbys(cluster);
     let (data, new) = (cluster.master_data(), cluster.folder().join("new"));
     cluster.master.kill();
     fs::rename(&data, &new).expect("renames");
     fs::rename(lost, &data).expect("renames");
     for _ in 0..2 {
         cluster.master.start();
-        assert_eq!(cluster.master.wait_end(KEPT), Some(1), "it stops");
+        assert_eq!(cluster.master.wait_end(CATCH_UP), Some(1), "it stops");
     }
     let said = fs::read_to_string(cluster.master.log()).expect("reads");
     assert!(said.contains("of a master that was replaced"), "{said}");
@@ -189,7 +194,7 @@ fn old_one_returns(cluster: &mut Cluster, lost: &Path, load: &Load) {
     fs::rename(&new, &data).expect("renames");
     cluster.start_master();
     cluster.wait_alive();
-    wait_kept(cluster);
-    let last = load.synced.lock().expect("whole").last().copied();
+    wait_standbys(cluster);
+    let last = load.synced.lock().expect("not poisoned").last().copied();
     assert!(load.is_there(last.expect("some").0));
 }

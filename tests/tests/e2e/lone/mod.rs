@@ -1,5 +1,4 @@
-//! The machine of the one master is lost, with all that was on it: what minions keep of it, and what
-//! was backed up, is enough to go on.
+//! Tests recovery from the total loss of the single master, using standby copies or a backup.
 
 mod backup;
 mod lost;
@@ -21,11 +20,11 @@ use std::{
     time::Duration,
 };
 
-/// How long it may take until all is kept.
-const KEPT: Duration = Duration::from_secs(40);
+/// Timeout for the standby copies to catch up.
+const CATCH_UP: Duration = Duration::from_secs(40);
 
-/// Waits until two minions keep everything that is synced; which, from 0.
-fn wait_kept(cluster: &Cluster) -> Vec<usize> {
+/// Waits until two standby minions hold the whole synced log. Returns their zero-based indexes.
+fn wait_standbys(cluster: &Cluster) -> Vec<usize> {
     let all_kept = |status: &Status| {
         let whole = status
             .standby_copies
@@ -34,7 +33,7 @@ fn wait_kept(cluster: &Cluster) -> Vec<usize> {
         whole.count() == 2
     };
     let mut standbys = Vec::new();
-    wait::until(KEPT, "two keepsakes that are up to date", || {
+    wait::until(CATCH_UP, "two up-to-date standby copies", || {
         let status = cluster.status();
         let number = |minion: u32| usize::try_from(minion).expect("small") - 1;
         let all = status.standby_copies.iter();
@@ -44,14 +43,14 @@ fn wait_kept(cluster: &Cluster) -> Vec<usize> {
     standbys
 }
 
-/// Where a minion listens.
+/// Returns a minion's listen address.
 fn address(cluster: &Cluster, minion: usize) -> String {
     let text = fs::read_to_string(cluster.minion_data(minion).join("address"));
     let text = text.expect("it has served");
     text.lines().next().expect("a line").to_owned()
 }
 
-/// The line of docs/operations.md that begins with this command, with what it names replaced.
+/// Returns the line of docs/operations.md that starts with `command`, with `names` substituted.
 fn documented(command: &str, names: &[(&str, &str)]) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
     let text = fs::read_to_string(path).expect("is there");
@@ -66,14 +65,14 @@ fn documented(command: &str, names: &[(&str, &str)]) -> String {
         line = line.replace(name, real);
     }
     let (program, rest) = line.split_once(' ').expect("has arguments");
-    // Tables are mapped as large as they may ever become.
+    // The tables are memory-mapped at their maximum size.
     format!(
         "ulimit -S -v unlimited; {} {rest}",
         binary(program).display()
     )
 }
 
-/// `dfs-master recover` from these minions, as it is documented.
+/// Runs the documented `dfs-master recover` command against the minions in `from`.
 fn recover(cluster: &Cluster, from: &[usize], more: &str, data: &Path) -> Ended {
     let from: Vec<String> = from.iter().map(|one| address(cluster, *one)).collect();
     let names = [
@@ -118,7 +117,7 @@ fn verify(files: &[(PathBuf, u64)]) {
     }
 }
 
-/// The same files through another mount.
+/// Returns the paths of the same files on another mount.
 fn through(cluster: &Cluster, mount: usize, files: &[(PathBuf, u64)]) -> Vec<(PathBuf, u64)> {
     let point = cluster.mounts[mount].path();
     let moved = files.iter().map(|(path, bytes)| {

@@ -1,15 +1,16 @@
-//! Minions that have no room for the master's log.
+//! Tests standby minions whose disks are too full for the master's log.
 
-use super::{KEPT, recover, wait_kept};
+use super::{CATCH_UP, recover, wait_standbys};
 use dfs_tests::{
     cluster::{Cluster, Shape, is_root},
     wait,
 };
 use std::fs;
 
-/// The master goes on without a copy, and says so; when there is room again there is one, with all of it.
+/// The master continues without a standby copy and reports that. The copies catch up fully once
+/// space is free.
 #[test]
-fn keepers_without_room_hold_nobody_up_and_catch_up() {
+fn full_standby_minions_block_no_writes_and_catch_up() {
     if !is_root() {
         return;
     }
@@ -20,7 +21,7 @@ fn keepers_without_room_hold_nobody_up_and_catch_up() {
         ..Shape::default()
     });
     cluster.announce(&[""]);
-    wait_kept(&cluster);
+    wait_standbys(&cluster);
     let full: Vec<_> = cluster
         .disks()
         .iter()
@@ -29,12 +30,12 @@ fn keepers_without_room_hold_nobody_up_and_catch_up() {
     let folder = cluster.path().join("folder");
     fs::create_dir(&folder).expect("is made");
     let write = |number: usize| {
-        // Small enough to be with the master.
+        // Small enough to be stored inline on the master.
         let path = folder.join(format!("{number}"));
         fs::write(path, vec![b'x'; 4000]).expect("is taken");
     };
     (0..1000).for_each(write);
-    wait::until(KEPT, "people to be told", || {
+    wait::until(CATCH_UP, "the status to report the lag", || {
         let standby_copies = cluster.status().standby_copies;
         standby_copies
             .iter()
@@ -43,7 +44,7 @@ fn keepers_without_room_hold_nobody_up_and_catch_up() {
     for ballast in full {
         fs::remove_file(ballast).expect("is there");
     }
-    let standbys = wait_kept(&cluster);
+    let standbys = wait_standbys(&cluster);
     let (data, lost) = (cluster.master_data(), cluster.folder().join("lost"));
     cluster.master.kill();
     fs::rename(&data, &lost).expect("renames");

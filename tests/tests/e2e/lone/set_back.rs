@@ -1,29 +1,30 @@
-//! The master's folder is an older copy of itself: a snapshot of its machine, or a backup of files.
+//! Tests a master whose data folder was rolled back, as by a machine snapshot or a file backup.
 
-use super::{KEPT, fill, recover, verify, wait_kept};
+use super::{CATCH_UP, fill, recover, verify, wait_standbys};
 use dfs_tests::{cluster::Cluster, shell};
 use std::fs;
 
-/// The keepers know more than it does: it stops, stays so, and what they keep is enough to go on.
+/// The standby minions are ahead of the master, so it stops permanently. Their copies suffice for
+/// recovery.
 #[test]
-fn a_master_that_was_set_back_stops_and_is_recovered() {
+fn a_rolled_back_master_stops_and_is_recovered() {
     let mut cluster = Cluster::start();
     cluster.announce(&[""]);
     let before = fill(cluster.path(), "before");
-    wait_kept(&cluster);
+    wait_standbys(&cluster);
     cluster.master.kill();
     let (data, copy) = (cluster.master_data(), cluster.folder().join("copy"));
     shell::ok(&format!("cp -a {} {}", data.display(), copy.display()));
     cluster.start_master();
     let after = fill(cluster.path(), "after");
-    let standbys = wait_kept(&cluster);
+    let standbys = wait_standbys(&cluster);
 
     cluster.master.kill();
     fs::remove_dir_all(&data).expect("is removed");
     fs::rename(&copy, &data).expect("renames");
     for _ in 0..2 {
         cluster.master.start();
-        assert_eq!(cluster.master.wait_end(KEPT), Some(1), "it stops");
+        assert_eq!(cluster.master.wait_end(CATCH_UP), Some(1), "it stops");
     }
     let said = fs::read_to_string(cluster.master.log()).expect("reads");
     assert!(said.contains("set back"), "{said}");

@@ -1,7 +1,9 @@
-//! What was acknowledged and no keeper had is lost with the master, and does no harm: whoever saw it
-//! starts over, its ids are not given out again, and its bytes are not dropped at once.
+//! Tests the loss of an acknowledged log tail that no standby minion had copied.
+//!
+//! Mounts that saw the tail start new sessions. Its ids are not reused, and its blocks are dropped
+//! only after a grace period.
 
-use super::{KEPT, fill, recover, through, verify, wait_kept};
+use super::{CATCH_UP, fill, recover, through, verify, wait_standbys};
 use dfs_proto::minion::Liveness;
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -17,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-/// For how long blocks are left alone that nothing is known of.
+/// The grace period for unknown blocks.
 const SPARED: Duration = Duration::from_secs(25);
 
 fn blocks(cluster: &Cluster, minion: usize) -> BTreeSet<OsString> {
@@ -37,7 +39,7 @@ fn works(folder: &Path, name: &str) -> bool {
 }
 
 #[test]
-fn a_tail_that_nobody_kept_does_no_harm() {
+fn losing_an_unreplicated_log_tail_does_no_harm() {
     let mut cluster = Cluster::of(Shape {
         minions: 4,
         copies: 2,
@@ -49,12 +51,12 @@ fn a_tail_that_nobody_kept_does_no_harm() {
     let mut open = File::create(cluster.path().join("open")).expect("made");
     open.write_all(&[1; 100_000]).expect("written");
     open.sync_all().expect("synced");
-    let standbys = wait_kept(&cluster);
+    let standbys = wait_standbys(&cluster);
     let others: Vec<usize> = (0..4).filter(|one| !standbys.contains(one)).collect();
     standbys
         .iter()
         .for_each(|one| cluster.minions[*one].freeze());
-    wait::until(KEPT, "the keepers to be suspect", || {
+    wait::until(CATCH_UP, "the standby minions to be suspect", || {
         let status = cluster.status();
         let alive = status
             .minions
@@ -62,7 +64,7 @@ fn a_tail_that_nobody_kept_does_no_harm() {
             .filter(|m| m.liveness == Liveness::Alive);
         alive.count() == 2
     });
-    // Now nobody keeps what is logged, and new blocks go to the others.
+    // No standby minion follows the log now, and new blocks go to the other minions.
     let big = cluster.path().join("tail-big");
     pattern::write(&big, 7, 3 << 20).expect("is written");
     fs::write(cluster.path().join("tail-small"), b"small").expect("is written");
@@ -78,14 +80,16 @@ fn a_tail_that_nobody_kept_does_no_harm() {
     cluster.wait_alive();
 
     let folder = cluster.path().to_path_buf();
-    wait::until(KEPT, "the mount to work again", || works(&folder, "new"));
-    // What the kernel was told to keep goes with the lease of the session that has ended.
-    wait::until(KEPT, "what is lost to be forgotten", || {
+    wait::until(CATCH_UP, "the mount to work again", || {
+        works(&folder, "new")
+    });
+    // The kernel's cache expires with the lease of the ended session.
+    wait::until(CATCH_UP, "lost names to leave the cache", || {
         !big.exists() && !folder.join("tail-small").exists()
     });
     let new = fs::metadata(folder.join("new")).expect("there").ino();
     assert!(new > lost + (4096 << 40), "{new} and {lost}");
-    // Of what was open, that which is there goes on in a new session.
+    // Handles of surviving files continue to work in the new session.
     let on = |mut file: File| file.write_all(&[2; 10]).and_then(|()| file.sync_all());
     on(open).expect("it is there");
     let whole = fs::read(folder.join("open")).expect("reads");
@@ -95,13 +99,13 @@ fn a_tail_that_nobody_kept_does_no_harm() {
     verify(&files);
     cluster.add_mount();
     verify(&through(&cluster, 1, &files));
-    unknown_goes_in_the_end(&cluster, &others, &holds);
+    assert_unknown_blocks_expire(&cluster, &others, &holds);
     verify(&files);
     cluster.end();
 }
 
-/// What is not known is told, left alone, and dropped when its time is over.
-fn unknown_goes_in_the_end(cluster: &Cluster, others: &[usize], holds: &[BTreeSet<OsString>]) {
+/// Asserts that unknown blocks raise an alarm, survive the grace period, and are then dropped.
+fn assert_unknown_blocks_expire(cluster: &Cluster, others: &[usize], holds: &[BTreeSet<OsString>]) {
     let alarm = || {
         let status = cluster.status();
         let whats = status.alarms.iter().map(|alarm| alarm.what.as_str());
@@ -109,15 +113,15 @@ fn unknown_goes_in_the_end(cluster: &Cluster, others: &[usize], holds: &[BTreeSe
             .filter(|what| what.contains("nothing is known of"))
             .count()
     };
-    wait::until(KEPT, "the alarm", || alarm() == 1);
+    wait::until(CATCH_UP, "the alarm", || alarm() == 1);
     for (one, holds) in others.iter().zip(holds) {
         assert!(
             blocks(cluster, *one).len() >= holds.len(),
-            "minion {one} has what it had"
+            "minion {one} still has its blocks"
         );
     }
-    wait::until(SPARED + KEPT, "what is unknown to go", || {
-        // Others may have come.
+    wait::until(SPARED + CATCH_UP, "unknown blocks to be dropped", || {
+        // New blocks may have arrived meanwhile.
         let mut held = others.iter().zip(holds);
         let goes = held.any(|(one, holds)| !holds.is_subset(&blocks(cluster, *one)));
         goes && alarm() == 0

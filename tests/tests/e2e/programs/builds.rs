@@ -1,4 +1,4 @@
-//! A build with cargo, a Debian root filled by dpkg, and a large repository packed by git, on a mount.
+//! Runs a cargo build, a dpkg installation of a Debian root, and a large git repack on a mount.
 
 use dfs_tests::{
     cluster::{Cluster, is_root},
@@ -6,7 +6,7 @@ use dfs_tests::{
 };
 use std::{fmt::Write, fs, path::Path, time::Duration};
 
-/// The longest that one of these may take.
+/// Timeout for one script.
 const PATIENCE: Duration = Duration::from_secs(3000);
 
 fn ok(script: &str) -> String {
@@ -46,14 +46,14 @@ fn write_crate(at: &Path, modules: usize) {
 }
 
 #[test]
-fn cargo_builds_on_a_mount_and_knows_what_is_fresh() {
+fn cargo_builds_on_a_mount_and_rebuilds_only_after_changes() {
     if left_out() {
         return;
     }
     let mut cluster = Cluster::start();
     let at = cluster.path().join("small");
     write_crate(&at, 60);
-    // Memory that is mapped, as by the compiler, is not memory that is used.
+    // Lifts the address space limit: the compiler maps far more memory than it uses.
     let build = format!(
         "ulimit -S -v unlimited; cd {}; unset CARGO_TARGET_DIR; export CARGO_INCREMENTAL=1",
         at.display()
@@ -77,7 +77,7 @@ fn cargo_builds_on_a_mount_and_knows_what_is_fresh() {
     cluster.end();
 }
 
-/// Packages that have what a shell needs, and some that have scripts to run when they are installed.
+/// The packages that a shell needs, plus some with installation scripts.
 const PACKAGES: &str = "base-files base-passwd bash coreutils dash debconf debianutils diffutils dpkg \
      findutils gcc-12-base gcc-14-base grep gzip hostname init-system-helpers libacl1 libattr1 libbz2-1.0 libc-bin \
      libc6 libcrypt1 libdebconfclient0 libgcc-s1 libgmp10 liblzma5 libmd0 libpcre2-8-0 libselinux1 \
@@ -96,7 +96,7 @@ fn dpkg_fills_a_root_on_a_mount() {
     let archives = cluster.folder().join("archives");
     fs::create_dir(&archives).expect("the local file system works");
     let archives = archives.display();
-    // Names differ between releases: what this one does not have is left out.
+    // Package names differ between releases, so missing ones are skipped.
     ok(&format!(
         "cd {archives}; chmod 777 .; for package in {PACKAGES}; do
              apt-get download -q \"$package\" > /dev/null 2>&1 || echo \"without $package\"
@@ -104,7 +104,8 @@ fn dpkg_fills_a_root_on_a_mount() {
     ));
     let root = cluster.path().join("root");
     let root = root.display();
-    // As debootstrap does: unpack all, so that there is a shell, then install them, with their scripts.
+    // Like debootstrap, unpacks everything to get a shell, then installs the packages with their
+    // scripts.
     let said = ok(&format!(
         "mkdir -p {root}/var/lib/dpkg/info {root}/var/lib/dpkg/updates
          touch {root}/var/lib/dpkg/status {root}/var/lib/dpkg/available
@@ -121,7 +122,7 @@ fn dpkg_fills_a_root_on_a_mount() {
         .split_once("== installed\n")
         .expect("it came so far");
     println!("{installed}");
-    // What scripts change is configuration; nothing else differs from its checksum.
+    // Scripts change only configuration files. All other files must match their checksums.
     let broken = changed.lines().filter(|line| !line.contains(" c "));
     assert_eq!(broken.collect::<Vec<_>>(), Vec::<&str>::new());
     let whole = installed.trim();
@@ -168,7 +169,7 @@ fn git_packs_a_large_repository_on_a_mount() {
         script.display(),
         format!("git -c gc.auto=0 -C {}", at.display()),
     );
-    // Loose objects, as many as a long working life leaves, and packs.
+    // Creates as many loose objects as a long-lived repository has, then packs them.
     let made = ok(&format!(
         "git init -q -b main {at}; python3 {script} | {git} -c fastimport.unpackLimit=1000000 fast-import \
              --quiet; {git} reset -q --hard; {git} rev-list --objects --all | wc -l

@@ -1,4 +1,4 @@
-//! Large programs on a mount, in the long form only (`scripts/test --long`, which installs them).
+//! Runs large applications on a mount. Only `scripts/test --long` installs and runs them.
 
 mod builds;
 mod postgres;

@@ -1,5 +1,5 @@
-//! PostgreSQL with its data on a mount: what it has acknowledged is there after it was killed, and after
-//! the mount was.
+//! Tests that PostgreSQL on a mount loses no acknowledged transaction when it or the mount is
+//! killed.
 
 use dfs_tests::{
     cluster::{Cluster, is_root},
@@ -14,26 +14,26 @@ use std::{
     time::Duration,
 };
 
-/// How long PostgreSQL may take to start, what it has to make good included.
+/// Timeout for PostgreSQL's startup, including crash recovery.
 const START: Duration = Duration::from_secs(120);
 
-/// How long it may take until a few hundred rows were inserted.
+/// Timeout for inserting a few hundred rows.
 const LOAD: Duration = Duration::from_secs(120);
 
-/// Rows that are inserted before it is killed, at the least.
+/// The minimum number of rows inserted before each kill.
 const ROWS: u64 = 300;
 
-/// One PostgreSQL. Its sockets and what clients note are outside of the mount.
+/// A PostgreSQL instance. Its sockets and the client logs are outside the mount.
 struct Postgres {
     programs: PathBuf,
     data: PathBuf,
     outside: PathBuf,
-    /// Its first process, while it runs.
+    /// The postmaster's pid, while it runs.
     process: Cell<Option<u32>>,
 }
 
 impl Postgres {
-    /// The newest that is installed, if one is.
+    /// Finds the newest installed version, if any.
     fn installed(data: &Path, outside: &Path) -> Option<Postgres> {
         let versions = fs::read_dir("/usr/lib/postgresql").ok()?;
         let programs = versions.flatten().map(|version| version.path().join("bin"));
@@ -48,7 +48,7 @@ impl Postgres {
         })
     }
 
-    /// A command line of one of its programs, as its own user: it refuses to run as root.
+    /// Builds a command line that runs as the postgres user, because PostgreSQL refuses root.
     fn line(&self, program: &str, arguments: &str) -> String {
         let program = self.programs.join(program);
         let outside = self.outside.display();
@@ -62,7 +62,7 @@ impl Postgres {
         shell::ok(&self.line(program, arguments))
     }
 
-    /// What a query answers, values with | between them.
+    /// Runs a query and returns its values separated by `|`.
     fn ask(&self, query: &str) -> String {
         let answer = self.run("psql", &format!("-XAtq -d postgres -c \"{query}\""));
         answer.trim().to_owned()
@@ -85,7 +85,7 @@ END"
         ));
     }
 
-    /// Starts it, as soon as those whom it left behind have noticed that it is gone.
+    /// Starts PostgreSQL, retrying until the previous instance's backends have exited.
     fn start(&self) {
         let (data, log) = (self.data.display(), self.outside.join("log"));
         let arguments = format!("-w -t 100 -D {data} -l {} start", log.display());
@@ -98,22 +98,23 @@ END"
         self.process.set(process);
     }
 
-    /// kill -9 of its first process, whose number it had noted on the mount.
+    /// Sends SIGKILL to the postmaster, whose pid came from its pid file on the mount.
     fn kill(&self) {
         let process = self.process.take().expect("it runs");
         kernel::signal(process, libc::SIGKILL).expect("it runs");
     }
 
-    /// kill -9 of all its processes. The others end without the first; but one that is told by a
-    /// mount that is gone that its log is not written leaves locks behind in their memory, for which
-    /// the rest wait for ever.
+    /// Sends SIGKILL to all PostgreSQL processes.
+    ///
+    /// Backends normally exit with the postmaster. But one whose WAL write fails on a dead mount
+    /// leaves locks in shared memory, and the rest wait for them forever.
     fn kill_all(&self) {
         let process = self.process.get().expect("it runs");
         let children = format!("/proc/{process}/task/{process}/children");
         let children = fs::read_to_string(children).expect("it runs");
         self.kill();
         for child in children.split_whitespace() {
-            // It may have ended by itself.
+            // The child may have exited already.
             let _ = kernel::signal(child.parse().expect("a number"), libc::SIGKILL);
         }
     }
@@ -131,7 +132,7 @@ END"
         [&inserts[..], transfers].map(|line| shell::start(&self.line("pgbench", line)))
     }
 
-    /// What was acknowledged to the clients of a round, as `round,client,number`.
+    /// Returns the rows acknowledged in a round, as `round,client,number` lines.
     fn acknowledged(&self, round: u32) -> String {
         let mut rows = String::new();
         let mut numbers: BTreeMap<String, u64> = BTreeMap::new();
@@ -141,8 +142,8 @@ END"
                 continue;
             }
             let text = fs::read_to_string(entry.path()).expect("reads");
-            // One line for each transaction that was acknowledged, in their order; the client is the
-            // first word.
+            // The log has one line per acknowledged transaction, in order. The first word is the
+            // client.
             for client in text.lines().filter_map(|line| line.split(' ').next()) {
                 let number = numbers.entry(client.to_owned()).or_default();
                 *number += 1;
@@ -152,7 +153,7 @@ END"
         rows
     }
 
-    /// Fails when something that was acknowledged is not there, or sums are not what they must be.
+    /// Asserts that every acknowledged row exists once and that the balances agree.
     fn judge(&self, rounds: u32) {
         let rows: String = (1..=rounds).map(|round| self.acknowledged(round)).collect();
         let noted = self.outside.join("acknowledged");
@@ -164,14 +165,14 @@ END"
             "{many} acknowledged"
         );
         let script = self.outside.join("judge.sql");
-        let told = format!(
+        let sql = format!(
             "create temp table acknowledged (like rows);
              \\copy acknowledged from '{}' with (format csv)
              select 'missing', * from acknowledged except select 'missing', * from rows;
              select 'twice', round, client, n from rows group by round, client, n having count(*) > 1;\n",
             noted.display()
         );
-        fs::write(&script, told).expect("the local file system works");
+        fs::write(&script, sql).expect("the local file system works");
         let said = self.run(
             "psql",
             &format!("-XAtq -d postgres -f {}", script.display()),
@@ -225,7 +226,7 @@ fn postgres_loses_nothing_that_it_acknowledged() {
     postgres.start();
     postgres.run("pgbench", "-q -i -s 2 postgres");
     postgres.ask("create table rows (round int, client int, n bigint)");
-    // In the last round the mount is killed, too, with all that it had not sent.
+    // The last round also kills the mount, which loses its unflushed data.
     for round in 1..=4 {
         let load = postgres.load(round);
         wait::until(LOAD, "rows", || {

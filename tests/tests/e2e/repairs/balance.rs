@@ -1,6 +1,6 @@
-//! Minions that are new and empty take their part of what others have, while files are used.
+//! Tests rebalancing: replicas move to new minions under load, and apart when they share a host.
 
-use super::{HEALED, cluster, load, verify};
+use super::{REPAIRED, cluster, load, verify};
 use dfs_proto::service::MinionStatus;
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -8,20 +8,20 @@ use dfs_tests::{
 };
 use std::{collections::BTreeMap, fs, sync::atomic::AtomicBool};
 
-/// Bytes of one file: a block, nearly.
+/// The file size: almost one block.
 const FILE: u64 = 60 << 20;
-/// Bytes of a block.
+/// The block size.
 const BLOCK: u64 = 64 << 20;
-/// Blocks that may be on their way to a minion at once; as many are left out of account.
-const COMING: u64 = 5;
+/// The maximum number of blocks in transit to a minion. The balance check tolerates this many.
+const IN_TRANSIT: u64 = 5;
 
-/// Mebibytes of the disk of a minion, and how many files are a third of that.
+/// Returns a minion's disk size in MiB, and the number of files that fill a third of it.
 fn sizes() -> (u64, u64) {
     let disk = if long() { 8192 } else { 2048 };
     (disk, (disk << 20) / 3 / FILE)
 }
 
-/// Thousandths of its disk that a minion has used.
+/// Returns a minion's disk usage in thousandths.
 fn fill(minion: &MinionStatus) -> u64 {
     let used: u64 = minion.disks.iter().map(|disk| disk.bytes_used).sum();
     used * 1000 / (sizes().0 << 20)
@@ -44,7 +44,7 @@ fn two_empty_minions_are_given_blocks_of_full_ones_under_load() {
     for (seed, path) in (0..).zip(&paths) {
         pattern::write(path, seed, FILE).expect("is written");
     }
-    // What a mount may still write to stays where it is.
+    // Remounts to seal the blocks, because open blocks are not moved.
     assert_eq!(cluster.mounts[0].leave(), Some(0));
     cluster.mounts[0].start();
     let (over, folder) = (AtomicBool::new(false), cluster.path().join("load"));
@@ -54,7 +54,7 @@ fn two_empty_minions_are_given_blocks_of_full_ones_under_load() {
         let ends = wait::Ends(&over);
         cluster.add_minion();
         cluster.add_minion();
-        wait::until(HEALED, "blocks on both", || {
+        wait::until(REPAIRED, "blocks on both", || {
             let status = cluster.status();
             let new = status.minions.iter().filter(|one| one.minion.0 > 2);
             new.filter(|one| one.replicas > files / 4).count() == 2
@@ -64,10 +64,10 @@ fn two_empty_minions_are_given_blocks_of_full_ones_under_load() {
     });
     println!("the longest pause of a program: {longest:?}");
     fs::remove_dir_all(&folder).expect("removed");
-    // 5 % of a disk are not worth a move.
-    let most = 50 + COMING * 1000 * BLOCK / (disk << 20) + 1;
+    // An imbalance below 5 % of a disk causes no move.
+    let most = 50 + IN_TRANSIT * 1000 * BLOCK / (disk << 20) + 1;
     let mut last = None;
-    let even = wait::poll(HEALED * 4, || {
+    let even = wait::poll(REPAIRED * 4, || {
         let status = cluster.status();
         let replicas: u64 = status.minions.iter().map(|one| one.replicas).sum();
         let at_rest = status.repairs.moving == 0 && status.repairs.under_way == 0;
@@ -87,7 +87,7 @@ fn two_empty_minions_are_given_blocks_of_full_ones_under_load() {
     cluster.end();
 }
 
-/// The minions that have each block, from 0.
+/// Maps each block to the zero-based indexes of its minions.
 fn places(cluster: &Cluster) -> BTreeMap<String, Vec<usize>> {
     let mut places: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for minion in 0..cluster.minions.len() {
@@ -101,7 +101,7 @@ fn places(cluster: &Cluster) -> BTreeMap<String, Vec<usize>> {
 }
 
 #[test]
-fn copies_are_parted_when_two_minions_turn_out_to_be_on_one_machine() {
+fn replicas_are_separated_when_two_minions_share_a_host() {
     let mut cluster = cluster(4, 2);
     let paths = super::fill(cluster.path());
     assert_eq!(cluster.mounts[0].leave(), Some(0));
@@ -114,10 +114,10 @@ fn copies_are_parted_when_two_minions_turn_out_to_be_on_one_machine() {
     let (mine, theirs) = (format!("host-{}", other + 1), format!("host-{}", one + 1));
     let arguments = cluster.minions[other].arguments();
     let label = arguments.iter_mut().find(|word| **word == *mine);
-    *label.expect("its host is said") = theirs.into();
+    *label.expect("has a host argument") = theirs.into();
     cluster.minions[other].kill();
     cluster.start_minion(other);
-    wait::until(HEALED, "two copies of each block on two machines", || {
+    wait::until(REPAIRED, "two copies of each block on two machines", || {
         let mut all = places(&cluster).into_values();
         all.all(|minions| minions.len() == 2 && minions != [one.min(other), one.max(other)])
     });

@@ -1,7 +1,9 @@
-//! `dfs check` on real daemons: it finds every damage there is, and none where there is none; repairs
-//! all; and no reader ever sees a wrong byte.
+//! Tests that `dfs check` finds and repairs all corruption on real daemons, without false
+//! positives.
+//!
+//! Readers must never see a wrong byte.
 
-use super::HEALED;
+use super::REPAIRED;
 use dfs_tests::{
     cluster::{Cluster, Shape},
     long, pattern,
@@ -17,25 +19,25 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-/// Bytes of a file.
+/// The file size.
 const FILE: u64 = 1200 << 10;
-/// Bytes of a block's file before its first piece.
+/// The offset of the first piece in a block file.
 const HEADER: u64 = 4096;
 
-/// What `dfs check` says, as JSON, and how it ends.
+/// Runs `dfs check` and returns its exit code and JSON output.
 fn check(cluster: &Cluster, options: &str) -> (i32, Value) {
     let (dfs, master) = (binary("dfs"), cluster.address());
     let command = format!(
         "{} check --json {options} --master {master} 2>/dev/null",
         dfs.display()
     );
-    let ended = shell::start(&command).end(HEALED * 10);
+    let ended = shell::start(&command).end(REPAIRED * 10);
     let said = serde_json::from_str(&ended.output);
     let said = said.unwrap_or_else(|error| panic!("{error} in {}", ended.output));
     (ended.status.code().expect("it ends by itself"), said)
 }
 
-/// Block files by block, with the minions that have them.
+/// Maps each large block to its minions and block files.
 fn files(cluster: &Cluster) -> BTreeMap<u64, Vec<(u32, PathBuf)>> {
     let mut files: BTreeMap<u64, Vec<(u32, PathBuf)>> = BTreeMap::new();
     let numbers: BTreeMap<String, u32> = cluster
@@ -61,7 +63,7 @@ fn files(cluster: &Cluster) -> BTreeMap<u64, Vec<(u32, PathBuf)>> {
     files
 }
 
-/// Damages a block file in one of three ways, somewhere.
+/// Flips a bit in a block file, truncates it or removes it, depending on `how`.
 fn damage(path: &Path, how: usize) {
     let file = fs::File::options().read(true).write(true).open(path);
     let file = file.expect("a block file");
@@ -79,7 +81,7 @@ fn damage(path: &Path, how: usize) {
     }
 }
 
-/// Damages up to `most` replicas, of each block all but one at the most; which.
+/// Damages up to `most` replicas, sparing one per block. Returns the (block, minion) pairs.
 fn damage_many(cluster: &Cluster, most: usize) -> BTreeSet<(u64, u32)> {
     let mut damaged = BTreeSet::new();
     for (block, replicas) in files(cluster) {
@@ -108,7 +110,7 @@ fn faults(said: &Value, wrong: &str) -> BTreeSet<(u64, u32)> {
     wrong.map(of).collect()
 }
 
-/// Files, each in a block of its own: a mount that leaves ends its block.
+/// Writes each file into its own block, by unmounting to seal the block.
 fn write_files(cluster: &mut Cluster, files: usize) -> Vec<PathBuf> {
     let folder = cluster.path().to_path_buf();
     let paths: Vec<PathBuf> = (0..files).map(|n| folder.join(format!("f{n}"))).collect();
@@ -120,7 +122,7 @@ fn write_files(cluster: &mut Cluster, files: usize) -> Vec<PathBuf> {
     paths
 }
 
-/// Reads files again and again until it is `over`; how many were right.
+/// Verifies the files repeatedly until `over` is set, counting them in `read`.
 fn read_files(paths: &[PathBuf], over: &AtomicBool, read: &AtomicU64) {
     for round in 0u64.. {
         for (seed, path) in (0..).zip(paths) {
@@ -169,20 +171,20 @@ fn every_damage_is_found_and_repaired_and_no_reader_sees_it() {
     let (code, said) = check(&cluster, "--hurry --repair");
     assert!([0, 1].contains(&code), "{code} {said:#}");
 
-    // The same again, while everything is read. What was replaced goes a while after that.
+    // Repeats the damage under concurrent reads. Replaced replicas are deleted after a delay.
     cluster.mounts[0].start();
-    wait::until(HEALED, "three files of each block", || {
+    wait::until(REPAIRED, "three files of each block", || {
         files(&cluster).values().all(|replicas| replicas.len() == 3)
     });
     let (over, read) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|scope| {
         let reading = scope.spawn(|| read_files(&paths, &over, &read));
         let ends = wait::Ends(&over);
-        wait::until(HEALED, "readers", || read.load(Ordering::SeqCst) > 0);
+        wait::until(REPAIRED, "readers", || read.load(Ordering::SeqCst) > 0);
         let damaged = damage_many(&cluster, damages);
         assert_eq!(damaged.len(), damages, "so many were damaged");
         let (code, said) = check(&cluster, "--hurry --repair");
-        // What a reader came upon first may be repaired before the check gets there.
+        // A reader may trigger a repair before the check reaches that replica.
         assert!([0, 1].contains(&code), "{code} {said:#}");
         drop(ends);
         reading.join().expect("nothing wrong was read");
@@ -197,7 +199,7 @@ fn every_damage_is_found_and_repaired_and_no_reader_sees_it() {
 }
 
 #[test]
-fn a_damaged_block_that_is_written_to_is_ended_and_made_anew() {
+fn a_damaged_open_block_is_sealed_and_repaired() {
     let mut cluster = Cluster::start();
     cluster.announce(&[""]);
     let path = cluster.path().join("file");
@@ -207,7 +209,7 @@ fn a_damaged_block_that_is_written_to_is_ended_and_made_anew() {
     assert_eq!(damaged.len(), 2, "two of three copies");
     let (code, said) = check(&cluster, "--hurry");
     assert_eq!((code, faults(&said, "damaged")), (4, damaged), "{said:#}");
-    // The mount goes on writing, elsewhere.
+    // The mount continues writing in another block.
     let (code, said) = check(&cluster, "--hurry --repair");
     assert!([0, 1].contains(&code), "{code} {said:#}");
     pattern::write(&cluster.path().join("next"), 2, FILE).expect("is written");
@@ -218,7 +220,7 @@ fn a_damaged_block_that_is_written_to_is_ended_and_made_anew() {
     cluster.end();
 }
 
-/// Writes, overwrites, cuts, renames and removes files until it is `over`.
+/// Writes, overwrites, truncates, renames and removes files until `over` is set.
 fn work(folder: &Path, over: &AtomicBool) {
     fs::create_dir_all(folder).expect("made");
     let mut round = 0u64;
@@ -240,7 +242,7 @@ fn work(folder: &Path, over: &AtomicBool) {
 }
 
 #[test]
-fn a_check_beside_work_finds_nothing_that_is_not_so() {
+fn a_check_under_load_has_no_false_positives() {
     let rounds = if long() { 40 } else { 6 };
     let mut cluster = Cluster::of(Shape {
         minions: 4,
@@ -254,7 +256,9 @@ fn a_check_beside_work_finds_nothing_that_is_not_so() {
             .each_ref()
             .map(|folder| scope.spawn(|| work(folder, &over)));
         let ends = wait::Ends(&over);
-        wait::until(HEALED, "some work", || folders[1].join("renamed").exists());
+        wait::until(REPAIRED, "some work", || {
+            folders[1].join("renamed").exists()
+        });
         for round in 0..rounds {
             let options = ["--hurry", "--quick", "--hurry --repair"][round % 3];
             let (code, said) = check(&cluster, options);
@@ -265,7 +269,7 @@ fn a_check_beside_work_finds_nothing_that_is_not_so() {
             mount.join().expect("nothing failed");
         }
     });
-    // A minion that does not answer is not looked at, and that is said.
+    // The check skips an unresponsive minion and reports it.
     cluster.announce(&[""]);
     cluster.minions[3].kill();
     let (code, said) = check(&cluster, "--quick");

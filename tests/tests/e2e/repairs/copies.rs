@@ -1,6 +1,6 @@
-//! Minions that die for good, come back, or have damaged blocks: every block gets its copies again.
+//! Tests re-replication after minions die permanently or return.
 
-use super::{FILE, HEALED, cluster, cluster_with, fill, load, verify, wait_even};
+use super::{FILE, REPAIRED, cluster, cluster_with, fill, load, verify, wait_even};
 use dfs_proto::{
     minion::Liveness,
     service::{MinionStatus, RepairProgress, Status},
@@ -22,29 +22,29 @@ use std::{
     time::Duration,
 };
 
-/// Nobody waits for longer.
+/// The longest pause allowed for an application.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// Waits until every block has its copies, and more than `before` were made.
+/// Waits until every block is fully replicated and more than `before` copies have been made.
 fn wait_repaired(cluster: &Cluster, before: u64) -> Status {
     let mut last = None;
-    let healed = wait::poll(HEALED, || {
+    let repaired = wait::poll(REPAIRED, || {
         let status = cluster.status();
         let RepairProgress {
             wanting, copies, ..
         } = status.repairs;
         let whole = status.under_replicated.iter().all(|blocks| *blocks == 0);
-        let healed = whole && wanting == 0 && copies > before && status.surveyed;
+        let repaired = whole && wanting == 0 && copies > before && status.surveyed;
         last = Some(status.clone());
-        healed.then_some(status)
+        repaired.then_some(status)
     });
-    healed.unwrap_or_else(|| panic!("not healed within {HEALED:?}: {last:#?}"))
+    repaired.unwrap_or_else(|| panic!("not repaired within {REPAIRED:?}: {last:#?}"))
 }
 
-/// With two copies nobody but the other minion has what the dead one was to sync, until it is copied: then
-/// fsync works again, of the same open file, and at once.
+/// With two replicas, a minion's death leaves unsynced data on one minion only. After
+/// re-replication, fsync of the same handle must succeed promptly again.
 #[test]
-fn what_a_dead_minion_was_to_sync_is_synced_when_it_is_copied() {
+fn fsync_succeeds_after_a_dead_minions_blocks_are_re_replicated() {
     let mut cluster = cluster(2, 2);
     let file = File::create(cluster.path().join("file")).expect("is made");
     file.write_all_at(&[1; 100_000], 0).expect("writes");
@@ -52,7 +52,7 @@ fn what_a_dead_minion_was_to_sync_is_synced_when_it_is_copied() {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let ends = wait::Ends(&over);
-        // Something is always written, and not synced yet.
+        // Ensures that there is always unsynced data.
         let writer = scope.spawn(|| {
             for n in 1.. {
                 if over.load(Ordering::SeqCst) {
@@ -66,11 +66,11 @@ fn what_a_dead_minion_was_to_sync_is_synced_when_it_is_copied() {
         wait::last(Duration::from_secs(1));
         cluster.minions[1].kill();
         drop(ends);
-        // The last write may wait for room, which there is when somebody takes the earlier ones.
+        // The last write may wait for buffer space until a new minion accepts the earlier writes.
         cluster.add_minion();
         writer.join().expect("does not panic");
     });
-    wait::until(HEALED, "a sync of all that was written", || {
+    wait::until(REPAIRED, "a sync of all that was written", || {
         file.sync_all().is_ok()
     });
     let watch = Stopwatch::start();
@@ -83,9 +83,9 @@ fn what_a_dead_minion_was_to_sync_is_synced_when_it_is_copied() {
     cluster.end();
 }
 
-/// Of four minions one dies for good, and then another one, whose place a new one takes.
+/// Two of four minions die permanently, one after the other. A new minion replaces the second.
 #[test]
-fn minions_that_die_for_good_are_replaced_by_the_others() {
+fn blocks_of_dead_minions_are_re_replicated_under_load() {
     let mut cluster = cluster_with(2, 4, 3);
     let paths = fill(cluster.path());
     let over = AtomicBool::new(false);
@@ -107,8 +107,8 @@ fn minions_that_die_for_good_are_replaced_by_the_others() {
             if minion == 1 {
                 cluster.add_minion();
             }
-            // What the one before has left may be copied still.
-            wait::until(HEALED, "its silence", || {
+            // Repairs after the previous death may still be running.
+            wait::until(REPAIRED, "the minion to be dead", || {
                 cluster.status().minions[minion].liveness == Liveness::Dead
             });
             let repairs = wait_repaired(&cluster, before.copies).repairs;
@@ -137,17 +137,17 @@ fn minions_that_die_for_good_are_replaced_by_the_others() {
     shell::ok(&dfs("minion remove 2"));
     shell::ok(&dfs("check --hurry"));
     verify(&paths);
-    // Only now does one copy alone have to do.
+    // Finally, a single replica must suffice.
     cluster.minions[2].kill();
     cluster.minions[3].kill();
     verify(&paths);
     cluster.end();
 }
 
-/// A machine with a minion and a mount dies. Nobody syncs what the mount had written, and there is no fourth minion
-/// for another copy: two are enough to replace a file by it.
+/// A machine dies with its minion and its mount. The mount's writes stay unsynced, and no fourth
+/// minion can take a new replica. Two replicas must suffice to rename that file over another.
 #[test]
-fn what_a_dead_mount_and_minion_had_written_replaces_other_files() {
+fn an_unsynced_file_of_a_dead_mount_and_minion_can_replace_another() {
     let mut cluster = cluster_with(2, 3, 3);
     let (here, there) = (
         cluster.path().to_owned(),
@@ -164,7 +164,7 @@ fn what_a_dead_mount_and_minion_had_written_replaces_other_files() {
 }
 
 #[test]
-fn a_minion_that_comes_back_leaves_no_copy_too_many() {
+fn a_returning_minion_leaves_no_surplus_replicas() {
     let mut cluster = cluster(4, 3);
     let paths = fill(cluster.path());
     cluster.minions[1].kill();
@@ -184,10 +184,10 @@ fn a_minion_that_comes_back_leaves_no_copy_too_many() {
 }
 
 #[test]
-fn a_block_that_is_held_open_gets_the_copy_that_it_could_not_have() {
+fn an_idle_open_block_gets_its_missing_replica() {
     let mut cluster = cluster(3, 3);
     cluster.minions[1].kill();
-    wait::until(HEALED, "a silent minion is noticed", || {
+    wait::until(REPAIRED, "a silent minion is noticed", || {
         let status = cluster.status();
         let mut minions = status.minions.iter();
         minions.any(|minion| minion.liveness != Liveness::Alive)
@@ -198,7 +198,7 @@ fn a_block_that_is_held_open_gets_the_copy_that_it_could_not_have() {
     file.write_all(&half).expect("two copies are enough");
     file.sync_all().expect("is synced");
     cluster.start_minion(1);
-    // Its writer holds it open, and does nothing.
+    // The writer holds the block open and is idle.
     wait_repaired(&cluster, 0);
     file.write_all(&half).expect("is written");
     file.sync_all().expect("is synced");
@@ -208,16 +208,16 @@ fn a_block_that_is_held_open_gets_the_copy_that_it_could_not_have() {
 }
 
 #[test]
-fn a_copy_with_given_up_ranges_is_as_the_others() {
+fn re_replication_preserves_punched_ranges() {
     let mut cluster = cluster(4, 3);
     let path = cluster.path().join("file");
     pattern::write(&path, 1, FILE).expect("is written");
-    // A block gives nothing back before it is ended: that of a mount that has left is.
+    // Only sealed blocks free space, and unmounting seals the block.
     assert_eq!(cluster.mounts[0].leave(), Some(0));
     cluster.mounts[0].start();
     let used = |minion: &MinionStatus| minion.disks.iter().map(|d| d.bytes_used).sum::<u64>();
     let all_used = |cluster: &Cluster| cluster.status().minions.iter().map(used).sum::<u64>();
-    wait::until(HEALED, "the beats", || all_used(&cluster) >= 3 * FILE);
+    wait::until(REPAIRED, "heartbeats", || all_used(&cluster) >= 3 * FILE);
     let minions = cluster.status().minions;
     let holders: Vec<usize> = (0..4).filter(|n| used(&minions[*n]) >= FILE).collect();
     assert_eq!(holders.len(), 3);
@@ -225,13 +225,13 @@ fn a_copy_with_given_up_ranges_is_as_the_others() {
     shell::ok(&format!(
         "sync {at}; fallocate -p -o 4MiB -l 12MiB {at}; sync {at}"
     ));
-    wait::until(HEALED, "the space", || {
+    wait::until(REPAIRED, "the space", || {
         all_used(&cluster) < 3 * (FILE - (11 << 20))
     });
     for minion in &holders[..2] {
         cluster.minions[*minion].kill();
     }
-    wait::until(HEALED, "two copies", || {
+    wait::until(REPAIRED, "two copies", || {
         let status = cluster.status();
         status.under_replicated == [0, 0, status.blocks] && status.repairs.copies > 0
     });

@@ -1,7 +1,8 @@
-//! A disk that fails is out of service at once: what it had is copied elsewhere, nothing acknowledged is
-//! lost, and nothing is taken for a success that was none.
+//! Tests that a failing disk is taken out of service immediately and its blocks are re-replicated.
+//!
+//! No acknowledged data may be lost, and no failed operation may count as a success.
 
-use super::{HEALED, written};
+use super::{REPAIRED, written};
 use dfs_proto::service::Status;
 use dfs_tests::{
     cluster::{Cluster, Shape, is_root},
@@ -30,7 +31,7 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Whether the disk of a minion, from 0, is out of service; why.
+/// Returns why the disk of a minion (zero-based) is out of service, if it is.
 fn failed(status: &Status, minion: usize) -> Option<String> {
     let host = format!("host-{}", minion + 1);
     let of = status.minions.iter().find(|one| one.host == host);
@@ -38,15 +39,15 @@ fn failed(status: &Status, minion: usize) -> Option<String> {
 }
 
 fn wait_failed(cluster: &Cluster, minion: usize) -> String {
-    let why = wait::poll(HEALED, || failed(&cluster.status(), minion));
+    let why = wait::poll(REPAIRED, || failed(&cluster.status(), minion));
     why.expect("the disk is out of service")
 }
 
-/// Waits until every block has its copies, without the minion.
+/// Waits until every block is fully replicated on the other minions.
 fn wait_repaired(cluster: &Cluster, minion: usize) {
     let mut last = None;
     let host = format!("host-{}", minion + 1);
-    let healed = wait::poll(HEALED, || {
+    let repaired = wait::poll(REPAIRED, || {
         let status = cluster.status();
         let whole = status.surveyed && status.under_replicated.iter().all(|n| *n == 0);
         let mut minions = status.minions.iter();
@@ -54,10 +55,10 @@ fn wait_repaired(cluster: &Cluster, minion: usize) {
         last = Some(status);
         (whole && empty).then_some(())
     });
-    healed.unwrap_or_else(|| panic!("not healed within {HEALED:?}: {last:#?}"));
+    repaired.unwrap_or_else(|| panic!("not repaired within {REPAIRED:?}: {last:#?}"));
 }
 
-/// Appends synced records until it is `over`; how many were acknowledged.
+/// Appends synced records until `over` is set. Returns the number acknowledged.
 fn log(path: &Path, over: &AtomicBool) -> u64 {
     let mut file = fs::File::create(path).expect("made");
     let mut records = 0u64;
@@ -79,8 +80,8 @@ fn verify_log(path: &Path, records: u64) {
     }
 }
 
-/// Files that were there before, a log that is written and synced while `fail` makes a disk fail that has
-/// it, and what is left of all that without the minion. Which, and what is said of its disk.
+/// Lets `fail` break a disk under a synced log, then verifies the log and older files without that
+/// minion. Returns the minion and the reported reason.
 fn survives(cluster: &mut Cluster, fail: impl FnOnce(&Cluster, usize)) -> (usize, String) {
     let folder = cluster.path().to_path_buf();
     let paths: Vec<PathBuf> = (0..4).map(|n| folder.join(format!("file-{n}"))).collect();
@@ -92,7 +93,7 @@ fn survives(cluster: &mut Cluster, fail: impl FnOnce(&Cluster, usize)) -> (usize
     let (minion, why, records) = std::thread::scope(|scope| {
         let writing = scope.spawn(|| log(&path, &over));
         let ends = wait::Ends(&over);
-        wait::until(HEALED, "some records", || {
+        wait::until(REPAIRED, "some records", || {
             fs::metadata(&path).is_ok_and(|file| file.len() > 100 << 12)
         });
         let minion = written(cluster);
@@ -132,8 +133,8 @@ fn check(cluster: &Cluster) {
     ));
 }
 
-/// Has a system call of a daemon fail under strace, on each of its threads from the `when`-th on, while a
-/// script runs.
+/// Uses strace to fail a daemon's system call with EIO while `script` runs. `when` selects the
+/// invocations, counted per thread.
 fn inject(pid: u32, call: &str, when: &str, script: &str) {
     shell::ok(&format!(
         "timeout 60 strace -f -qq -o /dev/null -e trace={call} \
@@ -146,11 +147,11 @@ fn inject(pid: u32, call: &str, when: &str, script: &str) {
     ));
 }
 
-/// Starts a minion anew: its disk is in service, and all that it has is right.
+/// Restarts a minion and asserts that its disk is in service and its data is intact.
 fn comes_back(cluster: &mut Cluster, minion: usize) {
     cluster.minions[minion].kill();
     cluster.start_minion(minion);
-    wait::until(HEALED, "the disk to be in service", || {
+    wait::until(REPAIRED, "the disk to be in service", || {
         failed(&cluster.status(), minion).is_none()
     });
     cluster.wait_alive();
@@ -164,7 +165,7 @@ fn a_failed_sync_takes_a_disk_out_of_service() {
     }
     let mut cluster = cluster();
     let (minion, why) = survives(&mut cluster, |cluster, minion| {
-        // One sync of each thread fails; all that come after it would succeed.
+        // Only the first sync of each thread fails. Later ones would succeed.
         let pid = cluster.minions[minion].pid();
         inject(pid, "fdatasync", "1", "sleep 3");
     });
@@ -234,15 +235,16 @@ fn a_disk_that_is_pulled_out_is_replaced_by_an_empty_one() {
         .arguments()
         .push("--accept-new-disks".into());
     cluster.start_minion(minion);
-    wait::until(HEALED, "the new disk", || {
+    wait::until(REPAIRED, "the new disk", || {
         let status = cluster.status();
         let mut new = status.minions.iter().filter(|one| one.minion != number);
         new.any(|one| one.host == host && one.disks[0].failed.is_none())
     });
-    // It is another minion: the one before is dead, and is forgotten when somebody says so.
+    // The new disk makes a new minion. The old one stays listed as dead until an operator removes
+    // it.
     let (dfs, master) = (binary("dfs"), cluster.address().to_owned());
     let remove = format!("{} minion remove {number} --master {master}", dfs.display());
-    wait::until(HEALED, "the old one to be dead", || {
+    wait::until(REPAIRED, "the old one to be dead", || {
         shell::run(&remove).status.success()
     });
     check(&cluster);

@@ -1,10 +1,10 @@
-//! A minion is taken out while files are written and read: nobody notices, and nothing is lost.
+//! Tests draining and removing a minion under load, without application errors or data loss.
 
-use super::{HEALED, cluster, fill, load, verify, wait_even, written};
+use super::{REPAIRED, cluster, fill, load, verify, wait_even, written};
 use dfs_tests::{cluster::Cluster, process::binary, shell, wait};
 use std::{sync::atomic::AtomicBool, time::Duration};
 
-/// What `dfs minion` says, and whether it did what it was asked for.
+/// Runs `dfs minion` and returns its success and output.
 fn minion(cluster: &Cluster, what: &str) -> (bool, String) {
     let (dfs, master) = (binary("dfs"), cluster.address());
     let line = format!("{} minion {what} --master {master}", dfs.display());
@@ -23,7 +23,7 @@ fn refused(cluster: &Cluster, what: &str, why: &str) {
     assert!(!done && said.contains(why), "dfs minion {what}: {said}");
 }
 
-/// The word for a minion in the list; `None` where it is not listed.
+/// Returns a minion's state in `dfs minion list`, or `None` if it is not listed.
 fn state(cluster: &Cluster, minion: usize) -> Option<String> {
     let list = ok(cluster, "list");
     let mut lines = list.lines().map(str::split_whitespace);
@@ -42,7 +42,9 @@ fn a_minion_is_drained_stopped_and_removed_under_load() {
         let folder = cluster.path().to_path_buf();
         let ends = wait::Ends(over);
         let load = scope.spawn(move || load(&folder, over));
-        wait::until(HEALED, "a load", || cluster.path().join("load-1").exists());
+        wait::until(REPAIRED, "a load", || {
+            cluster.path().join("load-1").exists()
+        });
         let at = written(&cluster);
         let one = at + 1;
         let first = format!("`dfs minion drain {one}` first");
@@ -64,7 +66,7 @@ fn a_minion_is_drained_stopped_and_removed_under_load() {
     });
     cluster.minions[at].kill();
     let gone = || state(&cluster, one).is_some_and(|state| state != "drained");
-    wait::until(HEALED, "the silence of the minion", gone);
+    wait::until(REPAIRED, "the silence of the minion", gone);
     ok(&cluster, &format!("remove {one}"));
     assert_eq!(state(&cluster, one), None);
     verify(&paths);
@@ -74,17 +76,17 @@ fn a_minion_is_drained_stopped_and_removed_under_load() {
     let said = shell::ok(&why);
     assert!(said.contains("nothing is waited for"), "{said}");
 
-    // Should it come back, it is as a new one: what it holds belongs to nothing, and goes.
+    // A removed minion that returns counts as new. Its blocks are unreferenced and are deleted.
     cluster.start_minion(at);
     let there = || state(&cluster, one).as_deref() == Some("alive");
-    wait::until(HEALED, "the minion that comes back", there);
+    wait::until(REPAIRED, "the minion that comes back", there);
     wait_even(&mut cluster, 3);
     verify(&paths);
     cluster.end();
 }
 
 #[test]
-fn draining_is_refused_where_too_few_would_stay_and_taken_back() {
+fn a_drain_needs_enough_remaining_minions_and_can_be_cancelled() {
     let cluster = cluster(3, 2);
     ok(&cluster, "drain 2");
     refused(&cluster, "drain 3", "1 of 2 minions would be left");

@@ -1,4 +1,4 @@
-//! What is lost of copies is made anew, from what is left, while files are used.
+//! Tests re-replication of lost or damaged replicas while files are in use.
 
 mod balance;
 mod check;
@@ -20,17 +20,17 @@ use std::{
     time::Duration,
 };
 
-/// How long healing may take here, after a minion is dead.
-const HEALED: Duration = Duration::from_secs(120);
-/// Bytes of one file.
+/// Timeout for repairs after a minion's death.
+const REPAIRED: Duration = Duration::from_secs(120);
+/// The file size.
 const FILE: u64 = 24 << 20;
 
-/// A cluster that takes a minion for dead after 4 s, and mends that after 5.
+/// Starts a cluster that declares a minion dead after 4 s and starts repairs after 5 s.
 fn cluster(minions: usize, copies: u32) -> Cluster {
     cluster_with(1, minions, copies)
 }
 
-/// As [`cluster`], with so many mounts.
+/// Like [`cluster`], with the given number of mounts.
 fn cluster_with(mounts: usize, minions: usize, copies: u32) -> Cluster {
     let patience = ["--suspect-after=2", "--dead-after=4", "--repair-after=5"];
     let mut cluster = Cluster::of(Shape {
@@ -56,13 +56,14 @@ fn fill(folder: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Waits until no block has more copies than it should, nor fewer. The mount leaves before, and is there
-/// again: a writer may have a block in hand that was never written to, and is on no disk.
+/// Waits until every block has exactly `copies` replicas.
+///
+/// Remounts first, because a writer may hold an allocated block that is unwritten and on no disk.
 fn wait_even(cluster: &mut Cluster, copies: u64) {
     assert_eq!(cluster.mounts[0].leave(), Some(0));
     cluster.mounts[0].start();
     let mut last = None;
-    let even = wait::poll(HEALED, || {
+    let even = wait::poll(REPAIRED, || {
         let status = cluster.status();
         let replicas: u64 = status.minions.iter().map(|minion| minion.replicas).sum();
         let whole = status.under_replicated.iter().all(|blocks| *blocks == 0);
@@ -72,10 +73,10 @@ fn wait_even(cluster: &mut Cluster, copies: u64) {
         last = Some((held, status));
         even.then_some(())
     });
-    even.unwrap_or_else(|| panic!("uneven after {HEALED:?}: {last:#?}"));
+    even.unwrap_or_else(|| panic!("uneven after {REPAIRED:?}: {last:#?}"));
 }
 
-/// A minion that is written to now, from 0.
+/// Returns the zero-based index of the most recently written minion.
 fn written(cluster: &Cluster) -> usize {
     let written = |minion: &usize| {
         let files = fs::read_dir(cluster.minion_data(*minion).join("blocks"));
@@ -93,7 +94,7 @@ fn verify(paths: &[PathBuf]) {
     }
 }
 
-/// Writes files and reads them back until it is `over`; the longest that one call took.
+/// Writes and verifies files until `over` is set. Returns the longest duration of one call.
 fn load(folder: &Path, over: &AtomicBool) -> Duration {
     let mut longest = Duration::ZERO;
     for round in 0.. {

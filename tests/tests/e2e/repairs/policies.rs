@@ -1,6 +1,6 @@
-//! Directories that say how many copies there are to be of what is in them.
+//! Tests per-directory replication policies.
 
-use super::{HEALED, cluster};
+use super::{REPAIRED, cluster};
 use dfs_tests::{cluster::Cluster, pattern, process::binary, shell, wait};
 use std::{
     collections::BTreeMap,
@@ -10,7 +10,7 @@ use std::{
 
 const FILE: u64 = 3 << 20;
 
-/// What `dfs policy` says, and whether it did what it was asked for.
+/// Runs `dfs policy` and returns its success and output.
 fn policy(what: &str) -> (bool, String) {
     let ended = shell::run(&format!("{} policy {what}", binary("dfs").display()));
     (ended.status.success(), ended.output)
@@ -22,7 +22,7 @@ fn ok(what: &str) -> String {
     said
 }
 
-/// How many copies the blocks of a file have, each as often, as `dfs locate` says.
+/// Returns a histogram of the replica counts of a file's extents, from `dfs locate`.
 fn copies(path: &Path) -> BTreeMap<String, usize> {
     let dfs = binary("dfs");
     let said = shell::ok(&format!("{} locate {}", dfs.display(), path.display()));
@@ -40,14 +40,14 @@ fn copies(path: &Path) -> BTreeMap<String, usize> {
     counts
 }
 
-/// Bytes of files that would fit in all, as `df` of a directory says.
+/// Returns the capacity that `df` reports for a directory.
 fn size(folder: &Path) -> u64 {
     let said = shell::ok(&format!("df -B1 --output=size {}", folder.display()));
     let last = said.lines().last().expect("a line of figures");
     last.trim().parse().expect("a number")
 }
 
-/// Writes a file and a small one beside it.
+/// Writes one large and one small file.
 fn write(folder: &Path, seed: u64) -> [PathBuf; 2] {
     let large = folder.join(format!("large-{seed}"));
     pattern::write(&large, seed, FILE).expect("is written");
@@ -63,14 +63,14 @@ fn verify(paths: &[PathBuf; 2], seed: u64) {
     }
 }
 
-/// Waits until every block of these files has so many copies.
+/// Waits until every block of these files has `wanted` replicas.
 fn wait_for(cluster: &Cluster, paths: &[PathBuf], wanted: usize) {
     let all = || {
         let wanted = wanted.to_string();
         let has = |path: &PathBuf| copies(path).keys().all(|copies| *copies == wanted);
         paths.iter().all(has)
     };
-    let came = wait::poll(HEALED, || all().then_some(()));
+    let came = wait::poll(REPAIRED, || all().then_some(()));
     if came.is_none() {
         let found: Vec<_> = paths.iter().map(|path| (path, copies(path))).collect();
         panic!("{wanted} copies wanted: {found:?}, {:#?}", cluster.status());
@@ -78,7 +78,7 @@ fn wait_for(cluster: &Cluster, paths: &[PathBuf], wanted: usize) {
 }
 
 #[test]
-fn a_directory_says_how_many_copies_there_are_of_what_is_in_it() {
+fn a_directory_policy_sets_the_replica_count_of_its_files() {
     let cluster = cluster(4, 3);
     let [scratch, precious, plain] = ["scratch", "precious", "plain"].map(|name| {
         let folder = cluster.path().join(name);
@@ -100,10 +100,11 @@ fn a_directory_says_how_many_copies_there_are_of_what_is_in_it() {
         "{said}"
     );
 
-    // What fits counts with the copies.
+    // The reported capacity accounts for the replica count.
     assert!(size(&scratch) > 2 * size(&plain));
 
-    // New files have them at once, small ones too, which share blocks with others of their kind only.
+    // New files follow the policy immediately. Small files share blocks only with files of equal
+    // policy.
     let once = write(&scratch.join("below"), 1);
     let four = write(&precious, 2);
     let usual = write(&plain, 3);
@@ -117,7 +118,7 @@ fn a_directory_says_how_many_copies_there_are_of_what_is_in_it() {
         }
     }
 
-    // Old ones follow a new policy, up and down, and a move.
+    // Existing files follow a raised or lowered policy, and a rename.
     ok(&format!("set {} --copies 2", scratch.display()));
     ok(&format!("remove {}", precious.display()));
     let moved = usual.clone().map(|path| {
@@ -137,7 +138,7 @@ fn a_directory_says_how_many_copies_there_are_of_what_is_in_it() {
         "{said}"
     );
 
-    // A directory that moves takes what is in it along.
+    // The content of a renamed directory follows its new policy.
     let below = plain.join("once");
     fs::rename(scratch.join("below"), &below).expect("renamed");
     let once = once.map(|path| below.join(path.file_name().expect("a name")));
@@ -149,7 +150,7 @@ fn a_directory_says_how_many_copies_there_are_of_what_is_in_it() {
 }
 
 #[test]
-fn a_policy_that_makes_no_sense_is_refused() {
+fn an_invalid_policy_is_refused() {
     let cluster = cluster(1, 1);
     let folder = cluster.path().join("d");
     fs::create_dir(&folder).expect("a directory");
@@ -176,7 +177,7 @@ fn a_policy_that_makes_no_sense_is_refused() {
         let said = said.to_lowercase();
         assert!(!done && said.contains(why), "dfs policy {what}: {said}");
     }
-    // More copies than minions are as many as there are, and it is said.
+    // The replica count is capped at the number of minions, with a warning.
     let said = ok(&format!("set {at} --copies 3"));
     assert!(
         said.contains("too few minions: 1 copy of each block of it"),

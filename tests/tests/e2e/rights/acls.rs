@@ -1,4 +1,4 @@
-//! Lists as a local disk has them: ext4 is the oracle.
+//! Tests POSIX ACLs, with ext4 as the oracle.
 
 use dfs_tests::{
     cluster::{Cluster, is_root},
@@ -12,10 +12,10 @@ use std::{
     time::Duration,
 };
 
-/// A user who is nobody's friend.
+/// A uid that owns nothing and is in no ACL.
 const STRANGER: u32 = 4242;
 
-/// What the script says in a folder.
+/// Runs acls.sh in a folder and returns its output.
 fn said_in(folder: &Path, archive: &Path) -> String {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/rights/acls.sh");
     let (folder, archive) = (folder.display(), archive.display());
@@ -23,7 +23,7 @@ fn said_in(folder: &Path, archive: &Path) -> String {
 }
 
 #[test]
-fn acls_do_what_they_do_on_a_local_disk() {
+fn acls_behave_as_on_a_local_disk() {
     if !is_root() {
         return;
     }
@@ -40,7 +40,7 @@ fn acls_do_what_they_do_on_a_local_disk() {
         said == wanted,
         "line {differs:?} of\n{said}\n--- as ext4 has it:\n{wanted}"
     );
-    // All of it is there after a restart.
+    // The ACLs survive a restart.
     cluster.announce(&["no master"]);
     assert_eq!(cluster.mounts[0].leave(), Some(0));
     cluster.restart_master();
@@ -54,7 +54,7 @@ fn acls_do_what_they_do_on_a_local_disk() {
 }
 
 #[test]
-fn who_has_no_acl_is_let_in_without_the_master() {
+fn access_to_files_without_acls_needs_no_master() {
     if !is_root() {
         return;
     }
@@ -65,10 +65,10 @@ fn who_has_no_acl_is_let_in_without_the_master() {
     let files: Vec<PathBuf> = (0..300).map(|n| dir.join(format!("f{n}"))).collect();
     for file in &files {
         fs::write(file, "some").expect("written");
-        // An attribute that is no list does not make anyone ask for lists.
+        // An ordinary xattr must not cause ACL requests to the master.
         kernel::set_xattr(file, "user.colour", b"red").expect("set");
     }
-    // The owner learns what there is; of lists the kernel knows nothing yet.
+    // The owner's stat caches the attributes. The kernel has not loaded any ACLs yet.
     shell::drop_caches();
     for file in &files {
         assert_eq!(fs::metadata(file).expect("there").len(), 4);

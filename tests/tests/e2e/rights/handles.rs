@@ -1,4 +1,4 @@
-//! File handles: what name_to_handle_at(2) gives out is good as long as the file is.
+//! Tests that a handle from name_to_handle_at(2) stays valid as long as its file exists.
 
 use dfs_tests::{
     cluster::{Cluster, is_root},
@@ -13,7 +13,7 @@ use std::{
 };
 
 #[test]
-fn a_file_handle_is_good_as_long_as_the_file_is() {
+fn a_file_handle_is_valid_while_the_file_exists() {
     if !is_root() {
         return;
     }
@@ -37,7 +37,7 @@ fn a_file_handle_is_good_as_long_as_the_file_is() {
         let dir = kernel::open_by_handle(&mount, &of_dir, libc::O_RDONLY | libc::O_DIRECTORY)?;
         let descriptor = std::os::fd::AsRawFd::as_raw_fd(&dir);
         let up = format!("/proc/self/fd/{descriptor}");
-        // The kernel found its way up to the root, by ids and names.
+        // The kernel has reconnected the directory to the root, using ids and names.
         let place = fs::read_link(&up)?;
         assert!(
             place.ends_with("a/b/c") || place.ends_with("a/moved"),
@@ -46,7 +46,7 @@ fn a_file_handle_is_good_as_long_as_the_file_is() {
         fs::read_to_string(format!("{up}/inside"))
     };
     for mount in &mounts {
-        // Known to the kernel, forgotten by it, and never seen by it.
+        // Covers inodes that the kernel has cached, has evicted, or has never seen.
         shell::drop_caches();
         assert_eq!(read(mount).expect("opens"), "some");
         assert_eq!(inside(mount).expect("opens"), "more");
@@ -72,7 +72,7 @@ fn a_file_handle_is_good_as_long_as_the_file_is() {
             .ino(),
         number
     );
-    // A mount tells a little later that it has closed a file; until then the file is open.
+    // A mount reports a close after a short delay. Until then the file counts as open.
     for mount in &mounts {
         let end = "the end of the file";
         wait::until(Duration::from_secs(10), end, || {

@@ -1,5 +1,4 @@
-//! Who may do what, and by what names beside paths: access-control lists, extended attributes, file
-//! handles.
+//! Tests access control lists, extended attributes and file handles.
 
 mod acls;
 mod handles;

@@ -1,5 +1,4 @@
-//! Two mounts obey the same lists and owners: what one has set, the other's kernel knows at once, whatever
-//! it has cached.
+//! Tests that ACL and owner changes take effect immediately on other mounts, despite kernel caches.
 
 use dfs_tests::{
     cluster::{Cluster, Shape, is_root},
@@ -13,20 +12,17 @@ use std::{
     thread,
 };
 
-/// A user who owns nothing.
+/// A uid that owns no files.
 const STRANGER: u32 = 4242;
 
 const ACCESS: &str = "system.posix_acl_access";
 
-/// A list that gives the stranger these rights, and all that a mask can give.
+/// Encodes an ACL that grants `rights` to `STRANGER`, with a full mask.
 fn list(rights: u8) -> Vec<u8> {
     let mut bytes = vec![2, 0, 0, 0];
-    let nobody = u32::MAX;
-    let entries = [(1, 7, nobody), (2, rights, STRANGER), (4, 0, nobody)];
-    for (tag, rights, id) in entries
-        .into_iter()
-        .chain([(16, 7, nobody), (32, 0, nobody)])
-    {
+    let no_id = u32::MAX;
+    let entries = [(1, 7, no_id), (2, rights, STRANGER), (4, 0, no_id)];
+    for (tag, rights, id) in entries.into_iter().chain([(16, 7, no_id), (32, 0, no_id)]) {
         bytes.extend([tag, 0, rights, 0]);
         bytes.extend(id.to_le_bytes());
     }
@@ -44,7 +40,7 @@ fn two_mounts() -> (Cluster, [PathBuf; 2]) {
 }
 
 #[test]
-fn an_acl_that_one_mount_sets_every_mount_obeys_at_once() {
+fn an_acl_change_takes_effect_on_every_mount_at_once() {
     if !is_root() {
         return;
     }
@@ -65,7 +61,7 @@ fn an_acl_that_one_mount_sets_every_mount_obeys_at_once() {
         assert!(!may(one) && !may(other), "round {round}: not yet");
         given(one, 4);
         assert!(may(other) && may(one), "round {round}: given");
-        // chmod takes the mask away, and gives it back.
+        // chmod clears the mask and then restores it.
         fs::set_permissions(file(other), Permissions::from_mode(0o700)).expect("set");
         assert!(!may(one) && !may(other), "round {round}: masked");
         fs::set_permissions(file(one), Permissions::from_mode(0o740)).expect("set");
@@ -87,7 +83,7 @@ fn an_acl_that_one_mount_sets_every_mount_obeys_at_once() {
 }
 
 #[test]
-fn who_has_lost_a_file_on_another_mount_may_not_change_its_mode() {
+fn a_former_owner_cannot_chmod_on_another_mount() {
     if !is_root() {
         return;
     }
@@ -101,13 +97,13 @@ fn who_has_lost_a_file_on_another_mount_may_not_change_its_mode() {
     for round in 0..100 {
         fs::set_permissions(file(&here), Permissions::from_mode(0o600)).expect("set");
         if round % 2 == 0 {
-            // The other kernel has seen it as root's.
+            // The other kernel has cached root as the owner.
             assert_eq!(fs::metadata(file(&there)).expect("is there").uid(), 0);
         }
         chown(file(&here), Some(STRANGER), None).expect("given");
         lets_all_write(&there).unwrap_or_else(|error| panic!("round {round}, its owner: {error}"));
         fs::set_permissions(file(&here), Permissions::from_mode(0o600)).expect("set");
-        // The other kernel has seen it as the stranger's.
+        // The other kernel has cached `STRANGER` as the owner.
         let seen = fs::metadata(file(&there)).expect("is there");
         assert_eq!((seen.uid(), seen.mode() & 0o777), (STRANGER, 0o600));
         chown(file(&here), Some(0), None).expect("taken");
@@ -120,7 +116,7 @@ fn who_has_lost_a_file_on_another_mount_may_not_change_its_mode() {
 }
 
 #[test]
-fn no_kernel_keeps_an_acl_that_has_changed_while_it_asked() {
+fn no_kernel_caches_an_acl_that_changed_during_its_fetch() {
     if !is_root() {
         return;
     }
@@ -129,8 +125,8 @@ fn no_kernel_keeps_an_acl_that_has_changed_while_it_asked() {
     fs::write(file(&here), "some").expect("written");
     fs::set_permissions(file(&here), Permissions::from_mode(0o700)).expect("set");
     let done = AtomicBool::new(false);
-    // Others ask all the time, so that questions and changes meet; whoever asks after a change has
-    // returned must see it.
+    // Background threads check access continuously, so that ACL fetches race with changes. A check
+    // that starts after a change has returned must see that change.
     thread::scope(|scope| {
         for mount in [&here, &here, &there, &there] {
             let done = &done;
@@ -154,13 +150,13 @@ fn no_kernel_keeps_an_acl_that_has_changed_while_it_asked() {
             seen != [rights == 4; 2]
         });
         done.store(true, Ordering::Relaxed);
-        assert_eq!(stale, None, "a round in which an old list was obeyed");
+        assert_eq!(stale, None, "a round in which a stale ACL was enforced");
     });
     cluster.end();
 }
 
 #[test]
-fn what_is_made_through_any_mount_inherits_the_default_acl() {
+fn new_files_inherit_the_default_acl_on_every_mount() {
     if !is_root() {
         return;
     }
@@ -179,7 +175,7 @@ fn what_is_made_through_any_mount_inherits_the_default_acl() {
         fs::write(dir(other).join(&name), "").expect("made");
         let found = kernel::xattr(&dir(one).join(&name), ACCESS.as_ref()).expect("inherited");
         let mut wanted = list(round % 8);
-        // 0666 was asked for: owner and mask, not others.
+        // The requested mode 0666 limits the owner and the mask, and grants nothing to other users.
         (wanted[4 + 2], wanted[4 + 3 * 8 + 2]) = (6, 6);
         assert_eq!(found, wanted, "round {round}");
         let mode = fs::metadata(dir(one).join(&name)).expect("there").mode();

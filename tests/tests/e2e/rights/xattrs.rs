@@ -1,4 +1,5 @@
-//! Extended attributes: their limits, who may see and set them, and what takes rights away.
+//! Tests extended attributes: size limits, namespace permissions and the removal of file
+//! capabilities.
 
 use dfs_tests::{
     cluster::{Cluster, is_root},
@@ -12,7 +13,7 @@ use std::{
     os::unix::fs::PermissionsExt,
 };
 
-/// A user who owns nothing.
+/// A uid that owns no files.
 const STRANGER: u32 = 4242;
 
 fn errno<T: std::fmt::Debug>(result: io::Result<T>) -> Option<i32> {
@@ -29,7 +30,7 @@ fn attributes_have_the_limits_of_the_kernel() {
     set(&long, &[7; 65_536]).expect("255 bytes of name, 65,536 of value");
     assert_eq!(errno(set("user.v", &[7; 65_537])), Some(libc::E2BIG));
     assert_eq!(errno(set(&format!("{long}n"), b"v")), Some(libc::ERANGE));
-    // All names together have 64 KiB, so that they can be listed.
+    // The names are limited to 64 KiB in total, so that they can be listed.
     let mut wanted = BTreeSet::from([long.clone()]);
     let refused = (1000..).find_map(|number| {
         let name = format!("user.{}{number}", "m".repeat(246));
@@ -59,7 +60,7 @@ fn attributes_have_the_limits_of_the_kernel() {
 }
 
 #[test]
-fn attributes_are_seen_and_set_by_whom_they_concern() {
+fn attribute_namespaces_enforce_their_permissions() {
     if !is_root() {
         return;
     }
@@ -92,7 +93,7 @@ fn attributes_are_seen_and_set_by_whom_they_concern() {
 }
 
 #[test]
-fn a_label_that_nobody_obeys_is_asked_for_once() {
+fn a_missing_label_is_unsupported_without_selinux() {
     if !is_root() {
         println!("skipped: not root");
         return;
@@ -103,7 +104,7 @@ fn a_label_that_nobody_obeys_is_asked_for_once() {
     let types = fs::read_to_string("/proc/filesystems").expect("is there");
     let absent = match types.contains("selinuxfs") {
         true => libc::ENODATA,
-        // What ls takes for an answer for all files.
+        // After this error, ls stops requesting labels for other files.
         false => libc::EOPNOTSUPP,
     };
     let label = OsStr::new("security.selinux");
@@ -116,7 +117,7 @@ fn a_label_that_nobody_obeys_is_asked_for_once() {
 }
 
 #[test]
-fn a_capability_of_a_file_goes_when_its_bytes_or_owner_change() {
+fn a_write_or_chown_removes_file_capabilities() {
     if !is_root() {
         return;
     }

@@ -1,5 +1,7 @@
-//! Each kind of file that a daemon has, damaged in each way while that is down: it goes on and what is
-//! read is right, or it refuses with a sentence that names the file; nothing acknowledged is forgotten.
+//! Corrupts each kind of daemon file in each way while the daemon is down, then restarts it.
+//!
+//! The daemon must either serve correct data or stop with an error that names the file. No
+//! acknowledged change may be lost.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -15,24 +17,24 @@ use std::{
 };
 
 const FILES: usize = 6;
-/// Bytes of a large file.
+/// The size of a large file.
 const LARGE: u64 = 1500 << 10;
-/// A daemon that refuses does so within this.
+/// Timeout for a daemon to start or refuse to start.
 const REFUSES: Duration = Duration::from_secs(15);
-/// Everything is as it should be again within this.
-const HEALED: Duration = Duration::from_secs(120);
+/// Timeout for full recovery.
+const REPAIRED: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Damage {
-    /// A bit in the middle of what is written.
+    /// One bit flipped in the middle of the used bytes.
     Flipped,
     /// A page of zeros.
     Zeroed,
     Halved,
     Removed,
-    /// As it was some time before.
+    /// Replaced by an earlier version.
     Older,
-    /// With what is in another of its kind.
+    /// Replaced by the content of another file of the same kind.
     Swapped,
 }
 
@@ -45,51 +47,52 @@ const DAMAGES: [Damage; 6] = [
     Damage::Swapped,
 ];
 
-/// What became of it.
+/// A daemon's reaction to the damage.
 #[derive(PartialEq, Eq, Debug)]
 enum Outcome {
-    /// It goes on, and all is right.
+    /// The daemon runs and all data is correct.
     Right,
-    /// It goes on, and some of what it should know it says that it cannot read.
-    Told,
-    /// It refused, or stopped, and said why.
+    /// The daemon runs and reports some data as unreadable.
+    Reported,
+    /// The daemon refused to start, or stopped, with this message.
     Refused(String),
-    /// It cannot be damaged like this.
-    Not,
+    /// This damage does not apply to the file.
+    Inapplicable,
 }
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Outcome::Right => write!(f, "goes on"),
-            Outcome::Told => write!(f, "goes on, and says what it cannot read"),
+            Outcome::Right => write!(f, "runs"),
+            Outcome::Reported => write!(f, "runs and reports unreadable data"),
             Outcome::Refused(said) => write!(f, "refused: {said}"),
-            Outcome::Not => write!(f, "cannot be"),
+            Outcome::Inapplicable => write!(f, "not applicable"),
         }
     }
 }
 
-/// A kind of file, which of the files in a folder is one, and a word that a refusal names it by.
+/// A kind of file: its label, a path predicate, and a word that the error message must contain.
 struct Kind {
     name: &'static str,
     is: fn(&str) -> bool,
     word: &'static str,
 }
 
-/// All files below a folder, by their names from there on.
+/// Returns the relative paths of all files below a folder.
 fn files(folder: &Path) -> BTreeSet<String> {
     let said = shell::ok(&format!("cd {} && find . -type f", folder.display()));
     let names = said.lines().filter_map(|line| line.strip_prefix("./"));
     names.map(str::to_owned).collect()
 }
 
-/// Copies a folder that nobody writes to.
+/// Copies a quiescent folder.
 fn copy(from: &Path, to: &Path) {
     let (from, to) = (from.display(), to.display());
     shell::ok(&format!("rm -rf {to} && cp -a --sparse=always {from} {to}"));
 }
 
-/// Damages a file of a folder, of which there is an `older` copy; whether that could be done.
+/// Damages one file in `data`, of which `older` is an earlier copy. Returns whether the damage
+/// applied.
 fn damage(how: Damage, data: &Path, name: &str, sibling: Option<&Path>, older: &Path) -> bool {
     let path = data.join(name);
     let mut bytes = fs::read(&path).expect("is there");
@@ -124,7 +127,7 @@ fn damage(how: Damage, data: &Path, name: &str, sibling: Option<&Path>, older: &
 
 struct Matrix {
     cluster: Cluster,
-    /// Each file with its stream and length, all of them synced.
+    /// The path, seed and length of each synced file.
     written: Vec<(PathBuf, u64, u64)>,
     aside: PathBuf,
 }
@@ -145,13 +148,13 @@ impl Matrix {
             aside,
         };
         matrix.write("old");
-        // Blocks are ended with their mount.
+        // Unmounting seals the blocks.
         assert_eq!(matrix.cluster.mounts[0].leave(), Some(0));
         matrix.cluster.mounts[0].start();
         matrix
     }
 
-    /// More files: small ones in the master, and large ones.
+    /// Writes and syncs more files, both inline and large.
     fn write(&mut self, name: &str) {
         for number in 0..FILES {
             let bytes = if number % 2 == 0 {
@@ -166,14 +169,14 @@ impl Matrix {
         }
         let folder = fs::File::open(self.cluster.path()).expect("opens");
         folder.sync_all().expect("is synced");
-        wait::until(HEALED, "keepers have what is synced", || {
+        wait::until(REPAIRED, "up-to-date standby copies", || {
             let status = self.cluster.status();
             let whole = |one: &&dfs_proto::log::StandbyStatus| one.whole && one.behind == 0;
             status.standby_copies.iter().filter(whole).count() == 2
         });
     }
 
-    /// Whether everything reads back as it was written; never with other bytes, and never less.
+    /// Whether all files read back without EIO. Panics on wrong or missing bytes.
     fn reads_right(&self) -> bool {
         shell::drop_caches();
         let read = |(path, seed, bytes): &(PathBuf, u64, u64)| {
@@ -188,16 +191,16 @@ impl Matrix {
         self.written.iter().filter(|one| !read(one)).count() == 0
     }
 
-    /// `dfs check --repair`, until it finds nothing that is left; or the row of the master's tables that it
-    /// could not read.
-    fn heal(&self) -> Option<String> {
+    /// Repeats `dfs check --repair` until it is clean. Returns the report of an unreadable row in
+    /// the master's tables, if any.
+    fn repair(&self) -> Option<String> {
         let (dfs, master) = (binary("dfs"), self.cluster.address());
         let check = format!(
             "timeout 30 {} check --repair --hurry --master {master} 2>&1",
             dfs.display()
         );
         let mut said = String::new();
-        wait::poll(HEALED, || {
+        wait::poll(REPAIRED, || {
             let ended = shell::run(&check);
             said = ended.output;
             let row = said.lines().find(|line| line.contains("tables.mdb"));
@@ -206,10 +209,15 @@ impl Matrix {
                 None => matches!(ended.status.code(), Some(0)).then_some(None),
             }
         })
-        .unwrap_or_else(|| panic!("it does not heal: {said}\n{:#?}", self.cluster.status()))
+        .unwrap_or_else(|| {
+            panic!(
+                "the repair does not finish: {said}\n{:#?}",
+                self.cluster.status()
+            )
+        })
     }
 
-    /// What the last lines of a log say of a file.
+    /// Returns the line at the end of a log that names this kind of file.
     fn why(log: &Path, kind: &Kind) -> String {
         let tail = logs::tail(log, 6);
         assert!(!tail.contains("panicked"), "{tail}");
@@ -236,17 +244,17 @@ const OF_MINIONS: [Kind; 6] = [
         word: "block",
     },
     Kind {
-        name: "manifest of a keepsake",
+        name: "manifest of a standby copy",
         is: |name| name == "keepsake/manifest",
         word: "keepsake",
     },
     Kind {
-        name: "segment of a keepsake",
+        name: "segment of a standby copy",
         is: |name| name.starts_with("keepsake/") && name.ends_with(".seg"),
         word: "keepsake",
     },
     Kind {
-        name: "snapshot of a keepsake",
+        name: "snapshot of a standby copy",
         is: |name| name.starts_with("keepsake/snapshot"),
         word: "keepsake",
     },
@@ -275,12 +283,12 @@ const OF_THE_MASTER: [Kind; 4] = [
     },
 ];
 
-/// In the short form each kind is damaged in two ways, not the same ones.
+/// The short form applies two damages to each kind, varying by kind.
 fn is_chosen(kind: usize, how: usize) -> bool {
     long() || (kind + how).is_multiple_of(3)
 }
 
-/// A case against a minion, whose folder had these names when all its blocks were sealed.
+/// Runs one case against a minion. `sealed` lists its files from when all its blocks were sealed.
 fn damage_minion(
     matrix: &mut Matrix,
     kind: &Kind,
@@ -307,7 +315,7 @@ fn damage_minion(
     let largest = |name: &&String| fs::metadata(data.join(name)).map_or(0, |file| file.len());
     let Some(name) = all.iter().filter(fits).max_by_key(largest) else {
         matrix.cluster.start_minion(minion);
-        return Outcome::Not;
+        return Outcome::Inapplicable;
     };
     let sibling = match kind.name.ends_with("block") {
         true => all
@@ -326,14 +334,14 @@ fn damage_minion(
         let runs = matrix.cluster.minions[minion].runs();
         (!runs || data.join("address").exists()).then_some(runs)
     });
-    assert!(matrix.reads_right(), "what others have is right");
+    assert!(matrix.reads_right(), "the other replicas are correct");
     if !done {
-        return Outcome::Not;
+        return Outcome::Inapplicable;
     }
     if started == Some(true) && !(kind.name == "marker" && how == Damage::Swapped) {
         matrix.cluster.wait_alive();
-        assert_eq!(matrix.heal(), None, "the master's tables are whole");
-        assert!(matrix.reads_right(), "once it is healed");
+        assert_eq!(matrix.repair(), None, "the master's tables are whole");
+        assert!(matrix.reads_right(), "after the repair");
         return Outcome::Right;
     }
     let said = match started {
@@ -344,12 +352,12 @@ fn damage_minion(
     fs::write(data.join(name), before).expect("is as it was");
     matrix.cluster.start_minion(minion);
     matrix.cluster.wait_alive();
-    assert_eq!(matrix.heal(), None, "the master's tables are whole");
+    assert_eq!(matrix.repair(), None, "the master's tables are whole");
     Outcome::Refused(said)
 }
 
 #[test]
-fn a_minion_with_a_damaged_file_goes_on_rightly_or_names_it() {
+fn a_minion_with_a_damaged_file_serves_correctly_or_names_it() {
     let mut matrix = Matrix::new();
     let sealed = files(&matrix.cluster.minion_data(0));
     for minion in 0..3 {
@@ -372,17 +380,17 @@ fn a_minion_with_a_damaged_file_goes_on_rightly_or_names_it() {
     matrix.cluster.end();
 }
 
-/// A case against the master.
+/// Runs one case against the master.
 fn damage_master(matrix: &mut Matrix, kind: &Kind, how: Damage) -> Outcome {
     let data = matrix.cluster.master_data();
     let (before, older) = (matrix.aside.join("before"), matrix.aside.join("older"));
     matrix.cluster.master.kill();
     copy(&data, &before);
     let all = files(&data);
-    // Of segments the one that is written to.
+    // Among segments, picks the active one.
     let Some(name) = all.iter().rfind(|name| (kind.is)(name)) else {
         matrix.cluster.start_master();
-        return Outcome::Not;
+        return Outcome::Inapplicable;
     };
     let sibling = all
         .iter()
@@ -391,7 +399,7 @@ fn damage_master(matrix: &mut Matrix, kind: &Kind, how: Damage) -> Outcome {
     let sibling = sibling.map(|name| data.join(name));
     if !damage(how, &data, name, sibling.as_deref(), &older) {
         matrix.cluster.start_master();
-        return Outcome::Not;
+        return Outcome::Inapplicable;
     }
     let _ = fs::remove_file(data.join("address"));
     matrix.cluster.master.start();
@@ -399,9 +407,9 @@ fn damage_master(matrix: &mut Matrix, kind: &Kind, how: Damage) -> Outcome {
         let runs = matrix.cluster.master.runs();
         (!runs || data.join("address").exists()).then_some(runs)
     });
-    // One that has forgotten hears of that from its keepers.
+    // A master that has lost log entries learns this from its standby minions.
     let kept = started == Some(true)
-        && wait::poll(HEALED, || {
+        && wait::poll(REPAIRED, || {
             let runs = matrix.cluster.master.runs();
             let status = dfs_tests::admin::status(matrix.cluster.address());
             let whole = |status: &dfs_proto::service::Status| {
@@ -413,15 +421,15 @@ fn damage_master(matrix: &mut Matrix, kind: &Kind, how: Damage) -> Outcome {
     if kept {
         if matrix.reads_right() {
             matrix.cluster.wait_alive();
-            // A row that no read needs is found by the check alone.
-            if matrix.heal().is_none() {
+            // Only the check finds a damaged row that no read needs.
+            if matrix.repair().is_none() {
                 return Outcome::Right;
             }
         }
         assert_eq!(kind.name, "tables", "nothing else is read while it serves");
     }
     let outcome = match kept {
-        true => Outcome::Told,
+        true => Outcome::Reported,
         false => Outcome::Refused(Matrix::why(matrix.cluster.master.log(), kind)),
     };
     matrix.cluster.master.kill();
@@ -433,7 +441,7 @@ fn damage_master(matrix: &mut Matrix, kind: &Kind, how: Damage) -> Outcome {
 }
 
 #[test]
-fn a_master_with_a_damaged_file_goes_on_rightly_or_names_it() {
+fn a_master_with_a_damaged_file_serves_correctly_or_names_it() {
     let mut matrix = Matrix::new();
     for (k, kind) in OF_THE_MASTER.iter().enumerate() {
         for (h, how) in DAMAGES
@@ -450,9 +458,9 @@ fn a_master_with_a_damaged_file_goes_on_rightly_or_names_it() {
             matrix.write(&format!("new-{k}-{h}"));
             let outcome = damage_master(&mut matrix, kind, how);
             println!("{}, {how:?}: {outcome}", kind.name);
-            let forgets = kind.name == "segment" && how != Damage::Swapped;
+            let loses_entries = kind.name == "segment" && how != Damage::Swapped;
             assert!(
-                !forgets || matches!(outcome, Outcome::Refused(_)),
+                !loses_entries || matches!(outcome, Outcome::Refused(_)),
                 "{outcome}"
             );
         }

@@ -1,4 +1,4 @@
-//! Damage on a minion's disk: no wrong byte is ever returned, and it is reported.
+//! Tests that corruption on a minion's disk is reported and never returned to a reader.
 
 mod damage;
 
@@ -8,12 +8,13 @@ use dfs_tests::{
 };
 use std::{fs, os::unix::fs::FileExt, path::Path, time::Duration};
 
-/// Flips a bit every `step` bytes in every block file below a minion's data folder; how many.
+/// Flips a bit every `step` bytes in each block file below a minion's data folder. Returns the
+/// count.
 pub(super) fn flip(data: &Path, step: u64) -> u64 {
     flip_in(data, step, &[0, 1, 2])
 }
 
-/// Whether a place is in one of these thirds of a file, and further from its ends than a piece is long.
+/// Whether an offset lies in one of `thirds` of a file, more than a piece from that third's edges.
 fn is_in(thirds: &[u64], at: u64, len: u64) -> bool {
     let third = len / 3;
     let (number, within) = (at / third, at % third);
@@ -21,7 +22,7 @@ fn is_in(thirds: &[u64], at: u64, len: u64) -> bool {
     thirds.len() == 3 || (inside && thirds.contains(&number))
 }
 
-/// The same, but in these thirds of each file only.
+/// Like [`flip`], but only in the given thirds of each file.
 fn flip_in(data: &Path, step: u64, thirds: &[u64]) -> u64 {
     let mut flipped = 0;
     for entry in fs::read_dir(data).expect("a data folder").flatten() {
@@ -65,8 +66,8 @@ fn a_flipped_byte_is_never_returned() {
     cluster.announce(&[""]);
     let (path, bytes) = (cluster.path().join("file"), 24 << 20);
     pattern::write(&path, 5, bytes).expect("is written");
-    // Of each third of the file two of three copies are damaged: every read has to find the right one,
-    // whichever it begins with.
+    // Each third of the file is damaged in two of its three replicas. A read must find the good
+    // one, whichever it tries first.
     let thirds = [[0, 1], [1, 2], [2, 0]];
     let damages = (0..).zip(thirds).zip([50_000, 70_000, 60_000]);
     let flipped = damages
@@ -80,7 +81,7 @@ fn a_flipped_byte_is_never_returned() {
     }
     wait::until(Duration::from_secs(10), "the damage to be reported", || {
         let status = cluster.status();
-        // What was reported may be mended by now.
+        // The reported damage may be repaired already.
         status.damaged_replicas > 0 || status.repairs.copies > 0
     });
     cluster.end();

@@ -1,4 +1,4 @@
-//! A minion or a network that is slow, and not dead.
+//! Tests minions and networks that are slow but alive.
 
 mod network;
 mod reads;

@@ -1,4 +1,4 @@
-//! A mount behind a slow network: slow itself, and right, and nobody else waits for it.
+//! Tests that a mount behind a slow network stays correct and does not delay other mounts.
 
 use dfs_tests::{
     cluster::{Cluster, Shape, is_root},
@@ -7,7 +7,7 @@ use dfs_tests::{
 };
 use std::{fs::File, io::Write, path::Path, time::Duration};
 
-/// Writes a stream to a file, which stays open.
+/// Writes a pattern to a file without syncing, and returns the open file.
 fn write_unsynced(path: &Path, bytes: u64) -> File {
     let mut file = File::create(path).expect("is made");
     let mut step = vec![0; 1 << 20];
@@ -18,7 +18,8 @@ fn write_unsynced(path: &Path, bytes: u64) -> File {
     file
 }
 
-/// Nothing goes wrong, others go on, and all of it takes little longer than the network needs for it.
+/// No operation fails, other mounts continue, and transfers take little longer than the bandwidth
+/// requires.
 #[test]
 fn a_mount_behind_a_slow_network_is_slow_and_nothing_else() {
     if !is_root() {
@@ -38,11 +39,11 @@ fn a_mount_behind_a_slow_network_is_slow_and_nothing_else() {
     let needs = Duration::from_secs(bytes * 8 / 1_000_000 / u64::from(megabits));
     cluster.host("mount-1").narrow(megabits);
 
-    // Who asks for what was written just now waits until it is sent.
+    // A remote read of dirty data waits for the flush.
     let watch = Stopwatch::start();
     let open = write_unsynced(&slow.join("there"), bytes);
     println!("written after {:?}", watch.elapsed());
-    pattern::verify(&fast.join("there"), 1, bytes).expect("is what was written");
+    pattern::verify(&fast.join("there"), 1, bytes).expect("reads back");
     println!("read elsewhere after {:?} of {needs:?}", watch.elapsed());
     assert!(watch.elapsed() < needs * 3 / 2 + Duration::from_secs(5));
     drop(open);
@@ -63,12 +64,12 @@ fn a_mount_behind_a_slow_network_is_slow_and_nothing_else() {
             longest = longest.max(watch.elapsed());
             wait::last(Duration::from_millis(20));
         }
-        read.join().expect("ends").expect("is what was written");
+        read.join().expect("ends").expect("reads back");
         println!(
             "read after {:?} of {needs:?}, others {longest:?}",
             watch.elapsed()
         );
-        assert!(longest < needs / 3, "others waited {longest:?}");
+        assert!(longest < needs / 3, "the fast mount waited {longest:?}");
     });
     assert!(watch.elapsed() < needs * 3 / 2 + Duration::from_secs(5));
 

@@ -1,4 +1,5 @@
-//! Random cold reads while one of three minions runs for a tenth of the time, or has a slow disk.
+//! Tests hedged reads: random cold reads while one of three minions runs 10 % of the time or has a
+//! slow disk.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -18,10 +19,10 @@ use std::{
 const SEED: u64 = 11;
 const READ_BYTES: usize = 16 << 10;
 
-/// What each read of a slow disk takes longer.
+/// The delay added to each read of a slow disk.
 const SLOW_DISK: Duration = Duration::from_millis(150);
 
-/// A daemon whose disk answers late, until this is dropped.
+/// Delays a minion's disk reads until dropped.
 struct SlowDisk {
     tracer: u32,
     strace: Option<shell::Running>,
@@ -57,19 +58,20 @@ impl Drop for SlowDisk {
     }
 }
 
-/// What a read may take besides three times what it usually does: the shortest time after which a
-/// second replica is asked is 5 ms, it doubles two or three times until a minion that turned slow is
-/// found out, and on two busy cores each of the two passages may wait for a turn of the scheduler.
-const ROOM: Duration = Duration::from_millis(40);
+/// The latency allowed beyond three times the usual.
+///
+/// The minimum hedge delay is 5 ms, and it doubles two or three times before a slow minion is
+/// detected. On two busy cores, each of the two requests may also wait for the scheduler.
+const MARGIN: Duration = Duration::from_millis(40);
 
-/// Where each read of a round goes: every place once, in no order, so that nothing is in a memory.
+/// Returns a round's read offsets: each once, shuffled, so that no cache helps.
 fn places(count: u64, round: u64) -> impl Iterator<Item = u64> {
     let mut places: Vec<u64> = (0..count).collect();
     places.sort_by_key(|place| pattern::mix(place ^ (round << 40)));
     places.into_iter().map(|place| place * READ_BYTES as u64)
 }
 
-/// Reads cold places of a file, and says how long each read took, shortest first.
+/// Reads uncached ranges of a file and returns the latencies in ascending order.
 fn read_cold(path: &Path, bytes: u64, round: u64, reads: usize) -> Vec<Duration> {
     shell::drop_caches();
     let file = File::open(path).expect("is there");
@@ -86,18 +88,18 @@ fn read_cold(path: &Path, bytes: u64, round: u64, reads: usize) -> Vec<Duration>
     took
 }
 
-fn of(took: &[Duration], percent: usize) -> Duration {
+fn percentile(took: &[Duration], percent: usize) -> Duration {
     took[(took.len() * percent / 100).min(took.len() - 1)]
 }
 
-/// The last count of a kind that a mount wrote to its log.
+/// Returns the last value of a counter in a mount's log.
 fn counted(log: &Path, kind: &str) -> u64 {
     let lines = logs::lines(log);
-    let of = |line: &logs::Line| {
+    let counter = |line: &logs::Line| {
         let line: serde_json::Value = serde_json::from_str(&line.text).ok()?;
         line.get(kind)?.as_u64()
     };
-    lines.iter().rev().find_map(of).unwrap_or(0)
+    lines.iter().rev().find_map(counter).unwrap_or(0)
 }
 
 /// Writes small files while `body` runs.
@@ -119,7 +121,8 @@ fn writing<T>(folder: &Path, body: impl FnOnce() -> T) -> T {
     })
 }
 
-/// A cluster that counts what it asks twice, a file on it, and how many cold reads to make.
+/// Returns a cluster that logs hedge counters, a file on it, its size, and the number of reads to
+/// make.
 fn cluster() -> (Cluster, PathBuf, u64, usize) {
     let mut cluster = Cluster::of(Shape {
         mount: vec![
@@ -136,13 +139,13 @@ fn cluster() -> (Cluster, PathBuf, u64, usize) {
     (cluster, path, bytes, reads)
 }
 
-fn told(when: &str, took: &[Duration]) {
-    let [p50, p95, p99, all] = [50, 95, 99, 100].map(|percent| of(took, percent));
+fn print_latencies(when: &str, took: &[Duration]) {
+    let [p50, p95, p99, all] = [50, 95, 99, 100].map(|percent| percentile(took, percent));
     println!("{when}: p50 {p50:?}, p95 {p95:?}, p99 {p99:?}, longest {all:?}");
 }
 
-/// Some reads were asked twice, and no more than the budget allows.
-fn few_were_asked_twice(cluster: &mut Cluster, least: u64) {
+/// Asserts that some reads were hedged, within the budget.
+fn assert_hedged_within_budget(cluster: &mut Cluster, least: u64) {
     let log = cluster.mounts[0].daemon().log().to_path_buf();
     wait::until(Duration::from_secs(10), "the counts of reads", || {
         counted(&log, "reads") >= least
@@ -161,7 +164,7 @@ fn a_slow_minion_is_not_waited_for_by_readers() {
     let measure = || {
         read_cold(&path, bytes, 1, reads);
         let usual = read_cold(&path, bytes, 2, reads);
-        // Each in turn: one of them is the one that would be asked first.
+        // Slows each minion in turn, so that the preferred replica is covered.
         let mut slow: Vec<Duration> = Vec::new();
         for (round, minion) in (3..).zip(&cluster.minions) {
             let (stopped, running) = (Duration::from_millis(270), Duration::from_millis(30));
@@ -172,19 +175,21 @@ fn a_slow_minion_is_not_waited_for_by_readers() {
         slow.sort_unstable();
         (usual, slow, read_cold(&path, bytes, 6, reads))
     };
-    let is_well = |usual: &[Duration], slow: &[Duration]| of(slow, 99) <= of(usual, 99) * 3 + ROOM;
+    let is_well = |usual: &[Duration], slow: &[Duration]| {
+        percentile(slow, 99) <= percentile(usual, 99) * 3 + MARGIN
+    };
     let mut measured = writing(&folder, measure);
     for _ in 0..2 {
-        // The machine itself may have become slower in between.
+        // Measures again, because the machine itself may have slowed down.
         if !is_well(&measured.0, &measured.1) {
             measured = writing(&folder, measure);
         }
     }
     let (usual, slow, after) = measured;
-    told("usual", &usual);
-    told("slow", &slow);
-    told("after", &after);
-    few_were_asked_twice(&mut cluster, reads as u64 * 6);
+    print_latencies("usual", &usual);
+    print_latencies("slow", &slow);
+    print_latencies("after", &after);
+    assert_hedged_within_budget(&mut cluster, reads as u64 * 6);
     assert!(is_well(&usual, &slow), "the slow one is waited for");
     cluster.end();
 }
@@ -201,11 +206,14 @@ fn a_slow_disk_is_not_waited_for_by_readers() {
         drop(disk);
     }
     slow.sort_unstable();
-    told("usual", &usual);
-    told("slow", &slow);
-    few_were_asked_twice(&mut cluster, reads as u64 * 5);
-    // Who is asked first is slow for every third block: without a second minion, a third of all
-    // reads would take as long as its disk.
-    assert!(of(&slow, 95) < SLOW_DISK, "the slow disk is waited for");
+    print_latencies("usual", &usual);
+    print_latencies("slow", &slow);
+    assert_hedged_within_budget(&mut cluster, reads as u64 * 5);
+    // The preferred replica is slow for every third block. Without hedging, a third of the reads
+    // would wait for its disk.
+    assert!(
+        percentile(&slow, 95) < SLOW_DISK,
+        "the slow disk is waited for"
+    );
     cluster.end();
 }

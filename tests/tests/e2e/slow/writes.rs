@@ -1,4 +1,5 @@
-//! Writers while one minion runs for a tenth of the time: they do without it where they can.
+//! Tests outlier ejection: writers avoid a minion that runs 10 % of the time, if enough replicas
+//! remain.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -10,10 +11,10 @@ use dfs_tests::{
 };
 use std::{path::Path, time::Duration};
 
-/// Where an application may not wait longer.
+/// The longest stall allowed for an application.
 const STALL: Duration = Duration::from_secs(6);
 
-/// Writes and syncs one file after the other for a while; bytes per second.
+/// Writes and syncs files sequentially for `during`. Returns bytes per second.
 fn pace(folder: &Path, name: &str, during: Duration) -> f64 {
     const BYTES: u64 = 4 << 20;
     let watch = Stopwatch::start();
@@ -35,7 +36,7 @@ fn slow(cluster: &Cluster, minion: usize) -> Duty {
 }
 
 #[test]
-fn writers_go_on_without_a_slow_minion_at_the_pace_of_the_others() {
+fn writers_eject_a_slow_minion_and_regain_their_throughput() {
     let mut cluster = Cluster::start();
     cluster.announce(&[""]);
     let folder = cluster.path().to_path_buf();
@@ -48,7 +49,7 @@ fn writers_go_on_without_a_slow_minion_at_the_pace_of_the_others() {
         let found_out = pace(&folder, "slow", Duration::from_secs(6));
         let mut without = pace(&folder, "slow", during);
         for _ in 0..2 {
-            // The machine itself may have become slower in between.
+            // Measures again, because the machine itself may have slowed down.
             if without * 3.0 <= usual {
                 drop(duty);
                 usual = pace(&folder, "usual", during);
@@ -64,8 +65,8 @@ fn writers_go_on_without_a_slow_minion_at_the_pace_of_the_others() {
             found_out / 1e6,
             without / 1e6
         );
-        // The process that is stopped and started takes turns from the others, too.
-        wait::until(Duration::from_secs(20), "blocks with a copy less", || {
+        // The throttled process also takes CPU time from the other processes.
+        wait::until(Duration::from_secs(20), "under-replicated blocks", || {
             cluster
                 .status()
                 .under_replicated
@@ -78,7 +79,7 @@ fn writers_go_on_without_a_slow_minion_at_the_pace_of_the_others() {
         assert_eq!(stalls.errors, Vec::<String>::new());
         cluster.wait_alive();
     }
-    // It is taken in again when it is well, and has its share of new blocks.
+    // The recovered minion is readmitted and gets its share of new blocks.
     wait::until(Duration::from_secs(60), "blocks with all copies", || {
         pattern::write(&folder.join("again"), 9, 4 << 20).expect("is written");
         copies(&cluster, "/again") == "3"
@@ -86,7 +87,7 @@ fn writers_go_on_without_a_slow_minion_at_the_pace_of_the_others() {
     cluster.end();
 }
 
-/// Copies of the first bytes of a file, as `dfs locate` says.
+/// Returns the replica count of a file's first extent, from `dfs locate`.
 fn copies(cluster: &Cluster, path: &str) -> String {
     let (dfs, master) = (binary("dfs"), cluster.address());
     let said = shell::ok(&format!(
@@ -98,7 +99,7 @@ fn copies(cluster: &Cluster, path: &str) -> String {
 }
 
 #[test]
-fn of_two_minions_the_slow_one_is_left_out_where_one_copy_is_enough() {
+fn the_slower_of_two_minions_is_ejected_if_one_copy_suffices() {
     let mut cluster = Cluster::of(Shape {
         minions: 2,
         copies: 2,
@@ -111,7 +112,7 @@ fn of_two_minions_the_slow_one_is_left_out_where_one_copy_is_enough() {
     pace(&folder, "first", Duration::from_secs(2));
     let (mut usual, mut without) = (0.0, 0.0);
     for _ in 0..3 {
-        // The machine itself may have become slower in between.
+        // Measures again, because the machine itself may have slowed down.
         if without * 3.0 <= usual {
             usual = pace(&folder, "usual", during);
             let duty = slow(&cluster, 1);
@@ -134,7 +135,7 @@ fn of_two_minions_the_slow_one_is_left_out_where_one_copy_is_enough() {
 }
 
 #[test]
-fn where_no_copy_can_be_spared_a_slow_minion_is_waited_for() {
+fn a_slow_minion_is_not_ejected_if_its_copy_is_required() {
     let mut cluster = Cluster::of(Shape {
         minions: 2,
         copies: 2,
@@ -152,7 +153,7 @@ fn where_no_copy_can_be_spared_a_slow_minion_is_waited_for() {
         pace / 1e6
     );
     assert!(pace > 0.0);
-    assert!(made < 20, "{made} blocks: they are ended again and again");
+    assert!(made < 20, "{made} blocks: they are sealed too often");
     for entry in std::fs::read_dir(&folder).expect("reads").flatten() {
         assert_eq!(entry.metadata().expect("is there").len(), 4 << 20);
     }

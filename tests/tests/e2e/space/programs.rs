@@ -72,7 +72,7 @@ const IN_PLACE: &[&str] = &[
     "python3 -c 'import sys; open(sys.argv[1], \"w\").write(open(\"new\").read())' $O",
 ];
 
-/// These may need room for a second copy, so they may fail and leave the old content.
+/// These may need space for a second copy, so they may fail and leave the old content.
 const WITH_A_COPY: &[&str] = &[
     "sed -i s/a/b/g $O",
     "perl -pi -e s/a/b/g $O",
