@@ -1,18 +1,18 @@
-//! What stat(2) tells of an inode, and how it is changed.
+//! Inode attributes as stat(2) reports them, and the request that changes them.
 
 use crate::{block::Copies, id::InodeId, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The largest file, in bytes: what a signed 64-bit offset can name.
+/// The maximum file size in bytes: the largest signed 64-bit offset.
 pub const FILE_BYTES_MAX: u64 = i64::MAX as u64;
 
-/// Names that one inode may have.
+/// The maximum link count of an inode.
 pub const LINKS_MAX: u32 = 1_000_000;
 
 /// Set-user-id, set-group-id and sticky bits and the nine permission bits of a mode.
 pub const MODE_MASK: u16 = 0o7777;
 
-/// What an inode is.
+/// The type of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum FileKind {
     /// A regular file.
@@ -25,18 +25,18 @@ pub enum FileKind {
     Fifo,
     /// A Unix-domain socket.
     Socket,
-    /// A character device; `rdev` says which.
+    /// A character device, identified by `rdev`.
     CharDevice,
-    /// A block device; `rdev` says which.
+    /// A block device, identified by `rdev`.
     BlockDevice,
 }
 
 /// The attributes of an inode.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Attr {
-    /// Whose attributes these are.
+    /// The inode.
     pub inode: InodeId,
-    /// What it is.
+    /// The file type.
     pub kind: FileKind,
     /// Permission bits, within [`MODE_MASK`].
     pub mode: u16,
@@ -44,51 +44,52 @@ pub struct Attr {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Names of it; a directory counts itself and its sub-directories too.
+    /// The link count; a directory also counts itself and its subdirectories.
     pub links: u32,
-    /// Bytes of a file, of a link's target; entries of a directory.
+    /// The length in bytes of a file or symlink target, or the number of entries of a directory.
     pub size: u64,
-    /// Bytes that are stored for it, in one copy: holes do not count.
+    /// Bytes stored per copy, excluding holes.
     pub stored: u64,
     /// Device number of a device node, else 0.
     pub rdev: u32,
-    /// When it was last read, in the manner of relatime: see [`crate::change::Access`].
+    /// Last access, with relatime semantics: see [`crate::change::Access`].
     pub atime: Timestamp,
     /// Last change of the content.
     pub mtime: Timestamp,
     /// Last change of content or attributes.
     pub ctime: Timestamp,
-    /// When it was made.
+    /// Creation time.
     pub btime: Timestamp,
-    /// Extended attributes it has. The kernel asks for some before the first write to a file and
-    /// for each line of `ls -l`: where there are none, nobody needs to ask the master.
+    /// The number of extended attributes. The kernel requests some before a file's first write and
+    /// for each line of `ls -l`. A count of zero saves those calls to the master.
     pub xattrs: u32,
-    /// Which access-control lists are among them.
+    /// The access-control lists among the extended attributes.
     pub acls: Acls,
     /// Counts every change of content, size included: equal versions mean equal bytes.
     pub data_version: u64,
-    /// Counts the truncations: a commit that is based on an older count is clipped to the size now
+    /// The number of truncations. A commit based on an older count is clipped to the current size
     /// (D7).
     pub truncations: u32,
-    /// The policy that it is under; `None` is that of the cluster. Who keeps the attributes is not told
-    /// when it changes: bytes that are written by an old one get the copies of the new one later.
+    /// The replication policy; `None` is the cluster's default. A change does not invalidate cached
+    /// attributes: bytes written under the old policy are brought to the new copy count later.
     pub policy: Option<Copies>,
 }
 
 /// The longest access-control list, in bytes: the kernel reads one into a page. 511 entries fit.
 pub const ACL_BYTES_MAX: u32 = 4096;
 
-/// Which POSIX access-control list. It travels as the extended attribute that the kernel knows it by.
+/// The type of a POSIX access-control list. A list is sent as the extended attribute that the
+/// kernel uses for it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum AclKind {
-    /// Who may do what with the inode, beyond what its mode says.
+    /// The inode's permissions beyond its mode bits.
     Access,
-    /// Of a directory: what is made in it begins with this.
+    /// The list that new entries of a directory inherit.
     Default,
 }
 
 impl AclKind {
-    /// The list that an extended attribute is.
+    /// Returns the list type that an extended attribute name denotes, if any.
     pub fn of(name: &[u8]) -> Option<AclKind> {
         let kinds = [AclKind::Access, AclKind::Default];
         kinds.into_iter().find(|kind| kind.name() == name)
@@ -106,14 +107,14 @@ impl AclKind {
 /// The access-control lists that an inode has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Acls {
-    /// It has an access list: never one that says no more than its mode.
+    /// The inode has an access list. A list equivalent to the mode is never stored.
     pub access: bool,
-    /// It has a default list; a directory only.
+    /// The inode has a default list; directories only.
     pub default: bool,
 }
 
 impl Acls {
-    /// Whether it has this one.
+    /// Whether the list of this kind exists.
     pub fn has(self, kind: AclKind) -> bool {
         match kind {
             AclKind::Access => self.access,
@@ -121,7 +122,7 @@ impl Acls {
         }
     }
 
-    /// It has this one from now on, or has it no more.
+    /// Marks the list of this kind as present or absent.
     pub fn set(&mut self, kind: AclKind, there: bool) {
         match kind {
             AclKind::Access => self.access = there,
@@ -129,7 +130,7 @@ impl Acls {
         }
     }
 
-    /// How many it has.
+    /// Returns the number of lists.
     pub fn count(self) -> u32 {
         u32::from(self.access) + u32::from(self.default)
     }
@@ -140,11 +141,11 @@ impl Acls {
 pub enum SetTime {
     /// The master's clock when the change is accepted.
     Now,
-    /// This moment.
+    /// An explicit time.
     At(Timestamp),
 }
 
-/// Which attributes to set; `None` leaves one as it is.
+/// The attributes to set; `None` leaves one unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct SetAttr {
     /// Permission bits.
@@ -159,8 +160,9 @@ pub struct SetAttr {
     pub atime: Option<SetTime>,
     /// Modification time.
     pub mtime: Option<SetTime>,
-    /// Clear set-user-id, and set-group-id where the group may execute (what the kernel leaves to
-    /// the file system under HANDLE_KILLPRIV_V2), and drop `security.capability`.
+    /// Clear set-user-id, clear set-group-id if the group may execute, and drop
+    /// `security.capability`. Under HANDLE_KILLPRIV_V2 the kernel leaves these bits to the file
+    /// system.
     pub kill_privileges: bool,
 }
 
@@ -169,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_known_by_their_attributes() {
+    fn acl_kinds_map_to_extended_attribute_names() {
         for kind in [AclKind::Access, AclKind::Default] {
             assert_eq!(AclKind::of(kind.name()), Some(kind));
             let mut acls = Acls::default();

@@ -1,8 +1,8 @@
-//! Everything that can be changed in the namespace, as one request type.
+//! The request and reply types for every mutation of the namespace.
 //!
-//! A change goes over the wire as [`Change`], is completed by the leader with what must not be
-//! read while applying (time, new ids, placement candidates), logged, applied once, and answered
-//! with [`Changed`]. New variants go at the end: wire and log count them.
+//! A client sends a [`Change`]. The leader adds the nondeterministic inputs (time, new ids,
+//! placement candidates), logs it, applies it once, and replies with [`Changed`]. Add variants only
+//! at the end: the wire and the log encode them by position.
 
 use crate::{
     attr::{Attr, SetAttr},
@@ -17,121 +17,124 @@ use crate::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Answers that the master keeps for one session, at the most.
+/// The maximum number of cached replies per session.
 pub const OUTSTANDING_MAX: u64 = 1024;
 
 /// The longest value of an extended attribute, in bytes (XATTR_SIZE_MAX).
 pub const XATTR_VALUE_BYTES_MAX: u32 = 65536;
 
-/// Which request of which session this is, so that it acts once however often it arrives (N2).
+/// Identifies a request, so that it takes effect once however often it is retried (N2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ticket {
-    /// Who asks.
+    /// The requesting session.
     pub session: SessionId,
-    /// The session's count of its changes, from 1.
+    /// The change's sequence number in the session, starting at 1.
     pub sequence: u64,
-    /// Every answer to a smaller sequence has arrived: the master may forget those.
+    /// The client has all replies below this sequence, so the master may evict them.
     pub all_below: u64,
 }
 
-/// An answer together with the log entry that made it true (for reads: the last one applied). A
-/// session that reconnects says the highest that it saw (N6).
+/// A reply with the log position of its change, or of the last applied entry for a read. A
+/// reconnecting session reports the highest position that it saw (N6).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Logged<T> {
-    /// The place of the entry: the boot of the leader above [`COUNTER_BITS`] bits that count the
-    /// entries since. It only grows.
+    /// The log position, which only grows. The low [`COUNTER_BITS`] bits count the entries of the
+    /// leader's epoch, and the high bits hold the epoch.
     ///
     /// [`COUNTER_BITS`]: crate::id::COUNTER_BITS
     pub index: u64,
-    /// Whether the answer may be kept: the session will be told before anything in it changes.
+    /// Whether the session may cache the reply. The master recalls the lease before anything in the
+    /// reply changes.
     pub leased: bool,
-    /// The number of the write lease that the session holds on the file that it asked to write, if
-    /// it does: it is told before anybody else reads or changes it. In the answer to `Lock` it says
-    /// besides that nobody else has locked anything of the file, or waits for that: under this lease
-    /// the session keeps the locks of its owners itself.
+    /// The number of the session's write lease on the file that it asked to write, if it holds one.
+    /// The master recalls the lease before another session reads or changes the file.
+    ///
+    /// In a reply to `Lock`, it also means that no other session holds or awaits a lock on the
+    /// file. Under that lease the session manages its owners' locks locally.
     pub writes: Option<u64>,
     /// With a write lease: the directory of the nearest quota that counts the file.
     pub quota: Option<InodeId>,
-    /// The answer.
+    /// The reply.
     pub answer: T,
 }
 
-/// Who makes something: owner and group of what is made (the group gives way to that of a
-/// set-group-id directory), and which rights it does not get.
+/// The credentials for a new inode: owner, group and umask. A set-group-id directory overrides the
+/// group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Caller {
     /// User id.
     pub uid: u32,
     /// Group id.
     pub gid: u32,
-    /// Permission bits that are taken away, unless the directory has a default access-control list:
-    /// then that says which.
+    /// Permission bits to clear. The directory's default access-control list, if any, applies
+    /// instead.
     pub umask: u16,
 }
 
-/// What is to be made under a new name.
+/// The kind of inode to create.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Make {
     /// An empty file, opened by the session in the same step if `open`.
     File {
-        /// Whether the session holds it open from now on.
+        /// Whether the session holds the new file open.
         open: bool,
     },
     /// An empty directory.
     Directory,
-    /// A symbolic link to these bytes.
+    /// A symbolic link with this target.
     Symlink(Bytes),
     /// A named pipe.
     Fifo,
     /// A Unix-domain socket.
     Socket,
-    /// A character device of this number.
+    /// A character device with this device number.
     CharDevice(u32),
-    /// A block device of this number.
+    /// A block device with this device number.
     BlockDevice(u32),
 }
 
-/// What rename(2) does when the target exists.
+/// The behaviour of rename(2) when the target exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RenameMode {
-    /// It takes the target's place.
+    /// Replace the target.
     Replace,
-    /// It is refused (RENAME_NOREPLACE).
+    /// Fail (RENAME_NOREPLACE).
     NoReplace,
-    /// The two change places (RENAME_EXCHANGE).
+    /// Swap source and target (RENAME_EXCHANGE).
     Exchange,
 }
 
-/// Whether setting an extended attribute may make it or replace it.
+/// Whether setting an extended attribute may create or replace it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum XattrMode {
-    /// Either.
+    /// Create or replace.
     Any,
-    /// It must be new (XATTR_CREATE).
+    /// The attribute must not exist (XATTR_CREATE).
     Create,
-    /// It must be there (XATTR_REPLACE).
+    /// The attribute must exist (XATTR_REPLACE).
     Replace,
 }
 
-/// What fallocate(2) does to a range of a file.
+/// The effect of fallocate(2) on a file range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RangeMode {
-    /// The file reaches to its end at least; bytes stay what they are.
+    /// Extend the file to at least the end of the range; existing bytes are unchanged.
     Extend,
-    /// It reads as zeros, and its bytes are given up; the size stays (FALLOC_FL_PUNCH_HOLE).
+    /// Deallocate the range, which then reads as zeros; the size is unchanged
+    /// (FALLOC_FL_PUNCH_HOLE).
     Punch,
-    /// Both (FALLOC_FL_ZERO_RANGE).
+    /// Both punch and extend (FALLOC_FL_ZERO_RANGE).
     Zero,
 }
 
 /// New bytes of one file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FileCommit {
-    /// Which file.
+    /// The file.
     pub inode: InodeId,
     /// [`Attr::truncations`] that the writes were based on (D7).
     pub truncations: u32,
-    /// When they were written, by the master's clock as the client estimates it. Never takes the
+    /// The time of the writes, by the client's estimate of the master's clock. Never moves the
     /// file's times backwards.
     pub mtime: Timestamp,
     /// Whether set-user-id and set-group-id bits are to be cleared, as a write by an unprivileged
@@ -147,239 +150,240 @@ pub enum CommitBytes {
     /// Bytes for a file that has no extents and ends at or below
     /// [`crate::extent::INLINE_BYTES_MAX`] afterwards. Conditional on the data version.
     Inline {
-        /// Where they go.
+        /// The file offset.
         offset: u32,
         /// The bytes.
         bytes: Bytes,
-        /// The data version that this is based on.
+        /// The data version that the write is based on.
         data_version: u64,
     },
-    /// Extents of blocks of this session. Whatever they cover is replaced; the rest stays.
+    /// Extents in this session's blocks. They replace the ranges that they cover and leave the rest
+    /// unchanged.
     Extents {
         /// In write order: a later one wins.
         extents: Vec<Extent>,
-        /// Set when the file's bytes were inline: the extents carry those too, and this is the data
-        /// version at which they were read. Conditional on it.
+        /// Set if the file was inline: the data version at which the client read the inline bytes.
+        /// The extents include those bytes, and the commit is conditional on the version.
         from_inline: Option<u64>,
     },
 }
 
-/// Locks that a session keeps of one file itself, at the most.
+/// The maximum number of locks per file that a session manages locally.
 pub const KEPT_LOCKS_MAX: usize = 64;
 
-/// Accesses told in one change, at the most.
+/// The maximum number of accesses reported in one change.
 pub const ACCESSES_MAX: usize = 512;
 
-/// An inode was read.
+/// A report that an inode was read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Access {
-    /// Which.
+    /// The inode.
     pub inode: InodeId,
-    /// When, by the master's clock as the client estimates it.
+    /// The time of the read, by the client's estimate of the master's clock.
     pub atime: Timestamp,
-    /// [`Attr::ctime`] of what was read. Whatever has changed the inode since, a set access time
-    /// above all, makes the access void.
+    /// [`Attr::ctime`] at the time of the read. Any later change to the inode voids the access, in
+    /// particular an explicitly set access time.
     pub ctime: Timestamp,
 }
 
 /// A change of the namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Change {
-    /// Make something under a new name: create, mkdir, mknod, symlink. Answer: `Made`.
+    /// Create an inode under a new name: create, mkdir, mknod, symlink. Reply: `Made`.
     Make {
-        /// In this directory.
+        /// The parent directory.
         parent: InodeId,
-        /// Under this name.
+        /// The new name.
         name: Name,
-        /// This.
+        /// The kind of inode.
         what: Make,
-        /// With these permission bits, at the most: the caller's umask is yet to be applied.
+        /// Permission bits, before the caller's umask.
         mode: u16,
-        /// For this user.
+        /// The owner.
         caller: Caller,
     },
-    /// Another name for an inode that is no directory. Answer: `Made`.
+    /// Create a hard link to a non-directory. Reply: `Made`.
     Link {
-        /// Which inode.
+        /// The inode.
         inode: InodeId,
-        /// In this directory.
+        /// The directory of the new name.
         parent: InodeId,
-        /// Under this name.
+        /// The new name.
         name: Name,
     },
-    /// Remove a name that is no directory's. Answer: `Removed`.
+    /// Remove the name of a non-directory. Reply: `Removed`.
     Unlink {
-        /// In this directory.
+        /// The parent directory.
         parent: InodeId,
-        /// This name.
+        /// The name to remove.
         name: Name,
     },
-    /// Remove an empty directory. Answer: `Removed`.
+    /// Remove an empty directory. Reply: `Removed`.
     Rmdir {
-        /// In this directory.
+        /// The parent directory.
         parent: InodeId,
-        /// This name.
+        /// The name to remove.
         name: Name,
     },
-    /// Move a name. Answer: `Renamed`.
+    /// Rename an entry. Reply: `Renamed`.
     Rename {
-        /// From this directory.
+        /// The source directory.
         parent: InodeId,
-        /// This name.
+        /// The source name.
         name: Name,
-        /// To this directory.
+        /// The target directory.
         new_parent: InodeId,
-        /// Under this name.
+        /// The target name.
         new_name: Name,
-        /// What happens to a target that exists.
+        /// The behaviour if the target exists.
         mode: RenameMode,
     },
-    /// Set attributes, size included. Answer: `Attr`.
+    /// Set attributes, including the size. Reply: `Attr`.
     SetAttr {
-        /// Of which inode.
+        /// The inode.
         inode: InodeId,
-        /// Which and how.
+        /// The new values.
         set: SetAttr,
     },
-    /// Set an extended attribute; an access list also sets the mode. Answer: `Attr`.
+    /// Set an extended attribute; an access list also sets the mode. Reply: `Attr`.
     SetXattr {
-        /// Of which inode.
+        /// The inode.
         inode: InodeId,
-        /// Its name, with the name space (`user.comment`), at most 255 bytes.
+        /// The name with its namespace (`user.comment`), at most 255 bytes.
         name: Bytes,
-        /// Its value, at most [`XATTR_VALUE_BYTES_MAX`].
+        /// The value, at most [`XATTR_VALUE_BYTES_MAX`] bytes.
         value: Bytes,
-        /// Whether it may be made or replaced; an access-control list always may.
+        /// Whether to create or replace; ignored for access-control lists.
         mode: XattrMode,
-        /// Clear set-group-id where this is an access list, because who sets it does not belong to
-        /// the group.
+        /// For an access list: clear set-group-id, because the caller is not in the inode's group.
         kill_set_group: bool,
     },
-    /// Remove an extended attribute. Answer: `Attr`.
+    /// Remove an extended attribute. Reply: `Attr`.
     RemoveXattr {
-        /// Of which inode.
+        /// The inode.
         inode: InodeId,
-        /// Its name.
+        /// The attribute's name.
         name: Bytes,
     },
-    /// Hold an inode open: it stays readable and writable when its last name goes (N5). Holding it
-    /// twice is the same as once. Answer: `Opened`.
+    /// Hold an inode open, so that it stays readable and writable after its last unlink (N5). Holds
+    /// are not counted: a second one has no effect. Reply: `Opened`.
     Open {
-        /// Which inode.
+        /// The inode.
         inode: InodeId,
-        /// Truncate it to nothing in the same step (O_TRUNC).
+        /// Truncate the file to zero length in the same step (O_TRUNC).
         truncate: bool,
-        /// Clear set-user-id and set-group-id bits where truncating must.
+        /// Clear set-user-id and set-group-id bits when truncating.
         kill_privileges: bool,
     },
-    /// Let go of inodes that were held open. Unknown ones are passed over. Answer: `Done`.
+    /// Release open inodes, ignoring unknown ones. Reply: `Done`.
     Close {
-        /// Which.
+        /// The inodes.
         inodes: Vec<InodeId>,
     },
-    /// A new block for this session to append to. Answer: `Placed`.
+    /// Allocate a block for this session to append to. Reply: `Placed`.
     Allocate {
-        /// For a file, whose policy says how many copies it gets.
+        /// The file whose policy sets the number of copies.
         inode: InodeId,
-        /// For others under this policy, too, which is what the client knows of it: it may have
-        /// changed since.
+        /// The policy as the client knows it, possibly stale. The block also serves other files
+        /// under this policy.
         policy: Option<Copies>,
-        /// Minions that failed this writer just now: not these, unless there are no others.
+        /// Minions that recently failed this writer; used only if there are no others.
         avoid: Vec<MinionId>,
-        /// A minion that should come first in the chain (on the writer's own host), if it can.
+        /// The preferred head of the chain: a minion on the writer's host.
         near: Option<MinionId>,
     },
-    /// Point files at bytes that every live replica of their chain has acknowledged (D3, D4). All
-    /// of it happens or, on an error, nothing. Answer: `Committed`.
+    /// Atomically point files at bytes that every live replica of their chain has acknowledged (D3,
+    /// D4). Reply: `Committed`.
     Commit {
-        /// The files; each once.
+        /// The files, without duplicates.
         files: Vec<FileCommit>,
         /// Blocks of this session that are synced up to these lengths on every replica.
         synced: Vec<(BlockId, u32)>,
-        /// Answer only when this, and all that was acknowledged before, is in the synced log.
+        /// Reply only when this change and all earlier acknowledged ones are in the synced log.
         durable: bool,
     },
-    /// End a block of this session for good at this length, the last that was acknowledged. Needs
-    /// no answer from minions. Sealing again at the same length is fine. Answer: `Done`.
+    /// Seal a block of this session at its last acknowledged length, without waiting for minions.
+    /// Repeating it with the same length succeeds. Reply: `Done`.
     Seal {
-        /// Which block.
+        /// The block.
         block: BlockId,
-        /// Payload bytes.
+        /// The final length in payload bytes.
         length: u32,
     },
-    /// Nothing but the promise that all that was acknowledged before is in the synced log (fsync of
-    /// a directory). Answer: `Done`.
+    /// Wait until all acknowledged changes are in the synced log (fsync of a directory). Reply:
+    /// `Done`.
     Sync,
-    /// End this session: its open inodes are let go, its blocks sealed. Answer: `Done`.
+    /// End this session, releasing its open inodes and sealing its blocks. Reply: `Done`.
     EndSession,
-    /// Give up the bytes of a range of a file, or have the file reach to its end. In a file that is
-    /// cut in very many extents it is done from the front up to some offset: ask again for the rest.
-    /// Answer: `Ranged`.
+    /// Punch a file range, or extend the file to the range's end. With very many extents only a
+    /// prefix is done, and the client must request the rest. Reply: `Ranged`.
     Fallocate {
-        /// Which file.
+        /// The file.
         inode: InodeId,
-        /// Which range.
+        /// The range.
         range: FileRange,
-        /// What is done to it.
+        /// The operation.
         mode: RangeMode,
         /// Clear set-user-id and set-group-id bits, as a write by an unprivileged caller does.
         kill_privileges: bool,
     },
-    /// Point a range of a file at the bytes that another range has, of the same file or of another:
-    /// a copy that moves none (copy_file_range(2)). Ends at the end of the source; of ranges that are
-    /// cut in very many extents a part is done, from the front. Refused with `Inline` where bytes
-    /// stand inline on one side and cannot on the other. Answer: `Cloned`.
+    /// Clone a range within or between files by sharing extents, without moving data
+    /// (copy_file_range(2)). Reply: `Cloned`.
+    ///
+    /// The clone stops at the end of the source. With very many extents only a prefix is cloned.
+    /// Fails with `Inline` if one side is inline and the other cannot be.
     CloneRange {
-        /// From which file.
+        /// The source file.
         source: InodeId,
-        /// From which offset.
+        /// The source offset.
         from: u64,
-        /// To which file.
+        /// The target file.
         inode: InodeId,
-        /// To which offset.
+        /// The target offset.
         at: u64,
-        /// So many bytes at the most.
+        /// The maximum number of bytes.
         len: u64,
         /// Clear set-user-id and set-group-id bits, as a write by an unprivileged caller does.
         kill_privileges: bool,
     },
-    /// Lock bytes of an inode that the session holds open, in place of what the owner has locked
-    /// of them. `Locked` where another owner's lock stands in the way. Answer: `Opened`, so that
-    /// who has the lock sees what was written under it; `Attr` where that is known already.
+    /// Lock a byte range of an inode that the session holds open, replacing the owner's locks in
+    /// that range. Fails with `Locked` on a conflict with another owner.
+    ///
+    /// Reply: `Opened`, so that the holder sees earlier writes under the lock; `Attr` if the
+    /// session already knows that content.
     Lock {
-        /// Which inode.
+        /// The inode.
         inode: InodeId,
-        /// What, how and for whom.
+        /// The range, type and owner of the lock.
         wish: LockWish,
         /// The data version of the content that the session knows.
         known: Option<u64>,
     },
-    /// Unlock what an owner of this session has locked of a range; nothing is fine. Answer: `Done`.
+    /// Release an owner's locks in a range; succeeds if there are none. The owner belongs to this
+    /// session. Reply: `Done`.
     Unlock {
-        /// Which inode.
+        /// The inode.
         inode: InodeId,
-        /// The kernel's number of the owner.
+        /// The kernel's lock owner id.
         owner: u64,
-        /// Which bytes.
+        /// The byte range.
         range: FileRange,
     },
-    /// Inodes were read some time ago: their access times move on, and nothing else of them. Those
-    /// that are gone, have changed since or were read later are passed over. Nobody who keeps their
-    /// attributes is told. Answer: `Done`.
+    /// Advance the access times of inodes that were read earlier, without recalling leases. Skips
+    /// inodes that have since been removed, changed or read. Reply: `Done`.
     Access {
-        /// Which; at most [`ACCESSES_MAX`] are told at once.
+        /// The accesses; at most [`ACCESSES_MAX`].
         accesses: Vec<Access>,
     },
-    /// What owners of this session have locked of an inode that it holds open is this now, and
-    /// nothing else: told by a session that kept the locks itself, before anybody else may have
-    /// some. Answer: `Done`.
+    /// Replace all of this session's locks on an inode that it holds open. A session that managed
+    /// locks locally sends this before another session may lock the inode. Reply: `Done`.
     Locks {
-        /// Which inode.
+        /// The inode.
         inode: InodeId,
-        /// What, how and for whom; at most [`KEPT_LOCKS_MAX`].
+        /// The locks held; at most [`KEPT_LOCKS_MAX`].
         held: Vec<LockWish>,
     },
-    /// Create a file without a name and hold it open (O_TMPFILE). Answer: `Attr`.
+    /// Create a file without a name and hold it open (O_TMPFILE). Reply: `Attr`.
     MakeUnnamed {
         /// The directory that passes on its group, default access list, quota and policy.
         parent: InodeId,
@@ -388,7 +392,7 @@ pub enum Change {
         /// The owner.
         caller: Caller,
     },
-    /// As `Link`, but also accepts a file of `MakeUnnamed` that has no name yet. Answer: `Made`.
+    /// Like `Link`, but also accepts a file from `MakeUnnamed` that has no name yet. Reply: `Made`.
     LinkUnnamed {
         /// The file.
         inode: InodeId,
@@ -399,70 +403,70 @@ pub enum Change {
     },
 }
 
-/// The answer to a [`Change`].
+/// The reply to a [`Change`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "one lives at a time, on its way to or from the wire; a box would only cost"
+    reason = "values are short-lived and single; boxing would only add an allocation"
 )]
 pub enum Changed {
-    /// To `Make` and `Link`.
+    /// Reply to `Make`, `Link` and `LinkUnnamed`.
     Made {
-        /// The inode that the name now names.
+        /// The inode under the new name.
         attr: Attr,
         /// The directory after the change.
         parent: Attr,
     },
-    /// To `Unlink` and `Rmdir`.
+    /// Reply to `Unlink` and `Rmdir`.
     Removed {
-        /// What the name named, after the change; its link count is 0 when this was its last name.
+        /// The unlinked inode after the change; its link count is 0 if this was its last name.
         attr: Attr,
         /// The directory after the change.
         parent: Attr,
     },
-    /// To `Rename`.
+    /// Reply to `Rename`.
     Renamed {
-        /// What was moved, after the change.
+        /// The moved inode after the change.
         attr: Attr,
-        /// The directory it left, after the change.
+        /// The source directory after the change.
         parent: Attr,
-        /// The directory it went to, after the change.
+        /// The target directory after the change.
         new_parent: Attr,
-        /// What stood under the new name before, after the change (exchanged or, with a link count
-        /// of perhaps 0, replaced).
+        /// The exchanged or replaced target after the change. A replaced target's link count may be
+        /// 0.
         other: Option<Attr>,
     },
-    /// To `SetAttr`, `SetXattr` and `RemoveXattr`, and perhaps to `Lock`: the attributes after the
-    /// change.
+    /// Reply to `SetAttr`, `SetXattr`, `RemoveXattr`, `MakeUnnamed` and sometimes `Lock`: the
+    /// attributes after the change.
     Attr(Attr),
-    /// To `Open` and `Lock`: the file at that moment, with its first extents.
+    /// Reply to `Open` and `Lock`: the file's current state, with its first extents.
     Opened(View),
-    /// To `Allocate`.
+    /// Reply to `Allocate`.
     Placed {
-        /// Where it is.
+        /// The new block and its chain.
         place: BlockPlace,
-        /// The copies that there should be, and those without which nothing counts as synced.
+        /// The target copy count, and the minimum for data to count as synced.
         copies: Copies,
     },
-    /// To `Commit`: the attributes of the files after it, in the order they were named.
+    /// Reply to `Commit`: the files' new attributes, in request order.
     Committed(Vec<Attr>),
-    /// To everything that has nothing to tell.
+    /// Reply to changes that return no data.
     Done,
-    /// To `Fallocate`.
+    /// Reply to `Fallocate`.
     Ranged {
-        /// The attributes of the file after it.
+        /// The file's new attributes.
         attr: Attr,
-        /// It is done up to here; the end of the range where all of it is.
+        /// The offset reached; equals the end of the range when the operation is complete.
         until: u64,
     },
-    /// To `CloneRange`.
+    /// Reply to `CloneRange`.
     Cloned {
-        /// The attributes of the file that was written to, after it.
+        /// The target file's new attributes.
         attr: Attr,
-        /// How many bytes; none at and beyond the end of the source.
+        /// The number of bytes cloned; 0 at or beyond the end of the source.
         bytes: u64,
-        /// Ends of what is not known to be synced of the blocks that it names now. They are of this
-        /// session: an fsync of the file has to sync them.
+        /// End offsets of possibly unsynced data that the target now references. The blocks belong
+        /// to this session, and an fsync of the target must sync them.
         unsynced: Vec<(BlockId, u32)>,
     },
 }

@@ -1,4 +1,4 @@
-//! The one checksum of the project: CRC-32C (Castagnoli), of frames, pieces and log records.
+//! CRC-32C (Castagnoli), the checksum of all frames, pieces and log records.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -22,7 +22,7 @@ impl Crc32c {
         Crc32c(u32::try_from(digest.finalize()).expect("CRC-32 has 32 bits"))
     }
 
-    /// The checksum of what this is of, and then `len` bytes of which `next` is.
+    /// Returns the checksum of this data followed by `len` bytes whose checksum is `next`.
     pub fn then(self, next: Crc32c, len: u64) -> Crc32c {
         let (first, next) = (u64::from(self.0), u64::from(next.0));
         let sum = crc_fast::checksum_combine(crc_fast::CrcAlgorithm::Crc32Iscsi, first, next, len);
@@ -30,7 +30,7 @@ impl Crc32c {
     }
 }
 
-/// The checksum of a stream that ends with its own checksum, as it comes.
+/// Incrementally verifies a stream that ends with its own checksum.
 #[derive(Debug)]
 pub struct SelfSummed {
     digest: crc_fast::Digest,
@@ -48,7 +48,7 @@ impl Default for SelfSummed {
 }
 
 impl SelfSummed {
-    /// The next bytes.
+    /// Consumes the next bytes of the stream.
     pub fn take(&mut self, bytes: &[u8]) {
         self.end.extend_from_slice(bytes);
         let summed = self.end.len().saturating_sub(4);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_of_parts_make_that_of_the_whole() {
+    fn checksums_of_parts_combine_into_the_whole() {
         let (first, next) = (Crc32c::of(b"1234"), Crc32c::of(b"56789"));
         assert_eq!(first.then(next, 5), Crc32c(0xe306_9283));
         assert_eq!(Crc32c::of(&[]).then(first, 4), first);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_ends_with_its_checksum_is_whole_however_it_comes() {
+    fn a_trailing_checksum_verifies_however_the_stream_is_split() {
         let mut stream = b"123456789".to_vec();
         stream.extend(0xe306_9283_u32.to_le_bytes());
         for part in 1..=stream.len() {

@@ -1,4 +1,4 @@
-//! Extents: where the bytes of a file are, and all offset arithmetic of the project.
+//! Extents, which map file ranges to block ranges, and all offset arithmetic on them.
 
 use crate::id::BlockId;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ pub const BLOCK_BYTES_MAX: u32 = 64 << 20;
 /// The longest piece, in payload bytes.
 pub const PIECE_BYTES_MAX: u32 = 64 << 10;
 
-/// A file of at most this many bytes lives beside its inode instead of in blocks.
+/// Files up to this size are stored inline with the inode instead of in blocks.
 pub const INLINE_BYTES_MAX: u32 = 4096;
 
 /// A byte range of a file, `[start, end)`.
@@ -22,7 +22,7 @@ pub struct FileRange {
 }
 
 impl FileRange {
-    /// `[start, start + len)`, ending at the largest offset where that would overflow.
+    /// Returns `[start, start + len)`; the end saturates on overflow.
     pub fn of(start: u64, len: u64) -> FileRange {
         FileRange {
             start,
@@ -30,17 +30,17 @@ impl FileRange {
         }
     }
 
-    /// Bytes in it.
+    /// Returns the length in bytes.
     pub fn len(self) -> u64 {
         self.end.saturating_sub(self.start)
     }
 
-    /// Whether there is no byte in it.
+    /// Whether the range has no bytes.
     pub fn is_empty(self) -> bool {
         self.end <= self.start
     }
 
-    /// The bytes that both have; empty where there are none.
+    /// Returns the intersection, which may be empty.
     pub fn overlap(self, other: FileRange) -> FileRange {
         let start = self.start.max(other.start);
         FileRange {
@@ -50,32 +50,32 @@ impl FileRange {
     }
 }
 
-/// Bytes of a file that stand, one after the other, in one block.
+/// A file range stored contiguously in one block.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Extent {
     /// Offset in the file of the first byte.
     pub file_offset: u64,
-    /// How many bytes; at least 1.
+    /// The length in bytes; at least 1.
     pub len: u32,
-    /// The block that has them.
+    /// The block that holds the bytes.
     pub block: BlockId,
     /// Offset in the block's payload of the first byte.
     pub block_offset: u32,
 }
 
 impl Extent {
-    /// The bytes of the file that it describes.
+    /// Returns the file range that the extent covers.
     pub fn range(&self) -> FileRange {
         FileRange::of(self.file_offset, u64::from(self.len))
     }
 
-    /// The offset after its last byte in the block; the last offset that there is, which no block
-    /// reaches, where a stranger claims more.
+    /// Returns the block offset after the last byte. On overflow from untrusted input it saturates
+    /// at an offset that no block reaches.
     pub fn block_end(&self) -> u32 {
         self.block_offset.saturating_add(self.len)
     }
 
-    /// What is left of it inside `range`, if anything.
+    /// Returns the part inside `range`, if any.
     pub fn clip(&self, range: FileRange) -> Option<Extent> {
         let kept = self.range().overlap(range);
         if kept.is_empty() {
@@ -91,7 +91,7 @@ impl Extent {
         })
     }
 
-    /// What is left of it outside `range`: a part before and a part after.
+    /// Returns the parts before and after `range`.
     pub fn without(&self, range: FileRange) -> [Option<Extent>; 2] {
         if self.range().overlap(range).is_empty() {
             return [Some(*self), None];
@@ -107,8 +107,8 @@ impl Extent {
         [self.clip(before), self.clip(after)]
     }
 
-    /// The same bytes at another place of a file: what is at `from` of one comes to `to`, and the
-    /// rest as far from it as before. `from` is not above it.
+    /// Shifts the extent so that file offset `from` maps to `to`. `from` must not exceed
+    /// `file_offset`.
     pub fn at_other_place(&self, from: u64, to: u64) -> Extent {
         Extent {
             file_offset: to + (self.file_offset - from),
@@ -116,7 +116,7 @@ impl Extent {
         }
     }
 
-    /// What is left of it from offset `end` of its block on, if anything.
+    /// Returns the part at or above block offset `end`, if any.
     pub fn above(&self, end: u32) -> Option<Extent> {
         let below = end.saturating_sub(self.block_offset);
         self.clip(FileRange {
@@ -125,7 +125,7 @@ impl Extent {
         })
     }
 
-    /// Whether `next` goes on where this one ends, in the file and in the same block.
+    /// Whether `next` directly follows this extent, both in the file and in the same block.
     pub fn continues_with(&self, next: &Extent) -> bool {
         self.block == next.block
             && self.range().end == next.file_offset
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn above_is_what_the_block_has_from_there_on() {
+    fn above_returns_the_part_from_a_block_offset() {
         let whole = extent(1000, 50);
         assert_eq!(whole.above(0), Some(whole));
         assert_eq!(whole.above(100), Some(whole));
@@ -171,20 +171,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn clip_and_without_part_an_extent(at in 0u64..50, len in 1u32..50, from in 0u64..120, n in 0u64..60) {
+        fn clip_and_without_partition_an_extent(at in 0u64..50, len in 1u32..50, from in 0u64..120, n in 0u64..60) {
             let whole = extent(at, len);
             let range = FileRange::of(from, n);
             let mut parts: Vec<Extent> = whole.without(range).into_iter().flatten().collect();
             parts.extend(whole.clip(range));
             parts.sort_by_key(|e| e.file_offset);
-            // Byte for byte: each file offset still points at the byte of the block it pointed at.
+            // Each file offset still maps to the same block offset.
             let bytes = |e: &Extent| (0..e.len).map(|i| (e.file_offset + u64::from(i), e.block_offset + i)).collect::<Vec<_>>();
             prop_assert_eq!(parts.iter().flat_map(bytes).collect::<Vec<_>>(), bytes(&whole));
         }
     }
 
     #[test]
-    fn neighbours_of_one_block_continue() {
+    fn adjacent_extents_of_one_block_are_contiguous() {
         let first = extent(0, 10);
         let next = Extent {
             file_offset: 10,

@@ -1,15 +1,16 @@
-//! Ids: one type for each kind of thing, with no arithmetic between them.
+//! Distinct id types for inodes, blocks, sessions, minions, disks and file systems.
 //!
-//! Inode, block and session ids are given out by the master as (boot, counter): the upper 24 bits
-//! count the starts of a leader, the lower 40 what it gave out since. A leader logs its boot before
-//! it serves, so an id that an un-synced log tail lost is never given out again (N6).
+//! The master allocates inode, block and session ids as (epoch, counter). The upper 24 bits count
+//! leader starts, and the lower 40 count allocations since. A leader logs its epoch before serving,
+//! so an id lost with an unsynced log tail is never reused (N6).
 //!
-//! Inode ids come from logged reservations below 2^32 first. Those ids have boot 0, which no leader has.
+//! Inode ids come from logged reservations below 2^32 first. Those ids have epoch 0, which no
+//! leader has.
 
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 
-/// Bits of the counter in an id; the boot stands above them.
+/// The width of an id's counter; the epoch occupies the higher bits.
 pub const COUNTER_BITS: u32 = 40;
 
 macro_rules! epoch_id {
@@ -19,7 +20,7 @@ macro_rules! epoch_id {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The id that the leader of `boot` gives out as its `counter`-th.
+            /// Builds the id with number `counter` in `epoch`.
             pub const fn of(epoch: u64, counter: u64) -> Self {
                 $name(epoch << COUNTER_BITS | counter)
             }
@@ -40,7 +41,7 @@ macro_rules! epoch_id {
 }
 
 epoch_id! {
-    /// A file, directory or link without its name. Never reused.
+    /// Identifies a file, directory or link independently of its names. Never reused.
     InodeId
 }
 epoch_id! {
@@ -48,12 +49,12 @@ epoch_id! {
     BlockId
 }
 epoch_id! {
-    /// A mounted or linked client as the master knows it. Never reused.
+    /// Identifies the session of a mount or library client at the master. Never reused.
     SessionId
 }
 
 impl InodeId {
-    /// The root directory; also what FUSE calls its root.
+    /// The root directory; equal to the FUSE root id.
     pub const ROOT: InodeId = InodeId(1);
 }
 
@@ -77,8 +78,8 @@ impl fmt::Display for DiskId {
     }
 }
 
-/// One dfs file system; drawn at random when its master first starts, and written on every disk
-/// that belongs to it, so that a foreign disk or daemon is recognised.
+/// Identifies a dfs file system; drawn at random when its master first starts. Every disk records
+/// it, so that a foreign disk or daemon is detected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct FilesystemId(pub u128);
 
@@ -110,13 +111,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_of_a_later_boot_are_larger() {
+    fn ids_of_a_later_epoch_are_larger() {
         assert!(InodeId::of(2, 0) > InodeId::of(1, (1 << COUNTER_BITS) - 1));
         assert_eq!(InodeId::of(0, 1), InodeId::ROOT);
     }
 
     #[test]
-    fn filesystem_ids_read_back_what_they_print() {
+    fn filesystem_ids_round_trip_through_text() {
         let id = FilesystemId(0x1f);
         assert_eq!(id.to_string().parse(), Ok(id));
         assert!(

@@ -1,9 +1,8 @@
-//! The words and the wire of dfs.
+//! The shared types and the wire protocol of dfs.
 //!
-//! Everything that two processes of a cluster say to each other is spelled here: ids, names,
-//! attributes, extents and errors (the words, floors 0 to 2), the tarpc services made of them
-//! (floor 3), and the frames that carry those over a socket (floor 4). Nobody here reads a clock,
-//! touches a disk or decides anything.
+//! Layers 0 to 2 define ids, names, attributes, extents and errors. Layer 3 defines the tarpc
+//! services, and layer 4 the frames that carry them over a socket. The crate reads no clock, stores
+//! nothing and holds no policy.
 
 pub mod attr;
 pub mod block;

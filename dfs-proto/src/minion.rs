@@ -1,4 +1,4 @@
-//! Minions as the master knows them: who they are, that they live, what they hold, what to do.
+//! Messages between minions and the master: registration, heartbeats, block reports and orders.
 
 use crate::{
     block::ReplicaState,
@@ -6,201 +6,202 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Replicas in one page of a report, at the most.
+/// The maximum number of replicas in one report page.
 pub const REPORT_PAGE_MAX: usize = 8192;
 
-/// Whether a minion can be counted on.
+/// A minion's state according to the master's failure detector.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Liveness {
-    /// Beats arrive.
+    /// Heartbeats arrive on time.
     Alive,
-    /// Beats are late: no new blocks, reads prefer others, writers move on.
+    /// Heartbeats are late. The minion gets no new blocks, reads prefer other replicas, and writers
+    /// switch chains.
     Suspect,
-    /// Beats stopped long ago: its replicas count as lost.
+    /// Heartbeats have timed out. The minion's replicas count as lost.
     Dead,
 }
 
-/// A minion as clients see it.
+/// A minion's entry in the roster that clients receive.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MinionEntry {
-    /// Its number.
+    /// The minion's id.
     pub minion: MinionId,
-    /// Where it listens, best first for a client on `host`: a Unix socket comes before TCP.
+    /// The registered addresses. A client on `host` tries the Unix socket before TCP.
     pub addresses: Vec<String>,
-    /// The machine it runs on, for placement and for people.
+    /// The host name, for placement and display.
     pub host: String,
-    /// Whether it can be counted on.
+    /// The minion's liveness.
     pub liveness: Liveness,
 }
 
-/// A minion introduces itself, at its start and whenever the master does not know it.
+/// A minion's registration, sent at startup and whenever the master does not recognize it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Registration {
-    /// The file system on its disks; `None` when they are all new.
+    /// The file system id recorded on the disks; `None` if all are new.
     pub filesystem: Option<FilesystemId>,
-    /// Its number on its disks; `None` when they are all new.
+    /// The minion id recorded on the disks; `None` if all are new.
     pub minion: Option<MinionId>,
-    /// Where others reach it, in the form of [`crate::wire::Address`]: TCP first, then, for those
-    /// on the same host, its Unix socket.
+    /// Advertised addresses in [`crate::wire::Address`] syntax: TCP first, then the Unix socket for
+    /// local peers.
     pub addresses: Vec<String>,
-    /// The machine it runs on.
+    /// The host name.
     pub host: String,
-    /// Its rack, for placement; empty where there are none.
+    /// The rack, for placement; empty if not configured.
     pub rack: String,
-    /// Its build, for people.
+    /// The build version, for display.
     pub build: String,
-    /// Its disks.
+    /// The minion's disks.
     pub disks: Vec<DiskState>,
 }
 
-/// The master's answer to a registration.
+/// The master's reply to a registration.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Registered {
-    /// To be written on the minion's disks.
+    /// The file system id, which the minion records on its disks.
     pub filesystem: FilesystemId,
-    /// To be written on the minion's disks.
+    /// The minion id, which the minion records on its disks.
     pub minion: MinionId,
-    /// Milliseconds between beats.
+    /// Milliseconds between heartbeats.
     pub heartbeat_interval_ms: u32,
-    /// Beats and reports of this registration carry this; a later registration ends it.
+    /// Identifies this registration in heartbeats and reports. A later registration invalidates it.
     pub incarnation: u64,
 }
 
-/// One data directory.
+/// The state of one data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DiskState {
-    /// Its id.
+    /// The disk's id.
     pub disk: DiskId,
-    /// Where it is, for people.
+    /// The path, for display.
     pub path: String,
-    /// Bytes of its file system.
+    /// The size of the underlying file system in bytes.
     pub bytes_total: u64,
-    /// Bytes that blocks may still take: what is free, less the reserve.
+    /// Bytes available for blocks: the free space minus the reserve.
     pub bytes_free: u64,
     /// Bytes of block files.
     pub bytes_used: u64,
-    /// Blocks on it.
+    /// The number of blocks.
     pub blocks: u64,
-    /// Why it is out of service, if it is.
+    /// The reason why the disk is out of service, if it is.
     pub failed: Option<String>,
 }
 
-/// I live.
+/// A minion's periodic liveness and status message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Who.
+    /// The sender.
     pub minion: MinionId,
-    /// Of which registration.
+    /// The incarnation of its registration.
     pub incarnation: u64,
-    /// Its disks.
+    /// The minion's disks.
     pub disks: Vec<DiskState>,
-    /// By how many milliseconds it is late to read and verify again what it has.
+    /// Milliseconds by which scrubbing is behind schedule.
     pub scrub_late_ms: u64,
     /// The local file system of each disk, where known. Disks on the same one share its free space.
     pub volumes: Vec<(DiskId, u64)>,
-    /// Orders finished since the last beat that was answered.
+    /// Orders finished since the last acknowledged heartbeat.
     pub finished: Vec<Finished>,
-    /// Replicas that changed by themselves since the last beat that was answered: found damaged
-    /// (at most [`REPORT_PAGE_MAX`]; the rest comes in the next beats).
+    /// Replicas found damaged since the last acknowledged heartbeat. At most [`REPORT_PAGE_MAX`];
+    /// later heartbeats carry the rest.
     pub changed: Vec<ReplicaState>,
-    /// Blocks that went with a disk that failed.
+    /// Blocks lost with a failed disk.
     pub lost: Vec<BlockId>,
 }
 
-/// The master's answer to a beat.
+/// The master's reply to a heartbeat.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HeartbeatAnswer {
-    /// What to do. Repeated until it is reported finished.
+    /// Orders to execute. The master repeats each until it is reported finished.
     pub orders: Vec<Order>,
-    /// Sessions that are fenced: refuse their appends. Told for as long as their blocks are open.
+    /// Fenced sessions, whose appends the minion must reject. Listed while they have open blocks.
     pub fenced: Vec<SessionId>,
-    /// Whether to send a full report of what is held.
+    /// Whether the minion must send a full block report.
     pub report: bool,
 }
 
-/// A page of what a minion holds. Pages of one report follow each other in the order of block ids
-/// and are numbered from 0; what a finished report did not name, the minion does not have.
+/// A page of a minion's block report. Pages are numbered from 0 and ordered by block id. A replica
+/// missing from a complete report is not on the minion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Report {
-    /// Who.
+    /// The sender.
     pub minion: MinionId,
-    /// Of which registration.
+    /// The incarnation of its registration.
     pub incarnation: u64,
     /// Number of this page.
     pub page: u32,
-    /// Whether this is the last.
+    /// Whether this is the last page.
     pub last: bool,
     /// Replicas in the order of block ids.
     pub replicas: Vec<ReplicaState>,
 }
 
-/// Something for a minion to do. It may be carried out again, which changes nothing, but never after a
-/// later one, by (term, number), for the same block.
+/// A command from the master to a minion. Orders are idempotent, but must never run after an order
+/// with a higher (term, number) for the same block.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Order {
     /// The leader's term.
     pub term: u64,
-    /// The leader's count of orders.
+    /// The order's sequence number at the leader.
     pub number: u64,
-    /// Which block.
+    /// The block.
     pub block: BlockId,
-    /// What.
+    /// The operation.
     pub task: Task,
 }
 
-/// What to do with a block.
+/// An operation on a block.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Task {
-    /// End it at this length: cut what is longer, write the footer, sync. A replica that is shorter
-    /// answers so and stays as it is.
+    /// Seal the replica at this length: truncate, write the footer, and sync. A shorter replica is
+    /// reported and left unchanged.
     Seal {
-        /// Payload bytes.
+        /// The final length in payload bytes.
         length: u32,
     },
-    /// Refuse its writer from now on and say how far it goes (its writer died).
+    /// Fence the block's dead writer and report the replica's length.
     Measure,
     /// Remove the replica.
     Drop {
-        /// The placement that this ends ([`crate::block::BlockPlace::placement`]).
+        /// The placement version that this order ends ([`crate::block::BlockPlace::placement`]).
         placement: u32,
     },
-    /// Give back the space of dead bytes of a sealed block: of the whole pieces in these ranges, and
-    /// of those of all orders before. Whoever reads them is answered `Gone`. A damaged replica
-    /// answers so and stays as it is.
+    /// Free the whole pieces of a sealed block that lie in these ranges, or in those of earlier
+    /// orders. Reads of them then fail with `Gone`. A damaged replica is reported and left
+    /// unchanged.
     Punch {
-        /// Counts these orders of one block, from 1.
+        /// The number of this punch order for the block, starting at 1.
         count: u32,
-        /// Payload ranges `[start, end)`, in order, apart from each other: all that are dead for
-        /// good, those of earlier orders among them.
+        /// Sorted, disjoint payload ranges `[start, end)` of all permanently dead bytes, including
+        /// those of earlier orders.
         ranges: Vec<(u32, u32)>,
     },
-    /// Have a replica of this sealed block: copy it, piece by piece, from minions that have one, give
-    /// up what they have given up, sync it, and read it back from the disk before saying so.
+    /// Replicate a sealed block piece by piece from other minions, including its punched holes.
+    /// Sync the copy and read it back from disk before reporting success.
     Copy {
-        /// Whose the block was.
+        /// The session that wrote the block.
         session: SessionId,
-        /// Payload bytes.
+        /// The sealed length in payload bytes.
         length: u32,
-        /// Whether there is one other copy at the most: it makes less way for others.
+        /// Whether at most one other copy exists. An urgent copy yields less to foreground I/O.
         urgent: bool,
-        /// Who has it, with their addresses; the first to be asked first. None where what the minion
-        /// has is only to be read and told, if it is whole.
+        /// Source minions and their addresses, in order of preference. If empty, the minion only
+        /// verifies its own replica and reports it if intact.
         sources: Vec<(MinionId, Vec<String>)>,
     },
-    /// Copy these bytes, one after the other, into the order's block, which is a new one, on a
-    /// chain of minions that begins with this one, and say how far that goes.
+    /// Concatenate these ranges into the order's new block, on a chain that starts at this minion.
+    /// Report the resulting length.
     Compaction {
-        /// Whose the new block is.
+        /// The session that owns the new block.
         session: SessionId,
-        /// What goes into it; of sealed blocks that this minion has.
+        /// The ranges to copy, from sealed blocks on this minion.
         sources: Vec<BlockRange>,
-        /// The minions that have it besides, in write order, with their addresses.
+        /// The rest of the chain in write order, with addresses.
         chain: Vec<(MinionId, Vec<String>)>,
     },
 }
 
 impl Task {
-    /// What it is called, for people.
+    /// Returns the task's name, for display.
     pub fn name(&self) -> &'static str {
         match self {
             Task::Seal { .. } => "seal",
@@ -213,33 +214,33 @@ impl Task {
     }
 }
 
-/// Bytes of a block.
+/// A byte range of a block.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct BlockRange {
-    /// Which block.
+    /// The block.
     pub block: BlockId,
-    /// Offset in its payload of the first byte.
+    /// The payload offset of the first byte.
     pub start: u32,
-    /// Offset in its payload after the last byte.
+    /// The payload offset after the last byte.
     pub end: u32,
 }
 
 impl BlockRange {
-    /// How many bytes.
+    /// Returns the length in bytes.
     pub fn bytes(&self) -> u32 {
         self.end - self.start
     }
 }
 
-/// How an order ended.
+/// The result of an order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Finished {
     /// The order's term.
     pub term: u64,
     /// The order's number.
     pub number: u64,
-    /// Which block.
+    /// The block.
     pub block: BlockId,
-    /// The replica afterwards (`None`: there is none), or why it could not be done.
+    /// The replica's resulting state (`None` if there is no replica), or the error.
     pub outcome: Result<Option<ReplicaState>, String>,
 }

@@ -3,40 +3,40 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
-/// What a mount is doing.
+/// A snapshot of a mount's operations in flight.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MountReport {
-    /// The process.
+    /// The mount's process id.
     pub pid: u32,
     /// The version of the program.
     pub version: String,
-    /// Requests of programs that have no answer yet, the oldest first; not all, if they are many.
+    /// Outstanding application requests, oldest first; truncated if there are many.
     pub requests: Vec<Pending>,
-    /// How many there are.
+    /// The total number of outstanding requests.
     pub requests_total: u64,
-    /// What the mount itself waits for, the longest first; not all, if it is much.
+    /// The mount's own waits, longest first; truncated if there are many.
     pub waits: Vec<Pending>,
 }
 
-/// Something that is not done yet.
+/// An operation in flight.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Pending {
-    /// What, in words.
+    /// A description of the operation.
     pub what: String,
-    /// The inode that it is about, if it is about one.
+    /// The affected inode, if any.
     pub inode: Option<u64>,
-    /// For how long, in seconds.
+    /// The age in seconds.
     pub seconds: f64,
 }
 
-/// How the names begin (in the abstract namespace of Unix sockets) that processes listen at which
-/// serve the mount with this device number, `major:minor`. The number of a mount that is gone is soon
-/// that of another, and its process may still be there.
+/// Returns the prefix of the abstract Unix socket names for the mount with device number
+/// `major:minor`. Several processes may match: a device number is soon reused, while the old
+/// mount's process may still run.
 pub fn socket_names(device: &str) -> String {
     format!("dfs/mount/{device}/")
 }
 
-/// The name that a process listens at. It goes away with the process, however that ends.
+/// Returns the abstract socket name of one process. The name disappears however the process ends.
 pub fn socket_name(device: &str, pid: u32) -> String {
     format!("{}{pid}", socket_names(device))
 }

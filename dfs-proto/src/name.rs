@@ -1,7 +1,7 @@
-//! File names and paths: any bytes but `/` and NUL, valid by construction.
+//! Validated file names: any bytes except `/` and NUL.
 //!
-//! Names are bytes and not text, as POSIX has them: a name that is not UTF-8 is kept as it is and
-//! only printed with escapes.
+//! As in POSIX, names are bytes and not text. A name that is not UTF-8 is stored unchanged, and
+//! escaped only for display.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
@@ -16,7 +16,7 @@ pub const TARGET_BYTES_MAX: usize = 4095;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Box<[u8]>);
 
-/// Why some bytes are no name.
+/// The reason why a name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum NameError {
     /// Longer than [`NAME_BYTES_MAX`].
@@ -30,7 +30,7 @@ pub enum NameError {
 }
 
 impl Name {
-    /// The name of these bytes, if they can be one.
+    /// Validates `bytes` as a name.
     pub fn new(bytes: &[u8]) -> Result<Name, NameError> {
         if bytes.len() > NAME_BYTES_MAX {
             return Err(NameError::TooLong(bytes.len()));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wire_cannot_bring_a_name_that_new_would_refuse() {
+    fn deserialising_rejects_an_invalid_name() {
         let wire = postcard::to_allocvec(&serde_bytes_of(b"a/b")).expect("serialises");
         assert!(postcard::from_bytes::<Name>(&wire).is_err());
     }

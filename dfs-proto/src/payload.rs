@@ -1,20 +1,20 @@
-//! Bulk bytes as an ordinary argument or answer of a tarpc call.
+//! Passes bulk bytes in tarpc arguments and replies without copying them into the message.
 //!
-//! While a codec encodes or decodes one message it opens a scope ([`beside`], [`from_beside`]) on
-//! its thread; payloads that are serialised inside the scope leave only their length in the message
-//! and are handed to the codec untouched. The scope covers one synchronous call of the serialiser
-//! and nothing else. Outside of it, and up to [`INLINE_BYTES_MAX`], the bytes stand in the message.
+//! The codec opens a thread-local scope ([`beside`], [`from_beside`]) around one synchronous call
+//! of the serialiser. Within the scope, a payload writes only its length into the message and hands
+//! its bytes to the codec. Outside the scope, or up to [`INLINE_BYTES_MAX`], the bytes are
+//! serialised inline.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::{cell::RefCell, collections::VecDeque};
 
-/// Payloads of at most this many bytes are copied into the message: one more copy costs less there
-/// than one more buffer and one more slice of a vectored write.
+/// Payloads up to this size are copied into the message. That is cheaper than an extra buffer and
+/// an extra slice in a vectored write.
 pub const INLINE_BYTES_MAX: usize = 4096;
 
-/// Bytes that ride beside the message they belong to: the codec of [`crate::wire`] hangs them
-/// behind the serialised message untouched. Any other serialiser writes them inline.
+/// Bytes sent out of line: the codec of [`crate::wire`] appends them unchanged after the message.
+/// Any other serialiser writes them inline.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Payload(pub Bytes);
 
@@ -30,23 +30,23 @@ impl From<Bytes> for Payload {
     }
 }
 
-/// Bytes that leave as many slices and arrive as one: what a reader gets of a block whose pieces lie
-/// apart in the sender's memory. Rides beside the message as one payload.
+/// A payload sent from several slices and received as one. Used for reads whose pieces are
+/// scattered in the sender's memory.
 #[derive(Clone, Default)]
 pub struct Gathered(pub Vec<Bytes>);
 
 impl Gathered {
-    /// Bytes in all.
+    /// Returns the total length in bytes.
     pub fn len(&self) -> usize {
         self.0.iter().map(Bytes::len).sum()
     }
 
-    /// Whether there are none.
+    /// Whether all slices are empty.
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(Bytes::is_empty)
     }
 
-    /// All of them in one; copied where they are not yet.
+    /// Returns the bytes as one buffer, copying only if there are several slices.
     pub fn joined(mut self) -> Bytes {
         match self.0.len() {
             1 => self.0.swap_remove(0),
@@ -69,7 +69,7 @@ impl std::fmt::Debug for Gathered {
     }
 }
 
-/// A payload as it stands in a serialised message.
+/// The serialised form of a payload.
 #[derive(Serialize, Deserialize)]
 enum Form {
     Inline(Bytes),
@@ -81,8 +81,8 @@ thread_local! {
     static IN: RefCell<Option<VecDeque<Bytes>>> = const { RefCell::new(None) };
 }
 
-/// Runs `serialise`; payloads that it meets and that are too large to stand in the message are
-/// appended to `payloads`, in order, each as its slices.
+/// Runs `serialise`, and appends each out-of-line payload to `payloads` as a list of slices, in
+/// order.
 pub(crate) fn beside<R>(payloads: &mut Vec<Vec<Bytes>>, serialise: impl FnOnce() -> R) -> R {
     OUT.set(Some(std::mem::take(payloads)));
     let result = serialise();
@@ -90,8 +90,8 @@ pub(crate) fn beside<R>(payloads: &mut Vec<Vec<Bytes>>, serialise: impl FnOnce()
     result
 }
 
-/// Runs `deserialise`, which takes its payloads from the front of `payloads`; what it leaves there
-/// had no place in the message.
+/// Runs `deserialise`, which takes payloads from the front of `payloads`. Any that remain were not
+/// referenced by the message.
 pub(crate) fn from_beside<R>(payloads: &mut VecDeque<Bytes>, deserialise: impl FnOnce() -> R) -> R {
     IN.set(Some(std::mem::take(payloads)));
     let result = deserialise();
@@ -104,7 +104,7 @@ fn put<S: serde::Serializer>(slices: &[Bytes], serializer: S) -> Result<S::Ok, S
     let bytes: usize = slices.iter().map(Bytes::len).sum();
     let len = u32::try_from(bytes)
         .map_err(|_| serde::ser::Error::custom("a payload of 4 GiB or more"))?;
-    let hung = bytes > INLINE_BYTES_MAX
+    let out_of_line = bytes > INLINE_BYTES_MAX
         && OUT.with_borrow_mut(|out| match out {
             Some(payloads) => {
                 payloads.push(slices.to_vec());
@@ -112,7 +112,7 @@ fn put<S: serde::Serializer>(slices: &[Bytes], serializer: S) -> Result<S::Ok, S
             }
             None => false,
         });
-    match (hung, slices) {
+    match (out_of_line, slices) {
         (true, _) => Form::Beside(len).serialize(serializer),
         (false, [one]) => Form::Inline(one.clone()).serialize(serializer),
         (false, many) => Form::Inline(many.concat().into()).serialize(serializer),
@@ -130,11 +130,9 @@ fn take<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::E
     match next {
         Some(bytes) if u32::try_from(bytes.len()) == Ok(len) => Ok(bytes),
         Some(_) => Err(D::Error::custom(
-            "a payload of another length than announced",
+            "a payload's length differs from the announced length",
         )),
-        None => Err(D::Error::custom(
-            "a payload that did not come with the message",
-        )),
+        None => Err(D::Error::custom("a payload of the message is missing")),
     }
 }
 
@@ -171,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn outside_a_scope_the_bytes_stand_in_the_message() {
+    fn payloads_are_inline_outside_a_scope() {
         let text = postcard::to_stdvec(&large()).expect("serialises");
         assert!(text.len() > INLINE_BYTES_MAX);
         assert_eq!(postcard::from_bytes::<Payload>(&text), Ok(large()));
     }
 
     #[test]
-    fn inside_a_scope_only_large_ones_are_hung_beside() {
+    fn only_large_payloads_go_out_of_line_inside_a_scope() {
         let message = (large(), Payload(Bytes::from_static(b"small")), large());
         let mut beside_it = Vec::new();
         let text = beside(&mut beside_it, || postcard::to_stdvec(&message)).expect("serialises");

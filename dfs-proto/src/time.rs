@@ -1,4 +1,4 @@
-//! Moments as files carry them. A value that is handed in; nobody here reads a clock.
+//! File timestamps with nanosecond precision. Callers supply the time; this module reads no clock.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,8 +28,7 @@ impl Timestamp {
         i128::from(self.seconds) * i128::from(NANOS_PER_SECOND) + i128::from(self.nanos)
     }
 
-    /// The moment that many nanoseconds after the epoch (before it, if negative); the ends of the
-    /// representable time where it would lie beyond them.
+    /// Converts signed nanoseconds since the epoch, saturating at the representable range.
     pub fn from_nanos(nanos: i128) -> Timestamp {
         let second = i128::from(NANOS_PER_SECOND);
         let seconds = nanos

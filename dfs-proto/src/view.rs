@@ -1,4 +1,4 @@
-//! What a reader gets to see: the content of a file, the entries of a directory, free space.
+//! Replies to metadata reads: file contents and layouts, directory listings, and free space.
 
 use crate::{
     attr::{Attr, FileKind},
@@ -10,103 +10,105 @@ use crate::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Extents in one answer, at the most: of a file that was overwritten here and there a reader may want one
-/// only, and others wait while the master looks for more.
+/// The maximum number of extents in one reply. A reader of a fragmented file may need only one, and
+/// other requests wait while the master collects more.
 pub const EXTENTS_PER_ANSWER_MAX: usize = 512;
 
-/// Extents in one answer about a part that is about to be read, at the most: all of that part are told at once where
-/// there are no more, because the file may have changed before a second answer.
+/// The maximum number of extents in a reply for a range about to be read. Up to this limit one
+/// reply covers the whole range, because the file could change between two replies.
 pub const EXTENTS_PER_READ_MAX: usize = 16_384;
 
-/// Extents in one commit, at the most.
+/// The maximum number of extents in one commit.
 pub const EXTENTS_PER_COMMIT_MAX: usize = 4096;
 
-/// Entries in one answer of `readdir`, at the most.
+/// The maximum number of entries in one `readdir` reply.
 pub const ENTRIES_PER_ANSWER_MAX: u32 = 4096;
 
-/// A file as it is at one moment.
+/// A consistent snapshot of a file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct View {
-    /// Its attributes.
+    /// The attributes.
     pub attr: Attr,
-    /// Its bytes, or where they are.
+    /// The inline bytes or the layout.
     pub content: Content,
 }
 
-/// The bytes of a file, or where they are.
+/// A file's inline bytes, or the location of its bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Content {
-    /// All of them; shorter than the size where the rest is zeros. A file has either inline bytes
-    /// or extents, never both.
+    /// The whole content; any remainder up to the file size is zeros. A file has either inline
+    /// bytes or extents, never both.
     Inline(Bytes),
-    /// Where they are. What no extent covers is a hole and reads as zeros.
+    /// The layout. A range without an extent is a hole and reads as zeros.
     Extents(Layout),
 }
 
-/// Where the bytes of a part of a file are.
+/// The extents and block locations of a file range.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Layout {
     /// Extents in file order, without overlap.
     pub extents: Vec<Extent>,
-    /// The blocks that they name, each once.
+    /// The referenced blocks, without duplicates.
     pub blocks: Vec<BlockPlace>,
-    /// Where the layout begins: what is before is not told.
+    /// The file offset at which the layout starts.
     pub from: u64,
-    /// The layout is complete up to here (`u64::MAX` where nothing follows); ask again from here for more.
+    /// The offset up to which the layout is complete, and at which the next request continues.
+    /// `u64::MAX` if nothing follows.
     pub until: u64,
 }
 
-/// Where a listing goes on. 0 is the beginning; `.` and `..` are the mount's to add.
+/// A resume position in a directory listing; 0 is the start. The mount adds `.` and `..`.
 pub type Cookie = u64;
 
 /// An entry of a directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Entry {
-    /// Where a listing goes on after it. Stays valid whatever comes and goes meanwhile.
+    /// The position after this entry. Stays valid while entries are added and removed.
     pub cookie: Cookie,
-    /// Its name.
+    /// The entry's name.
     pub name: Name,
-    /// What it names.
+    /// The entry's inode.
     pub inode: InodeId,
-    /// What that is.
+    /// The inode's file type.
     pub kind: FileKind,
-    /// The attributes, where they were asked for.
+    /// The attributes, if requested.
     pub attr: Option<Attr>,
 }
 
-/// A part of a directory.
+/// One page of a directory listing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Listing {
     /// Entries in the order of their cookies.
     pub entries: Vec<Entry>,
-    /// Whether nothing follows.
+    /// Whether this is the last page.
     pub complete: bool,
-    /// The cookie that the next new name gets. Who reads a directory to its end ends there, whatever is made in it
-    /// meanwhile.
+    /// The cookie that the next new entry will get. A reader stops there, so concurrent creations
+    /// cannot prolong its listing.
     pub next: Cookie,
 }
 
-/// Space and inodes, for statfs(2). Bytes are counted in one copy: what an application can store.
+/// Space and inode counts for statfs(2). Bytes are logical: replication is already accounted for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Space {
-    /// Bytes of files that would fit in all.
+    /// The total capacity for file data.
     pub bytes_total: u64,
-    /// Bytes of files that still fit.
+    /// Bytes that can still be written (`f_bavail`).
     pub bytes_free: u64,
-    /// Bytes of all that nothing takes; fewer fit where something outside is used up first.
+    /// The unused part of `bytes_total` (`f_bfree`). Less may fit if an outer quota or the cluster
+    /// fills first.
     pub bytes_spare: u64,
     /// Inodes in use.
     pub inodes_used: u64,
-    /// Inodes that can still be made.
+    /// Inodes that can still be created.
     pub inodes_free: u64,
-    /// The directory whose quota is what ends the bytes first, if one does, and its limit.
+    /// The directory and limit of the quota that bounds `bytes_free`, if any.
     pub quota: Option<(InodeId, u64)>,
 }
 
-/// What may be stored in and below a directory; `None` is without end.
+/// Quota limits for a directory's subtree; `None` is unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Limits {
-    /// Stored bytes, in one copy: holes do not count.
+    /// Stored bytes per copy, excluding holes.
     pub bytes: Option<u64>,
     /// Inodes, the directory itself included.
     pub inodes: Option<u64>,

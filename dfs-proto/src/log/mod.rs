@@ -1,5 +1,4 @@
-//! The master's log as others than the master know it: its records, as they stand in its segments,
-//! and what is said of the keepsakes that minions have of it.
+//! The record format of the master's log, and the messages that replicate it to standby minions.
 
 pub mod record;
 mod standby;

@@ -1,9 +1,9 @@
-//! Records of the log: how one looks in a segment, and how a good one is told from anything else.
+//! The on-disk format of the master's log: encodes and validates records and segment headers.
 //!
 //! ```text
 //!  0  magic "dfsR"                 4   little-endian throughout
 //!  4  crc32c of bytes 8 to the end of the payload
-//!  8  crc of the record before (of the segment's header for the first one)
+//!  8  crc of the previous record (of the segment's header for the first one)
 //! 12  length of the payload        4
 //! 16  sequence of the segment      4
 //! 20  crc of the segment's header  4
@@ -15,15 +15,16 @@
 //! 56  payload, then zeros up to a multiple of 8
 //! ```
 //!
-//! A record is good if magic, sequence, lengths and checksum are right: it was written by this
-//! segment's present life, whole. It belongs to the log if besides it names the record before it.
-//! What a recycled segment still holds of its earlier life fails the sequence, and what a cut tail
-//! left behind fails the chain, so neither has to be wiped. Payloads have bytes that users chose, small
-//! files among them: nobody can make a record of those, because he does not know the checksum of the
-//! header, which is made of all that was logged before it.
+//! A record is valid if its magic, sequence, lengths and checksum match: it was written completely,
+//! in the segment's current generation. It belongs to the log if it also carries its predecessor's
+//! checksum. Leftovers in a recycled segment fail the sequence check, and those of a cut tail break
+//! the chain. Neither has to be wiped.
 //!
-//! A segment of a log begins with 64 bytes of its own, [`SegmentHeader`]. Both stand here, and not
-//! with the master, because keepers are sent the log as it stands in its segments.
+//! Payloads contain user data, including small files. A user cannot forge a record there, because
+//! the segment header's checksum depends on everything logged before it.
+//!
+//! Each segment begins with a 64-byte [`SegmentHeader`]. The format lives in this crate because
+//! standby minions receive the log as raw segment bytes.
 
 use crate::{checksum::Crc32c, id::FilesystemId};
 
@@ -35,13 +36,13 @@ const MAGIC: [u8; 4] = *b"dfsR";
 /// Bytes of a segment before its records.
 pub const SEGMENT_HEADER_BYTES: u32 = 64;
 const SEGMENT_MAGIC: [u8; 8] = *b"dfsLog2\n";
-/// Its records have 0 for the checksum of the header.
+/// The magic of older segments, whose records store 0 as the header checksum.
 const UNMARKED_MAGIC: [u8; 8] = *b"dfsLog1\n";
 
-/// What a record says.
+/// The type of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// An entry without commands, as a new leader logs it.
+    /// An entry without commands, logged by a new leader.
     Blank,
     /// An entry of commands.
     Commands,
@@ -49,12 +50,12 @@ pub enum Kind {
     Membership,
     /// Not an entry: all entries after `index` are void.
     Truncate,
-    /// Not an entry: tells only how far the log is synced.
+    /// Not an entry: only records how far the log is synced.
     Mark,
 }
 
 impl Kind {
-    /// Whether it takes an index of the log.
+    /// Whether the record occupies a log index.
     pub fn is_entry(self) -> bool {
         matches!(self, Kind::Blank | Kind::Commands | Kind::Membership)
     }
@@ -82,7 +83,7 @@ impl Kind {
     }
 }
 
-/// Which entry: what Raft calls a log id.
+/// The Raft log id of an entry.
 #[derive(
     Clone,
     Copy,
@@ -96,22 +97,22 @@ impl Kind {
     serde::Deserialize,
 )]
 pub struct Place {
-    /// Term of the leader that logged it.
+    /// The term of the leader that logged the entry.
     pub term: u64,
-    /// That leader.
+    /// That leader's id.
     pub node: u32,
-    /// Its index.
+    /// The log index.
     pub index: u64,
 }
 
 impl Place {
-    /// Whether there can be such an entry: they are counted from 1, and there is always a next one.
+    /// Whether the index is valid: indexes start at 1 and must have a successor.
     pub fn is_possible(&self) -> bool {
         (1..u64::MAX).contains(&self.index)
     }
 }
 
-/// A byte of the log: which segment, and the offset in it.
+/// A byte position in the log: segment and offset.
 #[derive(
     Clone,
     Copy,
@@ -145,47 +146,48 @@ impl Spot {
     }
 }
 
-/// The life of a segment that a record was written in: files are used again.
+/// The generation of a segment file. Files are recycled, so each record names its generation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Life {
     /// Sequence of the segment.
     pub segment: u32,
-    /// Checksum of its header.
+    /// Checksum of the segment's header.
     pub mark: u32,
 }
 
 /// A record without its payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// What it says.
+    /// The record type.
     pub kind: Kind,
-    /// Which entry; for a truncation the last that stays, for a mark the last before it.
+    /// The entry's log id. For a truncation, the last retained entry; for a mark, the preceding
+    /// entry.
     pub place: Place,
-    /// Where it was written.
+    /// The segment generation that the record was written in.
     pub life: Life,
-    /// Checksum of the record before.
+    /// Checksum of the previous record.
     pub before: u32,
-    /// Up to where the log was known to be synced when this was written.
+    /// The log's known synced position when the record was written.
     pub synced: Spot,
 }
 
-/// A good record found in a buffer.
+/// A valid record parsed from a buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Found<'a> {
-    /// Its header.
+    /// The header.
     pub header: Header,
-    /// Its checksum, which the next one names.
+    /// The checksum, which the next record repeats.
     pub crc: u32,
-    /// Its payload.
+    /// The payload.
     pub payload: &'a [u8],
 }
 
-/// Bytes that a record with a payload of this length takes.
+/// Returns the padded size of a record with this payload length.
 pub fn record_bytes(payload: usize) -> usize {
     (RECORD_HEADER_BYTES + payload).next_multiple_of(8)
 }
 
-/// Appends a record to `into`; answers its checksum.
+/// Appends a record to `into` and returns its checksum.
 pub fn write_record(into: &mut Vec<u8>, header: &Header, payload: &[u8]) -> u32 {
     let length = u32::try_from(payload.len()).expect("an entry is far below 4 GiB");
     let mut head = [0u8; RECORD_HEADER_BYTES];
@@ -216,15 +218,15 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// Bytes of the record that begins here, as its header says; `None` while that has not all come, or
-/// where it is none. Nothing is known to be right of it yet.
+/// Returns the unverified record size that the header at the start of `bytes` claims. Returns
+/// `None` if the header is incomplete or has the wrong magic.
 pub fn announced_bytes(bytes: &[u8]) -> Option<usize> {
     let head = bytes.get(..RECORD_HEADER_BYTES)?;
     let length = usize::try_from(u32_at(head, 12)).ok()?;
     (head[0..4] == MAGIC).then(|| record_bytes(length))
 }
 
-/// The record at the beginning of `bytes`, if it is a good one of this segment's life.
+/// Parses the record at the start of `bytes`, if it is valid in generation `life`.
 pub fn read_record(bytes: &[u8], life: Life) -> Option<Found<'_>> {
     let head = bytes.get(..RECORD_HEADER_BYTES)?;
     if head[0..4] != MAGIC || (u32_at(head, 16), u32_at(head, 20)) != (life.segment, life.mark) {
@@ -257,20 +259,20 @@ pub fn read_record(bytes: &[u8], life: Life) -> Option<Found<'_>> {
 /// The header of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentHeader {
-    /// Counts the segments.
+    /// The segment's sequence number.
     pub sequence: u32,
-    /// Bytes of the file.
+    /// The file size in bytes.
     pub bytes: u32,
-    /// Checksum of the last record of the segment before; 0 for the first.
+    /// Checksum of the previous segment's last record; 0 in the first segment.
     pub before: u32,
     /// The file system.
     pub filesystem: FilesystemId,
-    /// Its records have the checksum of this. Those of builds before December 2026 do not.
+    /// Whether records carry this header's checksum. Builds before December 2026 omitted it.
     pub marks: bool,
 }
 
 impl SegmentHeader {
-    /// What its records are known by, where its checksum is `crc`.
+    /// Returns the generation that the segment's records carry, given the header's checksum.
     pub fn life(&self, crc: u32) -> Life {
         Life {
             segment: self.sequence,
@@ -278,7 +280,7 @@ impl SegmentHeader {
         }
     }
 
-    /// Its bytes, and its checksum, which the first record names.
+    /// Returns the encoded header and its checksum, which the first record repeats.
     pub fn encode(&self) -> ([u8; 64], u32) {
         let mut head = [0u8; 64];
         let magic = if self.marks {
@@ -296,7 +298,7 @@ impl SegmentHeader {
         (head, crc)
     }
 
-    /// The header in these bytes and its checksum, if it is a good one.
+    /// Returns the decoded header and its checksum, if the bytes are valid.
     pub fn decode(head: &[u8]) -> Option<(SegmentHeader, u32)> {
         let head: &[u8; 64] = head.get(..64)?.try_into().ok()?;
         let word = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
@@ -360,7 +362,7 @@ mod tests {
     const GOLDEN_CRC: u32 = 1_181_767_974;
 
     #[test]
-    fn reads_what_was_written_and_nothing_else() {
+    fn records_round_trip_and_damaged_ones_are_rejected() {
         let mut bytes = Vec::new();
         let crc = write_record(&mut bytes, &sample(), b"hello");
         assert_eq!(bytes.len(), record_bytes(5));

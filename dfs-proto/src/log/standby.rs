@@ -1,8 +1,7 @@
-//! Keepsakes: a copy of a master's log and of a snapshot, on a minion, for the day on which the
-//! master's machine is lost.
+//! Messages that replicate the master's log and snapshot to standby minions for disaster recovery.
 //!
-//! The minion asks: it says what it has and is answered with what comes next. So it is always known
-//! how far each is, an answer that is lost is given again, and the master dials nobody.
+//! The minion pulls: it reports its position and receives the next part. The master thus knows each
+//! copy's lag, repeats a lost reply, and never opens a connection.
 
 use crate::{
     id::{FilesystemId, MinionId},
@@ -11,132 +10,132 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Bytes of the log, or of a snapshot, in one answer at the most.
+/// The maximum number of log or snapshot bytes in one reply.
 pub const STANDBY_PART_MAX: u32 = 256 << 10;
 
-/// A place in a snapshot that is on its way.
+/// A position in a snapshot transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StreamSpot {
-    /// Which snapshot: the master numbers them.
+    /// The snapshot's number, assigned by the master.
     pub stream: u64,
-    /// Bytes of it before this place.
+    /// The byte offset in the snapshot.
     pub offset: u64,
 }
 
-/// What a keeper has.
+/// The contents and position of a standby copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Kept {
-    /// The boot of the last master that it followed.
+    /// The epoch of the last master that the copy followed.
     pub epoch: u64,
-    /// The entry that its snapshot is as of; 0 while none has arrived.
+    /// The log index of the snapshot; 0 until one has arrived.
     pub snapshot: u64,
-    /// Bytes of that.
+    /// The snapshot's size in bytes.
     pub snapshot_bytes: u64,
-    /// The oldest segment that it has.
+    /// The oldest stored segment.
     pub oldest: u32,
-    /// It has every record of the log before this.
+    /// The copy has every record before this position.
     pub end: Spot,
-    /// Checksum of the last of them.
+    /// Checksum of the last complete record.
     pub chain: u32,
-    /// Index of the last entry among them; 0 before the first.
+    /// Index of the last complete entry; 0 before the first.
     pub index: u64,
-    /// Bytes of a record after `end` that has not arrived as a whole.
+    /// Bytes of a partly received record after `end`.
     pub beyond: u32,
-    /// Bytes of log that it has.
+    /// Bytes of log stored.
     pub log_bytes: u64,
-    /// A snapshot that is on its way to it.
+    /// The position of a snapshot transfer in progress.
     pub arriving: Option<StreamSpot>,
 }
 
-/// A minion asks what comes next.
+/// A minion's request for the next part of its standby copy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Keep {
-    /// Who.
+    /// The requesting minion.
     pub minion: MinionId,
-    /// Of which registration.
+    /// The incarnation of its registration.
     pub incarnation: u64,
-    /// What it has; `None` for nothing that is of use.
+    /// The state of its copy; `None` if it has no usable one.
     pub have: Option<Kept>,
 }
 
 /// A part of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SnapshotPart {
-    /// The entry that it is as of.
+    /// The log index of the snapshot.
     pub index: u64,
-    /// The segment with the entry after that: older ones are not needed beside it.
+    /// The segment with the next entry; the snapshot makes older segments obsolete.
     pub oldest: u32,
-    /// Which stream, and where in it these bytes belong.
+    /// The stream and offset of these bytes.
     pub at: StreamSpot,
-    /// The bytes: of the stream of rows of docs/on-disk.md.
+    /// Bytes of the row stream described in docs/on-disk.md.
     pub bytes: Payload,
-    /// Whether these are the last.
+    /// Whether this is the last part.
     pub last: bool,
 }
 
-/// The master's answer.
+/// The master's reply to a [`Keep`] request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Keeping {
-    /// Nothing new: ask again.
+    /// There is no new data; the minion polls again.
     Nothing,
-    /// Others keep one: remove what you have.
+    /// Other minions hold the standby copies; this minion must delete its own.
     Others,
-    /// What comes next in the log, as it stands in its segment.
+    /// The next raw segment bytes of the log.
     Log {
-        /// The boot of the master that says so.
+        /// The master's epoch.
         epoch: u64,
-        /// What was there before is void: it is not of this log, or too far behind.
+        /// The existing copy is void: it belongs to another log, or is too far behind.
         anew: bool,
-        /// Where the bytes belong; at offset 0 a segment begins.
+        /// The position of the bytes; offset 0 starts a new segment.
         at: Spot,
-        /// The bytes; at offset 0 with the whole header of the segment.
+        /// The bytes; at offset 0 they include the whole segment header.
         bytes: Payload,
     },
-    /// What comes next of a snapshot.
+    /// The next part of a snapshot.
     Snapshot {
-        /// The boot of the master that says so.
+        /// The master's epoch.
         epoch: u64,
         /// The part.
         part: SnapshotPart,
     },
 }
 
-/// A keepsake, for who recovers from it.
+/// The description of a standby copy, for recovery.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StandbyCopy {
     /// The file system.
     pub filesystem: FilesystemId,
-    /// What it has.
+    /// The copy's contents and position.
     pub kept: Kept,
-    /// Milliseconds since the master was heard last.
+    /// Milliseconds since the last contact with the master.
     pub age_ms: u64,
-    /// Why it is of no use, if that is known.
+    /// The reason why the copy is unusable, if known.
     pub damage: Option<String>,
 }
 
-/// A file of a keepsake.
+/// A file of a standby copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum StandbyFile {
-    /// Its snapshot.
+    /// The snapshot.
     Snapshot,
     /// A segment of the log.
     Segment(u32),
 }
 
-/// A keepsake, for people.
+/// The status of a standby copy, for display.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StandbyStatus {
-    /// On which minion.
+    /// The minion that holds the copy.
     pub minion: MinionId,
-    /// On which machine.
+    /// The minion's host.
     pub host: String,
-    /// Whether a master can be recovered from it: it has a snapshot, and the log since.
+    /// Whether the copy can recover a master: it has a snapshot and the log after it.
     pub whole: bool,
-    /// Entries of the synced log that it does not have.
+    /// The number of synced log entries that the copy lacks.
     pub behind: u64,
-    /// Milliseconds for which the oldest of those has waited.
+    /// The age of the oldest missing entry, in milliseconds.
     pub behind_ms: u64,
-    /// Bytes that it takes.
+    /// The copy's size in bytes.
     pub bytes: u64,
 }
 

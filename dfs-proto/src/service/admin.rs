@@ -1,4 +1,5 @@
-//! `dfs` -> master: how are you, and where is what.
+//! The master's admin RPC service, used by `dfs`: status, quotas, policies, drains, checks and
+//! backups.
 
 use crate::{
     attr::Attr,
@@ -15,82 +16,83 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Something that a person should know about.
+/// A problem that needs an operator's attention.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alarm {
-    /// What is wrong, in one sentence.
+    /// The problem, in one sentence.
     pub what: String,
-    /// What can be done about it, in one sentence.
+    /// The remedy, in one sentence.
     pub remedy: String,
 }
 
-/// A minion, for people.
+/// A minion's status, for display.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MinionStatus {
-    /// Its number.
+    /// The minion's id.
     pub minion: MinionId,
-    /// The machine it runs on.
+    /// The host name.
     pub host: String,
-    /// Its rack; empty where there are none.
+    /// The rack; empty if not configured.
     pub rack: String,
-    /// Where it listens.
+    /// The listen addresses.
     pub addresses: Vec<String>,
-    /// Whether it can be counted on.
+    /// The minion's liveness.
     pub liveness: Liveness,
     /// Whether a heartbeat has arrived. A restarted master presumes its minions alive before that.
     pub confirmed: bool,
-    /// Milliseconds since its last beat.
+    /// Milliseconds since the last heartbeat.
     pub heartbeat_age_ms: u64,
-    /// Milliseconds since it registered.
+    /// Milliseconds since registration.
     pub up_ms: u64,
-    /// Its disks.
+    /// The minion's disks.
     pub disks: Vec<DiskState>,
-    /// By how many milliseconds it is late to read and verify again what it has.
+    /// Milliseconds by which scrubbing is behind schedule.
     pub scrub_late_ms: u64,
-    /// Replicas that it should have.
+    /// The number of replicas assigned to the minion.
     pub replicas: u64,
-    /// It is being drained: it gets no more blocks, and what it has is copied to others.
+    /// Whether the minion is draining: it gets no new blocks, and its replicas are copied
+    /// elsewhere.
     pub drains: bool,
-    /// Its build.
+    /// The build version.
     pub build: String,
 }
 
-/// A session, for people.
+/// A session's status, for display.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SessionStatus {
-    /// Its id.
+    /// The session's id.
     pub session: SessionId,
-    /// The machine it runs on.
+    /// The client's host name.
     pub host: String,
-    /// What it is.
+    /// The client's description of itself.
     pub purpose: String,
-    /// Milliseconds since its last sign of life.
+    /// Milliseconds since the last renewal.
     pub renewed_age_ms: u64,
-    /// Inodes that it holds open.
+    /// The number of inodes held open.
     pub open_inodes: u64,
-    /// Calls of the master since it started, by their names; changes by theirs.
+    /// Call counts since the master started, by method name; changes are counted by variant name.
     pub calls: BTreeMap<String, u64>,
 }
 
-/// The making of copies that are missing, since the master started.
+/// Re-replication progress since the master started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RepairProgress {
-    /// Blocks that want a copy which can be made.
+    /// Under-replicated blocks for which a copy is possible.
     pub wanting: u64,
-    /// Blocks that have all copies, and are to be in a better place.
+    /// Fully replicated blocks that are due to move to a better placement.
     pub moving: u64,
-    /// Copies that are being made, of all those.
+    /// Copies in progress, of both kinds.
     pub under_way: u64,
-    /// Copies that were made.
+    /// Completed copies.
     pub copies: u64,
-    /// Bytes in them.
+    /// Bytes in the completed copies.
     pub bytes: u64,
-    /// Attempts that came to nothing; each was or is made again.
+    /// Failed attempts; each is retried.
     pub failures: u64,
-    /// Bytes copied a second, by the last minute.
+    /// Bytes copied per second over the last minute.
     pub bytes_per_s: u64,
-    /// About how long those that want a copy or a better place will take at this rate; `None` while
-    /// nothing is copied.
+    /// Estimated time for all pending copies and moves at this rate; `None` while nothing is being
+    /// copied.
     pub left_ms: Option<u64>,
 }
 
@@ -107,75 +109,76 @@ pub struct Status {
     pub space: Space,
     /// Copies that a new block gets now.
     pub copies: u32,
-    /// Copies without which nothing is written.
+    /// The minimum number of copies for a write.
     pub copies_min: u32,
-    /// The minions, in the order of their numbers.
+    /// The minions, ordered by id.
     pub minions: Vec<MinionStatus>,
-    /// The sessions, in the order of their ids.
+    /// The sessions, ordered by id.
     pub sessions: Vec<SessionStatus>,
-    /// Blocks in all.
+    /// The total number of blocks.
     pub blocks: u64,
-    /// Blocks with fewer good copies than they should have, by how many are left: `[0]` counts
-    /// those with none, `[1]` those with one, and so on.
+    /// Under-replicated blocks by number of good copies: `[0]` counts those with none, `[1]` those
+    /// with one, and so on.
     pub under_replicated: Vec<u64>,
-    /// What is done about them.
+    /// The progress of re-replication.
     pub repairs: RepairProgress,
     /// Replicas known to be damaged.
     pub damaged_replicas: u64,
-    /// Whether the survey behind `endangered` has gone over all blocks since the master started.
+    /// Whether the survey behind `under_replicated` has covered all blocks since the master
+    /// started.
     pub surveyed: bool,
     /// Last log index, applied index, synced index.
     pub log: (u64, u64, u64),
-    /// What a person should know about.
+    /// Problems that need an operator's attention.
     pub alarms: Vec<Alarm>,
-    /// Where copies of the log are kept, in the order of the minions.
+    /// The standby copies of the log, ordered by minion.
     pub standby_copies: Vec<StandbyStatus>,
 }
 
-/// A quota, for people.
+/// A quota's status, for display.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct QuotaStatus {
-    /// The directory that has it.
+    /// The directory with the quota.
     pub directory: InodeId,
-    /// Where that is now; empty if it has no name any more.
+    /// The directory's current path; empty if it was unlinked.
     pub path: Bytes,
-    /// What it allows.
+    /// The limits.
     pub limits: Limits,
-    /// Bytes that are counted in it.
+    /// Bytes charged to the quota.
     pub bytes: u64,
-    /// Inodes that are counted in it.
+    /// Inodes charged to the quota.
     pub inodes: u64,
-    /// What was there before is still being counted: there may be more.
+    /// Whether existing contents are still being counted, so that actual usage may be higher.
     pub counting: bool,
 }
 
-/// Quotas in one answer, at the most.
+/// The maximum number of quotas in one reply.
 pub const QUOTAS_PER_ANSWER_MAX: u32 = 256;
 
-/// A policy, for people.
+/// A replication policy's status, for display.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PolicyStatus {
-    /// The directory that has it.
+    /// The directory with the policy.
     pub directory: InodeId,
-    /// Where that is now; empty if it has no name any more.
+    /// The directory's current path; empty if it was unlinked.
     pub path: Bytes,
-    /// The copies that it asks for.
+    /// The configured copy counts.
     pub copies: Copies,
-    /// What is possible of it with the minions that stay.
+    /// The copy counts achievable on the minions that remain in the cluster.
     pub now: Copies,
-    /// Whether so many of them are alive as are needed to write.
+    /// Whether enough of those minions are alive for writes.
     pub writable: bool,
-    /// It, or another, has not reached all that is below yet.
+    /// Whether this or another policy is still propagating through its subtree.
     pub passing_on: bool,
 }
 
-/// Policies in one answer, at the most.
+/// The maximum number of policies in one reply.
 pub const POLICIES_PER_ANSWER_MAX: u32 = 256;
 
-/// Inodes that are asked about at once, at the most.
+/// The maximum number of inodes in one request.
 pub const INODES_PER_QUESTION_MAX: u32 = 1024;
 
-/// What people ask of a master.
+/// The calls that operators make to a master.
 #[tarpc::service(derive = [Serialize, Deserialize])]
 pub trait Admin {
     /// The state of the cluster.
@@ -187,63 +190,61 @@ pub trait Admin {
     /// At most `limit` entries of a directory after cookie `after`, with attributes.
     async fn list(inode: InodeId, after: Cookie, limit: u32) -> Result<Listing, FsError>;
 
-    /// Where the bytes of a file from `from` on are; `None` if they are inline in the master.
+    /// The layout of a file from offset `from`; `None` if the file is stored inline in the master.
     async fn layout(inode: InodeId, from: u64) -> Result<Option<Layout>, FsError>;
 
     /// The target of a symbolic link.
     async fn target(inode: InodeId) -> Result<Bytes, FsError>;
 
-    /// Gives a directory a quota, or other limits than it had. What is there is counted in the
-    /// background.
+    /// Sets or changes a directory's quota. Existing contents are counted in the background.
     async fn set_quota(directory: InodeId, limits: Limits) -> Result<QuotaStatus, FsError>;
 
-    /// Takes a directory's quota away.
+    /// Removes a directory's quota.
     async fn remove_quota(directory: InodeId) -> Result<(), FsError>;
 
-    /// The quotas that an inode is counted in, the nearest first.
+    /// The quotas that an inode is charged to, nearest first.
     async fn quotas_of(inode: InodeId) -> Result<Vec<QuotaStatus>, FsError>;
 
-    /// At most `limit` quotas of directories after `after`, in the order of their numbers.
+    /// At most `limit` quotas of directories after `after`, ordered by inode id.
     async fn quotas(after: InodeId, limit: u32) -> Result<Vec<QuotaStatus>, FsError>;
 
-    /// Gives a directory a policy, or takes its own away. What is there follows in the background.
+    /// Sets or removes a directory's own policy. Existing contents are updated in the background.
     async fn set_policy(directory: InodeId, copies: Option<Copies>) -> Result<(), FsError>;
 
-    /// At most `limit` policies of directories after `after`, in the order of their numbers.
+    /// At most `limit` policies of directories after `after`, ordered by inode id.
     async fn policies(after: InodeId, limit: u32) -> Result<Vec<PolicyStatus>, FsError>;
 
-    /// Drains a minion, or does so no more. Refused where too few others would be left for new
-    /// blocks.
+    /// Starts or cancels a minion's drain. Fails if too few minions would remain for new blocks.
     async fn drain(minion: MinionId, drains: bool) -> Result<(), FsError>;
 
-    /// Forgets a minion that is not there any more. Refused while it is, or was not drained and is
-    /// not known to be dead; also where blocks have no copy on others, unless `lose` says that they
-    /// are given up.
+    /// Removes a stopped minion from the roster. Fails if the minion still runs, or is neither
+    /// drained nor known to be dead. Also fails if it has a block's only copy, unless `lose`
+    /// accepts that loss.
     async fn remove_minion(minion: MinionId, lose: bool) -> Result<(), FsError>;
 
     /// At most `limit` blocks after `after`, in the order of their ids.
     async fn blocks(after: BlockId, limit: u32) -> Result<Vec<BlockRecord>, FsError>;
 
-    /// These blocks, as far as they are known.
+    /// The records of these blocks, omitting unknown ones.
     async fn blocks_of(blocks: Vec<BlockId>) -> Result<Vec<BlockRecord>, FsError>;
 
-    /// A path of each of these inodes that had a name at the last checkpoint; goes over all names there
-    /// are.
+    /// One path for each of these inodes that had a name at the last checkpoint. Scans the whole
+    /// namespace.
     async fn paths_of(inodes: Vec<InodeId>) -> Result<Vec<(InodeId, Bytes)>, FsError>;
 
-    /// Replicas that are damaged, or not where they should be: they are looked after now, by the same
-    /// rules as if their minions had told of them.
+    /// Reports damaged or missing replicas for immediate repair, under the same rules as a minion's
+    /// own report.
     async fn heal(bad: Vec<BadReplica>) -> Result<(), FsError>;
 
-    /// What a minion holds and should not, perhaps: by the rules for what it reports itself it is
-    /// ordered to drop it, or it counts. What an order waits for there is passed over.
+    /// Reconciles possibly stray replicas under the rules for block reports: each is either dropped
+    /// or counted as a copy. Skips replicas with a pending order.
     async fn compare(minion: MinionId, held: Vec<ReplicaState>) -> Result<(), FsError>;
 
-    /// Checks the tables in the background, as of one moment, and says how far that is; hangs for a
-    /// second at the most. Ends when nobody asks for 30 s.
+    /// Checks a snapshot of the tables in the background and returns the progress, waiting at most
+    /// one second. The check stops after 30 s without a call.
     async fn check_tables(wish: TablesWish) -> Result<TablesCheck, FsError>;
 
-    /// A part of a backup: all that the master knows, as of one moment. `None` begins one, as of
-    /// now; then the place after the part before, or the same place again.
+    /// Returns a part of a point-in-time backup of all metadata. `None` starts a new backup. Later
+    /// calls pass the position after the previous part, or the same position to retry.
     async fn backup(at: Option<StreamSpot>) -> Result<BackupPart, FsError>;
 }

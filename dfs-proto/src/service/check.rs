@@ -1,93 +1,93 @@
-//! What a master tells whoever checks whether everything fits together.
+//! Types for consistency checks (`dfs check`): the master's block records and table audit results.
 
 use crate::id::{BlockId, InodeId, MinionId};
 use serde::{Deserialize, Serialize};
 
-/// Blocks in one answer, at the most.
+/// The maximum number of blocks in one reply.
 pub const BLOCKS_PER_ANSWER_MAX: u32 = 256;
 
-/// What a replica counts for.
+/// The state of a replica in the master's tables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Standing {
-    /// Its block is written to, or it is not known yet to have kept the end of it.
+    /// The block is open, or the replica is not yet confirmed to have the block's end.
     Writing,
-    /// It is a whole copy.
+    /// The replica is a complete copy.
     Whole,
-    /// It counts for nothing, and is removed.
+    /// The replica does not count as a copy and will be removed.
     Lost,
 }
 
-/// A replica, as the master has it.
+/// The master's record of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplicaRecord {
-    /// On which minion.
+    /// The minion that holds the replica.
     pub minion: MinionId,
-    /// What it counts for.
+    /// The replica's state.
     pub standing: Standing,
 }
 
-/// A block, as the master has it.
+/// The master's record of a block.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BlockRecord {
-    /// Which.
+    /// The block.
     pub block: BlockId,
-    /// Its length for good, once it is sealed.
+    /// The final length, once the block is sealed.
     pub sealed: Option<u32>,
-    /// Nothing names it, and it is decided that it goes.
+    /// Whether the block is unreferenced and marked for garbage collection.
     pub goes: bool,
-    /// Of an open block: the end of the last byte that some file consists of.
+    /// For an open block: the end of the last range that a file references.
     pub named_end: u32,
-    /// Counts the decisions to give bytes of it up.
+    /// The number of punch decisions so far.
     pub punched: u32,
-    /// Counts the changes of its replicas.
+    /// The version of the replica set.
     pub placement: u32,
-    /// The copies that it should have now.
+    /// The current target number of copies.
     pub copies: u32,
-    /// Its replicas.
+    /// The replicas.
     pub replicas: Vec<ReplicaRecord>,
-    /// Minions that are ordered to do something with it: what they have of it changes.
+    /// Minions with a pending order for the block; their replicas may change.
     pub ordered: Vec<MinionId>,
-    /// Some of the files that consist of it.
+    /// Some of the files that reference the block.
     pub inodes: Vec<InodeId>,
 }
 
-/// What is asked of a check of the tables.
+/// A request to start or poll a table check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TablesWish {
-    /// Which run is asked about; `None` begins one, or joins the one that is under way.
+    /// The run to poll; `None` starts one, or joins the run in progress.
     pub run: Option<u64>,
-    /// What can be put right is, at the end of the run.
+    /// Whether to fix repairable faults at the end of the run.
     pub repair: bool,
-    /// It makes no way for others.
+    /// Whether to run without yielding to foreground work.
     pub hurry: bool,
 }
 
-/// Something in the tables that does not fit.
+/// An inconsistency in the tables.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TableFault {
-    /// What, in one sentence.
+    /// The description, in one sentence.
     pub what: String,
-    /// It can be put right.
+    /// Whether the audit can fix the fault.
     pub fixable: bool,
 }
 
-/// How far a check of the tables is.
+/// The progress of a table check.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TablesCheck {
-    /// Which run.
+    /// The run's id.
     pub run: u64,
-    /// Rows looked at.
+    /// Rows checked so far.
     pub rows: u64,
-    /// About how many there are, inodes, blocks and extents.
+    /// The estimated total of inode, block and extent rows.
     pub of: u64,
-    /// It is over.
+    /// Whether the run has finished.
     pub ended: bool,
-    /// What was found; all of it once it is over, with a limit.
+    /// The faults found, up to a limit; final once the run has finished.
     pub faults: Vec<TableFault>,
-    /// More was found than is told.
+    /// Whether `faults` was truncated.
     pub more: bool,
-    /// How many of the faults were put right; another run says whether they were.
+    /// The number of fixes applied; only another run confirms them.
     pub fixed: u64,
-    /// Why it could not be carried out, if so.
+    /// The error that stopped the check, if any.
     pub failure: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! Minion -> master: I am here, I live, I hold these.
+//! The master's RPC service for minions: registration, heartbeats, block reports and log shipping.
 
 use crate::{
     error::FsError,
@@ -7,27 +7,28 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What a minion tells the master; orders come back in the answers to beats.
+/// The calls that a minion makes to the master. Orders come back in heartbeat replies.
 #[tarpc::service(derive = [Serialize, Deserialize])]
 pub trait Control {
-    /// Introduces a minion and gives it its number and its file system. A minion of another file
-    /// system is refused with `WrongFilesystem`.
+    /// Registers a minion and returns its id and file system. A minion of another file system gets
+    /// `WrongFilesystem`.
     ///
-    /// `Invalid` rejects a clone of a running minion. It also rejects an empty directory in the place
-    /// of a known disk, unless `accept_new_disks` is set. `Unavailable` asks for a retry on this link.
+    /// `Invalid` rejects a clone of a running minion. It also rejects an empty directory in the
+    /// place of a known disk, unless `accept_new_disks` is set. `Unavailable` asks for a retry on
+    /// this link.
     async fn register(
         registration: Registration,
         accept_new_disks: bool,
     ) -> Result<Registered, FsError>;
 
-    /// I live. Refused with `UnknownMinion` when the registration is not (or no more) the current
-    /// one: register again.
+    /// Reports liveness. Fails with `UnknownMinion` if the registration is not current; the minion
+    /// must then register again.
     async fn heartbeat(heartbeat: Heartbeat) -> Result<HeartbeatAnswer, FsError>;
 
-    /// A page of what I hold.
+    /// Sends one page of a block report.
     async fn report(report: Report) -> Result<(), FsError>;
 
-    /// What comes next of the log, or of a snapshot, after what I have. Hangs until there is
-    /// something, 2.5 s at the most.
+    /// Returns the log or snapshot bytes that follow the minion's position. Long-polls for at most
+    /// 2.5 s.
     async fn keep(keep: Keep) -> Result<Keeping, FsError>;
 }

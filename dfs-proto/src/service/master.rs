@@ -1,4 +1,4 @@
-//! Client -> master: names, sessions, where bytes are.
+//! The master's RPC service for clients: sessions, namespace operations, file layouts and locks.
 
 use crate::{
     attr::Attr,
@@ -16,41 +16,41 @@ use crate::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// What a client asks of the master.
+/// The calls that a client makes to the master.
 ///
-/// Reads are answered by the leader from its tables, after every change that it has acknowledged.
-/// Every call but `open_session` and `statfs` is refused with `SessionEnded` when the session is
-/// unknown.
+/// The leader serves reads from its tables, and they reflect every acknowledged change. Every call
+/// except `open_session` and `statfs` fails with `SessionEnded` if the session is unknown.
 #[tarpc::service(derive = [Serialize, Deserialize])]
 pub trait Master {
     /// Begins a session.
     async fn open_session(hello: SessionHello) -> Result<SessionGrant, FsError>;
 
-    /// Renews the session and hangs until something happened after event `after`, at most a third
-    /// of the term. `seen` is the highest place in the log that the session saw in an answer: if a
-    /// power cut took it, the answer is `SessionEnded`.
+    /// Renews the session and long-polls for events after `after`, for at most a third of the term.
+    /// `seen` is the highest log position that the session saw in a reply. If a power loss
+    /// discarded that position, the call fails with `SessionEnded`.
     async fn events(session: SessionId, after: u64, seen: u64) -> Result<Events, FsError>;
 
-    /// Makes a change, once, however often it arrives under the same ticket.
+    /// Applies a change exactly once, however often it is retried with the same ticket.
     async fn change(ticket: Ticket, change: Change) -> Result<Logged<Changed>, FsError>;
 
-    /// The inode that `name` names in `parent`, if there is one.
+    /// The attributes of entry `name` in `parent`, if it exists.
     async fn lookup(
         session: SessionId,
         parent: InodeId,
         name: Name,
     ) -> Result<Logged<Option<Attr>>, FsError>;
 
-    /// The directory that has directory `inode` as an entry (the root has itself), for `..`.
+    /// The parent of directory `inode`, for `..`. The root is its own parent.
     async fn parent(session: SessionId, inode: InodeId) -> Result<Logged<Attr>, FsError>;
 
     /// The attributes of `inode`.
     async fn getattr(session: SessionId, inode: InodeId) -> Result<Logged<Attr>, FsError>;
 
-    /// Attributes and content of `inode`, as `Open` gives them, for one that the session already
-    /// holds open. Waits while another session changes it, unless that waits for this session to
-    /// acknowledge an event after `heard`. Of a file that is cut into many extents it has those of
-    /// `part`, and some that follow.
+    /// Returns attributes and content like `Open`, for an inode that the session already holds
+    /// open. For a file with many extents, it returns those of `part` and some that follow.
+    ///
+    /// Waits while another session changes the inode, unless that change awaits this session's
+    /// acknowledgement of an event after `heard`.
     async fn view(
         session: SessionId,
         inode: InodeId,
@@ -58,24 +58,26 @@ pub trait Master {
         heard: u64,
     ) -> Result<Logged<View>, FsError>;
 
-    /// As `view`, and with the write lease on the file, if the answer has one (`writes`): nobody else
-    /// keeps anything of it, nor is answered about it before this session was told `Share` or
-    /// `Recall`. For files that the session holds open; it ends with the close.
+    /// Like `view`, but also requests the write lease on a file that the session holds open.
+    ///
+    /// If the reply grants the lease (`writes`), no other session caches the file. The master sends
+    /// this session `Share` or `Recall` before it serves the file to another. Closing the file ends
+    /// the lease.
     async fn claim(session: SessionId, inode: InodeId) -> Result<Logged<View>, FsError>;
 
-    /// Where the bytes of `inode` from `from` on are, up to a limit of extents.
+    /// The layout of `inode` from offset `from`, up to an extent limit.
     async fn locate(
         session: SessionId,
         inode: InodeId,
         from: u64,
     ) -> Result<Logged<Layout>, FsError>;
 
-    /// The blocks that must be synced, each up to this length, before all that `inode` has is on disk,
-    /// whoever wrote it; of those that were told before, if any are named, those that are left.
+    /// Returns the blocks and lengths to sync so that all writers' data in `inode` is durable. If
+    /// `previous` holds an earlier result, returns only its blocks that are still unsynced.
     async fn unsynced(
         session: SessionId,
         inode: InodeId,
-        told: Vec<(BlockId, u32)>,
+        previous: Vec<(BlockId, u32)>,
     ) -> Result<Logged<Vec<(BlockId, u32)>>, FsError>;
 
     /// At most `limit` entries of directory `inode` after cookie `after`, with attributes if `attrs`.
@@ -100,30 +102,32 @@ pub trait Master {
     /// The names of all extended attributes.
     async fn listxattr(session: SessionId, inode: InodeId) -> Result<Logged<Vec<Bytes>>, FsError>;
 
-    /// Space and inodes, as far as the quotas that `inode` is counted in leave them.
+    /// Space and inode counts, limited by the quotas that `inode` is charged to.
     async fn statfs(inode: InodeId) -> Result<Space, FsError>;
 
-    /// Replicas that could not be read.
+    /// Reports replicas that could not be read.
     async fn report_bad(session: SessionId, bad: Vec<BadReplica>) -> Result<(), FsError>;
 
-    /// A lock that stands in the way of `wish`, if one does (F_GETLK).
+    /// Returns a lock that conflicts with `wish`, if any (F_GETLK).
     async fn test_lock(
         session: SessionId,
         inode: InodeId,
         wish: LockWish,
     ) -> Result<Logged<Option<LockHeld>>, FsError>;
 
-    /// Hangs until `Lock` with this wish would be granted, at most 10 s: `false` says to ask again.
-    /// Who asks again within 2 s, or locks within 2 s of `true`, keeps its place in the line; who
-    /// cancels the call leaves it. `Deadlock` if the wait would close a ring.
+    /// Waits at most 10 s until `Lock` with this request would be granted. On `false`, call again.
+    ///
+    /// The caller keeps its place in the wait queue by calling again within 2 s, or locking within
+    /// 2 s of `true`. Cancelling the call leaves the queue. Fails with `Deadlock` if the wait would
+    /// close a cycle.
     async fn await_lock(
         session: SessionId,
         inode: InodeId,
         wish: LockWish,
     ) -> Result<bool, FsError>;
 
-    /// Under a new master, which has said in event `number` to forget everything: all that the session
-    /// had written by then is committed, and others may be told of it. What it keeps it has yet to forget.
+    /// Reports to a new master that all writes before its `ForgetAll` event `number` are committed.
+    /// Other sessions may then read them. This session has yet to invalidate its own cache.
     async fn committed(session: SessionId, number: u64) -> Result<(), FsError>;
 
     /// Reports the space grants that the session holds, and asks for space for a write. Refused with

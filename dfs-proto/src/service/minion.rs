@@ -1,4 +1,4 @@
-//! Anyone -> minion: append, sync, read.
+//! The minion's RPC service: append to, sync, read and verify block replicas.
 
 use crate::{
     block::{Capability, Piece, ReplicaState},
@@ -10,38 +10,38 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Bytes for the end of a block.
+/// A request to append to a block.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Append {
-    /// What the writer may do.
+    /// The writer's authorization.
     pub capability: Capability,
     /// The writer.
     pub session: SessionId,
-    /// Which block. Its first append, at offset 0, makes it.
+    /// The block. The first append, at offset 0, creates it.
     pub block: BlockId,
-    /// The pieces, contiguous, in block order; the first one's offset is where the append goes. An
-    /// append that begins beyond the end waits a while for the one before it (several are in flight
-    /// on one connection), then is refused with `Gap`. An exact repeat is acknowledged again.
+    /// Contiguous pieces in block order; the first one's offset is the append position. An exact
+    /// repeat is acknowledged again.
+    ///
+    /// Appends are pipelined on a connection, so one that starts beyond the end briefly waits for
+    /// its predecessor. It then fails with `Gap`.
     pub pieces: Vec<Piece>,
-    /// Their bytes, one after the other.
+    /// The pieces' bytes, concatenated.
     pub bytes: Payload,
-    /// The minions that come after this one in the chain, with their addresses: the bytes are
-    /// passed on to the first of them while they are written here; a small append goes to all of them at
-    /// once.
+    /// The rest of the chain, with addresses. The minion forwards the bytes to the next one while
+    /// writing locally. A small append goes to all of them in parallel.
     pub chain: Vec<(MinionId, Vec<String>)>,
-    /// Whether the bytes (and all before them) are to be synced to disk, here and down the chain,
-    /// before the answer.
+    /// Whether every minion in the chain must sync these and all earlier bytes before the reply.
     pub sync: bool,
-    /// How long the answer may take, in milliseconds; down the chain it is less.
+    /// The timeout in milliseconds; it shrinks along the chain.
     pub timeout_ms: u32,
 }
 
-/// What this minion and all after it in the chain have.
+/// The acknowledgement of an append by this minion and the rest of the chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Appended {
-    /// Payload bytes of the block on every replica of the chain from here on.
+    /// Payload bytes stored on all of these replicas.
     pub length: u32,
-    /// Payload bytes that are synced on every one of them.
+    /// Payload bytes synced on all of these replicas.
     pub synced: u32,
 }
 
@@ -50,53 +50,54 @@ pub struct Appended {
 pub struct BlockBytes {
     /// The pieces, contiguous, in block order.
     pub pieces: Vec<Piece>,
-    /// Their bytes, one after the other.
+    /// The pieces' bytes, concatenated.
     pub bytes: Gathered,
 }
 
-/// What was given up of a sealed block on one minion.
+/// The punched ranges of a sealed block on one minion.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct GivenUp {
-    /// The count of the order that was carried out last; 0 if none was.
+    /// The number of the last completed punch order; 0 if there was none.
     pub count: u32,
-    /// Payload ranges `[start, end)` of whole pieces, in order, apart from each other.
+    /// Sorted, disjoint payload ranges `[start, end)` of whole pieces.
     pub ranges: Vec<(u32, u32)>,
 }
 
-/// How closely a replica is looked at.
+/// Options for verifying a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Look {
-    /// Every byte is read from the disk and verified; else only that the file is there, as long as it
-    /// should be, and says itself where its pieces are.
+    /// Whether to read and verify every byte on disk. Otherwise only the file's existence, length
+    /// and piece index are checked.
     pub read: bool,
-    /// It makes no way for others.
+    /// Whether to run without yielding to foreground I/O.
     pub hurry: bool,
 }
 
-/// What a look at a replica found.
+/// The result of verifying a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Looked {
-    /// The replica. Damage that was found is in it, and is told to the master as any other.
+    /// The replica's state, including newly found damage. The minion also reports that damage to
+    /// the master.
     pub replica: ReplicaState,
-    /// The checksum of its payload without what was given up, if all was read and is whole. Of two
-    /// replicas that are equally long, and have given up the same, it is the same.
+    /// The checksum of the unpunched payload, if all of it was read and is intact. Replicas with
+    /// equal lengths and holes have equal checksums.
     pub payload: Option<Crc32c>,
 }
 
-/// Replicas in one answer of [`Minion::held`], at the most.
+/// The maximum number of replicas in one reply of [`Minion::held`].
 pub const HELD_PER_ANSWER_MAX: u32 = 4096;
 
-/// What a client, or the minion before in a chain, asks of a minion.
+/// The calls that clients and other minions make to a minion.
 #[tarpc::service(derive = [Serialize, Deserialize])]
 pub trait Minion {
-    /// Appends here and down the chain; answered when all of them have the bytes.
+    /// Appends locally and down the chain. Returns when every replica has the bytes.
     async fn append(append: Append) -> Result<Appended, BlockError>;
 
-    /// Syncs the block up to `end` at least to this minion's disk. `Short` if it is shorter.
+    /// Syncs the local replica up to at least `end`. Fails with `Short` if the replica is shorter.
     async fn sync(capability: Capability, block: BlockId, end: u32) -> Result<(), BlockError>;
 
-    /// The pieces that cover `[start, end)` of the block's payload, whole: the first begins at or
-    /// before `start`, the last ends at or after `end`. At most 1 MiB plus two pieces is asked for.
+    /// Returns the whole pieces that cover payload range `[start, end)`; they may extend beyond
+    /// both ends. A request spans at most 1 MiB plus two pieces.
     async fn read(
         capability: Capability,
         block: BlockId,
@@ -104,31 +105,32 @@ pub trait Minion {
         end: u32,
     ) -> Result<BlockBytes, BlockError>;
 
-    /// How far the replica of a block goes here.
+    /// Returns the length and state of the local replica.
     async fn measure(capability: Capability, block: BlockId) -> Result<ReplicaState, BlockError>;
 
-    /// Who answers here; `None` before the first registration with a master.
+    /// Returns this minion's id; `None` before its first registration.
     async fn whoami() -> Option<MinionId>;
 
-    /// What was given up of a sealed block here, for whoever copies it.
+    /// Returns the punched ranges of a sealed block, for a minion that copies it.
     async fn given_up(capability: Capability, block: BlockId) -> Result<GivenUp, BlockError>;
 
-    /// Looks whether the replica of a block is what it should be, from its file and not from memory.
-    /// Takes its turn in the budget of work that nobody waits for: a deadline of minutes is right.
+    /// Verifies a replica from its file, bypassing memory. The call queues for the background I/O
+    /// budget, so it needs a deadline of minutes.
     async fn look(capability: Capability, block: BlockId, look: Look)
     -> Result<Looked, BlockError>;
 
-    /// At most `limit` replicas of blocks after `after` that are here, in the order of their ids.
+    /// Lists at most `limit` local replicas after block `after`, ordered by id.
     async fn held(
         capability: Capability,
         after: BlockId,
         limit: u32,
     ) -> Result<Vec<ReplicaState>, BlockError>;
 
-    /// The keepsake of the master's log that is here; `None` if there is none.
+    /// Describes this minion's standby copy of the master's log, if it has one.
     async fn standby() -> Result<Option<StandbyCopy>, BlockError>;
 
-    /// Bytes of a file of it from `offset` on, 256 KiB at the most; none where it ends.
+    /// Reads at most 256 KiB of a standby copy's file at `offset`. Returns no bytes at the end of
+    /// the file.
     async fn read_standby(file: StandbyFile, offset: u64) -> Result<Payload, BlockError>;
 
     /// Opens a new link to another minion, as a write chain would. The error describes the failure.

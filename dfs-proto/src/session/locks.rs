@@ -1,25 +1,25 @@
-//! The algebra of one owner's locks on one inode: a later lock replaces an earlier one where they
-//! overlap, which merges, splits, upgrades and downgrades; unlocking part of a range splits it.
+//! Merges and splits the POSIX byte-range locks of one owner on one inode.
 //!
-//! Spans stay in one normal form: ascending, apart from each other, joined where they touch and are
-//! of one kind. The oracle of the tests is a map of bytes.
+//! A new lock replaces overlapping parts of older ones, which covers upgrades and downgrades.
+//! Unlocking part of a range splits it. Spans stay sorted and disjoint, and adjacent spans of one
+//! kind are merged. The tests compare against a per-byte map.
 
 use super::{LockKind, LockWish};
 use crate::extent::FileRange;
 use serde::{Deserialize, Serialize};
 
-/// Locked bytes.
+/// A locked byte range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Span {
-    /// Which.
+    /// The range.
     pub range: FileRange,
-    /// How.
+    /// Shared or exclusive.
     pub kind: LockKind,
-    /// The process that locked them, as its own machine numbers it.
+    /// The locking process's id on its own host.
     pub pid: u32,
 }
 
-/// Locks a range: whatever the owner had locked of it is replaced.
+/// Locks a range, replacing the owner's existing locks in it.
 pub fn lock(spans: &mut Vec<Span>, wish: &LockWish) {
     unlock(spans, wish.range);
     let LockWish {
@@ -27,14 +27,14 @@ pub fn lock(spans: &mut Vec<Span>, wish: &LockWish) {
     } = *wish;
     let at = spans.partition_point(|span| span.range.start < range.start);
     spans.insert(at, Span { range, kind, pid });
-    // Joined with the one after it, then with the one before it.
+    // Merge with the next span, then with the previous one.
     join(spans, at);
     if let Some(before) = at.checked_sub(1) {
         join(spans, before);
     }
 }
 
-/// Joins the span at `at` with the next if they touch and are of one kind.
+/// Merges the span at `at` with the next if they are adjacent and of the same kind.
 fn join(spans: &mut Vec<Span>, at: usize) {
     let [first, second, ..] = spans[at..] else {
         return;
@@ -132,7 +132,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn spans_say_what_a_map_of_bytes_says(steps in steps()) {
+        fn spans_match_a_per_byte_model(steps in steps()) {
             let mut held = Vec::new();
             let mut bytes: BTreeMap<u64, LockKind> = BTreeMap::new();
             for (start, end, kind) in steps {
@@ -146,20 +146,20 @@ mod tests {
                         None => bytes.remove(&byte),
                     };
                 }
-                // What the spans say of each byte, and that they are in their normal form.
-                let mut said = BTreeMap::new();
+                // Expand the spans to bytes, and check their normal form.
+                let mut expanded = BTreeMap::new();
                 let mut last: Option<Span> = None;
                 for span in &held {
                     assert!(!span.range.is_empty());
                     if let Some(last) = last {
-                        let touch = last.range.end == span.range.start;
+                        let adjacent = last.range.end == span.range.start;
                         assert!(last.range.end <= span.range.start);
-                        assert!(!touch || last.kind != span.kind, "{held:?}");
+                        assert!(!adjacent || last.kind != span.kind, "{held:?}");
                     }
-                    said.extend((span.range.start..span.range.end).map(|byte| (byte, span.kind)));
+                    expanded.extend((span.range.start..span.range.end).map(|byte| (byte, span.kind)));
                     last = Some(*span);
                 }
-                assert_eq!(said, bytes);
+                assert_eq!(expanded, bytes);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Sessions: how a client is known to the master, and what it is told while it hangs on.
+//! Messages of a client's session with the master: setup, events, lease recalls and file locks.
 
 pub mod locks;
 pub mod space;
@@ -12,27 +12,27 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// A client introduces itself.
+/// A client's request to open a session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SessionHello {
-    /// The machine it runs on, for people.
+    /// The client's host name, for display.
     pub host: String,
-    /// What it is, for people: `mount of /home/ann/dfs`, `dfs ls`.
+    /// A description for display: `mount of /home/ann/dfs`, `dfs ls`.
     pub purpose: String,
 }
 
-/// A session begins.
+/// The parameters of a new session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SessionGrant {
-    /// Its id.
+    /// The session's id.
     pub session: SessionId,
     /// The file system.
     pub filesystem: FilesystemId,
-    /// Milliseconds without a renewal after which the session is fenced. Every answer to `events`
+    /// Milliseconds without a renewal after which the session is fenced. Every reply to `events`
     /// renews it.
     pub term_ms: u32,
-    /// Milliseconds after the sending of the last answered call of `events` for which what was
-    /// leased may be used.
+    /// The lease duration in milliseconds, counted from when the last answered `events` call was
+    /// sent.
     pub lease_ms: u32,
     /// The minions.
     pub roster: Vec<MinionEntry>,
@@ -40,37 +40,38 @@ pub struct SessionGrant {
     pub now: Timestamp,
 }
 
-/// The answer to `events`, which hangs until there is something to tell, at most a third of the
-/// term.
+/// The reply to `events`, which long-polls for at most a third of the term.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Events {
-    /// Number of the last event told; ask on from here.
+    /// The number of the last delivered event; the next call continues from it.
     pub last: u64,
-    /// The log is synced up to this place.
+    /// The synced position of the log.
     pub synced_index: u64,
     /// The master's clock.
     pub now: Timestamp,
-    /// What happened, oldest first.
+    /// The events, oldest first.
     pub events: Vec<Event>,
 }
 
-/// What a session is told.
+/// A notification from the master to a session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Event {
-    /// A minion came, went, or changed its state; the whole list as it is now.
+    /// The complete roster, after a minion joined, left or changed state.
     Roster(Vec<MinionEntry>),
-    /// A block of this session should be ended by its writer (its minion is draining or suspect):
-    /// seal it and move on.
+    /// The writer should seal this block and switch to another, because one of its minions is
+    /// draining or suspect.
     SealSoon(BlockId),
-    /// Something leased is about to change.
+    /// Leased data is about to change.
     Recall(Recall),
-    /// Somebody else wants to know what a file is that this session holds the write lease on: what
-    /// was written is to be committed, and the lease asked for again before more is. What is
-    /// committed stays leased for reading. The number is that of the lease: one that has not arrived
-    /// yet is on its way, and worth one write.
+    /// Downgrades the session's write lease, because another session wants to read the file. The
+    /// session must commit its writes, and reacquire the lease before writing again. It retains a
+    /// read lease on the committed data.
+    ///
+    /// The number identifies the lease. A lease whose grant is still in flight is valid for one
+    /// write.
     Share(InodeId, u64),
-    /// Forget everything that was leased, and every cache: too much happened to tell it, or the
-    /// master was started anew.
+    /// Invalidates all leases and caches, because the event queue overflowed or the master
+    /// restarted.
     ForgetAll,
     /// Recalls all space grants: the client flushes, and reports the space that it still holds.
     ReturnSpace,
@@ -79,84 +80,82 @@ pub enum Event {
     LockContended(InodeId),
 }
 
-/// A lease is taken back, or a part of it. The session asks for further events, with the number of
-/// this one, only when it and whoever it told have forgotten.
+/// Recalls all or part of a lease. The session acknowledges it by polling with this event's number,
+/// but only after invalidating its own and all dependent caches.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Recall {
-    /// Of which inode: its attributes and, of a file, its content are to be forgotten.
+    /// The inode whose cached attributes and, for a file, content must be invalidated.
     pub inode: InodeId,
-    /// What these names of the directory name is to be forgotten.
+    /// The directory entries to invalidate.
     pub names: Vec<Name>,
-    /// All names of the directory are to be forgotten. Without that, those not named stay leased.
+    /// Whether to invalidate all entries of the directory. Otherwise unlisted entries stay leased.
     pub whole: bool,
-    /// The bytes of the file change, too.
+    /// Whether the file's bytes change too.
     pub content: bool,
-    /// The number of the session's write lease on the file, if it holds that; it ends, see
+    /// The number of the session's write lease on the file, if any. That lease ends; see
     /// [`Event::Share`].
     pub writes: Option<u64>,
 }
 
-/// What a client found wrong with a replica.
+/// A client's report of a faulty replica.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BadReplica {
-    /// Which block.
+    /// The block.
     pub block: BlockId,
-    /// On which minion.
+    /// The minion that holds the replica.
     pub minion: MinionId,
-    /// What was wrong, for the log and for `dfs status`.
+    /// The failure, for the log and for `dfs status`.
     pub why: String,
-    /// Whether bytes came back that do not match their checksum (else it was slow, absent or
-    /// refused).
+    /// Whether the returned bytes failed their checksum. Otherwise the replica was slow or missing,
+    /// or the read was refused.
     pub damaged: bool,
 }
 
-/// How much a lock shuts out.
+/// The type of a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum LockKind {
-    /// Only exclusive locks of others (F_RDLCK, LOCK_SH).
+    /// Conflicts with other owners' exclusive locks (F_RDLCK, LOCK_SH).
     Shared,
-    /// Every lock of others (F_WRLCK, LOCK_EX).
+    /// Conflicts with all locks of other owners (F_WRLCK, LOCK_EX).
     Exclusive,
 }
 
-/// Who holds or wants a lock: a process (fcntl) or an open file (flock), as the kernel of its
-/// session tells them apart.
+/// A lock owner, as the session's kernel identifies it: a process (fcntl) or an open file (flock).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct LockOwner {
     /// The session.
     pub session: SessionId,
-    /// The kernel's number, which means something within the session only.
+    /// The kernel's lock owner id, meaningful only within the session.
     pub number: u64,
 }
 
-/// A lock that an owner wants.
+/// A lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LockWish {
-    /// The kernel's number of the owner.
+    /// The kernel's lock owner id.
     pub owner: u64,
-    /// Which bytes; not empty, and ending at [`LOCK_END_MAX`] at the most. Or [`FLOCK_RANGE`].
+    /// A non-empty range that ends at or before [`LOCK_END_MAX`], or [`FLOCK_RANGE`].
     pub range: FileRange,
-    /// How.
+    /// Shared or exclusive.
     pub kind: LockKind,
     /// The process, for F_GETLK.
     pub pid: u32,
 }
 
-/// A lock that stands in the way.
+/// A conflicting lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LockHeld {
-    /// Whose it is.
+    /// The holder.
     pub owner: LockOwner,
-    /// Which bytes.
+    /// The locked range.
     pub range: FileRange,
-    /// How.
+    /// Shared or exclusive.
     pub kind: LockKind,
-    /// The process that took it, as its own machine numbers it.
+    /// The locking process's id on its own host.
     pub pid: u32,
 }
 
-/// Where a lock "to the end of the file, wherever that will be" ends: the byte after the largest
-/// offset (OFFSET_MAX of the kernel).
+/// The end of a lock that extends to any future end of file: the kernel's OFFSET_MAX plus one.
 pub const LOCK_END_MAX: u64 = 1 << 63;
 
 /// The range that stands for a flock(2) lock. No fcntl(2) lock reaches it, so the two kinds never conflict.
