@@ -1,8 +1,8 @@
-//! What was promised: the oracle of the simulation.
+//! The simulation's oracle for file data: it checks reads against the writes acknowledged so far.
 //!
-//! Every 512 bytes of every file say which write they are of. The book knows each write that was
-//! issued for each of these stripes, and up to which of them a sync, a close or an answer has
-//! promised that it is there. Each file is written by one client only; everybody reads it.
+//! Each 512-byte stripe of a file identifies the write that produced it. Per stripe, the book
+//! records all issued writes and the latest one acknowledged by write, close and sync. Each file
+//! has one writing client, and all clients read it.
 
 use crate::machine;
 use dfs_proto::id::InodeId;
@@ -12,80 +12,80 @@ use std::{
     ops::Range,
 };
 
-/// Bytes that are written together or not at all.
+/// The unit of atomic writes, in bytes.
 pub(crate) const STRIPE: usize = 512;
 
-/// A write, by its number; 0 is what was never written.
+/// A write's sequence number. 0 means never written.
 pub(crate) type Version = u64;
 
-/// What is known of a stripe.
+/// The write history of one stripe.
 #[derive(Clone, Default)]
 struct Stripe {
-    /// Issued and not yet outdated by `synced`.
+    /// Writes issued and not yet superseded by `synced`.
     issued: BTreeSet<Version>,
-    /// What its writer was told is written.
+    /// The latest write acknowledged to the writer.
     written: Version,
-    /// What a sync has promised: it survives everything.
+    /// The latest synced write, which survives any fault.
     synced: Version,
-    /// What a close has promised: it survives all but a power cut.
+    /// The latest closed write, which survives any fault except a power cut.
     closed: Version,
 }
 
-/// A file.
+/// The model of one file.
 #[derive(Clone, Default)]
 struct Content {
     stripes: Vec<Stripe>,
-    /// Nothing has gone wrong for its writer since it was opened there: it reads what it wrote.
+    /// Whether the writer has had no fault since its open, and so must read its own writes.
     certain: bool,
-    /// A read showed less than was written. That is so where bytes could not be sent in the
-    /// background, and then its writer must be told at the next sync or close.
+    /// A read that missed an acknowledged write. A failed background flush allows this, but the
+    /// writer's next sync or close must then fail.
     suspect: Option<String>,
 }
 
-/// What a write, sync or close will have promised when it is answered.
+/// The versions that a write, sync or close guarantees once it is acknowledged.
 pub(crate) struct Promise {
     inode: InodeId,
     versions: Vec<(usize, Version)>,
     cuts: u64,
 }
 
-/// How much a reader may expect.
+/// The guarantee that applies to a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Expecting {
-    /// What was promised to everybody.
+    /// Closed and synced writes, which all clients must see.
     Promised,
-    /// All that its writer has been told is written, too.
+    /// Additionally, all writes acknowledged to the writer.
     Written,
 }
 
-/// What a read must show of a stripe.
+/// The oldest versions of a stripe that a read may return.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Least {
     promised: Version,
     written: Version,
 }
 
-/// What was issued and promised.
+/// The record of issued and acknowledged writes.
 #[derive(Default)]
 pub(crate) struct Book {
     files: BTreeMap<InodeId, Content>,
-    /// All inodes there ever were.
+    /// Every inode id ever allocated.
     pub(crate) inodes: BTreeSet<InodeId>,
     last: Version,
     /// Power cuts so far.
     pub(crate) cuts: u64,
-    /// What must not be and was seen.
+    /// The invariant violations found.
     pub(crate) violations: Vec<String>,
-    /// A digest of all that was noted.
+    /// A digest of all recorded results.
     pub(crate) digest: u64,
-    /// Notes so far, for people.
+    /// The number of recorded results, for display.
     pub(crate) answers: u64,
-    /// Of these, those that were errors.
+    /// The number of those results that were errors.
     pub(crate) errors: u64,
 }
 
 impl Book {
-    /// Notes the answer to an operation.
+    /// Records the result of an operation.
     pub(crate) fn note(&mut self, what: &str, well: bool) {
         self.answers += 1;
         self.errors += u64::from(!well);
@@ -98,17 +98,17 @@ impl Book {
         tracing::debug!(target: "sim", "{line}");
     }
 
-    /// Something that must not be was seen.
+    /// Records an invariant violation.
     pub(crate) fn violated(&mut self, what: String) {
         let at = turmoil::sim_elapsed().unwrap_or_default();
         tracing::error!(target: "sim", "{what}");
         self.violations.push(format!("{at:?}: {what}"));
     }
 
-    /// A file was made.
+    /// Records a new file.
     pub(crate) fn made(&mut self, inode: InodeId) {
         if !self.inodes.insert(inode) {
-            self.violated(format!("inode {inode} was given out twice"));
+            self.violated(format!("inode {inode} was allocated twice"));
         }
         let content = Content {
             certain: true,
@@ -122,18 +122,18 @@ impl Book {
         self.files.contains_key(&inode)
     }
 
-    /// Stripes of a file that were ever written.
+    /// Returns a file's length in stripes, counting every issued write.
     pub(crate) fn stripes(&self, inode: InodeId) -> usize {
         self.files.get(&inode).map_or(0, |file| file.stripes.len())
     }
 
-    /// The number of a write that is of no file in this book.
+    /// Allocates a version, also for writes to files outside this book.
     pub(crate) fn next_version(&mut self) -> Version {
         self.last += 1;
         self.last
     }
 
-    /// Bytes for a write to these stripes, and what it promises when it is answered.
+    /// Issues a write to `stripes`. Returns its data and its pending guarantee.
     pub(crate) fn write(&mut self, inode: InodeId, stripes: Range<usize>) -> (Vec<u8>, Promise) {
         let version = self.next_version();
         let file = self.files.get_mut(&inode).expect("it was made");
@@ -153,7 +153,7 @@ impl Book {
         (bytes, promise)
     }
 
-    /// A write was answered.
+    /// Records an acknowledged write.
     pub(crate) fn written(&mut self, promise: &Promise) {
         let file = self.files.get_mut(&promise.inode).expect("it was made");
         for &(at, version) in &promise.versions {
@@ -161,7 +161,7 @@ impl Book {
         }
     }
 
-    /// What a sync or close promises that begins now.
+    /// Returns the guarantee of a sync or close that starts now.
     pub(crate) fn promise(&self, inode: InodeId) -> Promise {
         let file = self.files.get(&inode).expect("it was made");
         let versions = file.stripes.iter().enumerate();
@@ -172,7 +172,7 @@ impl Book {
         }
     }
 
-    /// A sync was answered.
+    /// Records an acknowledged sync.
     pub(crate) fn synced(&mut self, promise: &Promise) {
         self.must_be_whole(promise);
         let file = self.files.get_mut(&promise.inode).expect("it was made");
@@ -184,15 +184,15 @@ impl Book {
         }
     }
 
-    /// Whoever is told that all is well must have read what was written.
+    /// Reports a violation if a sync or close succeeds after the writer missed its own write.
     fn must_be_whole(&mut self, promise: &Promise) {
         let file = self.files.get_mut(&promise.inode).expect("it was made");
         if let Some(seen) = file.suspect.take() {
-            self.violated(format!("synced or closed as if it were well, but {seen}"));
+            self.violated(format!("sync or close succeeded, but {seen}"));
         }
     }
 
-    /// A close was answered.
+    /// Records an acknowledged close.
     pub(crate) fn closed(&mut self, promise: &Promise) {
         if promise.cuts != self.cuts {
             return;
@@ -204,8 +204,8 @@ impl Book {
         }
     }
 
-    /// Its writer was told that something went wrong, or is gone: what was written and not promised
-    /// to everybody may be gone, too.
+    /// Records that the writer got an error or died. Writes that were neither closed nor synced may
+    /// be lost.
     pub(crate) fn failed(&mut self, inode: InodeId) {
         if let Some(file) = self.files.get_mut(&inode) {
             file.certain = false;
@@ -216,14 +216,14 @@ impl Book {
         }
     }
 
-    /// Its writer has it open anew.
+    /// Records that the writer has reopened the file.
     pub(crate) fn opened(&mut self, inode: InodeId) {
         if let Some(file) = self.files.get_mut(&inode) {
             file.certain = true;
         }
     }
 
-    /// The power went somewhere.
+    /// Records a power cut on any machine.
     pub(crate) fn cut(&mut self) {
         self.cuts += 1;
         for file in self.files.values_mut() {
@@ -235,7 +235,7 @@ impl Book {
         }
     }
 
-    /// What a read of these stripes that begins now must show at least.
+    /// Returns the oldest versions allowed for a read of these stripes that starts now.
     pub(crate) fn expect(&self, inode: InodeId, of: Range<usize>, how: Expecting) -> Vec<Least> {
         let file = self.files.get(&inode).expect("it was made");
         let certain = file.certain && how == Expecting::Written;
@@ -254,11 +254,11 @@ impl Book {
         of.map(|at| least(at).unwrap_or_default()).collect()
     }
 
-    /// Checks what a read gave: that it is of this place in this file, was written there, and is
-    /// not older than what was expected when the read began.
+    /// Checks that each stripe read was written at this offset of this file, and is no older than
+    /// `least`.
     pub(crate) fn check(
         &mut self,
-        who: &str,
+        reader: &str,
         inode: InodeId,
         first: usize,
         least: &[Least],
@@ -273,18 +273,19 @@ impl Book {
             let seen = match read_stamp(inode, at, part) {
                 Ok(seen) => seen,
                 Err(why) => {
-                    wrong.push(format!("{who}: inode {inode}, stripe {at}: {why}"));
+                    wrong.push(format!("{reader}: inode {inode}, stripe {at}: {why}"));
                     continue;
                 }
             };
             let stripe = file.stripes.get(at);
             let issued = seen == 0 || stripe.is_some_and(|stripe| stripe.issued.contains(&seen));
-            // What a sync outdates while a read is on its way is forgotten: only too old then.
+            // A sync during the read removes superseded versions from `issued`. Only their age is
+            // checked.
             let outdated = stripe.is_some_and(|stripe| seen < stripe.synced);
             let short = |least| {
                 let len = bytes.len();
-                let was = format!("write {seen} where {least} was; {len} bytes from {first}");
-                format!("{who}: inode {inode}, stripe {at}: {was}")
+                let was = format!("found write {seen}, expected {least}; {len} bytes from {first}");
+                format!("{reader}: inode {inode}, stripe {at}: {was}")
             };
             if seen < least.promised {
                 wrong.push(short(least.promised));
@@ -292,22 +293,22 @@ impl Book {
                 less.get_or_insert_with(|| short(least.written));
             } else if !issued && !outdated {
                 let was = format!("write {seen}, which was never written there");
-                wrong.push(format!("{who}: inode {inode}, stripe {at}: {was}"));
+                wrong.push(format!("{reader}: inode {inode}, stripe {at}: {was}"));
             }
         }
         if let Some(less) = less {
-            tracing::info!(target: "sim", "less than was written, which must be told: {less}");
+            tracing::info!(target: "sim", "lost write; sync or close must fail: {less}");
             let file = self.files.get_mut(&inode).expect("it was made");
             file.suspect.get_or_insert(less);
         }
-        // One is as good as many.
+        // One violation per read is enough.
         if let Some(first) = wrong.into_iter().next() {
             self.violated(first);
         }
     }
 }
 
-/// Puts bytes there that say where they belong, and which write they are of.
+/// Appends a stripe that encodes its inode, position and version.
 pub(crate) fn stamp(inode: InodeId, at: usize, version: Version, into: &mut Vec<u8>) {
     let begin = into.len();
     for word in [inode.0, at as u64, version] {
@@ -320,7 +321,7 @@ pub(crate) fn stamp(inode: InodeId, at: usize, version: Version, into: &mut Vec<
     }
 }
 
-/// Which write bytes are of; 0 for what was never written, also beyond the end.
+/// Decodes a stripe's version. Returns 0 for unwritten data, including beyond the end of the file.
 pub(crate) fn read_stamp(inode: InodeId, at: usize, bytes: &[u8]) -> Result<Version, String> {
     if bytes.iter().all(|byte| *byte == 0) {
         return Ok(0);
@@ -329,7 +330,7 @@ pub(crate) fn read_stamp(inode: InodeId, at: usize, bytes: &[u8]) -> Result<Vers
         let part = bytes.get(i * 8..i * 8 + 8);
         part.map(|part| u64::from_le_bytes(part.try_into().expect("8 bytes")))
     };
-    let version = word(2).ok_or("a piece of a stamp")?;
+    let version = word(2).ok_or("truncated stamp")?;
     let mut whole = Vec::new();
     stamp(inode, at, version, &mut whole);
     match bytes == whole {
@@ -340,7 +341,7 @@ pub(crate) fn read_stamp(inode: InodeId, at: usize, bytes: &[u8]) -> Result<Vers
     }
 }
 
-/// A number below `end`.
+/// Returns a random number below `end`.
 pub(crate) fn below(end: usize) -> usize {
     usize::try_from(machine::roll() % end as u64).expect("below a usize")
 }

@@ -1,4 +1,5 @@
-//! What the programs on a client's machine do: at random, and write down what they were told.
+//! The simulated client workload: runs random file operations and records their results in the
+//! oracles.
 
 mod registers;
 
@@ -22,26 +23,26 @@ const CALLER: Caller = Caller {
     gid: 0,
     umask: 0,
 };
-/// Files that a client has at a time, about.
+/// The approximate number of files that a client has open.
 const FILES: usize = 6;
-/// Stripes of a file.
+/// The range of start offsets in a file, in stripes.
 const STRIPES: usize = 400;
-/// Stripes of a write or read.
+/// The maximum length of a read or write, in stripes.
 const STRIPES_AT_ONCE: usize = 130;
-/// No operation takes longer, whatever has happened: twice what a client was told to try for.
+/// The limit for any operation under any fault: about twice the client's operation timeout.
 const PATIENCE: Duration = Duration::from_secs(45);
-/// A machine that was left alone for so long has its session, and what it wrote.
+/// A machine that has had no fault for this long still has its session and its writes.
 const CALM: Duration = Duration::from_secs(60);
 
-/// In place of the power cuts that a client knows of, until it has looked at what is left.
-const NOT_LOOKED: u64 = u64::MAX;
+/// The value of `Client::cuts` until the client has verified the surviving state.
+const UNVERIFIED: u64 = u64::MAX;
 
 struct Open {
     inode: InodeId,
     file: Arc<OpenFile>,
 }
 
-/// A client that lives.
+/// A running client.
 pub(crate) struct Client {
     world: Rc<World>,
     number: usize,
@@ -49,7 +50,7 @@ pub(crate) struct Client {
     home: InodeId,
     order: InodeId,
     open: Vec<Open>,
-    /// Files of all clients to which something could not be written yet.
+    /// Shared files to which this client has unflushed writes.
     unsent: BTreeSet<InodeId>,
     cuts: u64,
 }
@@ -59,9 +60,9 @@ fn name(text: &str) -> Name {
 }
 
 impl Client {
-    /// From the start of its machine to its end: works until the world says that it is enough.
+    /// The client machine's main task. Runs operations until the world ends the workload.
     pub(crate) async fn live(world: Rc<World>, number: usize) -> turmoil::Result {
-        // Whatever it had in its memory is gone.
+        // A restart has lost all in-memory state.
         world.names(number).doubt();
         let files = world.names(number).files();
         for (_, inode) in files {
@@ -74,7 +75,7 @@ impl Client {
                 client.act().await;
             } else {
                 client = client.start_over().await;
-                client.look_at_all(cuts).await;
+                client.verify_names(cuts).await;
             }
             let pause = Duration::from_millis(below(60) as u64);
             tokio::time::sleep(pause).await;
@@ -91,7 +92,7 @@ impl Client {
             None => loop {
                 match make_home(&dfs, number).await {
                     Ok(made) => break made,
-                    Err(error) => tracing::info!(target: "sim", %error, number, "no home"),
+                    Err(error) => tracing::info!(target: "sim", %error, number, "mkdir failed"),
                 }
                 tokio::time::sleep(Duration::from_secs(1)).await;
             },
@@ -105,11 +106,11 @@ impl Client {
             order,
             open: Vec::new(),
             unsent: BTreeSet::new(),
-            cuts: NOT_LOOKED,
+            cuts: UNVERIFIED,
         }
     }
 
-    /// With a session that knows nothing of before.
+    /// Drops all open files and starts a fresh session.
     async fn start_over(mut self) -> Client {
         for open in self.open.drain(..) {
             self.world.book().failed(open.inode);
@@ -118,7 +119,7 @@ impl Client {
         let Client {
             world, number, dfs, ..
         } = self;
-        // Nobody has to hear of it, and with the master down nobody does.
+        // The shutdown is optional, and fails while the master is down.
         let _ = dfs.shutdown(Duration::from_secs(3)).await;
         drop(dfs);
         Client::settle(world, number).await
@@ -143,24 +144,26 @@ impl Client {
         }
     }
 
-    /// Runs an operation to its end, which must come.
+    /// Runs an operation and records its result. A timeout is a violation.
     async fn finish<T>(
         &self,
         what: &str,
         operation: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let ended = tokio::time::timeout(PATIENCE, operation).await;
-        let who = Place::Client(self.number).name();
+        let client_name = Place::Client(self.number).name();
         let result = ended.unwrap_or_else(|_| {
-            self.world.book().violated(format!("{who}: {what} hangs"));
+            self.world
+                .book()
+                .violated(format!("{client_name}: {what} hangs"));
             Err(Error::ShutDown)
         });
         if let Err(error) = &result {
-            tracing::debug!(target: "sim", %error, who, what);
+            tracing::debug!(target: "sim", %error, client_name, what);
         }
         self.world
             .book()
-            .note(&format!("{who} {what}"), result.is_ok());
+            .note(&format!("{client_name} {what}"), result.is_ok());
         result
     }
 
@@ -191,13 +194,15 @@ impl Client {
         }
     }
 
-    /// A change was not made, or nobody knows. A name that nobody else makes cannot be there, and
-    /// one that was made cannot be gone: that would be a change that was made twice.
+    /// Handles a change that failed or has an unknown outcome.
+    ///
+    /// Only this client uses the name, so `Exists` or `NotFound` means that the change was applied
+    /// twice.
     fn unmade(&self, what: &str, error: &Error) {
         let twice = matches!(error, Error::Refused(FsError::Exists | FsError::NotFound));
         if twice && self.cuts == self.world.book().cuts {
-            let who = Place::Client(self.number).name();
-            let wrong = format!("{who}: {what} was refused as if it had been made: {error}");
+            let client_name = Place::Client(self.number).name();
+            let wrong = format!("{client_name}: {what} was refused as if already applied: {error}");
             self.world.book().violated(wrong);
         }
         self.world.names(self.number).doubt();
@@ -299,7 +304,7 @@ impl Client {
             .await
         {
             Ok(()) => self.world.book().written(&promise),
-            Err(_) => self.give_up(inode),
+            Err(_) => self.close_after_error(inode),
         }
     }
 
@@ -318,7 +323,7 @@ impl Client {
             .await
         {
             Ok(()) => keep(&self.world, &promise),
-            Err(_) => self.give_up(inode),
+            Err(_) => self.close_after_error(inode),
         }
     }
 
@@ -337,8 +342,8 @@ impl Client {
             .await;
     }
 
-    /// As a program does that was told of an error: closes the file, and opens it again later.
-    fn give_up(&mut self, inode: InodeId) {
+    /// Closes a file after an error, as an application would. It may be reopened later.
+    fn close_after_error(&mut self, inode: InodeId) {
         self.world.book().failed(inode);
         if let Some(at) = self.open.iter().position(|open| open.inode == inode) {
             self.open.swap_remove(at).file.release();
@@ -371,8 +376,10 @@ impl Client {
         if self.cuts == self.world.book().cuts {
             let checked = self.world.names(self.number).check(text, seen, self.cuts);
             if let Err(wrong) = checked {
-                let who = Place::Client(self.number).name();
-                self.world.book().violated(format!("{who}: {wrong}"));
+                let client_name = Place::Client(self.number).name();
+                self.world
+                    .book()
+                    .violated(format!("{client_name}: {wrong}"));
             }
         }
     }
@@ -394,10 +401,12 @@ impl Client {
         let Ok(bytes) = self.finish(&what, read).await else {
             return;
         };
-        // What was promised when it began may have gone with the power since.
+        // A power cut during the read may have voided the expectation.
         if cuts == self.world.book().cuts {
-            let who = Place::Client(self.number).name();
-            self.world.book().check(&who, inode, first, &least, &bytes);
+            let client_name = Place::Client(self.number).name();
+            self.world
+                .book()
+                .check(&client_name, inode, first, &least, &bytes);
         }
     }
 
@@ -435,9 +444,9 @@ impl Client {
         file.release();
     }
 
-    /// After a power cut: what is left must be what was promised. Only who knows what is left goes on;
-    /// who could not look, or after the next cut, tries again.
-    async fn look_at_all(&mut self, cuts: u64) {
+    /// Verifies the surviving names after a power cut. The client resumes only after that, and
+    /// retries if a lookup fails or another cut happens.
+    async fn verify_names(&mut self, cuts: u64) {
         let all = self.world.names(self.number).all();
         let mut seen = Vec::new();
         for text in all {
@@ -461,12 +470,14 @@ impl Client {
         }
         let checked = self.world.names(self.number).order.check(&numbers, true);
         if let Err(wrong) = checked {
-            let who = Place::Client(self.number).name();
-            self.world.book().violated(format!("{who}: {wrong}"));
+            let client_name = Place::Client(self.number).name();
+            self.world
+                .book()
+                .violated(format!("{client_name}: {wrong}"));
         }
     }
 
-    /// The programs end: everything is synced and closed.
+    /// Ends the workload by syncing and closing all files.
     async fn rest(mut self) {
         for open in std::mem::take(&mut self.open) {
             let promise = self.world.book().promise(open.inode);
@@ -476,7 +487,7 @@ impl Client {
             open.file.release();
         }
         let Client { world, dfs, .. } = self;
-        // A session that could not be ended is not renewed any more, and ends by itself.
+        // A session that cannot be closed is no longer renewed, and expires.
         let _ = dfs.shutdown(Duration::from_secs(10)).await;
         drop(dfs);
         world.client_is_done();
@@ -501,7 +512,7 @@ async fn make_home(dfs: &Dfs, number: usize) -> Result<(InodeId, InodeId), Error
     Ok((home, order))
 }
 
-/// The numbers that are names in a directory.
+/// Returns the numeric names in a directory.
 pub(crate) async fn numbers(dfs: &Dfs, directory: InodeId) -> Result<BTreeSet<u64>, Error> {
     let mut seen = BTreeSet::new();
     let mut after = Cookie::default();
@@ -518,7 +529,7 @@ pub(crate) async fn numbers(dfs: &Dfs, directory: InodeId) -> Result<BTreeSet<u6
     }
 }
 
-/// What is there of `len` bytes from `at` on.
+/// Reads up to `len` bytes from offset `at`.
 pub(crate) async fn read(file: &OpenFile, at: usize, len: usize) -> Result<Bytes, Error> {
     let mut all = Vec::with_capacity(len);
     while all.len() < len {

@@ -1,8 +1,8 @@
-//! What befalls the machines, drawn from the seed: one fault after the other, each with its end.
+//! Injects seeded faults into the simulation and schedules the end of each.
 //!
-//! One minion of each run is the victim: only its disk rots, fails or forgets what it has synced.
-//! Whatever is promised has another copy, so nothing may be lost; more than that can happen to no
-//! cluster without loss.
+//! One minion per run is the victim: only its disk rots, fails or loses synced data. All
+//! acknowledged data has another replica, so none may be lost. No cluster could survive more than
+//! that without loss.
 
 use crate::{
     book::below,
@@ -17,23 +17,24 @@ use std::{
 };
 use turmoil::Sim;
 
-/// Time between faults, at the most.
+/// The maximum time between faults.
 const PAUSE_MS: usize = 3500;
-/// Delay of a message where nothing is wrong, at the most.
+/// The maximum message delay on a healthy link.
 const LATENCY: Duration = Duration::from_millis(3);
 
-/// A kernel waits so long for a machine that acknowledges nothing, and then ends its streams.
+/// The TCP timeout: a kernel resets its streams to a machine that acknowledges nothing for this
+/// long.
 const SILENCE: Duration = Duration::from_secs(25);
 
 #[derive(Clone, Debug)]
 enum Undo {
     Start(Place),
-    /// Two machines are together again.
+    /// Ends the partition between two machines.
     Join(Place, Place),
-    /// They are not yet, and their kernels have waited for long enough.
+    /// Resets the streams of a partition that has outlasted the TCP timeout.
     Cut(Place, Place),
-    Hasten(Place, Place),
-    HealDisk(Place),
+    RestoreLatency(Place, Place),
+    RepairDisk(Place),
     SpeedDisks,
     SetClock(Place),
 }
@@ -45,11 +46,11 @@ pub(crate) struct Faults {
     next: Duration,
     undo: Vec<(Duration, Undo)>,
     down: BTreeSet<Place>,
-    /// Those whose power is gone: nothing ends their streams.
+    /// Machines without power. Their peers get no stream reset.
     dark: BTreeSet<Place>,
-    /// Pairs that hear nothing of each other, and how often they were parted.
+    /// Partitioned pairs, each with its number of active partitions.
     parted: BTreeMap<(Place, Place), usize>,
-    /// How many struck.
+    /// The number of faults injected.
     pub(crate) struck: u64,
 }
 
@@ -58,7 +59,7 @@ fn ms(most: usize) -> Duration {
 }
 
 impl Faults {
-    /// None yet.
+    /// Picks the victim. No fault is active yet.
     pub(crate) fn new(world: Rc<World>, minions: usize) -> Faults {
         Faults {
             world,
@@ -72,7 +73,7 @@ impl Faults {
         }
     }
 
-    /// Lets strike and end what is due.
+    /// Starts and ends the faults that are due.
     pub(crate) fn step(&mut self, sim: &mut Sim<'_>) {
         let now = self.world.elapsed();
         let (due, later) = self.undo.drain(..).partition(|(at, _)| *at <= now);
@@ -90,19 +91,19 @@ impl Faults {
         }
     }
 
-    /// Ends all of them.
+    /// Ends all active faults.
     pub(crate) fn stop(&mut self, sim: &mut Sim<'_>) {
         for (_, undo) in std::mem::take(&mut self.undo) {
             self.end(sim, undo);
         }
-        // A disk that was out of service is back with the next process.
+        // A restart returns a failed disk to service.
         self.kill(sim, self.victim, Crash::Kill);
-        self.end(sim, Undo::HealDisk(self.victim));
+        self.end(sim, Undo::RepairDisk(self.victim));
         self.end(sim, Undo::Start(self.victim));
     }
 
     fn any(&self) -> Place {
-        // The last one is who looks at the end.
+        // The last machine is reserved for the final verifier.
         let machines = &self.world.machines;
         machines[below(machines.len() - 1)].place
     }
@@ -138,7 +139,7 @@ impl Faults {
         sim.crash(place.name());
         self.world.crash(place, how);
         self.down.insert(place);
-        tracing::info!(target: "sim", ?place, ?how, "dies");
+        tracing::info!(target: "sim", ?place, ?how, "machine crashed");
     }
 
     fn take_down(&mut self, sim: &mut Sim<'_>, place: Place, how: Crash) {
@@ -154,20 +155,21 @@ impl Faults {
         self.later(away, Undo::Start(place));
     }
 
-    /// The power of the whole house goes right after a sync was answered, with slow disks.
+    /// Slows the disks and schedules a cluster-wide power cut right after the next acknowledged
+    /// sync.
     fn await_promise(&mut self) {
         machine::set_disks(ms(80));
         self.world.await_promise();
-        tracing::info!(target: "sim", "the power goes with the next promise");
+        tracing::info!(target: "sim", "power cut scheduled after the next sync");
         let length = ms(10_000);
         self.later(length, Undo::SpeedDisks);
     }
 
-    /// The power of the whole house.
+    /// Cuts the power of all machines.
     fn cut_all(&mut self, sim: &mut Sim<'_>, how: Crash) {
         let machines = self.world.machines.iter().map(|machine| machine.place);
         let mut up: Vec<Place> = machines.filter(|p| !self.down.contains(p)).collect();
-        // Who looks at the end has not begun.
+        // The final verifier has not started yet.
         up.retain(|place| *place != Place::Client(self.world.clients() + 1));
         for place in up {
             self.kill(sim, place, how);
@@ -198,7 +200,7 @@ impl Faults {
             self.world.trouble(place);
             self.world.trouble(other);
             *self.parted.entry((place, other)).or_default() += 1;
-            tracing::info!(target: "sim", ?place, ?other, ?length, "are parted");
+            tracing::info!(target: "sim", ?place, ?other, ?length, "partition started");
             self.later(length, Undo::Join(place, other));
             if length > SILENCE {
                 self.later(SILENCE, Undo::Cut(place, other));
@@ -207,10 +209,10 @@ impl Faults {
         self.link(sim);
     }
 
-    /// Has messages wait between those that hear nothing of each other, and go between the others.
+    /// Holds messages on partitioned or unpowered links, and releases them on all other links.
     fn link(&self, sim: &Sim<'_>) {
         let places: Vec<Place> = self.world.machines.iter().map(|m| m.place).collect();
-        // Who looks at the end is no host before.
+        // The final verifier is not a host yet.
         let places = &places[..places.len() - 1];
         for (i, a) in places.iter().enumerate() {
             for b in &places[i + 1..] {
@@ -232,9 +234,9 @@ impl Faults {
         self.world.trouble(other);
         let latency = LATENCY + ms(400);
         sim.set_link_max_message_latency(place.name(), other.name(), latency);
-        tracing::info!(target: "sim", ?place, ?other, ?latency, "are slow");
+        tracing::info!(target: "sim", ?place, ?other, ?latency, "link slowed");
         let length = ms(20_000);
-        self.later(length, Undo::Hasten(place, other));
+        self.later(length, Undo::RestoreLatency(place, other));
     }
 
     fn rot(&mut self) {
@@ -258,8 +260,8 @@ impl Faults {
         }
     }
 
-    /// Whether another minion has a file up to there. What the victim alone has after a power cut was
-    /// promised to nobody, and what nobody else has cannot be healed.
+    /// Whether another minion has this file up to offset `at`. Data that only the victim has after
+    /// a power cut was never guaranteed, and cannot be repaired.
     fn is_elsewhere(&self, name: &str, at: u64) -> bool {
         let others = self.world.machines.iter();
         let mut others = others.filter(|m| m.place != self.victim);
@@ -281,7 +283,7 @@ impl Faults {
         disk.fail_after(below(20) as u64, fault);
         tracing::info!(target: "sim", victim = ?self.victim, ?fault, "a disk will fail");
         let length = ms(10_000);
-        self.later(length, Undo::HealDisk(self.victim));
+        self.later(length, Undo::RepairDisk(self.victim));
     }
 
     fn break_disk_of_master(&mut self) {
@@ -291,19 +293,19 @@ impl Faults {
         disk.fail_after(below(20) as u64, fault);
         tracing::info!(target: "sim", ?fault, "the master's disk will fail");
         let length = ms(4_000);
-        self.later(length, Undo::HealDisk(Place::Master));
+        self.later(length, Undo::RepairDisk(Place::Master));
     }
 
     fn step_clock(&mut self, place: Place) {
         let by = i64::try_from(below(7_200_000)).expect("small") - 3_600_000;
         self.world.machine(place).clock.step(by);
-        tracing::info!(target: "sim", ?place, by, "has the wrong time");
+        tracing::info!(target: "sim", ?place, by, "clock skewed");
         let length = ms(20_000);
         self.later(length, Undo::SetClock(place));
     }
 
     fn end(&mut self, sim: &mut Sim<'_>, undo: Undo) {
-        tracing::info!(target: "sim", ?undo, "ends");
+        tracing::info!(target: "sim", ?undo, "fault ended");
         match undo {
             Undo::Start(place) => {
                 self.world.trouble(place);
@@ -321,15 +323,15 @@ impl Faults {
                 self.link(sim);
             }
             Undo::Cut(a, b) => network::cut(sim.lookup(a.name()), sim.lookup(b.name())),
-            Undo::Hasten(a, b) => {
+            Undo::RestoreLatency(a, b) => {
                 self.world.trouble(a);
                 self.world.trouble(b);
                 sim.set_link_max_message_latency(a.name(), b.name(), LATENCY);
             }
-            Undo::HealDisk(place) => {
+            Undo::RepairDisk(place) => {
                 self.world.trouble(place);
                 self.world.machine(place).disk.heal();
-                // Its process may have given the disk up for good: a new one looks again.
+                // The minion may have taken the disk out of service. A restart probes it again.
                 if place == self.victim && !self.down.contains(&place) {
                     self.kill(sim, place, Crash::Kill);
                     self.end(sim, Undo::Start(place));

@@ -1,9 +1,8 @@
-//! The two things that a process asks its machine for and gets another answer to each time: what
-//! time it is, and random bytes.
+//! Makes time and randomness deterministic by overriding `clock_gettime` and `getrandom`.
 //!
-//! tarpc's deadlines and the hash maps of the standard library ask behind everybody's back, so the
-//! C functions that they end up in are replaced for this program. On a thread that simulates they
-//! answer from the simulation's clock and seed; on all others they ask the kernel, as before.
+//! tarpc's deadlines and the standard hash maps call these C functions without an injection point.
+//! On a simulating thread the overrides use the simulated clock and seed. On other threads they
+//! call the kernel.
 
 #![expect(
     unsafe_code,
@@ -15,34 +14,34 @@ use std::{cell::Cell, time::Duration};
 thread_local! {
     /// Time and random state of the simulation on this thread.
     static SIMULATED: Cell<Option<(Duration, u64)>> = const { Cell::new(None) };
-    /// The longest that its disks take for a call, in milliseconds.
+    /// The latency bound of slowed disks, in milliseconds. 0 means normal speed.
     static DISK_MS: Cell<u64> = const { Cell::new(0) };
-    /// What its machine's random bytes are made of.
+    /// The seed for `getrandom`.
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// The moment at which all simulations begin, since 1970.
+/// The start time of every simulation, since the Unix epoch.
 pub(crate) const EPOCH: Duration = Duration::from_secs(1_700_000_000);
 
-/// From now on this thread's machine is simulated.
+/// Switches this thread to simulated time and randomness.
 pub(crate) fn simulate(seed: u64) {
     SIMULATED.set(Some((Duration::ZERO, seed)));
     SEED.set(Some(seed));
 }
 
-/// Sets the clocks of a thread that simulates.
+/// Sets the clocks of a simulating thread.
 pub(crate) fn set_elapsed(elapsed: Duration) {
     if let Some((_, random)) = SIMULATED.get() {
         SIMULATED.set(Some((elapsed, random)));
     }
 }
 
-/// From now on a call of a disk may take so long.
+/// Sets the latency bound of disk calls.
 pub(crate) fn set_disks(slowest: Duration) {
     DISK_MS.set(u64::try_from(slowest.as_millis()).expect("not for years"));
 }
 
-/// How long a disk takes for a call.
+/// Draws the latency of one disk call.
 pub(crate) fn disk_latency() -> Duration {
     let slowest = DISK_MS.get();
     Duration::from_millis(match roll() % 100 {
@@ -53,7 +52,7 @@ pub(crate) fn disk_latency() -> Duration {
     })
 }
 
-/// The next number of this thread's dice.
+/// Returns this thread's next random number.
 pub(crate) fn roll() -> u64 {
     let (elapsed, state) = SIMULATED.get().expect("a thread that simulates");
     let next = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -65,9 +64,9 @@ pub(crate) fn roll() -> u64 {
 ///
 /// # Safety
 /// As for the C function: `into` points to a `timespec`.
-// SAFETY: it stands in for the function of this name, and does what that promises.
+// SAFETY: this overrides the C function of the same name and honours its contract.
 #[unsafe(no_mangle)]
-// SAFETY: who calls the one keeps what the other asks for.
+// SAFETY: callers of the C function meet the same preconditions.
 unsafe extern "C" fn clock_gettime(
     clock: libc::clockid_t,
     into: *mut libc::timespec,
@@ -75,7 +74,7 @@ unsafe extern "C" fn clock_gettime(
     if let Some((elapsed, _)) = SIMULATED.get() {
         let now = EPOCH + elapsed;
         let seconds = libc::time_t::try_from(now.as_secs()).expect("near its beginning");
-        // SAFETY: the caller says that it points to one.
+        // SAFETY: the caller guarantees that `into` points to a `timespec`.
         unsafe {
             *into = libc::timespec {
                 tv_sec: seconds,
@@ -84,7 +83,7 @@ unsafe extern "C" fn clock_gettime(
         }
         return 0;
     }
-    // SAFETY: the same arguments as the C function's, for the call behind it.
+    // SAFETY: the system call takes the same arguments as the C function.
     let failed = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, into) };
     if failed == 0 { 0 } else { -1 }
 }
@@ -93,29 +92,29 @@ unsafe extern "C" fn clock_gettime(
 ///
 /// # Safety
 /// As for the C function: `into` points to `len` bytes.
-// SAFETY: it stands in for the function of this name, and does what that promises.
+// SAFETY: this overrides the C function of the same name and honours its contract.
 #[unsafe(no_mangle)]
-// SAFETY: who calls the one keeps what the other asks for.
+// SAFETY: callers of the C function meet the same preconditions.
 unsafe extern "C" fn getrandom(into: *mut u8, len: usize, flags: libc::c_uint) -> isize {
     if let Some(seed) = SEED.get() {
-        // SAFETY: the caller says that they are there; what was in them does not matter.
+        // SAFETY: the caller guarantees `len` writable bytes, which are initialized here.
         let bytes = unsafe {
             std::ptr::write_bytes(into, 0, len);
             std::slice::from_raw_parts_mut(into, len)
         };
-        // The same each time: what asks once in a process, and not once in a run, must not change
-        // what the next one gets.
+        // Every call returns the same bytes. A caller that runs once per process rather than once
+        // per run must not affect later callers.
         dfs_tests::pattern::fill(seed, 0, bytes);
         return isize::try_from(len).expect("no longer than memory");
     }
-    // SAFETY: the same arguments as the C function's, for the call behind it.
+    // SAFETY: the system call takes the same arguments as the C function.
     let got = unsafe { libc::syscall(libc::SYS_getrandom, into, len, flags) };
     isize::try_from(got).unwrap_or(-1)
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "they are what is replaced")]
-fn a_machine_that_is_simulated_has_its_own_time_and_dice() {
+#[expect(clippy::disallowed_methods, reason = "tests their overrides")]
+fn a_simulating_thread_has_deterministic_time_and_randomness() {
     use std::{collections::HashSet, thread, time::Instant};
     let one_life = || {
         let life = thread::spawn(|| {

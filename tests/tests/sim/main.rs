@@ -1,9 +1,13 @@
-//! The whole cluster in one process and one thread, under a seed: masters, minions and clients as
-//! libraries, on simulated disks, clocks and wires. Same seed, same run.
+//! Deterministic simulation of a whole cluster on one thread, with simulated disks, clocks and
+//! network.
+//!
+//! The master, minions and clients run as libraries. The same seed gives the same run.
 //!
 //! `DFS_SEED=7 cargo test -p dfs-tests --test sim one_seed -- --ignored --nocapture` repeats a run
-//! and shows what happens in it. `DFS_SEEDS=200 cargo test -p dfs-tests --test sim storms`
-//! tries more of them, from `DFS_SEED` on.
+//! and shows its log.
+//!
+//! `DFS_SEEDS=200 cargo test -p dfs-tests --test sim storms` tries more seeds, starting at
+//! `DFS_SEED`.
 
 mod book;
 mod client;
@@ -36,7 +40,7 @@ fn from_environment(name: &str) -> Option<u64> {
     Some(number.unwrap_or_else(|_| panic!("{name}={text}: write a number")))
 }
 
-/// What is logged of a run, always: whoever logs draws from the same dice as all others.
+/// The log filter of every run. It is fixed because logging draws from the shared random source.
 const LOGGED: &str = "info,sim=debug,dfs_master=debug,dfs_minion=debug,dfs_client=debug,\
                       dfs_proto=debug,tarpc=off,openraft=error,turmoil=off";
 
@@ -45,8 +49,9 @@ fn repeat(seed: u64) -> String {
     format!("DFS_SEED={seed} cargo test -p dfs-tests --test sim one_seed -- --ignored --nocapture")
 }
 
-/// A run has a process of its own: the order in which a runtime drops its tasks depends on how many
-/// the process has had before. What it logged is kept if it did not go well.
+/// Runs a seed in its own process, and saves its log on failure.
+///
+/// A runtime's task drop order depends on how many tasks the process has had before.
 fn run_apart(seed: u64) -> (bool, String) {
     let program = std::env::current_exe().expect("this test has a file");
     let ran = Command::new(program)
@@ -59,17 +64,17 @@ fn run_apart(seed: u64) -> (bool, String) {
         stdout,
         stderr,
     } = ran.expect("it starts");
-    let told = String::from_utf8_lossy(&stdout);
-    let line = told.lines().find(|line| line.starts_with("seed "));
-    let mut line = line.unwrap_or("it told nothing").to_owned();
+    let summary = String::from_utf8_lossy(&stdout);
+    let line = summary.lines().find(|line| line.starts_with("seed "));
+    let mut line = line.unwrap_or("no summary line").to_owned();
     if !status.success() {
         let log = format!("{}/sim-{seed}.log", env!("CARGO_TARGET_TMPDIR"));
-        std::fs::write(&log, &stderr).expect("there is room");
+        std::fs::write(&log, &stderr).expect("writes the log");
         let stderr = String::from_utf8_lossy(&stderr);
         let why = stderr.lines().filter(|line| line.contains("ERROR"));
         let why: Vec<&str> = why.take(3).collect();
         line = format!(
-            "{line}\n{}\nall that it logged: {log}\nrepeat it: {}",
+            "{line}\n{}\nfull log: {log}\nrepeat it: {}",
             why.join("\n"),
             repeat(seed)
         );
@@ -77,7 +82,7 @@ fn run_apart(seed: u64) -> (bool, String) {
     (status.success(), line)
 }
 
-/// Runs that many seeds from the first one on, as many at a time as there are processors.
+/// Runs `count` seeds starting at `first`, one per processor at a time. Returns the failures.
 fn run_all(first: u64, count: u64) -> Vec<String> {
     let (next, broken) = (AtomicU64::new(first), Mutex::new(Vec::new()));
     let processors = std::thread::available_parallelism().map_or(2, usize::from);
@@ -88,10 +93,10 @@ fn run_all(first: u64, count: u64) -> Vec<String> {
                 return;
             }
             let watch = Stopwatch::start();
-            let (well, told) = run_apart(seed);
-            println!("{told}, {:.1} s here", watch.elapsed().as_secs_f64());
+            let (well, summary) = run_apart(seed);
+            println!("{summary}, {:.1} s here", watch.elapsed().as_secs_f64());
             if !well {
-                broken.lock().expect("no panic under it").push(told);
+                broken.lock().expect("no panic under it").push(summary);
             }
         }
     };
@@ -103,18 +108,18 @@ fn run_all(first: u64, count: u64) -> Vec<String> {
     broken.into_inner().expect("no panic under it")
 }
 
-/// A run that its seed is enough to repeat.
+/// Runs the single seed in `DFS_SEED`.
 #[test]
-#[ignore = "DFS_SEED says which"]
+#[ignore = "run with DFS_SEED"]
 fn one_seed() {
     let seed = from_environment("DFS_SEED").unwrap_or(1);
-    // On a thread that has never asked its machine for anything.
+    // Uses a fresh thread, which has not yet read the clock or drawn random bytes.
     let one = std::thread::spawn(move || {
         machine::simulate(seed);
         logs::init(logs::LogFormat::Human, LOGGED);
         run()
     });
-    let report = one.join().expect("a panic of its own is told above");
+    let report = one.join().expect("see the panic above");
     println!("seed {seed}: {report}");
     assert!(
         report.violations.is_empty(),
@@ -126,9 +131,9 @@ fn one_seed() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let (well, told) = run_apart(1);
-    assert!(well, "{told}");
-    assert_eq!(run_apart(1), (well, told));
+    let (well, summary) = run_apart(1);
+    assert!(well, "{summary}");
+    assert_eq!(run_apart(1), (well, summary));
 }
 
 /// Days since 1970.
@@ -138,8 +143,8 @@ fn today() -> u64 {
 }
 
 #[test]
-fn storms_break_no_promise_and_everything_heals() {
-    // The long form tries others each day.
+fn storms_break_no_invariant_and_the_cluster_recovers() {
+    // The long form tries different seeds each day.
     let (first, count) = match dfs_tests::long() {
         true => (today() * 1000, 500),
         false => (1, 30),

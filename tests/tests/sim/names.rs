@@ -1,36 +1,38 @@
-//! What names were promised: for each client its own directory, and one whose names are made in
-//! order, so that after a power cut of the master it shows whether what is left is a prefix.
+//! The simulation's oracle for the namespace.
+//!
+//! Each client has a home directory, and a directory of sequentially created names. The latter
+//! shows whether a prefix survives a power cut of the master.
 
 use dfs_proto::id::InodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a name leads to.
+/// The inode that a name refers to, if any.
 pub(crate) type Target = Option<InodeId>;
 
 struct Slot {
     now: Target,
-    /// What it led to since the last sync, before and after each change.
+    /// Every target that the name has had since the last sync.
     recent: BTreeSet<Target>,
-    /// Power cuts when `now` was told.
+    /// The number of power cuts when `now` was recorded.
     cuts: u64,
 }
 
-/// The names that one client makes.
+/// The model of one client's names.
 #[derive(Default)]
 pub(crate) struct Names {
-    /// Its directory and the one with ordered names, once they are synced.
+    /// The home directory and the ordered directory, once they are synced.
     pub(crate) home: Option<(InodeId, InodeId)>,
     slots: BTreeMap<String, Slot>,
-    /// A change of these has begun, and was not answered.
+    /// The names affected by the change in flight.
     changing: Vec<String>,
-    /// The next number of a name.
+    /// The counter for new names.
     pub(crate) next: u64,
     /// The ordered names.
     pub(crate) order: Order,
 }
 
 impl Names {
-    /// A change of these names begins: from here on they may lead there, or where they led.
+    /// Records the start of a change. Each name may now have its old or its new target.
     pub(crate) fn begin(&mut self, changes: &[(&str, Target)], cuts: u64) {
         for (name, target) in changes {
             let slot = self.slots.entry((*name).to_owned());
@@ -46,7 +48,7 @@ impl Names {
         self.changing = changes.iter().map(|(name, _)| (*name).to_owned()).collect();
     }
 
-    /// The change was answered, well.
+    /// Records that the change succeeded.
     pub(crate) fn done(&mut self, changes: &[(&str, Target)], cuts: u64) {
         self.changing.clear();
         for (name, target) in changes {
@@ -58,8 +60,7 @@ impl Names {
         }
     }
 
-    /// Whether the change that has begun was made is not known: nothing is said of these names any
-    /// more.
+    /// Stops tracking the names of a change whose outcome is unknown.
     pub(crate) fn doubt(&mut self) {
         for name in std::mem::take(&mut self.changing) {
             self.slots.remove(&name);
@@ -67,14 +68,14 @@ impl Names {
         self.order.doubt();
     }
 
-    /// A sync of the directory was answered.
+    /// Records an acknowledged directory sync.
     pub(crate) fn synced(&mut self, cuts: u64) {
         for slot in self.slots.values_mut().filter(|slot| slot.cuts == cuts) {
             slot.recent = BTreeSet::from([slot.now]);
         }
     }
 
-    /// The names that lead somewhere, as far as is known.
+    /// Returns the names believed to exist, with their inodes.
     pub(crate) fn files(&self) -> Vec<(String, InodeId)> {
         let files = self.slots.iter();
         files
@@ -82,12 +83,12 @@ impl Names {
             .collect()
     }
 
-    /// All names that something is known of.
+    /// Returns all tracked names.
     pub(crate) fn all(&self) -> Vec<String> {
         self.slots.keys().cloned().collect()
     }
 
-    /// Checks what a name was seen to lead to, and takes it for the truth.
+    /// Checks an observed target, then adopts it as the current one.
     pub(crate) fn check(&mut self, name: &str, seen: Target, cuts: u64) -> Result<(), String> {
         let Some(slot) = self.slots.get_mut(name) else {
             return Ok(());
@@ -105,33 +106,33 @@ impl Names {
         well.then_some(()).ok_or(wrong)
     }
 
-    /// Names that lead nowhere, and are known to stay so, are forgotten.
+    /// Stops tracking names that are durably removed.
     pub(crate) fn tidy(&mut self) {
         let gone = BTreeSet::from([None]);
         self.slots.retain(|_, slot| slot.recent != gone);
     }
 }
 
-/// Names that are numbers, made one after the other.
+/// The model of sequentially created numeric names.
 #[derive(Default)]
 pub(crate) struct Order {
-    /// The number that is made next.
+    /// The next number to create.
     pub(crate) next: u64,
     /// All below this are synced.
     pub(crate) synced: u64,
     making: Option<u64>,
-    /// Nobody knows whether, and when, they were made.
+    /// Numbers whose creation has an unknown outcome or position.
     loose: BTreeSet<u64>,
 }
 
 impl Order {
-    /// The next number is being made.
+    /// Records the start of the next create.
     pub(crate) fn begin(&mut self) -> u64 {
         self.making = Some(self.next);
         self.next
     }
 
-    /// It was made; between power cuts, or with one on the way.
+    /// Records a successful create. `cut` is set if a power cut overlapped it.
     pub(crate) fn done(&mut self, cut: bool) {
         if let Some(number) = self.making.take() {
             if cut {
@@ -148,7 +149,7 @@ impl Order {
         }
     }
 
-    /// Checks what is there after a power cut, or before one.
+    /// Checks that `seen` is a prefix. Unsynced names may be missing only if there was a `cut`.
     pub(crate) fn check(&mut self, seen: &BTreeSet<u64>, cut: bool) -> Result<(), String> {
         let mut sure = (0..self.next).filter(|number| !self.loose.contains(number));
         let lost: Vec<u64> = sure
@@ -170,7 +171,7 @@ impl Order {
         if !cut {
             return Err(format!("ordered name {first} is lost without a power cut"));
         }
-        // They are made again, under other numbers.
+        // Lost numbers are not reused: creation continues with new ones.
         self.loose.extend(lost);
         Ok(())
     }

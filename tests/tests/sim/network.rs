@@ -1,9 +1,7 @@
-//! The network between the simulated machines: the `memory:` addresses of a thread that simulates,
-//! carried by turmoil's streams.
+//! The simulated network: maps `memory:` addresses to turmoil's streams.
 //!
-//! As TCP does, a stream loses nothing on its way: messages between machines that are parted wait
-//! until they are together again. If that takes longer than the kernel waits for a machine that
-//! acknowledges nothing, [`cut`] ends the streams between them at both ends.
+//! Like TCP, a stream loses no data: messages wait until a partition ends. If the partition
+//! outlasts the TCP timeout, [`cut`] resets the streams at both ends.
 
 use dfs_proto::wire::{Dialing, Link, Network};
 use std::{cell::RefCell, collections::BTreeMap, io, net::IpAddr, pin::Pin, task};
@@ -20,7 +18,7 @@ const PORT: u16 = 7400;
 type Pair = (IpAddr, IpAddr);
 
 thread_local! {
-    /// What ends the streams between two machines.
+    /// The token that resets the streams of each pair of machines.
     static ENDS: RefCell<BTreeMap<Pair, CancellationToken>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -28,7 +26,7 @@ fn pair(a: IpAddr, b: IpAddr) -> Pair {
     (a.min(b), a.max(b))
 }
 
-/// Ends all streams between two machines.
+/// Resets all streams between two machines.
 pub(crate) fn cut(a: IpAddr, b: IpAddr) {
     let end = ENDS.with_borrow_mut(|ends| ends.remove(&pair(a, b)));
     if let Some(end) = end {
@@ -36,16 +34,16 @@ pub(crate) fn cut(a: IpAddr, b: IpAddr) {
     }
 }
 
-/// Names are those of turmoil's hosts.
+/// A network whose addresses are turmoil host names.
 #[derive(Debug)]
 pub(crate) struct Simulated;
 
 impl Network for Simulated {
     fn listen(&self, name: &str, incoming: Sender<Link>) -> io::Result<()> {
-        let peer = format!("who dialed {name}");
+        let peer = format!("peer of {name}");
         tokio::spawn(async move {
             let listener = TcpListener::bind(("0.0.0.0", PORT)).await;
-            let listener = listener.expect("nobody else listens on this host");
+            let listener = listener.expect("the port is free");
             loop {
                 tokio::select! {
                     biased;
@@ -53,7 +51,7 @@ impl Network for Simulated {
                     accepted = listener.accept() => {
                         let Ok((stream, _)) = accepted else { return };
                         let Ok(stream) = Stream::over(stream) else { continue };
-                        // A full backlog refuses, as the kernel's does.
+                        // A full backlog drops the connection, as in the kernel.
                         let _ = incoming.try_send(Link::other(stream, &peer));
                     }
                 }
@@ -71,7 +69,7 @@ impl Network for Simulated {
     }
 }
 
-/// A stream that ends when its machines have been parted for too long.
+/// A stream that fails when a partition outlasts the TCP timeout.
 struct Stream {
     stream: TcpStream,
     end: Pin<Box<WaitForCancellationFutureOwned>>,

@@ -1,4 +1,5 @@
-//! One run: a storm of faults over a cluster that works, then calm, in which everything must heal.
+//! Drives one simulation run: faults under load, then a fault-free phase in which the cluster must
+//! recover.
 
 use crate::{
     client::Client,
@@ -15,38 +16,38 @@ use std::{
     time::Duration,
 };
 
-/// How long the storm goes on.
+/// The duration of the fault phase.
 pub(crate) const STORM: Duration = Duration::from_secs(60);
-/// Within this, once it is over, the clients must have come to an end.
+/// Timeout for the clients to finish after the fault phase.
 const CLIENTS_END: Duration = Duration::from_secs(150);
-/// Within this, after that, everything must be well.
-const HEALED: Duration = Duration::from_secs(400);
-/// Steps of time.
+/// Timeout for full recovery after the clients finish.
+const RECOVERY: Duration = Duration::from_secs(400);
+/// The simulation's time step.
 const TICK: Duration = Duration::from_millis(2);
-/// So often the tables of the master are gone over.
+/// The interval between audits of the master's tables.
 const TABLES_EVERY: Duration = Duration::from_secs(2);
 const MINIONS: usize = 4;
 const CLIENTS: usize = 2;
 
 thread_local! {
-    /// Panics of this run's tasks: nobody waits for most of them.
+    /// Panics in this run's tasks, most of which are never joined.
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What became of a run.
+/// The result of a run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Report {
-    /// What must not be and was seen.
+    /// The invariant violations found.
     pub(crate) violations: Vec<String>,
-    /// A digest of everything that the clients were told, and of all disks.
+    /// A digest of all client results and all disks.
     pub(crate) digest: u64,
-    /// Answers to clients.
+    /// The number of completed client operations.
     pub(crate) answers: u64,
-    /// Of these, errors.
+    /// The number of those that failed.
     pub(crate) errors: u64,
-    /// Faults that struck.
+    /// The number of faults injected.
     pub(crate) faults: u64,
-    /// Until everything was well.
+    /// The simulated time until recovery.
     pub(crate) elapsed: Duration,
 }
 
@@ -64,7 +65,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Runs the cluster, on a thread that simulates. Once in its life.
+/// Runs the simulation. Call it at most once, on a simulating thread.
 pub(crate) fn run() -> Report {
     watch_panics();
     Run::new().finish()
@@ -118,7 +119,7 @@ impl Run {
         }
     }
 
-    /// One step of time; whether nothing is wrong.
+    /// Advances one tick. Returns whether the run is still free of violations.
     fn step(&mut self) -> bool {
         self.world.set_elapsed(self.sim.elapsed());
         if let Err(error) = self.sim.step() {
@@ -139,7 +140,7 @@ impl Run {
         self.world.book().violations.is_empty()
     }
 
-    /// Steps until something is so; whether it came, in this time, with nothing wrong.
+    /// Steps until a condition holds. Returns false on a violation or after `limit`.
     fn until(&mut self, what: &str, limit: Duration, is: impl Fn(&World) -> bool) -> bool {
         let end = self.sim.elapsed() + limit;
         while !is(&self.world) {
@@ -163,8 +164,9 @@ impl Run {
         }
         faults.stop(&mut self.sim);
         self.world.end();
-        let well =
-            well && self.until("clients work", CLIENTS_END, World::clients_are_done) && self.heal();
+        let well = well
+            && self.until("clients still run", CLIENTS_END, World::clients_are_done)
+            && self.recover();
         let checked = self.world.registers().check();
         if let Err(wrong) = checked {
             self.world.book().violated(wrong);
@@ -182,33 +184,33 @@ impl Run {
         }
     }
 
-    fn heal(&mut self) -> bool {
-        let healed = Rc::new(Cell::new(false));
-        let looker = Place::Client(CLIENTS + 1).name();
-        let (world, told) = (Rc::clone(&self.world), Rc::clone(&healed));
-        self.sim.host(looker, move || {
-            let (world, told) = (Rc::clone(&world), Rc::clone(&told));
+    fn recover(&mut self) -> bool {
+        let recovered = Rc::new(Cell::new(false));
+        let verifier = Place::Client(CLIENTS + 1).name();
+        let (world, done) = (Rc::clone(&self.world), Rc::clone(&recovered));
+        self.sim.host(verifier, move || {
+            let (world, done) = (Rc::clone(&world), Rc::clone(&done));
             async move {
                 look(&world).await;
-                told.set(true);
+                done.set(true);
                 std::future::pending::<()>().await;
                 Ok(())
             }
         });
-        self.until("not everything is well", HEALED + HEALED, |_| healed.get())
+        self.until("not recovered", RECOVERY + RECOVERY, |_| recovered.get())
     }
 }
 
-/// Waits until everything is well, and then looks whether it really is.
+/// Waits until the cluster reports recovery, then verifies the invariants.
 async fn look(world: &Rc<World>) {
     let begun = world.elapsed();
-    // What has rotted and was not read since is found and healed.
+    // Reading all replicas exposes unread rot and triggers its repair.
     while let Err(error) = copies::look_at_all(MINIONS).await {
-        tracing::debug!(target: "sim", error, "cannot look at all replicas yet");
-        if world.elapsed() > begun + HEALED {
+        tracing::debug!(target: "sim", error, "cannot read all replicas yet");
+        if world.elapsed() > begun + RECOVERY {
             return world
                 .book()
-                .violated(format!("replicas cannot be looked at: {error}"));
+                .violated(format!("replicas cannot be read: {error}"));
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -227,10 +229,10 @@ async fn look(world: &Rc<World>) {
         if wants.is_empty() {
             break;
         }
-        tracing::debug!(target: "sim", wants, "is not well yet");
-        if world.elapsed() > begun + HEALED {
+        tracing::debug!(target: "sim", wants, "not recovered yet");
+        if world.elapsed() > begun + RECOVERY {
             let short = copies::short().await;
-            let wrong = format!("it does not heal: {wants}; blocks without all copies: {short:?}");
+            let wrong = format!("not recovered: {wants}; under-replicated blocks: {short:?}");
             return world.book().violated(wrong);
         }
     }

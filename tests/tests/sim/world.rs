@@ -1,4 +1,5 @@
-//! The machines of a simulated cluster, and what outlives their processes: disks and clocks.
+//! The simulated cluster's machines, and the state that outlives their processes: disks, clocks and
+//! oracles.
 
 use crate::{
     book::Book,
@@ -30,24 +31,24 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Room on each disk.
+/// The capacity of each disk.
 const DISK_BYTES: u64 = 8 << 30;
-/// A daemon that has ended is started again after so long, as its unit does.
+/// The restart delay of an exited daemon, modelling its systemd unit.
 const RESTART: Duration = Duration::from_secs(1);
 
-/// A machine that is the master's, a minion's or a client's.
+/// Identifies a machine by its role.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub(crate) enum Place {
-    /// The master's.
+    /// The master's machine.
     Master,
-    /// A minion's, from 1.
+    /// A minion's machine, numbered from 1.
     Minion(usize),
-    /// A client's, from 1.
+    /// A client's machine, numbered from 1.
     Client(usize),
 }
 
 impl Place {
-    /// Its name in the network.
+    /// Returns the host name.
     pub(crate) fn name(self) -> String {
         match self {
             Place::Master => "master".to_owned(),
@@ -57,14 +58,14 @@ impl Place {
     }
 }
 
-/// The clock of one machine. The simulation's time, and a calendar that can be set wrong.
+/// One machine's clock: the simulated time, with a wall clock that can be skewed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MachineClock {
     off_ms: Arc<AtomicI64>,
 }
 
 impl MachineClock {
-    /// Sets the calendar so much off.
+    /// Sets the wall clock's offset.
     pub(crate) fn step(&self, by_ms: i64) {
         self.off_ms.store(by_ms, Ordering::Relaxed);
     }
@@ -81,9 +82,9 @@ impl Clock for MachineClock {
     }
 }
 
-/// What is there of a machine when nothing runs on it.
+/// A machine's state that survives its process.
 pub(crate) struct Machine {
-    /// Which.
+    /// The machine's identity.
     pub(crate) place: Place,
     /// Its disk.
     pub(crate) disk: Arc<SimulatedDisk>,
@@ -91,12 +92,12 @@ pub(crate) struct Machine {
     pub(crate) clock: MachineClock,
 }
 
-/// What there is of a cluster when nothing runs.
+/// The cluster's state that survives all processes.
 pub(crate) struct World {
-    /// The machines: the master's, the minions', the clients'.
+    /// The machines, in order: master, minions, clients.
     pub(crate) machines: Vec<Machine>,
     tables: Arc<MemoryTables>,
-    /// The leader, for those who look into it.
+    /// The running leader, for the invariant checks.
     pub(crate) leader: RefCell<Option<Arc<Leader>>>,
     book: RefCell<Book>,
     names: Vec<RefCell<Names>>,
@@ -110,11 +111,11 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Machines with empty disks.
+    /// Creates the machines with empty disks.
     pub(crate) fn new(minions: usize, clients: usize) -> Rc<World> {
         let places = std::iter::once(Place::Master)
             .chain((1..=minions).map(Place::Minion))
-            // One more, for who looks at the end.
+            // One extra client is the final verifier.
             .chain((1..=clients + 1).map(Place::Client));
         let machine = |place| Machine {
             place,
@@ -137,25 +138,25 @@ impl World {
         })
     }
 
-    /// What was promised of bytes.
+    /// The oracle for file data.
     pub(crate) fn book(&self) -> RefMut<'_, Book> {
         self.book.borrow_mut()
     }
 
-    /// What was promised of the names of a client.
+    /// The oracle for one client's names.
     pub(crate) fn names(&self, client: usize) -> RefMut<'_, Names> {
         self.names[client - 1].borrow_mut()
     }
 
-    /// What all clients do to the same files.
+    /// The histories of the shared files.
     pub(crate) fn registers(&self) -> RefMut<'_, Registers> {
         self.registers.borrow_mut()
     }
 
-    /// The power of a machine goes, and with it, perhaps, what was not synced.
+    /// Records a machine's power cut, which may lose unsynced data.
     pub(crate) fn cut(&self, place: Place) {
         self.book().cut();
-        // What a client alone had, nobody else has seen.
+        // Data held only by one client was never visible to other clients.
         if !matches!(place, Place::Client(_)) {
             let checked = self.registers().cut(self.elapsed());
             if let Err(wrong) = checked {
@@ -164,76 +165,76 @@ impl World {
         }
     }
 
-    /// How many clients work.
+    /// The number of workload clients.
     pub(crate) fn clients(&self) -> usize {
         self.names.len()
     }
 
-    /// Time passes.
+    /// Advances the simulated time.
     pub(crate) fn set_elapsed(&self, elapsed: Duration) {
         machine::set_elapsed(elapsed);
         self.elapsed.set(elapsed);
     }
 
-    /// How long the simulation has gone on.
+    /// The simulated time since the start.
     pub(crate) fn elapsed(&self) -> Duration {
         self.elapsed.get()
     }
 
-    /// Something befalls a machine, or has ended.
+    /// Records that a fault started or ended on a machine.
     pub(crate) fn trouble(&self, place: Place) {
         self.troubles.borrow_mut().insert(place, self.elapsed());
     }
 
-    /// How long a machine was left alone.
+    /// The time since a fault last started or ended on a machine.
     pub(crate) fn calm(&self, place: Place) -> Duration {
         let last = self.troubles.borrow().get(&place).copied();
         self.elapsed() - last.unwrap_or_default()
     }
 
-    /// The next sync that is answered is told of.
+    /// Arms `was_promised` for the next acknowledged sync.
     pub(crate) fn await_promise(&self) {
         self.awaited.set(true);
     }
 
-    /// A sync was answered.
+    /// Records an acknowledged sync.
     pub(crate) fn promise(&self) {
         self.promised
             .set(self.awaited.take() || self.promised.get());
     }
 
-    /// Whether the sync that was awaited has just been answered.
+    /// Whether the awaited sync has just been acknowledged.
     pub(crate) fn was_promised(&self) -> bool {
         self.promised.take()
     }
 
-    /// The clients are to come to an end.
+    /// Asks the clients to stop.
     pub(crate) fn end(&self) {
         self.over.set(true);
     }
 
-    /// Whether they are to.
+    /// Whether the clients were asked to stop.
     pub(crate) fn is_over(&self) -> bool {
         self.over.get()
     }
 
-    /// A client has come to its end.
+    /// Records that a client has finished.
     pub(crate) fn client_is_done(&self) {
         self.done.set(self.done.get() + 1);
     }
 
-    /// Whether all have.
+    /// Whether all clients have finished.
     pub(crate) fn clients_are_done(&self) -> bool {
         self.done.get() == self.clients()
     }
 
-    /// One of them.
+    /// Returns the machine at `place`.
     pub(crate) fn machine(&self, place: Place) -> &Machine {
         let found = self.machines.iter().find(|machine| machine.place == place);
         found.expect("a machine of this world")
     }
 
-    /// What a crash leaves of the machine. Its process is dead already.
+    /// Applies a crash to a machine's disk. Its process must be dead already.
     pub(crate) fn crash(&self, place: Place, how: Crash) {
         self.machine(place).disk.crash(how);
         if place == Place::Master {
@@ -241,13 +242,13 @@ impl World {
         }
     }
 
-    /// The process of the master, started again whenever it ends.
+    /// Runs the master, restarting it whenever it exits.
     pub(crate) async fn master(self: Rc<World>) -> turmoil::Result {
         loop {
-            let ended = self.lead().await;
+            let ended = self.run_master().await;
             self.leader.take();
             tracing::info!(?ended, "the master has ended");
-            // Where its disk took nothing any more, what was not synced is lost as in a power cut.
+            // A disk failure loses unsynced changes, like a power cut.
             if ended.is_err() {
                 self.cut(Place::Master);
             }
@@ -255,7 +256,7 @@ impl World {
         }
     }
 
-    async fn lead(&self) -> Result<(), String> {
+    async fn run_master(&self) -> Result<(), String> {
         let machine = self.machine(Place::Master);
         let listen = vec!["memory:master".to_owned()];
         let settings = dfs_master::config::Settings::local("/".into(), listen);
@@ -272,16 +273,16 @@ impl World {
         ended.map_err(|error| error.to_string())
     }
 
-    /// The process of a minion, started again whenever it ends.
+    /// Runs a minion, restarting it whenever it exits.
     pub(crate) async fn minion(self: Rc<World>, number: usize) -> turmoil::Result {
         loop {
-            let ended = self.keep(number).await;
+            let ended = self.run_minion(number).await;
             tracing::info!(?ended, number, "the minion has ended");
             tokio::time::sleep(RESTART).await;
         }
     }
 
-    async fn keep(&self, number: usize) -> Result<(), String> {
+    async fn run_minion(&self, number: usize) -> Result<(), String> {
         let machine = self.machine(Place::Minion(number));
         let master = vec!["memory:master".to_owned()];
         let mut settings = dfs_minion::settings::Settings::local(Vec::new(), master);
@@ -301,7 +302,7 @@ impl World {
         ended.map_err(|error| error.to_string())
     }
 
-    /// A new session of a client; tries until there is one.
+    /// Opens a new session for a client, retrying until it succeeds.
     pub(crate) async fn connect(&self, number: usize) -> Dfs {
         let machine = self.machine(Place::Client(number));
         let settings = dfs_client::Settings {

@@ -1,4 +1,5 @@
-//! What programs do to files that all clients share: a whole write and its close or sync, or a read.
+//! The simulated workload on shared register files: a read, or a whole write followed by close or
+//! sync.
 
 use super::{CALLER, Client, name, read};
 use crate::{
@@ -10,11 +11,11 @@ use dfs_proto::{attr::SetAttr, change::Make, error::FsError, id::InodeId};
 use dfs_tests::registers::Deed;
 use std::time::Duration;
 
-/// Their sizes: the bytes of the first are at the master, those of the other on minions.
+/// The register sizes: the first is stored inline on the master, the second on minions.
 const SIZES: [usize; 2] = [STRIPE, 1 << 20];
 
 impl Client {
-    /// Writes or reads one of them, if it is known what may be there.
+    /// Writes or reads a random register, unless a recent power cut leaves its state uncertain.
     pub(super) async fn use_register(&mut self) {
         let now = self.world.elapsed();
         if !self.world.registers().are_settled(now) {
@@ -30,7 +31,7 @@ impl Client {
         else {
             return;
         };
-        // What could not be written is seen here, and nowhere else before it can be.
+        // An unflushed write is visible only on this client, so it is flushed first.
         if self.unsent.contains(&inode) {
             let sent = self.finish("flush of a register", opened.file.flush());
             if sent.await.is_err() {
@@ -44,7 +45,7 @@ impl Client {
         }
     }
 
-    /// Finds one, or makes it.
+    /// Looks up a register, creating it if needed.
     async fn register(&self, which: usize) -> Result<InodeId, Error> {
         let (parent, name) = (InodeId::ROOT, name(&format!("register-{which}")));
         let find = self.dfs.lookup(parent, &name);
@@ -70,9 +71,9 @@ impl Client {
         let (value, synced) = (self.world.book().next_version(), below(2) == 0);
         let mut bytes = Vec::new();
         stamp(inode, 0, value, &mut bytes);
-        let who = Place::Client(self.number).name();
+        let client_name = Place::Client(self.number).name();
         let (deed, now) = (Deed::Write(value), turmoil_now());
-        let begun = self.world.registers().begin(inode, deed, &who, now);
+        let begun = self.world.registers().begin(inode, deed, &client_name, now);
         let write = async {
             match file.try_write(Some(0), &bytes, false) {
                 Some(done) => done.map(drop)?,
@@ -96,21 +97,21 @@ impl Client {
     }
 
     async fn read_register(&self, inode: InodeId, file: &OpenFile) {
-        let who = Place::Client(self.number).name();
+        let client_name = Place::Client(self.number).name();
         let (deed, now) = (Deed::Read(0), turmoil_now());
-        let begun = self.world.registers().begin(inode, deed, &who, now);
+        let begun = self.world.registers().begin(inode, deed, &client_name, now);
         let what = format!("read of register {inode}");
         let Ok(bytes) = self.finish(&what, read(file, 0, STRIPE)).await else {
             return;
         };
         match read_stamp(inode, 0, &bytes) {
             Ok(value) => {
-                tracing::debug!(target: "sim", who, %inode, value, "is in the register");
+                tracing::debug!(target: "sim", client_name, %inode, value, "register read");
                 let mut registers = self.world.registers();
                 registers.end(begun, Deed::Read(value), false, turmoil_now());
             }
             Err(why) => {
-                let wrong = format!("{who}: register {inode}: {why}");
+                let wrong = format!("{client_name}: register {inode}: {why}");
                 self.world.book().violated(wrong);
             }
         }

@@ -1,5 +1,4 @@
-//! Endangered blocks end, and replicas agree: each sealed block has all its copies, and each of
-//! them, read from its disk, has the same bytes.
+//! Checks replication: every sealed block regains all its replicas, and their on-disk bytes agree.
 
 use crate::world::Place;
 use dfs_proto::{
@@ -12,7 +11,7 @@ use dfs_proto::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// How long one question may take.
+/// Timeout for one request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 async fn link(to: Place, service: ServiceKind) -> Result<dfs_proto::wire::Link, String> {
@@ -34,19 +33,20 @@ pub(crate) async fn status() -> Result<Status, String> {
     status.map_err(|error| error.to_string())
 }
 
-/// What is still to be done; empty once all is well.
+/// Describes the outstanding recovery work. Empty once the cluster is healthy.
 pub(crate) fn wants(status: &Status, minions: usize) -> String {
     let alive = status.minions.iter();
     let alive = alive
         .filter(|minion| minion.liveness == Liveness::Alive)
         .count();
     let under_replicated: u64 = status.under_replicated.iter().sum();
-    let healed = status.surveyed && under_replicated == 0 && status.damaged_replicas == 0;
-    // What those that died have written is settled when their sessions end.
-    match alive == minions && healed && status.sessions.is_empty() {
+    let repaired = status.surveyed && under_replicated == 0 && status.damaged_replicas == 0;
+    // The writes of dead clients are settled only when their sessions end.
+    match alive == minions && repaired && status.sessions.is_empty() {
         true => String::new(),
         false => format!(
-            "{alive} of {minions} minions alive, surveyed {}, endangered {:?}, damaged {}, {} sessions, {:?}",
+            "{alive} of {minions} minions alive, surveyed {}, under-replicated {:?}, damaged \
+             {}, {} sessions, {:?}",
             status.surveyed,
             status.under_replicated,
             status.damaged_replicas,
@@ -72,7 +72,7 @@ pub(crate) async fn blocks() -> Result<Vec<BlockRecord>, String> {
     }
 }
 
-/// The blocks that have not as many whole replicas as they should, for people.
+/// Returns the under-replicated blocks, for failure messages.
 pub(crate) async fn short() -> Result<Vec<BlockRecord>, String> {
     let whole = |record: &BlockRecord| {
         let replicas = record.replicas.iter();
@@ -93,19 +93,19 @@ async fn minions(minions: usize) -> Result<Minions, String> {
     for number in 1..=minions {
         let link = link(Place::Minion(number), ServiceKind::Minion).await?;
         let client = MinionClient::over(link);
-        let who = client.whoami(within(PATIENCE)).await;
-        let who = who.map_err(|error| error.to_string())?;
-        clients.insert(who.ok_or("a minion that nobody knows")?, client);
+        let identity = client.whoami(within(PATIENCE)).await;
+        let identity = identity.map_err(|error| error.to_string())?;
+        clients.insert(identity.ok_or("a minion is not registered")?, client);
     }
     Ok(clients)
 }
 
-/// Reads every replica of every block, so that its minion finds what has rotted.
+/// Reads every replica of every block, so that the minions detect any rot.
 pub(crate) async fn look_at_all(count: usize) -> Result<(), String> {
     let clients = minions(count).await?;
     for record in blocks().await? {
         for replica in &record.replicas {
-            // One that is not there any more, or damaged, is known to its minion now.
+            // An error is fine: the minion now knows that the replica is missing or damaged.
             let _ = look(&record, replica.minion, &clients).await?;
         }
     }
@@ -117,7 +117,9 @@ async fn look(
     minion: MinionId,
     clients: &Minions,
 ) -> Result<Result<Looked, BlockError>, String> {
-    let client = clients.get(&minion).ok_or("a replica nowhere")?;
+    let client = clients
+        .get(&minion)
+        .ok_or("a replica is on an unknown minion")?;
     let look = Look {
         read: true,
         hurry: true,

@@ -1,5 +1,7 @@
-//! Orphans end: of files without a name and of sessions that are over nothing is left, no block
-//! waits for a writer that is gone, and no minion has a block that the master does not know.
+//! Checks that garbage collection finishes.
+//!
+//! No rows of unlinked files or ended sessions remain. No block stays open for a dead writer, and
+//! no minion holds a block unknown to the master.
 
 use crate::{
     invariants::copies,
@@ -8,11 +10,11 @@ use crate::{
 use dfs_host::disk::Disk;
 use std::collections::BTreeSet;
 
-/// What is still there and should not be; empty if nothing is.
+/// Describes the first leftover found. Empty if there is none.
 pub(crate) async fn look(world: &World, minions: usize) -> Result<String, String> {
     let known = copies::blocks().await?;
     if let Some(open) = known.iter().find(|record| record.sealed.is_none()) {
-        return Ok(format!("block {} is open, and nobody writes", open.block));
+        return Ok(format!("block {} is open without a writer", open.block));
     }
     let known: BTreeSet<String> = known
         .iter()
@@ -25,13 +27,15 @@ pub(crate) async fn look(world: &World, minions: usize) -> Result<String, String
             .iter()
             .find(|file| !known.contains(&file[..16.min(file.len())]));
         if let Some(unknown) = unknown {
-            return Ok(format!("minion {number} has {unknown}, which nobody knows"));
+            return Ok(format!(
+                "minion {number} has {unknown}, unknown to the master"
+            ));
         }
     }
     let leader = world.leader.borrow().clone().ok_or("no leader")?;
     let rows = leader.reader.has_garbage_rows();
     match rows.map_err(|error| error.to_string())? {
-        true => Ok("rows of what has ended".to_owned()),
+        true => Ok("uncollected rows remain".to_owned()),
         false => Ok(String::new()),
     }
 }

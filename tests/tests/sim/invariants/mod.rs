@@ -1,4 +1,5 @@
-//! What must hold, one file each: some after every step, all of it once everything has healed.
+//! The simulation's invariants, one per file. Some are checked during the run, and all after
+//! recovery.
 
 pub(crate) mod copies;
 pub(crate) mod leftovers;

@@ -1,4 +1,4 @@
-//! What was promised is there: every byte and every name, read by somebody who knows nothing.
+//! Checks durability: a fresh client must find all guaranteed data and names.
 
 use crate::{
     book::{Expecting, STRIPE},
@@ -8,7 +8,7 @@ use crate::{
 use dfs_client::{Dfs, Error, OpenHow};
 use dfs_proto::{error::FsError, id::InodeId, name::Name};
 
-/// Reads all of it.
+/// Verifies the names and file contents of every client.
 pub(crate) async fn check(world: &World, dfs: &Dfs) {
     for client in 1..=world.clients() {
         let home = world.names(client).home;

@@ -1,9 +1,10 @@
-//! One truth on every client: what all of them write to and read of the same files can be told as if
-//! one had done it after the other. So there is one write lease at a time, nobody goes on with what he
-//! was told to forget, and a session that is fenced changes nothing any more.
+//! Checks that all clients' reads and writes of shared files are linearizable.
 //!
-//! A power cut may take what was not synced. What is there afterwards was written last, or after the
-//! last write that was synced; from then on it is one truth again.
+//! This implies one write lease at a time, no use of recalled data, and no change by a fenced
+//! session.
+//!
+//! A power cut may lose unsynced writes. The surviving value is the last synced write or a later
+//! one, and the history is linearizable again from there.
 
 use dfs_proto::id::InodeId;
 use dfs_tests::registers::{Deed, Operation, Value, check};
@@ -12,11 +13,10 @@ use std::{
     time::Duration,
 };
 
-/// For so long after a power cut clients may use what they were leased before it, which may be more
-/// than there is left.
+/// How long after a power cut clients may use earlier leases, whose data may have been lost.
 pub(crate) const UNSETTLED: Duration = Duration::from_secs(9);
 
-/// An operation that has begun, and between which power cuts.
+/// A started operation, with the number of power cuts before it.
 #[derive(Clone, Copy)]
 pub(crate) struct Begun {
     inode: InodeId,
@@ -24,16 +24,16 @@ pub(crate) struct Begun {
     cuts: usize,
 }
 
-/// What was done to one file since the last power cut.
+/// The operations on one file since the last power cut.
 struct History {
-    /// What it may have held then.
+    /// The values that the file may have held after that cut.
     initial: BTreeSet<Value>,
     operations: Vec<Operation>,
-    /// The writes that were synced, by their place among them.
+    /// The indexes of the synced writes in `operations`.
     synced: Vec<usize>,
 }
 
-/// What was done to the files that all share.
+/// The histories of all shared files.
 #[derive(Default)]
 pub(crate) struct Registers {
     histories: BTreeMap<InodeId, History>,
@@ -46,12 +46,12 @@ fn nanos(at: Duration) -> u64 {
 }
 
 impl Registers {
-    /// Whether all that clients keep is of after the last power cut.
+    /// Whether all leases from before the last power cut have expired.
     pub(crate) fn are_settled(&self, now: Duration) -> bool {
         self.last_cut.is_none_or(|last| now > last + UNSETTLED)
     }
 
-    /// Somebody begins to write this, or to read: then what he finds is told at the end.
+    /// Records the start of a write or read. A read's value is supplied to `end`.
     pub(crate) fn begin(&mut self, inode: InodeId, deed: Deed, by: &str, now: Duration) -> Begun {
         let fresh = || History {
             initial: BTreeSet::from([0]),
@@ -72,7 +72,8 @@ impl Registers {
         }
     }
 
-    /// It was answered, well. What was begun before a power cut may have been taken by it.
+    /// Records a successful completion. Ignores an operation that spans a power cut, which may have
+    /// lost it.
     pub(crate) fn end(&mut self, begun: Begun, deed: Deed, synced: bool, now: Duration) {
         if begun.cuts != self.cuts {
             return;
@@ -85,7 +86,7 @@ impl Registers {
         }
     }
 
-    /// The power went somewhere. Answers what cannot have been so before.
+    /// Records a power cut. Returns any violation in the history before it.
     pub(crate) fn cut(&mut self, now: Duration) -> Result<(), String> {
         let checked = self.check();
         self.cuts += 1;
@@ -96,11 +97,11 @@ impl Registers {
         checked
     }
 
-    /// Whether all since the last power cut can be told.
+    /// Checks that the history since the last power cut is linearizable.
     pub(crate) fn check(&self) -> Result<(), String> {
         let wrong = |(inode, history): (&InodeId, &History)| {
             let why = history.check().err()?;
-            Some(format!("inode {inode} is not the same for all: {why}"))
+            Some(format!("inode {inode} is not linearizable: {why}"))
         };
         self.histories.iter().find_map(wrong).map_or(Ok(()), Err)
     }
@@ -166,13 +167,13 @@ mod tests {
     }
 
     #[test]
-    fn a_power_cut_takes_back_what_was_not_synced_and_no_more() {
+    fn a_power_cut_may_lose_only_unsynced_writes() {
         for (after, well) in [(0, false), (1, false), (2, true), (3, true), (4, false)] {
             let mut registers = Registers::default();
             does(&mut registers, Deed::Write(1), true, 1);
             does(&mut registers, Deed::Write(2), true, 2);
             does(&mut registers, Deed::Write(3), false, 3);
-            registers.cut(at(4)).expect("that can be told");
+            registers.cut(at(4)).expect("is linearizable");
             assert!(!registers.are_settled(at(5)));
             does(&mut registers, Deed::Read(after), false, 20);
             assert_eq!(registers.check().is_ok(), well, "{after}");
@@ -180,15 +181,17 @@ mod tests {
     }
 
     #[test]
-    fn what_was_under_way_may_come_later_and_then_stays() {
+    fn a_write_in_flight_may_land_after_a_cut_and_then_persists() {
         let mut registers = Registers::default();
         registers.begin(FILE, Deed::Write(1), "one", at(1));
-        registers.cut(at(2)).expect("that can be told");
+        registers.cut(at(2)).expect("is linearizable");
         for value in [0, 1] {
             does(&mut registers, Deed::Read(value), false, 20 + value);
         }
-        registers.check().expect("it came in between");
+        registers
+            .check()
+            .expect("the write landed between the reads");
         does(&mut registers, Deed::Read(0), false, 30);
-        registers.check().expect_err("it was there");
+        registers.check().expect_err("a visible write vanished");
     }
 }

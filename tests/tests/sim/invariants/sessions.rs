@@ -1,23 +1,23 @@
-//! A session that has ended stays ended: what fences a client is not taken back.
+//! Checks that fencing is permanent: an ended session never becomes live again.
 
 use crate::world::World;
 use dfs_proto::id::SessionId;
 use std::collections::BTreeSet;
 
-/// Those that were seen to have ended, in a log that was synced since.
+/// Tracks the sessions whose end is in the synced log.
 #[derive(Default)]
 pub(crate) struct Ended {
-    /// The log index at which they were seen, and they.
+    /// Ended sessions not yet known to be synced, each with the log index at which it was seen.
     fresh: Vec<(u64, SessionId)>,
     sure: BTreeSet<SessionId>,
 }
 
 impl Ended {
-    /// Looks at all of them.
+    /// Checks all sessions.
     pub(crate) fn step(&mut self, world: &World) {
         let leader = world.leader.borrow();
         let Some(leader) = leader.as_ref() else {
-            // What was not synced may be forgotten.
+            // A master restart may lose unsynced session ends.
             self.fresh.clear();
             return;
         };

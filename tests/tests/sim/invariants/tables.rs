@@ -1,10 +1,12 @@
-//! The tables fit together: the tree is a tree, links and space add up, every extent has its block
-//! and every block its replicas.
+//! Audits the master's tables for consistency.
+//!
+//! The namespace is a tree, link and space counts add up, every extent has its block, and every
+//! block has its replicas.
 
 use crate::world::World;
 use dfs_master::engine::audit::audit;
 
-/// Goes over all rows as of now.
+/// Takes a checkpoint and audits all current rows.
 pub(crate) async fn check(world: &World) {
     let leader = world.leader.borrow().clone();
     let Some(leader) = leader else { return };
@@ -16,7 +18,7 @@ pub(crate) async fn check(world: &World) {
     step(world);
 }
 
-/// Goes over all rows as of the last checkpoint, whatever happens meanwhile.
+/// Audits all rows of the last checkpoint, regardless of concurrent changes.
 pub(crate) fn step(world: &World) {
     let leader = world.leader.borrow().clone();
     let Some(leader) = leader else { return };
