@@ -1,7 +1,7 @@
-//! Floors: which rooms of a crate stand on which.
+//! Enforces the layering of modules within each crate, and of the crates themselves.
 //!
-//! A file imports from lower floors of its crate, from files on its own floor as long as no cycle
-//! comes of it, and from lower crates; never from above. Tests inside a crate may look anywhere.
+//! A file may import from lower layers and lower crates, and from its own layer if no cycle
+//! results. It never imports from above. Tests inside a crate are exempt.
 
 use crate::{
     graph::{Graph, cycle},
@@ -10,7 +10,7 @@ use crate::{
 };
 use std::fs;
 
-/// Crates of ours that each crate may depend on.
+/// The workspace crates that each crate may depend on.
 const BELOW: &[(&str, &[&str])] = &[
     ("dfs-proto", &[]),
     ("dfs-commit", &[]),
@@ -22,12 +22,12 @@ const BELOW: &[(&str, &[&str])] = &[
     ("dfs-cli", &["dfs-proto", "dfs-host", "dfs-client"]),
 ];
 
-/// Rooms and files by their floor.
-type Floors = &'static [(u32, &'static [&'static str])];
+/// Modules by layer.
+type Layers = &'static [(u32, &'static [&'static str])];
 
-/// The floor of every room (a folder with all in it) and file below `src`, without `.rs`. The
-/// longest entry that fits counts. What is not named here has no floor yet: give it one.
-const FLOORS: &[(&str, Floors)] = &[
+/// The layer of every folder and file below `src`, without `.rs`. A folder covers its content, and
+/// the longest match wins. Every new module needs an entry.
+const LAYERS: &[(&str, Layers)] = &[
     ("dfs-commit", &[(0, &["lib"])]),
     (
         "dfs-proto",
@@ -156,40 +156,40 @@ const FLOORS: &[(&str, Floors)] = &[
     ),
 ];
 
-/// The floor of a file, by its path below the crate's `src` without `.rs`.
-fn floor(name: &str, path: &str) -> Option<u32> {
-    let (_, floors) = FLOORS.iter().find(|(crate_name, _)| *crate_name == name)?;
-    let fits = |room: &str| {
-        path.strip_prefix(room)
+/// Returns a file's layer, given its path below the crate's `src` without `.rs`.
+fn layer(name: &str, path: &str) -> Option<u32> {
+    let (_, layers) = LAYERS.iter().find(|(crate_name, _)| *crate_name == name)?;
+    let fits = |module: &str| {
+        path.strip_prefix(module)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    floors
+    layers
         .iter()
-        .flat_map(|(floor, rooms)| rooms.iter().map(move |room| (*room, *floor)))
-        .filter(|(room, _)| fits(room))
-        .max_by_key(|(room, _)| room.len())
-        .map(|(_, floor)| floor)
+        .flat_map(|(layer, modules)| modules.iter().map(move |module| (*module, *layer)))
+        .filter(|(module, _)| fits(module))
+        .max_by_key(|(module, _)| module.len())
+        .map(|(_, layer)| layer)
 }
 
 #[test]
-fn every_file_has_a_floor_and_imports_downwards() {
+fn every_file_has_a_layer_and_imports_downwards() {
     let sources = sources();
     let mut findings = Vec::new();
     for name in CRATES {
         let graph = Graph::of(name, &sources);
         for file in graph.files() {
-            let Some(from) = floor(name, file) else {
+            let Some(from) = layer(name, file) else {
                 findings.push(format!(
-                    "{name}/src/{file}.rs: has no floor: name it, or its folder, in FLOORS of \
-                     tests/tests/tidy/floors.rs, above what it imports and below what imports it"
+                    "{name}/src/{file}.rs: has no layer: add it or its folder to LAYERS in the \
+                     tidy test, above its imports and below its importers"
                 ));
                 continue;
             };
             for (line, import) in graph.imports(file) {
-                match floor(name, import) {
+                match layer(name, import) {
                     Some(to) if to > from => findings.push(format!(
-                        "{name}/src/{file}.rs:{line}: floor {from} imports {import} of floor {to}: \
-                         the word it needs lives too high; move the word down, or hand it in"
+                        "{name}/src/{file}.rs:{line}: layer {from} imports {import} of layer \
+                         {to}: move the item to a lower layer, or pass it as a parameter"
                     )),
                     _ => {}
                 }
@@ -199,8 +199,8 @@ fn every_file_has_a_floor_and_imports_downwards() {
     none(findings);
 }
 
-/// Imports that close a ring and are to go: crate, file, import. The list may only shrink.
-const RINGS: &[(&str, &str, &str)] =
+/// Known cyclic imports, to be removed: crate, file, import. The list may only shrink.
+const KNOWN_CYCLES: &[(&str, &str, &str)] =
     &[("dfs-master", "tables/txn/transaction", "tables/txn/store")];
 
 #[test]
@@ -209,17 +209,17 @@ fn no_cycle_of_imports() {
     let mut findings = Vec::new();
     for name in CRATES {
         let mut graph = Graph::of(name, &sources);
-        for (_, file, import) in RINGS.iter().filter(|(ring, _, _)| *ring == name) {
-            if !graph.forget(file, import) {
+        for (_, file, import) in KNOWN_CYCLES.iter().filter(|(owner, _, _)| *owner == name) {
+            if !graph.remove_import(file, import) {
                 findings.push(format!(
-                    "{name}: {file} imports {import} no more: tell RINGS"
+                    "{name}: {file} no longer imports {import}: update KNOWN_CYCLES"
                 ));
             }
         }
         if let Some(cycle) = cycle(&graph) {
             findings.push(format!(
-                "{name}: imports go round: {}: the import that closes the ring is mostly of a small \
-                 word (an id, an error, a constant) on the wrong floor; give it a file below both",
+                "{name}: import cycle: {}: usually a small item (an id, an error, a constant) \
+                 is in the wrong layer; move it to a file below both",
                 cycle.join(" -> ")
             ));
         }
@@ -245,8 +245,8 @@ fn crates_depend_downwards() {
             let ours = CRATES.contains(&dependency);
             if section == "[dependencies]" && ours && !below.contains(&dependency) {
                 findings.push(format!(
-                    "{name}/Cargo.toml: {name} may not depend on {dependency}: what both need \
-                     belongs in dfs-proto (words) or dfs-host (the machine)"
+                    "{name}/Cargo.toml: {name} may not depend on {dependency}: shared code \
+                     belongs in dfs-proto (types) or dfs-host (system access)"
                 ));
             }
         }

@@ -1,19 +1,19 @@
-//! Who imports whom within a crate, file by file.
+//! Builds the file-level import graph of a crate.
 //!
-//! Edges come from every path that begins with `crate`, `super` or `self`, in `use` or in the
-//! middle of code. A door (`mod.rs`, `lib.rs`) that says `pub use child::Word` lends its name only:
-//! whoever imports the word through the door imports the child, and the door does not import its
-//! children. Code under `#[cfg(test)]` is left out: a test may look anywhere.
+//! Every path that starts with `crate`, `super` or `self` is an edge, in a `use` or inline. A `pub
+//! use child::Item` in a facade (`mod.rs`, `lib.rs`) is not an edge: importing that item through
+//! the facade counts as importing the child. Code under `#[cfg(test)]` is ignored.
 
 use crate::source::{Placed, Source, Token};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The files of one crate (paths below `src` without `.rs`; a door is its folder) and their imports.
+/// One crate's files and their imports. A file is its path below `src` without `.rs`, and a
+/// `mod.rs` is its folder.
 pub(crate) struct Graph {
     edges: BTreeMap<String, Vec<Placed<String>>>,
 }
 
-/// A path of identifiers that the code names, with where.
+/// A path that occurs in the code, with its location.
 struct Mention {
     line: usize,
     /// Depth of inline modules around it.
@@ -60,8 +60,8 @@ impl Graph {
         self.edges.keys().map(String::as_str)
     }
 
-    /// Leaves an import out; false if there is none.
-    pub(crate) fn forget(&mut self, file: &str, import: &str) -> bool {
+    /// Removes an edge. Returns false if it does not exist.
+    pub(crate) fn remove_import(&mut self, file: &str, import: &str) -> bool {
         let imports = self.edges.get_mut(file);
         let before = imports.as_ref().map_or(0, |imports| imports.len());
         imports.is_some_and(|imports| {
@@ -70,7 +70,7 @@ impl Graph {
         })
     }
 
-    /// What a file imports, with the lines.
+    /// Returns a file's imports with their line numbers.
     pub(crate) fn imports(&self, file: &str) -> impl Iterator<Item = (usize, &str)> {
         self.edges[file]
             .iter()
@@ -78,7 +78,7 @@ impl Graph {
     }
 }
 
-/// Where the child modules of a file lie.
+/// Returns the folder of a file's child modules.
 fn children_of(file: &str) -> String {
     if is_root(file) {
         String::new()
@@ -99,7 +99,7 @@ fn join(folder: &str, name: &str) -> String {
     }
 }
 
-/// The file that a mention in `file` means.
+/// Resolves a path in `file` to the file that it refers to.
 fn resolve(
     files: &BTreeMap<String, Vec<Mention>>,
     file: &str,
@@ -135,16 +135,16 @@ fn resolve(
         }
         module = deeper;
     }
-    let door = if module.is_empty() {
+    let facade = if module.is_empty() {
         root(files, file)
     } else {
         module
     };
     let lends = |m: &&Mention| m.exported && m.path.last().map(String::as_str) == word;
-    let door_mentions = files.get(&door)?;
-    match word.and_then(|_| door_mentions.iter().find(lends)) {
-        Some(lent) if hops < 4 => resolve(files, &door, lent, hops + 1).or(Some(door)),
-        _ => Some(door),
+    let facade_mentions = files.get(&facade)?;
+    match word.and_then(|_| facade_mentions.iter().find(lends)) {
+        Some(lent) if hops < 4 => resolve(files, &facade, lent, hops + 1).or(Some(facade)),
+        _ => Some(facade),
     }
 }
 
@@ -167,7 +167,7 @@ fn parent(module: &str) -> String {
         .unwrap_or_default()
 }
 
-/// Paths that a file names outside its tests, and the child modules that are only for tests.
+/// Returns the paths that a file uses outside tests, and its test-only child modules.
 fn scan(tokens: &[Placed<Token>]) -> (Vec<Mention>, Vec<String>) {
     let (mut mentions, mut test_modules) = (Vec::new(), Vec::new());
     // Per open brace: whether it is an inline module's.
@@ -228,7 +228,7 @@ fn is_test_attribute(tokens: &[Placed<Token>], at: usize) -> bool {
     tokens[at].1.is('#') && word(2) == Some("cfg") && word(4) == Some("test")
 }
 
-/// Where the item begins that the attributes from `at` on belong to, past its visibility.
+/// Returns the index of the item after the attributes at `at`, skipping its visibility.
 fn after_attributes(tokens: &[Placed<Token>], mut at: usize) -> usize {
     while tokens.get(at).is_some_and(|(_, token)| token.is('#')) {
         let mut depth = 0;
@@ -255,7 +255,7 @@ fn after_attributes(tokens: &[Placed<Token>], mut at: usize) -> usize {
     at
 }
 
-/// Just past the item that begins at `at`: past its `;`, or past its braces.
+/// Returns the index after the item at `at`: past its `;` or its closing brace.
 fn item_end(tokens: &[Placed<Token>], mut at: usize) -> usize {
     let mut depth = 0;
     while let Some((_, token)) = tokens.get(at) {
@@ -275,8 +275,8 @@ fn item_end(tokens: &[Placed<Token>], mut at: usize) -> usize {
     at
 }
 
-/// Reads one import tree from `at` on (`a::b::{c, d::e as f, self, *}`) and notes each of its
-/// paths; says where it ends.
+/// Parses the import tree at `at` (`a::b::{c, d::e as f, self, *}`) and records each path. Returns
+/// its end.
 fn tree(
     tokens: &[Placed<Token>],
     mut at: usize,
@@ -346,7 +346,7 @@ fn branches(
     at
 }
 
-/// A ring of imports, if there is one, its first file repeated at the end.
+/// Returns an import cycle, if any, with its first file repeated at the end.
 pub(crate) fn cycle(graph: &Graph) -> Option<Vec<String>> {
     let (mut done, mut trail) = (BTreeSet::new(), Vec::new());
     graph
@@ -361,19 +361,19 @@ fn walk<'g>(
     trail: &mut Vec<&'g str>,
 ) -> Option<Vec<String>> {
     if let Some(at) = trail.iter().position(|before| *before == file) {
-        let ring = trail[at..].iter().chain([&file]);
-        return Some(ring.map(|file| (*file).to_owned()).collect());
+        let found = trail[at..].iter().chain([&file]);
+        return Some(found.map(|file| (*file).to_owned()).collect());
     }
     if done.contains(file) || !graph.edges.contains_key(file) {
         return None;
     }
     trail.push(file);
-    let ring = graph
+    let found = graph
         .imports(file)
         .find_map(|(_, import)| walk(graph, import, done, trail));
     trail.pop();
     done.insert(file);
-    ring
+    found
 }
 
 #[cfg(test)]
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn doors_lend_names_and_tests_look_anywhere() {
+    fn re_exports_are_followed_and_tests_are_ignored() {
         let sources = crate_of(&[
             ("lib.rs", "pub mod a; mod b;"),
             (
@@ -414,14 +414,14 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_is_found() {
+    fn a_cycle_is_found() {
         let sources = crate_of(&[
             ("lib.rs", ""),
             ("a.rs", "use crate::b::B;"),
             ("b.rs", "fn f() { crate::c::g() }"),
             ("c.rs", "use super::a::A;"),
         ]);
-        let ring = cycle(&Graph::of("x", &sources)).expect("there is one");
-        assert_eq!(ring, ["a", "b", "c", "a"]);
+        let found = cycle(&Graph::of("x", &sources)).expect("there is one");
+        assert_eq!(found, ["a", "b", "c", "a"]);
     }
 }

@@ -1,7 +1,7 @@
-//! The style of the house as a test: every rule of CONTRIBUTING.md that a machine can check.
+//! Enforces every style rule of CONTRIBUTING.md that can be checked mechanically.
 //!
-//! Each message names the place and the remedy. A rule that is wrong is changed here, with the
-//! reason, never worked around.
+//! Each message names the location and the remedy. Change a wrong rule here, with the reason,
+//! instead of working around it.
 
 mod floors;
 mod graph;
@@ -14,11 +14,12 @@ use std::{collections::BTreeMap, fs};
 const LINES_MAX: usize = 600;
 const FILES_MAX: usize = 12;
 
-/// Files that were too long when the rule came, with the length that they may not exceed. Shrink
-/// the number with the file; take the line out when the file is within the limit.
+/// Files that predate the length limit, each with its own maximum. Lower the number as the file
+/// shrinks, and remove the entry once it is within the limit.
 const LONG_FILES: &[(&str, usize)] = &[];
 
-/// Folders that hold more files (a sibling `x_tests.rs` does not count) than a folder should, with the number they may not exceed.
+/// Folders that exceed the file limit, each with its own maximum. A sibling `x_tests.rs` does not
+/// count.
 const FULL_FOLDERS: &[(&str, usize)] = &[
     ("dfs-master/src/raft", 13),
     // One file for each type of row.
@@ -28,8 +29,8 @@ const FULL_FOLDERS: &[(&str, usize)] = &[
     ("tests/src", 14),
 ];
 
-/// The files that may say `unsafe`, each for calls into the kernel or a C library that have no safe
-/// form. Each such place carries a comment `SAFETY:`.
+/// The files that may use `unsafe`, for kernel or C library calls without a safe form. Each use
+/// needs a `SAFETY:` comment.
 const UNSAFE_FILES: &[&str] = &[
     "dfs-fuse/src/mount/device.rs",
     "dfs-host/src/disk/syscalls.rs",
@@ -39,8 +40,8 @@ const UNSAFE_FILES: &[&str] = &[
     "tests/tests/sim/machine.rs",
 ];
 
-/// Crates that only one room may name, so that they can be replaced.
-const BEHIND_DOORS: &[(&str, &[&str])] = &[
+/// Dependencies confined to the listed paths, so that they stay replaceable.
+const CONFINED_CRATES: &[(&str, &[&str])] = &[
     ("openraft", &["dfs-master/src/raft/"]),
     ("heed", &["dfs-master/src/tables/txn"]),
     (
@@ -49,7 +50,7 @@ const BEHIND_DOORS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Fails with every finding, so that one run shows all there is to do.
+/// Fails with all findings at once, if there are any.
 fn none(findings: Vec<String>) {
     assert!(
         findings.is_empty(),
@@ -60,7 +61,7 @@ fn none(findings: Vec<String>) {
 }
 
 #[test]
-fn every_file_says_what_it_is_for() {
+fn every_file_has_module_documentation() {
     let mute = |source: &&Source| !source.text.starts_with("//! ");
     none(
         sources()
@@ -68,8 +69,7 @@ fn every_file_says_what_it_is_for() {
             .filter(mute)
             .map(|source| {
                 format!(
-                    "{}:1: begin with `//!`: what the file answers for, the invariant it keeps, \
-                     what it leaves to others",
+                    "{}:1: begin with `//!`: state the file's purpose, invariant and scope",
                     source.path
                 )
             })
@@ -85,7 +85,7 @@ fn files_stay_short() {
         let excepted = LONG_FILES.iter().find(|(path, _)| *path == source.path);
         match excepted {
             Some((_, most)) if lines > *most => findings.push(format!(
-                "{}: {lines} lines, and it was to shrink below {most}: split it",
+                "{}: {lines} lines, above its limit of {most}: split it",
                 source.path
             )),
             Some(_) if lines <= LINES_MAX => findings.push(format!(
@@ -93,8 +93,8 @@ fn files_stay_short() {
                 source.path
             )),
             None if lines > LINES_MAX => findings.push(format!(
-                "{}: {lines} lines, {LINES_MAX} are the most: split it by what its parts are \
-                 responsible for, or move its tests to a sibling `x_tests.rs`",
+                "{}: {lines} lines, the limit is {LINES_MAX}: split it by responsibility, or \
+                 move its tests to a sibling `x_tests.rs`",
                 source.path
             )),
             _ => {}
@@ -119,8 +119,8 @@ fn folders_hold_few_files() {
         let most = excepted.map_or(FILES_MAX, |(_, most)| *most);
         if files > most {
             findings.push(format!(
-                "{folder}: {files} files, {most} are the most: give those that belong together a \
-                 folder of their own with a door (mod.rs), or merge those that say the same"
+                "{folder}: {files} files, the limit is {most}: move related files into a \
+                 subfolder with a mod.rs, or merge overlapping ones"
             ));
         }
     }
@@ -154,7 +154,7 @@ fn nothing_is_left_to_do_later() {
         for pair in source.tokens.windows(2) {
             let (line, token) = &pair[0];
             if pair[1].1.is('!') && matches!(token.word(), Some("todo" | "unimplemented")) {
-                findings.push(format!("{}:{line}: write what is missing", source.path));
+                findings.push(format!("{}:{line}: implement this stub", source.path));
             }
         }
     }
@@ -195,7 +195,7 @@ fn is_code(comment: &str) -> bool {
 }
 
 #[test]
-fn statements_in_comments_are_told_from_sentences() {
+fn commented_out_code_is_distinguished_from_prose() {
     assert!(is_code("// let x = 3;"));
     assert!(is_code("//     }"));
     assert!(!is_code("// if it fails, the caller tries the next one;"));
@@ -215,8 +215,8 @@ fn unsafe_stands_only_in_named_files() {
             .collect();
         if let (false, Some(line)) = (named, lines.first()) {
             findings.push(format!(
-                "{}:{line}: unsafe: find a safe call, or use one that a named file offers; if \
-                 neither can be, name the file in UNSAFE_FILES with the reason in its head",
+                "{}:{line}: unsafe: find a safe call, or use one that a named file offers; \
+                 otherwise list the file in UNSAFE_FILES with the reason in its head",
                 source.path
             ));
         }
@@ -232,20 +232,19 @@ fn unsafe_stands_only_in_named_files() {
 }
 
 #[test]
-fn replaceable_crates_stay_behind_their_doors() {
+fn replaceable_crates_stay_behind_their_facades() {
     let mut findings = Vec::new();
     for source in sources() {
-        for (name, doors) in BEHIND_DOORS {
-            if doors.iter().any(|door| source.path.starts_with(door)) {
+        for (name, facades) in CONFINED_CRATES {
+            if facades.iter().any(|facade| source.path.starts_with(facade)) {
                 continue;
             }
             let is_named = |t: &&(usize, source::Token)| t.1.word() == Some(name);
             if let Some((line, _)) = source.tokens.iter().find(is_named) {
                 findings.push(format!(
-                    "{}:{line}: {name} is named only below {}: say it in our words there, and use \
-                     those here",
+                    "{}:{line}: {name} is allowed only below {}: wrap it there, use the wrapper",
                     source.path,
-                    doors.join(", ")
+                    facades.join(", ")
                 ));
             }
         }
@@ -268,8 +267,7 @@ fn badly_promised(file: &str, sources: &[Source]) -> Vec<String> {
         if let Some(title) = line.strip_prefix("### ") {
             findings.extend(promise.take());
             promise = Some(format!(
-                "{file}: \"{title}\" names no test: a line `Test: `name`` below it, or it \
-                 is no promise"
+                "{file}: \"{title}\" names no test: add a line `Test: `name`` below it"
             ));
         }
         for name in words::tests_named(line) {

@@ -1,12 +1,11 @@
-//! The project's Rust sources, cut into tokens so that rules look at code and not at prose.
+//! Loads and tokenizes the project's Rust sources, so that rules can separate code from comments.
 //!
-//! A small lexer, not a parser: it tells identifiers, punctuation, comments and literals apart and
-//! remembers on which line each begins. Literals are dropped, since what a text says is no rule's
-//! business.
+//! A small lexer distinguishes identifiers, punctuation, comments and literals, and records their
+//! line numbers. It drops literals, which no rule inspects.
 
 use std::{fs, path::Path, path::PathBuf};
 
-/// Folders at the top that hold crates.
+/// The top-level folders that hold crates.
 pub(crate) const CRATES: [&str; 9] = [
     "dfs-commit",
     "dfs-proto",
@@ -19,7 +18,7 @@ pub(crate) const CRATES: [&str; 9] = [
     "tests",
 ];
 
-/// A word or a sign of the code.
+/// A token of code.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Token {
     /// An identifier or a keyword.
@@ -29,12 +28,12 @@ pub(crate) enum Token {
 }
 
 impl Token {
-    /// Whether this is that sign.
+    /// Whether this token is the given punctuation.
     pub(crate) fn is(&self, sign: char) -> bool {
         *self == Token::Sign(sign)
     }
 
-    /// The word, if it is one.
+    /// Returns the identifier or keyword, if this token is one.
     pub(crate) fn word(&self) -> Option<&str> {
         match self {
             Token::Word(word) => Some(word),
@@ -43,23 +42,23 @@ impl Token {
     }
 }
 
-/// Something with the line (from 1) that it stands on.
+/// A value with its one-based line number.
 pub(crate) type Placed<T> = (usize, T);
 
 /// One source file.
 pub(crate) struct Source {
-    /// Path below the top of the repository, with `/`.
+    /// The path relative to the repository root, with `/`.
     pub(crate) path: String,
     /// Its text.
     pub(crate) text: String,
     /// The code.
     pub(crate) tokens: Vec<Placed<Token>>,
-    /// Line comments and the lines of block comments, with their marks.
+    /// Line comments and the lines of block comments, including their delimiters.
     pub(crate) comments: Vec<Placed<String>>,
 }
 
 impl Source {
-    /// The file at `path` with this text.
+    /// Tokenizes `text` as the file at `path`.
     pub(crate) fn of(path: &str, text: &str) -> Source {
         let (tokens, comments) = lex(text);
         Source {
@@ -71,7 +70,7 @@ impl Source {
     }
 }
 
-/// Top of the repository.
+/// Returns the repository root.
 pub(crate) fn top() -> PathBuf {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     tests.parent().expect("tests/ is in the top").to_path_buf()
@@ -186,7 +185,8 @@ impl<'t> Lexer<'t> {
         self.skip(end)
     }
 
-    /// Passes over a string, a byte string, a raw string or a character; false if none begins here.
+    /// Skips a string, byte string, raw string or character literal. Returns false if none starts
+    /// here.
     fn literal(&mut self) -> bool {
         let rest = self.rest();
         let marks = rest.trim_start_matches(['b', 'c']);
@@ -239,7 +239,7 @@ impl<'t> Lexer<'t> {
 }
 
 #[test]
-fn literals_and_comments_are_told_from_code() {
+fn literals_and_comments_are_distinguished_from_code() {
     let text = "let a = \"node // \\\" x\"; // says why\nlet b: &'a str = r#\"x\"y\"#; /* t\nu */ b'\\'' '{'";
     let (tokens, comments) = lex(text);
     let words: Vec<&str> = tokens.iter().filter_map(|(_, t)| t.word()).collect();

@@ -1,17 +1,16 @@
-//! Words: those the project does not use, and the names of its functions.
+//! Rejects banned words in identifiers, and extracts function and test names for other rules.
 
 use crate::{
     none,
     source::{Source, Token, sources},
 };
 
-/// Words that name nothing in particular, or that others use for what has a better name here, each
-/// with what to say instead.
+/// Vague words and synonyms of project terms, each with its replacement.
 const BANNED: &[(&str, &str)] = &[
     ("node", "minion, master, machine or inode"),
-    ("worker", "what it does: committer, flusher, dialer"),
+    ("worker", "its role: committer, flusher, dialer"),
     ("server", "master, minion or service"),
-    ("manager", "what it keeps or decides"),
+    ("manager", "its responsibility"),
     ("util", "the domain's word for it"),
     ("utils", "the domain's word for it"),
     ("helper", "the domain's word for it"),
@@ -19,10 +18,10 @@ const BANNED: &[(&str, &str)] = &[
     ("chunk", "piece, block or extent"),
     ("namenode", "master"),
     ("datanode", "minion"),
-    ("gc", "reclaim"),
+    ("gc", "collect or garbage"),
 ];
 
-/// Names of other people's things that hold such a word. Of ours there is none.
+/// External identifiers that contain a banned word. No identifier of this project belongs here.
 const OTHERS: &[(&str, &str)] = &[
     ("tokio_util", "crate"),
     ("server", "tarpc::server"),
@@ -39,8 +38,8 @@ const OTHERS: &[(&str, &str)] = &[
     ("worker_threads", "tokio::runtime::Builder"),
 ];
 
-/// Rooms in which a word is another crate's: openraft speaks of nodes where we say masters.
-const ROOMS: &[(&str, &str)] = &[
+/// Paths where a banned word belongs to another crate: openraft calls masters nodes.
+const EXEMPT_PATHS: &[(&str, &str)] = &[
     ("dfs-master/src/raft/", "node"),
     ("dfs-proto/src/log/record.rs", "node"),
 ];
@@ -79,9 +78,9 @@ fn vague_words_are_not_used() {
                 continue;
             }
             for word in split(identifier) {
-                if ROOMS
+                if EXEMPT_PATHS
                     .iter()
-                    .any(|(room, is)| source.path.starts_with(room) && *is == word)
+                    .any(|(prefix, is)| source.path.starts_with(prefix) && *is == word)
                 {
                     continue;
                 }
