@@ -1,5 +1,4 @@
-//! The client against real daemons in this process: what is written comes back, through another
-//! client too, and over restarts of the master.
+//! Tests the client library against in-process daemons, with several clients and master restarts.
 
 #![expect(clippy::unwrap_used, reason = "a test may stop where it is")]
 
@@ -76,7 +75,7 @@ impl Cluster {
         ended.await.unwrap();
     }
 
-    /// A client, once there are minions enough for it to write.
+    /// Connects a new client.
     async fn client(&self) -> Dfs {
         let settings = Settings {
             master: vec![self.address.clone()],
@@ -150,7 +149,7 @@ async fn files_of_all_sizes_come_back() {
         assert!(whole(&dfs, file.inode()).await == data);
         let other = cluster.client().await;
         assert!(whole(&other, file.inode()).await == data, "{size} bytes");
-        // Else whoever makes the next file waits for what this one may keep.
+        // Otherwise the next create waits for this client's leases.
         other.shutdown(Duration::from_secs(10)).await.unwrap();
     }
     dfs.shutdown(Duration::from_secs(10)).await.unwrap();
@@ -232,8 +231,8 @@ fn put(model: &mut Vec<u8>, at: usize, data: &[u8]) {
     }
 }
 
-/// Every byte that is not zero is in a stretch of data, and the last one ends with the file.
-async fn data_is_told(file: &OpenFile, model: &[u8]) {
+/// Asserts that seeks report every non-zero byte as data, and no data beyond the end of the file.
+async fn assert_data_ranges(file: &OpenFile, model: &[u8]) {
     let mut at = 0;
     while let Some(start) = file.seek(at, Seek::Data).await.unwrap() {
         let end = file.seek(start, Seek::Hole).await.unwrap().unwrap();
@@ -304,7 +303,7 @@ async fn holes_and_copies_agree_with_vectors() {
                 model.resize(at, 0);
             }
             70..75 => file.fsync().await.unwrap(),
-            75..80 => data_is_told(file, model).await,
+            75..80 => assert_data_ranges(file, model).await,
             80..90 => {
                 let end = model.len().min(at + n);
                 let got = read(file, at as u64, u32::try_from(n).unwrap()).await;
@@ -323,11 +322,11 @@ async fn holes_and_copies_agree_with_vectors() {
         file.flush().await.unwrap();
         assert!(whole(&there, file.inode()).await == *model);
         let opened = there.open(file.inode(), OpenHow::default()).await.unwrap();
-        data_is_told(&opened.file, model).await;
+        assert_data_ranges(&opened.file, model).await;
     }
 }
 
-/// Copies `len` bytes as far as the source has them, which is `expected` of them.
+/// Copies up to `len` bytes, stopping at the source's end, and asserts the `expected` count.
 async fn copy_all(
     file: &OpenFile,
     source: &OpenFile,
@@ -348,7 +347,7 @@ async fn copy_all(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_client_copies_and_punches_what_is_open_here() {
+async fn a_client_copies_and_punches_a_file_open_on_another() {
     let cluster = Cluster::start().await;
     let (here, there) = (cluster.client().await, cluster.client().await);
     for len in [3_000, 100_000] {
@@ -358,7 +357,7 @@ async fn another_client_copies_and_punches_what_is_open_here() {
         file.flush().await.unwrap();
         let theirs = there.open(file.inode(), OpenHow::default()).await.unwrap();
         let copy = create(&there, &format!("copy{len}")).await;
-        // What this client has not synced yet, that one waits for.
+        // The copy waits for the first client to sync the source.
         copy_all(&copy, &theirs.file, (0, 0, len), len).await;
         copy.fsync().await.unwrap();
         let hole = FileRange::of(1_000, len as u64 - 2_000);
@@ -370,7 +369,7 @@ async fn another_client_copies_and_punches_what_is_open_here() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_is_of_what_another_client_has_just_written() {
+async fn a_copy_includes_unflushed_writes_of_another_client() {
     let cluster = Cluster::start().await;
     let (here, there) = (cluster.client().await, cluster.client().await);
     let file = create(&here, "file").await;
@@ -387,7 +386,7 @@ async fn a_copy_is_of_what_another_client_has_just_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_closed_here_is_seen_by_the_next_open_there() {
+async fn clients_have_close_to_open_consistency() {
     let cluster = Cluster::start().await;
     let (one, two) = (cluster.client().await, cluster.client().await);
     let file = create(&one, "shared").await;
@@ -412,28 +411,34 @@ async fn what_is_closed_here_is_seen_by_the_next_open_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_are_not_kept_over_a_change_that_was_heard_of_before_the_open() {
+async fn open_invalidates_pages_after_getattr_has_seen_a_change() {
     let cluster = Cluster::start().await;
     let (here, there) = (cluster.client().await, cluster.client().await);
     let file = create(&there, "shared").await;
     for round in 0..20 {
-        assert!(!open_kept(&here, file.inode()).await, "round {round}");
-        assert!(open_kept(&here, file.inode()).await, "as it was");
+        assert!(
+            !open_keeps_cache(&here, file.inode()).await,
+            "round {round}"
+        );
+        assert!(
+            open_keeps_cache(&here, file.inode()).await,
+            "the file is unchanged"
+        );
         write(&file, 0, &bytes(round, 5000)).await;
         file.flush().await.unwrap();
-        // The attributes are known and leased again before the content is.
+        // Caches and leases the attributes again, but not yet the content.
         here.getattr(file.inode()).await.unwrap();
     }
 }
 
-/// Opens a file, and tells whether cached pages of it may be kept.
-async fn open_kept(dfs: &Dfs, inode: InodeId) -> bool {
+/// Opens a file and returns whether its cached pages are still valid.
+async fn open_keeps_cache(dfs: &Dfs, inode: InodeId) -> bool {
     let opened = dfs.open(inode, OpenHow::default()).await.unwrap();
     opened.keep_cache
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_own_directory_is_known_whole_until_another_client_changes_it() {
+async fn a_new_directory_is_fully_cached_until_another_client_changes_it() {
     let cluster = Cluster::start().await;
     let (here, there) = (cluster.client().await, cluster.client().await);
     let directory = async |text: &str| {
@@ -451,13 +456,13 @@ async fn an_own_directory_is_known_whole_until_another_client_changes_it() {
     make(&here, first, "own").await;
     let theirs = name("theirs");
     let absent = here.try_lookup(first, &theirs);
-    assert!(matches!(absent, Some(Err(_))), "known without asking");
+    assert!(matches!(absent, Some(Err(_))), "served from the cache");
     make(&there, first, "theirs").await;
     make(&here, first, "more").await;
     let asked = here.try_lookup(first, &theirs);
     assert!(
         asked.is_none(),
-        "the own change shows that there was another"
+        "the other client's change invalidates the cached directory"
     );
     here.lookup(first, &theirs).await.unwrap();
 
@@ -472,7 +477,7 @@ async fn an_own_directory_is_known_whole_until_another_client_changes_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn synced_writes_of_many_and_renames_over_files() {
+async fn concurrent_fsyncs_and_replacing_renames_preserve_data() {
     let cluster = Cluster::start().await;
     let dfs = cluster.client().await;
     let file = create(&dfs, "database").await;

@@ -1,5 +1,4 @@
-//! What the kernel does to a file system in user space and the mount builds upon, each shown on the
-//! smallest file system that can: one file.
+//! Verifies the kernel's FUSE behaviour that the mount relies on, using a one-file file system.
 
 use dfs_tests::{
     cluster::is_root,
@@ -22,10 +21,10 @@ use std::{
 use tempfile::TempDir;
 
 const FILE: INodeNo = INodeNo(2);
-/// Longer than any test: the kernel keeps what it was told.
+/// Longer than any test, so that the kernel's cache never expires.
 const TTL: Duration = Duration::from_secs(3600);
 
-/// What the kernel asked for.
+/// A request from the kernel.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Asked {
     Open { to_run: bool },
@@ -131,7 +130,7 @@ impl Filesystem for OneFile {
     }
 }
 
-/// One file of these bytes, mounted.
+/// A mounted one-file file system.
 struct Mounted {
     files: OneFile,
     session: Option<BackgroundSession>,
@@ -157,12 +156,12 @@ impl Mounted {
         self.folder.path().join("file")
     }
 
-    /// What was asked for since the last time.
+    /// Returns the requests since the last call.
     fn asked(&self) -> Vec<Asked> {
         std::mem::take(&mut self.files.world().asked)
     }
 
-    fn forget(&self) {
+    fn invalidate(&self) {
         let notifier = self.session.as_ref().expect("it is mounted").notifier();
         notifier
             .inval_inode(FILE, 0, 0)
@@ -177,9 +176,9 @@ impl Drop for Mounted {
     }
 }
 
-/// So a recall is answered only after what a program wrote through a mapping was sent.
+/// This ensures that writes through a mapping are flushed before a recall is acknowledged.
 #[test]
-fn what_a_mapping_has_is_sent_before_the_kernel_forgets_it() {
+fn invalidation_writes_back_dirty_mapped_pages_first() {
     if !is_root() {
         return;
     }
@@ -192,7 +191,7 @@ fn what_a_mapping_has_is_sent_before_the_kernel_forgets_it() {
     assert_eq!(mapping.read(4096, 1), [1]);
     mapping.write(4096, &[2]);
     mounted.asked();
-    mounted.forget();
+    mounted.invalidate();
     let write = Asked::Write {
         offset: 4096,
         from_cache: true,
@@ -203,9 +202,9 @@ fn what_a_mapping_has_is_sent_before_the_kernel_forgets_it() {
     assert!(mounted.asked().contains(&Asked::Read));
 }
 
-/// So files that are open to append are written past the kernel's pages, wherever it wants to write.
+/// This is why O_APPEND handles bypass the page cache and ignore the kernel's offset.
 #[test]
-fn an_append_goes_where_the_kernel_believes_the_end_to_be() {
+fn an_append_uses_the_kernels_cached_size() {
     if !is_root() {
         return;
     }
@@ -224,9 +223,9 @@ fn an_append_goes_where_the_kernel_believes_the_end_to_be() {
     assert_eq!(mounted.asked(), [write]);
 }
 
-/// So a program that runs is known, and is not emptied.
+/// This lets the mount recognize a running program and refuse to truncate it.
 #[test]
-fn the_kernel_tells_that_a_file_is_opened_to_run_it() {
+fn the_kernel_flags_an_open_for_execution() {
     if !is_root() {
         return;
     }

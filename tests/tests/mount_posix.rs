@@ -1,4 +1,4 @@
-//! The mount as applications see it: what POSIX promises, through the kernel and real daemons.
+//! Tests basic POSIX semantics on a mount, through the kernel and real daemons.
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
@@ -22,7 +22,7 @@ fn two_mounts() -> Cluster {
     })
 }
 
-/// What one mount closed, the next open on the other sees; appends of both follow each other.
+/// Checks close-to-open consistency, and that alternating appends from two mounts stay in order.
 #[test]
 fn a_close_on_one_mount_is_seen_by_the_next_open_on_the_other() {
     let cluster = two_mounts();
@@ -47,8 +47,7 @@ fn a_close_on_one_mount_is_seen_by_the_next_open_on_the_other() {
     cluster.end();
 }
 
-/// Unlinked files live as long as they are open; holes read as zeros; names of 256 bytes are
-/// refused; links count; modes lose their privileges when a stranger writes.
+/// Covers open unlinked files, holes, the name length limit, links, RENAME_NOREPLACE and xattrs.
 #[test]
 fn files_behave_as_posix_says() {
     let cluster = Cluster::start();
@@ -125,7 +124,7 @@ fn git_sqlite_and_direct_io_work() {
     cluster.end();
 }
 
-/// Not by an open that truncates and only reads either, which the kernel would notice too late.
+/// Includes a read-only open with O_TRUNC, which the kernel would reject too late.
 #[test]
 fn a_program_that_runs_is_not_written_to() {
     let cluster = Cluster::start();
@@ -149,7 +148,7 @@ fn a_program_that_runs_is_not_written_to() {
     cluster.end();
 }
 
-/// A listing tells each name once while others are removed, and never one that is gone.
+/// A listing returns each name once during removals, and never a removed one.
 #[test]
 fn a_directory_is_emptied_while_it_is_listed() {
     let cluster = Cluster::start();
@@ -173,7 +172,7 @@ fn a_directory_is_emptied_while_it_is_listed() {
     cluster.end();
 }
 
-/// Strangers see what modes let them see, and set-user-id bits do not outlive their writes.
+/// File modes restrict an unprivileged user, whose writes clear the set-user-id bits.
 #[test]
 fn permissions_hold_for_an_ordinary_user() {
     if !kernel::is_root() {

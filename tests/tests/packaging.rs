@@ -1,4 +1,4 @@
-//! What is installed beside the binaries: units, example settings, the mount program, the scripts.
+//! Tests the packaging: systemd units, example settings, mount.dfs and the scripts.
 
 use clap::CommandFactory;
 use dfs_tests::shell;
@@ -161,7 +161,7 @@ fn install_puts_everything_in_its_place() {
     let program = fs::read_to_string(folder.path().join("root/sbin/mount.dfs"));
     let program = program.expect("is installed");
     assert!(program.contains(":/opt/dfs/bin\n"), "{program}");
-    // What somebody has set stays as it is.
+    // Reinstalling preserves edited settings.
     fs::write(folder.path().join("root/etc/dfs/master.toml"), "copies = 2").expect("writes");
     shell::ok(&script.replace("mkdir ", "mkdir -p "));
     let kept = fs::read_to_string(folder.path().join("root/etc/dfs/master.toml"));
@@ -169,7 +169,7 @@ fn install_puts_everything_in_its_place() {
 }
 
 #[test]
-fn the_quickstart_is_short_and_says_what_is_wrong() {
+fn the_quickstart_is_short_and_explains_its_errors() {
     assert!(text("scripts/quickstart").lines().count() <= 100);
     let folder = tempfile::tempdir().expect("a folder");
     let at = folder.path().display();

@@ -1,5 +1,6 @@
-//! What people do: the quickstart, `dfs` on a mount and beside it, mounting and unmounting, with
-//! everything alive, killed and down.
+//! Tests operator workflows: the quickstart, the `dfs` command, mounting and unmounting.
+//!
+//! The daemons are variously running, killed or down.
 
 use dfs_tests::{process::binary, shell, wait};
 use std::{
@@ -8,10 +9,10 @@ use std::{
     time::Duration,
 };
 
-/// What must answer within a second, on a machine that also does other things.
+/// The time limit for a command that must respond immediately, even on a busy machine.
 const AT_ONCE: Duration = Duration::from_secs(1);
 
-/// A cluster of the quickstart, stopped and wiped when it is let go.
+/// A quickstart cluster that is stopped and wiped on drop.
 struct Quick {
     folder: tempfile::TempDir,
 }
@@ -43,7 +44,7 @@ impl Quick {
         addresses.lines().next().expect("has an address").to_owned()
     }
 
-    /// Names and process ids of what was started.
+    /// Returns the names and pids of the started daemons.
     fn daemons(&self) -> Vec<(String, u32)> {
         let files = fs::read_dir(self.data().join("run")).expect("was started");
         let files = files.map(|file| file.expect("can be listed").path());
@@ -132,14 +133,18 @@ fn a_cluster_comes_back_with_its_files() {
 
     let again = quick.start("");
     assert!(again.contains("healthy"), "{again}");
-    assert_eq!(quick.daemons(), daemons, "what lives is left alone");
+    assert_eq!(
+        quick.daemons(),
+        daemons,
+        "running daemons are not restarted"
+    );
 
     quick.kill_all();
     let back = quick.start("");
     assert!(back.contains("all 3 minions are alive"), "{back}");
     assert_eq!(fs::read(&file).expect("reads"), vec![7; 300_000]);
 
-    // Only the master and a minion die: the mount goes on when they are back.
+    // Only the master and one minion die. The mount resumes when they return.
     for (name, pid) in quick.daemons() {
         if name == "master" || name == "minion-2" {
             shell::ok(&format!("kill -9 {pid}"));
@@ -171,7 +176,7 @@ fn clusters_live_side_by_side() {
 }
 
 #[test]
-fn the_command_answers_below_the_mount_and_beside_it() {
+fn the_command_works_inside_and_outside_a_mount() {
     let quick = Quick::new();
     quick.start("");
     let (dir, master) = (quick.dir(), quick.master());
@@ -244,7 +249,7 @@ fn with_everything_down_the_command_says_so_at_once() {
 }
 
 #[test]
-fn what_a_mount_waits_for_is_told_and_can_be_given_up() {
+fn blocked_requests_are_listed_and_a_forced_umount_aborts_them() {
     let quick = Quick::new();
     quick.start("--minions 1");
     let (dir, at) = (quick.dir(), quick.dir().display().to_string());
@@ -261,12 +266,16 @@ fn what_a_mount_waits_for_is_told_and_can_be_given_up() {
         }
     }
     let stuck = shell::start(&format!("mkdir {at}/stuck"));
-    wait::until(AT_ONCE * 10, "the mount to say what it waits for", || {
-        let told = dfs("mounts");
-        assert!(told.took < AT_ONCE, "{:?}", told.took);
-        let says = ["lookup of inode 1, for", "the master: a name ("];
-        says.iter().all(|says| told.output.contains(says))
-    });
+    wait::until(
+        AT_ONCE * 10,
+        "the mount to report its blocked request",
+        || {
+            let listed = dfs("mounts");
+            assert!(listed.took < AT_ONCE, "{:?}", listed.took);
+            let says = ["lookup of inode 1, for", "the master: a name ("];
+            says.iter().all(|says| listed.output.contains(says))
+        },
+    );
     let json = shell::ok(&format!("{} mounts --json", binary("dfs").display()));
     assert!(json.contains("\"what\": \"lookup\""), "{json}");
     let busy = dfs(&format!("umount {at}"));
@@ -309,21 +318,21 @@ fn mounts_are_made_and_detached_by_hand() {
     assert!(done.status.success(), "{}", done.output);
     assert!(!mounted(&second));
 
-    // A frozen daemon does not hold it up.
+    // A frozen daemon does not delay the unmount.
     mount();
     let line = format!("pgrep -f 'dfs-fuse {at} '");
     let pid: u32 = shell::ok(&line).trim().parse().expect("one daemon");
     shell::ok(&format!("kill -STOP {pid}"));
-    let told = dfs("mounts");
+    let listed = dfs("mounts");
     let says = format!("pid {pid}: its process is stopped");
-    assert!(told.output.contains(&says), "{}", told.output);
+    assert!(listed.output.contains(&says), "{}", listed.output);
     let frozen = dfs(&format!("umount {at}"));
     assert!(frozen.status.success(), "{}", frozen.output);
     assert!(frozen.took < AT_ONCE, "{:?}", frozen.took);
     shell::ok(&format!("kill -KILL {pid}"));
     assert!(!mounted(&second));
 
-    // Nor does a dead one, nor a frozen one that is to end.
+    // Neither does a dead daemon, or a frozen one that `--force` must terminate.
     mount();
     let pid: u32 = shell::ok(&line).trim().parse().expect("one daemon");
     shell::ok(&format!("kill -KILL {pid}"));
@@ -343,9 +352,9 @@ fn mounts_are_made_and_detached_by_hand() {
     assert_eq!(fs::read(quick.dir().join("file")).expect("reads"), b"text");
 }
 
-/// What shows a mount elsewhere (mount --bind) is detached, and the mount goes on with whoever uses it.
+/// Unmounting a bind mount only detaches it. The original mount continues to serve its users.
 #[test]
-fn a_mount_that_is_shown_elsewhere_outlives_that() {
+fn unmounting_a_bind_mount_leaves_the_original_running() {
     if !dfs_tests::kernel::is_root() {
         return println!("left out: binding a directory needs root");
     }

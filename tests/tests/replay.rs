@@ -1,8 +1,8 @@
-//! Power cuts under the master's tables, replayed offline by the thousand.
+//! Tests the crash consistency of the master's tables by replaying thousands of power cuts offline.
 //!
-//! The engine maps its file, so it cannot run on the simulated disk: a child process runs random
-//! commands with checkpoints on a recording of its folder, and every prefix of what it wrote, with
-//! any part of what was in flight, has to open as exactly the state of a checkpoint.
+//! The engine maps its file, so it cannot use the simulated disk. Instead, a child process applies
+//! random commands and checkpoints in a recorded folder. Every prefix of its writes, plus any
+//! subset of those in flight, must open as exactly one checkpoint's state.
 
 use dfs_master::engine::{
     apply::{Machine, Settings, Storage},
@@ -23,13 +23,13 @@ use dfs_tests::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{collections::BTreeMap, fs, path::Path, process::Command as Program};
 
-/// Where the child keeps its tables; set by the parent.
+/// The environment variable through which the parent passes the tables' folder to the child.
 const FOLDER: &str = "DFS_REPLAY_FOLDER";
 
 /// Log entries that the child applies.
 const ENTRIES: u64 = 600;
 
-/// Every so many entries a checkpoint is made and waited for.
+/// The number of entries between synchronous checkpoints.
 const CHECKPOINT: u64 = 12;
 
 const SEED: u64 = 77;
@@ -38,7 +38,7 @@ fn name(number: u32) -> Name {
     Name::new(format!("name-{number}").as_bytes()).expect("a name")
 }
 
-/// A directory that is the root or one of the first few that were made.
+/// Picks the root or one of the first few inode ids as a directory.
 fn folder(random: &mut StdRng) -> InodeId {
     match random.random_range(0..6) {
         0..3 => InodeId::ROOT,
@@ -46,7 +46,7 @@ fn folder(random: &mut StdRng) -> InodeId {
     }
 }
 
-/// The commands of an entry: always the same for the same index.
+/// Returns an entry's commands, determined by its index.
 fn entry(index: u64) -> Vec<Command> {
     let mut random = StdRng::seed_from_u64(SEED ^ index);
     let now = Timestamp {
@@ -190,7 +190,7 @@ fn small() -> Settings {
     }
 }
 
-/// Everything that the tables hold as of their last checkpoint.
+/// Serializes the tables as of their last checkpoint.
 fn state(machine: &Machine) -> Vec<u8> {
     let mut rows = Vec::new();
     let snapshot = machine
@@ -202,8 +202,8 @@ fn state(machine: &Machine) -> Vec<u8> {
     rows
 }
 
-/// The child: applies entries and makes checkpoints in a folder that its parent records. Without a
-/// parent there is nothing to do.
+/// The child process: applies entries and checkpoints in the recorded folder. Does nothing when run
+/// directly.
 #[test]
 fn tables_in_a_recorded_folder() {
     let Some(top) = std::env::var_os(FOLDER) else {
@@ -248,7 +248,7 @@ fn record() -> Vec<Event> {
     recording.end()
 }
 
-/// The state after each entry, from tables in memory.
+/// Computes the state after each entry, using in-memory tables.
 fn expected() -> BTreeMap<u64, Vec<u8>> {
     let mut machine = Machine::open(&Storage::Memory(Default::default()), small()).expect("empty");
     let mut states = BTreeMap::from([(0, state(&machine))]);
@@ -276,7 +276,8 @@ fn tables_open_as_a_checkpoint_after_any_power_cut() {
     let mut points: Vec<usize> = (0..cuts).map(|_| random.random_range(0..=count)).collect();
     points.sort_unstable();
     let mut replay = Replay::new(events);
-    // What is left is looked at once: that needs no real disk, whose syncs would take most of the time.
+    // Each crash image is checked immediately and needs no real disk, whose syncs would dominate
+    // the run time.
     let memory = Path::new("/dev/shm");
     let place = match memory.is_dir() {
         true => memory.to_owned(),
@@ -303,8 +304,9 @@ fn tables_open_as_a_checkpoint_after_any_power_cut() {
     println!("{cuts} cuts in {count} events: {opened} states compared, none was wrong");
 }
 
-/// Whether what a cut left opens as a checkpoint; 1 if there was one to compare. Until the first
-/// open has returned, nothing was promised: the daemon clears away what is left of it.
+/// Asserts that a crash image opens as a checkpoint. Returns 1 if a state was compared.
+///
+/// Nothing is guaranteed before the first open returns: the daemon removes such leftovers.
 fn check(
     folder: &Path,
     acknowledged: Option<u64>,
@@ -315,7 +317,7 @@ fn check(
     let machine = match (Machine::open(&storage, small()), acknowledged) {
         (Ok(machine), _) => machine,
         (Err(_), None) => return 0,
-        (Err(error), Some(_)) => panic!("cut after event {point}: no opening: {error}"),
+        (Err(error), Some(_)) => panic!("cut after event {point}: cannot open the tables: {error}"),
     };
     let (found, least) = (machine.position(), acknowledged.unwrap_or(0));
     assert!(

@@ -1,5 +1,6 @@
-//! Strangers at the listeners of real daemons: whatever they say or do not say, the daemons live,
-//! their memory is bounded, and others are served meanwhile.
+//! Tests real daemons against malformed, stalled and idle connections.
+//!
+//! The daemons must survive, bound their memory, and continue to serve other clients.
 
 use dfs_host::limits;
 use dfs_hostile::{Random, mutated};
@@ -19,21 +20,23 @@ use std::{
     time::Duration,
 };
 
-/// For a daemon to close what a stranger has ended: it has 5 s for a handshake, and other work.
+/// Timeout for a daemon to close a connection after the peer has. Covers its 5 s handshake timeout
+/// and other load.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Links that stop amid a frame.
+/// The number of connections that stall mid-frame.
 const HELD: usize = 100;
-/// Links that take no answers. Few, because a master is to serve others while it answers them.
+/// The number of connections that never read replies. It is small because the master must serve
+/// other clients too.
 const DEAF: usize = 4;
-/// What a daemon may hold for each of these, and what it may keep besides for later.
+/// The memory allowed for these connections, plus slack that a daemon may retain for reuse.
 const HELD_BYTES_MAX: u64 = HELD as u64 * (128 << 10) + DEAF as u64 * (8 << 20) + (32 << 20);
 
 const MASTER: u8 = 0;
 const MINION: u8 = 2;
-/// A version that nobody speaks.
+/// An unsupported protocol version.
 const OLD: u16 = 0;
 
-/// A record of the handshake, as docs/protocol.md has it.
+/// Encodes a handshake record as specified in docs/protocol.md.
 fn greeting(version: u16, service: u8) -> Vec<u8> {
     let body = [service, 0];
     let mut record = vec![0xd5, b'd', b'f', b's'];
@@ -45,7 +48,7 @@ fn greeting(version: u16, service: u8) -> Vec<u8> {
     record
 }
 
-/// A frame around anything, that announces `more` bytes of message behind it.
+/// Frames arbitrary bytes, announcing `more` additional message bytes.
 fn frame(message: &[u8], more: u32) -> Vec<u8> {
     let len = u32::try_from(message.len()).expect("short") + more;
     let mut frame = vec![0xd5, b'F', 1, 1];
@@ -58,9 +61,10 @@ fn frame(message: &[u8], more: u32) -> Vec<u8> {
     frame
 }
 
-/// Requests that a service understands: who a minion is, and what stands at the root of a master.
-fn honest(service: u8) -> Vec<Vec<u8>> {
-    // Number of the request, 600 s, which method, and what it asks for.
+/// Returns valid requests for a service, such as a minion's identity or the master's root
+/// directory.
+fn valid_requests(service: u8) -> Vec<Vec<u8>> {
+    // The request id, a 600 s deadline, the method and its arguments.
     let request = |method: &[u8]| [&[0, 5, 0xc0, 0xcf, 0x24], method].concat();
     let methods: &[&[u8]] = match service {
         MINION => &[&[4], &[3, 0, 7], &[2, 0, 7, 0, 9]],
@@ -69,17 +73,17 @@ fn honest(service: u8) -> Vec<Vec<u8>> {
     methods.iter().map(|m| frame(&request(m), 0)).collect()
 }
 
-/// What one stranger says, and how many frames are in it.
-fn said(random: &mut Random, service: u8) -> (Vec<u8>, usize) {
+/// Generates the bytes of one malformed connection, and their frame count.
+fn malformed_stream(random: &mut Random, service: u8) -> (Vec<u8>, usize) {
     let hello = greeting(PROTOCOL_VERSION, service);
-    let frames = honest(service);
+    let frames = valid_requests(service);
     let any = |random: &mut Random| frames[random.below(frames.len())].clone();
     let mut bytes = match random.below(12) {
         0 => return (random.bytes(400), 1),
         1 => return (hello[..random.below(hello.len())].to_vec(), 1),
         2 => return (mutated(random, std::slice::from_ref(&hello)), 1),
         3 => return (greeting(OLD, service), 1),
-        // A replay: the whole of it, greeting and all, where frames are expected.
+        // Replays the whole stream, including the greeting, where frames are expected.
         4 => [&hello[..], &hello, &any(random)].concat(),
         _ => hello,
     };
@@ -89,7 +93,7 @@ fn said(random: &mut Random, service: u8) -> (Vec<u8>, usize) {
     }
     let mut last = any(random);
     match random.below(6) {
-        // A right prefix before a message that is another one.
+        // A valid header before a different message.
         0 => last[20..].fill(7),
         1 => last = frame(&random.bytes(60), 0),
         2 => last.truncate(random.below(last.len())),
@@ -101,7 +105,7 @@ fn said(random: &mut Random, service: u8) -> (Vec<u8>, usize) {
     (bytes, before + 1)
 }
 
-/// A connection; addresses may be short for a moment when very many have just ended.
+/// Connects, retrying while many recent connections exhaust the ephemeral ports.
 fn connect(address: &str) -> TcpStream {
     let there = wait::poll(PATIENCE, || match TcpStream::connect(address) {
         Ok(there) => Some(there),
@@ -113,16 +117,16 @@ fn connect(address: &str) -> TcpStream {
     there
 }
 
-/// Says it, ends, and takes what is answered: the daemon ends too.
-fn say(address: &str, bytes: &[u8]) {
+/// Sends the bytes, half-closes and drains the replies. The daemon must then close too.
+fn send(address: &str, bytes: &[u8]) {
     let mut link = connect(address);
-    // A daemon that has heard enough hangs up amid the rest.
+    // The daemon may disconnect before all bytes are sent.
     let _ = link.write_all(bytes);
     let _ = link.shutdown(Shutdown::Write);
     match io::copy(&mut link, &mut io::sink()) {
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
             panic!(
-                "{address} holds on to {:02x?}",
+                "{address} did not close after {:02x?}",
                 &bytes[..bytes.len().min(300)]
             )
         }
@@ -130,33 +134,33 @@ fn say(address: &str, bytes: &[u8]) {
     }
 }
 
-/// Strangers, several at a time, until so many frames were said.
+/// Runs concurrent malformed connections until `frames` frames are sent.
 fn storm(address: &str, service: u8, frames: usize) {
-    let said_frames = AtomicUsize::new(0);
+    let sent_frames = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         for seed in 0..4 {
-            let said_frames = &said_frames;
+            let sent_frames = &sent_frames;
             scope.spawn(move || {
                 let mut random = Random(seed);
-                while said_frames.load(Ordering::Relaxed) < frames {
-                    let (bytes, count) = said(&mut random, service);
-                    say(address, &bytes);
-                    said_frames.fetch_add(count, Ordering::Relaxed);
+                while sent_frames.load(Ordering::Relaxed) < frames {
+                    let (bytes, count) = malformed_stream(&mut random, service);
+                    send(address, &bytes);
+                    sent_frames.fetch_add(count, Ordering::Relaxed);
                 }
             });
         }
     });
 }
 
-/// Links whose other end waits for more, in many ways, or for its answers to be taken.
+/// Opens connections that stall mid-frame in various ways, or never read their replies.
 fn held(address: &str, service: u8) -> Vec<TcpStream> {
     let hello = greeting(PROTOCOL_VERSION, service);
-    let request = &honest(service)[0];
+    let request = &valid_requests(service)[0];
     let mut links = Vec::new();
     for number in 0..HELD {
         let mut link = connect(address);
         link.write_all(&hello).expect("takes a greeting");
-        // Announced: the longest message that there may be, of which nothing or little comes.
+        // Announces up to the maximum message size, but sends little or none of it.
         let (some, more) = [(0, 2 << 20), (30_000, 1 << 20), (0, 9)][number % 3];
         let half = frame(&vec![0; some], more);
         link.write_all(&half[..20 + some]).expect("takes a half");
@@ -166,7 +170,7 @@ fn held(address: &str, service: u8) -> Vec<TcpStream> {
         let mut deaf = connect(address);
         deaf.write_all(&hello).expect("takes a greeting");
         deaf.set_nonblocking(true).expect("is a socket");
-        // Until the daemon reads no more, because nobody takes what it answers; or long enough.
+        // Sends until unread replies make the daemon stop reading, up to a limit.
         for _ in 0..20_000 {
             if deaf.write(request).is_err() {
                 break;
@@ -177,12 +181,13 @@ fn held(address: &str, service: u8) -> Vec<TcpStream> {
     links
 }
 
-/// Whether a new link is served: it is welcomed, and its request is answered.
+/// Asserts that a new connection completes the handshake and gets a reply.
 fn serves(address: &str, service: u8) {
     let mut link = connect(address);
     link.write_all(&greeting(PROTOCOL_VERSION, service))
         .expect("a greeting");
-    link.write_all(&honest(service)[0]).expect("a request");
+    link.write_all(&valid_requests(service)[0])
+        .expect("a request");
     let mut welcome = [0; 16];
     link.read_exact(&mut welcome).expect("an answer");
     assert_eq!(welcome[6], 2, "no welcome: {welcome:02x?}");
@@ -246,11 +251,10 @@ fn strangers(service: u8) {
     cluster.end();
 }
 
-/// What a link that asks nothing may cost a daemon: 41 KiB in a debug build, most of it room for
-/// answers.
+/// The memory allowed per idle connection. A debug build uses 41 KiB, mostly for reply buffers.
 const IDLE_BYTES_MAX: u64 = 64 << 10;
 
-/// Links that are welcomed and ask nothing.
+/// Opens connections that complete the handshake and stay idle.
 fn idle(address: &str, service: u8, count: usize) -> Vec<TcpStream> {
     let hello = greeting(PROTOCOL_VERSION, service);
     let link = |_| {
@@ -265,7 +269,7 @@ fn idle(address: &str, service: u8, count: usize) -> Vec<TcpStream> {
 }
 
 #[test]
-fn very_many_links_are_held_while_others_are_served() {
+fn thousands_of_idle_connections_do_not_block_clients() {
     limits::open_files();
     let (minions, copies) = (1, 1);
     let mut cluster = Cluster::of(Shape {
@@ -294,11 +298,11 @@ fn very_many_links_are_held_while_others_are_served() {
 }
 
 #[test]
-fn strangers_at_a_master_harm_nobody() {
+fn a_master_survives_malformed_and_stalled_connections() {
     strangers(MASTER);
 }
 
 #[test]
-fn strangers_at_a_minion_harm_nobody() {
+fn a_minion_survives_malformed_and_stalled_connections() {
     strangers(MINION);
 }

@@ -1,4 +1,4 @@
-//! The programs as an operator meets them: settings, logs, file modes and versions.
+//! Tests the programs' operator interface: settings, logs, file modes and versions.
 
 mod logs;
 mod private;

@@ -1,4 +1,4 @@
-//! Settings as people type and save them, through `--check-config` of the real programs.
+//! Tests the parsing of hand-written settings, through `--check-config` of the real programs.
 
 use dfs_tests::{process::binary, shell};
 use std::fs;
