@@ -1,9 +1,9 @@
-//! Which errors say that the disk is at fault, and not one file on it or this process.
+//! Classifies I/O errors: disk failure, as opposed to a problem of one file or of this process.
 
 use std::{error::Error, io};
 
-/// What the kernel says when a device, or the file system on it, does not do what it should.
-const OF_THE_DISK: &[i32] = &[
+/// Errnos that indicate a failed device or file system.
+const DISK_FAILURES: &[i32] = &[
     libc::EIO,
     libc::ENXIO,
     libc::ENODEV,
@@ -12,31 +12,31 @@ const OF_THE_DISK: &[i32] = &[
     libc::EREMOTEIO,
     libc::ENOTCONN,
     libc::ESTALE,
-    // ext4 and others: the structure needs cleaning, a checksum of theirs is wrong.
+    // From ext4 and others: corrupt metadata, or a metadata checksum mismatch.
     libc::EUCLEAN,
     libc::EBADMSG,
 ];
 
-/// Whether an error says that the disk is not to be trusted any more: one that it cannot read here it
-/// may not keep there.
+/// Whether the error makes the whole disk untrustworthy. A disk that fails in one place may lose
+/// data in another.
 pub fn is_broken(error: &io::Error) -> bool {
-    number(error).is_some_and(|number| OF_THE_DISK.contains(&number))
+    number(error).is_some_and(|number| DISK_FAILURES.contains(&number))
 }
 
-/// Whether an error says that this process or machine has too little of something else for now, and nothing of
-/// the disk.
+/// Whether the error is a transient resource shortage of the process or machine, unrelated to the
+/// disk.
 pub fn is_scarce(error: &io::Error) -> bool {
-    let of_others = [
+    let transient = [
         libc::EMFILE,
         libc::ENFILE,
         libc::ENOMEM,
         libc::EINTR,
         libc::EAGAIN,
     ];
-    number(error).is_some_and(|number| of_others.contains(&number))
+    number(error).is_some_and(|number| transient.contains(&number))
 }
 
-/// What the kernel said, below the names that were put around it.
+/// Returns the errno beneath any context wrapped around it.
 fn number(error: &io::Error) -> Option<i32> {
     let mut below: &(dyn Error + 'static) = error;
     loop {
@@ -58,9 +58,9 @@ mod tests {
     use crate::disk::RealDisk;
 
     #[test]
-    fn what_the_kernel_says_of_a_disk_is_told_from_what_it_says_of_a_file() {
+    fn disk_errors_are_distinguished_from_file_errors() {
         let raw = io::Error::from_raw_os_error;
-        for number in OF_THE_DISK {
+        for number in DISK_FAILURES {
             assert!(is_broken(&raw(*number)));
             let named = io::Error::new(raw(*number).kind(), raw(*number));
             assert!(is_broken(&named), "{named}");
@@ -73,11 +73,11 @@ mod tests {
     }
 
     #[test]
-    fn the_names_of_files_hide_nothing() {
+    fn adding_the_file_name_preserves_the_errno() {
         let folder = tempfile::tempdir().expect("a folder");
         let disk = RealDisk::open(folder.path()).expect("is there");
         let Err(error) = disk.open("none") else {
-            panic!("it is not there");
+            panic!("opened a missing file");
         };
         assert_eq!(number(&error), Some(libc::ENOENT));
     }

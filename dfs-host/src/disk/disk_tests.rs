@@ -1,4 +1,4 @@
-//! What every disk must do, run against the kernel's files and against the simulated disk.
+//! Contract tests of the `Disk` trait, run against both the real and the simulated disk.
 
 use super::{Disk, RealDisk, SimulatedDisk};
 use std::{io::ErrorKind, sync::Arc};
@@ -25,7 +25,7 @@ fn bytes_of(disk: &dyn Disk, name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn written_bytes_are_read_back() {
     on_each(|disk| {
         let file = disk.create("f").expect("creates");
         assert!(file.is_empty().expect("has a length"));
@@ -80,7 +80,7 @@ fn reserving_and_punching_keep_the_length() {
 }
 
 #[test]
-fn space_is_told() {
+fn free_and_total_space_are_reported() {
     on_each(|disk| {
         let space = disk.space().expect("has space");
         assert!(0 < space.free && space.free <= space.total);
@@ -88,14 +88,14 @@ fn space_is_told() {
 }
 
 #[test]
-fn memory_answers_or_says_that_it_would_wait() {
+fn a_cached_read_returns_data_or_would_block() {
     on_each(|disk| {
         let file = disk.create("f").expect("creates");
         file.write_at(&[&[5; 10_000]], 0).expect("writes");
         file.sync().expect("syncs");
         let mut bytes = [0; 4096];
-        for forget in [false, true] {
-            if forget {
+        for evict in [false, true] {
+            if evict {
                 file.forget_cached(0, 10_000);
             }
             match file.read_cached_at(&mut bytes, 8000) {
@@ -130,7 +130,7 @@ fn names_are_made_listed_moved_and_removed() {
 }
 
 #[test]
-fn names_that_are_wrong_are_refused() {
+fn duplicate_and_missing_names_are_rejected() {
     on_each(|disk| {
         disk.create("f").expect("creates");
         assert_eq!(kind(disk.create("f")), ErrorKind::AlreadyExists);
@@ -148,7 +148,7 @@ fn names_that_are_wrong_are_refused() {
 }
 
 #[test]
-fn a_removed_file_serves_whoever_holds_it() {
+fn a_removed_file_stays_readable_through_open_handles() {
     on_each(|disk| {
         let file = disk.create("f").expect("creates");
         file.write_at(&[b"still"], 0).expect("writes");
@@ -178,7 +178,7 @@ fn an_error_names_the_file() {
 }
 
 #[test]
-fn handles_go_to_other_threads() {
+fn handles_can_be_shared_between_threads() {
     on_each(|disk| {
         let file = disk.create("f").expect("creates");
         std::thread::scope(|scope| {

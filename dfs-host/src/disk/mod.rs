@@ -1,10 +1,14 @@
-//! Disks: the files of one data directory, as a seam that tests can replace.
+//! File I/O within one data directory, behind traits that tests can replace.
 //!
-//! [`Disk`] is everything that the minion's store and the master's log ask of a file system. Two
-//! implementations: [`RealDisk`], the kernel's files below one directory, and [`SimulatedDisk`],
-//! memory that forgets what was not synced, tears, fails, fills and rots on request. All calls
-//! block; the daemons make them on threads of their own. Names are relative to the directory and
-//! may have one folder in front (`blocks/000000000000002a`).
+//! [`Disk`] covers everything that the minion's store and the master's log need from a file system.
+//! It has two implementations:
+//!
+//! - [`RealDisk`] uses the kernel's files below one directory.
+//! - [`SimulatedDisk`] lives in memory and injects lost and torn writes, I/O errors, ENOSPC and bit
+//!   rot.
+//!
+//! All calls block, so the daemons make them on dedicated threads. Names are relative to the
+//! directory and may include one folder (`blocks/000000000000002a`).
 
 mod broken;
 mod real;
@@ -17,30 +21,32 @@ pub use simulated::{Crash, Fault, SimulatedDisk};
 
 use std::{io, sync::Arc};
 
-/// Space of the file system that a disk stands on, in bytes.
+/// Space of a disk's underlying file system, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskSpace {
-    /// In all.
+    /// The capacity.
     pub total: u64,
-    /// Still to be had by this process.
+    /// The space available to this process.
     pub free: u64,
 }
 
 /// The files of one data directory.
 pub trait Disk: Send + Sync + 'static {
-    /// Makes a new empty file; `AlreadyExists` where there is one. Its name is durable only after [`Disk::sync_folder`].
+    /// Creates an empty file, or fails with `AlreadyExists`. The name is durable only after
+    /// [`Disk::sync_folder`].
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Opens a file that is there, for reading and writing.
+    /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Moves a file over another name of the same folder, in one step. Durable only after [`Disk::sync_folder`].
+    /// Atomically renames a file within its folder, replacing the target. Durable only after
+    /// [`Disk::sync_folder`].
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file. Durable only after [`Disk::sync_folder`].
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes a folder, if it is not there, and makes its name durable.
+    /// Creates a folder if it is missing, and makes its name durable.
     fn create_folder(&self, name: &str) -> io::Result<()>;
 
     /// Names of the files in a folder (`""` for the directory itself), without the folder, sorted.
@@ -58,7 +64,7 @@ pub trait Disk: Send + Sync + 'static {
     }
 }
 
-/// Removes a file that may be there. Durable only after [`Disk::sync_folder`].
+/// Removes a file if it exists. Durable only after [`Disk::sync_folder`].
 pub fn remove_if_there(disk: &dyn Disk, name: &str) -> io::Result<()> {
     match disk.remove(name) {
         Err(absent) if absent.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -66,8 +72,8 @@ pub fn remove_if_there(disk: &dyn Disk, name: &str) -> io::Result<()> {
     }
 }
 
-/// Puts a file with these bytes in the place of another, or of none, durably and in one step. It is
-/// written as `new` first, which nobody else may use.
+/// Creates or replaces a file atomically and durably. The caller must have exclusive use of the
+/// temporary name `new`.
 pub fn replace(disk: &dyn Disk, name: &str, new: &str, parts: &[&[u8]]) -> io::Result<()> {
     remove_if_there(disk, new)?;
     let file = disk.create(new)?;
@@ -77,40 +83,40 @@ pub fn replace(disk: &dyn Disk, name: &str, new: &str, parts: &[&[u8]]) -> io::R
     disk.sync_folder(name.rsplit_once('/').map_or("", |(folder, _)| folder))
 }
 
-/// An open file of a [`Disk`]. Reads and writes name their offset and move no cursor.
+/// An open file of a [`Disk`]. Reads and writes are positional; there is no cursor.
 pub trait DiskFile: Send + Sync + 'static {
-    /// Reads at `offset` until `into` is full or the file ends; says how much was read.
+    /// Reads at `offset` until `into` is full or the file ends. Returns the number of bytes read.
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// As `read_at`, but only from memory: `WouldBlock` where the disk would have to be asked.
+    /// Like `read_at`, but only from the page cache. Fails with `WouldBlock` on a miss.
     fn read_cached_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes all of `parts`, one after the other, from `offset` on.
+    /// Writes all of `parts` contiguously, starting at `offset`.
     fn write_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()>;
 
-    /// Makes all bytes written, and the length, durable. After an error the file must not be
-    /// trusted any more: the kernel may have dropped what it could not write. So each later sync
-    /// through the same handle fails, too.
+    /// Makes all written bytes and the length durable. After an error the file cannot be trusted,
+    /// because the kernel may have dropped dirty pages. Every later sync through the same handle
+    /// therefore fails too.
     fn sync(&self) -> io::Result<()>;
 
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether there is no byte in it.
+    /// Whether the length is zero.
     fn is_empty(&self) -> io::Result<bool> {
         self.len().map(|len| len == 0)
     }
 
-    /// Cuts it, or extends it with zeros.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
     /// Reserves space for `[offset, offset + len)` without changing the length.
     fn reserve(&self, offset: u64, len: u64) -> io::Result<()>;
 
-    /// Gives the space of `[offset, offset + len)` back; it reads as zeros.
+    /// Deallocates `[offset, offset + len)`, which then reads as zeros.
     fn punch(&self, offset: u64, len: u64) -> io::Result<()>;
 
-    /// Tells the kernel that `[offset, offset + len)` will not be read again soon.
+    /// Advises the kernel to evict `[offset, offset + len)` from the page cache.
     fn forget_cached(&self, offset: u64, len: u64);
 }
 

@@ -1,8 +1,7 @@
-//! The machine's own file system below one directory.
+//! The `Disk` implementation backed by a directory of the local file system.
 //!
-//! Adds to the system calls what every caller would have to: short reads and writes go on,
-//! interrupted calls start over, and errors name the file. A failed sync is passed on and never
-//! tried again: the kernel reports it once and may have dropped the bytes.
+//! It continues short reads and writes, retries interrupted calls, and adds the path to errors. It
+//! never retries a failed sync: the kernel reports the failure once and may have dropped the bytes.
 
 use super::{Disk, DiskFile, DiskSpace, syscalls};
 use parking_lot::Mutex;
@@ -21,7 +20,7 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// The disk of an existing directory.
+    /// Opens an existing directory as a disk.
     pub fn open(path: &Path) -> io::Result<Arc<dyn Disk>> {
         let root = fs::canonicalize(path).map_err(named("open", path))?;
         if !root.is_dir() {
@@ -85,7 +84,7 @@ impl Disk for RealDisk {
         for entry in fs::read_dir(&path).map_err(named("list", &path))? {
             let entry = entry.map_err(named("list", &path))?;
             if entry.file_type().map_err(named("list", &path))?.is_file() {
-                // Names that are not text are none of ours: no daemon makes one.
+                // Skip names that are not UTF-8: no daemon creates them.
                 names.extend(entry.file_name().into_string());
             }
         }
@@ -118,7 +117,8 @@ fn volume_of(path: &Path) -> Option<u64> {
 struct RealFile {
     file: File,
     path: PathBuf,
-    /// Whether one of its syncs failed. The kernel tells that to one caller, and the next that it is well.
+    /// Whether a sync has failed. The kernel reports the failure once and lets the next sync
+    /// succeed.
     sync_failed: Mutex<bool>,
 }
 
@@ -133,7 +133,7 @@ impl DiskFile for RealFile {
             syscalls::read_nowait(&self.file, rest, at)
         })
         .map_err(|error| match error.raw_os_error() {
-            // A file system that cannot promise not to wait is asked the other way.
+            // The file system has no non-blocking reads, so the caller must use a blocking one.
             Some(libc::EOPNOTSUPP) => io::ErrorKind::WouldBlock.into(),
             _ if error.kind() == io::ErrorKind::WouldBlock => error,
             _ => named("read", &self.path)(error),
@@ -217,7 +217,7 @@ fn write_all(file: &File, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// An error of the kernel together with what was tried on which file.
+/// An I/O error with the operation and the path.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {verb} {}: {source}", .path.display())]
 struct Named {
@@ -226,8 +226,8 @@ struct Named {
     source: io::Error,
 }
 
-/// Names the file in an error and keeps its kind, by which callers tell a full disk from a broken
-/// one.
+/// Adds the path to an error. Preserves the kind, by which callers distinguish a full disk from a
+/// failed one.
 fn named(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     let path = path.to_owned();
     move |source| io::Error::new(source.kind(), Named { verb, path, source })

@@ -1,7 +1,7 @@
-//! The system calls that std does not wrap: vectored positioned I/O, space, page-cache advice.
+//! Safe wrappers for system calls that std lacks: vectored positional I/O, space and cache advice.
 //!
-//! The only file of this crate with `unsafe`. Each function wraps one call, owns no state, and
-//! turns the return value into an `io::Result`; loops and meanings are its callers'.
+//! This is the crate's only file with `unsafe`. Each function wraps one call, holds no state, and
+//! returns an `io::Result`. Callers continue short transfers and interpret errors.
 #![expect(
     unsafe_code,
     reason = "foreign functions; each call has its safety comment"
@@ -17,10 +17,10 @@ use std::{
     path::Path,
 };
 
-/// Buffers that one vectored call takes at the most (IOV_MAX of Linux).
+/// The maximum number of buffers in one vectored call (IOV_MAX on Linux).
 pub(super) const PARTS_MAX: usize = 1024;
 
-/// Reads into `into` from memory only; `WouldBlock` where the kernel would have to ask the disk.
+/// Reads from the page cache only. Fails with `WouldBlock` on a miss.
 pub(super) fn read_nowait(file: &File, into: &mut [u8], offset: u64) -> io::Result<usize> {
     let part = libc::iovec {
         iov_base: into.as_mut_ptr().cast(),
@@ -40,7 +40,7 @@ pub(super) fn read_nowait(file: &File, into: &mut [u8], offset: u64) -> io::Resu
     counted(read)
 }
 
-/// Writes the beginning of `parts` at `offset`; says how many bytes.
+/// Writes a prefix of `parts` at `offset`. Returns the number of bytes written.
 pub(super) fn write_vectored(file: &File, parts: &[&[u8]], offset: u64) -> io::Result<usize> {
     let vector: Vec<libc::iovec> = parts
         .iter()
@@ -63,7 +63,7 @@ pub(super) fn reserve(file: &File, offset: u64, len: u64) -> io::Result<()> {
     fallocate(file, libc::FALLOC_FL_KEEP_SIZE, offset, len)
 }
 
-/// Gives space back without changing the length.
+/// Punches a hole without changing the length.
 pub(super) fn punch(file: &File, offset: u64, len: u64) -> io::Result<()> {
     let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
     fallocate(file, mode, offset, len)
@@ -84,7 +84,7 @@ fn fallocate(file: &File, mode: libc::c_int, offset: u64, len: u64) -> io::Resul
     }
 }
 
-/// Advises the kernel to drop what it caches of a range. Advice: it has no outcome to report.
+/// Advises the kernel to evict a range from the page cache. Failures are ignored.
 pub(super) fn drop_cached(file: &File, offset: u64, len: u64) {
     if let (Ok(offset), Ok(len)) = (signed(offset), signed(len)) {
         // SAFETY: plain numbers and an open descriptor.

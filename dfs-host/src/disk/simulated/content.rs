@@ -1,8 +1,8 @@
-//! One simulated file: what its process sees, what is durable, and what a crash makes of the rest.
+//! The crash model of one simulated file: its visible bytes, durable bytes and unsynced changes.
 //!
-//! The model is a page cache above a disk that writes sectors of 512 bytes in any order. After a
-//! crash each sector is as it was at some moment since the last sync, and so is the length; sectors
-//! of one write need not agree on the moment. What a sync has covered is never lost.
+//! The model is a page cache above a disk that writes 512-byte sectors in any order. After a crash,
+//! each sector and the length hold their value from some moment since the last sync. That moment
+//! may differ between sectors of one write. Synced data is never lost.
 
 use super::pages::{PAGE, Pages};
 use rand::{RngExt, rngs::SmallRng};
@@ -11,21 +11,21 @@ use std::{
     ops::Range,
 };
 
-/// Bytes that a disk writes in one piece.
+/// The unit of atomic writes, in bytes.
 pub(super) const SECTOR: u64 = SECTOR_LEN as u64;
 
 const SECTOR_LEN: usize = 512;
 
-/// How much of what was not synced lands on the disk.
+/// The share of the unsynced changes that reaches the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Landing {
-    /// Nothing.
+    /// No change.
     Nothing,
-    /// All of it.
+    /// Every change.
     Everything,
-    /// What came first, and a part of what came next.
+    /// A prefix of the changes, and part of the next one.
     Beginning,
-    /// Any of it, in parts.
+    /// Any subset of the changes, some of them torn.
     Anything,
 }
 
@@ -39,7 +39,7 @@ impl Landing {
         }
     }
 
-    /// How each of `count` steps fares.
+    /// Draws the outcome of each of `count` steps.
     pub(super) fn fates(self, count: usize, random: &mut SmallRng) -> Vec<Fate> {
         let cut = random.random_range(0..=count);
         let fate = |step: usize| match self {
@@ -58,7 +58,7 @@ impl Landing {
     }
 }
 
-/// What becomes of one step that was not synced.
+/// The outcome of one unsynced step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fate {
     Lost,
@@ -66,7 +66,7 @@ pub(super) enum Fate {
     Whole,
 }
 
-/// Something done to a file since its last sync.
+/// An operation on a file since its last sync.
 #[derive(Clone)]
 enum Step {
     Write { offset: u64, bytes: Vec<u8> },
@@ -84,7 +84,7 @@ impl Step {
     }
 }
 
-/// A step, and the file as it changed: bytes it touched, length before and after.
+/// A step with its affected byte range and the file's length before and after.
 #[derive(Clone)]
 struct Change {
     step: Step,
@@ -98,7 +98,7 @@ pub(super) struct Content {
     seen: Pages,
     durable: Pages,
     pending: Vec<Change>,
-    /// Pages that are in memory.
+    /// Pages in the simulated page cache.
     cached: BTreeSet<u64>,
 }
 
@@ -117,15 +117,15 @@ impl Content {
         read
     }
 
-    /// As `read`; `None` where a page is not in memory.
+    /// Like `read`, but returns `None` if a page is not cached.
     pub(super) fn read_cached(&self, into: &mut [u8], offset: u64) -> Option<usize> {
         let end = (offset + into.len() as u64).min(self.seen.len());
         let hit = pages_of(offset..end).all(|page| self.cached.contains(&page));
         hit.then(|| self.seen.read(into, offset))
     }
 
-    /// How many of `len` bytes at `offset` can be written when `free` more bytes may be taken, and
-    /// how many they take.
+    /// Returns how many of `len` bytes at `offset` fit into `free` bytes of space, and the space
+    /// they allocate.
     pub(super) fn fitting(&self, offset: u64, len: u64, free: u64) -> (u64, u64) {
         let mut taken = 0;
         for page in pages_of(offset..offset + len) {
@@ -156,7 +156,7 @@ impl Content {
         self.step(Step::Punch { range }, within);
     }
 
-    /// Takes space; that is durable at once.
+    /// Allocates space. The reservation is durable immediately.
     pub(super) fn reserve(&mut self, range: Range<u64>) {
         self.seen.reserve(range.clone());
         self.durable.reserve(range);
@@ -179,14 +179,14 @@ impl Content {
         self.durable.adopt_shape(&self.seen);
     }
 
-    /// What a failed sync does: some of it lands, the rest will never be tried again although it
-    /// can still be read until the crash.
+    /// Simulates a failed sync: only some changes reach the disk. The rest are never retried, but
+    /// stay readable until a crash or eviction.
     pub(super) fn fail_sync(&mut self, landing: Landing, random: &mut SmallRng) {
         self.durable = self.landed(landing, random);
         self.pending.clear();
     }
 
-    /// Loses memory.
+    /// Simulates a power loss, which discards the page cache.
     pub(super) fn crash(&mut self, landing: Landing, random: &mut SmallRng) {
         if !self.pending.is_empty() {
             self.durable = self.landed(landing, random);
@@ -206,9 +206,10 @@ impl Content {
             .flat_map(|change| pages_of(change.touched.clone()))
             .collect();
         let pages = pages_of(range);
-        let forgotten = (self.cached).extract_if(pages, |page| !dirty.contains(page));
-        for page in forgotten {
-            // From now on it is what the disk has: after a sync that failed, not what was written.
+        let evicted = (self.cached).extract_if(pages, |page| !dirty.contains(page));
+        for page in evicted {
+            // An evicted page reverts to the disk's content, which may be stale after a failed
+            // sync.
             self.seen
                 .adopt(&self.durable, page * PAGE..(page + 1) * PAGE);
         }
@@ -216,8 +217,8 @@ impl Content {
 
     fn landed(&self, landing: Landing, random: &mut SmallRng) -> Pages {
         let fates = landing.fates(self.pending.len(), random);
-        // The last step of each sector that landed: as the page cache has them, it brings the
-        // earlier ones of that sector with it.
+        // For each sector, the last step that reached the disk. As with a page cache, it includes
+        // the sector's earlier steps.
         let mut last: BTreeMap<u64, usize> = BTreeMap::new();
         for (index, (change, fate)) in self.pending.iter().zip(&fates).enumerate() {
             let sectors = change.touched.start / SECTOR..change.touched.end.div_ceil(SECTOR);
@@ -233,7 +234,7 @@ impl Content {
             by_step.entry(step).or_default().push(sector);
         }
         let mut landed = self.durable.clone();
-        // All sectors of the same moment are taken from one replay up to it.
+        // A single replay serves all sectors: each is copied right after its last step.
         let mut replay = self.durable.clone();
         let replayed = by_step.keys().next_back().map_or(0, |step| step + 1);
         for (index, change) in self.pending[..replayed].iter().enumerate() {
@@ -260,14 +261,14 @@ impl Content {
     }
 }
 
-/// Copies one sector; what lies beyond the end of `from` is zeros.
+/// Copies one sector, padding with zeros beyond the end of `from`.
 fn copy_sector(from: &Pages, to: &mut Pages, sector: u64) {
     let mut bytes = [0; SECTOR_LEN];
     let read = from.read(&mut bytes, sector * SECTOR);
     bytes[read..].fill(0);
     let hole = bytes.iter().all(|byte| *byte == 0);
     match hole {
-        // So that punched and unwritten sectors stay holes.
+        // Punched and unwritten sectors must stay holes.
         true => to.punch(sector * SECTOR..(sector + 1) * SECTOR),
         false => to.write(&bytes, sector * SECTOR),
     }

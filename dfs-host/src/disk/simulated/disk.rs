@@ -1,4 +1,4 @@
-//! The simulated disk as its users hold it: [`Disk`] and [`DiskFile`], and what a test may do to it.
+//! The simulated disk's public interface: [`Disk`], [`DiskFile`] and fault injection for tests.
 
 use super::{
     fault::{Call, Fault},
@@ -23,7 +23,7 @@ pub struct SimulatedDisk {
 }
 
 impl SimulatedDisk {
-    /// An empty disk of `capacity` bytes whose accidents are drawn from `seed`.
+    /// Creates an empty disk of `capacity` bytes. `seed` determines all random outcomes.
     pub fn new(seed: u64, capacity: u64) -> Arc<SimulatedDisk> {
         Arc::new(SimulatedDisk {
             state: Arc::new(Mutex::new(State::new(seed, capacity))),
@@ -31,14 +31,14 @@ impl SimulatedDisk {
         })
     }
 
-    /// Crashes the machine or the process. Open files are of no use afterwards, faults to come are
-    /// forgotten, and the disk works again.
+    /// Crashes the machine or the process. Open handles become invalid, pending faults are
+    /// cancelled, and the disk works again.
     pub fn crash(&self, how: Crash) {
         self.state.lock().crash(how);
     }
 
-    /// The disk as such a crash at this moment would leave it, as a disk of its own; this one goes
-    /// on undisturbed. Cheap: what both have in common is shared.
+    /// Returns an independent copy of the disk as a crash now would leave it. The original does not
+    /// crash. The copy is cheap, because both share unchanged pages.
     pub fn crashed(&self, how: Crash) -> Arc<SimulatedDisk> {
         let mut state = self.state.lock();
         let mut copy = state.clone();
@@ -51,17 +51,17 @@ impl SimulatedDisk {
         })
     }
 
-    /// Lets the `call`-th following call that counts for it (1: the next) meet `fault`.
+    /// Injects `fault` into the `call`-th following call that it applies to (1 is the next).
     pub fn fail_after(&self, call: u64, fault: Fault) {
         self.state.lock().faults.add(call, fault);
     }
 
-    /// Takes back the faults that have not struck.
+    /// Cancels all pending faults.
     pub fn heal(&self) {
         self.state.lock().faults.clear();
     }
 
-    /// Has the syncs of files wait from now on, or lets all of them go on.
+    /// Blocks file syncs from now on, or releases them all.
     pub fn hold_syncs(&self, held: bool) {
         self.syncs.close(held);
     }
@@ -74,12 +74,13 @@ impl SimulatedDisk {
         Ok(())
     }
 
-    /// Makes the disk larger or smaller; what it holds stays.
+    /// Changes the capacity and preserves the contents.
     pub fn set_capacity(&self, bytes: u64) {
         self.state.lock().capacity = bytes;
     }
 
-    /// Calls so far that changed or synced something: [`Fault::PowerCut`] can be put before each.
+    /// Returns the number of mutating and sync calls so far. [`Fault::PowerCut`] can precede each
+    /// of them.
     pub fn changes(&self) -> u64 {
         self.state.lock().changes
     }
@@ -95,7 +96,7 @@ impl SimulatedDisk {
         })
     }
 
-    /// Begins a call that happens wholly or not at all.
+    /// Begins an atomic call.
     fn begin(&self, call: Call) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state.lock();
         match state.begin(call)? {
@@ -174,7 +175,7 @@ impl State {
 struct SimulatedFile {
     state: Arc<Mutex<State>>,
     syncs: Arc<Gate>,
-    /// The life of the disk in which it was opened.
+    /// The disk's crash count when the file was opened.
     life: u64,
     file: FileNumber,
     sync_failed: AtomicBool,

@@ -1,38 +1,39 @@
-//! Faults that a test has asked a simulated disk for, and when they strike.
+//! The faults that tests can inject into a simulated disk, and their schedule.
 
 use std::io;
 
-/// What goes wrong.
+/// A fault to inject.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     /// EIO in any call that reaches the disk.
     Error,
     /// EIO in a read; only reads are counted.
     ReadError,
-    /// EIO in a write, of which a part may be done; only calls that change something are counted.
+    /// EIO in a write, which may be partly done; only mutating calls are counted.
     WriteError,
-    /// EIO in a sync of a file or folder, only these are counted. As with the kernel, some of what
-    /// was to be synced lands, the rest never will, and can be read until the crash.
+    /// EIO in a file or folder sync; only syncs are counted. As on Linux, only part of the data
+    /// reaches the disk. The rest never does, but stays readable until the crash.
     SyncError,
-    /// ENOSPC in a call that takes space, of which a part may be done; only these are counted.
+    /// ENOSPC in a call that allocates space, which may be partly done; only such calls are
+    /// counted.
     Full,
-    /// ENOMEM in any call that reaches the disk: the machine has too little memory for a moment.
+    /// ENOMEM in any call that reaches the disk, as in a transient memory shortage.
     Scarce,
-    /// The power goes before a call that changes or syncs something (only these are counted): this
-    /// call and all others fail until [`super::SimulatedDisk::crash`].
+    /// Power loss before a mutating or sync call; only such calls are counted. This call and all
+    /// later ones fail until [`super::SimulatedDisk::crash`].
     PowerCut,
 }
 
-/// What a call does to the disk.
+/// The class of a disk call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Call {
     /// Reads or lists.
     Read,
-    /// Changes something that takes space.
+    /// Mutates and allocates space.
     Take,
-    /// Changes something that takes none.
+    /// Mutates without allocating space.
     Change,
-    /// Makes durable.
+    /// Syncs a file or folder.
     Sync,
 }
 
@@ -57,21 +58,21 @@ impl Fault {
     }
 }
 
-/// The faults to come.
+/// The pending faults.
 #[derive(Clone, Default)]
 pub(super) struct Faults {
-    coming: Vec<(u64, Fault)>,
+    pending: Vec<(u64, Fault)>,
 }
 
 impl Faults {
     pub(super) fn add(&mut self, call: u64, fault: Fault) {
-        self.coming.push((call.max(1), fault));
+        self.pending.push((call.max(1), fault));
     }
 
-    /// Counts a call; says what strikes it.
+    /// Counts a call and returns the fault that is due, if any.
     pub(super) fn strike(&mut self, call: Call) -> Option<Fault> {
         let mut struck = None;
-        self.coming.retain_mut(|(left, fault)| {
+        self.pending.retain_mut(|(left, fault)| {
             if fault.counts(call) {
                 *left -= 1;
             }
@@ -84,6 +85,6 @@ impl Faults {
     }
 
     pub(super) fn clear(&mut self) {
-        self.coming.clear();
+        self.pending.clear();
     }
 }

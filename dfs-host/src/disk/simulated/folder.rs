@@ -1,16 +1,16 @@
-//! The names of one simulated folder: those that its process sees, and those that are durable.
+//! The crash model of one simulated directory: its visible and its durable entries.
 //!
-//! A crash may lose any creation, rename or removal since the last sync of the folder, one without
-//! the other, as POSIX allows; each of them happens wholly or not at all.
+//! As POSIX allows, a crash may independently lose any creation, rename or removal since the
+//! folder's last sync. Each of them is atomic.
 
 use super::content::{Fate, Landing};
 use rand::{RngExt, rngs::SmallRng};
 use std::collections::BTreeMap;
 
-/// The number of a file, whatever it is called.
+/// Identifies a file independently of its name, like an inode number.
 pub(super) type FileNumber = u64;
 
-/// Something done to names since the last sync.
+/// A directory operation since the last sync.
 #[derive(Clone)]
 enum Step {
     Create(String, FileNumber),
@@ -19,7 +19,7 @@ enum Step {
 }
 
 impl Step {
-    /// Does it, unless what it builds on is not there (because that was lost).
+    /// Applies the step, unless it depends on a step that was lost.
     fn apply(&self, names: &mut BTreeMap<String, FileNumber>) {
         match self {
             Step::Create(name, file) => {
@@ -40,7 +40,7 @@ impl Step {
     }
 }
 
-/// Names and what they name.
+/// Maps names to files.
 #[derive(Clone, Default)]
 pub(super) struct Folder {
     seen: BTreeMap<String, FileNumber>,

@@ -1,9 +1,8 @@
-//! A gate before the syncs of a simulated disk: a disk that takes its time, for as long as a test
-//! wants.
+//! Blocks the syncs of a simulated disk for as long as a test needs, to model a slow disk.
 
 use parking_lot::{Condvar, Mutex};
 
-/// Open, or closed for all who come.
+/// Blocks all callers while closed.
 #[derive(Default)]
 pub(super) struct Gate {
     closed: Mutex<bool>,
@@ -11,13 +10,13 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    /// Opens it to all who wait, or closes it.
+    /// Closes the gate, or opens it and wakes all waiters.
     pub(super) fn close(&self, closed: bool) {
         *self.closed.lock() = closed;
         self.opened.notify_all();
     }
 
-    /// Waits until it is open.
+    /// Waits until the gate is open.
     pub(super) fn pass(&self) {
         let mut closed = self.closed.lock();
         while *closed {

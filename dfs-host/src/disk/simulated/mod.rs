@@ -1,8 +1,8 @@
-//! A disk in memory that forgets what was not synced, tears, fails, fills and rots on request.
+//! An in-memory disk that simulates lost and torn writes, I/O errors, ENOSPC and bit rot.
 //!
-//! Deterministic: the same seed and the same calls give the same run. Cheap: crash points cost
-//! microseconds, since durable and seen bytes share their pages, so thousands a second can be
-//! tried. `content` says exactly what a crash may do to bytes, `folder` what to names.
+//! The same seed and calls produce the same run. Durable and visible bytes share pages, so a crash
+//! costs microseconds and a test can try thousands per second. `content` defines the crash model
+//! for bytes, and `folder` for names.
 
 mod content;
 mod disk;

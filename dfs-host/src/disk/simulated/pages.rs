@@ -1,11 +1,11 @@
-//! The bytes of one simulated file: sparse, in pages that are shared until they are written.
+//! Sparse copy-on-write page storage for one simulated file.
 //!
-//! Sharing is what makes crash points cheap: the durable state of a file and the one that its
-//! process sees have all pages in common but those written since the last sync.
+//! Sharing makes crash points cheap: a file's durable and visible states differ only in the pages
+//! written since the last sync.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
-/// Bytes of a page: the unit in which space is counted.
+/// The page size in bytes, and the unit of space accounting.
 pub(super) const PAGE: u64 = PAGE_LEN as u64;
 
 const PAGE_LEN: usize = 4096;
@@ -16,7 +16,7 @@ type PageBytes = [u8; PAGE_LEN];
 #[derive(Clone, Default)]
 pub(super) struct Pages {
     written: BTreeMap<u64, Arc<PageBytes>>,
-    /// Ranges of page numbers that take space whether written or not; apart and in order.
+    /// Disjoint, sorted ranges of pages that are allocated, whether written or not.
     reserved: Vec<Range<u64>>,
     len: u64,
 }
@@ -26,7 +26,7 @@ impl Pages {
         self.len
     }
 
-    /// Bytes of space taken.
+    /// Returns the allocated space in bytes.
     pub(super) fn allocated(&self) -> u64 {
         let reserved: u64 = self.reserved.iter().map(|r| r.end - r.start).sum();
         let beside = match self.reserved.is_empty() {
@@ -49,7 +49,7 @@ impl Pages {
         self.reserved.iter().any(|range| range.contains(&page))
     }
 
-    /// Copies from `offset` on until `into` is full or the length is reached; says how much.
+    /// Reads at `offset` until `into` is full or the file ends. Returns the number of bytes read.
     pub(super) fn read(&self, into: &mut [u8], offset: u64) -> usize {
         let end = (offset + into.len() as u64).min(self.len).max(offset);
         for (page, within, span) in spans(offset..end) {
@@ -62,7 +62,7 @@ impl Pages {
         index(end - offset)
     }
 
-    /// Writes, and grows to the end of what was written.
+    /// Writes at `offset`, extending the length if needed.
     pub(super) fn write(&mut self, bytes: &[u8], offset: u64) {
         let end = offset + bytes.len() as u64;
         for (page, within, span) in spans(offset..end) {
@@ -71,7 +71,7 @@ impl Pages {
         self.len = self.len.max(end);
     }
 
-    /// Cuts, or extends with zeros.
+    /// Truncates, or extends with zeros.
     pub(super) fn set_len(&mut self, len: u64) {
         if len < self.len {
             let last = len.next_multiple_of(PAGE);
@@ -82,7 +82,7 @@ impl Pages {
         self.len = len;
     }
 
-    /// Makes a range zeros and gives back the space of whole pages in it.
+    /// Zeroes a range and frees the whole pages in it.
     pub(super) fn punch(&mut self, range: Range<u64>) {
         let whole = range.start.next_multiple_of(PAGE)..range.end / PAGE * PAGE;
         if whole.start >= whole.end {
@@ -97,7 +97,7 @@ impl Pages {
         self.free(pages);
     }
 
-    /// Takes space for a range.
+    /// Allocates space for a range.
     pub(super) fn reserve(&mut self, range: Range<u64>) {
         let pages = range.start / PAGE..range.end.div_ceil(PAGE);
         self.free(pages.clone());
@@ -105,7 +105,7 @@ impl Pages {
         self.reserved.sort_unstable_by_key(|range| range.start);
     }
 
-    /// Makes the pages of a range those of `other`.
+    /// Replaces the pages of a range with those of `other`.
     pub(super) fn adopt(&mut self, other: &Pages, range: Range<u64>) {
         for page in range.start / PAGE..range.end.div_ceil(PAGE) {
             match other.written.get(&page) {
@@ -115,13 +115,13 @@ impl Pages {
         }
     }
 
-    /// Takes over length and reservations of `other`.
+    /// Copies the length and reservations of `other`.
     pub(super) fn adopt_shape(&mut self, other: &Pages) {
         self.set_len(other.len);
         self.reserved.clone_from(&other.reserved);
     }
 
-    /// Inverts the bits of `mask` in one byte, if it is there.
+    /// Inverts the bits of `mask` in one byte, if it lies within the length.
     pub(super) fn flip(&mut self, offset: u64, mask: u8) {
         if offset < self.len {
             self.page(offset / PAGE)[index(offset % PAGE)] ^= mask;

@@ -1,4 +1,4 @@
-//! What the simulated disk does beyond a disk: how it forgets, tears, fails, fills and rots.
+//! Tests of the simulated disk's crash model and fault injection.
 
 use super::{Crash, Fault, SimulatedDisk};
 use crate::disk::{Disk, DiskFile};
@@ -20,7 +20,7 @@ fn bytes_of(disk: &SimulatedDisk, name: &str) -> Vec<u8> {
     whole(&*disk.open(name).expect("opens"))
 }
 
-/// A disk with a durable file `f` of these bytes.
+/// Returns a disk with a durable file `f` that holds `bytes`.
 fn with_file(seed: u64, bytes: &[u8]) -> (Arc<SimulatedDisk>, Arc<dyn DiskFile>) {
     let disk = SimulatedDisk::new(seed, 64 * MIB);
     let file = disk.create("f").expect("creates");
@@ -35,7 +35,7 @@ fn errno(result: io::Result<()>) -> Option<i32> {
 }
 
 #[test]
-fn what_was_synced_survives_every_crash() {
+fn synced_data_survives_every_crash() {
     for seed in 0..200 {
         let (disk, file) = with_file(seed, &[1; 3000]);
         file.write_at(&[&[2; 3000]], 3000).expect("writes");
@@ -102,7 +102,7 @@ fn a_later_write_may_land_without_an_earlier_one() {
 }
 
 #[test]
-fn names_come_and_go_until_they_are_synced() {
+fn directory_changes_may_be_lost_until_synced() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..200 {
         let (disk, _) = with_file(seed, b"old");
@@ -150,13 +150,13 @@ fn the_kinds_of_crash_differ() {
     assert_eq!(bytes_of(&killed, "f"), b"new");
     assert_eq!(killed.list("").expect("lists"), ["f", "g"]);
     assert_eq!(whole(&*file), b"new", "the running disk is undisturbed");
-    // A kill is no sync: the power may still go afterwards.
+    // A kill syncs nothing, so a later power loss can still lose the data.
     killed.crash(Crash::PowerAtWorst);
     assert_eq!(bytes_of(&killed, "f"), b"old");
 }
 
 #[test]
-fn handles_die_with_the_crash() {
+fn a_crash_invalidates_open_handles() {
     let (disk, file) = with_file(1, b"x");
     disk.crash(Crash::Kill);
     assert!(file.write_at(&[b"y"], 0).is_err());
@@ -166,7 +166,7 @@ fn handles_die_with_the_crash() {
 }
 
 #[test]
-fn a_failed_sync_forgets_for_good() {
+fn data_dropped_by_a_failed_sync_is_never_written() {
     let mut lost = 0;
     for seed in 0..100 {
         let (disk, file) = with_file(seed, &[1; 4096]);
@@ -174,7 +174,7 @@ fn a_failed_sync_forgets_for_good() {
         disk.fail_after(1, Fault::SyncError);
         assert_eq!(errno(file.sync()), Some(libc::EIO));
         assert_eq!(whole(&*file), [2; 4096], "memory still has it");
-        assert!(file.sync().is_err(), "nor does it vouch for it later");
+        assert!(file.sync().is_err(), "later syncs fail too");
         let another = disk.open("f").expect("opens");
         another.sync().expect("has nothing to report");
         disk.crash(Crash::Power);
@@ -184,7 +184,7 @@ fn a_failed_sync_forgets_for_good() {
 }
 
 #[test]
-fn faults_strike_the_call_they_count_for() {
+fn faults_apply_only_to_their_class_of_call() {
     let (disk, file) = with_file(5, &[1; 100]);
     disk.fail_after(2, Fault::ReadError);
     assert!(file.read_at(&mut [0], 0).is_ok());
@@ -197,7 +197,7 @@ fn faults_strike_the_call_they_count_for() {
     disk.fail_after(1, Fault::Full);
     disk.fail_after(1, Fault::Error);
     disk.heal();
-    file.write_at(&[b"w"], 0).expect("faults were taken back");
+    file.write_at(&[b"w"], 0).expect("faults were cancelled");
     disk.fail_after(1, Fault::Full);
     assert_eq!(
         disk.create("g").err().expect("an error").kind(),
@@ -230,7 +230,7 @@ fn a_power_cut_can_come_before_every_call() {
 }
 
 #[test]
-fn a_full_disk_takes_what_fits_and_recovers() {
+fn a_full_disk_writes_partially_and_recovers() {
     let disk = SimulatedDisk::new(1, 16 << 10);
     let file = disk.create("f").expect("creates");
     let error = file.write_at(&[&[1; 20 << 10]], 100).expect_err("is full");
@@ -260,7 +260,7 @@ fn rot_is_seen_at_once_and_after_a_crash() {
 }
 
 #[test]
-fn memory_is_told_from_disk() {
+fn cached_reads_miss_after_eviction() {
     let (disk, file) = with_file(1, &[1; 8192]);
     let mut bytes = [0; 4096];
     assert!(file.read_cached_at(&mut bytes, 4096).is_ok());
@@ -273,7 +273,7 @@ fn memory_is_told_from_disk() {
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn the_same_seed_gives_the_same_run() {
     let run = |seed| {
         let (disk, file) = with_file(seed, &[0; 20_000]);
         for step in 0..20u8 {

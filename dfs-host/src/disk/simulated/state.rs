@@ -1,4 +1,4 @@
-//! Everything that a simulated disk is, behind its lock: folders, files, space, faults, dice.
+//! The lock-protected state of a simulated disk: folders, files, space, faults and random source.
 
 use super::{
     content::{Content, Landing},
@@ -9,12 +9,12 @@ use crate::disk::DiskSpace;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::{collections::BTreeMap, io, sync::Arc};
 
-/// What a crash does to that which was not synced. What was synced stays in any case.
+/// The effect of a crash on unsynced data. Synced data always survives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Crash {
-    /// The power goes: any part of it may be lost, torn at 512 bytes, in any order.
+    /// Power loss: unsynced writes may be lost, reordered, or torn at 512-byte boundaries.
     Power,
-    /// The power goes, and nothing of it had reached the disk.
+    /// Power loss in which all unsynced data is lost.
     PowerAtWorst,
     /// The process is killed: the kernel keeps everything.
     Kill,
@@ -33,12 +33,12 @@ pub(super) struct State {
     files: BTreeMap<FileNumber, File>,
     folders: BTreeMap<String, Folder>,
     files_made: FileNumber,
-    /// Counts crashes, so that handles of before are known.
+    /// Counts crashes, to detect stale handles.
     pub(super) life: u64,
     pub(super) capacity: u64,
     used: u64,
     pub(super) faults: Faults,
-    /// Calls so far that changed or synced something.
+    /// The number of mutating and sync calls so far.
     pub(super) changes: u64,
     powerless: bool,
     random: SmallRng,
@@ -60,8 +60,8 @@ impl State {
         }
     }
 
-    /// To be asked at the beginning of each call: what goes wrong in it, if anything. `Err` where
-    /// nothing of the call may happen.
+    /// Must start every call. Returns the fault to inject, if any, or `Err` if the call must have
+    /// no effect.
     pub(super) fn begin(&mut self, call: Call) -> io::Result<Option<Fault>> {
         if self.powerless {
             return Err(Fault::PowerCut.error());
@@ -137,12 +137,12 @@ impl State {
         self.settle(file);
     }
 
-    /// Gives the space of a file back when nothing needs it any more.
+    /// Frees a file's space once it has neither a name nor a handle.
     fn settle(&mut self, file: FileNumber) {
         let entry = self.entry(file);
         if !entry.named && entry.handles == 0 {
             self.used -= self.files[&file].content.allocated();
-            // It stays as long as a crash could bring its name back.
+            // Retain the content while a crash could restore the file's name.
             if !self.folders.values().any(|folder| folder.may_return(file)) {
                 self.files.remove(&file);
             }
@@ -170,7 +170,7 @@ impl State {
         &self.files[&file].content
     }
 
-    /// Writes what there is space for; says how much that was.
+    /// Writes as many bytes as fit, and returns their number.
     pub(super) fn write(&mut self, file: FileNumber, mut bytes: Vec<u8>, offset: u64) -> u64 {
         let free = self.space().free;
         let content = self.content_mut(file);
@@ -183,7 +183,7 @@ impl State {
         fits
     }
 
-    /// The bytes of a file, for a change that takes or gives no space.
+    /// Returns a file's content, for a change that neither allocates nor frees space.
     pub(super) fn content_mut(&mut self, file: FileNumber) -> &mut Content {
         Arc::make_mut(&mut self.entry(file).content)
     }
@@ -203,7 +203,7 @@ impl State {
         Arc::make_mut(&mut entry.content).fail_sync(landing, &mut self.random);
     }
 
-    /// A number up to and including `most`, for calls that are done in part.
+    /// Draws the length of a partial write, at most `most`.
     pub(super) fn part(&mut self, most: u64) -> u64 {
         self.random.random_range(0..=most)
     }
