@@ -28,7 +28,7 @@ pub(crate) fn step(world: &World) {
         .map(|rows| audit(&rows, &mut |_| true));
     match found {
         Ok(Ok(faults)) => {
-            for fault in faults.told.iter().take(1) {
+            for fault in faults.listed.iter().take(1) {
                 world.book().violated(format!("the tables: {}", fault.what));
             }
         }
