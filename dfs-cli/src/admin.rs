@@ -14,7 +14,7 @@ use dfs_proto::{
     log::{BackupPart, StreamSpot},
     service::{
         AdminClient, BLOCKS_PER_ANSWER_MAX, BlockRecord, POLICIES_PER_ANSWER_MAX, PolicyStatus,
-        QUOTAS_PER_ANSWER_MAX, QuotaStatus, Status, TablesCheck, TablesWish,
+        QUOTAS_PER_ANSWER_MAX, QuotaStatus, Status, TablesCheck, TablesCheckRequest,
     },
     session::BadReplica,
     view::{Cookie, Layout, Limits, Listing},
@@ -238,7 +238,10 @@ impl Admin {
     }
 
     /// Starts a table check, or polls its progress.
-    pub(crate) async fn check_tables(&self, wish: TablesWish) -> Result<TablesCheck, Failure> {
+    pub(crate) async fn check_tables(
+        &self,
+        wish: TablesCheckRequest,
+    ) -> Result<TablesCheck, Failure> {
         let progress = self.client.check_tables(within(PAGE_TIMEOUT), wish).await;
         self.answer("the check of the tables", progress)
     }

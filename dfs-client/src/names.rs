@@ -2,7 +2,7 @@
 
 use crate::{
     error::Error,
-    file::but_for_quotas,
+    file::ignore_quota_error,
     fs::Dfs,
     link::{Reply, Source},
     write::OTHERS_SYNC,
@@ -292,7 +292,11 @@ impl Dfs {
             let sent = file.flush().await;
             // A file cut short by a quota must not replace another.
             let replaces = !matches!(self.try_lookup(new_parent, new_name), Some(Err(_)));
-            if replaces { sent } else { but_for_quotas(sent) }?;
+            if replaces {
+                sent
+            } else {
+                ignore_quota_error(sent)
+            }?;
         }
         Ok(())
     }

@@ -79,7 +79,7 @@ impl Answers {
     }
 
     /// Spawns `work` without a deadline. The task must send its own reply and handle interrupts.
-    pub(crate) fn whenever(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn_unbounded(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(work);
     }
 

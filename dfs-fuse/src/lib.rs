@@ -17,8 +17,8 @@ mod hostile_tests;
 mod listing;
 pub mod mount;
 mod reading;
+mod replier;
 mod root;
 mod settings;
-mod tell;
 
 pub use settings::Settings;

@@ -108,7 +108,7 @@ impl Reader {
     fn after_reply(&self, answers: &Answers, directory: &OpenDirectory) {
         if directory.kept && directory.window().version().is_none() {
             let forget = self.invalidator.clone().list_soon(directory.inode);
-            answers.whenever(forget);
+            answers.spawn_unbounded(forget);
         }
     }
 
@@ -207,11 +207,11 @@ impl Reader {
 
     /// Records that the window's entries are being sent to the kernel.
     fn before_reply(&self, directory: InodeId, window: &mut Window, cache_grant: &CacheGrant<'_>) {
-        self.invalidator.tells([directory]);
+        self.invalidator.note_reply([directory]);
         let of = window.version();
         let certain = of.filter(|_| of == version(cache_grant, directory));
         window.set_version(certain);
-        self.listed.tells(directory, certain);
+        self.listed.note_reply(directory, certain);
     }
 
     fn try_add<P: Page>(&self, page: &mut P, parent: InodeId, entry: &Entry, kept: &Kept) -> bool {
@@ -220,7 +220,7 @@ impl Reader {
         let attr = kept.attr.as_ref();
         // An invalidation has no effect until the kernel has instantiated the inode from this
         // reply.
-        self.invalidator.tells(attr.map(|attr| attr.inode));
+        self.invalidator.note_reply(attr.map(|attr| attr.inode));
         let known = attr.map_or_else(|| kind_only(entry.inode, entry.kind), attr::to_kernel);
         let both = kept.attr_for.min(kept.name_for);
         let added = page.try_add(next, name, &known, both);

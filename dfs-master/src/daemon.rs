@@ -3,7 +3,7 @@
 //! Tests use the same code to run any number of masters in one process.
 
 use crate::{
-    cluster::{Patience, Standbys},
+    cluster::{LivenessTimeouts, Standbys},
     config::{Settings, TimeoutOrderError},
     engine::{
         apply::{Damage, Machine, Settings as TableSettings, Storage},
@@ -15,7 +15,7 @@ use crate::{
         ticks,
     },
     folder::{self, FolderError},
-    lease::{Leases, Moments, SessionTable},
+    lease::{Leases, LogPositions, SessionTable},
     metrics::Metrics,
     raft::{Group, GroupError, Opening},
     repair::OrderQueue,
@@ -184,8 +184,8 @@ pub async fn run(
         .unwrap_or_else(|panic| Err(DaemonError::Stopped(panic.to_string())))
 }
 
-fn patience(settings: &Settings) -> Patience {
-    Patience {
+fn patience(settings: &Settings) -> LivenessTimeouts {
+    LivenessTimeouts {
         heartbeat: settings.beat_every,
         suspect: settings.suspect_after,
         dead: settings.dead_after,
@@ -339,7 +339,7 @@ fn assemble(
     metrics: Arc<Metrics>,
 ) -> Result<Arc<Leader>, DaemonError> {
     let reader = group.reader();
-    let moments = Moments::of(reader.epochs()?);
+    let moments = LogPositions::of(reader.epochs()?);
     let spared_for = settings.spare_unknown_for;
     let recovered = reader.recovered()?.map(|recovered| (recovered, spared_for));
     let now = clock.monotonic();
@@ -381,7 +381,7 @@ fn assemble(
         ending: parking_lot::Mutex::default(),
         standbys: parking_lot::Mutex::new(Standbys::of(now)),
         outgoing: Outgoing::of(epoch),
-        told: Default::default(),
+        standby_progress: Default::default(),
         outdated: tokio::sync::watch::Sender::new(None),
         recovered,
         spared: Default::default(),
@@ -404,7 +404,7 @@ fn assemble(
         for (session, _) in page.iter().filter(|(_, row)| !row.ended) {
             let mut session_table = leader.session_table.lock();
             session_table.keep(*session, now);
-            session_table.tell(*session, roster.clone());
+            session_table.send_event(*session, roster.clone());
         }
     }
     Ok(Arc::new(leader))

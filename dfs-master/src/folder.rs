@@ -66,7 +66,7 @@ pub enum FolderError {
          file system, remove the file `forgetful` in this folder and the folder keepsake/ of \
          each minion, including stopped ones"
     )]
-    Forgetful,
+    RolledBack,
     /// The folder contains this entry but no marker.
     #[error(
         "the data folder holds {0:?} and no file `dfs-master`, so it is incomplete or does not \
@@ -81,14 +81,14 @@ pub enum Outdated {
     /// A master with this later epoch has taken over.
     Replaced(u64),
     /// The minions' standby copies are ahead of the folder's log.
-    Forgetful,
+    RolledBack,
 }
 
 impl From<Outdated> for FolderError {
     fn from(how: Outdated) -> FolderError {
         match how {
             Outdated::Replaced(by) => FolderError::Replaced(by),
-            Outdated::Forgetful => FolderError::Forgetful,
+            Outdated::RolledBack => FolderError::RolledBack,
         }
     }
 }
@@ -149,7 +149,7 @@ pub fn made(disk: &dyn Disk, home: Home) -> Result<(), FolderError> {
 pub fn end(disk: &dyn Disk, how: Outdated) -> Result<(), FolderError> {
     let (name, text) = match how {
         Outdated::Replaced(by) => (REPLACED, format!("{by}\n")),
-        Outdated::Forgetful => (FORGETFUL, String::new()),
+        Outdated::RolledBack => (FORGETFUL, String::new()),
     };
     let file = match disk.create(name) {
         Err(there) if there.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
@@ -172,7 +172,7 @@ fn outdated(disk: &dyn Disk) -> Result<Option<Outdated>, FolderError> {
         let by = String::from_utf8_lossy(&bytes[..length]);
         return Ok(Some(match name {
             REPLACED => Outdated::Replaced(by.trim().parse().unwrap_or(0)),
-            _ => Outdated::Forgetful,
+            _ => Outdated::RolledBack,
         }));
     }
     Ok(None)
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn a_replaced_or_rolled_back_master_does_not_restart() {
-        for how in [Outdated::Replaced(4711), Outdated::Forgetful] {
+        for how in [Outdated::Replaced(4711), Outdated::RolledBack] {
             let disk = fresh();
             let home = open(&*disk, || FilesystemId(9)).expect("made");
             made(&*disk, home).expect("written");

@@ -1,6 +1,6 @@
 //! Counters of a master, for status and measurements.
 
-use dfs_proto::{id::SessionId, log::Keeping};
+use dfs_proto::{id::SessionId, log::StandbyReply};
 use std::{
     collections::BTreeMap,
     sync::{
@@ -56,9 +56,9 @@ impl Calls {
 
 impl Metrics {
     /// Counts a reply to a standby minion.
-    pub fn note_standby(&self, answer: &Keeping) {
+    pub fn note_standby(&self, answer: &StandbyReply) {
         Metrics::add(&self.standby_answers, 1);
-        if let Keeping::Log { bytes, .. } = answer {
+        if let StandbyReply::Log { bytes, .. } = answer {
             Metrics::add(&self.standby_log_bytes, bytes.0.len());
         }
     }

@@ -26,7 +26,7 @@ use dfs_proto::{
     id::{BlockId, DiskId, InodeId, MinionId, SessionId},
     minion::{DiskState, Heartbeat, HeartbeatAnswer, Order, Registered, Registration, Task},
     name::Name,
-    service::{Admin as _, Control as _, Master as _, Standing, TablesCheck, TablesWish},
+    service::{Admin as _, Control as _, Master as _, Standing, TablesCheck, TablesCheckRequest},
     session::{BadReplica, Event, SessionHello},
     wire::within,
 };
@@ -218,7 +218,7 @@ impl World {
     }
 
     async fn check(&self, repair: bool) -> TablesCheck {
-        let mut wish = TablesWish {
+        let mut wish = TablesCheckRequest {
             run: None,
             repair,
             hurry: true,
@@ -275,9 +275,9 @@ async fn tables_are_checked_in_the_background_and_repaired() {
     assert_eq!((reply.faults.len(), reply.fixed), (1, 1), "{reply:?}");
     let reply = world.check(true).await;
     assert_eq!((reply.faults.len(), reply.fixed), (0, 0), "{reply:?}");
-    let wish = TablesWish {
+    let wish = TablesCheckRequest {
         run: Some(1),
-        ..TablesWish::default()
+        ..TablesCheckRequest::default()
     };
     let old = world.admin.clone().check_tables(within(SOON), wish).await;
     assert!(matches!(old, Err(FsError::Invalid(_))), "{old:?}");

@@ -525,7 +525,7 @@ async fn a_live_writer_has_a_minute_to_commit() {
     let world = World::new();
     let (service, [writer, other], file) = a_writer_and_another(&world).await;
     // The writer acknowledges a backlog of events one by one, and has not reached the recall yet.
-    let send = |_| (service.leader.session_table.lock()).tell(writer, Event::ForgetAll);
+    let send = |_| (service.leader.session_table.lock()).send_event(writer, Event::ForgetAll);
     let before: Vec<u64> = (0..9).filter_map(send).collect();
     let mut asking = Box::pin(size(&service, other, file));
     for (second, number) in (0..).step_by(7).zip(&before) {
@@ -574,7 +574,7 @@ async fn continuous_writers_do_not_starve_a_reader() {
     let event_count = |session| {
         let mut session_table = service.leader.session_table.lock();
         session_table
-            .tell(session, Event::ForgetAll)
+            .send_event(session, Event::ForgetAll)
             .expect("the session is open")
     };
     let before = event_count(writer) + event_count(other);

@@ -2,12 +2,12 @@
 
 use crate::{
     append::{Appender, Fenced},
-    heartbeat::{HeartbeatError, Introduction, Talk},
+    heartbeat::{HeartbeatError, HeartbeatLoop, Introduction},
     marker::{self, MarkerError, Sighting},
     orders::Orders,
     pace::Pace,
     scrub::{Late, Scrubber},
-    service::{Flights, Service, Who},
+    service::{Flights, Service, SharedIdentity},
     settings::Settings,
     standby::{Catalog, Follower},
     store::{BLOCKS, Drive, Store},
@@ -262,7 +262,7 @@ struct Parts {
     store: Arc<Store>,
     appender: Arc<Appender>,
     fenced: Arc<Fenced>,
-    who: Who,
+    own_identity: SharedIdentity,
     catalog: Arc<Catalog>,
     pace: Arc<Pace>,
     flights: Flights,
@@ -277,14 +277,14 @@ impl Parts {
         owner: Owner,
         seed: u64,
     ) -> Parts {
-        let who: Who = Arc::new(RwLock::new(Identity {
+        let own_identity: SharedIdentity = Arc::new(RwLock::new(Identity {
             filesystem: owner.map(|(filesystem, _)| filesystem),
             minion: owner.map(|(_, minion)| minion),
             build: build(),
             // Peers learn the socket from the addresses that the master distributes.
             socket: None,
         }));
-        let known = Arc::clone(&who);
+        let known = Arc::clone(&own_identity);
         let pools = PoolSettings {
             seed,
             filesystem: Arc::new(move || known.read().filesystem),
@@ -302,7 +302,7 @@ impl Parts {
             store,
             appender,
             fenced,
-            who,
+            own_identity,
             catalog: Arc::new(catalog),
             pace: Arc::new(Pace::new(settings.background_rate)),
             flights,
@@ -315,7 +315,7 @@ impl Parts {
         settings: &Settings,
         bound: &[Address],
         seed: u64,
-    ) -> Result<(Talk, Follower), DaemonError> {
+    ) -> Result<(HeartbeatLoop, Follower), DaemonError> {
         let masters: Result<Vec<Address>, _> = settings.master.iter().map(|m| m.parse()).collect();
         let masters = masters?;
         if masters.is_empty() {
@@ -335,7 +335,7 @@ impl Parts {
             master,
         };
         let addresses = advertised(settings, bound, &masters, &host)?;
-        let heartbeats = Talk {
+        let heartbeats = HeartbeatLoop {
             masters,
             scrub: Arc::new(Late::default()),
             registered,
@@ -347,7 +347,7 @@ impl Parts {
                 Arc::clone(&self.pace),
             )),
             fenced: Arc::clone(&self.fenced),
-            who: Arc::clone(&self.who),
+            own_identity: Arc::clone(&self.own_identity),
             introduction: Introduction {
                 addresses,
                 host,
@@ -366,12 +366,12 @@ impl Parts {
         listener: Listener,
         stop: CancellationToken,
     ) -> impl Future<Output = ()> + Send + 'static {
-        let who = Arc::clone(&self.who);
-        let identity = Arc::new(move || who.read().clone());
+        let own_identity = Arc::clone(&self.own_identity);
+        let identity = Arc::new(move || own_identity.read().clone());
         let service = Service {
             store: Arc::clone(&self.store),
             appender: Arc::clone(&self.appender),
-            who: Arc::clone(&self.who),
+            own_identity: Arc::clone(&self.own_identity),
             catalog: Arc::clone(&self.catalog),
             pace: Arc::clone(&self.pace),
             flights: self.flights.clone(),

@@ -8,7 +8,7 @@ use crate::{
     marker::Marker,
     orders::Orders,
     scrub::Late,
-    service::Who,
+    service::SharedIdentity,
     standby::Master,
     store::{Drive, Store},
 };
@@ -77,14 +77,14 @@ pub(crate) struct Introduction {
 }
 
 /// The state of the heartbeat loop.
-pub(crate) struct Talk {
+pub(crate) struct HeartbeatLoop {
     pub(crate) masters: Vec<Address>,
     pub(crate) control: Pool<ControlClient>,
     pub(crate) store: Arc<Store>,
     pub(crate) scrub: Arc<Late>,
     pub(crate) orders: Arc<Orders>,
     pub(crate) fenced: Arc<Fenced>,
-    pub(crate) who: Who,
+    pub(crate) own_identity: SharedIdentity,
     pub(crate) introduction: Introduction,
     /// Publishes the master that registered this minion.
     pub(crate) registered: watch::Sender<Option<Master>>,
@@ -128,7 +128,7 @@ impl Outage {
     }
 }
 
-impl Talk {
+impl HeartbeatLoop {
     /// Registers and sends heartbeats until a permanent error occurs.
     pub(crate) async fn run(mut self) -> HeartbeatError {
         let mut outage = Outage::new();
@@ -219,10 +219,10 @@ impl Talk {
     }
 
     fn registration(&self) -> Registration {
-        let who = self.who.read();
+        let own_identity = self.own_identity.read();
         Registration {
-            filesystem: who.filesystem,
-            minion: who.minion,
+            filesystem: own_identity.filesystem,
+            minion: own_identity.minion,
             addresses: self.introduction.addresses.clone(),
             host: self.introduction.host.clone(),
             rack: self.introduction.rack.clone(),
@@ -235,8 +235,8 @@ impl Talk {
     async fn join(&self, registered: &Registered) -> Result<(), Ended> {
         let (filesystem, minion) = (registered.filesystem, registered.minion);
         let known = {
-            let who = self.who.read();
-            (who.filesystem, who.minion)
+            let own_identity = self.own_identity.read();
+            (own_identity.filesystem, own_identity.minion)
         };
         if known == (Some(filesystem), Some(minion)) && !self.unmarked() {
             return Ok(());
@@ -274,9 +274,9 @@ impl Talk {
             Err(panicked) => return Err(Ended::Lost(panicked.to_string())),
         }
         self.store.join(filesystem);
-        let mut who = self.who.write();
-        who.filesystem = Some(filesystem);
-        who.minion = Some(minion);
+        let mut own_identity = self.own_identity.write();
+        own_identity.filesystem = Some(filesystem);
+        own_identity.minion = Some(minion);
         Ok(())
     }
 
@@ -317,7 +317,7 @@ impl Talk {
                 Ok(answer)
             }
             Err(ended) => {
-                self.store.keep_changed(changed);
+                self.store.requeue_changed(changed);
                 Err(ended)
             }
         }

@@ -29,14 +29,14 @@ use tokio::{sync::Semaphore, time::timeout};
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// This minion's identity. A new minion fills it in at registration.
-pub(crate) type Who = Arc<RwLock<Identity>>;
+pub(crate) type SharedIdentity = Arc<RwLock<Identity>>;
 
 /// The service, one clone for each request.
 #[derive(Clone)]
 pub(crate) struct Service {
     pub(crate) store: Arc<Store>,
     pub(crate) appender: Arc<Appender>,
-    pub(crate) who: Who,
+    pub(crate) own_identity: SharedIdentity,
     pub(crate) catalog: Arc<Catalog>,
     /// Throttles background work while requests arrive.
     pub(crate) pace: Arc<Pace>,
@@ -213,13 +213,13 @@ impl Minion for Service {
         minion: MinionId,
         addresses: Vec<String>,
     ) -> Result<(), String> {
-        let filesystem = self.who.read().filesystem;
+        let filesystem = self.own_identity.read().filesystem;
         let link = probe(filesystem, minion, &addresses).await;
         link.map(drop).map_err(|error| error.to_string())
     }
 
     async fn whoami(self, _: Context) -> Option<MinionId> {
-        self.who.read().minion
+        self.own_identity.read().minion
     }
 
     async fn standby(self, _: Context) -> Result<Option<StandbyCopy>, BlockError> {

@@ -253,7 +253,7 @@ pub fn as_user<T: Send>(user: u32, work: impl FnOnce() -> T + Send) -> T {
 }
 
 /// Gives the calling thread a table of open descriptors of its own (unshare(2)).
-pub fn part_descriptors() -> io::Result<()> {
+pub fn unshare_descriptors() -> io::Result<()> {
     // SAFETY: unshare takes an integer and accesses no user memory.
     check(unsafe { libc::unshare(libc::CLONE_FILES) })
 }

@@ -24,7 +24,7 @@ type Order = (Command, PathBuf, SyncSender<io::Result<Child>>);
 static LAUNCHER: LazyLock<SyncSender<Order>> = LazyLock::new(|| {
     let (sender, orders) = sync_channel::<Order>(1);
     thread::spawn(move || {
-        kernel::part_descriptors().expect("every thread may have its own descriptors");
+        kernel::unshare_descriptors().expect("every thread may have its own descriptors");
         for (command, output, answer) in orders {
             // The caller may have panicked meanwhile.
             let _ = answer.send(spawn_here(command, &output));

@@ -51,16 +51,17 @@ fn level(line: &str) -> Level {
 const LATE_ANSWER: &str = "Failed to send FUSE reply: No such file or directory";
 
 /// Timeout warnings that daemons log when the host stalls for a few seconds.
-const LATE: [&str; 3] = [
-    "has not been heard of for",
-    "the kernel does not forget",
+const LATE: [&str; 4] = [
+    "minion is suspect",
+    "timed out; reads may be stale",
+    "invalidation of overwritten pages timed out",
     "no master: the request exceeded its deadline",
 ];
 
 /// The reasons that a writer logs for switching blocks after such a stall.
 const LATE_APPEND: [&str; 4] = [
     "no answer within",
-    "did not answer in time",
+    "the request timed out",
     "an append took more than",
     "the append starts beyond them",
 ];

@@ -207,8 +207,8 @@ fn the_command_works_inside_and_outside_a_mount() {
     for (line, code, says) in [
         (format!("ls {at}/absent"), 1, "no such file"),
         ("ls --master MASTER sub".to_owned(), 2, "is not absolute"),
-        ("ls /proc".to_owned(), 1, "is in no dfs mount"),
-        ("umount /proc".to_owned(), 1, "is no dfs mount"),
+        ("ls /proc".to_owned(), 1, "is not in a dfs mount"),
+        ("umount /proc".to_owned(), 1, "is not a dfs mount"),
     ] {
         let ended = dfs(&line.replace("MASTER", &master));
         assert_eq!(ended.status.code(), Some(code), "{line}: {}", ended.output);
@@ -272,7 +272,7 @@ fn blocked_requests_are_listed_and_a_forced_umount_aborts_them() {
         || {
             let listed = dfs("mounts");
             assert!(listed.took < AT_ONCE, "{:?}", listed.took);
-            let says = ["lookup of inode 1, for", "the master: a name ("];
+            let says = ["lookup of inode 1, for", "the master: a lookup ("];
             says.iter().all(|says| listed.output.contains(says))
         },
     );
@@ -366,7 +366,10 @@ fn unmounting_a_bind_mount_leaves_the_original_running() {
     let bind = |from: &Path| shell::ok(&format!("mount --bind {} {at}", from.display()));
     fs::create_dir(dir.join("part")).expect("makes");
     let held = fs::File::create(dir.join("file")).expect("makes");
-    for (from, shows) in [(dir.clone(), "is mounted at"), (dir.join("part"), "a part")] {
+    for (from, shows) in [
+        (dir.clone(), "a bind mount of"),
+        (dir.join("part"), "a part"),
+    ] {
         bind(&from);
         let forced = dfs(&format!("umount --force {at}"));
         assert!(!forced.status.success(), "{}", forced.output);

@@ -53,10 +53,10 @@ pub(super) type Suspects = BTreeMap<BlockId, bool>;
 /// Marks the fault's block for a recheck.
 pub(super) fn suspect(suspects: &mut Suspects, fault: &Fault) {
     let reads = suspects.entry(fault.block).or_default();
-    *reads |= fault.wrong == judge::Wrong::Differs;
+    *reads |= fault.wrong == judge::FaultKind::Differs;
 }
 
-type Key = (BlockId, Option<MinionId>, judge::Wrong);
+type Key = (BlockId, Option<MinionId>, judge::FaultKind);
 
 impl Blocks<'_> {
     /// Checks all blocks and returns the confirmed faults.

@@ -26,7 +26,7 @@ pub(super) enum Seen {
 
 /// Kinds of fault. The lowercased variant names appear in `--json` output.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Wrong {
+pub(super) enum FaultKind {
     /// The replica's data is corrupt.
     Damaged,
     /// The replica is missing.
@@ -55,7 +55,7 @@ pub(super) struct Fault {
     /// The minion, if the fault concerns one replica.
     pub(super) minion: Option<MinionId>,
     /// The kind of fault.
-    pub(super) wrong: Wrong,
+    pub(super) wrong: FaultKind,
     /// Good copies left of an under-replicated block.
     pub(super) left: usize,
     /// Some of the affected files.
@@ -64,13 +64,13 @@ pub(super) struct Fault {
 
 impl Fault {
     /// Identifies the fault across rechecks.
-    pub(super) fn key(&self) -> (BlockId, Option<MinionId>, Wrong) {
+    pub(super) fn key(&self) -> (BlockId, Option<MinionId>, FaultKind) {
         (self.block, self.minion, self.wrong)
     }
 
     /// Whether the fault needs no recheck. Concurrent activity can mimic every fault except damage.
     pub(super) fn is_certain(&self) -> bool {
-        self.wrong == Wrong::Damaged
+        self.wrong == FaultKind::Damaged
     }
 
     /// Describes the fault in one sentence, naming files by path where possible.
@@ -80,15 +80,15 @@ impl Fault {
             None => format!("block {}", self.block),
         };
         let what = match self.wrong {
-            Wrong::Damaged => "is damaged".to_owned(),
-            Wrong::Missing => "is missing".to_owned(),
-            Wrong::Short => "is too short or not sealed".to_owned(),
-            Wrong::Differs => "differs from the other copies".to_owned(),
-            Wrong::OutOfService => "is on a disk that is out of service".to_owned(),
-            Wrong::Thin => format!("is under-replicated: {} left", copies(self.left)),
-            Wrong::Gone => "has no good copy on any minion that answers".to_owned(),
-            Wrong::Unknown => "is unknown to the master".to_owned(),
-            Wrong::Unwanted => "is a stray replica".to_owned(),
+            FaultKind::Damaged => "is damaged".to_owned(),
+            FaultKind::Missing => "is missing".to_owned(),
+            FaultKind::Short => "is too short or not sealed".to_owned(),
+            FaultKind::Differs => "differs from the other copies".to_owned(),
+            FaultKind::OutOfService => "is on a disk that is out of service".to_owned(),
+            FaultKind::Thin => format!("is under-replicated: {} left", copies(self.left)),
+            FaultKind::Gone => "has no good copy on any minion that answers".to_owned(),
+            FaultKind::Unknown => "is unknown to the master".to_owned(),
+            FaultKind::Unwanted => "is a stray replica".to_owned(),
         };
         let file = |inode: &InodeId| match paths.get(inode) {
             Some(path) => path.clone(),
@@ -131,12 +131,12 @@ pub(super) fn judge(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> Ve
                 unseen += 1;
                 continue;
             }
-            Some(Seen::DiskFailed) => Some(Wrong::OutOfService),
+            Some(Seen::DiskFailed) => Some(FaultKind::OutOfService),
             Some(Seen::NotHere) => missing(record, changes),
             Some(Seen::There(looked)) => match looked.replica {
-                there if there.damaged => Some(Wrong::Damaged),
+                there if there.damaged => Some(FaultKind::Damaged),
                 there => short(record, &there, changes)
-                    .or(odd.contains(&minion).then_some(Wrong::Differs)),
+                    .or(odd.contains(&minion).then_some(FaultKind::Differs)),
             },
         };
         match wrong {
@@ -149,13 +149,17 @@ pub(super) fn judge(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> Ve
     let wanted = usize::try_from(record.copies).unwrap_or(usize::MAX);
     let is_under_replicated = good + unseen + faults.len() < wanted;
     if (is_gone || is_under_replicated) && !record.inodes.is_empty() {
-        let wrong = if is_gone { Wrong::Gone } else { Wrong::Thin };
+        let wrong = if is_gone {
+            FaultKind::Gone
+        } else {
+            FaultKind::Thin
+        };
         faults.push(fault(record, None, wrong, good));
     }
     faults
 }
 
-fn fault(record: &BlockRecord, minion: Option<MinionId>, wrong: Wrong, left: usize) -> Fault {
+fn fault(record: &BlockRecord, minion: Option<MinionId>, wrong: FaultKind, left: usize) -> Fault {
     Fault {
         block: record.block,
         minion,
@@ -166,20 +170,20 @@ fn fault(record: &BlockRecord, minion: Option<MinionId>, wrong: Wrong, left: usi
 }
 
 /// Decides whether an absent replica is a fault. An empty block has no replica files.
-fn missing(record: &BlockRecord, changes: bool) -> Option<Wrong> {
+fn missing(record: &BlockRecord, changes: bool) -> Option<FaultKind> {
     let due = match record.sealed {
         Some(length) => length > 0 && !changes,
         None => record.named_end > 0,
     };
-    due.then_some(Wrong::Missing)
+    due.then_some(FaultKind::Missing)
 }
 
-fn short(record: &BlockRecord, there: &ReplicaState, changes: bool) -> Option<Wrong> {
+fn short(record: &BlockRecord, there: &ReplicaState, changes: bool) -> Option<FaultKind> {
     let is_short = match record.sealed {
         Some(length) => !changes && (!there.sealed || there.length != length),
         None => there.length < record.named_end,
     };
-    is_short.then_some(Wrong::Short)
+    is_short.then_some(FaultKind::Short)
 }
 
 /// Returns the replicas whose checksum differs from the majority's.
@@ -228,12 +232,12 @@ pub(super) fn held(
         inodes,
     };
     let Some(record) = record else {
-        return Some(fault(Wrong::Unknown, Vec::new()));
+        return Some(fault(FaultKind::Unknown, Vec::new()));
     };
     let mut replicas = record.replicas.iter();
     let counts = replicas.any(|of| of.minion == minion && of.standing != Standing::Lost);
     let busy = record.ordered.contains(&minion) || record.goes;
-    (!counts && !busy).then(|| fault(Wrong::Unwanted, Vec::new()))
+    (!counts && !busy).then(|| fault(FaultKind::Unwanted, Vec::new()))
 }
 
 #[cfg(test)]

@@ -56,7 +56,7 @@ fn seen(all: [Seen; 3]) -> BTreeMap<MinionId, Seen> {
 }
 
 /// Returns each fault's minion (0 for the block as a whole) and kind.
-fn wrong(record: &BlockRecord, all: [Seen; 3]) -> Vec<(u32, Wrong)> {
+fn wrong(record: &BlockRecord, all: [Seen; 3]) -> Vec<(u32, FaultKind)> {
     let faults = judge(record, &seen(all));
     let brief = |fault: &Fault| (fault.minion.map_or(0, |minion| minion.0), fault.wrong);
     faults.iter().map(brief).collect()
@@ -83,12 +83,12 @@ fn a_healthy_block_has_no_faults() {
 fn each_faulty_replica_is_reported() {
     let whole = || there(100, true, 7);
     let cases = [
-        (damaged(), Wrong::Damaged),
-        (Seen::NotHere, Wrong::Missing),
-        (Seen::DiskFailed, Wrong::OutOfService),
-        (there(99, true, 7), Wrong::Short),
-        (there(100, false, 7), Wrong::Short),
-        (there(100, true, 8), Wrong::Differs),
+        (damaged(), FaultKind::Damaged),
+        (Seen::NotHere, FaultKind::Missing),
+        (Seen::DiskFailed, FaultKind::OutOfService),
+        (there(99, true, 7), FaultKind::Short),
+        (there(100, false, 7), FaultKind::Short),
+        (there(100, true, 8), FaultKind::Differs),
     ];
     for (seen, what) in cases {
         let found = wrong(&record(Some(100)), [whole(), seen, whole()]);
@@ -96,14 +96,14 @@ fn each_faulty_replica_is_reported() {
     }
     let all = [damaged(), Seen::NotHere, damaged()];
     let found = wrong(&record(Some(100)), all);
-    assert_eq!(found[3], (0, Wrong::Gone));
+    assert_eq!(found[3], (0, FaultKind::Gone));
 }
 
 #[test]
 fn an_open_block_must_hold_all_committed_bytes() {
     let open = || there(90, false, 7);
     let found = wrong(&record(None), [open(), there(79, false, 7), open()]);
-    assert_eq!(found, [(2, Wrong::Short)]);
+    assert_eq!(found, [(2, FaultKind::Short)]);
     let fresh = BlockRecord {
         named_end: 0,
         inodes: Vec::new(),
@@ -136,7 +136,7 @@ fn work_in_progress_is_not_a_fault() {
     lost.replicas[1].standing = Standing::Lost;
     assert_eq!(
         wrong(&lost, [whole(), Seen::NotHere, whole()]),
-        [(0, Wrong::Thin)]
+        [(0, FaultKind::Thin)]
     );
 }
 
@@ -152,13 +152,13 @@ fn without_a_majority_every_replica_is_suspect() {
     assert_eq!(
         found
             .iter()
-            .filter(|(_, what)| *what == Wrong::Differs)
+            .filter(|(_, what)| *what == FaultKind::Differs)
             .count(),
         3
     );
     let two = [there(100, true, 1), there(100, true, 2), Seen::Unseen];
     let found = wrong(&record, two);
-    let both = [(1, Wrong::Differs), (2, Wrong::Differs)];
+    let both = [(1, FaultKind::Differs), (2, FaultKind::Differs)];
     assert_eq!(found, both);
 }
 
@@ -172,10 +172,10 @@ fn stray_replicas_are_reported() {
         held(MinionId(minion), &replica, record).map(|fault| fault.wrong)
     };
     assert_eq!(of(1, Some(&record)), None);
-    assert_eq!(of(4, Some(&record)), Some(Wrong::Unwanted));
-    assert_eq!(of(1, None), Some(Wrong::Unknown));
+    assert_eq!(of(4, Some(&record)), Some(FaultKind::Unwanted));
+    assert_eq!(of(1, None), Some(FaultKind::Unknown));
     record.replicas[0].standing = Standing::Lost;
-    assert_eq!(of(1, Some(&record)), Some(Wrong::Unwanted));
+    assert_eq!(of(1, Some(&record)), Some(FaultKind::Unwanted));
     record.ordered = vec![MinionId(1), MinionId(4)];
     assert_eq!((of(1, Some(&record)), of(4, Some(&record))), (None, None));
 }

@@ -3,7 +3,7 @@
 use super::{
     asker::Asker,
     blocks::{Blocks, Suspects, suspect},
-    judge::{Fault, Paths, Wrong},
+    judge::{Fault, FaultKind, Paths},
     progress::Progress,
 };
 use crate::failure::Failure;
@@ -27,7 +27,7 @@ pub(super) async fn repair(
 ) -> Result<Vec<Fault>, Failure> {
     let (strays, others): (Vec<&Fault>, Vec<&Fault>) = found
         .iter()
-        .partition(|fault| matches!(fault.wrong, Wrong::Unknown | Wrong::Unwanted));
+        .partition(|fault| matches!(fault.wrong, FaultKind::Unknown | FaultKind::Unwanted));
     report_bad(asker, &others).await?;
     drop_strays(blocks, asker, &strays).await?;
     let mut faulty = Suspects::new();
@@ -48,7 +48,7 @@ async fn report_bad(asker: &mut Asker<'_>, faults: &[&Fault]) -> Result<(), Fail
                 block: fault.block,
                 minion: fault.minion?,
                 why: fault.says(&Paths::new()),
-                damaged: matches!(fault.wrong, Wrong::Damaged | Wrong::Differs),
+                damaged: matches!(fault.wrong, FaultKind::Damaged | FaultKind::Differs),
             })
         })
         .collect();

@@ -185,14 +185,14 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::judge::Wrong;
+    use crate::check::judge::FaultKind;
     use dfs_proto::id::{BlockId, InodeId};
 
     fn fault(block: u64) -> Fault {
         Fault {
             block: BlockId(block),
             minion: Some(MinionId(3)),
-            wrong: Wrong::Damaged,
+            wrong: FaultKind::Damaged,
             left: 0,
             inodes: vec![InodeId(17)],
         }

@@ -2,7 +2,7 @@
 
 use super::{asker::Asker, progress::Progress};
 use crate::failure::Failure;
-use dfs_proto::service::{TableFault, TablesCheck, TablesWish};
+use dfs_proto::service::{TableFault, TablesCheck, TablesCheckRequest};
 
 /// Maximum number of audit runs. A run that fixes rows is followed by another to recheck them.
 const RUNS: usize = 5;
@@ -50,7 +50,7 @@ pub(super) async fn check(
 }
 
 async fn run(asker: &mut Asker<'_>, repair: bool, hurry: bool) -> Result<TablesCheck, Failure> {
-    let mut wish = TablesWish {
+    let mut wish = TablesCheckRequest {
         run: None,
         repair,
         hurry,

@@ -2,7 +2,7 @@
 
 use super::{
     health::{Health, health},
-    json, people,
+    json, page,
     reach::Reach,
 };
 use crate::{
@@ -20,7 +20,7 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
     let (health, sentence) = health(&status, &reach);
     let text = match args.json {
         true => json::render(&status, health, &sentence),
-        false => people::render(&status, &admin.address.to_string(), &sentence),
+        false => page::render(&status, &admin.address.to_string(), &sentence),
     };
     writeln!(out, "{}", text.trim_end()).map_err(machine("print"))?;
     match args.check && health != Health::Well {

@@ -1,7 +1,7 @@
 //! Renders the cluster status as JSON. Keys are never renamed. Ids that may exceed 2^53 are
 //! strings, because some JSON parsers round larger numbers.
 
-use super::{health::Health, people::state};
+use super::{health::Health, page::state};
 use dfs_proto::{
     log::StandbyStatus,
     minion::DiskState,

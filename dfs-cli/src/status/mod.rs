@@ -3,11 +3,11 @@
 mod command;
 mod health;
 mod json;
-mod people;
+mod page;
 mod reach;
 
 pub(crate) use command::run;
-pub(crate) use people::{failed_disks, is_drained, minions};
+pub(crate) use page::{failed_disks, is_drained, minions};
 pub(crate) use reach::Reach;
 
 #[cfg(test)]

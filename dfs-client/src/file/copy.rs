@@ -1,6 +1,6 @@
 //! copy_file_range: clones extents where possible, and otherwise copies a minimum of data.
 
-use super::{load::Use, quota::but_for_quotas, state::File};
+use super::{load::Use, quota::ignore_quota_error, state::File};
 use crate::{error::Error, link::Reply, write::OTHERS_SYNC};
 use dfs_proto::{
     change::{Change, Changed},
@@ -38,7 +38,7 @@ impl File {
         kill_privileges: bool,
     ) -> Result<u64, Error> {
         self.settled().await?;
-        but_for_quotas(source.flush().await)?;
+        ignore_quota_error(source.flush().await)?;
         if !source.is_leased() {
             // Makes other writers of the source flush.
             source.refresh().await?;

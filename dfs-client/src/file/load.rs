@@ -182,11 +182,11 @@ impl File {
     /// Decides whether a read of `range` may use the cached state. During an invalidation, an
     /// admitted range is invalidated again.
     fn admission(&self, range: FileRange, how: Use) -> Admission {
-        if let Some(forgetting) = &mut self.state.lock().forgetting {
+        if let Some(invalidation) = &mut self.state.lock().invalidation {
             // Leased state is valid until the recall is acknowledged. Only reads that will be
             // cached may have to wait.
-            let admitted = how == Use::Once || forgetting.admit(range);
-            return match (admitted, forgetting.was_leased) {
+            let admitted = how == Use::Once || invalidation.admit(range);
+            return match (admitted, invalidation.was_leased) {
                 (true, true) => Admission::Answer,
                 (true, false) => Admission::Ask,
                 (false, _) => Admission::Wait,

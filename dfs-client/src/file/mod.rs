@@ -21,6 +21,6 @@ pub(crate) use lease::COMMIT_MAX;
 pub use lease::Waiting;
 pub(crate) use load::Use;
 pub(crate) use locks::is_locked;
-pub(crate) use quota::but_for_quotas;
+pub(crate) use quota::ignore_quota_error;
 pub use seek::Seek;
 pub(crate) use state::File;

@@ -18,7 +18,7 @@ pub(super) fn is_quota(error: &Error) -> bool {
 
 /// Ignores a quota error of the flush before an independent change, which may free space. The next
 /// fsync or close reports the error.
-pub(crate) fn but_for_quotas(done: Result<(), Error>) -> Result<(), Error> {
+pub(crate) fn ignore_quota_error(done: Result<(), Error>) -> Result<(), Error> {
     match done {
         Err(error) if is_quota(&error) => Ok(()),
         done => done,

@@ -3,7 +3,7 @@
 use super::{
     content::Content,
     load::Unplanned,
-    quota::but_for_quotas,
+    quota::ignore_quota_error,
     state::{File, State},
 };
 use crate::{cache::Part, error::Error};
@@ -26,7 +26,7 @@ impl File {
         offset: u64,
         what: Seek,
     ) -> Result<Option<u64>, Error> {
-        but_for_quotas(self.flush().await)?;
+        ignore_quota_error(self.flush().await)?;
         if !self.is_leased() {
             self.refresh().await?;
         }

@@ -2,7 +2,7 @@
 //!
 //! This includes data about to be truncated, because readers must see it until then.
 
-use super::{quota::but_for_quotas, state::File};
+use super::{quota::ignore_quota_error, state::File};
 use crate::{
     error::Error,
     link::{Reply, Source},
@@ -44,9 +44,9 @@ impl File {
         let until = Instant::now() + self.core.settings.operation_timeout.mul_f32(0.95);
         let before = async {
             self.settled().await?;
-            but_for_quotas(self.flush().await)?;
+            ignore_quota_error(self.flush().await)?;
             let lane = self.lane.lock().await;
-            but_for_quotas(self.commit_held(false).await.map(drop))?;
+            ignore_quota_error(self.commit_held(false).await.map(drop))?;
             Ok(lane)
         };
         let before = timeout_at(until, before).await;

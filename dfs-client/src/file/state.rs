@@ -2,7 +2,7 @@
 
 use super::{
     content::Content,
-    lease::{Forgetting, Write},
+    lease::{Invalidation, Write},
     locks::Locks,
 };
 use crate::{
@@ -127,7 +127,7 @@ pub(super) struct State {
     /// The time of the kernel's last read into its page cache.
     pub(super) paged: Option<Duration>,
     /// The ranges that the kernel must invalidate before the content may change.
-    pub(super) forgetting: Option<Forgetting>,
+    pub(super) invalidation: Option<Invalidation>,
     /// Writes that are not yet acknowledged.
     pub(super) waiting: Vec<Write>,
     /// The total number of writes registered in `waiting`.
@@ -191,7 +191,7 @@ impl File {
             truncating: 0,
             recalls: 0,
             paged: None,
-            forgetting: None,
+            invalidation: None,
             waiting: Vec::new(),
             waited: 0,
             attr: view.attr,
@@ -313,8 +313,8 @@ impl File {
             state.learned = index;
             state.moved = false;
             // No lease covers content fetched during an invalidation.
-            if let Some(forgetting) = &mut state.forgetting {
-                forgetting.was_leased = false;
+            if let Some(invalidation) = &mut state.invalidation {
+                invalidation.was_leased = false;
             }
         } else {
             state.content.learn(view.content);

@@ -23,7 +23,7 @@ use dfs_proto::{
     wire::{Address, Pool, PoolSettings, within},
 };
 use flows::Flows;
-pub(crate) use flows::UnderWay;
+pub(crate) use flows::Transfer;
 use parking_lot::{Mutex, RwLock};
 pub(crate) use reads::Patience;
 use std::{

@@ -15,7 +15,7 @@ mod waits;
 pub(crate) use budget::{Counts, Tally};
 pub(crate) use lease::{Lease, Reply, Source};
 pub(crate) use master::{Master, Session};
-pub(crate) use minions::{Failure, MinionFailure, Minions, Patience, UnderWay};
+pub(crate) use minions::{Failure, MinionFailure, Minions, Patience, Transfer};
 pub(crate) use order::Order;
 pub use waits::Wait;
 pub(crate) use waits::Waits;

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    link::{Failure, Master, MinionFailure, Minions, Session, UnderWay, Wait, Waits},
+    link::{Failure, Master, MinionFailure, Minions, Session, Transfer, Wait, Waits},
 };
 use bytes::Bytes;
 use dfs_proto::{
@@ -231,7 +231,7 @@ impl Blocks {
         (owner, bytes): (Owner, u32),
         avoid: &[MinionId],
         until: Instant,
-    ) -> Result<(UnderWay<'_>, Arc<OpenBlock>, Reserved), Error> {
+    ) -> Result<(Transfer<'_>, Arc<OpenBlock>, Reserved), Error> {
         loop {
             let in_flight = timeout_at(until, self.minions.send_soon(bytes)).await;
             let in_flight = in_flight.map_err(|_| self.waited_for_others())?;

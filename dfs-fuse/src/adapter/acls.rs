@@ -5,7 +5,7 @@
 //! only once.
 
 use super::{
-    asker::Asker,
+    requester::Requester,
     shared::{Adapter, asked, done},
     xattrs::sized,
 };
@@ -27,7 +27,7 @@ impl Adapter {
             return reply.error(Errno::EOPNOTSUPP);
         }
         let asked = asked("setxattr", inode);
-        let caller = Asker::of(request);
+        let caller = Requester::of(request);
         let (name, value) = (
             Bytes::from_static(kind.name()),
             Bytes::copy_from_slice(value),

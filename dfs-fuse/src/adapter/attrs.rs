@@ -1,10 +1,10 @@
 //! Attribute requests: getattr, statx and setattr.
 
 use super::{
-    asker::{Asker, Owners},
+    requester::{OwnerChanges, Requester},
     shared::{Adapter, asked},
 };
-use crate::{forget::Asks, tell::AttrReply};
+use crate::{forget::Asks, replier::AttrReply};
 use dfs_proto::{
     attr::{SetAttr, SetTime},
     error::FsError,
@@ -16,14 +16,14 @@ impl Adapter {
     pub(super) fn get_attributes(&self, inode: INodeNo, reply: impl AttrReply) {
         let asked = asked("getattr", inode);
         let looking = self.invalidator.looks(asked.inode, Asks::Attributes);
-        let Some(reply) = self.teller.attributes_at_hand(reply, asked.inode) else {
+        let Some(reply) = self.replier.try_attributes(reply, asked.inode) else {
             return;
         };
         let (dfs, root) = (self.dfs.clone(), self.root.clone());
         let work = async move { root.getattr(&dfs, asked.inode).await };
-        let teller = self.teller.clone();
+        let replier = self.replier.clone();
         self.answers.later(asked, reply, work, move |reply, attr| {
-            teller.looked_up(reply, attr);
+            replier.looked_up(reply, attr);
             drop(looking);
         });
     }
@@ -48,16 +48,16 @@ impl Adapter {
         let dfs = self.dfs.clone();
         // The kernel has checked its cached owner only, which may be stale.
         let explicit = |time: &Option<SetTime>| matches!(time, Some(SetTime::At(_)));
-        let owners = Owners {
+        let owners = OwnerChanges {
             mode: set.mode,
             owner: set.uid.or(set.gid).is_some(),
             times: explicit(&set.atime) || explicit(&set.mtime),
         };
-        let asker = Asker::of(request);
+        let requester = Requester::of(request);
         let work = async move {
-            if owners.is_any() && !asker.is_root() {
+            if owners.is_any() && !requester.is_root() {
                 let known = dfs.getattr_of_open(asked.inode).await?;
-                if !asker.may_change(&known, &owners) {
+                if !requester.may_change(&known, &owners) {
                     return Err(FsError::NotPermitted.into());
                 }
             }

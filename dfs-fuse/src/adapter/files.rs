@@ -176,7 +176,7 @@ impl Adapter {
         let asked = asked("create", parent);
         let (mode, exclusive) = (attr::permissions(mode), flags & libc::O_EXCL != 0);
         let direct = bypasses_page_cache(flags);
-        let (dfs, files, teller) = (self.dfs.clone(), self.files.clone(), self.teller.clone());
+        let (dfs, files, replier) = (self.dfs.clone(), self.files.clone(), self.replier.clone());
         // The kernel does not lock the directory for O_TMPFILE.
         let held = name
             .is_some()
@@ -210,7 +210,7 @@ impl Adapter {
                 let mut flags = FopenFlags::FOPEN_KEEP_CACHE;
                 flags.set(FopenFlags::FOPEN_DIRECT_IO, direct);
                 let opened = (handle, flags);
-                teller.created(reply, (asked.inode, name.as_ref()), attr, opened);
+                replier.created(reply, (asked.inode, name.as_ref()), attr, opened);
                 drop(held);
             });
     }

@@ -59,7 +59,7 @@ impl Filesystem for Adapter {
     }
 
     fn forget(&self, _: &Request, inode: INodeNo, lookups: u64) {
-        self.teller.references.forget(InodeId(inode.0), lookups);
+        self.replier.references.forget(InodeId(inode.0), lookups);
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {

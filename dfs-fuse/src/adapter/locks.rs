@@ -136,7 +136,7 @@ impl Adapter {
         };
         let caller = self.interrupts.register(request);
         let row = self.answers.unanswered(asked);
-        self.answers.whenever(async move {
+        self.answers.spawn_unbounded(async move {
             let _row = row;
             match lock_or_wait(&held.file, wish, &caller).await {
                 Ok(Some(locked)) => {

@@ -4,7 +4,6 @@
 //! a deadline (see `answer`).
 
 mod acls;
-mod asker;
 mod attrs;
 mod files;
 mod filesystem;
@@ -12,6 +11,7 @@ mod interrupts;
 mod locks;
 mod names;
 mod ranges;
+mod requester;
 mod shared;
 mod xattrs;
 

@@ -24,13 +24,13 @@ impl Adapter {
             return;
         };
         let asked = asked("lookup", parent);
-        let Some(reply) = self.teller.entry_at_hand(reply, (asked.inode, &name)) else {
+        let Some(reply) = self.replier.try_entry(reply, (asked.inode, &name)) else {
             return;
         };
-        let (dfs, teller) = (self.dfs.clone(), self.teller.clone());
+        let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let looked_up = name.clone();
         let work = async move { absence(dfs.lookup(asked.inode, &looked_up).await) };
-        let respond = move |reply, found| teller.entry(reply, (asked.inode, &name), found);
+        let respond = move |reply, found| replier.entry(reply, (asked.inode, &name), found);
         self.answers.later(asked, reply, work, respond);
     }
 
@@ -38,14 +38,14 @@ impl Adapter {
     /// open_by_handle_at(2) on an inode that it has evicted.
     fn look_up_id(&self, inode: INodeNo, above: bool, reply: ReplyEntry) {
         let asked = asked("lookup by id", inode);
-        let (dfs, teller) = (self.dfs.clone(), self.teller.clone());
+        let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let work = async move {
             match above {
                 true => dfs.getattr(dfs.parent(asked.inode).await?).await,
                 false => dfs.getattr(asked.inode).await,
             }
         };
-        let respond = move |reply, attr| teller.found(reply, attr);
+        let respond = move |reply, attr| replier.found(reply, attr);
         self.answers.later(asked, reply, work, respond);
     }
 
@@ -56,8 +56,8 @@ impl Adapter {
         reply: ReplyAttr,
         work: impl Future<Output = Result<Attr, Error>> + Send + 'static,
     ) {
-        let teller = self.teller.clone();
-        let respond = move |reply, attr| teller.attributes(reply, attr);
+        let replier = self.replier.clone();
+        let respond = move |reply, attr| replier.attributes(reply, attr);
         self.answers.later(asked, reply, work, respond);
     }
 
@@ -96,12 +96,12 @@ impl Adapter {
         caller: Caller,
         reply: ReplyEntry,
     ) {
-        let (dfs, teller) = (self.dfs.clone(), self.teller.clone());
+        let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let held = self.invalidator.holds(vec![asked.inode]);
         let (mode, made) = (attr::permissions(mode), name.clone());
         let work = async move { dfs.make(asked.inode, &made, what, mode, caller).await };
         self.answers.later(asked, reply, work, move |reply, attr| {
-            teller.entry(reply, (asked.inode, &name), Some(attr));
+            replier.entry(reply, (asked.inode, &name), Some(attr));
             drop(held);
         });
     }
@@ -109,7 +109,7 @@ impl Adapter {
     /// Returns the file under a name, if the mount may pin it before removing the name.
     fn pinnable(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         let inode = self.dfs.last_named(parent, name);
-        inode.filter(|inode| self.teller.references.is_only_at(*inode, (parent, name)))
+        inode.filter(|inode| self.replier.references.is_only_at(*inode, (parent, name)))
     }
 
     /// Unlinks a non-directory.
@@ -124,7 +124,7 @@ impl Adapter {
         );
         let held = self.invalidator.holds(vec![asked.inode]);
         let target = self.pinnable(asked.inode, &name);
-        let references = self.teller.references.clone();
+        let references = self.replier.references.clone();
         let work = async move {
             let _held = held;
             // Opening every file only to pin it would double the cost of an unlink.
@@ -187,11 +187,11 @@ impl Adapter {
         let invalidate_listings = self.invalidate_listings([asked.inode, to]);
         let dfs = self.dfs.clone();
         let held = self.invalidator.holds(vec![asked.inode, to]);
-        let (teller, moved) = (self.teller.clone(), new_name.clone());
+        let (replier, moved) = (self.replier.clone(), new_name.clone());
         let exchanged = (mode == RenameMode::Exchange).then(|| name.clone());
         let source = dfs.last_named(asked.inode, &name);
         let target = self.pinnable(to, &new_name);
-        let references = teller.references.clone();
+        let references = replier.references.clone();
         let work = async move {
             let _held = held;
             let pin = pin(&dfs, target.filter(|_| mode == RenameMode::Replace)).await?;
@@ -207,7 +207,7 @@ impl Adapter {
             Ok(())
         };
         self.answers.later(asked, reply, work, move |reply, ()| {
-            teller.moved(reply, (to, &moved), (asked.inode, exchanged.as_ref()));
+            replier.moved(reply, (to, &moved), (asked.inode, exchanged.as_ref()));
         });
     }
 
@@ -223,12 +223,12 @@ impl Adapter {
             return;
         };
         let (asked, parent) = (asked("link", inode), InodeId(new_parent.0));
-        let (dfs, teller) = (self.dfs.clone(), self.teller.clone());
+        let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let held = self.invalidator.holds(vec![parent]);
         let linked = name.clone();
         let work = async move { dfs.link(asked.inode, parent, &linked).await };
         self.answers.later(asked, reply, work, move |reply, attr| {
-            teller.entry(reply, (parent, &name), Some(attr));
+            replier.entry(reply, (parent, &name), Some(attr));
             drop(held);
         });
     }

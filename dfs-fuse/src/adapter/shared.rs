@@ -9,8 +9,8 @@ use crate::{
     handles::Handles,
     listing::OpenDirectory,
     reading::Reader,
+    replier::Replier,
     root::Root,
-    tell::Teller,
 };
 use dfs_client::{Dfs, OpenFile};
 use dfs_host::clock::Clock;
@@ -59,7 +59,7 @@ pub(crate) struct Adapter {
     pub(super) root: Arc<Root>,
     pub(super) files: Arc<Handles<HeldFile>>,
     pub(super) directories: Arc<Handles<OpenDirectory>>,
-    pub(super) teller: Teller,
+    pub(super) replier: Replier,
     pub(super) interrupts: Interrupts,
     pub(super) invalidator: Invalidator,
     /// Which reads set access times.
@@ -113,7 +113,7 @@ impl Adapter {
             listed: Arc::default(),
             references: Arc::default(),
         };
-        let teller = Teller {
+        let replier = Replier {
             references: reader.references.clone(),
             dfs: dfs.clone(),
             invalidator: invalidator.clone(),
@@ -125,7 +125,7 @@ impl Adapter {
             root,
             files: Arc::new(Handles::new()),
             directories: Arc::new(Handles::new()),
-            teller,
+            replier,
             interrupts: Interrupts::default(),
             invalidator,
             counted,

@@ -12,7 +12,7 @@
 use super::drain::{drain, thread_state};
 use super::{
     kernel::Kernel,
-    looks::{Asks, BufferedWrite, Looking, Looks},
+    looks::{Asks, BufferedWrite, RequestTracker, TrackedRequest},
 };
 use dfs_client::CacheHolder;
 use dfs_proto::{extent::FileRange, id::InodeId, name::Name, session::Recall};
@@ -86,7 +86,7 @@ struct Shared {
     /// Directories locked by operations of this mount, with the number of operations.
     held: Mutex<HashMap<InodeId, u32>>,
     recent: Mutex<Replied>,
-    looks: Looks,
+    looks: RequestTracker,
 }
 
 /// Directories and inodes named in recent replies, in two generations.
@@ -160,14 +160,14 @@ impl Invalidator {
 
     /// Records an entry or setattr reply for these inodes. Unlike a getattr reply, the kernel
     /// applies it even after a concurrent invalidation.
-    pub(crate) fn tells(&self, inodes: impl IntoIterator<Item = InodeId>) {
+    pub(crate) fn note_reply(&self, inodes: impl IntoIterator<Item = InodeId>) {
         let mut recent = self.shared.recent.lock();
         recent.pass(Instant::now());
         recent.now.extend(inodes);
     }
 
     /// Tracks a getattr or read request until the guard is dropped.
-    pub(crate) fn looks(&self, inode: InodeId, asks: Asks) -> Looking {
+    pub(crate) fn looks(&self, inode: InodeId, asks: Asks) -> TrackedRequest {
         self.shared.looks.begin(inode, asks)
     }
 
@@ -209,7 +209,7 @@ impl Invalidator {
         may_hold: impl Fn() -> bool,
     ) {
         let since = Instant::now();
-        self.shared.looks.forgets(inode);
+        self.shared.looks.note_invalidation(inode);
         while !Shared::invalidate_range(self.shared.clone(), inode, range).await {
             // A page that the write itself locks has no valid data.
             if may_hold() {
@@ -328,7 +328,7 @@ impl CacheHolder for Invalidator {
     fn forget_bytes(&self, inode: InodeId, range: FileRange) -> BoxFuture<'static, bool> {
         let shared = self.shared.clone();
         Box::pin(async move {
-            shared.looks.forgets(inode);
+            shared.looks.note_invalidation(inode);
             shared.looks.drops(inode);
             Shared::invalidate_range(shared, inode, range).await
         })
@@ -534,7 +534,7 @@ impl Shared {
     }
 
     fn notify_attributes(&self, inode: InodeId) {
-        self.looks.forgets(inode);
+        self.looks.note_invalidation(inode);
         self.notify_inode(inode, ATTRIBUTES_ONLY, 0);
     }
 
@@ -552,13 +552,13 @@ impl Shared {
     }
 
     fn notify_listing(&self, directory: InodeId) {
-        self.looks.forgets(directory);
+        self.looks.note_invalidation(directory);
         self.notify_inode(directory, 0, 0);
     }
 
     /// Invalidates all pages, and the attributes.
     fn notify_file(&self, inode: InodeId) {
-        self.looks.forgets(inode);
+        self.looks.note_invalidation(inode);
         self.looks.drops(inode);
         self.notify_range(inode, ALL);
         // Record it again, because the call may have blocked for a long time.

@@ -99,18 +99,18 @@ impl Default for Table {
 
 /// Tracked requests by inode. Clones share all state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Looks(Arc<Mutex<Table>>);
+pub(crate) struct RequestTracker(Arc<Mutex<Table>>);
 
 /// Marks a request as in flight until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Looking {
-    looks: Looks,
+pub(crate) struct TrackedRequest {
+    looks: RequestTracker,
     inode: InodeId,
     asks: Asks,
     invalidations: u64,
 }
 
-impl Drop for Looking {
+impl Drop for TrackedRequest {
     fn drop(&mut self) {
         if let Some(activity) = self.looks.0.lock().inodes.get_mut(&self.inode) {
             activity.end(self.asks, self.invalidations, Instant::now());
@@ -121,7 +121,7 @@ impl Drop for Looking {
 /// A write through the page cache, from its arrival until the mount has accepted its bytes.
 #[derive(Debug)]
 pub(crate) struct BufferedWrite {
-    looks: Looks,
+    looks: RequestTracker,
     inode: InodeId,
 }
 
@@ -237,9 +237,9 @@ impl Activity {
     }
 }
 
-impl Looks {
+impl RequestTracker {
     /// Starts tracking a request.
-    pub(crate) fn begin(&self, inode: InodeId, asks: Asks) -> Looking {
+    pub(crate) fn begin(&self, inode: InodeId, asks: Asks) -> TrackedRequest {
         let mut looks = self.0.lock();
         looks.last_read += 1;
         let number = looks.last_read;
@@ -251,7 +251,7 @@ impl Looks {
         let invalidations = activity.invalidations;
         drop(looks);
         let looks = self.clone();
-        Looking {
+        TrackedRequest {
             looks,
             inode,
             asks,
@@ -361,7 +361,7 @@ impl Looks {
     }
 
     /// Records an invalidation that includes the inode's attributes.
-    pub(crate) fn forgets(&self, inode: InodeId) {
+    pub(crate) fn note_invalidation(&self, inode: InodeId) {
         if let Some(activity) = self.0.lock().inodes.get_mut(&inode) {
             activity.invalidate(Instant::now());
         }
@@ -423,7 +423,7 @@ mod tests {
 
     #[test]
     fn idle_records_are_evicted() {
-        let looks = Looks::default();
+        let looks = RequestTracker::default();
         for inode in 0..5000 {
             drop(looks.begin(InodeId(inode), Asks::Attributes));
             for activity in looks.0.lock().inodes.values_mut() {
@@ -454,7 +454,7 @@ mod tests {
 
     #[test]
     fn the_count_is_unknown_while_an_invalidation_may_run() {
-        let looks = Looks::default();
+        let looks = RequestTracker::default();
         let inode = InodeId(7);
         let first = looks.pages_dropped(inode);
         assert!(first.is_some());

@@ -66,7 +66,7 @@ impl Listed {
     }
 
     /// Records a readdir reply. `version` is that of its entries, if it is certain.
-    pub(crate) fn tells(&self, directory: InodeId, version: Option<u64>) {
+    pub(crate) fn note_reply(&self, directory: InodeId, version: Option<u64>) {
         let mut listed = self.0.lock();
         let filled = listed.peek(&directory);
         if filled.is_some_and(|filled| version != Some(filled.version)) {
@@ -90,7 +90,7 @@ mod tests {
         let listed = Listed::default();
         let opens = |version, now| listed.opens(DIRECTORY, version, at(now));
         assert_eq!(opens(Some(1), 0), Names::Kept);
-        listed.tells(DIRECTORY, Some(1));
+        listed.note_reply(DIRECTORY, Some(1));
         assert_eq!(opens(Some(1), 1), Names::Known);
         assert_eq!(listed.opens(InodeId(8), Some(1), at(1)), Names::Kept);
         assert_eq!(opens(Some(2), 1), Names::Kept, "it has changed");
@@ -106,7 +106,7 @@ mod tests {
             let opens = || listed.opens(DIRECTORY, Some(2), at(0));
             opens();
             // A reply to a listing that began earlier.
-            listed.tells(DIRECTORY, spoilt);
+            listed.note_reply(DIRECTORY, spoilt);
             assert_eq!([opens(), opens()], [Names::Kept, Names::Known]);
         }
     }

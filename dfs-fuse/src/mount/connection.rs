@@ -43,7 +43,7 @@ impl Connection<'_> {
 
     /// Opens the abort file. The descriptor stays bound to this connection even if its number is
     /// reused.
-    pub(super) fn breaker(&self) -> io::Result<File> {
+    pub(super) fn abort_file(&self) -> io::Result<File> {
         let open = || File::options().write(true).open(self.file("abort"));
         open().or_else(|error| {
             if fs::read_dir(CONNECTIONS)?.next().is_some() {
@@ -59,7 +59,7 @@ impl Connection<'_> {
 
     /// Aborts the connection, which fails all pending and future requests.
     pub(super) fn cut_off(&self) -> io::Result<()> {
-        self.breaker()?.write_all(b"1")
+        self.abort_file()?.write_all(b"1")
     }
 
     fn file(&self, name: &str) -> String {

@@ -43,7 +43,7 @@ impl Guard {
         guard.arg0(OsStr::from_bytes(NAME.to_bytes()));
         guard.arg(process::id().to_string());
         guard.env_clear().current_dir("/").stdin(Stdio::null());
-        guard.stdout(connection.breaker()?).stderr(Stdio::null());
+        guard.stdout(connection.abort_file()?).stderr(Stdio::null());
         guard.spawn().map(Guard)
     }
 }
@@ -67,9 +67,9 @@ pub fn run_as_guard() -> Option<ExitCode> {
         return Some(ExitCode::from(WRONG));
     };
     let guarded = watch(parent).and_then(|()| {
-        let mut breaker = io::stdout();
-        breaker.write_all(b"1")?;
-        breaker.flush()
+        let mut abort_file = io::stdout();
+        abort_file.write_all(b"1")?;
+        abort_file.flush()
     });
     Some(guarded.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
 }

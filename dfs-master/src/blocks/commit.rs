@@ -217,7 +217,7 @@ fn point(
         .filter(|extent| !blocks[&extent.block].has_synced(extent.block_end()))
         .copied()
         .collect();
-    if gives_up_synced(txn, inode, row, &unsynced)? {
+    if replaces_synced(txn, inode, row, &unsynced)? {
         return Err(FsError::SyncFirst(ends_of(&unsynced, &[])));
     }
     if extents.is_empty() {
@@ -250,7 +250,7 @@ fn point(
 }
 
 /// Whether putting `unsynced` into the map would replace bytes that are synced (D3).
-pub fn gives_up_synced(
+pub fn replaces_synced(
     txn: &Txn<'_>,
     inode: InodeId,
     row: &InodeRow,

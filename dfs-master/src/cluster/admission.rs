@@ -138,7 +138,7 @@ impl Admission {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Patience;
+    use crate::cluster::LivenessTimeouts;
     use dfs_proto::{id::DiskId, minion::DiskState};
     use std::time::Duration;
 
@@ -199,7 +199,10 @@ mod tests {
         };
         assert_eq!(check(&roster, "a"), Ok(()));
         assert!(matches!(check(&roster, "b"), Err(Rejection::Undecided(..))));
-        roster.judge(&Patience::default(), Patience::default().suspect);
+        roster.judge(
+            &LivenessTimeouts::default(),
+            LivenessTimeouts::default().suspect,
+        );
         assert_eq!(check(&roster, "b"), Ok(()));
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// The heartbeat interval and the timeouts that count from a minion's last heartbeat.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Patience {
+pub struct LivenessTimeouts {
     /// The interval between heartbeats.
     pub heartbeat: Duration,
     /// After this time a minion gets no new blocks, and readers prefer other replicas.
@@ -17,9 +17,9 @@ pub struct Patience {
     pub repair: Duration,
 }
 
-impl Default for Patience {
-    fn default() -> Patience {
-        Patience {
+impl Default for LivenessTimeouts {
+    fn default() -> LivenessTimeouts {
+        LivenessTimeouts {
             heartbeat: Duration::from_secs(1),
             suspect: Duration::from_secs(3),
             dead: Duration::from_secs(30),
@@ -28,7 +28,7 @@ impl Default for Patience {
     }
 }
 
-impl Patience {
+impl LivenessTimeouts {
     /// Returns the liveness of a minion whose last heartbeat is `silence` old.
     pub fn judge(&self, silence: Duration) -> Liveness {
         match silence {
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn liveness_changes_exactly_at_the_timeouts() {
-        let after = |ms| Patience::default().judge(Duration::from_millis(ms));
+        let after = |ms| LivenessTimeouts::default().judge(Duration::from_millis(ms));
         assert_eq!(after(0), Liveness::Alive);
         assert_eq!(after(2_999), Liveness::Alive);
         assert_eq!(after(3_000), Liveness::Suspect);

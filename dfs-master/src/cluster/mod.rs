@@ -17,6 +17,6 @@ pub use admission::{Admission, Rejection};
 pub use capacity::{LAST_BLOCK_BYTES, Tier, total_and_free, writable};
 pub use choose::{Candidate, Wish, choose, copies};
 pub use grants::{Claim, Demand, Grants, QuotaLeft};
-pub use liveness::Patience;
+pub use liveness::LivenessTimeouts;
 pub use roster::{Member, Roster};
 pub use standbys::{StandbyCandidate, Standbys, wants_snapshot};

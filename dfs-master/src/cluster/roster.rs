@@ -1,6 +1,6 @@
 //! The roster of registered minions, with their last heartbeat, disk state and liveness.
 
-use super::{choose::Candidate, liveness::Patience};
+use super::{choose::Candidate, liveness::LivenessTimeouts};
 use dfs_proto::{
     id::{DiskId, MinionId},
     minion::{DiskState, Liveness, MinionEntry, Registration},
@@ -175,7 +175,11 @@ impl Roster {
     }
 
     /// Re-evaluates the liveness of all minions, and returns the changes.
-    pub fn judge(&mut self, patience: &Patience, now: Duration) -> Vec<(MinionId, Liveness)> {
+    pub fn judge(
+        &mut self,
+        patience: &LivenessTimeouts,
+        now: Duration,
+    ) -> Vec<(MinionId, Liveness)> {
         let mut changed = Vec::new();
         for (minion, member) in &mut self.members {
             let liveness = patience.judge(now.saturating_sub(member.heard));
@@ -188,7 +192,7 @@ impl Roster {
     }
 
     /// Discounts a master stall of length `late` from every minion's heartbeat age.
-    pub fn forgive(&mut self, late: Duration, now: Duration) {
+    pub fn discount_stall(&mut self, late: Duration, now: Duration) {
         for member in self.members.values_mut() {
             member.heard = (member.heard + late).min(now);
         }
@@ -268,7 +272,7 @@ mod tests {
     fn a_silent_minion_becomes_suspect_then_dead_until_a_heartbeat() {
         let at = Duration::from_secs;
         let mut roster = Roster::default();
-        let patience = Patience::default();
+        let patience = LivenessTimeouts::default();
         roster.register(MinionId(1), registration(), 4, at(100));
         assert!(roster.judge(&patience, at(102)).is_empty());
         assert_eq!(
@@ -288,7 +292,7 @@ mod tests {
             roster.heartbeat(MinionId(1), 4, Vec::new(), at(132)),
             Some(false)
         );
-        roster.forgive(at(20), at(152));
+        roster.discount_stall(at(20), at(152));
         assert!(roster.judge(&patience, at(152)).is_empty());
     }
 }

@@ -95,7 +95,7 @@ impl Standbys {
 
     /// Returns whether to send snapshot data next. Replies alternate while a standby needs both
     /// snapshot and log data.
-    pub fn take_turn(&mut self, minion: MinionId) -> bool {
+    pub fn snapshot_is_next(&mut self, minion: MinionId) -> bool {
         let Some(known) = self.known.get_mut(&minion) else {
             return false;
         };

@@ -5,7 +5,9 @@
 //! only where documented, and when a lease is granted inside a view of the tables.
 
 use crate::{
-    cluster::{Grants, Patience, Roster, StandbyCandidate, Standbys, copies, total_and_free},
+    cluster::{
+        Grants, LivenessTimeouts, Roster, StandbyCandidate, Standbys, copies, total_and_free,
+    },
     engine::{
         audit::Runs,
         command::{Act, Outcome},
@@ -15,7 +17,7 @@ use crate::{
         space::Reserve,
     },
     folder::Outdated,
-    lease::{ClaimQueues, Leases, Lend, Moments, SessionTable},
+    lease::{ClaimQueues, Leases, Lend, LogPositions, SessionTable},
     locks::WaitQueues,
     metrics::Metrics,
     raft::Group,
@@ -63,11 +65,11 @@ pub struct Leader {
     /// The id allocator.
     pub ids: Ids,
     /// Converts log indexes to the positions that sessions see.
-    pub moments: Moments,
+    pub moments: LogPositions,
     /// The configured wanted and minimum copies.
     pub copies: (Option<u32>, Option<u32>),
     /// The heartbeat timeouts of minions.
-    pub patience: Patience,
+    pub patience: LivenessTimeouts,
     /// The master's disk.
     pub disk: Arc<dyn Disk>,
     /// Counters.
@@ -178,9 +180,9 @@ impl Leader {
     }
 
     /// Sends the current roster to all sessions.
-    pub fn tell_roster(&self) {
+    pub fn broadcast_roster(&self) {
         let entries = self.roster.lock().entries();
-        self.session_table.lock().tell_all(&Event::Roster(entries));
+        self.session_table.lock().broadcast(&Event::Roster(entries));
     }
 
     /// Waits until all applied entries are synced. After an error the caller must issue no orders.

@@ -37,11 +37,11 @@ struct Waiting {
 }
 
 /// A proposed act that is queued or already logged.
-pub struct OnItsWay {
+pub struct Proposal {
     outcome: oneshot::Receiver<Proposed>,
 }
 
-impl OnItsWay {
+impl Proposal {
     /// Waits for the outcome without a deadline, because guards must be held while the act may
     /// still be applied. An error means that the log and this leader have stopped, and the outcome
     /// is unknown.
@@ -108,13 +108,13 @@ impl Proposer {
     }
 
     /// Queues an act for the log. After an error the act will never be applied.
-    pub async fn submit(&self, act: Act) -> Result<OnItsWay, FsError> {
+    pub async fn submit(&self, act: Act) -> Result<Proposal, FsError> {
         let (answer, outcome) = oneshot::channel();
         let place = timeout(ANSWER_TIMEOUT, self.waiting.reserve()).await;
         let place = place.map_err(|_| unavailable("the master's log queue is full"))?;
         let place = place.map_err(|_| unavailable("the master is going down"))?;
         place.send(Waiting { act, answer });
-        Ok(OnItsWay { outcome })
+        Ok(Proposal { outcome })
     }
 
     /// Logs and applies an act, and returns its outcome. After a timeout the act may still be

@@ -117,7 +117,7 @@ impl Ticks {
         let stalled = self.awake.stalled(now);
         if !stalled.is_zero() {
             tracing::info!("master stalled for {stalled:?}; all sessions renewed");
-            leader.roster.lock().forgive(stalled, now);
+            leader.roster.lock().discount_stall(stalled, now);
             leader.session_table.lock().renew_all(now);
         }
         let mut failed = Failed::new();
@@ -370,7 +370,7 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
             if let Outcome::Sealed(Some(length)) = outcome {
                 tracing::info!(%block, length, "sealed a block whose writer is gone");
                 // Files may have shrunk, and the sessions that cache their sizes are unknown.
-                leader.session_table.lock().tell_all(&Event::ForgetAll);
+                leader.session_table.lock().broadcast(&Event::ForgetAll);
                 leader.measures.lock().forget_from(block, length);
             }
         }
@@ -420,7 +420,7 @@ fn judge(leader: &Leader, now: Duration) {
     {
         leader.survey.lock().restart();
     }
-    leader.tell_roster();
+    leader.broadcast_roster();
 }
 
 fn sweep_leases(leader: &Leader, now: Duration) {

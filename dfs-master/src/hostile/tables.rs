@@ -112,7 +112,7 @@ pub fn snapshot(bytes: &[u8]) -> Verdict {
     let found = check(&reader.view_tables()).map_err(|damage| damage.to_string())?;
     let audited = audited.map_err(|ended| ended.to_string())?;
     let but_locks = found.iter().filter(|rule| !rule.0.contains("lock"));
-    let overlooked = audited.told.is_empty() && but_locks.count() > 0;
+    let overlooked = audited.listed.is_empty() && but_locks.count() > 0;
     assert!(!overlooked, "{found:?}");
     Ok(())
 }

@@ -13,7 +13,7 @@ pub struct ClaimQueues {
 
 /// A position in a file's wait queue, exclusive once it is first. Released on drop.
 #[derive(Debug)]
-pub struct Turn<'a> {
+pub struct ClaimGuard<'a> {
     claim_queues: &'a ClaimQueues,
     inode: InodeId,
     queue: Option<Arc<Queue<()>>>,
@@ -22,9 +22,9 @@ pub struct Turn<'a> {
 
 impl ClaimQueues {
     /// Waits to be first in a file's queue. Dropping the future leaves the queue.
-    pub async fn next(&self, inode: InodeId) -> Turn<'_> {
+    pub async fn next(&self, inode: InodeId) -> ClaimGuard<'_> {
         let queue = self.queues.lock().entry(inode).or_default().clone();
-        let mut guard = Turn {
+        let mut guard = ClaimGuard {
             claim_queues: self,
             inode,
             queue: Some(Arc::clone(&queue)),
@@ -35,7 +35,7 @@ impl ClaimQueues {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for ClaimGuard<'_> {
     fn drop(&mut self) {
         self.held = None;
         let mut queues = self.claim_queues.queues.lock();

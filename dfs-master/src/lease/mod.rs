@@ -7,7 +7,7 @@ mod moments;
 mod session_table;
 mod table;
 
-pub use claim_queues::{ClaimQueues, Turn};
-pub use moments::Moments;
-pub use session_table::{EventBatch, Heard, LEASE_TERM, SessionTable, TERM, Yet};
-pub use table::{Begun, LEASE_AGE, Leases, Lend, NOBODY, Touched, Writer};
+pub use claim_queues::{ClaimGuard, ClaimQueues};
+pub use moments::LogPositions;
+pub use session_table::{EventBatch, Heard, LEASE_TERM, PendingSessions, SessionTable, TERM};
+pub use table::{Begun, Footprint, LEASE_AGE, Leases, Lend, NO_SESSION, Writer};

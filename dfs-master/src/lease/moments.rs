@@ -10,16 +10,16 @@ use dfs_proto::id::COUNTER_BITS;
 
 /// Converts and checks the log positions of recent epochs. Pure.
 #[derive(Clone, Debug)]
-pub struct Moments {
+pub struct LogPositions {
     /// The epochs in ascending order, each with the log's last index at its start. This leader's is
     /// last.
     epochs: Vec<(u64, u64)>,
 }
 
-impl Moments {
+impl LogPositions {
     /// Creates the mapping for the leader of the last of these epochs.
-    pub fn of(epochs: Vec<(u64, u64)>) -> Moments {
-        Moments { epochs }
+    pub fn of(epochs: Vec<(u64, u64)>) -> LogPositions {
+        LogPositions { epochs }
     }
 
     /// Returns the position of `index`. The index of a cached reply may belong to an earlier epoch.
@@ -54,13 +54,13 @@ mod tests {
 
     #[test]
     fn a_lost_log_tail_is_detected_several_epochs_later() {
-        let first = Moments::of(vec![(1, 0)]);
+        let first = LogPositions::of(vec![(1, 0)]);
         let (kept, lost) = (first.position(90), first.position(91));
         // A power cut left 90 entries. The second leader reached 150, the third 300.
-        let third = Moments::of(vec![(1, 0), (2, 90), (3, 150)]);
+        let third = LogPositions::of(vec![(1, 0), (2, 90), (3, 150)]);
         assert!(third.has(kept, 300));
         assert!(!third.has(lost, 300));
-        let second = Moments::of(vec![(1, 0), (2, 90)]);
+        let second = LogPositions::of(vec![(1, 0), (2, 90)]);
         assert!(third.has(second.position(150), 300));
         assert!(!third.has(second.position(151), 300));
         assert!(third.has(third.position(300), 300));
@@ -71,7 +71,7 @@ mod tests {
             kept,
             "a cached reply retains its position"
         );
-        let forgetful = Moments::of(vec![(2, 90), (3, 150)]);
+        let forgetful = LogPositions::of(vec![(2, 90), (3, 150)]);
         assert!(!forgetful.has(kept, 300));
     }
 
@@ -89,7 +89,7 @@ mod tests {
                 // The epoch's first entry is synced, so a power cut loses nothing before it.
                 log.push((number, 0));
                 let synced = log.len();
-                let now = Moments::of(epochs.clone());
+                let now = LogPositions::of(epochs.clone());
                 for entry in 1..=logged {
                     log.push((number, entry));
                     seen.push((now.position(log.len() as u64), (number, entry)));
@@ -98,7 +98,7 @@ mod tests {
             }
             epochs.push((epochs.len() as u64 + 1, log.len() as u64));
             log.push((epochs.len() as u64, 0));
-            let last = Moments::of(epochs);
+            let last = LogPositions::of(epochs);
             for (upto, entry) in seen {
                 prop_assert_eq!(last.has(upto, log.len() as u64), log.contains(&entry));
             }

@@ -62,7 +62,7 @@ pub struct EventBatch {
 
 /// Counts of inherited sessions that have not finished reconnecting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Yet {
+pub struct PendingSessions {
     /// Sessions that must still commit their writes.
     pub commit: usize,
     /// Sessions that must still invalidate their caches.
@@ -75,7 +75,7 @@ pub struct SessionTable {
     /// Events are numbered from here.
     base: u64,
     /// The counts of pending inherited sessions.
-    yet: watch::Sender<Yet>,
+    yet: watch::Sender<PendingSessions>,
 }
 
 impl SessionTable {
@@ -102,7 +102,7 @@ impl SessionTable {
     }
 
     /// Subscribes to the counts of pending inherited sessions. Ended sessions do not count.
-    pub fn yet(&self) -> watch::Receiver<Yet> {
+    pub fn yet(&self) -> watch::Receiver<PendingSessions> {
         self.yet.subscribe()
     }
 
@@ -161,7 +161,7 @@ impl SessionTable {
 
     fn count(&self) {
         let session_table = || self.session_table.values();
-        let yet = Yet {
+        let yet = PendingSessions {
             commit: session_table()
                 .filter(|session_entry| !session_entry.committed)
                 .count(),
@@ -218,7 +218,7 @@ impl SessionTable {
 
     /// Returns a watch that turns true when the session reports its log position, and closes when
     /// it ends.
-    pub fn acquaintance(&self, session: SessionId) -> Option<watch::Receiver<bool>> {
+    pub fn watch_known(&self, session: SessionId) -> Option<watch::Receiver<bool>> {
         self.session_table
             .get(&session)
             .map(|session_entry| session_entry.known.subscribe())
@@ -291,7 +291,7 @@ impl SessionTable {
     }
 
     /// Queues an event for every session.
-    pub fn tell_all(&mut self, event: &Event) {
+    pub fn broadcast(&mut self, event: &Event) {
         for session_entry in self.session_table.values_mut() {
             session_entry.push(event.clone());
         }
@@ -385,7 +385,7 @@ mod tests {
         session_table.open(SESSION, Duration::ZERO);
         let soon = |n| Event::SealSoon(BlockId(n));
         session_table.send_event(SESSION, soon(1));
-        session_table.tell_all(&soon(2));
+        session_table.broadcast(&soon(2));
         let all = EventBatch {
             last: 2,
             events: vec![soon(1), soon(2)],
@@ -417,7 +417,7 @@ mod tests {
         let mut session_table = SessionTable::of(2);
         let base = 2 << COUNTER_BITS;
         session_table.keep(SESSION, Duration::ZERO);
-        let of = |commit, confirm| Yet { commit, confirm };
+        let of = |commit, confirm| PendingSessions { commit, confirm };
         let mut waiting = session_table.yet();
         assert_eq!(*waiting.borrow_and_update(), of(1, 1));
         for before in [0, 70, 1 << COUNTER_BITS | 9] {

@@ -48,11 +48,11 @@ const HEAT_TIME: Duration = Duration::from_secs(2);
 /// The number of shards; each sweep covers one.
 const SHARDS: usize = 64;
 /// The owner of changes whose reply goes to no session.
-pub const NOBODY: SessionId = SessionId(0);
+pub const NO_SESSION: SessionId = SessionId(0);
 
 /// A change's footprint on one inode.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Touched {
+pub struct Footprint {
     /// The inode.
     pub inode: InodeId,
     /// Whether it is a directory.
@@ -331,12 +331,12 @@ impl Leases {
     }
 
     /// Marks the footprint of a change by `session`, and returns the recalls that it needs.
-    pub fn begin(&mut self, session: SessionId, touched: Vec<Touched>, now: Duration) -> Begun {
+    pub fn begin(&mut self, session: SessionId, touched: Vec<Footprint>, now: Duration) -> Begun {
         let mut marks = Vec::with_capacity(touched.len());
         let mut recalls = Vec::new();
         let mut answers = false;
         let mut writers = Vec::new();
-        for Touched {
+        for Footprint {
             inode,
             directory,
             names,
@@ -396,7 +396,7 @@ impl Leases {
     ///
     /// Returns the recalls for that session. They are not awaited, so it remains a holder.
     pub fn disown(&mut self, begun: &mut Begun) -> Vec<(SessionId, Recall)> {
-        let session = std::mem::replace(&mut begun.session, NOBODY);
+        let session = std::mem::replace(&mut begun.session, NO_SESSION);
         let mut recalls = Vec::new();
         for (inode, generation, _) in &mut begun.marks {
             *generation = None;
@@ -405,9 +405,9 @@ impl Leases {
             };
             let mut changers = held.changers.iter_mut();
             if let Some(ours) = changers.find(|one| **one == session) {
-                *ours = NOBODY;
+                *ours = NO_SESSION;
             }
-            held.last_changer = Some(NOBODY);
+            held.last_changer = Some(NO_SESSION);
             held.generation += 1;
             if held.holds(session) {
                 let writer = held.writer.filter(|writer| writer.session == session);

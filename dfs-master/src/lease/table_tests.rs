@@ -17,8 +17,8 @@ fn name(text: &str) -> Name {
     Name::new(text.as_bytes()).unwrap()
 }
 
-fn file() -> Vec<Touched> {
-    vec![Touched {
+fn file() -> Vec<Footprint> {
+    vec![Footprint {
         inode: FILE,
         directory: false,
         names: Vec::new(),
@@ -30,8 +30,8 @@ fn lent(leases: &mut Leases, session: SessionId, inodes: [InodeId; 1], now: Dura
     leases.grant(session, inodes, None, now) == Lend::Kept
 }
 
-fn entry(text: &str) -> Vec<Touched> {
-    vec![Touched {
+fn entry(text: &str) -> Vec<Footprint> {
+    vec![Footprint {
         inode: DIR,
         directory: true,
         names: vec![name(text)],
@@ -379,7 +379,7 @@ proptest! {
                     }
                 }
                 Step::Begin(session, inode) => {
-                    let touched = vec![Touched {
+                    let touched = vec![Footprint {
                         inode: InodeId(inode),
                         directory: inode == 0,
                         names: Vec::new(),

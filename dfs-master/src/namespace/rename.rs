@@ -167,8 +167,8 @@ fn replace(
             );
             let gone = target.dirent.inode;
             other = Some(match target.row.is_directory() {
-                true => unlink::forget_directory(txn, now, gone, target.row)?,
-                false => unlink::forget_name(txn, now, gone, target.row)?,
+                true => unlink::drop_directory(txn, now, gone, target.row)?,
+                false => unlink::drop_link(txn, now, gone, target.row)?,
             });
         }
         None => {

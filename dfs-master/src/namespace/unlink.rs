@@ -25,7 +25,7 @@ pub fn unlink(
     above.modify(now);
     txn.put(parent, &above);
     Ok(Changed::Removed {
-        attr: forget_name(txn, now, dirent.inode, row)?,
+        attr: drop_link(txn, now, dirent.inode, row)?,
         parent: above.attr(parent),
     })
 }
@@ -50,13 +50,13 @@ pub fn rmdir(
     above.modify(now);
     txn.put(parent, &above);
     Ok(Changed::Removed {
-        attr: forget_directory(txn, now, dirent.inode, row)?,
+        attr: drop_directory(txn, now, dirent.inode, row)?,
         parent: above.attr(parent),
     })
 }
 
 /// Decrements the link count of an inode whose entry was removed. Returns its new attributes.
-pub fn forget_name(
+pub fn drop_link(
     txn: &mut Txn<'_>,
     now: Timestamp,
     inode: InodeId,
@@ -68,7 +68,7 @@ pub fn forget_name(
 }
 
 /// Clears the link count of an empty directory whose entry was removed. Returns its new attributes.
-pub fn forget_directory(
+pub fn drop_directory(
     txn: &mut Txn<'_>,
     now: Timestamp,
     inode: InodeId,

@@ -13,7 +13,7 @@ pub enum Remedy {
     /// Preserve the replica, regardless of the row.
     Spare,
     /// Record this update in the row.
-    Tell(ReplicaNews),
+    Record(ReplicaNews),
     /// Send this order to the minion.
     Order(Task),
     /// Resend the latest punch order, because the replica has missed some.
@@ -56,10 +56,10 @@ pub fn remedy(minion: MinionId, held: &ReplicaState, row: Option<&BlockRow>) -> 
         BlockState::Open if row.counting().count() == 0 => Remedy::Order(Task::Measure),
         BlockState::Open => Remedy::Nothing,
         BlockState::Sealed(length) if held.length < length => match health {
-            ReplicaHealth::Whole => Remedy::Tell(ReplicaNews::Worthless),
+            ReplicaHealth::Whole => Remedy::Record(ReplicaNews::Worthless),
             // This replica is needed if no other one reaches the sealed length.
             _ if !row.is_kept_beside(minion) => Remedy::Order(Task::Seal { length }),
-            ReplicaHealth::Writing => Remedy::Tell(ReplicaNews::Worthless),
+            ReplicaHealth::Writing => Remedy::Record(ReplicaNews::Worthless),
             // The replica is a valid prefix. It serves as a source until there are enough copies,
             // and is removed then.
             ReplicaHealth::Lost => Remedy::Nothing,
@@ -68,13 +68,13 @@ pub fn remedy(minion: MinionId, held: &ReplicaState, row: Option<&BlockRow>) -> 
         BlockState::Sealed(length) if held.length > length => match health {
             // The block was sealed shorter without this replica, whose own seal is final.
             ReplicaHealth::Lost => Remedy::Nothing,
-            _ => Remedy::Tell(ReplicaNews::Worthless),
+            _ => Remedy::Record(ReplicaNews::Worthless),
         },
         BlockState::Sealed(length) => match health {
             // A damaged replica is not punched, because its intact pieces may still be needed.
             ReplicaHealth::Whole if held.punched < row.punched && !held.damaged => Remedy::Punch,
             ReplicaHealth::Whole => Remedy::Nothing,
-            ReplicaHealth::Writing => Remedy::Tell(ReplicaNews::Sealed { length }),
+            ReplicaHealth::Writing => Remedy::Record(ReplicaNews::Sealed { length }),
             ReplicaHealth::Lost if held.damaged => Remedy::Nothing,
             // The replica is back, perhaps from a failed disk. It must be verified before it
             // counts.
@@ -106,10 +106,10 @@ pub fn missing(minion: MinionId, row: &BlockRow) -> Remedy {
     match (row.state, health) {
         (_, None | Some(ReplicaHealth::Lost)) => Remedy::Nothing,
         (BlockState::Open, _) => Remedy::Nothing,
-        (BlockState::Collecting, _) => Remedy::Tell(ReplicaNews::Dropped {
+        (BlockState::Collecting, _) => Remedy::Record(ReplicaNews::Dropped {
             placement: row.placement,
         }),
-        (BlockState::Sealed(_), Some(ReplicaHealth::Whole)) => Remedy::Tell(ReplicaNews::Lost),
+        (BlockState::Sealed(_), Some(ReplicaHealth::Whole)) => Remedy::Record(ReplicaNews::Lost),
         (BlockState::Sealed(length), Some(ReplicaHealth::Writing)) => {
             Remedy::Order(Task::Seal { length })
         }
@@ -160,7 +160,7 @@ mod tests {
         };
         let drop = |placement| Remedy::Order(Task::Drop { placement });
         let seal = Remedy::Order(Task::Seal { length: 100 });
-        let recorded = Remedy::Tell(ReplicaNews::Sealed { length: 100 });
+        let recorded = Remedy::Record(ReplicaNews::Sealed { length: 100 });
         let verified = Remedy::Order(Task::Copy {
             session: SessionId(1),
             length: 100,
@@ -186,7 +186,7 @@ mod tests {
             (
                 held(90, false),
                 Some(kept_beside(Writing)),
-                Remedy::Tell(ReplicaNews::Worthless),
+                Remedy::Record(ReplicaNews::Worthless),
             ),
             (held(90, false), Some(kept_beside(Lost)), Remedy::Nothing),
             // The short replica may be the best one left.
@@ -195,7 +195,7 @@ mod tests {
             (
                 held(90, false),
                 Some(sealed(Whole)),
-                Remedy::Tell(ReplicaNews::Worthless),
+                Remedy::Record(ReplicaNews::Worthless),
             ),
         ];
         for (held, row, expected) in cases {
@@ -223,7 +223,7 @@ mod tests {
         use ReplicaHealth::{Lost, Writing};
         let of = |minion, held, row| remedy(minion, &held, Some(&row));
         let sealed = |health| row(BlockState::Sealed(100), health);
-        let worthless = Remedy::Tell(ReplicaNews::Worthless);
+        let worthless = Remedy::Record(ReplicaNews::Worthless);
         assert_eq!(of(US, held(120, true), sealed(Writing)), worthless);
         assert_eq!(of(US, held(120, true), sealed(Lost)), Remedy::Nothing);
         let open = |health| row(BlockState::Open, health);
@@ -274,14 +274,14 @@ mod tests {
         let sealed = |health| row(BlockState::Sealed(100), health);
         let seal = Remedy::Order(Task::Seal { length: 100 });
         assert_eq!(missing(US, &sealed(Writing)), seal);
-        let lost = Remedy::Tell(ReplicaNews::Lost);
+        let lost = Remedy::Record(ReplicaNews::Lost);
         assert_eq!(missing(US, &sealed(Whole)), lost);
         assert_eq!(missing(US, &sealed(Lost)), Remedy::Nothing);
         assert_eq!(
             missing(US, &row(BlockState::Open, Writing)),
             Remedy::Nothing
         );
-        let dropped = Remedy::Tell(ReplicaNews::Dropped { placement: 3 });
+        let dropped = Remedy::Record(ReplicaNews::Dropped { placement: 3 });
         assert_eq!(missing(US, &row(BlockState::Collecting, Whole)), dropped);
     }
 }

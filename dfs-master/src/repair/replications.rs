@@ -94,7 +94,7 @@ impl Replications {
     }
 
     /// Removes a block from the queue.
-    pub fn unwant(&mut self, block: BlockId) {
+    pub fn dequeue(&mut self, block: BlockId) {
         if let Some(left) = self.wanting.remove(&block) {
             self.queue.remove(&(left, block));
         }
@@ -149,7 +149,7 @@ impl Replications {
             self.rate.made(u64::from(bytes), now);
         }
         // The survey queues the block again if it needs more copies.
-        self.unwant(block);
+        self.dequeue(block);
     }
 
     /// Records a failed copy, and schedules a retry.
@@ -228,7 +228,7 @@ mod tests {
         }
         assert_eq!(next(&replications, at(0)), [4, 2, 1, 3]);
         replications.want(BlockId(3), 1);
-        replications.unwant(BlockId(4));
+        replications.dequeue(BlockId(4));
         assert_eq!(next(&replications, at(0)), [2, 3, 1]);
         replications.begin(BlockId(2), A, at(0));
         assert_eq!(

@@ -11,7 +11,7 @@
 
 use crate::{
     engine::{command::Act, leader::Leader},
-    lease::{LEASE_TERM, NOBODY, Yet},
+    lease::{LEASE_TERM, NO_SESSION, PendingSessions},
     tables::{
         damage::Damage,
         key::{Key, all},
@@ -44,9 +44,9 @@ pub(super) struct Before {
     /// The sessions; empty once all have confirmed or their leases have expired.
     sessions: Vec<SessionId>,
     /// The counts at the time of the snapshot, including the caller's session.
-    count: Yet,
+    count: PendingSessions,
     /// The current counts.
-    waits: watch::Receiver<Yet>,
+    waits: watch::Receiver<PendingSessions>,
     /// The time until the old leases expire.
     left: Duration,
 }
@@ -257,7 +257,7 @@ impl Leader {
 
     /// Waits until no session uses an earlier leader's leases.
     pub(super) async fn everyone_is_confirmed(&self) {
-        self.all_are_confirmed_beside(NOBODY).await;
+        self.all_are_confirmed_beside(NO_SESSION).await;
     }
 
     /// Waits until no other session uses an earlier leader's leases. This session knows its own

@@ -156,7 +156,7 @@ impl Leader {
 
     /// Tries to grant a read lease on a file that the session opens.
     async fn lend_opened(&self, session: SessionId, inode: InodeId) -> Result<bool, FsError> {
-        if !self.keeps_nothing(session) {
+        if !self.has_confirmed(session) {
             return Ok(false);
         }
         self.wait_until_shared_since_before(inode).await?;

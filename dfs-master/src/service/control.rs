@@ -15,7 +15,7 @@ use dfs_proto::{
     block::ReplicaState,
     error::FsError,
     id::{BlockId, MinionId},
-    log::{Keep, Keeping},
+    log::{StandbyReply, StandbyRequest},
     minion::{Finished, Heartbeat, HeartbeatAnswer, Registered, Registration, Report, Task},
     service::Control,
 };
@@ -200,7 +200,7 @@ impl ControlService {
         match remedy {
             Remedy::Nothing => {}
             Remedy::Spare => self.leader.spare(block, minion),
-            Remedy::Tell(what) => news.push((block, minion, what)),
+            Remedy::Record(what) => news.push((block, minion, what)),
             Remedy::Order(task) => {
                 let mut order_queue = self.leader.order_queue.lock();
                 // The minion deletes an unfinished copy itself, and a finished one is compared on
@@ -354,7 +354,7 @@ impl Control for ControlService {
         self.reports.lock().remove(&minion);
         tracing::info!(%minion, host, incarnation, "minion registered");
         leader.survey.lock().restart();
-        leader.tell_roster();
+        leader.broadcast_roster();
         let filesystem = ours;
         Ok(Registered {
             filesystem,
@@ -389,7 +389,7 @@ impl Control for ControlService {
         };
         if heard.ok_or(FsError::UnknownMinion(minion))? {
             tracing::info!(%minion, "minion is back");
-            leader.tell_roster();
+            leader.broadcast_roster();
         }
         let mut news = Vec::new();
         for finished in &finished {
@@ -417,7 +417,7 @@ impl Control for ControlService {
         })
     }
 
-    async fn keep(self, _: Context, keep: Keep) -> Result<Keeping, FsError> {
+    async fn keep(self, _: Context, keep: StandbyRequest) -> Result<StandbyReply, FsError> {
         standby::keep(&self.leader, keep).await
     }
 

@@ -65,12 +65,12 @@ impl MasterService {
     /// Checks that the session is open, and waits until it has reported its log position.
     async fn check(&self, session: SessionId) -> Result<(), FsError> {
         let ended = || FsError::SessionEnded(session);
-        let acquaintance = self.leader.session_table.lock().acquaintance(session);
-        let mut acquaintance = acquaintance.ok_or_else(ended)?;
-        if *acquaintance.borrow() {
+        let watch_known = self.leader.session_table.lock().watch_known(session);
+        let mut watch_known = watch_known.ok_or_else(ended)?;
+        if *watch_known.borrow() {
             return Ok(());
         }
-        let known = acquaintance.wait_for(|known| *known);
+        let known = watch_known.wait_for(|known| *known);
         match tokio::time::timeout(KNOWN_WAIT, known).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ended()),
@@ -306,7 +306,7 @@ impl Master for MasterService {
         let limit = limit.min(ENTRIES_PER_ANSWER_MAX);
         self.check(session).await?;
         let leader = &self.leader;
-        let lends = leader.keeps_nothing(session);
+        let lends = leader.has_confirmed(session);
         // The rounds are bounded: if writers continue, the listing is returned without a lease.
         let mut rounds = 0;
         loop {

@@ -6,7 +6,7 @@
 
 use crate::{
     engine::leader::Leader,
-    lease::{Heard, Lend, Touched, Turn, Writer},
+    lease::{ClaimGuard, Footprint, Heard, Lend, Writer},
     namespace::lookup,
     tables::{
         rows::OpenRow,
@@ -78,7 +78,7 @@ impl Leader {
             // An unconfirmed session may need this reply before it can invalidate, while other
             // sessions wait for that. It therefore waits only for their commits, not for their
             // invalidations.
-            let lends = self.keeps_nothing(session);
+            let lends = self.has_confirmed(session);
             let eased = self.eased.notified();
             tokio::pin!(eased);
             eased.as_mut().enable();
@@ -150,7 +150,7 @@ impl Leader {
         written: &[InodeId],
         heard: u64,
         until: Instant,
-    ) -> Option<Turn<'_>> {
+    ) -> Option<ClaimGuard<'_>> {
         let [inode] = written else {
             return None;
         };
@@ -271,7 +271,7 @@ impl Leader {
     async fn try_claim(&self, session: SessionId, inode: InodeId) -> Result<Logged<View>, FsError> {
         self.everyone_is_confirmed().await;
         self.overtake(session, inode).await?;
-        let touched = Touched {
+        let touched = Footprint {
             inode,
             directory: false,
             names: Vec::new(),

@@ -287,7 +287,7 @@ impl Leader {
     pub(super) async fn recall_all_space(&self) {
         let until = Instant::now() + RETURN_WAIT;
         let mut holders = self.grants.lock().sessions();
-        self.session_table.lock().tell_all(&Event::ReturnSpace);
+        self.session_table.lock().broadcast(&Event::ReturnSpace);
         while !holders.is_empty() && Instant::now() < until {
             sleep(RETURN_POLL).await;
             self.with_grants(|grants| {

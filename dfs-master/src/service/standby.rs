@@ -5,13 +5,14 @@ use crate::{
     engine::leader::Leader,
     folder::Outdated,
     raft::{GroupError, Kinship},
-    standby::Whom,
+    standby::Recipient,
 };
 use dfs_proto::{
     error::FsError,
     id::MinionId,
     log::{
-        BackupPart, Keep, Keeping, Kept, STANDBY_PART_MAX, SnapshotPart, StreamSpot, record::Spot,
+        BackupPart, Kept, STANDBY_PART_MAX, SnapshotPart, StandbyReply, StandbyRequest, StreamSpot,
+        record::Spot,
     },
     payload::Payload,
 };
@@ -29,8 +30,8 @@ fn stopped(error: GroupError) -> FsError {
 }
 
 /// Returns the next part of a minion's standby copy, given its current position.
-pub(super) async fn keep(leader: &Leader, keep: Keep) -> Result<Keeping, FsError> {
-    let Keep {
+pub(super) async fn keep(leader: &Leader, keep: StandbyRequest) -> Result<StandbyReply, FsError> {
+    let StandbyRequest {
         minion,
         incarnation,
         have,
@@ -54,7 +55,7 @@ pub(super) async fn keep(leader: &Leader, keep: Keep) -> Result<Keeping, FsError
         && has_lost_entries(leader, &have)?
     {
         tracing::error!(%minion, "a standby copy is ahead of this master's log: the log was rolled back");
-        leader.outdated.send_replace(Some(Outdated::Forgetful));
+        leader.outdated.send_replace(Some(Outdated::RolledBack));
         return Err(FsError::Unavailable(
             "this master has lost a part of its log".to_owned(),
         ));
@@ -66,11 +67,11 @@ pub(super) async fn keep(leader: &Leader, keep: Keep) -> Result<Keeping, FsError
     };
     leader.standby_progress.notify_waiters();
     if !chosen && have.is_some() && suffice {
-        return Ok(Keeping::Others);
+        return Ok(StandbyReply::Others);
     }
     if !chosen {
         sleep_until(until).await;
-        return Ok(Keeping::Nothing);
+        return Ok(StandbyReply::Nothing);
     }
     let mut synced = leader.group.synced();
     loop {
@@ -80,7 +81,7 @@ pub(super) async fn keep(leader: &Leader, keep: Keep) -> Result<Keeping, FsError
             return Ok(answer);
         }
         if timeout_at(until, synced.changed()).await.is_err() {
-            return Ok(Keeping::Nothing);
+            return Ok(StandbyReply::Nothing);
         }
     }
 }
@@ -97,7 +98,7 @@ async fn next(
     leader: &Leader,
     minion: MinionId,
     have: Option<Kept>,
-) -> Result<Option<Keeping>, FsError> {
+) -> Result<Option<StandbyReply>, FsError> {
     let epoch = leader.ids.epoch();
     let group = &leader.group;
     let usable = match have.filter(|have| have.epoch <= epoch) {
@@ -121,13 +122,13 @@ async fn next(
     let log = group.stretch(from, STANDBY_PART_MAX).await;
     let log = log.map_err(stopped)?;
     // Log and snapshot parts alternate, so that neither starves.
-    let turn = log.is_none() || leader.standbys.lock().take_turn(minion);
+    let turn = log.is_none() || leader.standbys.lock().snapshot_is_next(minion);
     if let Some(have) = have.filter(|_| usable && turn)
         && let Some(part) = snapshot(leader, minion, &have).await?
     {
-        return Ok(Some(Keeping::Snapshot { epoch, part }));
+        return Ok(Some(StandbyReply::Snapshot { epoch, part }));
     }
-    Ok(log.map(|(at, bytes)| Keeping::Log {
+    Ok(log.map(|(at, bytes)| StandbyReply::Log {
         epoch,
         anew,
         at,
@@ -141,7 +142,7 @@ async fn snapshot(
     minion: MinionId,
     have: &Kept,
 ) -> Result<Option<SnapshotPart>, FsError> {
-    let (now, recipient) = (leader.now(), Whom::StandbyMinion(minion));
+    let (now, recipient) = (leader.now(), Recipient::StandbyMinion(minion));
     if let Some(at) = have.arriving
         && let Some(part) = leader.outgoing.part(recipient, at, now).await?
     {
@@ -161,7 +162,7 @@ async fn snapshot(
 /// Returns a part of a backup. The first request starts a backup of the current state.
 pub(super) async fn backup(leader: &Leader, at: Option<StreamSpot>) -> Result<BackupPart, FsError> {
     let begun = match at {
-        Some(at) => (Whom::Backup(at.stream), at),
+        Some(at) => (Recipient::Backup(at.stream), at),
         None => begin_backup(leader).await?,
     };
     let part = leader.outgoing.part(begun.0, begun.1, leader.now()).await?;
@@ -172,7 +173,7 @@ pub(super) async fn backup(leader: &Leader, at: Option<StreamSpot>) -> Result<Ba
     })
 }
 
-async fn begin_backup(leader: &Leader) -> Result<(Whom, StreamSpot), FsError> {
+async fn begin_backup(leader: &Leader) -> Result<(Recipient, StreamSpot), FsError> {
     let upto = leader.reader.applied();
     let until = Instant::now() + CHECKPOINT_TIMEOUT;
     while leader.reader.checkpointed().index < upto {

@@ -11,9 +11,9 @@ use crate::{
     engine::{
         audit::Fix,
         leader::Leader,
-        proposer::{OnItsWay, Proposed},
+        proposer::{Proposal, Proposed},
     },
-    lease::{Begun, Heard, NOBODY, Touched},
+    lease::{Begun, Footprint, Heard, NO_SESSION},
 };
 use dfs_proto::{
     attr::FileKind,
@@ -61,7 +61,7 @@ impl Leader {
         }
         // An inherited session must commit before it can confirm, so its commits do not wait.
         let commits = matches!(change, Change::Commit { .. });
-        if !commits || self.keeps_nothing(session) {
+        if !commits || self.has_confirmed(session) {
             self.all_are_confirmed_beside(session).await;
         }
         let begun = Some(self.begin(session, touched, commits).await);
@@ -91,11 +91,11 @@ impl Leader {
         taken.map_err(|_| {
             FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
         })?;
-        let mut touched: BTreeMap<InodeId, Touched> = BTreeMap::new();
+        let mut touched: BTreeMap<InodeId, Footprint> = BTreeMap::new();
         for (inode, name) in changed().inspect_err(|_| self.give_back(&names))? {
             let kind = self.reader.getattr(inode).map(|found| found.answer.kind);
             let directory = kind == Ok(FileKind::Directory);
-            let one = touched.entry(inode).or_insert_with(|| Touched {
+            let one = touched.entry(inode).or_insert_with(|| Footprint {
                 inode,
                 directory,
                 names: Vec::new(),
@@ -104,7 +104,7 @@ impl Leader {
             one.names.extend(name);
         }
         self.everyone_is_confirmed().await;
-        let begun = self.begin(NOBODY, touched.into_values().collect(), false);
+        let begun = self.begin(NO_SESSION, touched.into_values().collect(), false);
         Ok(PendingChange {
             names,
             begun: Some(begun.await),
@@ -118,7 +118,7 @@ impl Leader {
     pub(super) async fn begin(
         &self,
         session: SessionId,
-        touched: Vec<Touched>,
+        touched: Vec<Footprint>,
         commits: bool,
     ) -> Begun {
         let begun = self.leases.lock().begin(session, touched, self.now());
@@ -158,7 +158,7 @@ impl Leader {
     pub(super) async fn outcome(
         &self,
         touch: &mut PendingChange,
-        change: OnItsWay,
+        change: Proposal,
         gone: &CancellationToken,
     ) -> Proposed {
         let outcome = change.outcome();
@@ -189,7 +189,7 @@ impl Leader {
     }
 
     /// Whether a session caches nothing from earlier epochs.
-    pub(super) fn keeps_nothing(&self, session: SessionId) -> bool {
+    pub(super) fn has_confirmed(&self, session: SessionId) -> bool {
         self.session_table.lock().is_confirmed(session) != Some(false)
     }
 
@@ -239,12 +239,12 @@ impl Leader {
         change: &Change,
         names: &[(InodeId, Name)],
         made: Option<(InodeId, bool)>,
-    ) -> Vec<Touched> {
+    ) -> Vec<Footprint> {
         let mut touched = directories_of(names);
         let content = changes_content(change);
         let mut inode = |inode: InodeId, directory: bool| {
             if !touched.iter().any(|t| t.inode == inode) {
-                touched.push(Touched {
+                touched.push(Footprint {
                     inode,
                     directory,
                     names: Vec::new(),
@@ -308,12 +308,12 @@ impl Leader {
 }
 
 /// Groups changed names by directory.
-fn directories_of(names: &[(InodeId, Name)]) -> Vec<Touched> {
-    let mut touched: Vec<Touched> = Vec::new();
+fn directories_of(names: &[(InodeId, Name)]) -> Vec<Footprint> {
+    let mut touched: Vec<Footprint> = Vec::new();
     for (directory, name) in names {
         match touched.iter_mut().find(|t| t.inode == *directory) {
             Some(known) => known.names.push(name.clone()),
-            None => touched.push(Touched {
+            None => touched.push(Footprint {
                 inode: *directory,
                 directory: true,
                 names: vec![name.clone()],

@@ -2,4 +2,4 @@
 
 mod outgoing;
 
-pub use outgoing::{Outgoing, Whom};
+pub use outgoing::{Outgoing, Recipient};

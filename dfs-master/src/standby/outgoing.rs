@@ -26,7 +26,7 @@ const BACKUPS_MAX: usize = 2;
 
 /// The recipient of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Whom {
+pub enum Recipient {
     /// A standby minion, which has at most one stream.
     StandbyMinion(MinionId),
     /// A backup, identified by its stream number.
@@ -56,7 +56,7 @@ struct Entry {
 /// All outgoing snapshot streams.
 pub struct Outgoing {
     next: Mutex<u64>,
-    all: Mutex<BTreeMap<Whom, Entry>>,
+    all: Mutex<BTreeMap<Recipient, Entry>>,
 }
 
 impl Outgoing {
@@ -78,15 +78,15 @@ impl Outgoing {
         rows: Snapshot,
         oldest: u32,
         now: Duration,
-    ) -> Result<(Whom, StreamSpot), FsError> {
+    ) -> Result<(Recipient, StreamSpot), FsError> {
         let number = {
             let mut next = self.next.lock();
             *next += 1;
             *next
         };
-        let recipient = standby_minion.map_or(Whom::Backup(number), Whom::StandbyMinion);
+        let recipient = standby_minion.map_or(Recipient::Backup(number), Recipient::StandbyMinion);
         let mut all = self.all.lock();
-        let backups = all.keys().filter(|w| matches!(w, Whom::Backup(_)));
+        let backups = all.keys().filter(|w| matches!(w, Recipient::Backup(_)));
         if standby_minion.is_none() && backups.count() >= BACKUPS_MAX {
             let why = "two backups are being written already; try again when one of them is done";
             return Err(FsError::Unavailable(why.to_owned()));
@@ -121,7 +121,7 @@ impl Outgoing {
     /// other offset, or if the stream no longer exists.
     pub async fn part(
         &self,
-        recipient: Whom,
+        recipient: Recipient,
         at: StreamSpot,
         now: Duration,
     ) -> Result<Option<SnapshotPart>, FsError> {

@@ -5,7 +5,7 @@ use crate::store::Drive;
 use dfs_host::disk::is_scarce;
 use dfs_proto::{
     id::FilesystemId,
-    log::{Keeping, Kept, SnapshotPart, StandbyCopy, StandbyFile, record::Spot},
+    log::{Kept, SnapshotPart, StandbyCopy, StandbyFile, StandbyReply, record::Spot},
 };
 use parking_lot::Mutex;
 use std::{io, sync::Arc};
@@ -120,18 +120,18 @@ impl Catalog {
     }
 
     /// Applies a reply from this file system's master.
-    pub(crate) fn take(&self, ours: FilesystemId, answer: Keeping) -> io::Result<Taken> {
+    pub(crate) fn take(&self, ours: FilesystemId, answer: StandbyReply) -> io::Result<Taken> {
         let mut state = self.state.lock();
         state.last_reply = Instant::now();
         match answer {
-            Keeping::Nothing => Ok(Taken::Nothing),
-            Keeping::Others => {
+            StandbyReply::Nothing => Ok(Taken::Nothing),
+            StandbyReply::Others => {
                 if let (Some(_), Some(drive)) = (state.copy.take(), state.drive.take()) {
                     Copy::wipe(&*drive.disk)?;
                 }
                 Ok(Taken::Others)
             }
-            Keeping::Log {
+            StandbyReply::Log {
                 epoch,
                 anew,
                 at,
@@ -149,7 +149,7 @@ impl Catalog {
                 }
                 state.take_log(at, &bytes.0)
             }
-            Keeping::Snapshot { epoch, part } => self.take_part(&mut state, epoch, &part),
+            StandbyReply::Snapshot { epoch, part } => self.take_part(&mut state, epoch, &part),
         }
     }
 
@@ -202,7 +202,7 @@ impl Catalog {
             && !snapshot.is_whole()?
             && let Some(copy) = &mut self.state.lock().copy
         {
-            copy.snapshot_rots(&snapshot);
+            copy.mark_snapshot_corrupt(&snapshot);
         }
         Ok(())
     }

@@ -441,7 +441,7 @@ impl Copy {
     }
 
     /// Records a checksum mismatch, unless the snapshot has been replaced meanwhile.
-    pub(crate) fn snapshot_rots(&mut self, snapshot: &Snapshot) {
+    pub(crate) fn mark_snapshot_corrupt(&mut self, snapshot: &Snapshot) {
         if snapshot.index == self.manifest.snapshot {
             let name = snapshot_name(snapshot.index);
             self.mark_corrupt(format!("{name} does not match its checksum"));

@@ -233,7 +233,7 @@ fn verification_finds_later_corruption() {
             copy.verify_log().expect("the disk works");
             let snapshot = copy.snapshot().expect("the disk works").expect("is there");
             if !snapshot.is_whole().expect("the disk works") {
-                copy.snapshot_rots(&snapshot);
+                copy.mark_snapshot_corrupt(&snapshot);
             }
             copy.kept().is_some()
         };

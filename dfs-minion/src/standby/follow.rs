@@ -9,7 +9,7 @@ use dfs_host::threads;
 use dfs_proto::{
     error::FsError,
     id::{FilesystemId, MinionId},
-    log::{Keep, Keeping},
+    log::{StandbyReply, StandbyRequest},
     service::ControlClient,
     wire::{Address, Pool, within},
 };
@@ -124,7 +124,7 @@ impl Follower {
     async fn poll(&self, master: &Master) -> Result<Taken, ()> {
         let peer = [master.address.clone()];
         let client = self.control.control(&peer).await.map_err(drop)?;
-        let keep = Keep {
+        let keep = StandbyRequest {
             minion: master.minion,
             incarnation: master.incarnation,
             have: on(&self.catalog, |catalog| Ok(catalog.kept())).await?,
@@ -143,7 +143,7 @@ impl Follower {
                 return Err(());
             }
         };
-        if let Keeping::Snapshot { part, .. } = &answer {
+        if let StandbyReply::Snapshot { part, .. } = &answer {
             self.pace.turn(part.bytes.0.len(), Urgency::Now).await;
         }
         let filesystem = master.filesystem;

@@ -154,7 +154,7 @@ pub(crate) struct Block {
     /// The drive that holds the file.
     pub(crate) drive: Arc<Drive>,
     /// Whether this is an incoming copy that is not installed yet.
-    pub(super) coming: AtomicBool,
+    pub(super) incoming: AtomicBool,
     pub(super) state: Mutex<State>,
     /// Notified after each state change that a watcher may wait for, if there are watchers.
     pub(super) moved: Notify,
@@ -181,7 +181,7 @@ impl Block {
         Block {
             id,
             drive,
-            coming: AtomicBool::new(false),
+            incoming: AtomicBool::new(false),
             state: Mutex::new(State {
                 phase,
                 length,
@@ -200,7 +200,7 @@ impl Block {
 
     /// The name of its file.
     pub(crate) fn file_name(&self) -> String {
-        match self.coming.load(Ordering::Relaxed) {
+        match self.incoming.load(Ordering::Relaxed) {
             true => name_of_copy(self.id),
             false => file_name(self.id),
         }
@@ -231,7 +231,7 @@ impl Block {
     }
 
     /// Whether any byte of `[start, end)` is punched.
-    pub(super) fn has_given_up(&self, start: u32, end: u32) -> bool {
+    pub(super) fn is_punched(&self, start: u32, end: u32) -> bool {
         let state = self.state.lock();
         let holes = state.holes.as_ref();
         holes.is_some_and(|holes| holes.overlap(start, end))
@@ -255,7 +255,7 @@ impl Block {
     pub(super) fn end_changing(&self) {
         let mut state = self.state.lock();
         state.changing = false;
-        self.tell(&state);
+        self.wake_watchers(&state);
     }
 
     /// Records the result of recovery. All recovered bytes are durable.
@@ -279,7 +279,7 @@ impl Block {
     }
 
     /// Drops the block if it never accepted an append. Returns whether it is gone.
-    pub(super) fn give_up_unmade(&self) -> bool {
+    pub(super) fn drop_if_unwritten(&self) -> bool {
         let mut state = self.state.lock();
         let unmade = state
             .tail
@@ -287,7 +287,7 @@ impl Block {
             .is_some_and(|tail| tail.accepted == 0 && tail.file.is_none() && !tail.writing);
         if unmade && state.phase == Phase::Open {
             state.phase = Phase::Gone;
-            self.tell(&state);
+            self.wake_watchers(&state);
         }
         state.phase == Phase::Gone
     }
@@ -327,7 +327,7 @@ impl Block {
     }
 
     /// Wakes the watchers. Call after a state change, with the lock still held.
-    pub(super) fn tell(&self, state: &MutexGuard<'_, State>) {
+    pub(super) fn wake_watchers(&self, state: &MutexGuard<'_, State>) {
         if state.watchers > 0 {
             self.moved.notify_waiters();
         }
@@ -360,11 +360,11 @@ impl Drop for Watch<'_> {
 
 /// Exclusive access to the file of a block that accepts no appends. Dropping the block waits for
 /// this guard.
-pub(super) struct Turn(Arc<Block>);
+pub(super) struct FileGuard(Arc<Block>);
 
-impl Turn {
+impl FileGuard {
     /// Acquires the guard for a sealed block.
-    pub(super) async fn of_sealed(block: &Arc<Block>) -> Result<Turn, BlockError> {
+    pub(super) async fn of_sealed(block: &Arc<Block>) -> Result<FileGuard, BlockError> {
         let id = block.id;
         let taken = block.until(|state| match state.phase {
             Phase::Gone => Some(Err(BlockError::NotHere(id))),
@@ -377,11 +377,11 @@ impl Turn {
                 Some(Ok(()))
             }
         });
-        taken.await.map(|()| Turn(Arc::clone(block)))
+        taken.await.map(|()| FileGuard(Arc::clone(block)))
     }
 
     /// Fences the writer and acquires the guard in any phase. Returns `None` if the block is gone.
-    pub(super) async fn of_any(block: &Arc<Block>) -> Option<Turn> {
+    pub(super) async fn of_any(block: &Arc<Block>) -> Option<FileGuard> {
         let taken = block.until(|state| {
             if state.phase == Phase::Open {
                 state.phase = Phase::Closed;
@@ -391,7 +391,7 @@ impl Turn {
             state.changing |= free && !gone;
             (gone || free).then_some(!gone)
         });
-        taken.await.then(|| Turn(Arc::clone(block)))
+        taken.await.then(|| FileGuard(Arc::clone(block)))
     }
 
     /// The guarded block.
@@ -400,7 +400,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for FileGuard {
     fn drop(&mut self) {
         self.0.end_changing();
     }
@@ -417,7 +417,7 @@ fn name_of_copy(block: BlockId) -> String {
 }
 
 /// Whether a file in the block directory is a partial copy left by a crash.
-pub(super) fn is_left_of_copy(name: &str) -> bool {
+pub(super) fn is_partial_copy(name: &str) -> bool {
     name.ends_with(COPY)
 }
 

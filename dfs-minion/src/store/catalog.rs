@@ -35,7 +35,7 @@ pub(crate) struct Store {
     /// The number of times a replica was found damaged.
     pub(super) damages: AtomicU64,
     /// Incoming copies that may still be installed.
-    pub(super) coming: Mutex<HashMap<BlockId, Arc<Block>>>,
+    pub(super) incoming: Mutex<HashMap<BlockId, Arc<Block>>>,
     blocks: RwLock<HashMap<BlockId, Arc<Block>>>,
     refused: Mutex<LruCache<BlockId, ()>>,
     filesystem: OnceLock<FilesystemId>,
@@ -54,7 +54,7 @@ impl Store {
             buffers: Buffers::default(),
             changed: Mutex::new(changed),
             damages: AtomicU64::new(0),
-            coming: Mutex::default(),
+            incoming: Mutex::default(),
             blocks: RwLock::new(blocks.collect()),
             refused: Mutex::new(LruCache::new(REFUSED_MAX)),
             filesystem: OnceLock::new(),
@@ -130,7 +130,7 @@ impl Store {
     }
 
     /// Requeues changes that could not be reported.
-    pub(crate) fn keep_changed(&self, blocks: impl IntoIterator<Item = BlockId>) {
+    pub(crate) fn requeue_changed(&self, blocks: impl IntoIterator<Item = BlockId>) {
         self.changed.lock().extend(blocks);
     }
 
@@ -196,14 +196,14 @@ impl Store {
     }
 
     /// Bars a block from creation, because its writer is fenced or it was dropped.
-    pub(crate) fn never_make(&self, id: BlockId) {
+    pub(crate) fn bar_creation(&self, id: BlockId) {
         self.refused.lock().put(id, ());
     }
 
     /// Removes the entry of a block whose first append never arrived.
     pub(crate) fn forget_unmade(&self, block: &Arc<Block>) {
         let mut blocks = self.blocks.write();
-        if block.give_up_unmade() {
+        if block.drop_if_unwritten() {
             blocks.remove(&block.id);
         }
     }

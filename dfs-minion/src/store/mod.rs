@@ -4,9 +4,9 @@
 
 mod block;
 mod catalog;
-mod coming;
 mod drive;
 mod holes;
+mod incoming;
 mod index;
 mod look;
 mod open;
@@ -24,7 +24,7 @@ pub(crate) use read::READ_BYTES_MAX;
 pub(crate) use write::Accepted;
 
 #[cfg(test)]
-mod coming_tests;
+mod incoming_tests;
 #[cfg(test)]
 mod store_tests;
 #[cfg(test)]

@@ -4,10 +4,10 @@
 //! durable. Recovery is idempotent.
 
 use super::{
-    block::{Block, Phase, Tail, block_of, file_name, is_left_of_copy},
+    block::{Block, Phase, Tail, block_of, file_name, is_partial_copy},
     catalog::Store,
     drive::{BLOCKS, Drive, is_full},
-    holes::{self, Beside},
+    holes::{self, Sidecar},
     recover::{self, Found},
 };
 use dfs_host::{
@@ -78,7 +78,7 @@ fn deduplicate(mut found: Vec<Block>) -> Vec<Block> {
         if rank(other) > rank(kept) {
             std::mem::swap(other, kept);
         }
-        other.remove_second();
+        other.remove_duplicate();
         other.uncount();
         true
     });
@@ -99,7 +99,7 @@ fn rank(block: &Block) -> (bool, bool, u32, Option<Timestamp>) {
 
 fn blocks_of(drive: &Arc<Drive>, filesystem: Option<FilesystemId>) -> io::Result<Vec<Block>> {
     let names: BTreeSet<String> = drive.disk.list(BLOCKS)?.into_iter().collect();
-    for name in names.iter().filter(|name| is_left_of_copy(name)) {
+    for name in names.iter().filter(|name| is_partial_copy(name)) {
         drive.disk.remove(&format!("{BLOCKS}/{name}"))?;
     }
     for block in holes::orphans(&names) {
@@ -143,11 +143,11 @@ fn open_block(
     filesystem: Option<FilesystemId>,
 ) -> io::Result<Option<Block>> {
     let looked = drive.disk.open(&file_name(id)).and_then(|file| {
-        let beside = Beside::look(&*drive.disk, id, names)?;
-        let found = examine(&*file, id, &beside)?;
-        Ok((file, found, beside))
+        let sidecar = Sidecar::look(&*drive.disk, id, names)?;
+        let found = examine(&*file, id, &sidecar)?;
+        Ok((file, found, sidecar))
     });
-    let (file, found, beside) = match looked {
+    let (file, found, sidecar) = match looked {
         Ok(looked) => looked,
         Err(error) if is_scarce(&error) => return Err(error),
         Err(error) => {
@@ -169,16 +169,16 @@ fn open_block(
         );
         return Ok(Some(unreadable(drive, id)));
     }
-    let settled = settle(drive, id, &*file, &found, &beside);
+    let settled = settle(drive, id, &*file, &found, &sidecar);
     Ok(match settled {
-        Ok(true) => Some(recovered(drive, id, file, found, beside)),
+        Ok(true) => Some(recovered(drive, id, file, found, sidecar)),
         Ok(false) => None,
         Err(error) if is_full(&error) => {
             // The remaining steps need free space and run at the next start.
             drive.note_full();
             // Reopen the file, because a sync may have failed on the old handle.
             let file = drive.disk.open(&file_name(id))?;
-            Some(recovered(drive, id, file, found, beside))
+            Some(recovered(drive, id, file, found, sidecar))
         }
         Err(error) => {
             drive.fail(&format!("a block cannot be recovered: {error}"));
@@ -188,8 +188,8 @@ fn open_block(
 }
 
 /// Determines a block's state from its file. The pieces of a sealed block are not read.
-fn examine(file: &dyn DiskFile, id: BlockId, beside: &Beside) -> io::Result<Found> {
-    let rotten = matches!(beside, Beside::Rotten);
+fn examine(file: &dyn DiskFile, id: BlockId, sidecar: &Sidecar) -> io::Result<Found> {
+    let rotten = matches!(sidecar, Sidecar::Rotten);
     if let Some(trailer) = recover::read_trailer(file, id)?
         && let Some(index) = recover::read_index(file, &trailer)?
     {
@@ -206,7 +206,7 @@ fn examine(file: &dyn DiskFile, id: BlockId, beside: &Beside) -> io::Result<Foun
     // disk. Evict them, so that the scan reads the disk.
     file.sync()?;
     file.forget_cached(0, file.len()?);
-    let mut found = recover::scan(file, id, beside.end())?;
+    let mut found = recover::scan(file, id, sidecar.end())?;
     found.damaged |= rotten;
     // A trailer without a valid index means corruption, or power loss during the footer write. All
     // pieces were synced before that write. The master orders the seal again, which repairs both
@@ -224,10 +224,10 @@ fn settle(
     id: BlockId,
     file: &dyn DiskFile,
     found: &Found,
-    beside: &Beside,
+    sidecar: &Sidecar,
 ) -> io::Result<bool> {
     if found.sealed {
-        if let Beside::Begun(list) = beside
+        if let Sidecar::Begun(list) = sidecar
             && !found.damaged
         {
             holes::again(drive, id, file, &found.index, list)?;
@@ -258,10 +258,10 @@ fn recovered(
     id: BlockId,
     file: Arc<dyn DiskFile>,
     found: Found,
-    beside: Beside,
+    sidecar: Sidecar,
 ) -> Block {
     let length = found.index.length();
-    let list = beside.into_list();
+    let list = sidecar.into_list();
     let len = file.len().unwrap_or(found.index.position_end());
     let freed = list
         .as_ref()

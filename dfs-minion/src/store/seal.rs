@@ -30,7 +30,7 @@ impl Store {
     /// Fences a block's writer, waits for pending writes and returns the replica's state. Also bars
     /// an absent block from creation.
     pub(crate) async fn close(&self, id: BlockId) -> Result<Option<ReplicaState>, BlockError> {
-        self.never_make(id);
+        self.bar_creation(id);
         let Some(block) = self.block(id) else {
             return Ok(None);
         };
@@ -47,7 +47,7 @@ impl Store {
         id: BlockId,
         length: u32,
     ) -> Result<ReplicaState, BlockError> {
-        self.never_make(id);
+        self.bar_creation(id);
         let block = self.block(id).ok_or(BlockError::NotHere(id))?;
         let ended = self.end(&block, length).await;
         // A disk failure in the meantime voids the result.
@@ -75,7 +75,7 @@ impl Store {
 
     /// The blocking part of sealing. The block is closed, and no other job writes or syncs it.
     fn finish_seal(&self, block: &Block, seal_plan: SealPlan) -> Result<(), BlockError> {
-        let is_coming = block.coming.load(Ordering::Relaxed);
+        let is_coming = block.incoming.load(Ordering::Relaxed);
         let written = write_footer(block, &seal_plan).and_then(|bytes| {
             if !seal_plan.named && !is_coming {
                 let synced = block.drive.disk.sync_folder(BLOCKS);
@@ -128,7 +128,7 @@ impl Store {
         let mut drives: Vec<Arc<Drive>> = Vec::new();
         let mut dropped = Vec::new();
         for id in ids {
-            self.never_make(*id);
+            self.bar_creation(*id);
             // Abort any copy first, so that it cannot be installed after the drop.
             self.discard_copy(*id).await?;
             while let Some(block) = self.block(*id).filter(|block| block.in_service().is_ok()) {
@@ -245,7 +245,7 @@ impl Block {
         state.synced = length;
         let reach = state.reach();
         let tail = state.tail.take();
-        self.tell(&state);
+        self.wake_watchers(&state);
         drop(state);
         for waiter in tail.into_iter().flat_map(|tail| tail.waiters) {
             let short = BlockError::Short {
@@ -268,7 +268,7 @@ impl Block {
             // Dropping the senders fails the pending syncs.
             tail.waiters.clear();
         }
-        self.tell(&state);
+        self.wake_watchers(&state);
     }
 
     pub(super) async fn begin_drop(&self) {

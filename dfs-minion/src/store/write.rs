@@ -105,7 +105,7 @@ impl Block {
             answer,
         });
         let begin = !std::mem::replace(&mut tail.writing, true);
-        self.tell(&state);
+        self.wake_watchers(&state);
         drop(state);
         if begin {
             let (block, header) = (Arc::clone(self), *header);
@@ -233,7 +233,7 @@ impl Block {
         }
         if writes.is_empty() {
             tail.writing = false;
-            self.tell(&state);
+            self.wake_watchers(&state);
             return None;
         }
         Some(Batch {
@@ -365,7 +365,7 @@ impl Block {
             }
         };
         state.tail = Some(tail);
-        self.tell(&state);
+        self.wake_watchers(&state);
         next
     }
 
@@ -390,7 +390,7 @@ impl Block {
         if unmade {
             state.phase = Phase::Gone;
         }
-        self.tell(&state);
+        self.wake_watchers(&state);
         drop(state);
         for answer in answers {
             answer_with(answer, Err(error.clone()));
@@ -459,7 +459,7 @@ impl Block {
             }
             _ => {
                 tail.syncing = false;
-                self.tell(&state);
+                self.wake_watchers(&state);
                 None
             }
         }
@@ -492,7 +492,7 @@ impl Block {
         };
         tail.syncing = false;
         let waiters = std::mem::take(&mut tail.waiters);
-        self.tell(&state);
+        self.wake_watchers(&state);
         drop(state);
         for waiter in waiters {
             answer_with(waiter.answer, Err(BlockError::DiskFailed(self.id)));

@@ -6,7 +6,7 @@ use dfs_proto::{
     checksum::Crc32c,
     error::{BlockError, FsError},
     id::{BlockId, FilesystemId, InodeId, MinionId, SessionId},
-    log::{Keep, Keeping},
+    log::{StandbyReply, StandbyRequest},
     minion::{Finished, Heartbeat, HeartbeatAnswer, Order, Registered, Registration, Report, Task},
     payload::Payload,
     service::{Append, Appended, Control, MinionClient},
@@ -97,8 +97,8 @@ impl Control for Master {
         Ok(())
     }
 
-    async fn keep(self, _: Context, _: Keep) -> Result<Keeping, FsError> {
-        Ok(Keeping::Others)
+    async fn keep(self, _: Context, _: StandbyRequest) -> Result<StandbyReply, FsError> {
+        Ok(StandbyReply::Others)
     }
 }
 

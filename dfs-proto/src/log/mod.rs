@@ -4,6 +4,6 @@ pub mod record;
 mod standby;
 
 pub use standby::{
-    BackupPart, Keep, Keeping, Kept, STANDBY_PART_MAX, SnapshotPart, StandbyCopy, StandbyFile,
-    StandbyStatus, StreamSpot,
+    BackupPart, Kept, STANDBY_PART_MAX, SnapshotPart, StandbyCopy, StandbyFile, StandbyReply,
+    StandbyRequest, StandbyStatus, StreamSpot,
 };

@@ -49,7 +49,7 @@ pub struct Kept {
 
 /// A minion's request for the next part of its standby copy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Keep {
+pub struct StandbyRequest {
     /// The requesting minion.
     pub minion: MinionId,
     /// The incarnation of its registration.
@@ -73,9 +73,9 @@ pub struct SnapshotPart {
     pub last: bool,
 }
 
-/// The master's reply to a [`Keep`] request.
+/// The master's reply to a [`StandbyRequest`] request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Keeping {
+pub enum StandbyReply {
     /// There is no new data; the minion polls again.
     Nothing,
     /// Other minions hold the standby copies; this minion must delete its own.

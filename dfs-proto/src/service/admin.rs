@@ -8,7 +8,7 @@ use crate::{
     id::{BlockId, FilesystemId, InodeId, MinionId, SessionId},
     log::{BackupPart, StandbyStatus, StreamSpot},
     minion::{DiskState, Liveness},
-    service::check::{BlockRecord, TablesCheck, TablesWish},
+    service::check::{BlockRecord, TablesCheck, TablesCheckRequest},
     session::BadReplica,
     view::{Cookie, Layout, Limits, Listing, Space},
 };
@@ -242,7 +242,7 @@ pub trait Admin {
 
     /// Checks a snapshot of the tables in the background and returns the progress, waiting at most
     /// one second. The check stops after 30 s without a call.
-    async fn check_tables(wish: TablesWish) -> Result<TablesCheck, FsError>;
+    async fn check_tables(wish: TablesCheckRequest) -> Result<TablesCheck, FsError>;
 
     /// Returns a part of a point-in-time backup of all metadata. `None` starts a new backup. Later
     /// calls pass the position after the previous part, or the same position to retry.

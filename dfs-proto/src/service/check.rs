@@ -53,7 +53,7 @@ pub struct BlockRecord {
 
 /// A request to start or poll a table check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct TablesWish {
+pub struct TablesCheckRequest {
     /// The run to poll; `None` starts one, or joins the run in progress.
     pub run: Option<u64>,
     /// Whether to fix repairable faults at the end of the run.

@@ -2,7 +2,7 @@
 
 use crate::{
     error::FsError,
-    log::{Keep, Keeping},
+    log::{StandbyReply, StandbyRequest},
     minion::{Heartbeat, HeartbeatAnswer, Registered, Registration, Report},
 };
 use serde::{Deserialize, Serialize};
@@ -30,5 +30,5 @@ pub trait Control {
 
     /// Returns the log or snapshot bytes that follow the minion's position. Long-polls for at most
     /// 2.5 s.
-    async fn keep(keep: Keep) -> Result<Keeping, FsError>;
+    async fn keep(keep: StandbyRequest) -> Result<StandbyReply, FsError>;
 }

@@ -13,7 +13,7 @@ pub use admin::{
 };
 pub use check::{
     BLOCKS_PER_ANSWER_MAX, BlockRecord, ReplicaRecord, Standing, TableFault, TablesCheck,
-    TablesWish,
+    TablesCheckRequest,
 };
 pub use control::{Control, ControlClient, ControlRequest, ControlResponse};
 pub use master::{Master, MasterClient, MasterRequest, MasterResponse};

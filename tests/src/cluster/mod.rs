@@ -263,7 +263,7 @@ impl Cluster {
     }
 
     /// Waits until a mount has flushed all pending access times to the master.
-    pub fn wait_accesses_told(&self, mount: usize) {
+    pub fn wait_accesses_flushed(&self, mount: usize) {
         // The marker is read last and has the highest inode id, so its access time is flushed last.
         let marker = self.mounts[mount].path().join("read-last");
         fs::create_dir(&marker).expect("made");

@@ -3,8 +3,8 @@
 //! Each message names the location and the remedy. Change a wrong rule here, with the reason,
 //! instead of working around it.
 
-mod floors;
 mod graph;
+mod layers;
 mod source;
 mod words;
 

@@ -26,7 +26,7 @@ fn cut(range: FileRange, write: FileRange) -> Vec<FileRange> {
 
 /// The range being invalidated, and the queued ranges.
 #[derive(Debug)]
-pub(in crate::file) struct Forgetting {
+pub(in crate::file) struct Invalidation {
     now: Option<FileRange>,
     next: Vec<FileRange>,
     /// The cached file state was leased when the recall arrived. State fetched since then may miss
@@ -36,14 +36,14 @@ pub(in crate::file) struct Forgetting {
     yields: bool,
 }
 
-impl Forgetting {
+impl Invalidation {
     /// Queues the whole file for invalidation.
-    pub(super) fn everything(was_leased: bool) -> Forgetting {
+    pub(super) fn everything(was_leased: bool) -> Invalidation {
         let all = FileRange {
             start: 0,
             end: u64::MAX,
         };
-        Forgetting {
+        Invalidation {
             now: None,
             next: vec![all],
             was_leased,
@@ -112,55 +112,58 @@ mod tests {
 
     #[test]
     fn a_read_during_invalidation_proceeds_and_is_invalidated_again() {
-        let mut forgetting = Forgetting::everything(true);
-        assert!(forgetting.admit(range(0, 10)), "not begun yet");
-        assert_eq!(forgetting.next(), Some(range(0, u64::MAX)));
-        assert!(forgetting.admit(range(0, 4096)));
-        assert!(forgetting.admit(range(0, 4096)), "once is enough");
-        assert!(forgetting.admit(range(8192, 12_288)));
-        assert_eq!(forgetting.next(), Some(range(8192, 12_288)));
-        assert!(!forgetting.admit(range(4096, 8192)), "it waits");
-        assert!(forgetting.admit(range(0, 10)), "queued");
-        assert_eq!(forgetting.next(), Some(range(0, 4096)));
-        assert!(!forgetting.admit(range(8192, 8193)), "already invalidated");
-        assert_eq!(forgetting.next(), None);
-        assert!(!forgetting.admit(range(0, 4096)));
+        let mut invalidation = Invalidation::everything(true);
+        assert!(invalidation.admit(range(0, 10)), "not begun yet");
+        assert_eq!(invalidation.next(), Some(range(0, u64::MAX)));
+        assert!(invalidation.admit(range(0, 4096)));
+        assert!(invalidation.admit(range(0, 4096)), "once is enough");
+        assert!(invalidation.admit(range(8192, 12_288)));
+        assert_eq!(invalidation.next(), Some(range(8192, 12_288)));
+        assert!(!invalidation.admit(range(4096, 8192)), "it waits");
+        assert!(invalidation.admit(range(0, 10)), "queued");
+        assert_eq!(invalidation.next(), Some(range(0, 4096)));
+        assert!(
+            !invalidation.admit(range(8192, 8193)),
+            "already invalidated"
+        );
+        assert_eq!(invalidation.next(), None);
+        assert!(!invalidation.admit(range(0, 4096)));
     }
 
     #[test]
     fn invalidation_skips_the_page_held_by_a_pending_write() {
-        let mut forgetting = Forgetting::everything(true);
-        forgetting.next();
+        let mut invalidation = Invalidation::everything(true);
+        invalidation.next();
         let write = range(5000, 5010);
-        assert!(forgetting.skip(write, false), "the rest is not held");
-        assert_eq!(forgetting.next(), Some(range(8192, u64::MAX)));
-        assert_eq!(forgetting.next(), Some(range(0, 4096)));
-        assert!(!forgetting.skip(write, true), "outside the write's page");
-        assert!(forgetting.skip(range(0, 10), true));
-        assert_eq!(forgetting.next(), Some(range(4096, 8192)));
-        assert!(!forgetting.skip(write, false), "held by another request");
-        assert!(forgetting.skip(write, true));
-        assert_eq!(forgetting.next(), None);
+        assert!(invalidation.skip(write, false), "the rest is not held");
+        assert_eq!(invalidation.next(), Some(range(8192, u64::MAX)));
+        assert_eq!(invalidation.next(), Some(range(0, 4096)));
+        assert!(!invalidation.skip(write, true), "outside the write's page");
+        assert!(invalidation.skip(range(0, 10), true));
+        assert_eq!(invalidation.next(), Some(range(4096, 8192)));
+        assert!(!invalidation.skip(write, false), "held by another request");
+        assert!(invalidation.skip(write, true));
+        assert_eq!(invalidation.next(), None);
     }
 
     #[test]
     fn the_page_of_a_pending_write_is_invalidated_separately() {
-        let mut forgetting = Forgetting::everything(true);
-        forgetting.part(range(5000, 5010));
-        forgetting.part(range(5000, 5010));
-        let parts: Vec<_> = std::iter::from_fn(|| forgetting.next()).collect();
+        let mut invalidation = Invalidation::everything(true);
+        invalidation.part(range(5000, 5010));
+        invalidation.part(range(5000, 5010));
+        let parts: Vec<_> = std::iter::from_fn(|| invalidation.next()).collect();
         let wanted = [range(8192, u64::MAX), range(0, 4096), range(4096, 8192)];
         assert_eq!(parts, wanted);
     }
 
     #[test]
     fn a_stalled_invalidation_admits_all_reads() {
-        let mut forgetting = Forgetting::everything(true);
-        forgetting.next();
-        forgetting.next();
-        assert!(!forgetting.admit(range(7, 8)));
-        forgetting.yield_to_all();
-        assert!(forgetting.admit(range(7, 8)));
-        assert_eq!(forgetting.next(), Some(range(7, 8)));
+        let mut invalidation = Invalidation::everything(true);
+        invalidation.next();
+        invalidation.next();
+        assert!(!invalidation.admit(range(7, 8)));
+        invalidation.yield_to_all();
+        assert!(invalidation.admit(range(7, 8)));
+        assert_eq!(invalidation.next(), Some(range(7, 8)));
     }
 }

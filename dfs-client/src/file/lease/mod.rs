@@ -7,7 +7,7 @@ mod recall;
 mod space;
 mod waiting;
 
-pub(super) use forget::Forgetting;
+pub(super) use forget::Invalidation;
 pub(super) use held::Write;
 pub(crate) use recall::COMMIT_MAX;
 pub use waiting::Waiting;

@@ -1,7 +1,7 @@
 //! Handles a file's lease recall: commits writes and invalidates the kernel's pages before
 //! acknowledging.
 
-use super::Forgetting;
+use super::Invalidation;
 use crate::file::{File, state::State};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
@@ -29,10 +29,10 @@ impl File {
         // The pages of a closed file are unused until the next open, which validates them.
         if bytes && state.handles > 0 {
             // This may be called twice for one recall.
-            let everything = || Forgetting::everything(leased);
-            state.forgetting.get_or_insert_with(everything);
+            let everything = || Invalidation::everything(leased);
+            state.invalidation.get_or_insert_with(everything);
         }
-        state.forgetting.is_some()
+        state.invalidation.is_some()
     }
 
     /// Completes a recall: commits all writes, and invalidates the kernel's pages if `begin_recall`
@@ -53,7 +53,7 @@ impl File {
         state.given_up = state.given_up.max(lease.unwrap_or(0));
         state.claimed &= state.granted > state.given_up && lease.is_some();
         state.sharing = false;
-        state.forgetting = None;
+        state.invalidation = None;
         state.moved |= changes;
         drop(state);
         self.progress.notify_waiters();
@@ -79,14 +79,19 @@ impl File {
     }
 
     async fn forget_bytes(&self) {
-        if self.state.lock().forgetting.is_none() {
+        if self.state.lock().invalidation.is_none() {
             return;
         }
         self.core.cache_holder.settle(self.inode).await;
         self.state.lock().part_waiting();
         let since = Instant::now();
         loop {
-            let range = self.state.lock().forgetting.as_mut().map(Forgetting::next);
+            let range = self
+                .state
+                .lock()
+                .invalidation
+                .as_mut()
+                .map(Invalidation::next);
             let Some(Some(range)) = range else {
                 return;
             };
@@ -112,21 +117,21 @@ impl File {
 impl State {
     /// Isolates the pages that pending writes may hold.
     fn part_waiting(&mut self) {
-        let part = |all: &mut Forgetting| self.waiting.iter().for_each(|w| all.part(w.range));
-        self.forgetting.iter_mut().for_each(part);
+        let part = |all: &mut Invalidation| self.waiting.iter().for_each(|w| all.part(w.range));
+        self.invalidation.iter_mut().for_each(part);
     }
 
     /// Works around a pending write that may be stalling the invalidation; returns whether that
     /// helps.
     fn skip_waiting(&mut self) -> bool {
         let mut writes = self.waiting.iter();
-        let forgetting = self.forgetting.as_mut();
-        forgetting.is_some_and(|all| writes.any(|w| all.skip(w.range, !w.read)))
+        let invalidation = self.invalidation.as_mut();
+        invalidation.is_some_and(|all| writes.any(|w| all.skip(w.range, !w.read)))
     }
 
     fn answer_all(&mut self) {
-        if let Some(forgetting) = &mut self.forgetting {
-            forgetting.yield_to_all();
+        if let Some(invalidation) = &mut self.invalidation {
+            invalidation.yield_to_all();
         }
     }
 }

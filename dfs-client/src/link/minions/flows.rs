@@ -17,7 +17,7 @@ pub(super) struct Flows {
 }
 
 /// A guard that counts bytes as in flight.
-pub(crate) struct UnderWay<'a> {
+pub(crate) struct Transfer<'a> {
     flow: &'a Mutex<Flow>,
     eased: &'a Notify,
     clock: &'a dyn Clock,
@@ -25,14 +25,14 @@ pub(crate) struct UnderWay<'a> {
     arrived: bool,
 }
 
-impl UnderWay<'_> {
+impl Transfer<'_> {
     /// Marks the transfer as completed. A plain drop counts it as abandoned.
     pub(crate) fn have_arrived(mut self) {
         self.arrived = true;
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for Transfer<'_> {
     fn drop(&mut self) {
         let now = self.clock.monotonic();
         self.flow.lock().end(self.bytes, self.arrived, now);
@@ -42,7 +42,7 @@ impl Drop for UnderWay<'_> {
 
 impl Minions {
     /// Waits until flow control allows sending `bytes`.
-    pub(crate) async fn send_soon(&self, bytes: u32) -> UnderWay<'_> {
+    pub(crate) async fn send_soon(&self, bytes: u32) -> Transfer<'_> {
         loop {
             let eased = self.flows.eased.notified();
             tokio::pin!(eased);
@@ -56,14 +56,14 @@ impl Minions {
     }
 
     /// Registers a fetch of `bytes` without waiting.
-    pub(super) fn fetching(&self, bytes: u32) -> UnderWay<'_> {
+    pub(super) fn fetching(&self, bytes: u32) -> Transfer<'_> {
         let now = self.clock.monotonic();
         self.flows.inbound.lock().begin(bytes, now);
         self.under_way(&self.flows.inbound, bytes)
     }
 
-    fn under_way<'a>(&'a self, flow: &'a Mutex<Flow>, bytes: u32) -> UnderWay<'a> {
-        UnderWay {
+    fn under_way<'a>(&'a self, flow: &'a Mutex<Flow>, bytes: u32) -> Transfer<'a> {
+        Transfer {
             flow,
             eased: &self.flows.eased,
             clock: &*self.clock,

@@ -191,7 +191,7 @@ fn unsynced(
     let of_others = unsynced
         .iter()
         .any(|extent| blocks[&extent.block].session != session);
-    if of_others || commit::gives_up_synced(txn, inode, row, &unsynced)? {
+    if of_others || commit::replaces_synced(txn, inode, row, &unsynced)? {
         return Err(FsError::SyncFirst(commit::ends_of(&unsynced, &[])));
     }
     Ok(unsynced)

@@ -75,15 +75,15 @@ impl Found {
             let mut replications = leader.replications.lock();
             match replica_plan {
                 ReplicaPlan::Copy { left, .. } => replications.want(*block, left),
-                ReplicaPlan::Nothing => replications.unwant(*block),
+                ReplicaPlan::Nothing => replications.dequeue(*block),
                 ReplicaPlan::GiveUp(minion) => {
-                    replications.unwant(*block);
+                    replications.dequeue(*block);
                     if self.give_up.len() < DROPPED_MAX {
                         self.give_up.push((*block, minion, row.placement));
                     }
                 }
                 ReplicaPlan::Remove(minions) => {
-                    replications.unwant(*block);
+                    replications.dequeue(*block);
                     if self.remove.len() < DROPPED_MAX {
                         self.remove.push((*block, minions, row.placement));
                     }
@@ -168,7 +168,7 @@ pub(super) async fn advance(leader: &Leader) -> Result<(), FsError> {
             .as_ref()
             .map(|row| replica_plan(row, wanted, &repair_minions, damaged));
         let (Some(row), Some(ReplicaPlan::Copy { left, to, from })) = (&row, found) else {
-            leader.replications.lock().unwant(block);
+            leader.replications.lock().dequeue(block);
             continue;
         };
         let to = {

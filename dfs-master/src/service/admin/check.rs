@@ -17,7 +17,7 @@ use dfs_proto::{
     id::{BlockId, MinionId},
     service::{
         BLOCKS_PER_ANSWER_MAX, BlockRecord, HELD_PER_ANSWER_MAX, ReplicaRecord, Standing,
-        TablesCheck, TablesWish,
+        TablesCheck, TablesCheckRequest,
     },
     session::BadReplica,
 };
@@ -163,7 +163,10 @@ pub(super) async fn compare(
 }
 
 /// Starts an audit or joins the running one, and returns its progress.
-pub(super) async fn tables(leader: &Arc<Leader>, wish: TablesWish) -> Result<TablesCheck, FsError> {
+pub(super) async fn tables(
+    leader: &Arc<Leader>,
+    wish: TablesCheckRequest,
+) -> Result<TablesCheck, FsError> {
     let run = match wish.run {
         Some(number) => leader.checks.get(number).ok_or_else(|| {
             FsError::Invalid(format!("check {number} is over: another one began since"))
@@ -182,7 +185,7 @@ pub(super) async fn tables(leader: &Arc<Leader>, wish: TablesWish) -> Result<Tab
     asked.map_err(|error| FsError::Unavailable(error.to_string()))
 }
 
-async fn carry_out(leader: Arc<Leader>, run: Arc<Run>, wish: TablesWish) {
+async fn carry_out(leader: Arc<Leader>, run: Arc<Run>, wish: TablesCheckRequest) {
     let fixed = check_and_fix(&leader, &run, wish).await;
     run.end(fixed.map_err(|error| error.to_string()));
 }
@@ -190,7 +193,7 @@ async fn carry_out(leader: Arc<Leader>, run: Arc<Run>, wish: TablesWish) {
 async fn check_and_fix(
     leader: &Arc<Leader>,
     run: &Arc<Run>,
-    wish: TablesWish,
+    wish: TablesCheckRequest,
 ) -> Result<u64, FsError> {
     // Checkpoint twice: the first one may have started before this request.
     for _ in 0..2 {

@@ -50,7 +50,7 @@ pub(super) async fn remove(leader: &Leader, minion: MinionId, lose: bool) -> Res
     leader.roster.lock().remove(minion);
     leader.damaged.lock().retain(|(_, of)| *of != minion);
     leader.survey.lock().restart();
-    leader.tell_roster();
+    leader.broadcast_roster();
     tracing::info!(%minion, "minion was removed");
     Ok(())
 }
@@ -96,7 +96,7 @@ fn may_remove(
 mod tests {
     use super::*;
     use crate::{
-        cluster::Patience,
+        cluster::LivenessTimeouts,
         engine::reader::{BlockRow, BlockState, ReplicaHealth, Wants},
     };
     use dfs_proto::{
@@ -177,7 +177,7 @@ mod tests {
         let said = refusal(remove(&roster, &survey(&roster, &[2, 3]), false));
         assert!(said.contains("stop it"), "{said}");
 
-        let patience = Patience::default();
+        let patience = LivenessTimeouts::default();
         for minion in [2, 3] {
             roster.heartbeat(MinionId(minion), 1, Vec::new(), at(28));
         }

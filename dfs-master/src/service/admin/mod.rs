@@ -18,7 +18,7 @@ use dfs_proto::{
     name::Name,
     service::{
         Admin, BlockRecord, MinionStatus, PolicyStatus, QuotaStatus, RepairProgress, SessionStatus,
-        Status, TablesCheck, TablesWish,
+        Status, TablesCheck, TablesCheckRequest,
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
@@ -328,7 +328,11 @@ impl Admin for AdminService {
         check::compare(&self.leader, minion, held).await
     }
 
-    async fn check_tables(self, _: Context, wish: TablesWish) -> Result<TablesCheck, FsError> {
+    async fn check_tables(
+        self,
+        _: Context,
+        wish: TablesCheckRequest,
+    ) -> Result<TablesCheck, FsError> {
         check::tables(&self.leader, wish).await
     }
 

@@ -7,12 +7,12 @@
 //!
 //! Recovery replays any `.punching` list.
 
-mod beside;
 mod given_up;
 mod punch;
+mod sidecar;
 
-pub(super) use beside::{Beside, begin, forget, orphans};
 pub(super) use punch::{again, freed, of};
+pub(super) use sidecar::{Sidecar, begin, forget, orphans};
 
 #[cfg(test)]
 pub(in crate::store) mod holes_tests;

@@ -1,14 +1,14 @@
 //! Punches holes on the master's order, and replays interrupted punches after a crash.
 
-use super::beside;
+use super::sidecar;
 use crate::{
     format::Holes,
     store::{
-        block::{Block, Turn},
+        block::{Block, FileGuard},
         catalog::{Store, on_drive},
         drive::{Drive, is_full},
         index::Index,
-        read::Unread,
+        read::ReadFailure,
     },
 };
 use dfs_host::disk::{DiskFile, is_scarce};
@@ -29,7 +29,7 @@ impl Store {
     ) -> Result<ReplicaState, BlockError> {
         let block = self.block(id).ok_or(BlockError::NotHere(id))?;
         block.in_service()?;
-        let turn = Turn::of_sealed(&block).await?;
+        let turn = FileGuard::of_sealed(&block).await?;
         let (store, there) = (Arc::clone(self), Arc::clone(&block));
         let job = move || {
             let punched = store.punch_blocking(&there, count, &ranges);
@@ -56,8 +56,8 @@ impl Store {
         };
         let opened = match opened {
             Ok(opened) if !block.is_damaged() => opened,
-            Err(Unread::Scarce(why)) => return Err(BlockError::Unavailable(why)),
-            Ok(_) | Err(Unread::Damaged(_)) => {
+            Err(ReadFailure::Scarce(why)) => return Err(BlockError::Unavailable(why)),
+            Ok(_) | Err(ReadFailure::Damaged(_)) => {
                 let (block, offset) = (block.id, 0);
                 return Err(BlockError::Damaged { block, offset });
             }
@@ -66,7 +66,7 @@ impl Store {
         let mut holes = of(index, count, ranges);
         holes.ranges = union(before.ranges.iter().chain(&holes.ranges).copied());
         let disk = &*block.drive.disk;
-        let made = beside::begin(disk, block.id, &holes).and_then(|()| {
+        let made = sidecar::begin(disk, block.id, &holes).and_then(|()| {
             // Publish the holes to readers before punching. The order count advances only
             // afterwards.
             block.set_holes(Arc::new(Holes {
@@ -74,7 +74,7 @@ impl Store {
                 ..holes.clone()
             }));
             make(&*opened.file, index, &holes)?;
-            beside::end(disk, block.id)
+            sidecar::end(disk, block.id)
         });
         made.map_err(|error| {
             // A handle whose sync failed must not be reused.
@@ -119,7 +119,7 @@ pub(in crate::store) fn again(
     holes: &Holes,
 ) -> io::Result<()> {
     make(file, index, holes)?;
-    beside::end(&*drive.disk, block)
+    sidecar::end(&*drive.disk, block)
 }
 
 /// Punches the holes and syncs the file.

@@ -131,7 +131,7 @@ fn verify_file(
     if !read {
         return Ok(Some(None));
     }
-    let is_hole = |start, end| block.has_given_up(start, end);
+    let is_hole = |start, end| block.is_punched(start, end);
     match pieces::read(&*file, block.id, &index, is_hole)? {
         Pieces::Whole(sum) => Ok(Some(Some(sum))),
         Pieces::Rotten(offset) => {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// A permit from the memory budget, if the read is subject to one.
-pub(crate) type Room = Option<OwnedSemaphorePermit>;
+pub(crate) type MemoryPermit = Option<OwnedSemaphorePermit>;
 
 /// Maximum pooled buffers.
 const POOLED_MAX: usize = 8;
@@ -28,13 +28,13 @@ pub(crate) struct Buffer {
     bytes: Vec<u8>,
     len: usize,
     pool: Buffers,
-    room: Room,
+    room: MemoryPermit,
 }
 
 impl Buffers {
     /// Returns a buffer of `len` bytes with arbitrary content. The buffer holds the permit until
     /// dropped.
-    pub(crate) fn take(&self, len: usize, room: Room) -> Buffer {
+    pub(crate) fn take(&self, len: usize, room: MemoryPermit) -> Buffer {
         let pooled = (len >= POOLED_BYTES_MIN)
             .then(|| self.pooled.lock().pop())
             .flatten();
@@ -64,7 +64,7 @@ impl Buffer {
     }
 
     /// Releases the unused buffer and returns its permit.
-    pub(crate) fn give_back(mut self) -> Room {
+    pub(crate) fn give_back(mut self) -> MemoryPermit {
         self.room.take()
     }
 

@@ -5,4 +5,4 @@ mod pieces;
 
 pub(super) use buffers::Buffers;
 pub(crate) use pieces::READ_BYTES_MAX;
-pub(in crate::store) use pieces::Unread;
+pub(in crate::store) use pieces::ReadFailure;

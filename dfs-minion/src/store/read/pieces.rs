@@ -3,7 +3,7 @@
 //! The pieces that cover a request are contiguous in the file. One read fetches them with their
 //! headers, and the reply shares that buffer. A piece that fails its checksum is never returned.
 
-use super::buffers::Room;
+use super::buffers::MemoryPermit;
 use crate::format::{PIECE_HEADER_BYTES, PieceHeader};
 use crate::store::{
     block::{Block, Phase},
@@ -29,7 +29,7 @@ pub(crate) const READ_BYTES_MAX: u32 = 1 << 20;
 
 /// Why a read failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Unread {
+pub(crate) enum ReadFailure {
     /// The data on disk is corrupt at this payload offset.
     Damaged(u32),
     /// The process is temporarily out of a resource. This implies no disk fault.
@@ -45,7 +45,7 @@ impl Store {
         id: BlockId,
         start: u32,
         end: u32,
-        permit: Room,
+        permit: MemoryPermit,
     ) -> Result<BlockBytes, BlockError> {
         if start >= end || end - start > READ_BYTES_MAX + 2 * PIECE_BYTES_MAX {
             let why =
@@ -55,7 +55,7 @@ impl Store {
         let block = self.block(id).ok_or(BlockError::NotHere(id))?;
         block.in_service()?;
         let length = block.readable(end)?;
-        if block.has_given_up(start, end) {
+        if block.is_punched(start, end) {
             return Err(BlockError::Gone(id));
         }
         let mut permit = permit;
@@ -80,7 +80,7 @@ impl Store {
         };
         let queued = block.drive.threads.submit(job);
         queued.map_err(|_| BlockError::Unavailable("the disk queue is full".into()))?;
-        let read = answered.await.unwrap_or(Err(Unread::Damaged(start)));
+        let read = answered.await.unwrap_or(Err(ReadFailure::Damaged(start)));
         self.classify_read(&block, length, (start, end), read)
     }
 
@@ -102,8 +102,8 @@ impl Store {
         block: &Block,
         start: u32,
         end: u32,
-        permit: Room,
-    ) -> Result<BlockBytes, Unread> {
+        permit: MemoryPermit,
+    ) -> Result<BlockBytes, ReadFailure> {
         let place = match self.place(block, start, end) {
             Some(place) => Some(place),
             None => {
@@ -112,7 +112,7 @@ impl Store {
                 span.map(|span| (Arc::clone(&opened.file), span))
             }
         };
-        let (file, span) = place.ok_or(Unread::Damaged(start))?;
+        let (file, span) = place.ok_or(ReadFailure::Damaged(start))?;
         let mut buffer = self.buffers.take(span.file_bytes, permit);
         let got = file.read_at(buffer.bytes(), span.position);
         self.fetched(got, buffer.freeze(), block, span)
@@ -125,22 +125,22 @@ impl Store {
         bytes: Bytes,
         block: &Block,
         span: Span,
-    ) -> Result<BlockBytes, Unread> {
+    ) -> Result<BlockBytes, ReadFailure> {
         let got = got.map_err(|error| self.unread(block, &error, span.start))?;
         unpack(block.id, span, &bytes.slice(..got))
     }
 
     /// Records and classifies a read error.
-    fn unread(&self, block: &Block, error: &io::Error, at: u32) -> Unread {
+    fn unread(&self, block: &Block, error: &io::Error, at: u32) -> ReadFailure {
         self.note_failed_read(block, error);
         match is_scarce(error) {
-            true => Unread::Scarce(error.to_string()),
-            false => Unread::Damaged(at),
+            true => ReadFailure::Scarce(error.to_string()),
+            false => ReadFailure::Damaged(at),
         }
     }
 
     /// Opens the file of a sealed block and reads its index. Blocking.
-    pub(in crate::store) fn open_sealed(&self, block: &Block) -> Result<Arc<Opened>, Unread> {
+    pub(in crate::store) fn open_sealed(&self, block: &Block) -> Result<Arc<Opened>, ReadFailure> {
         let tried = (|| {
             let file = block.drive.disk.open(&block.file_name())?;
             let trailer = recover::read_trailer(&*file, block.id)?;
@@ -179,15 +179,15 @@ impl Store {
         block: &Block,
         length: u32,
         (start, end): (u32, u32),
-        read: Result<BlockBytes, Unread>,
+        read: Result<BlockBytes, ReadFailure>,
     ) -> Result<BlockBytes, BlockError> {
         read.or_else(|unread| {
             block.in_service()?;
             let offset = match unread {
-                Unread::Damaged(offset) => offset,
-                Unread::Scarce(why) => return Err(BlockError::Unavailable(why)),
+                ReadFailure::Damaged(offset) => offset,
+                ReadFailure::Scarce(why) => return Err(BlockError::Unavailable(why)),
             };
-            if block.has_given_up(start, end) {
+            if block.is_punched(start, end) {
                 return Err(BlockError::Gone(block.id));
             }
             if block.readable(start + 1)? < length {
@@ -242,11 +242,11 @@ impl Block {
 }
 
 /// Splits a span's bytes into pieces and verifies them.
-pub(crate) fn unpack(block: BlockId, span: Span, bytes: &Bytes) -> Result<BlockBytes, Unread> {
+pub(crate) fn unpack(block: BlockId, span: Span, bytes: &Bytes) -> Result<BlockBytes, ReadFailure> {
     let (mut pieces, mut payloads): (Vec<Piece>, Vec<Bytes>) = (Vec::new(), Vec::new());
     let (mut at, mut next) = (0, span.start);
     while next < span.end {
-        let damaged = Unread::Damaged(next);
+        let damaged = ReadFailure::Damaged(next);
         let Some(header) = bytes
             .get(at..)
             .and_then(|rest| PieceHeader::decode(block, rest))
@@ -267,7 +267,7 @@ pub(crate) fn unpack(block: BlockId, span: Span, bytes: &Bytes) -> Result<BlockB
         payloads.push(payload);
     }
     if next != span.end {
-        return Err(Unread::Damaged(span.start));
+        return Err(ReadFailure::Damaged(span.start));
     }
     Ok(BlockBytes {
         pieces,

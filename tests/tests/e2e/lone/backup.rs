@@ -57,7 +57,7 @@ fn a_backup_is_written_under_load_and_restored() {
         assert!(written.status.success(), "{}", written.output);
         println!("{}", written.output);
     });
-    refused(&shell::run(&line), "is there already");
+    refused(&shell::run(&line), "already exists");
     let after = folder.join("after");
     fs::write(&after, b"after").expect("is written");
     wait_standbys(&cluster);

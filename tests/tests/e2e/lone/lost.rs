@@ -121,7 +121,7 @@ fn a_lost_master_is_recovered_from_a_minion_under_load() {
         let foreign = format!("--filesystem {:032x}", 5);
         refused(
             &recover(&cluster, &standbys, &foreign, &data),
-            "is of file system",
+            "belongs to file system",
         );
         let recovered = recover(&cluster, &standbys, "", &data);
         assert!(recovered.status.success(), "{}", recovered.output);
@@ -188,7 +188,7 @@ fn restart_replaced_master(cluster: &mut Cluster, lost: &Path, load: &Load) {
         assert_eq!(cluster.master.wait_end(CATCH_UP), Some(1), "it stops");
     }
     let said = fs::read_to_string(cluster.master.log()).expect("reads");
-    assert!(said.contains("of a master that was replaced"), "{said}");
+    assert!(said.contains("a master that was replaced"), "{said}");
     assert!(data.join("replaced").exists());
     fs::rename(&data, lost).expect("renames");
     fs::rename(&new, &data).expect("renames");

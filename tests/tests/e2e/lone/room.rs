@@ -10,7 +10,7 @@ use std::fs;
 /// The master continues without a standby copy and reports that. The copies catch up fully once
 /// space is free.
 #[test]
-fn full_standby_minions_block_no_writes_and_catch_up() {
+fn full_standby_minions_block_no_creates_and_catch_up() {
     if !is_root() {
         return;
     }
@@ -30,9 +30,9 @@ fn full_standby_minions_block_no_writes_and_catch_up() {
     let folder = cluster.path().join("folder");
     fs::create_dir(&folder).expect("is made");
     let write = |number: usize| {
-        // Small enough to be stored inline on the master.
+        // The master stores a link's target, so it needs no space on the minions.
         let path = folder.join(format!("{number}"));
-        fs::write(path, vec![b'x'; 4000]).expect("is taken");
+        std::os::unix::fs::symlink("x".repeat(4000), path).expect("is created");
     };
     (0..1000).for_each(write);
     wait::until(CATCH_UP, "the status to report the lag", || {

@@ -110,7 +110,7 @@ fn assert_unknown_blocks_expire(cluster: &Cluster, others: &[usize], holds: &[BT
         let status = cluster.status();
         let whats = status.alarms.iter().map(|alarm| alarm.what.as_str());
         whats
-            .filter(|what| what.contains("nothing is known of"))
+            .filter(|what| what.contains("blocks that are unknown"))
             .count()
     };
     wait::until(CATCH_UP, "the alarm", || alarm() == 1);

@@ -81,7 +81,7 @@ fn access_times_reach_the_master_and_explicit_ones_win() {
         assert!(times[n] > *before, "{}", here[n].display());
         assert_eq!(changed(&here[n]), *others, "{}", here[n].display());
     }
-    cluster.wait_accesses_told(0);
+    cluster.wait_accesses_flushed(0);
     let there = ["file", "directory", "link"].map(|name| there.join(name));
     assert_eq!(there.each_ref().map(|path| accessed(path)), times);
     assert_eq!(
@@ -99,7 +99,7 @@ fn access_times_reach_the_master_and_explicit_ones_win() {
         let file = fs::File::open(setter).expect("opens");
         file.set_times(FileTimes::new().set_accessed(old))
             .expect("set");
-        cluster.wait_accesses_told(0);
+        cluster.wait_accesses_flushed(0);
         assert_eq!(accessed(&here[0]), old, "{}", setter.display());
         assert_eq!(accessed(&there[0]), old, "{}", setter.display());
     }

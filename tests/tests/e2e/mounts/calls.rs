@@ -39,7 +39,7 @@ impl Counted {
 
     /// Waits until the mounts have reported their access times, which they do in the background.
     fn settle(&self) {
-        (0..self.paths.len()).for_each(|mount| self.cluster.wait_accesses_told(mount));
+        (0..self.paths.len()).for_each(|mount| self.cluster.wait_accesses_flushed(mount));
         // That wait creates and removes marker files in the root from each mount. The contention
         // may suspend leases on the root for a while.
         for (mount, path) in self.paths.iter().enumerate() {

@@ -74,7 +74,7 @@ fn a_minion_is_drained_stopped_and_removed_under_load() {
     assert_eq!((status.minions.len(), status.copies), (3, 3));
     let why = format!("{} why {}", binary("dfs").display(), paths[0].display());
     let said = shell::ok(&why);
-    assert!(said.contains("nothing is waited for"), "{said}");
+    assert!(said.contains("nothing is blocked"), "{said}");
 
     // A removed minion that returns counts as new. Its blocks are unreferenced and are deleted.
     cluster.start_minion(at);

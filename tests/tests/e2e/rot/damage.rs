@@ -246,17 +246,17 @@ const OF_MINIONS: [Kind; 6] = [
     Kind {
         name: "manifest of a standby copy",
         is: |name| name == "keepsake/manifest",
-        word: "keepsake",
+        word: "standby copy",
     },
     Kind {
         name: "segment of a standby copy",
         is: |name| name.starts_with("keepsake/") && name.ends_with(".seg"),
-        word: "keepsake",
+        word: "standby copy",
     },
     Kind {
         name: "snapshot of a standby copy",
         is: |name| name.starts_with("keepsake/snapshot"),
-        word: "keepsake",
+        word: "standby copy",
     },
 ];
 

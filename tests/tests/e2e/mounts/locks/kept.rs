@@ -59,7 +59,7 @@ fn delegated_locks_exclude_other_owners() {
     lock_unseen(&ours);
     std::thread::scope(|scope| {
         let waits = scope.spawn(|| {
-            kernel::part_descriptors().expect("a table of its own");
+            kernel::unshare_descriptors().expect("a table of its own");
             let same = open(&paths[0]);
             set_and_wait(&same, EXCLUSIVE, 20, 1).map(drop)
         });
@@ -131,7 +131,7 @@ impl Witness {
 
 /// Locks and unlocks random ranges until `stop` is set. Returns the number of locks acquired.
 fn lock_at_random(path: &Path, seed: u64, witness: &Witness, stop: &AtomicBool) -> u64 {
-    kernel::part_descriptors().expect("a table of its own");
+    kernel::unshare_descriptors().expect("a table of its own");
     let mut random = StdRng::seed_from_u64(seed);
     let mut file = open(path);
     let mut locked = 0;

@@ -66,7 +66,7 @@ fn is_refused<T: std::fmt::Debug>(result: io::Result<T>) -> bool {
 fn as_another<T: Send>(body: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
-            kernel::part_descriptors().expect("a table of its own");
+            kernel::unshare_descriptors().expect("a table of its own");
             body()
         });
         thread.join().expect("it does not panic")
@@ -260,7 +260,7 @@ fn a_counter_under_a_lock_loses_no_increment() {
         std::thread::scope(|scope| {
             for path in paths.iter().chain(&paths) {
                 scope.spawn(move || {
-                    kernel::part_descriptors().expect("a table of its own");
+                    kernel::unshare_descriptors().expect("a table of its own");
                     match name {
                         "fcntl" => count(path, times, fcntl),
                         _ => count(path, times, flock),

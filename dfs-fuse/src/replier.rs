@@ -42,13 +42,13 @@ impl AttrReply for ReplyStatx {
 
 /// Sends cacheable replies. Clones share all state.
 #[derive(Debug, Clone)]
-pub(crate) struct Teller {
+pub(crate) struct Replier {
     pub(crate) dfs: Dfs,
     pub(crate) invalidator: Invalidator,
     pub(crate) references: Arc<References>,
 }
 
-impl Teller {
+impl Replier {
     /// Replies with a positive or negative entry. The kernel caches both.
     pub(crate) fn entry(
         &self,
@@ -62,7 +62,7 @@ impl Teller {
     }
 
     /// Answers a lookup from the cache. Returns the unused reply on a miss.
-    pub(crate) fn entry_at_hand(
+    pub(crate) fn try_entry(
         &self,
         reply: ReplyEntry,
         (parent, name): (InodeId, &Name),
@@ -82,7 +82,8 @@ impl Teller {
             self.references.add(attr, Some((parent, name)));
         }
         let named = kept.attr.as_ref().map(|attr| attr.inode);
-        self.invalidator.tells([parent].into_iter().chain(named));
+        self.invalidator
+            .note_reply([parent].into_iter().chain(named));
         let current = kept
             .attr
             .as_ref()
@@ -100,7 +101,7 @@ impl Teller {
     pub(crate) fn found(&self, reply: ReplyEntry, answered: Attr) {
         let cache_grant = self.dfs.cache_grant();
         let (current, left) = cache_grant.attr_or(answered);
-        self.invalidator.tells([current.inode]);
+        self.invalidator.note_reply([current.inode]);
         self.references.add(&current, None);
         let name_for = Duration::ZERO;
         reply.entry_with_ttls(&left, &name_for, &attr::to_kernel(&current), GENERATION);
@@ -115,7 +116,7 @@ impl Teller {
         (handle, flags): (FileHandle, FopenFlags),
     ) {
         let cache_grant = self.dfs.cache_grant();
-        self.invalidator.tells([parent, answered.inode]);
+        self.invalidator.note_reply([parent, answered.inode]);
         let (attr, ttl) = match name {
             Some(name) => {
                 let kept = cache_grant.name_or(parent, name, Some(answered.clone()));
@@ -157,13 +158,13 @@ impl Teller {
     /// Replies with the attributes after a change.
     pub(crate) fn attributes(&self, reply: ReplyAttr, answered: Attr) {
         let cache_grant = self.dfs.cache_grant();
-        self.invalidator.tells([answered.inode]);
+        self.invalidator.note_reply([answered.inode]);
         let (current, left) = cache_grant.attr_or(answered);
         reply.send(&current, left);
     }
 
     /// Answers a getattr from the cache. Returns the unused reply on a miss.
-    pub(crate) fn attributes_at_hand<R: AttrReply>(&self, reply: R, inode: InodeId) -> Option<R> {
+    pub(crate) fn try_attributes<R: AttrReply>(&self, reply: R, inode: InodeId) -> Option<R> {
         let cache_grant = self.dfs.cache_grant();
         match cache_grant.attr(inode) {
             Some((current, left)) => {

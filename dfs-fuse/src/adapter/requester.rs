@@ -19,7 +19,7 @@ const CAP_FSETID: u32 = 4;
 
 /// The requested changes that only the owner may make.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Owners {
+pub(super) struct OwnerChanges {
     pub(super) mode: Option<u16>,
     /// Whether the user or group changes.
     pub(super) owner: bool,
@@ -27,7 +27,7 @@ pub(super) struct Owners {
     pub(super) times: bool,
 }
 
-impl Owners {
+impl OwnerChanges {
     pub(super) fn is_any(&self) -> bool {
         self.mode.is_some() || self.owner || self.times
     }
@@ -35,15 +35,15 @@ impl Owners {
 
 /// The caller of a request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     uid: Option<u32>,
     gid: Option<u32>,
     thread: u32,
 }
 
-impl Asker {
-    pub(super) fn of(request: &Request) -> Asker {
-        Asker {
+impl Requester {
+    pub(super) fn of(request: &Request) -> Requester {
+        Requester {
             uid: request.uid(),
             gid: request.gid(),
             thread: request.pid(),
@@ -55,7 +55,7 @@ impl Asker {
     }
 
     /// Whether the caller may make these changes. Must be called before the reply.
-    pub(super) fn may_change(self, known: &Attr, what: &Owners) -> bool {
+    pub(super) fn may_change(self, known: &Attr, what: &OwnerChanges) -> bool {
         // Kernels before Linux 5.11 clear set-user-id with a setattr on behalf of any writer.
         let takes_only = |mode| mode & !known.mode == 0 && mode | 0o6000 == known.mode | 0o6000;
         let writes = !what.owner && !what.times && what.mode.is_some_and(takes_only);

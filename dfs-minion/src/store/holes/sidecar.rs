@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, io};
 
 /// The state of a block's hole list on disk.
 #[derive(Debug)]
-pub(in crate::store) enum Beside {
+pub(in crate::store) enum Sidecar {
     /// There is no list.
     Nothing,
     /// The holes are punched and durable.
@@ -70,20 +70,20 @@ fn remove(disk: &dyn Disk, name: &str) -> io::Result<()> {
     }
 }
 
-impl Beside {
+impl Sidecar {
     /// Returns the list, if it is readable.
     pub(in crate::store) fn into_list(self) -> Option<Holes> {
         match self {
-            Beside::Made(holes) | Beside::Begun(holes) => Some(holes),
-            Beside::Nothing | Beside::Rotten => None,
+            Sidecar::Made(holes) | Sidecar::Begun(holes) => Some(holes),
+            Sidecar::Nothing | Sidecar::Rotten => None,
         }
     }
 
     /// Returns the block's length and piece count according to the list.
     pub(in crate::store) fn end(&self) -> Option<(u32, u32)> {
         match self {
-            Beside::Made(holes) | Beside::Begun(holes) => Some((holes.length, holes.pieces)),
-            Beside::Nothing | Beside::Rotten => None,
+            Sidecar::Made(holes) | Sidecar::Begun(holes) => Some((holes.length, holes.pieces)),
+            Sidecar::Nothing | Sidecar::Rotten => None,
         }
     }
 
@@ -92,7 +92,7 @@ impl Beside {
         disk: &dyn Disk,
         block: BlockId,
         names: &BTreeSet<String>,
-    ) -> io::Result<Beside> {
+    ) -> io::Result<Sidecar> {
         let there = |name: &str| {
             let within = name.strip_prefix(BLOCKS).and_then(|n| n.strip_prefix('/'));
             within.is_some_and(|name| names.contains(name))
@@ -102,17 +102,17 @@ impl Beside {
             let len = disk.open(&file_name(block))?.len()?;
             let list = read(&*disk.open(&begun)?, block)?;
             if let Some(holes) = list.filter(|holes| matches_file(holes, len)) {
-                return Ok(Beside::Begun(holes));
+                return Ok(Sidecar::Begun(holes));
             }
             // The list is torn or belongs to a copy that was never installed. None of its holes
             // were punched.
             disk.remove(&begun)?;
         }
         if !there(&made) {
-            return Ok(Beside::Nothing);
+            return Ok(Sidecar::Nothing);
         }
         let holes = read(&*disk.open(&made)?, block)?;
-        Ok(holes.map_or(Beside::Rotten, Beside::Made))
+        Ok(holes.map_or(Sidecar::Rotten, Sidecar::Made))
     }
 }
 

@@ -5,7 +5,7 @@
 //! old replica or the new one.
 
 use super::{
-    block::{Block, Phase, Turn, file_name},
+    block::{Block, FileGuard, Phase, file_name},
     catalog::{Store, on_drive},
     drive::{BLOCKS, is_full},
     holes,
@@ -38,8 +38,8 @@ impl Store {
             _ => Arc::clone(self.roomiest(id)?),
         };
         let copy = Arc::new(Block::unmade(id, drive, session));
-        copy.coming.store(true, Ordering::Relaxed);
-        self.coming.lock().insert(id, Arc::clone(&copy));
+        copy.incoming.store(true, Ordering::Relaxed);
+        self.incoming.lock().insert(id, Arc::clone(&copy));
         Ok(copy)
     }
 
@@ -72,13 +72,13 @@ impl Store {
         given_up: GivenUp,
     ) -> Result<(), BlockError> {
         self.end(copy, length).await?;
-        let turn = Turn::of_sealed(copy).await?;
+        let turn = FileGuard::of_sealed(copy).await?;
         // Do not wait for a replica on a failed disk: its I/O may never complete.
         let before = self
             .block(copy.id)
             .filter(|block| block.in_service().is_ok());
         let before = match before {
-            Some(before) => Turn::of_any(&before).await,
+            Some(before) => FileGuard::of_any(&before).await,
             None => None,
         };
         let store = Arc::clone(self);
@@ -88,7 +88,7 @@ impl Store {
 
     /// Aborts the block's copy in progress, if any.
     pub(crate) async fn discard_copy(self: &Arc<Self>, id: BlockId) -> Result<(), BlockError> {
-        let Some(copy) = self.coming.lock().remove(&id) else {
+        let Some(copy) = self.incoming.lock().remove(&id) else {
             return Ok(());
         };
         copy.begin_drop().await;
@@ -99,8 +99,8 @@ impl Store {
     /// Verifies and installs a copy. `before` guards the existing replica, if any.
     fn install(
         &self,
-        copy: &Turn,
-        before: Option<Turn>,
+        copy: &FileGuard,
+        before: Option<FileGuard>,
         given_up: &GivenUp,
     ) -> Result<(), BlockError> {
         let (copy, id) = (copy.block(), copy.block().id);
@@ -125,10 +125,10 @@ impl Store {
         renamed.map_err(|error| {
             // Nothing has changed. Register the copy again, so that `discard_copy` removes its
             // file.
-            self.coming.lock().insert(id, Arc::clone(copy));
+            self.incoming.lock().insert(id, Arc::clone(copy));
             copy.judge(error.into())
         })?;
-        copy.coming.store(false, Ordering::Relaxed);
+        copy.incoming.store(false, Ordering::Relaxed);
         let broken = |error| {
             let why = format!("a copy cannot be installed: {error}");
             copy.drive.fail(&why);
@@ -156,7 +156,7 @@ impl Store {
         if let Some(replaced) = self.put(copy) {
             replaced.retire();
             if !Arc::ptr_eq(&replaced.drive, &copy.drive) {
-                replaced.remove_second();
+                replaced.remove_duplicate();
             }
         }
         // Evict again: a reader may have cached the old file meanwhile.
@@ -168,9 +168,9 @@ impl Store {
     /// Claims a copy for installation, after which it cannot be aborted. Returns false if it
     /// already was.
     fn claim_copy(&self, copy: &Arc<Block>) -> bool {
-        match self.coming.lock().entry(copy.id) {
-            Entry::Occupied(coming) if Arc::ptr_eq(coming.get(), copy) => {
-                coming.remove();
+        match self.incoming.lock().entry(copy.id) {
+            Entry::Occupied(incoming) if Arc::ptr_eq(incoming.get(), copy) => {
+                incoming.remove();
                 true
             }
             _ => false,
@@ -181,7 +181,7 @@ impl Store {
 impl Block {
     /// Removes a duplicate replica that a better one on another disk supersedes. Skips a disk that
     /// is out of service; the next start finds any leftovers.
-    pub(super) fn remove_second(&self) {
+    pub(super) fn remove_duplicate(&self) {
         if self.in_service().is_err() {
             return;
         }
@@ -197,7 +197,7 @@ impl Block {
         let mut state = self.state.lock();
         state.phase = Phase::Gone;
         let tail = state.tail.take();
-        self.tell(&state);
+        self.wake_watchers(&state);
         drop(state);
         drop(tail);
         self.uncount();

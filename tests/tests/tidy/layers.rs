@@ -108,7 +108,7 @@ const LAYERS: &[(&str, Layers)] = &[
         &[
             (0, &["settings", "errno", "attr", "accesses"]),
             (1, &["answer", "handles", "listing", "forget", "root"]),
-            (2, &["reading", "tell"]),
+            (2, &["reading", "replier"]),
             (3, &["adapter"]),
             (4, &["mount"]),
             (5, &["lib", "main", "hostile"]),
