@@ -1,17 +1,17 @@
 //! End-to-end tests of docs/semantics.md and docs/failures.md, on real daemons and real mounts.
 
-mod bad;
 mod crash;
 mod down;
 mod fragmented;
 mod holes;
 mod load;
-mod lone;
+mod misconfigured;
 mod mounts;
 mod names;
 mod pauses;
 mod posix;
 mod programs;
+mod recovery;
 mod repairs;
 mod rights;
 mod rot;

@@ -4,7 +4,7 @@ mod atimes;
 mod bytes;
 mod calls;
 mod coherence;
-mod crowd;
+mod contention;
 mod fenced;
 mod killed;
 mod locks;

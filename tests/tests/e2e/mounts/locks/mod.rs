@@ -3,7 +3,7 @@
 //! The kernel treats a thread with its own descriptor table as a separate lock owner, like a
 //! process.
 
-mod kept;
+mod delegated;
 mod kinds;
 
 use dfs_tests::{

@@ -6,7 +6,7 @@
 //! version throughout.
 
 mod judge;
-mod parted;
+mod partitions;
 mod versions;
 
 use dfs_tests::{

@@ -1,9 +1,9 @@
 //! Tests recovery from the total loss of the single master, using standby copies or a backup.
 
 mod backup;
+mod full_standby;
 mod lost;
-mod room;
-mod set_back;
+mod rollback;
 mod tail;
 
 use dfs_proto::service::Status;

@@ -1,5 +1,5 @@
 //! Tests heavy concurrent namespace changes from several mounts.
 
-mod elsewhere;
+mod isolation;
 mod listing;
 mod storms;
