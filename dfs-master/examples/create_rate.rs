@@ -94,8 +94,8 @@ async fn measure(leader: &Arc<Leader>, transport: &Transport, what: &str, caller
     }
     let counted = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
     let (entries, syncs) = (
-        counted(&leader.metrics.log_entries),
-        counted(&leader.metrics.log_syncs),
+        counted(&leader.host.metrics.log_entries),
+        counted(&leader.host.metrics.log_syncs),
     );
     let (cpu_before, began) = (cpu(), Instant::now());
     let tasks: Vec<_> = sessions
@@ -121,8 +121,8 @@ async fn measure(leader: &Arc<Leader>, transport: &Transport, what: &str, caller
     }
     let (took, used) = (began.elapsed().as_secs_f64(), cpu() - cpu_before);
     let all = (callers * each) as f64;
-    let entries = counted(&leader.metrics.log_entries) - entries;
-    let syncs = counted(&leader.metrics.log_syncs) - syncs;
+    let entries = counted(&leader.host.metrics.log_entries) - entries;
+    let syncs = counted(&leader.host.metrics.log_syncs) - syncs;
     println!(
         "{what:24} {callers:3} callers: {:8.0} ops/s {:7.1} us a call {:6.1} us CPU an op; {:.1} ops an entry, {:.1} entries a sync",
         all / took,
@@ -171,7 +171,7 @@ async fn run(sync: SyncMode) {
         measure(&leader, &transport, &what, 64, 200 * scale).await;
     }
     stop.cancel();
-    leader.group.stop().await.expect("stopped");
+    leader.host.group.stop().await.expect("stopped");
 }
 
 fn main() {

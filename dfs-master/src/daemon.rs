@@ -3,24 +3,19 @@
 //! Tests use the same code to run any number of masters in one process.
 
 use crate::{
-    cluster::{LivenessTimeouts, Standbys},
+    cluster::LivenessTimeouts,
     config::{Settings, TimeoutOrderError},
     engine::{
         apply::{Damage, Machine, Settings as TableSettings, Storage},
         command::{Act, Outcome},
-        ids::Ids,
-        leader::Leader,
+        leader::{Host, Leader, LeaderError},
         proposer::Proposer,
-        space::Reserve,
         ticks,
     },
     folder::{self, FolderError},
-    lease::{Leases, LogPositions, SessionTable},
     metrics::Metrics,
     raft::{Group, GroupError, Opening},
-    repair::OrderQueue,
     service::{AdminService, ControlService, Counted, MasterService},
-    standby::Outgoing,
 };
 use dfs_host::{
     clock::Clock,
@@ -30,21 +25,17 @@ use dfs_host::{
 };
 use dfs_proto::{
     error::FsError,
-    id::{FilesystemId, SessionId},
+    id::FilesystemId,
     service::{Admin as _, Control as _, Master as _},
-    session::Event,
     wire::{
         Accepted, Address, Identity, ListenError, Listener, ServiceKind, answer, channel, serve,
     },
 };
 use rand::{TryRng, rngs::SysRng};
-use std::{os::unix::fs::MetadataExt, sync::Arc, time::Duration};
+use std::{os::unix::fs::MetadataExt, sync::Arc};
 use tarpc::server::{Channel, request_hook::RequestHook};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-
-/// Sessions read per page at startup.
-const PAGE: usize = 1024;
 
 /// Why a master could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -83,6 +74,15 @@ pub enum DaemonError {
          recover it from a standby minion (dfs-master recover)"
     )]
     Stopped(String),
+}
+
+impl From<LeaderError> for DaemonError {
+    fn from(error: LeaderError) -> DaemonError {
+        match error {
+            LeaderError::Tables(error) => DaemonError::Begin(error),
+            LeaderError::Reserve(error) => DaemonError::Io(error),
+        }
+    }
 }
 
 impl DaemonError {
@@ -156,7 +156,7 @@ fn serve_all(
     shutdown: CancellationToken,
 ) -> Running {
     let addresses = listeners.iter().map(|l| l.address().to_string()).collect();
-    let filesystem = leader.filesystem;
+    let filesystem = leader.host.filesystem;
     tokio::spawn(ticks::run(Arc::clone(&leader), shutdown.clone()));
     listen(&leader, listeners, &shutdown);
     let ended = tokio::spawn(async move {
@@ -184,7 +184,7 @@ pub async fn run(
         .unwrap_or_else(|panic| Err(DaemonError::Stopped(panic.to_string())))
 }
 
-fn patience(settings: &Settings) -> LivenessTimeouts {
+fn liveness_timeouts(settings: &Settings) -> LivenessTimeouts {
     LivenessTimeouts {
         heartbeat: settings.beat_every,
         suspect: settings.suspect_after,
@@ -257,8 +257,19 @@ pub async fn lead(
     if !home.made {
         folder::made(&*disk, home)?;
     }
-    let begun = (home.filesystem, epoch, since);
-    let leader = assemble(settings, group, proposer, disk, clock, begun, metrics)?;
+    let host = Host {
+        filesystem: home.filesystem,
+        build: format!("dfs {}", dfs_host::version::get()),
+        clock,
+        disk,
+        group,
+        metrics,
+        copies: (settings.copies, settings.copies_min),
+        timeouts: liveness_timeouts(settings),
+        reserve_bytes: settings.reserve,
+        spare_unknown_for: settings.spare_unknown_for,
+    };
+    let leader = Arc::new(Leader::new(host, proposer, epoch, since)?);
     leader.reserve_inodes().await?;
     Ok(leader)
 }
@@ -329,90 +340,9 @@ fn owner() -> (u32, u32) {
         .unwrap_or((0, 0))
 }
 
-fn assemble(
-    settings: &Settings,
-    group: Arc<Group>,
-    proposer: Proposer,
-    disk: Arc<dyn Disk>,
-    clock: Arc<dyn Clock>,
-    (filesystem, epoch, since): (FilesystemId, u64, Duration),
-    metrics: Arc<Metrics>,
-) -> Result<Arc<Leader>, DaemonError> {
-    let reader = group.reader();
-    let moments = LogPositions::of(reader.epochs()?);
-    let spared_for = settings.spare_unknown_for;
-    let recovered = reader.recovered()?.map(|recovered| (recovered, spared_for));
-    let now = clock.monotonic();
-    let mut reserve = Reserve::open(&*disk, settings.reserve)?;
-    // Each tick retries this.
-    if let Err(error) = reserve.watch(&*disk) {
-        tracing::error!("cannot reserve space for deletes on a full disk: {error}");
-    }
-    let leader = Leader {
-        filesystem,
-        build: format!("dfs {}", dfs_host::version::get()),
-        clock,
-        group,
-        proposer,
-        ids: Ids::of(epoch, reader.reserved_inodes()?),
-        reader,
-        moments,
-        copies: (settings.copies, settings.copies_min),
-        patience: patience(settings),
-        disk,
-        metrics,
-        since,
-        roster: Default::default(),
-        session_table: parking_lot::Mutex::new(SessionTable::of(epoch)),
-        leases: parking_lot::Mutex::new(Leases::of(epoch)),
-        eased: Default::default(),
-        claim_queues: Default::default(),
-        wait_queues: Default::default(),
-        order_queue: parking_lot::Mutex::new(OrderQueue::of(epoch)),
-        measures: Default::default(),
-        replications: Default::default(),
-        grants: Default::default(),
-        checks: Default::default(),
-        survey: Default::default(),
-        reserve: parking_lot::Mutex::new(reserve),
-        damaged: Default::default(),
-        punches: Default::default(),
-        compactions: Default::default(),
-        ending: parking_lot::Mutex::default(),
-        standbys: parking_lot::Mutex::new(Standbys::of(now)),
-        outgoing: Outgoing::of(epoch),
-        standby_progress: Default::default(),
-        outdated: tokio::sync::watch::Sender::new(None),
-        recovered,
-        spared: Default::default(),
-        unsettled: Default::default(),
-    };
-    for (minion, row) in leader.reader.minions()? {
-        leader
-            .roster
-            .lock()
-            .register(minion, row.registration, row.incarnation, now);
-        leader.roster.lock().drain(minion, row.drains);
-    }
-    // A new session gets the roster in its grant. An existing one gets it as its first event.
-    let roster = Event::Roster(leader.roster.lock().entries());
-    let mut after = SessionId(0);
-    loop {
-        let page = leader.reader.sessions(after, PAGE)?;
-        let Some((last, _)) = page.last() else { break };
-        after = *last;
-        for (session, _) in page.iter().filter(|(_, row)| !row.ended) {
-            let mut session_table = leader.session_table.lock();
-            session_table.keep(*session, now);
-            session_table.send_event(*session, roster.clone());
-        }
-    }
-    Ok(Arc::new(leader))
-}
-
 /// Serves the three services on these listeners until `shutdown`.
 pub fn listen(leader: &Arc<Leader>, listeners: Vec<Listener>, shutdown: &CancellationToken) {
-    let (filesystem, build) = (Some(leader.filesystem), leader.build.clone());
+    let (filesystem, build) = (Some(leader.host.filesystem), leader.host.build.clone());
     let socket = listeners.iter().find_map(|one| match one.address() {
         Address::Unix(path) => path.to_str().map(str::to_owned),
         Address::Tcp(_) | Address::Memory(_) => None,
@@ -428,7 +358,7 @@ pub fn listen(leader: &Arc<Leader>, listeners: Vec<Listener>, shutdown: &Cancell
         leader: Arc::clone(leader),
     };
     let counted = Counted {
-        metrics: Arc::clone(&leader.metrics),
+        metrics: Arc::clone(&leader.host.metrics),
     };
     let control = ControlService::of(Arc::clone(leader));
     let admin = AdminService {
@@ -462,9 +392,9 @@ pub fn listen(leader: &Arc<Leader>, listeners: Vec<Listener>, shutdown: &Cancell
 
 /// Stops the master on shutdown, on a log failure, or when its data folder proves outdated.
 async fn wait_and_stop(leader: &Leader, shutdown: &CancellationToken) -> Result<(), DaemonError> {
-    let mut failure = leader.group.failure();
+    let mut failure = leader.host.group.failure();
     let failed = failure.wait_for(Option::is_some);
-    let mut outdated = leader.outdated.subscribe();
+    let mut outdated = leader.standby.outdated.subscribe();
     let outdated = outdated.wait_for(Option::is_some);
     let mut ends = None;
     let why = tokio::select! {
@@ -479,14 +409,14 @@ async fn wait_and_stop(leader: &Leader, shutdown: &CancellationToken) -> Result<
     shutdown.cancel();
     leader.checks.stop();
     if let Some(how) = ends {
-        folder::end(&*leader.disk, how)?;
-        leader.group.stop().await?;
+        folder::end(&*leader.host.disk, how)?;
+        leader.host.group.stop().await?;
         return Err(FolderError::from(how).into());
     }
     if let Some(why) = why {
         return Err(DaemonError::Stopped(why));
     }
     tracing::info!("stopping");
-    leader.group.stop().await?;
+    leader.host.group.stop().await?;
     Ok(())
 }

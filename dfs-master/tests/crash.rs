@@ -165,7 +165,7 @@ impl Client {
                 self.synced = self.acknowledged.len();
             }
             if rng.random_bool(0.05) {
-                let _ = service.leader.group.checkpoint().await;
+                let _ = service.leader.host.group.checkpoint().await;
             }
             self.names += 1;
             let name = format!("f{}", self.names);
@@ -210,7 +210,7 @@ async fn life(
         .expect("the power fails");
     assert!(matches!(ended, Err(FsError::Unavailable(_))), "{ended:?}");
     stop.cancel();
-    let failed = leader.group.failure().borrow().clone();
+    let failed = leader.host.group.failure().borrow().clone();
     assert!(failed.is_some(), "a log that cannot write stops");
 }
 

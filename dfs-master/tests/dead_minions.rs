@@ -227,7 +227,7 @@ async fn replicas_on_live_minions_survive_a_master_restart() {
     }
     let ids: Vec<MinionId> = minions.iter().map(|one| one.minion).collect();
     replicated(&control.leader, &ids).await;
-    let stopped = control.leader.group.stop().await;
+    let stopped = control.leader.host.group.stop().await;
     stopped.expect("stopped");
     drop(control);
 

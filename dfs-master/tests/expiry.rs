@@ -136,7 +136,7 @@ async fn a_session_expires_without_renewal_but_not_by_a_master_stall() {
         .expect("a master stall expires no session");
     for _ in 0..31 {
         world.clock.advance(Duration::from_secs(1));
-        assert!(leader.session_table.lock().renew(lively, leader.now()));
+        assert!(leader.sessions.table.lock().renew(lively, leader.now()));
         assert_eq!(ticks.tick(&leader).await, Failed::new());
     }
     let fenced = change(&service, silent, 2, make("b")).await;
@@ -158,7 +158,7 @@ async fn a_session_without_a_session_entry_ends() {
         open.map(|(session, _)| session).collect::<Vec<_>>()
     };
     // Simulate a caller that disconnects before the session's end is logged.
-    leader.session_table.lock().end(broken);
+    leader.sessions.table.lock().end(broken);
     let mut ticks = Ticks::default();
     for second in 0..=32 {
         assert_eq!(ticks.tick(&leader).await, Failed::new());
@@ -166,7 +166,7 @@ async fn a_session_without_a_session_entry_ends() {
         let ended = second > 30;
         assert_eq!(open_sessions().contains(&broken), !ended, "{second}");
         world.clock.advance(Duration::from_secs(1));
-        assert!(leader.session_table.lock().renew(lively, leader.now()));
+        assert!(leader.sessions.table.lock().renew(lively, leader.now()));
     }
     assert_eq!(open_sessions(), [lively]);
 }
@@ -245,12 +245,12 @@ async fn a_checkpoint_purges_the_log_and_survives_a_restart() {
     assert!(segments() >= 3, "{} segments", segments());
     let purged = async {
         while segments() > 1 {
-            leader.group.checkpoint().await.expect("begun");
+            leader.host.group.checkpoint().await.expect("begun");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(SOON, purged).await.expect("purged");
-    leader.group.stop().await.expect("stopped");
+    leader.host.group.stop().await.expect("stopped");
     drop((leader, service));
     world.disk.crash(Crash::PowerAtWorst);
     let leader = world.lead().await;
@@ -272,7 +272,7 @@ async fn a_failed_sync_of_the_log_stops_the_master_and_loses_nothing() {
     change(&service, session, 3, make("b")).await.ok();
     let failed = change(&service, session, 4, Change::Sync).await;
     assert!(matches!(failed, Err(FsError::Unavailable(_))), "{failed:?}");
-    let mut failure = leader.group.failure();
+    let mut failure = leader.host.group.failure();
     let why = failure
         .wait_for(Option::is_some)
         .await
@@ -316,10 +316,10 @@ async fn abandon_stalled_change(
     leader: &Leader,
     asked: impl Future<Output = Logged<Changed>>,
 ) {
-    let before = leader.group.progress().0;
+    let before = leader.host.group.progress().0;
     world.disk.hold_syncs(true);
     let is_in_the_log = async {
-        while leader.group.progress().0 == before {
+        while leader.host.group.progress().0 == before {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -421,7 +421,7 @@ async fn under_a_new_leader(open_file: bool) -> (World, MasterService, SessionId
         };
         change(&service, silent, 2, open).await.expect("opened");
     }
-    let stopped = service.leader.group.stop().await;
+    let stopped = service.leader.host.group.stop().await;
     stopped.expect("stopped");
     drop(service);
     let leader = world.lead().await;
@@ -463,7 +463,7 @@ async fn a_new_leader_delays_files_that_a_silent_session_has_open() {
     let names = asked.readdir(within(SOON), other, InodeId::ROOT, 0, 10, false);
     let names = tokio::time::timeout(SOON, names).await;
     names.expect("without sizes at once").expect("there");
-    let silent = service.leader.session_table.lock().are_unconfirmed();
+    let silent = service.leader.sessions.table.lock().are_unconfirmed();
     service.leader.end_session(silent[0]).await.expect("ended");
     assert_eq!(asking.await, (0, true));
     assert!(listing.await.expect("there").leased);
@@ -503,7 +503,7 @@ const SILENT: Duration = Duration::from_millis(8500);
 const NEARLY: Duration = Duration::from_millis(200);
 
 fn is_open(service: &MasterService, session: SessionId) -> bool {
-    service.leader.session_table.lock().is_open(session)
+    service.leader.sessions.table.lock().is_open(session)
 }
 
 #[tokio::test]
@@ -525,7 +525,7 @@ async fn a_live_writer_has_a_minute_to_commit() {
     let world = World::new();
     let (service, [writer, other], file) = a_writer_and_another(&world).await;
     // The writer acknowledges a backlog of events one by one, and has not reached the recall yet.
-    let send = |_| (service.leader.session_table.lock()).send_event(writer, Event::ForgetAll);
+    let send = |_| (service.leader.sessions.table.lock()).send_event(writer, Event::ForgetAll);
     let before: Vec<u64> = (0..9).filter_map(send).collect();
     let mut asking = Box::pin(size(&service, other, file));
     for (second, number) in (0..).step_by(7).zip(&before) {
@@ -533,8 +533,8 @@ async fn a_live_writer_has_a_minute_to_commit() {
         assert!(is_open(&service, writer), "after {second} s");
         world.clock.advance(Duration::from_secs(7));
         let now = service.leader.now();
-        assert!(service.leader.session_table.lock().renew(writer, now));
-        service.leader.session_table.lock().after(writer, *number);
+        assert!(service.leader.sessions.table.lock().renew(writer, now));
+        service.leader.sessions.table.lock().after(writer, *number);
     }
     assert_eq!(asking.await, (0, true));
     assert!(!is_open(&service, writer), "fenced after a minute");
@@ -572,7 +572,7 @@ async fn continuous_writers_do_not_starve_a_reader() {
     let part = FileRange { start: 0, end: 1 };
     // Events are numbered, so a new event's number counts those sent so far.
     let event_count = |session| {
-        let mut session_table = service.leader.session_table.lock();
+        let mut session_table = service.leader.sessions.table.lock();
         session_table
             .send_event(session, Event::ForgetAll)
             .expect("the session is open")

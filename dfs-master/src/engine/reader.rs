@@ -22,7 +22,7 @@ use crate::{
     engine::command::Position,
     locks::held,
     namespace::{lookup, readdir, xattr},
-    quota::tell,
+    quota::query,
     tables::{
         damage::Damage,
         key::{Key, KeyRange, all},
@@ -410,7 +410,7 @@ impl Reader {
 
     /// The quotas that an inode is counted in, the nearest first.
     pub fn quotas_of(&self, inode: InodeId) -> Result<Vec<(InodeId, QuotaRow)>, FsError> {
-        tell::of(&self.tables.view(), inode)
+        query::of(&self.tables.view(), inode)
     }
 
     /// A page of all quotas.
@@ -419,7 +419,7 @@ impl Reader {
         after: InodeId,
         limit: usize,
     ) -> Result<Vec<(InodeId, QuotaRow)>, FsError> {
-        Ok(tell::page(&self.tables.view(), after, limit)?)
+        Ok(query::page(&self.tables.view(), after, limit)?)
     }
 
     /// Finds one parent and name for each inode, as of the last checkpoint. Blocks while it scans
@@ -474,7 +474,7 @@ impl Reader {
 
     /// Whether `Count` has something to count.
     pub fn is_counting(&self) -> Result<bool, FsError> {
-        Ok(tell::is_counting(&self.tables.view())?)
+        Ok(query::is_counting(&self.tables.view())?)
     }
 
     /// The recent epochs in ascending order, each with the log's last index at its start.

@@ -91,7 +91,7 @@ pub async fn run(leader: Arc<Leader>, shutdown: CancellationToken) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut ticks = Ticks::default();
-    let _watching = ticks.awake.watch(&leader.clock);
+    let _watching = ticks.awake.watch(&leader.host.clock);
     let ticking = async {
         let mut known = Failed::new();
         loop {
@@ -118,7 +118,7 @@ impl Ticks {
         if !stalled.is_zero() {
             tracing::info!("master stalled for {stalled:?}; all sessions renewed");
             leader.roster.lock().discount_stall(stalled, now);
-            leader.session_table.lock().renew_all(now);
+            leader.sessions.table.lock().renew_all(now);
         }
         let mut failed = Failed::new();
         let mut note = |part, done: Result<(), FsError>| {
@@ -135,7 +135,7 @@ impl Ticks {
         let unwatched = self.end_unwatched(leader, now).await;
         note("orphaned session cleanup", unwatched);
         sweep_leases(leader, now);
-        leader.wait_queues.lock().lapse(now);
+        leader.sessions.wait_queues.lock().lapse(now);
         note("block sealing", self.settle(leader).await);
         note("garbage collection", collect_garbage(leader).await);
         note("counting", count(leader).await);
@@ -145,7 +145,7 @@ impl Ticks {
         note("re-replication", replicate::advance(leader).await);
         if now.saturating_sub(self.checkpointed) >= CHECKPOINT_INTERVAL {
             self.checkpointed = now;
-            let done = leader.group.checkpoint().await;
+            let done = leader.host.group.checkpoint().await;
             let done = done.map_err(|error| FsError::Unavailable(error.to_string()));
             note("checkpoint", done);
         }
@@ -156,7 +156,7 @@ impl Ticks {
     fn grace_ends(&mut self, leader: &Leader) {
         let spared = leader.may_be_lost(BlockId(0));
         if std::mem::replace(&mut self.spares, spared) && !spared {
-            let spared = std::mem::take(&mut *leader.spared.lock());
+            let spared = std::mem::take(&mut *leader.replicas.spared.lock());
             if !spared.is_empty() {
                 leader.roster.lock().want_reports();
             }
@@ -184,7 +184,7 @@ impl Ticks {
                 let Some(row) = row.filter(|row| row.session == session) else {
                     continue;
                 };
-                let gone = !leader.session_table.lock().is_open(session)
+                let gone = !leader.sessions.table.lock().is_open(session)
                     && !leader.compactions.lock().is_written(block);
                 if gone && row.state == BlockState::Open {
                     round.found.waiting.push(block);
@@ -244,7 +244,8 @@ impl Ticks {
         for (session, block) in &soon {
             if !self.asked_to_seal.contains(block) {
                 leader
-                    .session_table
+                    .sessions
+                    .table
                     .lock()
                     .send_event(*session, Event::SealSoon(*block));
             }
@@ -253,7 +254,7 @@ impl Ticks {
         leader.ending.lock().retain(|block| !ending.contains(block));
         self.asked_to_seal = soon.into_iter().map(|(_, block)| block).collect();
         found.fenced.dedup();
-        *leader.unsettled.lock() = found;
+        *leader.replicas.unsettled.lock() = found;
     }
 
     /// Ends open sessions that have had no session entry for a term. These remain when a caller
@@ -262,7 +263,7 @@ impl Ticks {
     async fn end_unwatched(&mut self, leader: &Leader, now: Duration) -> Result<(), FsError> {
         let before = std::mem::take(&mut self.unwatched);
         let open = leader.reader.totals()?.sessions;
-        if usize::try_from(open).is_ok_and(|open| open <= leader.session_table.lock().len()) {
+        if usize::try_from(open).is_ok_and(|open| open <= leader.sessions.table.lock().len()) {
             return Ok(());
         }
         let mut after = SessionId(0);
@@ -271,7 +272,7 @@ impl Ticks {
             let Some((last, _)) = page.last() else { break };
             after = *last;
             let open = page.iter().filter(|(_, row)| !row.ended);
-            let session_table = leader.session_table.lock();
+            let session_table = leader.sessions.table.lock();
             let unwatched = open.filter(|(session, _)| !session_table.is_open(*session));
             let since = |session| before.get(session).copied().unwrap_or(now);
             self.unwatched
@@ -313,7 +314,7 @@ fn should_seal_early(leader: &Leader, block: BlockId, row: &BlockRow) -> bool {
         return true;
     }
     let is_damaged = {
-        let damaged = leader.damaged.lock();
+        let damaged = leader.replicas.damaged.lock();
         minions().any(|minion| damaged.contains(&(block, minion)))
     };
     is_damaged || on_shaky_minion(leader, row) || has_other_copies(leader, row)
@@ -370,7 +371,7 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
             if let Outcome::Sealed(Some(length)) = outcome {
                 tracing::info!(%block, length, "sealed a block whose writer is gone");
                 // Files may have shrunk, and the sessions that cache their sizes are unknown.
-                leader.session_table.lock().broadcast(&Event::ForgetAll);
+                leader.sessions.table.lock().broadcast(&Event::ForgetAll);
                 leader.measures.lock().forget_from(block, length);
             }
         }
@@ -381,21 +382,21 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
 /// Chooses the standby minions and retains the log segments that they need.
 fn standbys(leader: &Leader, now: Duration) -> Result<(), FsError> {
     let all = leader.standby_candidates();
-    let synced = leader.group.progress().2;
+    let synced = leader.host.group.progress().2;
     let hold = {
-        let mut standbys = leader.standbys.lock();
+        let mut standbys = leader.standby.minions.lock();
         standbys.note_synced(synced, now);
         standbys.choose(&all, now);
         standbys.hold(now)
     };
-    let full = leader.reserve.lock().read_only();
-    let held = leader.group.hold(if full { u32::MAX } else { hold });
-    leader.outgoing.sweep(now);
+    let full = leader.space.reserve.lock().read_only();
+    let held = leader.host.group.hold(if full { u32::MAX } else { hold });
+    leader.standby.outgoing.sweep(now);
     held.map_err(|error| FsError::Unavailable(error.to_string()))
 }
 
 fn judge(leader: &Leader, now: Duration) {
-    let patience = &leader.patience;
+    let patience = &leader.host.timeouts;
     let changed = leader.roster.lock().judge(patience, now);
     if changed.is_empty() {
         return;
@@ -418,23 +419,24 @@ fn judge(leader: &Leader, now: Duration) {
         .iter()
         .any(|(_, liveness)| *liveness == Liveness::Dead)
     {
-        leader.survey.lock().restart();
+        leader.replicas.survey.lock().restart();
     }
     leader.broadcast_roster();
 }
 
 fn sweep_leases(leader: &Leader, now: Duration) {
     // List the holders first, so that a session that opens meanwhile is not taken for ended.
-    let mut gone = leader.leases.lock().holders_to_sweep();
-    gone.retain(|session| !leader.session_table.lock().is_open(*session));
+    let mut gone = leader.sessions.leases.lock().holders_to_sweep();
+    gone.retain(|session| !leader.sessions.table.lock().is_open(*session));
     leader
+        .sessions
         .leases
         .lock()
         .sweep(now, |session| !gone.contains(&session));
 }
 
 async fn expire(leader: &Leader, now: Duration) -> Result<(), FsError> {
-    let expired = leader.session_table.lock().expired(now);
+    let expired = leader.sessions.table.lock().expired(now);
     for session in expired {
         tracing::info!(%session, "session did not renew: fenced");
         leader.end_session(session).await?;
@@ -511,7 +513,7 @@ async fn drop_decided(leader: &Leader) -> Result<(), FsError> {
         for (block, _, _) in page.iter().filter(|(_, _, decided)| *decided) {
             if !settled {
                 leader.settled().await?;
-                if !leader.kept().await {
+                if !leader.wait_for_standby().await {
                     return Ok(());
                 }
                 settled = true;
@@ -552,7 +554,7 @@ async fn survey(leader: &Leader) -> Result<(), FsError> {
     let copies = (repair_minions.1.copies, stay);
     let mut found = replicate::Found::default();
     for _ in 0..STEPS_MAX {
-        let after = leader.survey.lock().after.unwrap_or(BlockId(0));
+        let after = leader.replicas.survey.lock().after.unwrap_or(BlockId(0));
         let page = leader.reader.blocks(after, PAGE)?;
         let liveness: BTreeMap<_, _> = {
             let roster = leader.roster.lock();
@@ -563,9 +565,9 @@ async fn survey(leader: &Leader) -> Result<(), FsError> {
         };
         let there = |block, minion| {
             let alive = liveness.get(&minion) == Some(&Liveness::Alive);
-            alive && !leader.damaged.lock().contains(&(block, minion))
+            alive && !leader.replicas.is_damaged(block, minion)
         };
-        leader.survey.lock().page(&page, copies, there);
+        leader.replicas.survey.lock().page(&page, copies, there);
         found.look(leader, &page, &repair_minions);
         if page.is_empty() {
             break;

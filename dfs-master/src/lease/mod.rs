@@ -3,11 +3,11 @@
 //! This is soft state, which a new leader starts afresh.
 
 mod claim_queues;
-mod moments;
+mod positions;
 mod session_table;
 mod table;
 
 pub use claim_queues::{ClaimGuard, ClaimQueues};
-pub use moments::LogPositions;
+pub use positions::LogPositions;
 pub use session_table::{EventBatch, Heard, LEASE_TERM, PendingSessions, SessionTable, TERM};
-pub use table::{Begun, Footprint, LEASE_AGE, Leases, Lend, NO_SESSION, Writer};
+pub use table::{AffectedInode, Begun, LEASE_AGE, Leases, NO_SESSION, ReadLease, Writer};

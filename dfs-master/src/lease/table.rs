@@ -52,7 +52,7 @@ pub const NO_SESSION: SessionId = SessionId(0);
 
 /// A change's footprint on one inode.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Footprint {
+pub struct AffectedInode {
     /// The inode.
     pub inode: InodeId,
     /// Whether it is a directory.
@@ -65,11 +65,11 @@ pub struct Footprint {
 
 /// The result of a request for read leases.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Lend {
+pub enum ReadLease {
     /// The reply may be cached.
-    Kept,
+    Granted,
     /// The reply may be sent but not cached.
-    NotKept,
+    Denied,
     /// The reply may be stale: other sessions hold write leases on these inodes.
     Written(Vec<InodeId>),
     /// Another session's change is in progress. A caller that wants to cache data must wait.
@@ -210,7 +210,7 @@ impl Leases {
         self.shards.iter().all(HashMap::is_empty)
     }
 
-    /// Grants `session` read leases on these inodes; [`Lend::Kept`] means on all of them. The
+    /// Grants `session` read leases on these inodes; `Granted` means on all of them. The
     /// caller must prevent the rows from changing meanwhile.
     ///
     /// A session that wants to cache data passes its last processed event as `heard`. It must then
@@ -221,7 +221,7 @@ impl Leases {
         inodes: impl IntoIterator<Item = InodeId>,
         heard: Option<u64>,
         now: Duration,
-    ) -> Lend {
+    ) -> ReadLease {
         let share = self.shares.get(&session).copied().unwrap_or(0);
         let held = self.shards[0].len();
         let full =
@@ -241,7 +241,7 @@ impl Leases {
                 written.push(inode);
             } else if held.is_changed_by_others(session) {
                 if heard.is_some_and(|heard| !held.waits_for(session, heard)) {
-                    return Lend::Changing;
+                    return ReadLease::Changing;
                 }
                 all = false;
             } else if now < held.hot_until {
@@ -251,9 +251,9 @@ impl Leases {
             }
         }
         match (written.is_empty(), all) {
-            (false, _) => Lend::Written(written),
-            (true, true) => Lend::Kept,
-            (true, false) => Lend::NotKept,
+            (false, _) => ReadLease::Written(written),
+            (true, true) => ReadLease::Granted,
+            (true, false) => ReadLease::Denied,
         }
     }
 
@@ -331,17 +331,22 @@ impl Leases {
     }
 
     /// Marks the footprint of a change by `session`, and returns the recalls that it needs.
-    pub fn begin(&mut self, session: SessionId, touched: Vec<Footprint>, now: Duration) -> Begun {
-        let mut marks = Vec::with_capacity(touched.len());
+    pub fn begin(
+        &mut self,
+        session: SessionId,
+        affected: Vec<AffectedInode>,
+        now: Duration,
+    ) -> Begun {
+        let mut marks = Vec::with_capacity(affected.len());
         let mut recalls = Vec::new();
         let mut answers = false;
         let mut writers = Vec::new();
-        for Footprint {
+        for AffectedInode {
             inode,
             directory,
             names,
             content,
-        } in touched
+        } in affected
         {
             let held = self.shard(inode).entry(inode).or_default();
             if held.last_changer != Some(session) {

@@ -17,8 +17,8 @@ fn name(text: &str) -> Name {
     Name::new(text.as_bytes()).unwrap()
 }
 
-fn file() -> Vec<Footprint> {
-    vec![Footprint {
+fn file() -> Vec<AffectedInode> {
+    vec![AffectedInode {
         inode: FILE,
         directory: false,
         names: Vec::new(),
@@ -27,11 +27,11 @@ fn file() -> Vec<Footprint> {
 }
 
 fn lent(leases: &mut Leases, session: SessionId, inodes: [InodeId; 1], now: Duration) -> bool {
-    leases.grant(session, inodes, None, now) == Lend::Kept
+    leases.grant(session, inodes, None, now) == ReadLease::Granted
 }
 
-fn entry(text: &str) -> Vec<Footprint> {
-    vec![Footprint {
+fn entry(text: &str) -> Vec<AffectedInode> {
+    vec![AffectedInode {
         inode: DIR,
         directory: true,
         names: vec![name(text)],
@@ -141,7 +141,7 @@ fn expired_leases_are_swept() {
     let mut leases = Leases::of(0);
     assert_eq!(
         leases.grant(A, (0..1000).map(InodeId), None, at(0)),
-        Lend::Kept
+        ReadLease::Granted
     );
     let unfinished = leases.begin(B, file(), at(0));
     assert_eq!(leases.len(), 1000);
@@ -173,7 +173,7 @@ fn readers_wait_until_the_writer_has_shared() {
     assert!(lent(&mut leases, A, [FILE], at(1)), "the writer itself");
     assert_eq!(
         leases.grant(B, [FILE], Some(0), at(1)),
-        Lend::Written(vec![FILE])
+        ReadLease::Written(vec![FILE])
     );
     let writer = leases.writer(FILE, B).expect("A writes");
     assert_eq!((writer.session, writer.asked), (A, None));
@@ -230,9 +230,9 @@ fn a_writer_gets_the_same_lease_unless_it_is_being_recalled() {
 fn a_writer_is_recalled_by_any_change_of_the_file_and_does_not_age() {
     for content in [true, false] {
         let mut leases = written();
-        let mut touched = file();
-        touched[0].content = content;
-        let begun = leases.begin(B, touched, at(1000));
+        let mut affected = file();
+        affected[0].content = content;
+        let begun = leases.begin(B, affected, at(1000));
         assert_eq!((begun.recalls[0].0, &begun.writers), (A, &vec![A]));
         assert!(leases.end(&begun, true, at(1000)));
         assert_eq!(leases.writer(FILE, B), None);
@@ -256,16 +256,24 @@ fn a_data_read_waits_for_a_change_unless_that_would_deadlock() {
     let third = SessionId(3);
     let bytes =
         |leases: &mut Leases, session, heard| leases.grant(session, [FILE], Some(heard), at(1));
-    assert_eq!(bytes(&mut leases, third, 9), Lend::Changing);
-    assert_eq!(bytes(&mut leases, B, 9), Lend::NotKept, "recall not sent");
+    assert_eq!(bytes(&mut leases, third, 9), ReadLease::Changing);
+    assert_eq!(
+        bytes(&mut leases, B, 9),
+        ReadLease::Denied,
+        "recall not sent"
+    );
     leases.recall_sent(FILE, B, 7);
-    assert_eq!(bytes(&mut leases, B, 6), Lend::NotKept, "waited for");
-    assert_eq!(bytes(&mut leases, B, 7), Lend::Changing, "it has answered");
+    assert_eq!(bytes(&mut leases, B, 6), ReadLease::Denied, "waited for");
+    assert_eq!(
+        bytes(&mut leases, B, 7),
+        ReadLease::Changing,
+        "it has answered"
+    );
     let answer = leases.begin(B, file(), at(1));
     assert!(answer.answers && !begun.answers);
     leases.end(&answer, true, at(1));
     leases.end(&begun, true, at(1));
-    assert_eq!(bytes(&mut leases, third, 0), Lend::Kept);
+    assert_eq!(bytes(&mut leases, third, 0), ReadLease::Granted);
 }
 
 #[test]
@@ -369,7 +377,7 @@ proptest! {
                     let writer = writers.get(&inode).filter(|writer| **writer != session);
                     if writer.is_some() {
                         let lend = leases.grant(SessionId(session), [InodeId(inode)], None, now);
-                        prop_assert_eq!(lend, Lend::Written(vec![InodeId(inode)]));
+                        prop_assert_eq!(lend, ReadLease::Written(vec![InodeId(inode)]));
                         continue;
                     }
                     let newest = versions[usize::try_from(inode).unwrap()];
@@ -379,13 +387,13 @@ proptest! {
                     }
                 }
                 Step::Begin(session, inode) => {
-                    let touched = vec![Footprint {
+                    let affected = vec![AffectedInode {
                         inode: InodeId(inode),
                         directory: inode == 0,
                         names: Vec::new(),
                         content: inode != 0,
                     }];
-                    let begun = leases.begin(SessionId(session), touched, now);
+                    let begun = leases.begin(SessionId(session), affected, now);
                     for (other, _) in &begun.recalls {
                         kept.remove(&(other.0, inode));
                         if writers.get(&inode) == Some(&other.0) {

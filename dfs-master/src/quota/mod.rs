@@ -19,7 +19,7 @@ pub mod account;
 pub mod audit;
 pub mod border;
 pub mod count;
+pub mod query;
 pub mod set;
-pub mod tell;
 
 pub use account::{dropped, made, resized};

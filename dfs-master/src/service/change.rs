@@ -1,6 +1,8 @@
 //! The path of a client's change: allocate ids and minions, recall leases, then propose it to the
 //! log.
 
+mod recall;
+
 use super::locks::Unlocking;
 use crate::{
     cluster::{LAST_BLOCK_BYTES, Wish, choose},
@@ -9,7 +11,7 @@ use crate::{
         leader::{Leader, unexpected},
         reader::Wants,
     },
-    lease::Lend,
+    lease::ReadLease,
 };
 use dfs_proto::{
     attr::SetAttr,
@@ -47,47 +49,49 @@ impl Leader {
         self.order_after_inherited_writes(session, &change).await?;
         let alone = left_alone(&change, made);
         let closed = closed(&change);
-        let mut touch = self.touch(session, &change, made).await?;
+        let mut pending = self.begin_change(session, &change, made).await?;
         let act = Act::Change {
             ticket,
             change,
             grant,
         };
         let submitted = self.proposer.submit(act).await;
-        let pending = submitted.inspect_err(|_| {
-            self.touched(&touch, false);
+        let proposal = submitted.inspect_err(|_| {
+            self.end_change(&pending, false);
         })?;
-        let known = self.outcome(&mut touch, pending, &gone).await;
-        let (entry, outcome) = known.inspect_err(|_| self.abandon(&touch))?;
+        let known = self.outcome(&mut pending, proposal, &gone).await;
+        let (entry, outcome) = known.inspect_err(|_| self.abandon(&pending))?;
         if ends {
-            self.session_table.lock().end(session);
+            self.sessions.table.lock().end(session);
         }
         let Outcome::Changed { index, answer } = outcome else {
-            self.touched(&touch, false);
+            self.end_change(&pending, false);
             return Err(match outcome {
                 Outcome::Refused(error) => error,
                 other => unexpected(&other),
             });
         };
-        unlocking.wake(&mut self.wait_queues.lock(), answer.as_ref().err());
+        unlocking.wake(&mut self.sessions.wait_queues.lock(), answer.as_ref().err());
         // A reply from the reply cache may be stale.
-        let fresh = answer.is_ok() && index == entry && !touch.is_disowned;
-        let kept = self.touched(&touch, fresh) || opens;
+        let fresh = answer.is_ok() && index == entry && !pending.is_disowned;
+        let kept = self.end_change(&pending, fresh) || opens;
         let leased = kept && fresh;
         let writes = match (leased, attempt) {
             (false, _) => None,
             (true, Some(attempt)) => attempt.keeps_locks()?,
-            (true, None) => alone.and_then(|inode| self.leases.lock().claim(session, inode)),
+            (true, None) => {
+                alone.and_then(|inode| self.sessions.leases.lock().claim(session, inode))
+            }
         };
         if !closed.is_empty() {
-            self.leases.lock().closed(session, &closed);
+            self.sessions.leases.lock().closed(session, &closed);
         }
         let answer = answer?;
         if fresh {
             self.account_after(session, &answer);
         }
         Ok(Logged {
-            index: self.moments.position(index),
+            index: self.positions.position(index),
             leased,
             writes,
             quota: writes
@@ -141,10 +145,10 @@ impl Leader {
     }
 
     fn check_space(&self, ticket: Ticket, change: &Change) -> Result<(), FsError> {
-        let full = self.reserve.lock().read_only() && !frees_space(change);
+        let full = self.space.reserve.lock().read_only() && !frees_space(change);
         // Writes that were accepted under a grant must still be stored.
         let stores = matches!(change, Change::Allocate { .. } | Change::Commit { .. });
-        let full = full && !(stores && self.grants.lock().holds(ticket.session));
+        let full = full && !(stores && self.space.grants.lock().holds(ticket.session));
         // A retry of a change applied before the disk filled still gets its reply.
         match full && !self.reader.has_answered(ticket)? {
             false => Ok(()),
@@ -156,12 +160,12 @@ impl Leader {
 
     /// Tries to grant a read lease on a file that the session opens.
     async fn lend_opened(&self, session: SessionId, inode: InodeId) -> Result<bool, FsError> {
-        if !self.has_confirmed(session) {
+        if !self.sessions.has_confirmed(session) {
             return Ok(false);
         }
-        self.wait_until_shared_since_before(inode).await?;
+        self.wait_for_inherited_writes(inode).await?;
         self.share(session, &[inode]).await;
-        Ok(self.lend(session, [inode], None) == Lend::Kept)
+        Ok(self.grant_read_leases(session, [inode], None) == ReadLease::Granted)
     }
 
     fn place(

@@ -127,7 +127,7 @@ impl ControlService {
             }
             (Task::Drop { placement }, _) => {
                 let placement = *placement;
-                self.leader.damaged.lock().remove(&(block, minion));
+                self.leader.replicas.damaged.lock().remove(&(block, minion));
                 self.leader.punches.lock().forget(block);
                 self.leader.replications.lock().dropped(block, minion);
                 news.push((block, minion, ReplicaNews::Dropped { placement }));
@@ -140,7 +140,7 @@ impl ControlService {
                 if state.sealed && state.length == *length && !state.damaged =>
             {
                 let length = *length;
-                self.leader.damaged.lock().remove(&(block, minion));
+                self.leader.replicas.damaged.lock().remove(&(block, minion));
                 let now = self.leader.now();
                 self.leader
                     .replications
@@ -158,7 +158,7 @@ impl ControlService {
             }
         }
         if let Some(state) = state.as_ref().filter(|state| state.damaged) {
-            self.leader.note_damaged(state.block, minion);
+            self.leader.replicas.note_damaged(state.block, minion);
         }
     }
 
@@ -199,7 +199,7 @@ impl ControlService {
     ) -> Result<(), FsError> {
         match remedy {
             Remedy::Nothing => {}
-            Remedy::Spare => self.leader.spare(block, minion),
+            Remedy::Spare => self.leader.replicas.spare(block, minion),
             Remedy::Record(what) => news.push((block, minion, what)),
             Remedy::Order(task) => {
                 let mut order_queue = self.leader.order_queue.lock();
@@ -242,7 +242,7 @@ impl ControlService {
         for held in replicas {
             let row = self.leader.reader.block(held.block)?;
             if held.damaged {
-                self.leader.note_damaged(held.block, minion);
+                self.leader.replicas.note_damaged(held.block, minion);
             }
             let goes = row
                 .as_ref()
@@ -250,7 +250,7 @@ impl ControlService {
             let may_be_lost = row.is_none() && self.leader.may_be_lost(held.block);
             // Never drop a block that a file references, regardless of its row.
             if may_be_lost || goes && self.leader.reader.is_used(held.block)? {
-                self.leader.spare(held.block, minion);
+                self.leader.replicas.spare(held.block, minion);
                 continue;
             }
             let remedy = remedy(minion, held, row.as_ref());
@@ -327,7 +327,7 @@ impl Control for ControlService {
         accept_new_disks: bool,
     ) -> Result<Registered, FsError> {
         let leader = &self.leader;
-        let ours = leader.filesystem;
+        let ours = leader.host.filesystem;
         if let Some(theirs) = registration.filesystem.filter(|theirs| *theirs != ours) {
             return Err(FsError::WrongFilesystem { ours, theirs });
         }
@@ -353,13 +353,13 @@ impl Control for ControlService {
         leader.order_queue.lock().spare(minion);
         self.reports.lock().remove(&minion);
         tracing::info!(%minion, host, incarnation, "minion registered");
-        leader.survey.lock().restart();
+        leader.replicas.survey.lock().restart();
         leader.broadcast_roster();
         let filesystem = ours;
         Ok(Registered {
             filesystem,
             minion,
-            heartbeat_interval_ms: u32::try_from(leader.patience.heartbeat.as_millis())
+            heartbeat_interval_ms: u32::try_from(leader.host.timeouts.heartbeat.as_millis())
                 .unwrap_or(u32::MAX),
             incarnation,
         })
@@ -403,7 +403,7 @@ impl Control for ControlService {
         self.log_news(news).await?;
         self.compare_copied(minion, &finished).await?;
         let orders = leader.order_queue.lock().for_minion(minion);
-        let fenced = leader.unsettled.lock().fenced.clone();
+        let fenced = leader.replicas.unsettled.lock().fenced.clone();
         let report = leader
             .roster
             .lock()

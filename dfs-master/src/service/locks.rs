@@ -35,14 +35,18 @@ impl Waiter<'_> {
     fn keep(mut self) {
         self.kept = true;
         let now = self.leader.now();
-        self.leader.wait_queues.lock().keep(self.place, now);
+        self.leader
+            .sessions
+            .wait_queues
+            .lock()
+            .keep(self.place, now);
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         if !self.kept {
-            self.leader.wait_queues.lock().leave(self.place);
+            self.leader.sessions.wait_queues.lock().leave(self.place);
         }
     }
 }
@@ -61,7 +65,7 @@ pub(super) async fn wait(
     };
     let until = Instant::now() + HANG;
     let (place, mut news) = {
-        let mut wait_queues = leader.wait_queues.lock();
+        let mut wait_queues = leader.sessions.wait_queues.lock();
         (
             wait_queues.join(inode, owner, wish)?,
             wait_queues.news(inode),
@@ -75,7 +79,7 @@ pub(super) async fn wait(
     // No session manages the file's locks locally while there is a waiter.
     leader.collect_locks(session, inode).await?;
     loop {
-        if !leader.session_table.lock().is_open(session) {
+        if !leader.sessions.table.lock().is_open(session) {
             return Err(FsError::SessionEnded(session));
         }
         news.borrow_and_update();
@@ -112,7 +116,7 @@ pub(super) struct Attempt<'a> {
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        self.leader.wait_queues.lock().tried(self.inode);
+        self.leader.sessions.wait_queues.lock().tried(self.inode);
     }
 }
 
@@ -121,13 +125,13 @@ impl Attempt<'_> {
     /// that no other session holds or wants a lock, or caches the file.
     pub(super) fn keeps_locks(&self) -> Result<Option<u64>, FsError> {
         // Any later attempt or waiter recalls the delegated locks before its conflict check.
-        let wait_queues = self.leader.wait_queues.lock();
+        let wait_queues = self.leader.sessions.wait_queues.lock();
         if !wait_queues.are_quiet(self.inode)
             || self.leader.are_locked_by_others(self.session, self.inode)?
         {
             return Ok(None);
         }
-        let mut leases = self.leader.leases.lock();
+        let mut leases = self.leader.sessions.leases.lock();
         Ok(leases.claim_or_keep(self.session, self.inode))
     }
 }
@@ -173,14 +177,16 @@ impl Leader {
     /// has expired. The caller sets the deadline.
     async fn report_contention(&self, holder: SessionId, inode: InodeId) {
         let next = self
-            .session_table
+            .sessions
+            .table
             .lock()
             .heard(holder, u64::MAX, self.now());
         let Heard::NotYet(mut acknowledged, _) = next else {
             return;
         };
         let number = self
-            .session_table
+            .sessions
+            .table
             .lock()
             .send_event(holder, Event::LockContended(inode));
         if let Some(number) = number {
@@ -196,7 +202,7 @@ impl Leader {
         wish: &LockWish,
         place: Option<Place>,
     ) -> Result<Verdict, FsError> {
-        let wait_queues = self.wait_queues.lock();
+        let wait_queues = self.sessions.wait_queues.lock();
         let held = |inode| self.reader.locks(inode);
         judge(&wait_queues, &held, inode, owner, wish, place)
     }
@@ -211,7 +217,7 @@ impl Leader {
         let &Change::Lock { inode, wish, .. } = change else {
             return Ok(None);
         };
-        self.wait_queues.lock().tries(inode);
+        self.sessions.wait_queues.lock().tries(inode);
         let attempt = Attempt {
             leader: self,
             session,
@@ -226,20 +232,20 @@ impl Leader {
     /// and unlock locally until another session asks.
     async fn collect_locks(&self, session: SessionId, inode: InodeId) -> Result<(), FsError> {
         loop {
-            let before = self.before();
+            let unconfirmed = self.unconfirmed();
             if self
-                .lock_holders(before.sessions(), session, inode)?
+                .lock_holders(unconfirmed.sessions(), session, inode)?
                 .is_empty()
             {
                 break;
             }
-            before.changes().await;
+            unconfirmed.changes().await;
         }
         // Treat inherited sessions that have not confirmed within a lease term like writers: fence
         // them unless they respond.
-        let silent = self.session_table.lock().are_unconfirmed();
+        let silent = self.sessions.table.lock().are_unconfirmed();
         for other in self.lock_holders(&silent, session, inode)? {
-            let event = self.session_table.lock().first();
+            let event = self.sessions.table.lock().first();
             self.wait_until_shared(other, event).await;
         }
         if self.are_locked_by_others(session, inode)? {
@@ -281,7 +287,11 @@ impl Leader {
             session,
             number: wish.owner,
         };
-        let place = self.wait_queues.lock().place_of(inode, owner, wish);
+        let place = self
+            .sessions
+            .wait_queues
+            .lock()
+            .place_of(inode, owner, wish);
         match self.judge_lock((inode, owner), wish, place)? {
             Verdict::Free => Ok(()),
             Verdict::Blocked | Verdict::Deadlock => Err(FsError::Locked),

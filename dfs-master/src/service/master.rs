@@ -3,9 +3,9 @@
 use super::locks;
 use crate::{
     engine::{command::Act, leader::Leader},
-    lease::{LEASE_TERM, Lend, TERM},
+    lease::{LEASE_TERM, ReadLease, TERM},
     namespace::{lookup, xattr},
-    quota::tell,
+    quota::query,
     tables::txn::View as TablesView,
 };
 use bytes::Bytes;
@@ -58,14 +58,14 @@ impl MasterService {
 
     /// Replaces a reply's log index with its epoch-qualified position.
     fn with_position<T>(&self, logged: Logged<T>) -> Logged<T> {
-        let index = self.leader.moments.position(logged.index);
+        let index = self.leader.positions.position(logged.index);
         Logged { index, ..logged }
     }
 
     /// Checks that the session is open, and waits until it has reported its log position.
     async fn check(&self, session: SessionId) -> Result<(), FsError> {
         let ended = || FsError::SessionEnded(session);
-        let watch_known = self.leader.session_table.lock().watch_known(session);
+        let watch_known = self.leader.sessions.table.lock().watch_known(session);
         let mut watch_known = watch_known.ok_or_else(ended)?;
         if *watch_known.borrow() {
             return Ok(());
@@ -102,11 +102,11 @@ impl Master for MasterService {
                 purpose,
             })
             .await?;
-        leader.session_table.lock().open(session, leader.now());
+        leader.sessions.table.lock().open(session, leader.now());
         let roster = leader.roster.lock().entries();
         Ok(SessionGrant {
             session,
-            filesystem: leader.filesystem,
+            filesystem: leader.host.filesystem,
             term_ms: millis(TERM),
             lease_ms: millis(LEASE_TERM),
             roster,
@@ -123,19 +123,19 @@ impl Master for MasterService {
     ) -> Result<Events, FsError> {
         let leader = &self.leader;
         let ended = || FsError::SessionEnded(session);
-        if !leader.session_table.lock().renew(session, leader.now()) {
+        if !leader.sessions.table.lock().renew(session, leader.now()) {
             return Err(ended());
         }
         // A stopped log ends this master, but must not end the session.
-        let last = leader.group.last();
+        let last = leader.host.group.last();
         let last = last.ok_or_else(|| FsError::Unavailable("the log has stopped".to_owned()))?;
-        if !leader.moments.has(seen, last) {
+        if !leader.positions.has(seen, last) {
             tracing::warn!(%session, seen, "session ended: it saw changes lost in a power cut");
             leader.end_session(session).await?;
             return Err(ended());
         }
         let (confirms, mut news) = {
-            let mut session_table = leader.session_table.lock();
+            let mut session_table = leader.sessions.table.lock();
             session_table.note_known(session);
             let before = session_table.is_confirmed(session);
             // Drops the acknowledged events.
@@ -151,20 +151,22 @@ impl Master for MasterService {
         let hang = if confirms { Duration::ZERO } else { HANG };
         let _ = tokio::time::timeout(hang, news.wait_for(|last| *last > after)).await;
         let batch = {
-            let mut session_table = leader.session_table.lock();
+            let mut session_table = leader.sessions.table.lock();
             session_table.renew(session, leader.now());
             session_table.after(session, after).ok_or_else(ended)?
         };
         Ok(Events {
             last: batch.last,
-            synced_index: leader.moments.position(*leader.group.synced().borrow()),
+            synced_index: leader
+                .positions
+                .position(*leader.host.group.synced().borrow()),
             now: leader.proposer.now(),
             events: batch.events,
         })
     }
 
     async fn committed(self, _: Context, session: SessionId, number: u64) -> Result<(), FsError> {
-        self.leader.session_table.lock().committed(session, number);
+        self.leader.sessions.table.lock().committed(session, number);
         Ok(())
     }
 
@@ -306,28 +308,28 @@ impl Master for MasterService {
         let limit = limit.min(ENTRIES_PER_ANSWER_MAX);
         self.check(session).await?;
         let leader = &self.leader;
-        let lends = leader.has_confirmed(session);
+        let may_lease = leader.sessions.has_confirmed(session);
         // The rounds are bounded: if writers continue, the listing is returned without a lease.
         let mut rounds = 0;
         loop {
-            let before = leader.before();
+            let unconfirmed = leader.unconfirmed();
             let written = Mutex::new(Vec::new());
-            let lend = |part: &Listing| {
+            let lease = |part: &Listing| {
                 let entries = part.entries.iter().filter(|_| attrs);
                 let inodes = entries.map(|entry| entry.inode).chain([inode]);
-                match lends.then(|| leader.lend(session, inodes, None)) {
-                    Some(Lend::Kept) => true,
-                    Some(Lend::Written(inodes)) => {
+                match may_lease.then(|| leader.grant_read_leases(session, inodes, None)) {
+                    Some(ReadLease::Granted) => true,
+                    Some(ReadLease::Written(inodes)) => {
                         written.lock().extend(inodes);
                         false
                     }
-                    Some(Lend::NotKept | Lend::Changing) | None => false,
+                    Some(ReadLease::Denied | ReadLease::Changing) | None => false,
                 }
             };
-            let listing = leader.reader.readdir(inode, after, limit, attrs, lend)?;
-            let listed = listing.answer.entries.iter().filter(|_| attrs && lends);
-            if leader.was_written_before(&before, listed.map(|entry| entry.inode))? {
-                before.changes().await;
+            let listing = leader.reader.readdir(inode, after, limit, attrs, lease)?;
+            let listed = listing.answer.entries.iter().filter(|_| attrs && may_lease);
+            if leader.may_have_inherited_writes(&unconfirmed, listed.map(|entry| entry.inode))? {
+                unconfirmed.changes().await;
                 continue;
             }
             let written = written.into_inner();
@@ -377,7 +379,7 @@ impl Master for MasterService {
             quotas => quotas?,
         };
         let policy = self.leader.reader.policy(inode)?;
-        Ok(tell::within(self.leader.space(policy)?, &quotas))
+        Ok(query::within(self.leader.statfs(policy)?, &quotas))
     }
 
     async fn report_bad(
@@ -396,7 +398,7 @@ impl Master for MasterService {
         {
             if damaged {
                 tracing::warn!(%block, %minion, "a client read damaged bytes: {why}");
-                self.leader.note_damaged(block, minion);
+                self.leader.replicas.note_damaged(block, minion);
             } else {
                 tracing::debug!(%block, %minion, "a client could not read: {why}");
             }

@@ -1,16 +1,15 @@
 //! The master's three RPC services, for clients, minions and administration.
 
 mod admin;
-mod before;
 mod change;
 mod control;
 mod counted;
+mod grace;
 mod locks;
 mod master;
 mod share;
 mod space;
 mod standby;
-mod touch;
 
 pub use admin::AdminService;
 pub use control::ControlService;

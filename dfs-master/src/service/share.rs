@@ -6,7 +6,7 @@
 
 use crate::{
     engine::leader::Leader,
-    lease::{ClaimGuard, Footprint, Heard, Lend, Writer},
+    lease::{AffectedInode, ClaimGuard, Heard, ReadLease, Writer},
     namespace::lookup,
     tables::{
         rows::OpenRow,
@@ -78,45 +78,45 @@ impl Leader {
             // An unconfirmed session may need this reply before it can invalidate, while other
             // sessions wait for that. It therefore waits only for their commits, not for their
             // invalidations.
-            let lends = self.has_confirmed(session);
-            let eased = self.eased.notified();
+            let may_lease = self.sessions.has_confirmed(session);
+            let eased = self.sessions.change_progress.notified();
             tokio::pin!(eased);
             eased.as_mut().enable();
-            let before = self.before().beside(session);
-            let before = match lends {
-                true => before,
-                false => before.uncommitted(self),
+            let unconfirmed = self.unconfirmed().beside(session);
+            let unconfirmed = match may_lease {
+                true => unconfirmed,
+                false => unconfirmed.uncommitted(self),
             };
-            let mut lend = Lend::NotKept;
+            let mut lease = ReadLease::Denied;
             let read = |view: &TablesView<'_>| {
                 let answer = read(view)?;
-                let waits = (lends || Instant::now() < patience)
-                    && before.may_have_written(view, of(&answer))?;
+                let waits = (may_lease || Instant::now() < patience)
+                    && unconfirmed.may_have_written(view, of(&answer))?;
                 Ok((answer, waits))
             };
             let answer = self.reader.lent(read, |(answer, waits)| {
-                if lends && !waits {
-                    lend = self.lend(session, of(answer), heard);
+                if may_lease && !waits {
+                    lease = self.grant_read_leases(session, of(answer), heard);
                 }
-                lend == Lend::Kept
+                lease == ReadLease::Granted
             })?;
             let (answer, waits) = split(answer);
             // The sessions awaited below may themselves be in this wait queue.
             drop(guard.take());
             if waits {
-                let changes = before.changes();
-                match lends {
+                let changes = unconfirmed.changes();
+                match may_lease {
                     true => changes.await,
                     false => drop(timeout_at(patience, changes).await),
                 }
                 continue;
             }
-            match lend {
-                Lend::Kept | Lend::NotKept => return Ok(answer),
+            match lease {
+                ReadLease::Granted | ReadLease::Denied => return Ok(answer),
                 // Every write that returned before this request is committed, so the reply is valid
                 // despite a new writer. Continuous writers may never leave a gap. A data read still
                 // tries for a lease, because other processes share its pages in the kernel.
-                Lend::Written(written) if written.iter().all(|one| shared.contains(one)) => {
+                ReadLease::Written(written) if written.iter().all(|one| shared.contains(one)) => {
                     let Some(heard) = heard.filter(|_| !is_last) else {
                         return Ok(answer);
                     };
@@ -126,11 +126,11 @@ impl Leader {
                     is_last = guard.is_none();
                     self.share(session, &written).await;
                 }
-                Lend::Written(written) => {
+                ReadLease::Written(written) => {
                     self.share(session, &written).await;
                     shared.extend(written);
                 }
-                Lend::Changing => {
+                ReadLease::Changing => {
                     if timeout_at(until, eased).await.is_err() {
                         return Ok(answer);
                     }
@@ -154,11 +154,16 @@ impl Leader {
         let [inode] = written else {
             return None;
         };
-        let mut guard = pin!(self.claim_queues.next(*inode));
+        let mut guard = pin!(self.sessions.claim_queues.next(*inode));
         loop {
-            let mut eased = pin!(self.eased.notified());
+            let mut eased = pin!(self.sessions.change_progress.notified());
             eased.as_mut().enable();
-            if self.leases.lock().waits_for(session, *inode, heard) {
+            if self
+                .sessions
+                .leases
+                .lock()
+                .waits_for(session, *inode, heard)
+            {
                 return None;
             }
             tokio::select! {
@@ -174,7 +179,7 @@ impl Leader {
     pub(super) async fn share(&self, session: SessionId, written: &[InodeId]) {
         let mut pending = Vec::with_capacity(written.len());
         for inode in written {
-            let writer = self.leases.lock().writer(*inode, session);
+            let writer = self.sessions.leases.lock().writer(*inode, session);
             let Some(Writer {
                 session: writer,
                 claim,
@@ -187,11 +192,12 @@ impl Leader {
                 Some(number) => Some(number),
                 None => {
                     let number = self
-                        .session_table
+                        .sessions
+                        .table
                         .lock()
                         .send_event(writer, Event::Share(*inode, claim));
                     if let Some(number) = number {
-                        self.leases.lock().asked(*inode, claim, number);
+                        self.sessions.leases.lock().asked(*inode, claim, number);
                     }
                     number
                 }
@@ -202,9 +208,9 @@ impl Leader {
             match number {
                 Some(number) => {
                     self.wait_until_shared(writer, number).await;
-                    self.leases.lock().shared(inode, claim);
+                    self.sessions.leases.lock().shared(inode, claim);
                 }
-                None => self.leases.lock().closed(writer, &[inode]),
+                None => self.sessions.leases.lock().closed(writer, &[inode]),
             }
         }
     }
@@ -215,7 +221,7 @@ impl Leader {
         let (soon, late) = (self.now() + NOTICE, self.now() + SHARE_MAX);
         loop {
             let now = self.now();
-            let heard = self.session_table.lock().heard(writer, number, now);
+            let heard = self.sessions.table.lock().heard(writer, number, now);
             match heard {
                 Heard::Yes => return,
                 Heard::NotYet(mut change, until) if now < late => {
@@ -242,7 +248,7 @@ impl Leader {
         session: SessionId,
         inode: InodeId,
     ) -> Result<Logged<View>, FsError> {
-        match timeout(CLAIMS_WAIT, self.claim_queues.next(inode)).await {
+        match timeout(CLAIMS_WAIT, self.sessions.claim_queues.next(inode)).await {
             Ok(_turn) => self.claim_next(session, inode).await,
             Err(_) => Err(FsError::Unavailable(
                 "timed out waiting for earlier writers of the file".to_owned(),
@@ -259,7 +265,7 @@ impl Leader {
         let mut rounds = 0;
         loop {
             let claimed = self.try_claim(session, inode).await;
-            self.eased.notify_waiters();
+            self.sessions.change_progress.notify_waiters();
             rounds += 1;
             match claimed {
                 Ok(viewed) if viewed.writes.is_none() && rounds < CLAIM_ROUNDS => {}
@@ -271,13 +277,13 @@ impl Leader {
     async fn try_claim(&self, session: SessionId, inode: InodeId) -> Result<Logged<View>, FsError> {
         self.everyone_is_confirmed().await;
         self.overtake(session, inode).await?;
-        let touched = Footprint {
+        let affected = AffectedInode {
             inode,
             directory: false,
             names: Vec::new(),
             content: true,
         };
-        let begun = self.begin(session, vec![touched], false).await;
+        let begun = self.begin(session, vec![affected], false).await;
         let (mut ended, mut writes) = (false, None);
         let viewed = self.reader.lent(
             |view| {
@@ -286,7 +292,7 @@ impl Leader {
                 Ok((lookup::view(view, inode)?, is_open))
             },
             |(_, is_open)| {
-                let mut leases = self.leases.lock();
+                let mut leases = self.sessions.leases.lock();
                 let kept = leases.end(&begun, true, self.now());
                 ended = true;
                 writes = match kept && *is_open {
@@ -297,7 +303,7 @@ impl Leader {
             },
         );
         if !ended {
-            self.leases.lock().end(&begun, false, self.now());
+            self.sessions.leases.lock().end(&begun, false, self.now());
         }
         let (viewed, _) = split(viewed?);
         Ok(Logged { writes, ..viewed })

@@ -46,13 +46,13 @@ impl Leader {
             // count in between, and be seen in neither.
             let demand = self.demand(session, inode, range)?;
             let copies = self.copies(demand.scope.policy);
-            let read_only = self.reserve.lock().read_only();
+            let read_only = self.space.reserve.lock().read_only();
             let free_space = |tier| match read_only && tier != Tier::Refill {
                 true => 0,
                 false => writable(&self.roster.lock(), copies, tier),
             };
             // A new leader has the free space of each minion's last registration only.
-            let is_stale = self.now() < self.since + self.patience.suspect;
+            let is_stale = self.now() < self.since + self.host.timeouts.suspect;
             match grants.decide(&demand, free_space, self.now()) {
                 Err(FsError::NoSpace(_)) if read_only => Err(FsError::NoSpace(
                     "the master's disk is full; free space on that disk".to_owned(),
@@ -70,10 +70,10 @@ impl Leader {
         disks: &mut [DiskState],
         volumes: &BTreeMap<DiskId, u64>,
     ) {
-        let Some(own) = self.disk.volume() else {
+        let Some(own) = self.host.disk.volume() else {
             return;
         };
-        let needed = 2 * low_water(self.reserve.lock().held().1);
+        let needed = 2 * low_water(self.space.reserve.lock().held().1);
         for disk in disks
             .iter_mut()
             .filter(|d| volumes.get(&d.disk) == Some(&own))
@@ -155,7 +155,7 @@ impl Leader {
         ticket: Ticket,
         change: &Change,
     ) -> Result<(), FsError> {
-        let involves_quotas = || self.grants.lock().involves_quotas();
+        let involves_quotas = || self.space.grants.lock().involves_quotas();
         match change {
             Change::Open {
                 inode,
@@ -206,7 +206,8 @@ impl Leader {
         } = changed
             && attr.links == 0
         {
-            self.grants
+            self.space
+                .grants
                 .lock()
                 .deleted(session, attr.inode, attr.stored, self.now());
         }
@@ -217,7 +218,7 @@ impl Leader {
         let [file] = files else {
             return Ok(false);
         };
-        let Some(below) = self.grants.lock().exempt_below(file.inode) else {
+        let Some(below) = self.space.grants.lock().exempt_below(file.inode) else {
             return Ok(false);
         };
         Ok(self
@@ -229,7 +230,8 @@ impl Leader {
         if let Some(row) = self.inode_row(inode)?.filter(|row| row.stored > size) {
             let missing = self.space_claim(scope_of(&row), row.stored - size)?;
             let quotas = self.quotas_left(row.quota)?;
-            self.grants
+            self.space
+                .grants
                 .lock()
                 .truncating(inode, row.stored, missing, quotas, self.now());
         }
@@ -241,8 +243,8 @@ impl Leader {
             let copies = u64::from(self.copies(self.reader.policy(inode)?).wanted);
             let bytes: u64 = extents.iter().map(|extent| u64::from(extent.len)).sum();
             // A heartbeat carries the measurement that the one before it started.
-            let reported = self.now() + self.patience.heartbeat * 2;
-            self.grants.lock().committed(bytes * copies, reported);
+            let reported = self.now() + self.host.timeouts.heartbeat * 2;
+            self.space.grants.lock().committed(bytes * copies, reported);
         }
         Ok(())
     }
@@ -286,8 +288,8 @@ impl Leader {
     /// Recalls all grants because a quota changes, and waits up to 2 s for their return.
     pub(super) async fn recall_all_space(&self) {
         let until = Instant::now() + RETURN_WAIT;
-        let mut holders = self.grants.lock().sessions();
-        self.session_table.lock().broadcast(&Event::ReturnSpace);
+        let mut holders = self.space.grants.lock().sessions();
+        self.sessions.table.lock().broadcast(&Event::ReturnSpace);
         while !holders.is_empty() && Instant::now() < until {
             sleep(RETURN_POLL).await;
             self.with_grants(|grants| {

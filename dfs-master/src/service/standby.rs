@@ -45,6 +45,7 @@ pub(super) async fn keep(leader: &Leader, keep: StandbyRequest) -> Result<Standb
         .filter(|epoch| *epoch > leader.ids.epoch())
     {
         leader
+            .standby
             .outdated
             .send_replace(Some(Outdated::Replaced(later)));
         return Err(FsError::Unavailable(
@@ -55,17 +56,20 @@ pub(super) async fn keep(leader: &Leader, keep: StandbyRequest) -> Result<Standb
         && has_lost_entries(leader, &have)?
     {
         tracing::error!(%minion, "a standby copy is ahead of this master's log: the log was rolled back");
-        leader.outdated.send_replace(Some(Outdated::RolledBack));
+        leader
+            .standby
+            .outdated
+            .send_replace(Some(Outdated::RolledBack));
         return Err(FsError::Unavailable(
             "this master has lost a part of its log".to_owned(),
         ));
     }
     let (chosen, suffice) = {
-        let mut standbys = leader.standbys.lock();
+        let mut standbys = leader.standby.minions.lock();
         standbys.hear(minion, have, leader.now());
         (standbys.is_chosen(minion), standbys.suffice())
     };
-    leader.standby_progress.notify_waiters();
+    leader.standby.progress.notify_waiters();
     if !chosen && have.is_some() && suffice {
         return Ok(StandbyReply::Others);
     }
@@ -73,11 +77,11 @@ pub(super) async fn keep(leader: &Leader, keep: StandbyRequest) -> Result<Standb
         sleep_until(until).await;
         return Ok(StandbyReply::Nothing);
     }
-    let mut synced = leader.group.synced();
+    let mut synced = leader.host.group.synced();
     loop {
         synced.borrow_and_update();
         if let Some(answer) = next(leader, minion, have).await? {
-            leader.metrics.note_standby(&answer);
+            leader.host.metrics.note_standby(&answer);
             return Ok(answer);
         }
         if timeout_at(until, synced.changed()).await.is_err() {
@@ -89,8 +93,8 @@ pub(super) async fn keep(leader: &Leader, keep: StandbyRequest) -> Result<Standb
 /// Whether a standby copy has entries that this log has lost, although only synced entries are
 /// copied. Copies from before a recovery do not count: the recovery may have used a shorter one.
 fn has_lost_entries(leader: &Leader, have: &Kept) -> Result<bool, FsError> {
-    let since = leader.recovered.map_or(0, |(recovered, _)| recovered.epoch);
-    let kinship = leader.group.kinship(have);
+    let since = leader.recovered.map_or(0, |recovered| recovered.epoch);
+    let kinship = leader.host.group.kinship(have);
     Ok(kinship.map_err(stopped)? == Kinship::Stranger && have.epoch >= since)
 }
 
@@ -100,12 +104,18 @@ async fn next(
     have: Option<Kept>,
 ) -> Result<Option<StandbyReply>, FsError> {
     let epoch = leader.ids.epoch();
-    let group = &leader.group;
+    let group = &leader.host.group;
     let usable = match have.filter(|have| have.epoch <= epoch) {
         Some(have) => group.kinship(&have).map_err(stopped)? == Kinship::GoesOn,
         None => false,
     };
-    if !usable && !leader.standbys.lock().begins_anew(minion, leader.now()) {
+    if !usable
+        && !leader
+            .standby
+            .minions
+            .lock()
+            .begins_anew(minion, leader.now())
+    {
         return Ok(None);
     }
     let (from, anew) = match have.filter(|_| usable) {
@@ -122,7 +132,7 @@ async fn next(
     let log = group.stretch(from, STANDBY_PART_MAX).await;
     let log = log.map_err(stopped)?;
     // Log and snapshot parts alternate, so that neither starves.
-    let turn = log.is_none() || leader.standbys.lock().snapshot_is_next(minion);
+    let turn = log.is_none() || leader.standby.minions.lock().snapshot_is_next(minion);
     if let Some(have) = have.filter(|_| usable && turn)
         && let Some(part) = snapshot(leader, minion, &have).await?
     {
@@ -144,7 +154,7 @@ async fn snapshot(
 ) -> Result<Option<SnapshotPart>, FsError> {
     let (now, recipient) = (leader.now(), Recipient::StandbyMinion(minion));
     if let Some(at) = have.arriving
-        && let Some(part) = leader.outgoing.part(recipient, at, now).await?
+        && let Some(part) = leader.standby.outgoing.part(recipient, at, now).await?
     {
         return Ok(Some(part));
     }
@@ -153,10 +163,13 @@ async fn snapshot(
     }
     let rows = leader.reader.snapshot()?;
     let index = rows.position().index;
-    let oldest = leader.group.segment_after(index).map_err(stopped)?;
-    let (recipient, at) = leader.outgoing.begin(Some(minion), rows, oldest, now)?;
+    let oldest = leader.host.group.segment_after(index).map_err(stopped)?;
+    let (recipient, at) = leader
+        .standby
+        .outgoing
+        .begin(Some(minion), rows, oldest, now)?;
     tracing::info!(%minion, index, "sending a snapshot to a standby minion");
-    leader.outgoing.part(recipient, at, now).await
+    leader.standby.outgoing.part(recipient, at, now).await
 }
 
 /// Returns a part of a backup. The first request starts a backup of the current state.
@@ -165,10 +178,14 @@ pub(super) async fn backup(leader: &Leader, at: Option<StreamSpot>) -> Result<Ba
         Some(at) => (Recipient::Backup(at.stream), at),
         None => begin_backup(leader).await?,
     };
-    let part = leader.outgoing.part(begun.0, begun.1, leader.now()).await?;
+    let part = leader
+        .standby
+        .outgoing
+        .part(begun.0, begun.1, leader.now())
+        .await?;
     let gone = || FsError::Invalid("this backup is not under way any more: begin again".to_owned());
     Ok(BackupPart {
-        filesystem: leader.filesystem,
+        filesystem: leader.host.filesystem,
         part: part.ok_or_else(gone)?,
     })
 }
@@ -187,11 +204,14 @@ async fn begin_backup(leader: &Leader) -> Result<(Recipient, StreamSpot), FsErro
                 "the tables take too long to write".to_owned(),
             ));
         }
-        leader.group.checkpoint().await.map_err(stopped)?;
+        leader.host.group.checkpoint().await.map_err(stopped)?;
         sleep(POLL_INTERVAL).await;
     }
     let rows = leader.reader.snapshot()?;
-    let oldest = leader.group.segment_after(rows.position().index);
+    let oldest = leader.host.group.segment_after(rows.position().index);
     let oldest = oldest.map_err(stopped)?;
-    leader.outgoing.begin(None, rows, oldest, leader.now())
+    leader
+        .standby
+        .outgoing
+        .begin(None, rows, oldest, leader.now())
 }

@@ -30,5 +30,5 @@ pub(super) fn may_be_longer(
     // The tables may come from a backup, so other minions may hold replicas made since.
     let mut others = roster.iter();
     let may_report = others.any(|(_, one)| one.report_wanted && one.liveness != Liveness::Dead);
-    Ok(is_awaited || may_report || leader.is_spared(block))
+    Ok(is_awaited || may_report || leader.replicas.is_spared(block))
 }

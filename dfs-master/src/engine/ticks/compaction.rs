@@ -94,7 +94,7 @@ pub(super) async fn defragment(
             row.is_settled()
                 && row.counting().any(|(of, _)| *of == by)
                 && !leader.compactions.lock().is_source(block)
-                && !leader.damaged.lock().contains(&(block, by))
+                && !leader.replicas.is_damaged(block, by)
         })
     };
     let Some(sources) = cut.sources(may) else {
@@ -118,7 +118,7 @@ fn free(leader: &Leader, source: BlockId, row: &BlockRow) -> Result<MinionId, Be
             let stays = roster.is_alive(*minion) && !roster.drains(*minion);
             stays && room >= u64::from(BLOCK_BYTES_MAX)
         };
-        takes && !leader.damaged.lock().contains(&(source, *minion))
+        takes && !leader.replicas.is_damaged(source, *minion)
     };
     let fit: Vec<MinionId> = row.counting().map(|(of, _)| *of).filter(fit).collect();
     let free = |minion: &&MinionId| !leader.compactions.lock().is_busy(**minion);
@@ -280,7 +280,7 @@ async fn swap_in(leader: &Leader, block: BlockId) -> Result<(), FsError> {
 /// acknowledgement is awaited.
 fn recall(leader: &Leader, files: Vec<InodeId>) {
     for inode in files {
-        let holders = leader.leases.lock().holders(inode);
+        let holders = leader.sessions.leases.lock().holders(inode);
         for session in holders {
             let recall = Recall {
                 inode,
@@ -290,7 +290,8 @@ fn recall(leader: &Leader, files: Vec<InodeId>) {
                 writes: None,
             };
             leader
-                .session_table
+                .sessions
+                .table
                 .lock()
                 .send_event(session, Event::Recall(recall));
         }

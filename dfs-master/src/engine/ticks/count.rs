@@ -14,7 +14,7 @@ const COUNT_STEPS_MAX: usize = 32;
 /// Runs one tick's share of recounting and policy propagation.
 pub(super) async fn count(leader: &Leader) -> Result<(), FsError> {
     for _ in 0..COUNT_STEPS_MAX {
-        if !leader.reader.is_counting()? || leader.reserve.lock().read_only() {
+        if !leader.reader.is_counting()? || leader.space.reserve.lock().read_only() {
             break;
         }
         let entries_max = COUNT_ENTRIES_MAX;

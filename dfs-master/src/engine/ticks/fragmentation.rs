@@ -84,7 +84,7 @@ async fn order(leader: &Leader, decided: Vec<BlockId>) -> Result<(), FsError> {
     }
     // Orders may depend only on log entries that are synced and in a standby copy.
     leader.settled().await?;
-    if !leader.kept().await {
+    if !leader.wait_for_standby().await {
         return Ok(());
     }
     let mut done = Vec::new();

@@ -55,7 +55,7 @@ pub(super) fn repair_minions(leader: &Leader) -> (Vec<RepairMinion>, Wanted) {
     let wanted = Wanted {
         copies: count(copies.wanted),
         least: count(copies.least),
-        patience: leader.patience.repair,
+        patience: leader.host.timeouts.repair,
         room: u64::from(BLOCK_BYTES_MAX),
     };
     (roster.iter().map(repair_minion).collect(), wanted)
@@ -70,7 +70,7 @@ impl Found {
         (repair_minions, wanted): &(Vec<RepairMinion>, Wanted),
     ) {
         for (block, row) in page {
-            let damaged = |minion| leader.damaged.lock().contains(&(*block, minion));
+            let damaged = |minion| leader.replicas.is_damaged(*block, minion);
             let replica_plan = replica_plan(row, *wanted, repair_minions, damaged);
             let mut replications = leader.replications.lock();
             match replica_plan {
@@ -163,7 +163,7 @@ pub(super) async fn advance(leader: &Leader) -> Result<(), FsError> {
     let mut settled = false;
     for block in next {
         let row = leader.reader.block(block)?;
-        let damaged = |minion| leader.damaged.lock().contains(&(block, minion));
+        let damaged = |minion| leader.replicas.is_damaged(block, minion);
         let found = row
             .as_ref()
             .map(|row| replica_plan(row, wanted, &repair_minions, damaged));

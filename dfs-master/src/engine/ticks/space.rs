@@ -9,9 +9,9 @@ use std::time::Duration;
 
 /// Resizes the reserve file, and switches read-only mode on or off.
 pub(super) fn watch_disk(leader: &Leader) -> Result<(), FsError> {
-    let mut reserve = leader.reserve.lock();
+    let mut reserve = leader.space.reserve.lock();
     let before = reserve.read_only();
-    let watched = reserve.watch(&*leader.disk);
+    let watched = reserve.watch(&*leader.host.disk);
     let after = reserve.read_only();
     drop(reserve);
     match (before, after) {
@@ -27,10 +27,10 @@ pub(super) fn watch_disk(leader: &Leader) -> Result<(), FsError> {
 
 /// Drops the grants of ended sessions, and recalls grants that the disks no longer cover.
 pub(super) fn review_grants(leader: &Leader, now: Duration) {
-    let mut ended = leader.grants.lock().sessions();
-    ended.retain(|session| !leader.session_table.lock().is_open(*session));
+    let mut ended = leader.space.grants.lock().sessions();
+    ended.retain(|session| !leader.sessions.table.lock().is_open(*session));
     let copies = leader.copies(None);
-    let read_only = leader.reserve.lock().read_only();
+    let read_only = leader.space.reserve.lock().read_only();
     let free = match read_only {
         true => 0,
         false => writable(&leader.roster.lock(), copies, Tier::Growth),
@@ -44,7 +44,7 @@ pub(super) fn review_grants(leader: &Leader, now: Duration) {
 /// Whether an open block should be sealed: it grows on a full minion, or writers need space and
 /// only sealed blocks release their garbage.
 pub(super) fn needs_seal(leader: &Leader, row: &BlockRow) -> bool {
-    if leader.grants.lock().is_short(leader.now()) {
+    if leader.space.grants.lock().is_short(leader.now()) {
         return true;
     }
     let roster = leader.roster.lock();

@@ -129,7 +129,7 @@ pub(super) async fn heal(leader: &Arc<Leader>, bad: Vec<BadReplica>) -> Result<(
         };
         if damaged {
             tracing::warn!(%block, %minion, "a check found a damaged replica: {why}");
-            leader.note_damaged(block, minion);
+            leader.replicas.note_damaged(block, minion);
         } else if row.state == BlockState::Open {
             leader.ending.lock().insert(block);
         } else if !leader.order_queue.lock().waits(minion, block) {
@@ -174,7 +174,7 @@ pub(super) async fn tables(
         None => {
             let totals = leader.reader.totals()?;
             let of = totals.inodes + totals.blocks;
-            let (run, fresh) = leader.checks.begin(of, &leader.clock, wish.repair);
+            let (run, fresh) = leader.checks.begin(of, &leader.host.clock, wish.repair);
             if fresh {
                 tokio::spawn(carry_out(Arc::clone(leader), Arc::clone(&run), wish));
             }
@@ -197,7 +197,7 @@ async fn check_and_fix(
 ) -> Result<u64, FsError> {
     // Checkpoint twice: the first one may have started before this request.
     for _ in 0..2 {
-        let begun = leader.group.checkpoint().await;
+        let begun = leader.host.group.checkpoint().await;
         begun.map_err(|error| FsError::Unavailable(error.to_string()))?;
         let reader = leader.reader.clone();
         let written = threads::blocking(move || reader.await_checkpoint()).await;
@@ -222,14 +222,14 @@ async fn check_and_fix(
 
 /// Recalls the affected leases, then applies the fixes that are still valid.
 async fn fix(leader: &Leader, part: &[Fix]) -> Result<(), FsError> {
-    let touch = leader.recall_for_fixes(part).await?;
+    let recalled = leader.recall_for_fixes(part).await?;
     let submitted = leader.proposer.submit(Act::Fix(part.to_vec())).await;
     let pending = submitted.inspect_err(|_| {
-        leader.touched(&touch, false);
+        leader.end_change(&recalled, false);
     })?;
     let known = pending.outcome().await;
-    let (_, outcome) = known.inspect_err(|_| leader.abandon(&touch))?;
-    leader.touched(&touch, false);
+    let (_, outcome) = known.inspect_err(|_| leader.abandon(&recalled))?;
+    leader.end_change(&recalled, false);
     match outcome {
         Outcome::Refused(error) => Err(error),
         _ => Ok(()),

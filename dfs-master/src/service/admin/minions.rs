@@ -10,12 +10,12 @@ use dfs_proto::{error::FsError, id::MinionId, minion::Liveness};
 /// Starts or stops draining a minion.
 pub(super) async fn drain(leader: &Leader, minion: MinionId, drains: bool) -> Result<(), FsError> {
     if drains {
-        may_drain(&leader.roster.lock(), minion, leader.copies)?;
+        may_drain(&leader.roster.lock(), minion, leader.host.copies)?;
     }
     leader.act(Act::DrainMinion { minion, drains }).await?;
     leader.roster.lock().drain(minion, drains);
     // The previous survey may have missed a block just placed on this minion.
-    *leader.survey.lock() = Survey::default();
+    *leader.replicas.survey.lock() = Survey::default();
     tracing::info!(%minion, drains, "minion drain state changed");
     Ok(())
 }
@@ -45,11 +45,20 @@ fn may_drain(
 
 /// Removes a minion from the cluster.
 pub(super) async fn remove(leader: &Leader, minion: MinionId, lose: bool) -> Result<(), FsError> {
-    may_remove(&leader.roster.lock(), &leader.survey.lock(), minion, lose)?;
+    may_remove(
+        &leader.roster.lock(),
+        &leader.replicas.survey.lock(),
+        minion,
+        lose,
+    )?;
     leader.act(Act::RemoveMinion { minion }).await?;
     leader.roster.lock().remove(minion);
-    leader.damaged.lock().retain(|(_, of)| *of != minion);
-    leader.survey.lock().restart();
+    leader
+        .replicas
+        .damaged
+        .lock()
+        .retain(|(_, of)| *of != minion);
+    leader.replicas.survey.lock().restart();
     leader.broadcast_roster();
     tracing::info!(%minion, "minion was removed");
     Ok(())

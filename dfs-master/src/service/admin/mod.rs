@@ -70,7 +70,7 @@ fn millis(time: Duration) -> u64 {
 impl AdminService {
     fn minions(&self, now: Duration) -> Vec<MinionStatus> {
         let replicas = {
-            let survey = self.leader.survey.lock();
+            let survey = self.leader.replicas.survey.lock();
             survey
                 .last()
                 .map(|tally| tally.replicas.clone())
@@ -99,7 +99,7 @@ impl AdminService {
         let rows = self.leader.reader.sessions(SessionId(0), SESSIONS_MAX)?;
         let mut sessions = Vec::with_capacity(rows.len());
         for (session, row) in rows.into_iter().filter(|(_, row)| !row.ended) {
-            let silence = self.leader.session_table.lock().silence(session, now);
+            let silence = self.leader.sessions.table.lock().silence(session, now);
             let opens = self
                 .leader
                 .reader
@@ -111,7 +111,7 @@ impl AdminService {
                 purpose: row.purpose,
                 renewed_age_ms: silence.map_or(u64::MAX, millis),
                 open_inodes: opens as u64,
-                calls: self.leader.metrics.calls.of(session),
+                calls: self.leader.host.metrics.calls.of(session),
             });
         }
         Ok(sessions)
@@ -124,7 +124,7 @@ impl Admin for AdminService {
         let now = leader.now();
         let copies = leader.copies(None);
         let (under_replicated, surveyed) = {
-            let survey = leader.survey.lock();
+            let survey = leader.replicas.survey.lock();
             let last = survey.last();
             (
                 last.map(|tally| tally.under_replicated.clone())
@@ -133,27 +133,27 @@ impl Admin for AdminService {
             )
         };
         let minions = self.minions(now);
-        let log = leader.group.progress();
+        let log = leader.host.group.progress();
         let (standby_copies, missing_standbys) = {
             let all = leader.standby_candidates();
-            let standbys = leader.standbys.lock();
+            let standbys = leader.standby.minions.lock();
             let missing = standbys.missing(all.len(), now);
             (standbys.status(&all, log.2, now), missing)
         };
-        let damaged_replicas = leader.damaged.lock().len() as u64;
+        let damaged_replicas = leader.replicas.damaged.lock().len() as u64;
         let unwritable = policy::unwritable(leader)?;
-        let reserve = leader.reserve.lock();
+        let reserve = leader.space.reserve.lock();
         let health = Health {
-            copies: (leader.copies.0.unwrap_or(3), copies),
+            copies: (leader.host.copies.0.unwrap_or(3), copies),
             minions: &minions,
             damaged_replicas,
             under_replicated: &under_replicated,
-            waiting: leader.unsettled.lock().waiting.len(),
+            waiting: leader.replicas.unsettled.lock().waiting.len(),
             read_only: reserve.read_only(),
             reserve: reserve.held(),
             missing_standbys,
             unwritable,
-            spared: leader.spared.lock().len() as u64,
+            spared: leader.replicas.spared.lock().len() as u64,
             checkpoint_failure: leader
                 .reader
                 .checkpoint_failure()
@@ -162,10 +162,10 @@ impl Admin for AdminService {
         let alarms = alarms(&health);
         drop(reserve);
         Ok(Status {
-            filesystem: leader.filesystem,
-            build: leader.build.clone(),
+            filesystem: leader.host.filesystem,
+            build: leader.host.build.clone(),
             up_ms: millis(now.saturating_sub(leader.since)),
-            space: leader.space(None)?,
+            space: leader.statfs(None)?,
             copies: copies.wanted,
             copies_min: copies.least,
             sessions: self.sessions(now)?,

@@ -33,7 +33,7 @@ pub(super) async fn of(
         )));
     }
     let asked: BTreeSet<InodeId> = inodes.into_iter().collect();
-    let clock = Arc::clone(&leader.clock);
+    let clock = Arc::clone(&leader.host.clock);
     scan(leader, move |reader| {
         let until = clock.monotonic() + PATHS_MAX;
         let named = reader.names_of(&asked, || clock.monotonic() < until)?;

@@ -20,7 +20,7 @@ pub(super) async fn set(
     leader.act(Act::Policy { directory, copies }).await?;
     tracing::info!(%directory, ?copies, "a policy was changed");
     ticks::count_at_once(leader).await;
-    leader.survey.lock().restart();
+    leader.replicas.survey.lock().restart();
     Ok(())
 }
 

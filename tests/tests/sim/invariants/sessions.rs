@@ -21,7 +21,7 @@ impl Ended {
             self.fresh.clear();
             return;
         };
-        let (_, applied, synced) = leader.group.progress();
+        let (_, applied, synced) = leader.host.group.progress();
         let Ok(sessions) = leader.reader.sessions(SessionId(0), 1000) else {
             return;
         };

@@ -11,7 +11,7 @@ pub(crate) async fn check(world: &World) {
     let leader = world.leader.borrow().clone();
     let Some(leader) = leader else { return };
     for _ in 0..2 {
-        if leader.group.checkpoint().await.is_err() {
+        if leader.host.group.checkpoint().await.is_err() {
             return;
         }
     }

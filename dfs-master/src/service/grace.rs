@@ -40,7 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MARKS_MAX: usize = 1024;
 
 /// A snapshot of the inherited sessions that have not confirmed.
-pub(super) struct Before {
+pub(super) struct Unconfirmed {
     /// The sessions; empty once all have confirmed or their leases have expired.
     sessions: Vec<SessionId>,
     /// The counts at the time of the snapshot, including the caller's session.
@@ -51,7 +51,7 @@ pub(super) struct Before {
     left: Duration,
 }
 
-impl Before {
+impl Unconfirmed {
     /// Whether any of the sessions may have written to one of these inodes.
     pub(super) fn may_have_written(
         &self,
@@ -77,15 +77,15 @@ impl Before {
     }
 
     /// Excludes a session, which already knows its own writes.
-    pub(super) fn beside(mut self, session: SessionId) -> Before {
+    pub(super) fn beside(mut self, session: SessionId) -> Unconfirmed {
         self.sessions.retain(|one| *one != session);
         self
     }
 
     /// Retains only the sessions that have not committed. A reply may safely wait for their
     /// commits, whereas an invalidation may itself wait for a reply.
-    pub(super) fn uncommitted(mut self, leader: &Leader) -> Before {
-        let session_table = leader.session_table.lock();
+    pub(super) fn uncommitted(mut self, leader: &Leader) -> Unconfirmed {
+        let session_table = leader.sessions.table.lock();
         self.sessions
             .retain(|one| session_table.is_uncommitted(*one));
         drop(session_table);
@@ -103,16 +103,13 @@ impl Before {
 
 impl Leader {
     /// Waits until no inherited session may have uncommitted writes to this file.
-    pub(super) async fn wait_until_shared_since_before(
-        &self,
-        inode: InodeId,
-    ) -> Result<(), FsError> {
+    pub(super) async fn wait_for_inherited_writes(&self, inode: InodeId) -> Result<(), FsError> {
         loop {
-            let before = self.before();
-            if !self.was_written_before(&before, [inode])? {
+            let unconfirmed = self.unconfirmed();
+            if !self.may_have_inherited_writes(&unconfirmed, [inode])? {
                 return Ok(());
             }
-            before.changes().await;
+            unconfirmed.changes().await;
         }
     }
 
@@ -121,13 +118,13 @@ impl Leader {
     /// Live sessions commit their writes first, even if their old leases have expired. Silent
     /// sessions are marked as overtaken instead: their later commit would overwrite newer data.
     pub(super) async fn overtake(&self, session: SessionId, inode: InodeId) -> Result<(), FsError> {
-        if !self.session_table.lock().is_uncommitted(session) {
+        if !self.sessions.table.lock().is_uncommitted(session) {
             // The session's next writes are the newest, so its own mark is obsolete.
             self.log_overtaken([(session, inode)], false).await?;
         }
         let until = self.now() + COMMIT_MAX;
         loop {
-            let mut waits = self.session_table.lock().yet();
+            let mut waits = self.sessions.table.lock().yet();
             if waits.borrow_and_update().commit == 0 {
                 return Ok(());
             }
@@ -135,7 +132,7 @@ impl Leader {
             if self.now() >= until || !self.any_lives(&others) {
                 // The mark in memory takes effect while the log entry is in flight.
                 for other in &others {
-                    self.session_table.lock().overtake(*other, inode);
+                    self.sessions.table.lock().overtake(*other, inode);
                 }
                 let opens = others.into_iter().map(|other| (other, inode));
                 return self.log_overtaken(opens, true).await;
@@ -184,7 +181,7 @@ impl Leader {
 
     /// The other inherited sessions that hold the file open and have not committed.
     fn may_commit(&self, session: SessionId, inode: InodeId) -> Result<Vec<SessionId>, FsError> {
-        let late = self.session_table.lock().are_uncommitted();
+        let late = self.sessions.table.lock().are_uncommitted();
         let view = self.reader.view_tables();
         let mut others = Vec::new();
         for other in late.into_iter().filter(|other| *other != session) {
@@ -196,7 +193,7 @@ impl Leader {
     }
 
     fn any_lives(&self, sessions: &[SessionId]) -> bool {
-        let (now, session_table) = (self.now(), self.session_table.lock());
+        let (now, session_table) = (self.now(), self.sessions.table.lock());
         let silences = sessions
             .iter()
             .filter_map(|one| session_table.silence(*one, now));
@@ -209,12 +206,12 @@ impl Leader {
         session: SessionId,
         files: &[FileCommit],
     ) -> Result<(), FsError> {
-        if !self.session_table.lock().is_uncommitted(session) {
+        if !self.sessions.table.lock().is_uncommitted(session) {
             return Ok(());
         }
         let mut late = false;
         for file in files {
-            late |= self.session_table.lock().is_overtaken(session, file.inode);
+            late |= self.sessions.table.lock().is_overtaken(session, file.inode);
             late |= self.is_marked((session, file.inode))?;
         }
         if late {
@@ -226,20 +223,20 @@ impl Leader {
     }
 
     /// Whether any of the sessions may have written to one of these inodes, by the current tables.
-    pub(super) fn was_written_before(
+    pub(super) fn may_have_inherited_writes(
         &self,
-        before: &Before,
+        unconfirmed: &Unconfirmed,
         inodes: impl IntoIterator<Item = InodeId>,
     ) -> Result<bool, FsError> {
-        if before.sessions.is_empty() {
+        if unconfirmed.sessions.is_empty() {
             return Ok(false);
         }
-        Ok(before.may_have_written(&self.reader.view_tables(), inodes)?)
+        Ok(unconfirmed.may_have_written(&self.reader.view_tables(), inodes)?)
     }
 
     /// Returns the inherited sessions that have not confirmed yet.
-    pub(super) fn before(&self) -> Before {
-        let session_table = self.session_table.lock();
+    pub(super) fn unconfirmed(&self) -> Unconfirmed {
+        let session_table = self.sessions.table.lock();
         let waits = session_table.yet();
         let count = *waits.borrow();
         let left = (self.since + LEASE_TERM + SLACK).saturating_sub(self.now());
@@ -247,7 +244,7 @@ impl Leader {
             true => Vec::new(),
             false => session_table.are_unconfirmed(),
         };
-        Before {
+        Unconfirmed {
             count,
             sessions,
             waits,
@@ -264,11 +261,11 @@ impl Leader {
     /// changes, and may need the reply before it can invalidate.
     pub(super) async fn all_are_confirmed_beside(&self, session: SessionId) {
         loop {
-            let before = self.before().beside(session);
-            if before.sessions.is_empty() {
+            let unconfirmed = self.unconfirmed().beside(session);
+            if unconfirmed.sessions.is_empty() {
                 return;
             }
-            before.changes().await;
+            unconfirmed.changes().await;
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{
         leader::Leader,
         proposer::{Proposal, Proposed},
     },
-    lease::{Begun, Footprint, Heard, NO_SESSION},
+    lease::{AffectedInode, Begun, Heard, NO_SESSION},
 };
 use dfs_proto::{
     attr::FileKind,
@@ -32,19 +32,19 @@ const NAMES_WAIT: Duration = Duration::from_secs(60);
 
 /// A pending change's locked names and marked inodes.
 #[derive(Debug, Default)]
-pub(super) struct PendingChange {
+pub(crate) struct PendingChange {
     names: Vec<(InodeId, Name)>,
     begun: Option<Begun>,
     /// Whether the caller has gone and will get no reply.
-    pub(super) is_disowned: bool,
+    pub(crate) is_disowned: bool,
 }
 
 impl Leader {
     /// Begins a change. On return, only `session` may still cache the affected inodes.
     ///
-    /// The caller must call [`Leader::touched`], but only after [`Leader::outcome`] has returned.
+    /// The caller must call [`Leader::end_change`], but only after [`Leader::outcome`] has returned.
     /// `made` is the inode that the change creates, if any, and whether it is a directory.
-    pub(super) async fn touch(
+    pub(crate) async fn begin_change(
         &self,
         session: SessionId,
         change: &Change,
@@ -55,16 +55,16 @@ impl Leader {
         taken.map_err(|_| {
             FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
         })?;
-        let touched = self.resolve(change, &names, made);
-        if touched.is_empty() {
+        let affected = self.resolve(change, &names, made);
+        if affected.is_empty() {
             return Ok(PendingChange::default());
         }
         // An inherited session must commit before it can confirm, so its commits do not wait.
         let commits = matches!(change, Change::Commit { .. });
-        if !commits || self.has_confirmed(session) {
+        if !commits || self.sessions.has_confirmed(session) {
             self.all_are_confirmed_beside(session).await;
         }
-        let begun = Some(self.begin(session, touched, commits).await);
+        let begun = Some(self.begin(session, affected, commits).await);
         Ok(PendingChange {
             names,
             begun,
@@ -73,7 +73,7 @@ impl Leader {
     }
 
     /// Begins an audit's fixes. They belong to no session, so all holders are recalled.
-    pub(super) async fn recall_for_fixes(&self, fixes: &[Fix]) -> Result<PendingChange, FsError> {
+    pub(crate) async fn recall_for_fixes(&self, fixes: &[Fix]) -> Result<PendingChange, FsError> {
         let changed = || -> Result<Vec<_>, FsError> {
             let view = self.reader.view_tables();
             let mut changed = Vec::new();
@@ -91,11 +91,11 @@ impl Leader {
         taken.map_err(|_| {
             FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
         })?;
-        let mut touched: BTreeMap<InodeId, Footprint> = BTreeMap::new();
+        let mut affected: BTreeMap<InodeId, AffectedInode> = BTreeMap::new();
         for (inode, name) in changed().inspect_err(|_| self.give_back(&names))? {
             let kind = self.reader.getattr(inode).map(|found| found.answer.kind);
             let directory = kind == Ok(FileKind::Directory);
-            let one = touched.entry(inode).or_insert_with(|| Footprint {
+            let one = affected.entry(inode).or_insert_with(|| AffectedInode {
                 inode,
                 directory,
                 names: Vec::new(),
@@ -104,7 +104,7 @@ impl Leader {
             one.names.extend(name);
         }
         self.everyone_is_confirmed().await;
-        let begun = self.begin(NO_SESSION, touched.into_values().collect(), false);
+        let begun = self.begin(NO_SESSION, affected.into_values().collect(), false);
         Ok(PendingChange {
             names,
             begun: Some(begun.await),
@@ -115,17 +115,21 @@ impl Leader {
     /// Marks the affected inodes and waits for all other sessions to invalidate them.
     ///
     /// A session that `commits` in response to a recall does not wait.
-    pub(super) async fn begin(
+    pub(crate) async fn begin(
         &self,
         session: SessionId,
-        touched: Vec<Footprint>,
+        affected: Vec<AffectedInode>,
         commits: bool,
     ) -> Begun {
-        let begun = self.leases.lock().begin(session, touched, self.now());
+        let begun = self
+            .sessions
+            .leases
+            .lock()
+            .begin(session, affected, self.now());
         let sent = self.recall(&begun.recalls);
         if !sent.is_empty() {
             // A recalled session may be waiting for an earlier change, and need that reply first.
-            self.eased.notify_waiters();
+            self.sessions.change_progress.notify_waiters();
         }
         if begun.answers && commits {
             return begun;
@@ -144,9 +148,12 @@ impl Leader {
         let mut sent = Vec::with_capacity(recalls.len());
         for (other, recall) in recalls {
             let event = Event::Recall(recall.clone());
-            let number = self.session_table.lock().send_event(*other, event);
+            let number = self.sessions.table.lock().send_event(*other, event);
             if let Some(number) = number {
-                self.leases.lock().recall_sent(recall.inode, *other, number);
+                self.sessions
+                    .leases
+                    .lock()
+                    .recall_sent(recall.inode, *other, number);
                 sent.push((*other, number));
             }
         }
@@ -155,9 +162,9 @@ impl Leader {
 
     /// Waits for a change's outcome. If the caller is `gone` earlier, its session is recalled like
     /// any other holder.
-    pub(super) async fn outcome(
+    pub(crate) async fn outcome(
         &self,
-        touch: &mut PendingChange,
+        pending: &mut PendingChange,
         change: Proposal,
         gone: &CancellationToken,
     ) -> Proposed {
@@ -166,44 +173,40 @@ impl Leader {
         tokio::select! {
             biased;
             outcome = &mut outcome => return outcome,
-            () = gone.cancelled() => self.disown(touch),
+            () = gone.cancelled() => self.disown(pending),
         }
         outcome.await
     }
 
-    fn disown(&self, touch: &mut PendingChange) {
-        touch.is_disowned = true;
-        if let Some(begun) = &mut touch.begun {
-            let recalls = self.leases.lock().disown(begun);
+    fn disown(&self, pending: &mut PendingChange) {
+        pending.is_disowned = true;
+        if let Some(begun) = &mut pending.begun {
+            let recalls = self.sessions.leases.lock().disown(begun);
             self.recall(&recalls);
         }
     }
 
     /// Ends a change. `replied` says that it was applied and its session gets the reply. Returns
     /// whether that reply may be cached.
-    pub(super) fn touched(&self, touch: &PendingChange, replied: bool) -> bool {
-        let begun = touch.begun.as_ref();
-        let kept = begun.is_some_and(|begun| self.leases.lock().end(begun, replied, self.now()));
-        self.give_back(&touch.names);
+    pub(crate) fn end_change(&self, pending: &PendingChange, replied: bool) -> bool {
+        let begun = pending.begun.as_ref();
+        let kept =
+            begun.is_some_and(|begun| self.sessions.leases.lock().end(begun, replied, self.now()));
+        self.give_back(&pending.names);
         kept
-    }
-
-    /// Whether a session caches nothing from earlier epochs.
-    pub(super) fn has_confirmed(&self, session: SessionId) -> bool {
-        self.session_table.lock().is_confirmed(session) != Some(false)
     }
 
     /// Abandons a change whose outcome is unknown because leadership was lost. Its marks stay for
     /// the rest of this leader's life. Its names are unlocked, so that waiters get the same error.
-    pub(super) fn abandon(&self, touch: &PendingChange) {
-        self.give_back(&touch.names);
+    pub(crate) fn abandon(&self, pending: &PendingChange) {
+        self.give_back(&pending.names);
     }
 
     /// Waits until the session acknowledges an event or its leases expire.
     async fn wait_until_heard(&self, session: SessionId, number: u64) {
         loop {
             let now = self.now();
-            let heard = self.session_table.lock().heard(session, number, now);
+            let heard = self.sessions.table.lock().heard(session, number, now);
             // A silent session no longer uses its cache.
             let Heard::NotYet(mut change, until) = heard else {
                 return;
@@ -218,10 +221,10 @@ impl Leader {
             return;
         }
         loop {
-            let freed = self.eased.notified();
+            let freed = self.sessions.change_progress.notified();
             tokio::pin!(freed);
             freed.as_mut().enable();
-            if self.leases.lock().take_names(names) {
+            if self.sessions.leases.lock().take_names(names) {
                 return;
             }
             freed.await;
@@ -229,8 +232,8 @@ impl Leader {
     }
 
     fn give_back(&self, names: &[(InodeId, Name)]) {
-        self.leases.lock().give_back(names);
-        self.eased.notify_waiters();
+        self.sessions.leases.lock().give_back(names);
+        self.sessions.change_progress.notify_waiters();
     }
 
     /// Returns a change's footprint in the current tables.
@@ -239,12 +242,12 @@ impl Leader {
         change: &Change,
         names: &[(InodeId, Name)],
         made: Option<(InodeId, bool)>,
-    ) -> Vec<Footprint> {
-        let mut touched = directories_of(names);
+    ) -> Vec<AffectedInode> {
+        let mut affected = directories_of(names);
         let content = changes_content(change);
         let mut inode = |inode: InodeId, directory: bool| {
-            if !touched.iter().any(|t| t.inode == inode) {
-                touched.push(Footprint {
+            if !affected.iter().any(|t| t.inode == inode) {
+                affected.push(AffectedInode {
                     inode,
                     directory,
                     names: Vec::new(),
@@ -303,17 +306,17 @@ impl Leader {
             // from all other sessions.
             | Change::Access { .. } => {}
         }
-        touched
+        affected
     }
 }
 
 /// Groups changed names by directory.
-fn directories_of(names: &[(InodeId, Name)]) -> Vec<Footprint> {
-    let mut touched: Vec<Footprint> = Vec::new();
+fn directories_of(names: &[(InodeId, Name)]) -> Vec<AffectedInode> {
+    let mut affected: Vec<AffectedInode> = Vec::new();
     for (directory, name) in names {
-        match touched.iter_mut().find(|t| t.inode == *directory) {
+        match affected.iter_mut().find(|t| t.inode == *directory) {
             Some(known) => known.names.push(name.clone()),
-            None => touched.push(Footprint {
+            None => affected.push(AffectedInode {
                 inode: *directory,
                 directory: true,
                 names: vec![name.clone()],
@@ -321,7 +324,7 @@ fn directories_of(names: &[(InodeId, Name)]) -> Vec<Footprint> {
             }),
         }
     }
-    touched
+    affected
 }
 
 /// Whether a change can remove or replace an existing entry.

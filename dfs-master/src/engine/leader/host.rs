@@ -1,0 +1,31 @@
+//! The parts of a master that outlive a leadership: its identity, settings, clock, disk and log.
+
+use crate::{cluster::LivenessTimeouts, metrics::Metrics, raft::Group};
+use dfs_host::{clock::Clock, disk::Disk};
+use dfs_proto::id::FilesystemId;
+use std::{sync::Arc, time::Duration};
+
+/// The master on which a leader runs.
+#[derive(Clone)]
+pub struct Host {
+    /// The file system.
+    pub filesystem: FilesystemId,
+    /// The build version, for display.
+    pub build: String,
+    /// Clocks.
+    pub clock: Arc<dyn Clock>,
+    /// The master's disk.
+    pub disk: Arc<dyn Disk>,
+    /// The log.
+    pub group: Arc<Group>,
+    /// Counters.
+    pub metrics: Arc<Metrics>,
+    /// The configured wanted and minimum copies.
+    pub copies: (Option<u32>, Option<u32>),
+    /// The heartbeat timeouts of minions.
+    pub timeouts: LivenessTimeouts,
+    /// The full size of the reserve on the master's disk.
+    pub reserve_bytes: u64,
+    /// How long unknown blocks are spared after a recovery from a copy.
+    pub spare_unknown_for: Duration,
+}

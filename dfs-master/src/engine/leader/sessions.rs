@@ -1,0 +1,62 @@
+//! The leader's state about sessions: their events, leases and wait queues.
+
+use crate::{
+    engine::reader::Reader,
+    lease::{ClaimQueues, Leases, SessionTable},
+    locks::WaitQueues,
+};
+use dfs_proto::{error::FsError, id::SessionId, session::Event};
+use parking_lot::Mutex;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Sessions read per page when a leadership begins.
+const PAGE: usize = 1024;
+
+/// The live sessions, with everything that they hold or wait for.
+pub struct Sessions {
+    /// The sessions.
+    pub table: Mutex<SessionTable>,
+    /// The sessions' leases.
+    pub leases: Mutex<Leases>,
+    /// Notified when a change sends recalls, or ends and releases its hold on leases.
+    pub change_progress: Notify,
+    /// Wait queues for write leases, and for reads of files with competing writers.
+    pub claim_queues: ClaimQueues,
+    /// Wait queues for file locks. Locked before the tables, never after.
+    pub wait_queues: Mutex<WaitQueues>,
+}
+
+impl Sessions {
+    /// Inherits the live sessions of earlier epochs from the tables, and sends each the `roster`.
+    pub(super) fn inherit(
+        reader: &Reader,
+        epoch: u64,
+        roster: &Event,
+        now: Duration,
+    ) -> Result<Sessions, FsError> {
+        let mut table = SessionTable::of(epoch);
+        let mut after = SessionId(0);
+        loop {
+            let page = reader.sessions(after, PAGE)?;
+            let Some((last, _)) = page.last() else { break };
+            after = *last;
+            for (session, _) in page.iter().filter(|(_, row)| !row.ended) {
+                table.keep(*session, now);
+                table.send_event(*session, roster.clone());
+            }
+        }
+        Ok(Sessions {
+            table: Mutex::new(table),
+            leases: Mutex::new(Leases::of(epoch)),
+            change_progress: Notify::new(),
+            claim_queues: ClaimQueues::default(),
+            wait_queues: Mutex::default(),
+        })
+    }
+
+    /// Whether a session caches nothing from earlier epochs.
+    pub fn has_confirmed(&self, session: SessionId) -> bool {
+        self.table.lock().is_confirmed(session) != Some(false)
+    }
+}
