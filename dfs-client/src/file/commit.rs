@@ -1,9 +1,8 @@
 //! Commits replicated writes at the master, one change at a time and in write order (D7).
 
 use super::{
-    content::Content,
     quota::is_quota,
-    state::{Batch, File, Stage, State},
+    state::{Batch, Committed, Content, File, Stage, State},
 };
 use crate::{
     error::Error,
@@ -23,9 +22,6 @@ use futures::future::join_all;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// Number of unsynced blocks per file above which the sealed ones are pruned.
-const UNSYNCED_KEPT: usize = 16;
-
 /// The contents of the next commit.
 struct Proposal {
     /// The last batch included.
@@ -33,6 +29,34 @@ struct Proposal {
     commit: FileCommit,
     extents: Vec<Extent>,
     blocks: Vec<BlockId>,
+}
+
+impl Proposal {
+    /// Applies a local commit to the cached content.
+    fn apply(&self, committed: &mut Committed, done: &[Batch]) {
+        if let CommitBytes::Inline { offset, bytes, .. } = &self.commit.bytes {
+            committed.content.write_inline(*offset, bytes);
+            return;
+        }
+        if let Content::Inline(_) = &committed.content {
+            committed.content = Content::Extents(crate::cache::Extents::none());
+        }
+        let Content::Extents(known) = &mut committed.content else {
+            return;
+        };
+        let sent = done.iter().filter_map(Batch::sent);
+        let places: Vec<_> = sent.flat_map(|s| &s.places).collect();
+        for extent in &self.extents {
+            match places.iter().find(|p| p.block == extent.block) {
+                Some(place) => known.put(*extent, place),
+                // Formerly inline data may be in a block that no batch uses.
+                None => {
+                    committed.stale = true;
+                    return;
+                }
+            }
+        }
+    }
 }
 
 /// The next step of the commit loop.
@@ -52,7 +76,7 @@ enum Next {
 impl File {
     /// Commits the replicated batches, in order.
     pub(super) async fn commit(self: &Arc<Self>) -> Result<(), Error> {
-        if self.state.lock().batches.is_empty() {
+        if self.state.lock().buffer.batches().is_empty() {
             return Ok(());
         }
         let _lane = self.lane.lock().await;
@@ -78,7 +102,7 @@ impl File {
                     continue;
                 }
                 Next::Send(number) => {
-                    if let Some(batch) = self.state.lock().batch(number) {
+                    if let Some(batch) = self.state.lock().buffer.batch(number) {
                         batch.stage = Stage::Sending;
                     }
                     // Sync: an fsync that waits for the lane has already collected its blocks.
@@ -89,7 +113,7 @@ impl File {
                     let session = self.session();
                     let owner = Owner {
                         inode: self.inode,
-                        policy: self.state.lock().attr.policy,
+                        policy: self.state.lock().committed.attr.policy,
                     };
                     let blocks = &self.core.blocks;
                     let share = blocks.shared(owner.policy);
@@ -136,7 +160,7 @@ impl File {
         durable: bool,
     ) -> Result<(), Error> {
         let mut blocks = proposal.blocks.clone();
-        blocks.extend(self.state.lock().unsynced.keys());
+        blocks.extend(self.state.lock().durability.unsynced().keys());
         blocks.sort_unstable();
         blocks.dedup();
         let mut synced = self.core.blocks.news(blocks);
@@ -166,41 +190,24 @@ impl File {
     /// Applies an accepted commit to the local state.
     fn committed(&self, proposal: &Proposal, attr: &Attr, source: Source) {
         let mut state = self.state.lock();
-        let mut reported = state.attr.clone();
-        state.overlay(&mut reported);
-        let base = state.attr.data_version;
-        let mut done: Vec<Batch> = Vec::new();
-        while state
-            .batches
-            .front()
-            .is_some_and(|b| b.number <= proposal.upto)
-        {
-            done.extend(state.batches.pop_front());
-        }
-        if attr.data_version == base + 1 && !state.moved {
-            state.apply(proposal, &done);
+        let mut reported = state.committed.attr.clone();
+        state.buffer.overlay(&mut reported);
+        let base = state.committed.attr.data_version;
+        let done = state.buffer.pop_committed(proposal.upto);
+        if state.committed.is_next(attr) {
+            proposal.apply(&mut state.committed, &done);
         } else if attr.data_version > base {
             // Another client also changed the file.
-            state.doubt();
+            state.committed.doubt();
         }
-        for batch in &done {
-            if let Stage::Sent(sent) = &batch.stage {
-                for (block, end) in &sent.unsynced {
-                    let known = state.unsynced.entry(*block).or_default();
-                    *known = (*known).max(*end);
-                }
-            }
-        }
-        if state.unsynced.len() > UNSYNCED_KEPT && !state.session.ended.is_cancelled() {
+        state
+            .durability
+            .add_unsynced(done.iter().flat_map(Batch::unsynced));
+        if !state.session.ended.is_cancelled() {
             // Sealed blocks are synced, and the master knows that.
-            state
-                .unsynced
-                .retain(|block, _| self.core.blocks.has(*block));
+            state.durability.prune(|block| self.core.blocks.has(block));
         }
-        if !state.is_older(attr, source.index) {
-            state.attr = attr.clone();
-            state.index = source.index;
-        }
+        state.committed.update(attr, source.index);
         let now = self.core.now();
         self.core.attrs.learn_own(attr, base, source, now);
         drop(state);
@@ -221,7 +228,7 @@ impl File {
     ) -> Result<(), Error> {
         match error {
             FsError::SyncFirst(blocks) => {
-                self.state.lock().overwrites = true;
+                self.state.lock().durability.overwrites = true;
                 self.core.blocks.sync(blocks.iter().copied()).await?;
                 *first = blocks;
                 Ok(())
@@ -232,7 +239,7 @@ impl File {
             }
             FsError::BlockSealed { block, .. } | FsError::NotYourBlock(block) => {
                 self.core.blocks.seal_soon(block);
-                let again = self.state.lock().unsend(block, proposal.upto);
+                let again = self.state.lock().buffer.unsend(block, proposal.upto);
                 // Data synced in the old block must be synced in the new one too. Start all sends
                 // at once, because the caller may be cancelled during the first.
                 let sent = again
@@ -252,14 +259,14 @@ impl File {
             return outcome;
         };
         let mut state = self.state.lock();
-        state.failed(error.clone());
+        state.errors.record(error.clone());
         if matches!(error, Error::TimedOut { .. }) {
-            state.aging = true;
+            state.buffer.start_aging();
             drop(state);
             self.core.note_dirty(self.inode);
         } else {
-            let upto = upto.or(state.batches.front().map(|b| b.number));
-            let all: Vec<u64> = state.batches.iter().map(|b| b.number).collect();
+            let upto = upto.or(state.buffer.batches().front().map(|b| b.number));
+            let all: Vec<u64> = state.buffer.batches().iter().map(|b| b.number).collect();
             drop(state);
             tracing::warn!(inode = %self.inode, "written bytes are lost: {error}");
             for number in all.into_iter().filter(|n| Some(*n) <= upto) {
@@ -300,18 +307,21 @@ impl File {
 
 impl State {
     fn next(&self, moved: Option<&(Sent, u64)>) -> Next {
-        let Some(front) = self.batches.front() else {
+        let Some(front) = self.buffer.batches().front() else {
             return Next::Nothing;
         };
         if matches!(front.stage, Stage::Inline) {
-            if self.moved {
+            if self.committed.stale {
                 return Next::Ask;
             }
-            let inlined = self.content.inlined(self.attr.size, &front.segments);
+            let inlined = self
+                .committed
+                .content
+                .inlined(self.committed.attr.size, &front.segments);
             let Some((offset, bytes)) = inlined else {
                 return Next::Send(front.number);
             };
-            let data_version = self.attr.data_version;
+            let data_version = self.committed.attr.data_version;
             let bytes = CommitBytes::Inline {
                 offset,
                 bytes,
@@ -321,14 +331,16 @@ impl State {
         }
         let mut extents: Vec<Extent> = Vec::new();
         let mut from_inline = None;
-        match (&self.content, moved) {
+        match (&self.committed.content, moved) {
             (Content::Inline(bytes), _) if bytes.is_empty() => {}
-            (Content::Inline(_), Some((sent, version))) if *version == self.attr.data_version => {
+            (Content::Inline(_), Some((sent, version)))
+                if *version == self.committed.attr.data_version =>
+            {
                 extents.extend(&sent.extents);
                 from_inline = Some(*version);
             }
             (Content::Inline(bytes), _) => {
-                let version = self.attr.data_version;
+                let version = self.committed.attr.data_version;
                 return match front.stage {
                     Stage::Sent(_) => Next::Move(bytes.clone(), version),
                     _ => Next::Nothing,
@@ -337,7 +349,7 @@ impl State {
             (Content::Extents(_), _) => {}
         }
         let mut ready: Vec<&Batch> = Vec::new();
-        for batch in &self.batches {
+        for batch in self.buffer.batches() {
             let Stage::Sent(sent) = &batch.stage else {
                 break;
             };
@@ -364,59 +376,14 @@ impl State {
         Proposal {
             upto: batches.last().map_or(0, |b| b.number),
             commit: FileCommit {
-                inode: self.attr.inode,
-                truncations: self.attr.truncations,
-                mtime: mtime.unwrap_or(self.attr.mtime),
+                inode: self.committed.attr.inode,
+                truncations: self.committed.attr.truncations,
+                mtime: mtime.unwrap_or(self.committed.attr.mtime),
                 kill_privileges: batches.iter().any(|b| b.kill_privileges),
                 bytes,
             },
             extents,
             blocks,
         }
-    }
-
-    /// Applies a local commit to the cached content.
-    fn apply(&mut self, proposal: &Proposal, done: &[Batch]) {
-        if let CommitBytes::Inline { offset, bytes, .. } = &proposal.commit.bytes {
-            self.content.write_inline(*offset, bytes);
-            return;
-        }
-        if let Content::Inline(_) = &self.content {
-            self.content = Content::Extents(crate::cache::Extents::none());
-        }
-        let Content::Extents(known) = &mut self.content else {
-            return;
-        };
-        let sent = done.iter().filter_map(|b| match &b.stage {
-            Stage::Sent(sent) => Some(sent),
-            _ => None,
-        });
-        let places: Vec<_> = sent.flat_map(|s| &s.places).collect();
-        for extent in &proposal.extents {
-            match places.iter().find(|p| p.block == extent.block) {
-                Some(place) => known.put(*extent, place),
-                // Formerly inline data may be in a block that no batch uses.
-                None => {
-                    self.moved = true;
-                    return;
-                }
-            }
-        }
-    }
-
-    /// Marks the batches up to `upto` that reference `block` for resending, and returns them.
-    fn unsend(&mut self, block: BlockId, upto: u64) -> Vec<u64> {
-        let mut again = Vec::new();
-        for batch in self.batches.iter_mut().filter(|b| b.number <= upto) {
-            let names = match &batch.stage {
-                Stage::Sent(sent) => sent.extents.iter().any(|e| e.block == block),
-                _ => false,
-            };
-            if names {
-                batch.stage = Stage::Sending;
-                again.push(batch.number);
-            }
-        }
-        again
     }
 }

@@ -1,6 +1,10 @@
 //! copy_file_range: clones extents where possible, and otherwise copies a minimum of data.
 
-use super::{load::Use, quota::ignore_quota_error, state::File};
+use super::{
+    load::Use,
+    quota::ignore_quota_error,
+    state::{Committed, File},
+};
 use crate::{error::Error, link::Reply, write::OTHERS_SYNC};
 use dfs_proto::{
     change::{Change, Changed},
@@ -103,12 +107,8 @@ impl File {
         else {
             return Err(Error::Unfitting("to CloneRange".to_owned()));
         };
-        self.changed((&attr, true), source, |state| state.doubt());
-        let mut state = self.state.lock();
-        for (block, end) in unsynced {
-            let known = state.unsynced.entry(block).or_default();
-            *known = end.max(*known);
-        }
+        self.changed((&attr, true), source, Committed::doubt);
+        self.state.lock().durability.add_unsynced(unsynced);
         Ok(bytes)
     }
 

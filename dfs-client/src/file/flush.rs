@@ -3,7 +3,7 @@
 //! Errors are recorded on the file and reported once per handle. A timed-out wait is returned only
 //! to its caller, because the write-back continues.
 
-use super::state::{File, IN_FLIGHT_MAX, Stage};
+use super::state::{File, Stage};
 use crate::{error::Error, link::Wait, write::Owner};
 use futures::future::join_all;
 use std::{sync::Arc, time::Duration};
@@ -29,11 +29,7 @@ impl File {
         self.send_dirty(false).await;
         // Errors are recorded on the file.
         let _ = self.commit().await;
-        let more = {
-            let state = self.state.lock();
-            state.dirty.bytes() >= 1 << 20 && state.in_flight() < IN_FLIGHT_MAX
-        };
-        if more {
+        if self.state.lock().buffer.has_backlog() {
             self.kick();
         }
     }
@@ -43,12 +39,11 @@ impl File {
     pub(crate) async fn flush(self: &Arc<Self>) -> Result<(), Error> {
         self.send_dirty(false).await;
         // Count only now: concurrent writes may have joined the same batch.
-        let writes = self.state.lock().writes;
+        let writes = self.state.lock().buffer.writes();
         loop {
             self.arrival(writes).await?;
             self.commit().await?;
-            let state = self.state.lock();
-            if state.batches.front().is_none_or(|b| b.writes > writes) {
+            if self.state.lock().buffer.is_committed(writes) {
                 return Ok(());
             }
         }
@@ -57,11 +52,7 @@ impl File {
     /// Waits until every batch with these writes is replicated or has failed.
     pub(super) async fn arrival(&self, writes: u64) -> Result<(), Error> {
         let until = Instant::now() + self.core.settings.operation_timeout;
-        let arrived = |file: &File| {
-            let state = file.state.lock();
-            let mut batches = state.batches.iter();
-            !batches.any(|b| b.writes <= writes && matches!(b.stage, Stage::Sending))
-        };
+        let arrived = |file: &File| file.state.lock().buffer.is_replicated(writes);
         self.wait_until(arrived, until, "replication of written data")
             .await
     }
@@ -94,12 +85,7 @@ impl File {
 
     /// Sends the dirty data to minions, which sync it if `sync` is set.
     pub(super) async fn send_dirty(self: &Arc<Self>, sync: bool) {
-        let inline_waits = {
-            let state = self.state.lock();
-            let front = state.batches.front();
-            front.is_some_and(|b| matches!(b.stage, Stage::Inline)) && !state.dirty.is_empty()
-        };
-        if inline_waits {
+        if self.state.lock().buffer.is_behind_inline() {
             // So that the next small write can go inline too.
             let _ = self.commit().await;
         }
@@ -112,7 +98,7 @@ impl File {
     pub(super) async fn send_batch(self: &Arc<Self>, number: u64, sync: bool) {
         let unsent = {
             let mut state = self.state.lock();
-            let batch = state.batch(number);
+            let batch = state.buffer.batch(number);
             batch.is_some_and(|b| matches!(b.stage, Stage::Sending))
         };
         if unsent {
@@ -130,7 +116,7 @@ impl File {
                     Err(error) => error,
                 };
                 let lasting = matches!(error, Error::TimedOut { .. });
-                file.state.lock().failed(error);
+                file.state.lock().errors.record(error);
                 if !lasting {
                     file.drop_batch(number);
                     break;
@@ -147,10 +133,10 @@ impl File {
     async fn try_send(&self, number: u64, sync: bool) -> Result<(), Error> {
         let (segments, session, policy, sync, own) = {
             let mut state = self.state.lock();
-            let policy = state.attr.policy;
-            let (size, overwrites) = (state.attr.size, state.overwrites);
+            let policy = state.committed.attr.policy;
+            let (size, overwrites) = (state.committed.attr.size, state.durability.overwrites);
             let session = state.session.clone();
-            let Some(batch) = state.batch(number) else {
+            let Some(batch) = state.buffer.batch(number) else {
                 return Ok(());
             };
             if !matches!(batch.stage, Stage::Sending) {
@@ -170,7 +156,7 @@ impl File {
         let shared = (!own).then(|| blocks.shared(policy));
         let share = shared.as_deref().unwrap_or(&self.stream);
         let sent = blocks.send(share, &session, owner, segments, sync).await?;
-        if let Some(batch) = self.state.lock().batch(number) {
+        if let Some(batch) = self.state.lock().buffer.batch(number) {
             batch.note_arrived(sent);
         }
         Ok(())
@@ -178,10 +164,7 @@ impl File {
 
     /// Discards a batch.
     pub(super) fn drop_batch(&self, number: u64) {
-        let mut state = self.state.lock();
-        let at = state.batches.iter().position(|b| b.number == number);
-        let gone = at.and_then(|at| state.batches.remove(at));
-        drop(state);
+        let gone = self.state.lock().buffer.remove(number);
         let Some(gone) = gone else {
             return;
         };

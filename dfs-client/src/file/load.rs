@@ -1,9 +1,6 @@
 //! The read path: plans a file range, then takes its data from memory or from minions.
 
-use super::{
-    content::Content,
-    state::{File, State},
-};
+use super::state::{Admission, Content, File, State};
 use crate::{
     cache::{Extents, Part},
     error::Error,
@@ -38,17 +35,6 @@ pub(crate) enum Use {
     Kept,
     /// The data is used once.
     Once,
-}
-
-/// The step that a read must take first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Admission {
-    /// Proceed: the cached state is valid, or was when the read began.
-    Answer,
-    /// Wait for the invalidation to finish.
-    Wait,
-    /// Refresh from the master.
-    Ask,
 }
 
 impl File {
@@ -137,7 +123,7 @@ impl File {
                     range.end = from;
                     plan = state.plan(range);
                 }
-                (plan, state.recalls)
+                (plan, state.pages.recalls())
             };
             let plan = match plan {
                 Ok(plan) => plan,
@@ -154,7 +140,7 @@ impl File {
             let fetches = plan.spans.iter().map(|s| fetch(fetcher, s, sequential));
             let (block, unread) = match try_join_all(fetches).await {
                 // A recall waits for cached reads, but only for a bounded time.
-                Ok(parts) if how == Use::Kept && self.state.lock().recalls > recalls => {
+                Ok(parts) if how == Use::Kept && self.state.lock().pages.recalls() > recalls => {
                     overtaken += 1;
                     if overtaken == OVERTAKEN_MAX {
                         // The data was valid when the read began.
@@ -173,7 +159,7 @@ impl File {
                 return Err(Error::NoReplica { block, why });
             }
             failed = Some((block, unread));
-            self.state.lock().invalidate_layout();
+            self.state.lock().committed.invalidate_layout();
             sleep(wait).await;
             wait = (wait * 2).min(Duration::from_secs(1));
         }
@@ -182,15 +168,8 @@ impl File {
     /// Decides whether a read of `range` may use the cached state. During an invalidation, an
     /// admitted range is invalidated again.
     fn admission(&self, range: FileRange, how: Use) -> Admission {
-        if let Some(invalidation) = &mut self.state.lock().invalidation {
-            // Leased state is valid until the recall is acknowledged. Only reads that will be
-            // cached may have to wait.
-            let admitted = how == Use::Once || invalidation.admit(range);
-            return match (admitted, invalidation.was_leased) {
-                (true, true) => Admission::Answer,
-                (true, false) => Admission::Ask,
-                (false, _) => Admission::Wait,
-            };
+        if let Some(admission) = self.state.lock().pages.admit(range, how == Use::Kept) {
+            return admission;
         }
         match self.is_leased() {
             true => Admission::Answer,
@@ -221,11 +200,8 @@ impl File {
     /// Whether the cached content and size are valid under a lease.
     pub(crate) fn is_leased(&self) -> bool {
         let known = self.core.attrs.attr(self.inode, self.core.now());
-        let (version, moved) = {
-            let state = self.state.lock();
-            (state.attr.data_version, state.moved)
-        };
-        !moved && known.is_some_and(|(attr, _)| attr.data_version == version)
+        let version = self.known_version();
+        known.is_some_and(|(attr, _)| Some(attr.data_version) == version)
     }
 
     pub(super) async fn locate(&self, from: u64) -> Result<(), Error> {
@@ -235,7 +211,7 @@ impl File {
         };
         let Reply { source, answer, .. } = self.core.master.ask("a file layout", locate).await?;
         let mut state = self.state.lock();
-        if source.index < state.index {
+        if source.index < state.committed.index {
             // A local change overtook this reply, which would restore replaced extents. The caller
             // asks again.
             return Ok(());
@@ -243,9 +219,9 @@ impl File {
         if answer.until <= from || answer.from > from {
             return Err(Error::Unfitting("to locate: nothing is located".to_owned()));
         }
-        match &mut state.content {
+        match &mut state.committed.content {
             Content::Extents(extents) => extents.learn(answer),
-            Content::Inline(_) => state.moved = true,
+            Content::Inline(_) => state.committed.stale = true,
         }
         Ok(())
     }
@@ -291,7 +267,7 @@ fn unit(offset: u32, around: (u32, u32)) -> (u32, u32) {
 impl State {
     /// Plans a read of `range`, clipped to the file size.
     fn plan(&self, range: FileRange) -> Result<Plan, Unplanned> {
-        if self.moved {
+        if self.committed.stale {
             return Err(Unplanned::Moved);
         }
         let file = FileRange {
@@ -300,7 +276,7 @@ impl State {
         };
         let range = range.overlap(file);
         let mut plan = Plan::default();
-        match &self.content {
+        match &self.committed.content {
             Content::Inline(bytes) => {
                 let there = FileRange::of(0, bytes.len() as u64).overlap(range);
                 if !there.is_empty() {
@@ -324,22 +300,8 @@ impl State {
             }
         }
         plan.join(UNIT_BYTES);
-        if self.is_unsent(range) {
-            let segments = self.batches.iter().flat_map(|b| &b.segments);
-            segments.for_each(|(at, bytes)| plan.paint(*at, bytes));
-            for (at, bytes) in self.dirty.overlapping(range) {
-                plan.paint(at, &Bytes::copy_from_slice(bytes));
-            }
-        }
+        self.buffer.paint(&mut plan, range);
         Ok(plan)
-    }
-
-    /// Invalidates the cached layout.
-    fn invalidate_layout(&mut self) {
-        if let Content::Extents(_) = self.content {
-            self.content = Content::unknown();
-            self.moved = true;
-        }
     }
 }
 

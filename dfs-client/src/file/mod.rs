@@ -4,7 +4,6 @@
 //! committed data. A mutex, the *lane*, serialises all changes to the inode in request order (D7).
 
 mod commit;
-mod content;
 mod copy;
 mod flush;
 mod lease;

@@ -4,9 +4,9 @@
 //! before a quota was lowered, and for pages of a mapping. The next fsync or close reports the
 //! error. Bytes inside the file may replace others, and are still committed.
 
-use super::state::{Batch, File, Stage, State};
-use crate::{error::Error, write::Sent};
-use dfs_proto::{error::FsError, extent::FileRange};
+use super::state::File;
+use crate::error::Error;
+use dfs_proto::error::FsError;
 
 /// Whether the master refused because of a quota.
 pub(super) fn is_quota(error: &Error) -> bool {
@@ -25,61 +25,14 @@ pub(crate) fn ignore_quota_error(done: Result<(), Error>) -> Result<(), Error> {
     }
 }
 
-impl Batch {
-    /// Drops the data beyond `size`.
-    fn cut(&mut self, size: u64) {
-        self.segments.retain_mut(|(at, bytes)| {
-            let left = size.saturating_sub(*at);
-            bytes.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-            !bytes.is_empty()
-        });
-        self.bytes = self.segments.iter().map(|(_, b)| b.len() as u64).sum();
-        if let Stage::Sent(sent) = &mut self.stage {
-            let kept = FileRange {
-                start: 0,
-                end: size,
-            };
-            sent.extents = sent.extents.iter().filter_map(|e| e.clip(kept)).collect();
-        }
-    }
-
-    /// Marks the batch as replicated, and clips the extents of data that was dropped meanwhile.
-    pub(super) fn note_arrived(&mut self, sent: Sent) {
-        self.stage = Stage::Sent(sent);
-        self.cut(self.end());
-    }
-}
-
-impl State {
-    /// Drops all data beyond the committed size. If no batch up to `upto` grows the file, drops
-    /// those batches instead. Returns the bytes dropped.
-    fn drop_growth(&mut self, upto: u64) -> u64 {
-        let size = self.attr.size;
-        let before = self.in_flight();
-        let grows = self
-            .batches
-            .iter()
-            .any(|b| b.number <= upto && b.end() > size);
-        if !grows {
-            self.batches.retain(|b| b.number > upto);
-            return before - self.in_flight();
-        }
-        self.batches.iter_mut().for_each(|b| b.cut(size));
-        self.batches.retain(|b| !b.segments.is_empty());
-        before - self.in_flight() + self.dirty.cut(size)
-    }
-}
-
 impl File {
     /// Handles a quota rejection of the batches up to `upto`. Each handle reports the error once.
     pub(super) fn met_quota(&self, error: &Error, upto: u64) {
         let mut state = self.state.lock();
-        state.failed(error.clone());
+        state.errors.record(error.clone());
         self.core.grants.recall();
-        let bytes = state.drop_growth(upto);
-        if state.dirty.is_empty() {
-            state.charges.clear();
-        }
+        let size = state.committed.attr.size;
+        let bytes = state.buffer.drop_growth(size, upto);
         drop(state);
         tracing::debug!(inode = %self.inode, bytes, "written bytes dropped: {error}");
         self.core.give_back(bytes);

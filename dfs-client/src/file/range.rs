@@ -1,6 +1,6 @@
 //! fallocate: metadata-only range changes, ordered after the commit of all earlier writes.
 
-use super::state::{File, State};
+use super::state::{Committed, File};
 use crate::{
     error::Error,
     link::{Reply, Source},
@@ -44,11 +44,11 @@ impl File {
                 end: until,
             };
             // The file is unchanged if another client has already extended it.
-            let grows = was_leased && done.end > self.state.lock().attr.size;
+            let grows = was_leased && done.end > self.state.lock().committed.attr.size;
             let moves = mode != RangeMode::Extend || grows;
-            self.changed((&attr, moves), source, |state| {
+            self.changed((&attr, moves), source, |committed| {
                 if mode != RangeMode::Extend {
-                    state.content.punch(done);
+                    committed.content.punch(done);
                 }
             });
             if until >= rest.end {
@@ -65,20 +65,17 @@ impl File {
         &self,
         (attr, moves): (&Attr, bool),
         source: Source,
-        follow: impl FnOnce(&mut State),
+        follow: impl FnOnce(&mut Committed),
     ) {
         let mut state = self.state.lock();
-        let base = state.attr.data_version;
-        if moves && attr.data_version == base + 1 && !state.moved {
-            follow(&mut state);
+        let base = state.committed.attr.data_version;
+        if moves && state.committed.is_next(attr) {
+            follow(&mut state.committed);
         } else if attr.data_version != base {
             // Stale inline data could otherwise be moved to a block under the new data version.
-            state.doubt();
+            state.committed.doubt();
         }
-        if !state.is_older(attr, source.index) {
-            state.attr.clone_from(attr);
-            state.index = source.index;
-        }
+        state.committed.update(attr, source.index);
         drop(state);
         let (attrs, now) = (&self.core.attrs, self.core.now());
         match moves {

@@ -1,10 +1,9 @@
 //! SEEK_DATA and SEEK_HOLE, for tools that copy sparse files.
 
 use super::{
-    content::Content,
     load::Unplanned,
     quota::ignore_quota_error,
-    state::{File, State},
+    state::{Content, File, State},
 };
 use crate::{cache::Part, error::Error};
 use std::sync::Arc;
@@ -49,13 +48,13 @@ impl File {
 
 impl State {
     fn find(&self, from: u64, what: Seek) -> Result<Option<u64>, Unplanned> {
-        if self.moved {
+        if self.committed.stale {
             return Err(Unplanned::Moved);
         }
         let size = self.size();
         let mut at = from;
         while at < size {
-            let part = match &self.content {
+            let part = match &self.committed.content {
                 Content::Inline(bytes) => inline_part(bytes.len() as u64, at, size),
                 Content::Extents(extents) => {
                     let part = extents.part(at, size);

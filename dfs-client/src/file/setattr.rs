@@ -23,7 +23,7 @@ struct Truncating<'a>(&'a File);
 
 impl Truncating<'_> {
     fn of(file: &File) -> Truncating<'_> {
-        file.state.lock().truncating += 1;
+        file.state.lock().lease.begin_truncate();
         Truncating(file)
     }
 }
@@ -31,7 +31,7 @@ impl Truncating<'_> {
 impl Drop for Truncating<'_> {
     fn drop(&mut self) {
         let Truncating(file) = self;
-        file.state.lock().truncating -= 1;
+        file.state.lock().lease.end_truncate();
         file.progress.notify_waiters();
     }
 }
@@ -66,9 +66,9 @@ impl File {
         let Changed::Attr(attr) = answer else {
             return Err(Error::Unfitting("to SetAttr".to_owned()));
         };
-        self.changed((&attr, resized.is_some()), source, |state| {
+        self.changed((&attr, resized.is_some()), source, |committed| {
             if let Some(size) = resized {
-                state.content.resize(size);
+                committed.content.resize(size);
             }
         });
         Ok(self.attr())

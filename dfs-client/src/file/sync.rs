@@ -1,6 +1,6 @@
 //! fsync: syncs written data on every live replica, then commits it to the master's synced log.
 
-use super::state::{File, Stage, State};
+use super::state::{Batch, File, State};
 use crate::{error::Error, write::OTHERS_SYNC};
 use dfs_proto::{
     change::Change,
@@ -17,7 +17,7 @@ impl File {
     /// Makes all earlier writes durable. Concurrent callers share one sync and one commit.
     pub(crate) async fn fsync(self: &Arc<Self>) -> Result<(), Error> {
         self.settled().await?;
-        let wanted = self.state.lock().writes;
+        let wanted = self.state.lock().buffer.writes();
         let until = Instant::now() + self.core.settings.operation_timeout;
         let Ok(_held) = timeout_at(until, self.sync_lane.lock()).await else {
             return Err(self.gave_up("an earlier fsync"));
@@ -45,22 +45,25 @@ impl File {
         }
         let (writes, ride) = {
             let state = self.state.lock();
-            (state.writes, state.dirty.bytes() <= RIDE_BYTES)
+            (
+                state.buffer.writes(),
+                state.buffer.dirty_bytes() <= RIDE_BYTES,
+            )
         };
         self.send_dirty(ride).await;
         // Later writes may have joined the same batch.
-        let sent = self.state.lock().writes;
+        let sent = self.state.lock().buffer.writes();
         self.arrival(sent).await?;
         let unsynced = self.state.lock().unsynced();
         let blocks = &self.core.blocks;
         if let Err(error) = blocks.sync(unsynced.clone()).await {
-            self.state.lock().failed(error);
+            self.state.lock().errors.record(error);
             return Ok(());
         }
         let lane = self.lane.lock().await;
         let committed = self.commit_held(true).await?;
         let reported: Vec<BlockId> = unsynced.keys().copied().collect();
-        let index = self.state.lock().index;
+        let index = self.state.lock().committed.index;
         let news = blocks.news(reported);
         let logged = self.core.master.synced_index() >= index;
         let nothing_to_report = committed || (logged && news.is_empty());
@@ -80,13 +83,7 @@ impl File {
             // session determines durability and reports any error to the handles.
             return self.settled().await;
         }
-        let mut state = self.state.lock();
-        state.durable = state.durable.max(writes);
-        for (block, end) in unsynced {
-            if state.unsynced.get(&block).is_some_and(|now| *now <= end) {
-                state.unsynced.remove(&block);
-            }
-        }
+        self.state.lock().durability.note_synced(writes, unsynced);
         Ok(())
     }
 
@@ -97,12 +94,8 @@ impl File {
             // Makes other writers flush.
             self.refresh().await?;
         }
-        let known = {
-            let state = self.state.lock();
-            if state.foreign_synced {
-                return Ok(());
-            }
-            state.learned
+        let Some(fetched_at) = self.state.lock().durability.foreign_unsynced() else {
+            return Ok(());
         };
         let inode = self.inode;
         // Ignore later writes, or the wait might never end.
@@ -119,8 +112,7 @@ impl File {
                 .ask("the list of unsynced blocks", unsynced);
             let asked = asked.await?;
             if asked.answer.is_empty() {
-                let mut state = self.state.lock();
-                state.foreign_synced = state.learned == known;
+                self.state.lock().durability.note_foreign_synced(fetched_at);
                 return Ok(());
             }
             if Instant::now() >= until {
@@ -137,7 +129,7 @@ impl File {
     /// Ensures that the known remote commits to the file are in the synced log.
     async fn sync_log(&self) -> Result<(), Error> {
         let master = &self.core.master;
-        if master.synced_index() < self.state.lock().learned {
+        if master.synced_index() < self.state.lock().durability.fetched_at() {
             let synced = master.change(&self.session(), Change::Sync).await?;
             master.note_log_synced(synced.source.index);
         }
@@ -147,24 +139,16 @@ impl File {
     /// Whether all writes up to number `wanted` are durable.
     pub(crate) fn is_durable(&self, wanted: u64) -> bool {
         let state = self.state.lock();
-        state.durable >= wanted
-            && state.unsynced.is_empty()
-            && self.core.master.synced_index() >= state.index
+        state.durability.covers(wanted)
+            && state.durability.unsynced().is_empty()
+            && self.core.master.synced_index() >= state.committed.index
     }
 }
 
 impl State {
     /// Returns the end of the unsynced data, committed or replicated, in each block.
     fn unsynced(&self) -> BTreeMap<BlockId, u32> {
-        let mut ends = self.unsynced.clone();
-        for batch in &self.batches {
-            if let Stage::Sent(sent) = &batch.stage {
-                for (block, end) in &sent.unsynced {
-                    let known = ends.entry(*block).or_default();
-                    *known = (*known).max(*end);
-                }
-            }
-        }
-        ends
+        let replicated = self.buffer.batches().iter().flat_map(Batch::unsynced);
+        self.durability.unsynced_with(replicated)
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     error::Error,
-    file::{File, state::State},
+    file::File,
     link::{Reply, Source},
 };
 use dfs_proto::{id::SessionId, service::MasterClient, session::space::Scope};
@@ -12,13 +12,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 /// Maximum time for a recalled lease to arrive and be used.
 const USE_WAIT: Duration = Duration::from_secs(1);
 
-/// Minimum time for which a continuous writer holds a contended lease. It is about the cost of a
-/// handover and kernel invalidation, which is thus spread over many writes.
-const HELD_MIN: Duration = Duration::from_millis(10);
-
-/// A writer that pauses this long is not continuous.
-const PAUSE_MAX: Duration = Duration::from_micros(500);
-
 /// Interval for checking whether the writer is still active.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -27,7 +20,7 @@ struct PendingWrite<'a>(&'a File);
 
 impl PendingWrite<'_> {
     fn of(file: &File) -> PendingWrite<'_> {
-        file.state.lock().owed += 1;
+        file.state.lock().lease.begin_write();
         PendingWrite(file)
     }
 }
@@ -35,7 +28,7 @@ impl PendingWrite<'_> {
 impl Drop for PendingWrite<'_> {
     fn drop(&mut self) {
         let PendingWrite(file) = self;
-        file.state.lock().owed -= 1;
+        file.state.lock().lease.end_write();
         file.progress.notify_waiters();
     }
 }
@@ -59,7 +52,7 @@ impl File {
         let until = Instant::now() + self.core.settings.operation_timeout;
         self.settled().await?;
         let (mut charge, mut write_through) = (None, false);
-        let mut errors = self.state.lock().errors;
+        let mut errors = self.error_count();
         let mut may = self.may_write();
         loop {
             // Reserve before claiming, so that each lease serves a write before its recall.
@@ -108,7 +101,7 @@ impl File {
             return Ok(PendingWrite::of(self));
         }
         // Finish releasing the previous lease first.
-        let given_back = |file: &File| file.state.lock().takes_writes();
+        let given_back = |file: &File| file.state.lock().lease.takes_writes();
         self.wait_until(given_back, until, "the release of the previous write lease")
             .await?;
         self.settled().await?;
@@ -143,27 +136,24 @@ impl File {
         let mut state = self.state.lock();
         let scope = Scope {
             quota: source.quota,
-            policy: state.attr.policy,
+            policy: state.committed.attr.policy,
         };
         state.account = Some(self.core.grants.account(scope));
-        if number > state.granted {
-            state.granted = number;
-            state.granted_at = now;
-        }
-        state.claimed |= number > state.given_up && !state.session.ended.is_cancelled();
+        let session_lives = !state.session.ended.is_cancelled();
+        state.lease.grant(number, now, session_lives);
     }
 
     /// Drops a write lease whose granting master is gone. The next write claims it again.
     pub(crate) fn claim_is_over(&self) {
-        self.state.lock().claimed = false;
+        self.state.lock().lease.end();
     }
 
     /// Waits briefly for the recalled lease `number` to arrive and be used once.
     pub(crate) async fn until_used(&self, number: u64) {
         let used = |file: &File| {
             let state = file.state.lock();
-            let coming = state.granted < number && file.claiming.try_lock().is_err();
-            !coming && state.owed == 0
+            let coming = state.lease.granted() < number && file.claiming.try_lock().is_err();
+            !coming && !state.lease.has_pending_writes()
         };
         let until = Instant::now() + USE_WAIT;
         if self.wait_until(used, until, "a write").await.is_err() {
@@ -174,12 +164,12 @@ impl File {
     /// Waits briefly until the contended lease `number` has been used enough to justify a handover.
     pub(crate) async fn until_used_up(&self, number: u64) {
         self.until_used(number).await;
-        let goes_on = |state: &State, now: Duration| {
-            let held = now.saturating_sub(state.granted_at);
-            let pause = now.saturating_sub(state.written_at);
-            state.granted == number && held < HELD_MIN && pause < PAUSE_MAX
-        };
-        while goes_on(&self.state.lock(), self.core.now()) {
+        while self
+            .state
+            .lock()
+            .lease
+            .defers_handover(number, self.core.now())
+        {
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -1,8 +1,7 @@
 //! Handles a file's lease recall: commits writes and invalidates the kernel's pages before
 //! acknowledging.
 
-use super::Invalidation;
-use crate::file::{File, state::State};
+use crate::file::File;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
@@ -25,14 +24,12 @@ impl File {
     pub(crate) fn begin_recall(&self, bytes: bool) -> bool {
         let leased = self.is_leased();
         let mut state = self.state.lock();
-        state.sharing = true;
+        state.lease.begin_recall();
         // The pages of a closed file are unused until the next open, which validates them.
         if bytes && state.handles > 0 {
-            // This may be called twice for one recall.
-            let everything = || Invalidation::everything(leased);
-            state.invalidation.get_or_insert_with(everything);
+            state.pages.begin_invalidation(leased);
         }
-        state.invalidation.is_some()
+        state.pages.is_invalidating()
     }
 
     /// Completes a recall: commits all writes, and invalidates the kernel's pages if `begin_recall`
@@ -49,12 +46,9 @@ impl File {
         // The kernel writes back dirty mapped pages before invalidating them.
         self.commit_all(until).await;
         let mut state = self.state.lock();
-        state.recalls += 1;
-        state.given_up = state.given_up.max(lease.unwrap_or(0));
-        state.claimed &= state.granted > state.given_up && lease.is_some();
-        state.sharing = false;
-        state.invalidation = None;
-        state.moved |= changes;
+        state.lease.end_recall(lease);
+        state.pages.end_recall();
+        state.committed.stale |= changes;
         drop(state);
         self.progress.notify_waiters();
     }
@@ -79,26 +73,20 @@ impl File {
     }
 
     async fn forget_bytes(&self) {
-        if self.state.lock().invalidation.is_none() {
+        if !self.state.lock().pages.is_invalidating() {
             return;
         }
         self.core.cache_holder.settle(self.inode).await;
-        self.state.lock().part_waiting();
+        self.state.lock().pages.part_waiting();
         let since = Instant::now();
         loop {
-            let range = self
-                .state
-                .lock()
-                .invalidation
-                .as_mut()
-                .map(Invalidation::next);
-            let Some(Some(range)) = range else {
+            let Some(range) = self.state.lock().pages.next_range() else {
                 return;
             };
             // Wake the waiting reads that hold pages in this range.
             self.progress.notify_waiters();
             while !self.core.cache_holder.forget_bytes(self.inode, range).await {
-                if self.state.lock().skip_waiting() {
+                if self.state.lock().pages.skip_waiting() {
                     break;
                 }
                 if since.elapsed() > INVALIDATE_WAIT * 2 {
@@ -106,32 +94,10 @@ impl File {
                     return;
                 }
                 if since.elapsed() > INVALIDATE_WAIT {
-                    self.state.lock().answer_all();
+                    self.state.lock().pages.answer_all();
                     self.progress.notify_waiters();
                 }
             }
-        }
-    }
-}
-
-impl State {
-    /// Isolates the pages that pending writes may hold.
-    fn part_waiting(&mut self) {
-        let part = |all: &mut Invalidation| self.waiting.iter().for_each(|w| all.part(w.range));
-        self.invalidation.iter_mut().for_each(part);
-    }
-
-    /// Works around a pending write that may be stalling the invalidation; returns whether that
-    /// helps.
-    fn skip_waiting(&mut self) -> bool {
-        let mut writes = self.waiting.iter();
-        let invalidation = self.invalidation.as_mut();
-        invalidation.is_some_and(|all| writes.any(|w| all.skip(w.range, !w.read)))
-    }
-
-    fn answer_all(&mut self) {
-        if let Some(invalidation) = &mut self.invalidation {
-            invalidation.yield_to_all();
         }
     }
 }

@@ -3,7 +3,6 @@
 //! The kernel locks a written page until the reply if the page was empty, and nothing can read it
 //! meanwhile. A page that is read after the write arrived is therefore not held for it.
 
-use super::Write;
 use crate::file::File;
 use dfs_proto::extent::FileRange;
 use std::{fmt, sync::Arc, time::Duration};
@@ -28,50 +27,34 @@ impl fmt::Debug for Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        let mut state = self.file.state.lock();
-        state.waiting.retain(|write| write.number != self.number);
+        self.file.state.lock().pages.end_write(self.number);
     }
 }
 
 impl Waiting {
     /// Whether the kernel may hold an empty page for this write.
     pub fn may_hold(&self) -> bool {
-        let state = self.file.state.lock();
-        let mut waiting = state.waiting.iter();
-        waiting.any(|write| write.number == self.number && !write.read)
+        self.file.state.lock().pages.may_hold(self.number)
     }
 }
 
 impl File {
     /// Registers a pending write of `range`.
     pub(crate) fn waits(self: &Arc<Self>, range: FileRange) -> Waiting {
-        let mut state = self.state.lock();
-        state.waited += 1;
-        let number = state.waited;
-        let read = false;
-        state.waiting.push(Write {
-            number,
-            range,
-            read,
-        });
+        let number = self.state.lock().pages.begin_write(range);
         let file = self.clone();
         Waiting { file, number }
     }
 
     /// Records that the kernel reads the pages of `range`.
     pub(crate) fn note_read(&self, range: FileRange) {
-        let mut state = self.state.lock();
-        state.paged = Some(self.core.now());
-        state
-            .waiting
-            .iter_mut()
-            .for_each(|one| one.note_read(range));
+        self.state.lock().pages.note_read(range, self.core.now());
     }
 
     /// Whether the kernel may have read pages that are replaced by a write that arrived `since`
     /// ago.
     pub(crate) fn is_paged(&self, since: Duration) -> bool {
-        let read = self.state.lock().paged;
+        let read = self.state.lock().pages.read_at();
         read.is_some_and(|at| self.core.now() < at + QUEUED_MAX + since)
     }
 }

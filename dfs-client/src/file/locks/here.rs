@@ -38,7 +38,7 @@ impl File {
         }
         let state = self.state.lock();
         // Releasing the write lease hands the locks back to the master.
-        match state.lost || !state.may_write() {
+        match state.errors.is_lost() || !state.may_write() {
             true => None,
             false => act(&mut self.locks.book.lock()),
         }
@@ -47,7 +47,7 @@ impl File {
     /// Accepts a delegation, which lasts while this client holds write lease `lease`.
     pub(super) fn keep_locks(&self, lease: u64) {
         let state = self.state.lock();
-        if state.may_write() && state.granted == lease && !state.lost {
+        if state.may_write() && state.lease.granted() == lease && !state.errors.is_lost() {
             self.locks.book.lock().keep();
         }
     }

@@ -26,12 +26,12 @@ fn cut(range: FileRange, write: FileRange) -> Vec<FileRange> {
 
 /// The range being invalidated, and the queued ranges.
 #[derive(Debug)]
-pub(in crate::file) struct Invalidation {
+pub(super) struct Invalidation {
     now: Option<FileRange>,
     next: Vec<FileRange>,
     /// The cached file state was leased when the recall arrived. State fetched since then may miss
     /// an earlier change.
-    pub(in crate::file) was_leased: bool,
+    pub(super) was_leased: bool,
     /// Invalidation is stalled for an unknown reason, so no read waits.
     yields: bool,
 }
@@ -59,7 +59,7 @@ impl Invalidation {
 
     /// Whether a read of `range` may proceed with the old data. If so, queues the range for another
     /// invalidation.
-    pub(in crate::file) fn admit(&mut self, range: FileRange) -> bool {
+    pub(super) fn admit(&mut self, range: FileRange) -> bool {
         let meets = |one: &FileRange| !one.overlap(range).is_empty();
         let mut all = self.now.iter().chain(&self.next);
         let at_once = self.yields || range.is_empty() || all.any(meets);

@@ -7,7 +7,7 @@ const PAGE_BYTES: u64 = 4096;
 
 /// A write that is not yet acknowledged.
 #[derive(Debug)]
-pub(in crate::file) struct Write {
+pub(super) struct Write {
     pub(super) number: u64,
     pub(super) range: FileRange,
     /// The write's last page has been read since the write arrived.

@@ -1,0 +1,361 @@
+//! A file's uncommitted writes: dirty data, and the batches in flight to minions and the master.
+
+use super::committed::Committed;
+use crate::{
+    read::Plan,
+    write::{Buffers, Charge, Dirty, Sent},
+};
+use bytes::Bytes;
+use dfs_proto::{attr::Attr, extent::FileRange, id::BlockId, time::Timestamp};
+use std::{collections::VecDeque, sync::Arc};
+
+/// In-flight bytes per file above which no further write-back starts early.
+const IN_FLIGHT_MAX: u64 = 16 << 20;
+
+/// Maximum segments per batch, and thus extents per commit.
+const SEGMENTS_MAX: usize = 4096;
+
+/// Contiguous dirty bytes that trigger write-back.
+const STREAM_BYTES: usize = 1 << 20;
+
+/// The progress of a batch.
+#[derive(Debug)]
+pub(crate) enum Stage {
+    /// Small enough for the master: nothing goes to minions.
+    Inline,
+    /// In flight to minions.
+    Sending,
+    /// On every replica: ready to be committed.
+    Sent(Sent),
+}
+
+/// A group of whole write requests in flight. Batches are in write order.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    pub(crate) number: u64,
+    pub(crate) segments: Vec<(u64, Bytes)>,
+    pub(crate) bytes: u64,
+    pub(crate) mtime: Timestamp,
+    pub(crate) kill_privileges: bool,
+    pub(crate) stage: Stage,
+    /// The file's write count at the end of this batch.
+    pub(crate) writes: u64,
+    /// Granted space, held until the batch is committed or dropped.
+    charges: Vec<Charge>,
+}
+
+impl Batch {
+    fn end(&self) -> u64 {
+        let ends = self.segments.iter().map(|(at, b)| at + b.len() as u64);
+        ends.max().unwrap_or(0)
+    }
+
+    /// Returns the location of the data, once it is replicated.
+    pub(crate) fn sent(&self) -> Option<&Sent> {
+        match &self.stage {
+            Stage::Sent(sent) => Some(sent),
+            _ => None,
+        }
+    }
+
+    /// Returns the end of the replicated but unsynced data in each block.
+    pub(crate) fn unsynced(&self) -> impl Iterator<Item = (BlockId, u32)> {
+        let ends = self.sent().into_iter().flat_map(|sent| &sent.unsynced);
+        ends.map(|(block, end)| (*block, *end))
+    }
+
+    /// Drops the data beyond `size`.
+    fn cut(&mut self, size: u64) {
+        self.segments.retain_mut(|(at, bytes)| {
+            let left = size.saturating_sub(*at);
+            bytes.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+            !bytes.is_empty()
+        });
+        self.bytes = self.segments.iter().map(|(_, b)| b.len() as u64).sum();
+        if let Stage::Sent(sent) = &mut self.stage {
+            let kept = FileRange {
+                start: 0,
+                end: size,
+            };
+            sent.extents = sent.extents.iter().filter_map(|e| e.clip(kept)).collect();
+        }
+    }
+
+    /// Marks the batch as replicated, and clips the extents of data that was dropped meanwhile.
+    pub(crate) fn note_arrived(&mut self, sent: Sent) {
+        self.stage = Stage::Sent(sent);
+        self.cut(self.end());
+    }
+}
+
+/// The result of buffering a write.
+pub(crate) struct Put {
+    /// Bytes that replaced dirty bytes, and thus need no budget.
+    pub(crate) overwritten: u64,
+    pub(crate) starts_write_back: bool,
+}
+
+/// The uncommitted writes of a file. Dirty data is newer than every batch.
+#[derive(Debug)]
+pub(crate) struct WriteBuffer {
+    dirty: Dirty,
+    dirty_mtime: Timestamp,
+    kill_privileges: bool,
+    /// The granted space that `dirty` occupies.
+    charges: Vec<Charge>,
+    /// Whether the file is queued for background write-back.
+    aging: bool,
+    batches: VecDeque<Batch>,
+    next_batch: u64,
+    writes: u64,
+}
+
+impl WriteBuffer {
+    pub(crate) fn new(buffers: Arc<Buffers>, mtime: Timestamp) -> WriteBuffer {
+        WriteBuffer {
+            dirty: Dirty::new(buffers),
+            dirty_mtime: mtime,
+            kill_privileges: false,
+            charges: Vec::new(),
+            aging: false,
+            batches: VecDeque::new(),
+            next_batch: 0,
+            writes: 0,
+        }
+    }
+
+    /// Returns the number of writes so far.
+    pub(crate) fn writes(&self) -> u64 {
+        self.writes
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.dirty.is_empty() && self.batches.is_empty()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.dirty.bytes() + self.in_flight()
+    }
+
+    pub(crate) fn dirty_bytes(&self) -> u64 {
+        self.dirty.bytes()
+    }
+
+    fn in_flight(&self) -> u64 {
+        self.batches.iter().map(|b| b.bytes).sum()
+    }
+
+    /// Returns the file offset at which the uncommitted data ends.
+    pub(crate) fn end(&self) -> u64 {
+        self.batches
+            .iter()
+            .map(Batch::end)
+            .fold(self.dirty.end(), u64::max)
+    }
+
+    pub(crate) fn batches(&self) -> &VecDeque<Batch> {
+        &self.batches
+    }
+
+    pub(crate) fn batch(&mut self, number: u64) -> Option<&mut Batch> {
+        self.batches.iter_mut().find(|b| b.number == number)
+    }
+
+    /// Applies the uncommitted writes to `attr`.
+    pub(crate) fn overlay(&self, attr: &mut Attr) {
+        if let Some(batch) = self.batches.back() {
+            attr.mtime = attr.mtime.max(batch.mtime);
+            let ends = self.batches.iter().map(Batch::end);
+            attr.size = attr.size.max(ends.max().unwrap_or(0));
+        }
+        if !self.dirty.is_empty() {
+            attr.mtime = attr.mtime.max(self.dirty_mtime);
+            attr.size = attr.size.max(self.dirty.end());
+        }
+        attr.ctime = attr.ctime.max(attr.mtime);
+        let unsent = self.bytes();
+        if unsent > 0 {
+            // This overestimates overwrites until the commit. An underestimate would make tools
+            // treat fresh data as a hole.
+            attr.stored = attr.size.min(attr.stored + unsent);
+        }
+    }
+
+    /// Layers the uncommitted writes over the plan of a read of `range`.
+    pub(crate) fn paint(&self, plan: &mut Plan, range: FileRange) {
+        if self.touches(range) {
+            let segments = self.batches.iter().flat_map(|b| &b.segments);
+            segments.for_each(|(at, bytes)| plan.paint(*at, bytes));
+            for (at, bytes) in self.dirty.overlapping(range) {
+                plan.paint(at, &Bytes::copy_from_slice(bytes));
+            }
+        }
+    }
+
+    /// Whether `range` has bytes that are not committed.
+    fn touches(&self, range: FileRange) -> bool {
+        let touched = |b: &Batch| {
+            let mut segments = b.segments.iter();
+            segments.any(|(at, bytes)| {
+                !FileRange::of(*at, bytes.len() as u64)
+                    .overlap(range)
+                    .is_empty()
+            })
+        };
+        self.dirty.touches(range) || self.batches.iter().any(touched)
+    }
+
+    /// Adds a write to the dirty data.
+    pub(crate) fn put(
+        &mut self,
+        offset: u64,
+        data: &[u8],
+        mtime: Timestamp,
+        kill_privileges: bool,
+        charge: Option<Charge>,
+    ) -> Put {
+        if let Some(charge) = charge {
+            charge.add_to(&mut self.charges);
+        }
+        let before = self.dirty.bytes();
+        let grown = self.dirty.write(offset, data);
+        self.writes += 1;
+        self.dirty_mtime = mtime;
+        self.kill_privileges |= kill_privileges;
+        let much = grown >= STREAM_BYTES || self.dirty.segments() >= SEGMENTS_MAX;
+        Put {
+            overwritten: data.len() as u64 - (self.dirty.bytes() - before),
+            starts_write_back: much && self.in_flight() < IN_FLIGHT_MAX,
+        }
+    }
+
+    /// Marks the file as queued for background write-back. Returns false if it already was.
+    pub(crate) fn start_aging(&mut self) -> bool {
+        !std::mem::replace(&mut self.aging, true)
+    }
+
+    pub(crate) fn stop_aging(&mut self) {
+        self.aging = false;
+    }
+
+    /// Whether another write-back should follow the last one at once.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.dirty.bytes() >= STREAM_BYTES as u64 && self.in_flight() < IN_FLIGHT_MAX
+    }
+
+    /// Whether dirty data follows an uncommitted inline batch.
+    pub(crate) fn is_behind_inline(&self) -> bool {
+        let front = self.batches.front();
+        front.is_some_and(|b| matches!(b.stage, Stage::Inline)) && !self.dirty.is_empty()
+    }
+
+    /// Moves all dirty data into batches and returns their numbers; several if one commit cannot
+    /// hold it. A write request is never split, because the commit is its atomic point (D4).
+    pub(crate) fn take(&mut self, committed: &Committed) -> Vec<u64> {
+        let segments = self.dirty.take();
+        let size = committed.attr.size;
+        let small = self.batches.is_empty() && committed.content.inlined(size, &segments).is_some();
+        let mut kill_privileges = std::mem::take(&mut self.kill_privileges);
+        let mut numbers = Vec::new();
+        for segments in part(segments) {
+            self.next_batch += 1;
+            numbers.push(self.next_batch);
+            self.batches.push_back(Batch {
+                number: self.next_batch,
+                bytes: segments.iter().map(|(_, b)| b.len() as u64).sum(),
+                segments,
+                mtime: self.dirty_mtime,
+                kill_privileges: std::mem::take(&mut kill_privileges),
+                stage: if small { Stage::Inline } else { Stage::Sending },
+                writes: self.writes,
+                charges: Vec::new(),
+            });
+        }
+        let charges = std::mem::take(&mut self.charges);
+        if let Some(last) = self.batches.back_mut() {
+            last.charges.extend(charges);
+        }
+        numbers
+    }
+
+    /// Whether no batch up to write number `writes` is in flight to minions.
+    pub(crate) fn is_replicated(&self, writes: u64) -> bool {
+        let mut batches = self.batches.iter();
+        !batches.any(|b| b.writes <= writes && matches!(b.stage, Stage::Sending))
+    }
+
+    /// Whether every batch up to write number `writes` is committed or dropped.
+    pub(crate) fn is_committed(&self, writes: u64) -> bool {
+        self.batches.front().is_none_or(|b| b.writes > writes)
+    }
+
+    /// Marks the batches up to `upto` that reference `block` for resending, and returns them.
+    pub(crate) fn unsend(&mut self, block: BlockId, upto: u64) -> Vec<u64> {
+        let mut again = Vec::new();
+        for batch in self.batches.iter_mut().filter(|b| b.number <= upto) {
+            let names = match &batch.stage {
+                Stage::Sent(sent) => sent.extents.iter().any(|e| e.block == block),
+                _ => false,
+            };
+            if names {
+                batch.stage = Stage::Sending;
+                again.push(batch.number);
+            }
+        }
+        again
+    }
+
+    /// Removes and returns the batches up to `upto`.
+    pub(crate) fn pop_committed(&mut self, upto: u64) -> Vec<Batch> {
+        let count = self.batches.partition_point(|b| b.number <= upto);
+        self.batches.drain(..count).collect()
+    }
+
+    pub(crate) fn remove(&mut self, number: u64) -> Option<Batch> {
+        let at = self.batches.iter().position(|b| b.number == number)?;
+        self.batches.remove(at)
+    }
+
+    /// Drops all data beyond the committed `size`. If no batch up to `upto` grows the file, drops
+    /// those batches instead. Returns the bytes dropped.
+    pub(crate) fn drop_growth(&mut self, size: u64, upto: u64) -> u64 {
+        let before = self.in_flight();
+        let grows = self
+            .batches
+            .iter()
+            .any(|b| b.number <= upto && b.end() > size);
+        let mut dirty = 0;
+        if grows {
+            self.batches.iter_mut().for_each(|b| b.cut(size));
+            self.batches.retain(|b| !b.segments.is_empty());
+            dirty = self.dirty.cut(size);
+        } else {
+            self.batches.retain(|b| b.number > upto);
+        }
+        if self.dirty.is_empty() {
+            self.charges.clear();
+        }
+        before - self.in_flight() + dirty
+    }
+
+    /// Drops all data. Returns the bytes dropped.
+    pub(crate) fn clear(&mut self) -> u64 {
+        self.charges.clear();
+        self.dirty.cut(0) + self.batches.drain(..).map(|b| b.bytes).sum::<u64>()
+    }
+}
+
+/// Splits segments at the first gap after each [`SEGMENTS_MAX`]. A write request contains no gap.
+fn part(segments: Vec<(u64, Bytes)>) -> Vec<Vec<(u64, Bytes)>> {
+    let mut parts: Vec<Vec<(u64, Bytes)>> = Vec::new();
+    let mut end = None;
+    for (at, bytes) in segments {
+        let next = at + bytes.len() as u64;
+        match parts.last_mut() {
+            Some(last) if last.len() < SEGMENTS_MAX || end == Some(at) => last.push((at, bytes)),
+            _ => parts.push(vec![(at, bytes)]),
+        }
+        end = Some(next);
+    }
+    parts
+}

@@ -1,0 +1,329 @@
+//! [`File`] and its [`State`]: handles, attributes, and the move from one session to the next.
+
+use super::{
+    buffer::WriteBuffer, committed::Committed, durability::Durability, errors::Errors,
+    pages::KernelPages, write_lease::WriteLease,
+};
+use crate::{
+    core::Core,
+    error::Error,
+    file::locks::Locks,
+    link::Session,
+    write::{Account, Charge, Share},
+};
+use dfs_proto::{attr::Attr, id::InodeId, view::View};
+use parking_lot::Mutex;
+use std::sync::{Arc, atomic::AtomicBool};
+use tokio::{sync::Notify, time::Instant};
+
+/// The mutable state of a file. One mutex covers all parts, so a change to several is atomic.
+#[derive(Debug)]
+pub(in crate::file) struct State {
+    pub(in crate::file) session: Arc<Session>,
+    pub(in crate::file) handles: u32,
+    /// The grant that writes are charged to, once the scope is known.
+    pub(in crate::file) account: Option<Account>,
+    pub(in crate::file) committed: Committed,
+    pub(in crate::file) buffer: WriteBuffer,
+    pub(in crate::file) durability: Durability,
+    pub(in crate::file) lease: WriteLease,
+    pub(in crate::file) pages: KernelPages,
+    pub(in crate::file) errors: Errors,
+}
+
+/// A file that is open.
+pub(crate) struct File {
+    pub(crate) inode: InodeId,
+    pub(in crate::file) core: Arc<Core>,
+    pub(in crate::file) state: Mutex<State>,
+    /// Serialises changes to the inode at the master.
+    pub(in crate::file) lane: tokio::sync::Mutex<()>,
+    /// Serialises fsyncs.
+    pub(in crate::file) sync_lane: tokio::sync::Mutex<()>,
+    /// Serialises claims of the write lease.
+    pub(in crate::file) claiming: tokio::sync::Mutex<()>,
+    /// Signals that a batch advanced or a recall completed.
+    pub(in crate::file) progress: Notify,
+    /// The dedicated block for large flushes.
+    pub(in crate::file) stream: Share,
+    /// The lock owners.
+    pub(crate) locks: Locks,
+    /// The file was created without a name and has not been linked yet.
+    pub(crate) unnamed: AtomicBool,
+}
+
+impl File {
+    pub(crate) fn new(core: Arc<Core>, session: Arc<Session>, view: View, index: u64) -> File {
+        let committed = Committed::new(view, index);
+        let mut durability = Durability::default();
+        durability.note_fetched(index, committed.content.is_in_log());
+        let state = State {
+            session,
+            handles: 0,
+            account: None,
+            buffer: WriteBuffer::new(core.buffers.clone(), committed.attr.mtime),
+            committed,
+            durability,
+            lease: WriteLease::default(),
+            pages: KernelPages::default(),
+            errors: Errors::default(),
+        };
+        File {
+            inode: state.committed.attr.inode,
+            core,
+            state: Mutex::new(state),
+            lane: tokio::sync::Mutex::new(()),
+            unnamed: AtomicBool::new(false),
+            sync_lane: tokio::sync::Mutex::new(()),
+            claiming: tokio::sync::Mutex::new(()),
+            progress: Notify::new(),
+            stream: Share::default(),
+            locks: Locks::default(),
+        }
+    }
+
+    /// Adds a handle. Returns the number of earlier errors, which that handle does not report.
+    pub(crate) fn hold(&self) -> u64 {
+        let mut state = self.state.lock();
+        state.handles += 1;
+        state.errors.count()
+    }
+
+    /// Returns the number of errors so far. With it, [`File::check`] reports only later ones.
+    pub(crate) fn error_count(&self) -> u64 {
+        self.state.lock().errors.count()
+    }
+
+    /// Removes a handle; returns whether it was the last.
+    pub(crate) fn let_go(&self) -> bool {
+        let mut state = self.state.lock();
+        state.handles -= 1;
+        state.handles == 0
+    }
+
+    /// Whether exactly one handle is open.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.state.lock().handles == 1
+    }
+
+    /// Whether the file has no handles and nothing left to send.
+    pub(crate) fn is_idle(&self) -> bool {
+        let state = self.state.lock();
+        state.handles == 0
+            && (state.errors.is_lost() || state.buffer.is_empty() && !self.locks.leaving())
+    }
+
+    /// Releases the file's dedicated block.
+    pub(crate) fn give_back_stream(&self) {
+        self.core.blocks.give_back(&self.stream);
+    }
+
+    /// Whether there are bytes that are not committed.
+    pub(crate) fn is_unsent(&self) -> bool {
+        self.unsent() > 0
+    }
+
+    /// Bytes that are not committed.
+    pub(crate) fn unsent(&self) -> u64 {
+        self.state.lock().buffer.bytes()
+    }
+
+    /// Whether locks of handles that are closed are still being unlocked.
+    pub(crate) fn is_unlocking(&self) -> bool {
+        self.locks.leaving()
+    }
+
+    /// Applies uncommitted writes to `attr`.
+    pub(crate) fn overlay(&self, attr: &mut Attr) {
+        let state = self.state.lock();
+        if state.committed.attr.data_version > attr.data_version {
+            // A commit completed after these attributes were looked up.
+            attr.clone_from(&state.committed.attr);
+        }
+        self.core.attrs.accesses.overlay(attr);
+        state.buffer.overlay(attr);
+    }
+
+    /// Returns the cached attributes with uncommitted writes applied.
+    pub(crate) fn attr(&self) -> Attr {
+        let state = self.state.lock();
+        let mut attr = state.committed.attr.clone();
+        self.core.attrs.accesses.overlay(&mut attr);
+        state.buffer.overlay(&mut attr);
+        attr
+    }
+
+    /// Applies attributes from the reply to an unrelated request.
+    pub(crate) fn heard(&self, attr: &Attr, index: u64) {
+        let mut state = self.state.lock();
+        let committing = !state.buffer.batches().is_empty();
+        state.committed.observe(attr, index, committing);
+    }
+
+    /// Returns the data version of the cached content, unless it is known to be stale.
+    pub(in crate::file) fn known_version(&self) -> Option<u64> {
+        let state = self.state.lock();
+        (!state.committed.stale).then_some(state.committed.attr.data_version)
+    }
+
+    /// Applies the master's view of the file.
+    pub(crate) fn learn(&self, view: View, index: u64) {
+        let mut state = self.state.lock();
+        if state.committed.learn(view, index) {
+            let in_log = state.committed.content.is_in_log();
+            state.durability.note_fetched(index, in_log);
+            state.pages.note_fetched();
+        }
+    }
+
+    /// Buffers a write and returns its offset. Returns `None` if `claimed` is set and the write
+    /// lease is missing. The caller has reserved dirty-byte budget; this releases any unused part.
+    pub(crate) fn put(
+        self: &Arc<Self>,
+        offset: Option<u64>,
+        data: &[u8],
+        kill_privileges: bool,
+        claimed: bool,
+        charge: &mut Option<Charge>,
+    ) -> Result<Option<u64>, Error> {
+        let mtime = self.core.master.now();
+        let now = self.core.now();
+        let mut state = self.state.lock();
+        if state.errors.is_lost() || (claimed && !state.may_write()) {
+            let lost = state.errors.is_lost();
+            drop(state);
+            self.core.give_back(data.len() as u64);
+            return match lost {
+                true => Err(Error::HandleLost(self.inode)),
+                false => Ok(None),
+            };
+        }
+        let offset = offset.unwrap_or_else(|| state.size());
+        let buffer = &mut state.buffer;
+        let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
+        let starts_aging = buffer.start_aging();
+        state.lease.note_write(now);
+        drop(state);
+        if put.overwritten > 0 {
+            self.core.give_back(put.overwritten);
+        }
+        if starts_aging {
+            self.core.note_dirty(self.inode);
+        }
+        if put.starts_write_back {
+            self.kick();
+        }
+        Ok(Some(offset))
+    }
+
+    /// Queues the file for background write-back, in case no caller waits to commit it.
+    pub(in crate::file) fn ages(&self) {
+        if self.state.lock().buffer.start_aging() {
+            self.core.note_dirty(self.inode);
+        }
+    }
+
+    /// Starts write-back once the file's dirty data has aged.
+    pub(crate) fn aged(self: &Arc<Self>) {
+        self.state.lock().buffer.stop_aging();
+        if self.is_unsent() {
+            self.kick();
+        }
+    }
+
+    /// Reports a new error, once, to a handle that has seen `seen` errors.
+    pub(crate) fn check(&self, seen: &mut u64) -> Result<(), Error> {
+        self.state.lock().errors.check(self.inode, seen)
+    }
+
+    /// Discards uncommitted data after its session has ended.
+    pub(crate) fn lose(&self) {
+        let mut state = self.state.lock();
+        state.errors.lose();
+        state.lease.end();
+        let bytes = state.buffer.clear();
+        drop(state);
+        // The kernel's pages hold data that will never be committed.
+        self.core.attrs.doubt_pages(self.inode);
+        self.core.cache_holder.forget_content(self.inode);
+        self.core.give_back(bytes);
+        self.progress.notify_waiters();
+    }
+
+    /// Moves the file to the new session in which it was reopened.
+    pub(crate) fn move_to(&self, session: Arc<Session>, view: View, index: u64) {
+        let mut state = self.state.lock();
+        let unsure = state.durability.abandon_unsynced();
+        let in_log = state.durability.covers(state.buffer.writes())
+            || state.committed.index <= state.session.synced();
+        if unsure || !in_log {
+            // The data is committed, but no session is left to sync it, so fsync must fail.
+            state.errors.record(Error::PerhapsUnsynced(self.inode));
+        }
+        state.session = session;
+        state.lease.end();
+        self.locks.are_of_another_session();
+        state.committed.index = 0;
+        state.committed.stale = true;
+        drop(state);
+        self.learn(view, index);
+        // Remote writes between the two sessions caused no recalls.
+        self.core.attrs.doubt_pages(self.inode);
+        self.core.cache_holder.forget_content(self.inode);
+        self.progress.notify_waiters();
+    }
+
+    /// Whether the session has ended and the file is neither moved nor lost yet.
+    pub(crate) fn is_between_sessions(&self) -> bool {
+        let state = self.state.lock();
+        !state.errors.is_lost() && state.session.ended.is_cancelled()
+    }
+
+    /// Waits until the file has a live session or is lost. Earlier writes would belong to the ended
+    /// session.
+    pub(crate) async fn settled(&self) -> Result<(), Error> {
+        let until = Instant::now() + self.core.settings.operation_timeout;
+        self.wait_until(|f| !f.is_between_sessions(), until, "a new session")
+            .await
+    }
+
+    /// Fails if the file was lost with its session.
+    pub(crate) fn check_lost(&self) -> Result<(), Error> {
+        match self.state.lock().errors.is_lost() {
+            true => Err(Error::HandleLost(self.inode)),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the file can move to a new session: it has a name, no uncommitted data and no locks.
+    pub(crate) fn can_move(&self) -> bool {
+        let state = self.state.lock();
+        state.buffer.is_empty()
+            && !state.errors.is_lost()
+            && state.committed.attr.links > 0
+            && !self.locks.any()
+    }
+
+    /// Returns the session that holds the file open.
+    pub(crate) fn session(&self) -> Arc<Session> {
+        self.state.lock().session.clone()
+    }
+}
+
+impl State {
+    /// Moves all dirty data into batches and returns their numbers.
+    pub(in crate::file) fn take(&mut self) -> Vec<u64> {
+        self.buffer.take(&self.committed)
+    }
+
+    /// Returns the size, including uncommitted writes.
+    pub(in crate::file) fn size(&self) -> u64 {
+        self.committed.attr.size.max(self.buffer.end())
+    }
+
+    /// Whether writes may be buffered.
+    pub(in crate::file) fn may_write(&self) -> bool {
+        // The write lease ends with its session; other clients may have written since.
+        self.lease.is_usable() && !self.session.ended.is_cancelled()
+    }
+}

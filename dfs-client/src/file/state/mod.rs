@@ -1,0 +1,23 @@
+//! The in-memory state of an open file, in parts that perform no I/O.
+//!
+//! A write needs the `write_lease` and enters the `buffer`. Its commit moves it to `committed`, and
+//! `durability` tracks it until it is synced. `errors` records failures on that path. `pages` tracks
+//! the kernel's page cache for recalls. `file` holds all parts under one mutex.
+
+mod buffer;
+mod committed;
+mod content;
+mod durability;
+mod errors;
+mod file;
+mod held;
+mod invalidation;
+mod pages;
+mod write_lease;
+
+pub(super) use buffer::{Batch, Stage};
+pub(super) use committed::Committed;
+pub(super) use content::Content;
+pub(crate) use file::File;
+pub(super) use file::State;
+pub(super) use pages::Admission;

@@ -1,0 +1,132 @@
+//! Tracks a file's write lease. Leases are numbered, because a recall may overtake its grant. Pure.
+
+use std::time::Duration;
+
+/// Minimum time for which a continuous writer holds a contended lease. It is about the cost of a
+/// handover and kernel invalidation, which is thus spread over many writes.
+const HELD_MIN: Duration = Duration::from_millis(10);
+
+/// A writer that pauses this long is not continuous.
+const PAUSE_MAX: Duration = Duration::from_micros(500);
+
+/// The client's side of a write lease.
+#[derive(Debug, Default)]
+pub(crate) struct WriteLease {
+    held: bool,
+    /// The numbers of the last granted and the last released lease.
+    granted: u64,
+    released: u64,
+    /// The times of the last grant and the last write.
+    granted_at: Duration,
+    written_at: Duration,
+    /// Writes that claimed the lease and are not buffered yet.
+    pending_writes: u32,
+    /// The lease is being released, so writes wait.
+    recalling: bool,
+    /// Truncating opens in progress.
+    truncating: u32,
+}
+
+impl WriteLease {
+    /// Whether the lease is held and writes are not blocked.
+    pub(crate) fn is_usable(&self) -> bool {
+        self.held && self.takes_writes()
+    }
+
+    /// Whether no recall or truncation blocks writes.
+    pub(crate) fn takes_writes(&self) -> bool {
+        !self.recalling && self.truncating == 0
+    }
+
+    /// Returns the number of the last granted lease.
+    pub(crate) fn granted(&self) -> u64 {
+        self.granted
+    }
+
+    /// Records the grant of lease `number`. It is void after its release or its session's end.
+    pub(crate) fn grant(&mut self, number: u64, now: Duration, session_lives: bool) {
+        if number > self.granted {
+            self.granted = number;
+            self.granted_at = now;
+        }
+        self.held |= number > self.released && session_lives;
+    }
+
+    /// Drops the lease without a recall, because its session or master is gone.
+    pub(crate) fn end(&mut self) {
+        self.held = false;
+    }
+
+    pub(crate) fn begin_recall(&mut self) {
+        self.recalling = true;
+    }
+
+    /// Releases the leases up to `number`, or the current one for `None`.
+    pub(crate) fn end_recall(&mut self, number: Option<u64>) {
+        self.released = self.released.max(number.unwrap_or(0));
+        self.held &= self.granted > self.released && number.is_some();
+        self.recalling = false;
+    }
+
+    pub(crate) fn begin_truncate(&mut self) {
+        self.truncating += 1;
+    }
+
+    pub(crate) fn end_truncate(&mut self) {
+        self.truncating -= 1;
+    }
+
+    pub(crate) fn begin_write(&mut self) {
+        self.pending_writes += 1;
+    }
+
+    pub(crate) fn end_write(&mut self) {
+        self.pending_writes -= 1;
+    }
+
+    pub(crate) fn has_pending_writes(&self) -> bool {
+        self.pending_writes > 0
+    }
+
+    pub(crate) fn note_write(&mut self, now: Duration) {
+        self.written_at = now;
+    }
+
+    /// Whether a continuous writer has held lease `number` too briefly to justify a handover.
+    pub(crate) fn defers_handover(&self, number: u64, now: Duration) -> bool {
+        let held = now.saturating_sub(self.granted_at);
+        let pause = now.saturating_sub(self.written_at);
+        self.granted == number && held < HELD_MIN && pause < PAUSE_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recall_voids_its_own_grant_but_not_a_later_one() {
+        let mut lease = WriteLease::default();
+        lease.end_recall(Some(1));
+        lease.grant(1, Duration::ZERO, true);
+        assert!(!lease.is_usable());
+        lease.begin_recall();
+        lease.grant(3, Duration::ZERO, true);
+        assert!(!lease.is_usable());
+        lease.end_recall(Some(2));
+        assert!(lease.is_usable());
+        lease.end_recall(None);
+        assert!(!lease.is_usable());
+    }
+
+    #[test]
+    fn only_a_continuous_writer_defers_a_handover_and_only_briefly() {
+        let mut lease = WriteLease::default();
+        lease.grant(1, Duration::ZERO, true);
+        assert!(!lease.defers_handover(1, PAUSE_MAX));
+        lease.note_write(PAUSE_MAX);
+        assert!(lease.defers_handover(1, PAUSE_MAX));
+        lease.note_write(HELD_MIN);
+        assert!(!lease.defers_handover(1, HELD_MIN));
+    }
+}
