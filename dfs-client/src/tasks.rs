@@ -257,28 +257,7 @@ async fn handle_events(
         asked.extend(table.are_closing());
     }
     until_used(core, table, (&recalls, &shares), losses).await;
-    let mut file_recalls: HashMap<InodeId, FileRecall> = HashMap::new();
-    let mut with_bytes = HashSet::new();
-    for recall in &recalls {
-        if let Some(file) = table.get(recall.inode) {
-            if file.begin_recall(recall.content) {
-                with_bytes.insert(recall.inode);
-            }
-            table.let_go(recall.inode);
-            let one = file_recalls
-                .entry(recall.inode)
-                .or_insert(FileRecall::of(file));
-            one.changes = true;
-            one.lease = one.lease.max(recall.writes);
-        }
-    }
-    for (inode, lease) in shares {
-        if let Some(file) = table.get(inode) {
-            file.begin_recall(false);
-            let one = file_recalls.entry(inode).or_insert(FileRecall::of(file));
-            one.lease = one.lease.max(Some(lease));
-        }
-    }
+    let (mut file_recalls, with_bytes) = begin_recalls(table, &recalls, shares);
     if all {
         commit_all(core, table, (session, last), until).await;
         core.forget_names().await;
@@ -300,6 +279,38 @@ async fn handle_events(
     for inode in asked {
         table.until_closed(inode).await;
     }
+}
+
+/// Blocks writes to the recalled open files, and merges the recalls of each. Also returns the inodes
+/// whose pages the kernel must invalidate.
+fn begin_recalls(
+    table: &Table,
+    recalls: &[Recall],
+    shares: Vec<(InodeId, u64)>,
+) -> (HashMap<InodeId, FileRecall>, HashSet<InodeId>) {
+    let mut file_recalls: HashMap<InodeId, FileRecall> = HashMap::new();
+    let mut with_bytes = HashSet::new();
+    for recall in recalls {
+        if let Some(file) = table.get(recall.inode) {
+            if file.begin_recall(recall.content) {
+                with_bytes.insert(recall.inode);
+            }
+            table.let_go(recall.inode);
+            let one = file_recalls
+                .entry(recall.inode)
+                .or_insert(FileRecall::of(file));
+            one.changes = true;
+            one.lease = one.lease.max(recall.writes);
+        }
+    }
+    for (inode, lease) in shares {
+        if let Some(file) = table.get(inode) {
+            file.begin_recall(false);
+            let one = file_recalls.entry(inode).or_insert(FileRecall::of(file));
+            one.lease = one.lease.max(Some(lease));
+        }
+    }
+    (file_recalls, with_bytes)
 }
 
 /// Waits briefly for recalled write leases to be used.
