@@ -1,11 +1,11 @@
-# What reads do to access times, in the words of stat(1): run in a folder, it says the same on any file
-# system that is mounted with relatime. $1 is the folder.
+# Prints the effect of reads on access times, in the folder $1. The output is the same on every file
+# system mounted with relatime.
 
 cd "$1"
 
 atime() { stat -c '%.9X' "$1"; }
 
-# Some clocks of file times stand still for a few milliseconds.
+# Waits for the next file timestamp, which may advance only every few milliseconds.
 tick() {
     touch tick
     local before
@@ -13,8 +13,8 @@ tick() {
     until touch tick && [ "$(stat -c '%.9Y' tick)" != "$before" ]; do :; done
 }
 
-# says NAME WHAT COMMAND...: whether the access time of NAME moves, and whether it is later than its
-# other times then.
+# says NAME LABEL COMMAND...: prints whether COMMAND changes the access time of NAME, and whether
+# that time is then later than the modification time.
 says() {
     local name=$1 what=$2 before after
     shift 2
@@ -30,7 +30,7 @@ says() {
     echo "$what: $moved, $order than the content: $(tr '\n' ' ' < said)"
 }
 
-# Pages of a file that are kept are read without asking the file system.
+# Drops cached pages first, because reading them does not reach the file system.
 anew() { dd if="$1" iflag=nocache count=0 status=none; cat "$1"; }
 add() { echo more >> f; }
 rename() { mv f g && mv g f; }

@@ -1,5 +1,5 @@
-# What setfacl, chmod, umask, cp, tar and rsync do with access-control lists, and what those let whom do.
-# Says all it sees; a test compares that with what is said on ext4. $1: an empty folder, $2: an archive.
+# Prints how setfacl, chmod, umask, cp, tar and rsync treat ACLs, and which accesses the ACLs allow.
+# A test compares the output with that on ext4. $1: an empty folder, $2: an archive.
 exec 2>&1
 cd "$1"
 archive=$2
