@@ -3,7 +3,10 @@
 
 mod recall;
 
-use super::locks::Unlocking;
+use super::{
+    footprint::{Footprint, OnFullDisk, Target, footprint},
+    locks::Unlocking,
+};
 use crate::{
     cluster::{LAST_BLOCK_BYTES, Wish, choose},
     engine::{
@@ -14,9 +17,8 @@ use crate::{
     lease::ReadLease,
 };
 use dfs_proto::{
-    attr::SetAttr,
     block::Copies,
-    change::{Change, Changed, Logged, Make, RangeMode, Ticket},
+    change::{Change, Changed, Logged, Ticket},
     error::FsError,
     extent::BLOCK_BYTES_MAX,
     id::{InodeId, MinionId, SessionId},
@@ -32,24 +34,26 @@ impl Leader {
         change: Change,
         gone: CancellationToken,
     ) -> Result<Logged<Changed>, FsError> {
-        self.check_space(ticket, &change)?;
-        self.account_before(ticket, &change).await?;
         let session = ticket.session;
+        let footprint = footprint(&change);
+        self.check_space(ticket, footprint.on_full_disk)?;
+        self.account_before(&footprint)?;
+        self.await_transfer(ticket, &change).await?;
         let attempt = self.attempt(session, &change).await?;
         let unlocking = Unlocking::of(session, &change);
-        let grant = self.complete(ticket, &change).await?;
-        let ends = matches!(change, Change::EndSession);
-        let made = made(&change, &grant);
-        let opens = match &change {
-            Change::Open { inode, .. } | Change::Lock { inode, .. } => {
-                self.lend_opened(session, *inode).await?
-            }
-            _ => false,
+        let new = match footprint.target {
+            Target::New { .. } => Some(self.new_inode().await?),
+            _ => None,
         };
-        self.order_after_inherited_writes(session, &change).await?;
-        let alone = left_alone(&change, made);
-        let closed = closed(&change);
-        let mut pending = self.begin_change(session, &change, made).await?;
+        let grant = self.complete(ticket, &change, new)?;
+        let opens = match footprint.read_lease {
+            Some(inode) => self.lease_opened(session, inode).await?,
+            None => false,
+        };
+        self.follow_inherited_writes(session, &footprint).await?;
+        let mut pending = self.begin_change(session, &footprint, new).await?;
+        let writable = footprint.write_lease_on(new);
+        let (closed, ends) = (footprint.closes.to_vec(), footprint.ends_session);
         let act = Act::Change {
             ticket,
             change,
@@ -74,13 +78,12 @@ impl Leader {
         unlocking.wake(&mut self.sessions.wait_queues.lock(), answer.as_ref().err());
         // A reply from the reply cache may be stale.
         let fresh = answer.is_ok() && index == entry && !pending.is_disowned;
-        let kept = self.end_change(&pending, fresh) || opens;
-        let leased = kept && fresh;
+        let leased = (self.end_change(&pending, fresh) || opens) && fresh;
         let writes = match (leased, attempt) {
             (false, _) => None,
             (true, Some(attempt)) => attempt.keeps_locks()?,
             (true, None) => {
-                alone.and_then(|inode| self.sessions.leases.lock().claim(session, inode))
+                writable.and_then(|inode| self.sessions.leases.lock().claim(session, inode))
             }
         };
         if !closed.is_empty() {
@@ -90,47 +93,49 @@ impl Leader {
         if fresh {
             self.account_after(session, &answer);
         }
+        self.reply(index, leased, writes, answer)
+    }
+
+    /// Builds the reply to an applied change. A write lease comes with its file's quota.
+    fn reply(
+        &self,
+        index: u64,
+        leased: bool,
+        writes: Option<u64>,
+        answer: Changed,
+    ) -> Result<Logged<Changed>, FsError> {
+        let file = writes.and(leased_file(&answer));
         Ok(Logged {
             index: self.positions.position(index),
             leased,
             writes,
-            quota: writes
-                .and(leased_file(&answer))
-                .map_or(Ok(None), |inode| self.quota_of(inode))?,
+            quota: file.map_or(Ok(None), |inode| self.quota_of(inode))?,
             answer,
         })
     }
 
     /// Prevents writes buffered under an earlier leader from overwriting newer data.
-    async fn order_after_inherited_writes(
+    async fn follow_inherited_writes(
         &self,
         session: SessionId,
-        change: &Change,
+        footprint: &Footprint<'_>,
     ) -> Result<(), FsError> {
-        match change {
-            Change::Lock { inode, .. }
-            | Change::Open {
-                inode,
-                truncate: true,
-                ..
-            }
-            | Change::SetAttr {
-                inode,
-                set: SetAttr { size: Some(_), .. },
-            }
-            | Change::Fallocate { inode, .. }
-            | Change::CloneRange { inode, .. } => self.overtake(session, *inode).await,
-            Change::Commit { files, .. } => self.fence_if_overtaken(session, files).await,
-            _ => Ok(()),
+        match (footprint.overtakes, footprint.target) {
+            (Some(inode), _) => self.overtake(session, inode).await,
+            (None, Target::Commit(files)) => self.fence_if_overtaken(session, files).await,
+            (None, _) => Ok(()),
         }
     }
 
-    /// Chooses the ids and minions that a change needs.
-    async fn complete(&self, ticket: Ticket, change: &Change) -> Result<Grant, FsError> {
+    /// Adds the leader's decisions to a change: the id of its `new` inode, the placement of its
+    /// block, or its exemption from a quota.
+    fn complete(
+        &self,
+        ticket: Ticket,
+        change: &Change,
+        new: Option<InodeId>,
+    ) -> Result<Grant, FsError> {
         Ok(match change {
-            Change::Make { .. } | Change::MakeUnnamed { .. } => {
-                Grant::Inode(self.new_inode().await?)
-            }
             // A retry already has its block, even if placement would now fail.
             Change::Allocate { .. } if self.reader.has_answered(ticket)? => Grant::Nothing,
             Change::Allocate {
@@ -140,17 +145,21 @@ impl Leader {
                 near,
             } => self.place((*inode, *policy), avoid, *near)?,
             Change::Commit { files, .. } if self.is_exempt_refill(files)? => Grant::Refill,
-            _ => Grant::Nothing,
+            _ => new.map_or(Grant::Nothing, Grant::Inode),
         })
     }
 
-    fn check_space(&self, ticket: Ticket, change: &Change) -> Result<(), FsError> {
-        let full = self.space.reserve.lock().read_only() && !frees_space(change);
-        // Writes that were accepted under a grant must still be stored.
-        let stores = matches!(change, Change::Allocate { .. } | Change::Commit { .. });
-        let full = full && !(stores && self.space.grants.lock().holds(ticket.session));
+    fn check_space(&self, ticket: Ticket, on_full_disk: OnFullDisk) -> Result<(), FsError> {
+        if !self.space.reserve.lock().read_only() {
+            return Ok(());
+        }
+        let refused = match on_full_disk {
+            OnFullDisk::Refused => true,
+            OnFullDisk::NeedsGrant => !self.space.grants.lock().holds(ticket.session),
+            OnFullDisk::Accepted => false,
+        };
         // A retry of a change applied before the disk filled still gets its reply.
-        match full && !self.reader.has_answered(ticket)? {
+        match refused && !self.reader.has_answered(ticket)? {
             false => Ok(()),
             true => Err(FsError::ReadOnly(
                 "the disk of the master is full; delete something, or make space on it".to_owned(),
@@ -159,7 +168,7 @@ impl Leader {
     }
 
     /// Tries to grant a read lease on a file that the session opens.
-    async fn lend_opened(&self, session: SessionId, inode: InodeId) -> Result<bool, FsError> {
+    async fn lease_opened(&self, session: SessionId, inode: InodeId) -> Result<bool, FsError> {
         if !self.sessions.has_confirmed(session) {
             return Ok(false);
         }
@@ -211,77 +220,11 @@ impl Leader {
     }
 }
 
-/// The inode that a change makes, and whether it is a directory.
-fn made(change: &Change, grant: &Grant) -> Option<(InodeId, bool)> {
-    match (change, grant) {
-        (Change::MakeUnnamed { .. }, Grant::Inode(inode)) => Some((*inode, false)),
-        (Change::Make { what, .. }, Grant::Inode(inode)) => {
-            Some((*inode, matches!(what, Make::Directory)))
-        }
-        _ => None,
-    }
-}
-
 /// The file whose write lease comes with an answer.
 fn leased_file(answer: &Changed) -> Option<InodeId> {
     match answer {
         Changed::Made { attr, .. } | Changed::Attr(attr) => Some(attr.inode),
         Changed::Opened(view) => Some(view.attr.inode),
         _ => None,
-    }
-}
-
-/// The files that a change closes.
-fn closed(change: &Change) -> Vec<InodeId> {
-    match change {
-        Change::Close { inodes } => inodes.clone(),
-        _ => Vec::new(),
-    }
-}
-
-/// The file that a change creates or empties, for which the session may get the write lease.
-fn left_alone(change: &Change, made: Option<(InodeId, bool)>) -> Option<InodeId> {
-    match change {
-        Change::Open {
-            inode,
-            truncate: true,
-            ..
-        } => Some(*inode),
-        Change::Make {
-            what: Make::File { open: true },
-            ..
-        }
-        | Change::MakeUnnamed { .. } => made.map(|(inode, _)| inode),
-        _ => None,
-    }
-}
-
-/// Whether a change is accepted while the master's disk is full: it frees space, or is needed to
-/// read and to delete.
-fn frees_space(change: &Change) -> bool {
-    match change {
-        Change::Unlink { .. }
-        | Change::Rmdir { .. }
-        | Change::Open { .. }
-        | Change::Close { .. }
-        | Change::Seal { .. }
-        | Change::Sync
-        | Change::EndSession
-        | Change::Lock { .. }
-        | Change::Unlock { .. }
-        | Change::Locks { .. } => true,
-        Change::SetAttr { set, .. } => set.size.is_some(),
-        Change::Fallocate { mode, .. } => *mode != RangeMode::Extend,
-        Change::Make { .. }
-        | Change::MakeUnnamed { .. }
-        | Change::Link { .. }
-        | Change::LinkUnnamed { .. }
-        | Change::Rename { .. }
-        | Change::SetXattr { .. }
-        | Change::RemoveXattr { .. }
-        | Change::Allocate { .. }
-        | Change::Commit { .. }
-        | Change::CloneRange { .. }
-        | Change::Access { .. } => false,
     }
 }

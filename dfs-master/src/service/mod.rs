@@ -4,6 +4,7 @@ mod admin;
 mod change;
 mod control;
 mod counted;
+mod footprint;
 mod grace;
 mod locks;
 mod master;

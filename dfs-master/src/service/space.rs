@@ -1,5 +1,6 @@
 //! Serves space grants, and records the changes that take or free space in the grant ledger.
 
+use super::footprint::{Footprint, Target};
 use crate::{
     cluster::{Claim, Demand, QuotaLeft, Tier, writable},
     engine::{leader::Leader, space::low_water},
@@ -7,7 +8,6 @@ use crate::{
     tables::{rows::InodeRow, txn::Rows},
 };
 use dfs_proto::{
-    attr::SetAttr,
     change::{Change, Changed, CommitBytes, FileCommit, Ticket},
     error::FsError,
     extent::FileRange,
@@ -148,29 +148,26 @@ impl Leader {
         })
     }
 
-    /// Updates the ledger for a change that is about to be proposed. Clones and renames add bytes
-    /// to a quota without a grant, so they wait until no grant needs those bytes.
-    pub(super) async fn account_before(
+    /// Updates the ledger for a change that is about to be proposed.
+    pub(super) fn account_before(&self, footprint: &Footprint<'_>) -> Result<(), FsError> {
+        match (footprint.truncates, footprint.target) {
+            (Some((inode, size)), _) => self.note_truncation(inode, size),
+            (None, Target::Commit(files)) => files
+                .iter()
+                .try_for_each(|file| self.note_commit(file.inode, &file.bytes)),
+            (None, _) => Ok(()),
+        }
+    }
+
+    /// Delays a clone or rename until no grant needs its bytes. Both add bytes to a quota without a
+    /// grant of their own.
+    pub(super) async fn await_transfer(
         &self,
         ticket: Ticket,
         change: &Change,
     ) -> Result<(), FsError> {
         let involves_quotas = || self.space.grants.lock().involves_quotas();
         match change {
-            Change::Open {
-                inode,
-                truncate: true,
-                ..
-            } => self.note_truncation(*inode, 0),
-            Change::SetAttr {
-                inode,
-                set: SetAttr {
-                    size: Some(size), ..
-                },
-            } => self.note_truncation(*inode, *size),
-            Change::Commit { files, .. } => files
-                .iter()
-                .try_for_each(|file| self.note_commit(file.inode, &file.bytes)),
             Change::CloneRange {
                 source,
                 from,

@@ -1,4 +1,4 @@
-//! Computes a change's footprint and recalls the leases on it before the change is proposed.
+//! Recalls the leases on a change's footprint before the change is proposed.
 //!
 //! Each name is locked for one change at a time. It therefore still resolves to the recalled inode
 //! when the change is applied. Inodes are not locked, so several changes of one inode can be in
@@ -14,10 +14,10 @@ use crate::{
         proposer::{Proposal, Proposed},
     },
     lease::{AffectedInode, Begun, Heard, NO_SESSION},
+    service::footprint::{Footprint, Target},
 };
 use dfs_proto::{
     attr::FileKind,
-    change::Change,
     error::FsError,
     id::{InodeId, SessionId},
     name::Name,
@@ -43,24 +43,27 @@ impl Leader {
     /// Begins a change. On return, only `session` may still cache the affected inodes.
     ///
     /// The caller must call [`Leader::end_change`], but only after [`Leader::outcome`] has returned.
-    /// `made` is the inode that the change creates, if any, and whether it is a directory.
-    pub(crate) async fn begin_change(
+    /// `new` is the inode that the change creates, if any.
+    pub(super) async fn begin_change(
         &self,
         session: SessionId,
-        change: &Change,
-        made: Option<(InodeId, bool)>,
+        footprint: &Footprint<'_>,
+        new: Option<InodeId>,
     ) -> Result<PendingChange, FsError> {
-        let names = names_of(change);
+        let names = footprint.names.iter().flatten();
+        let names: Vec<_> = names
+            .map(|&(parent, name)| (parent, name.clone()))
+            .collect();
         let taken = timeout(NAMES_WAIT, self.take_names(&names)).await;
         taken.map_err(|_| {
             FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
         })?;
-        let affected = self.resolve(change, &names, made);
+        let affected = self.resolve(footprint, &names, new);
         if affected.is_empty() {
             return Ok(PendingChange::default());
         }
         // An inherited session must commit before it can confirm, so its commits do not wait.
-        let commits = matches!(change, Change::Commit { .. });
+        let commits = matches!(footprint.target, Target::Commit(_));
         if !commits || self.sessions.has_confirmed(session) {
             self.all_are_confirmed_beside(session).await;
         }
@@ -236,15 +239,15 @@ impl Leader {
         self.sessions.change_progress.notify_waiters();
     }
 
-    /// Returns a change's footprint in the current tables.
+    /// Returns the inodes that a footprint covers in the current tables.
     fn resolve(
         &self,
-        change: &Change,
+        footprint: &Footprint<'_>,
         names: &[(InodeId, Name)],
-        made: Option<(InodeId, bool)>,
+        new: Option<InodeId>,
     ) -> Vec<AffectedInode> {
         let mut affected = directories_of(names);
-        let content = changes_content(change);
+        let content = footprint.content;
         let mut inode = |inode: InodeId, directory: bool| {
             if !affected.iter().any(|t| t.inode == inode) {
                 affected.push(AffectedInode {
@@ -255,10 +258,7 @@ impl Leader {
                 });
             }
         };
-        if let Some((new, directory)) = made {
-            inode(new, directory);
-        }
-        if removes(change) {
+        if footprint.removes {
             for (directory, name) in names {
                 // The applier refuses a missing name later.
                 if let Ok(found) = self.reader.lookup(*directory, name) {
@@ -267,44 +267,15 @@ impl Leader {
                 }
             }
         }
-        match change {
-            Change::Link { inode: file, .. } | Change::LinkUnnamed { inode: file, .. } => {
-                inode(*file, false);
+        match footprint.target {
+            Target::None => {}
+            Target::New { directory } => new.into_iter().for_each(|new| inode(new, directory)),
+            Target::File(file) => inode(file, false),
+            Target::Inode(one) => {
+                let kind = self.reader.getattr(one).map(|found| found.answer.kind);
+                inode(one, kind == Ok(FileKind::Directory));
             }
-            Change::SetAttr { inode: one, .. }
-            | Change::SetXattr { inode: one, .. }
-            | Change::RemoveXattr { inode: one, .. } => {
-                let kind = self.reader.getattr(*one).map(|found| found.answer.kind);
-                inode(*one, kind == Ok(FileKind::Directory));
-            }
-            Change::Open {
-                inode: file,
-                truncate,
-                kill_privileges,
-            } if *truncate || *kill_privileges => inode(*file, false),
-            // A clone leaves its source unchanged.
-            Change::Fallocate { inode: file, .. } | Change::CloneRange { inode: file, .. } => {
-                inode(*file, false);
-            }
-            Change::Commit { files, .. } => files.iter().for_each(|file| inode(file.inode, false)),
-            Change::Make { .. }
-            | Change::MakeUnnamed { .. }
-            | Change::Unlink { .. }
-            | Change::Rmdir { .. }
-            | Change::Rename { .. }
-            | Change::Open { .. }
-            | Change::Close { .. }
-            | Change::Allocate { .. }
-            | Change::Seal { .. }
-            | Change::Sync
-            | Change::EndSession
-            // The wait queues notify lock waiters.
-            | Change::Lock { .. }
-            | Change::Unlock { .. }
-            | Change::Locks { .. }
-            // A stale atime may stay cached. Otherwise each read would recall the file's attributes
-            // from all other sessions.
-            | Change::Access { .. } => {}
+            Target::Commit(files) => files.iter().for_each(|file| inode(file.inode, false)),
         }
         affected
     }
@@ -325,61 +296,4 @@ fn directories_of(names: &[(InodeId, Name)]) -> Vec<AffectedInode> {
         }
     }
     affected
-}
-
-/// Whether a change can remove or replace an existing entry.
-fn removes(change: &Change) -> bool {
-    matches!(
-        change,
-        Change::Unlink { .. } | Change::Rmdir { .. } | Change::Rename { .. }
-    )
-}
-
-/// Whether a change modifies file data or size.
-fn changes_content(change: &Change) -> bool {
-    match change {
-        Change::SetAttr { set, .. } => set.size.is_some(),
-        Change::Commit { .. } | Change::Fallocate { .. } | Change::CloneRange { .. } => true,
-        Change::Open { truncate, .. } => *truncate,
-        _ => false,
-    }
-}
-
-/// The distinct names that a change modifies.
-fn names_of(change: &Change) -> Vec<(InodeId, Name)> {
-    match change {
-        Change::Make { parent, name, .. }
-        | Change::Link { parent, name, .. }
-        | Change::LinkUnnamed { parent, name, .. }
-        | Change::Unlink { parent, name }
-        | Change::Rmdir { parent, name } => vec![(*parent, name.clone())],
-        Change::Rename {
-            parent,
-            name,
-            new_parent,
-            new_name,
-            ..
-        } => {
-            let mut names = vec![(*parent, name.clone()), (*new_parent, new_name.clone())];
-            names.dedup();
-            names
-        }
-        Change::MakeUnnamed { .. }
-        | Change::SetAttr { .. }
-        | Change::SetXattr { .. }
-        | Change::RemoveXattr { .. }
-        | Change::Open { .. }
-        | Change::Close { .. }
-        | Change::Allocate { .. }
-        | Change::Commit { .. }
-        | Change::Seal { .. }
-        | Change::Sync
-        | Change::EndSession
-        | Change::Lock { .. }
-        | Change::Unlock { .. }
-        | Change::Locks { .. }
-        | Change::Fallocate { .. }
-        | Change::CloneRange { .. }
-        | Change::Access { .. } => Vec::new(),
-    }
 }
