@@ -126,47 +126,51 @@ fn of_minions(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
         ));
     }
     for minion in health.minions {
-        match minion.liveness {
-            Liveness::Alive => {}
-            Liveness::Suspect => alarms.push(alarm(
-                format!(
-                    "Minion {} on {} has been silent for some seconds.",
-                    minion.minion, minion.host
-                ),
-                "Check that it is running and reachable.",
-            )),
-            Liveness::Dead => alarms.push(alarm(
-                format!("Minion {} on {} is dead.", minion.minion, minion.host),
-                "Start it again, or remove it with `dfs minion remove`.",
-            )),
-        }
-        let days = minion.scrub_late_ms / (24 * 3_600_000);
-        if minion.liveness == Liveness::Alive && days > 0 {
-            let what = format!(
-                "Minion {} on {} is {days} d behind with scrubbing: bit rot may go unnoticed.",
+        of_minion(minion, alarms);
+    }
+}
+
+fn of_minion(minion: &MinionStatus, alarms: &mut Vec<Alarm>) {
+    match minion.liveness {
+        Liveness::Alive => {}
+        Liveness::Suspect => alarms.push(alarm(
+            format!(
+                "Minion {} on {} has been silent for some seconds.",
                 minion.minion, minion.host
-            );
-            let remedy = "It catches up by itself; if it does not, raise its --background-rate.";
-            alarms.push(alarm(what, remedy));
-        }
-        for disk in &minion.disks {
-            let at = format!(
-                "{} of minion {} on {}",
-                disk.path, minion.minion, minion.host
-            );
-            match &disk.failed {
-                Some(why) => alarms.push(alarm(
-                    format!("Disk {at} is out of service: {why}."),
-                    "Its blocks are re-replicated from other minions. Repair it or replace it \
-                     with an empty disk (--accept-new-disks), and restart the minion; or take \
-                     it out of --data.",
-                )),
-                None if disk.bytes_free < u64::from(dfs_proto::extent::BLOCK_BYTES_MAX) => {
-                    let remedy = "Delete files, or add disks or minions.";
-                    alarms.push(alarm(format!("Disk {at} is full."), remedy));
-                }
-                None => {}
+            ),
+            "Check that it is running and reachable.",
+        )),
+        Liveness::Dead => alarms.push(alarm(
+            format!("Minion {} on {} is dead.", minion.minion, minion.host),
+            "Start it again, or remove it with `dfs minion remove`.",
+        )),
+    }
+    let days = minion.scrub_late_ms / (24 * 3_600_000);
+    if minion.liveness == Liveness::Alive && days > 0 {
+        let what = format!(
+            "Minion {} on {} is {days} d behind with scrubbing: bit rot may go unnoticed.",
+            minion.minion, minion.host
+        );
+        let remedy = "It catches up by itself; if it does not, raise its --background-rate.";
+        alarms.push(alarm(what, remedy));
+    }
+    for disk in &minion.disks {
+        let at = format!(
+            "{} of minion {} on {}",
+            disk.path, minion.minion, minion.host
+        );
+        match &disk.failed {
+            Some(why) => alarms.push(alarm(
+                format!("Disk {at} is out of service: {why}."),
+                "Its blocks are re-replicated from other minions. Repair it or replace it \
+                 with an empty disk (--accept-new-disks), and restart the minion; or take \
+                 it out of --data.",
+            )),
+            None if disk.bytes_free < u64::from(dfs_proto::extent::BLOCK_BYTES_MAX) => {
+                let remedy = "Delete files, or add disks or minions.";
+                alarms.push(alarm(format!("Disk {at} is full."), remedy));
             }
+            None => {}
         }
     }
 }
