@@ -29,7 +29,7 @@ use crate::{
         reader::{BlockRow, Reader, Recovered, ReplicaHealth},
     },
     lease::{LogPositions, ReadLease},
-    repair::{Compactions, Measures, OrderQueue, Punches, Replications},
+    repair::Jobs,
 };
 use dfs_proto::{
     block::Copies,
@@ -72,16 +72,8 @@ pub struct Leader {
     pub replicas: Replicas,
     /// Standby copies of the log.
     pub standby: StandbyState,
-    /// Pending orders for minions.
-    pub order_queue: Mutex<OrderQueue>,
-    /// Measured replica lengths of blocks without a writer.
-    pub measures: Mutex<Measures>,
-    /// The punches that each minion has completed.
-    pub punches: Mutex<Punches>,
-    /// Compactions in progress.
-    pub compactions: Mutex<Compactions>,
-    /// Under-replicated blocks and copies in progress.
-    pub replications: Mutex<Replications>,
+    /// Work assigned to minions. Locked after the roster; no other lock is taken under it.
+    pub jobs: Mutex<Jobs>,
     /// Audit runs.
     pub checks: Runs,
     /// Open blocks marked for early sealing since the last tick.
@@ -125,11 +117,7 @@ impl Leader {
             space: SpaceState::open(&host)?,
             replicas: Replicas::default(),
             standby: StandbyState::new(epoch, now),
-            order_queue: Mutex::new(OrderQueue::of(epoch)),
-            measures: Default::default(),
-            replications: Default::default(),
-            punches: Default::default(),
-            compactions: Default::default(),
+            jobs: Mutex::new(Jobs::of(epoch)),
             ending: Mutex::default(),
             checks: Runs::default(),
             host,

@@ -185,7 +185,7 @@ impl Ticks {
                     continue;
                 };
                 let gone = !leader.sessions.table.lock().is_open(session)
-                    && !leader.compactions.lock().is_written(block);
+                    && !leader.jobs.lock().is_compaction_target(block);
                 if gone && row.state == BlockState::Open {
                     round.found.waiting.push(block);
                     round.found.fenced.push(session);
@@ -197,7 +197,7 @@ impl Ticks {
                 {
                     round.soon.insert((session, block));
                 }
-                let lengths = leader.measures.lock().of(block);
+                let lengths = leader.jobs.lock().lengths(block);
                 let is_unused =
                     gone && row.state == BlockState::Open && !leader.reader.is_used(block)?;
                 let roster = leader.roster.lock();
@@ -354,9 +354,9 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
     match step {
         Settling::Wait => {}
         Settling::Order(minions, task) => {
-            let mut order_queue = leader.order_queue.lock();
+            let mut jobs = leader.jobs.lock();
             for minion in minions {
-                order_queue.issue(minion, block, task.clone());
+                jobs.orders.issue(minion, block, task.clone());
             }
         }
         Settling::Seal { measured, .. } if awaited::may_be_longer(leader, block, &measured)? => {}
@@ -372,7 +372,7 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
                 tracing::info!(%block, length, "sealed a block whose writer is gone");
                 // Files may have shrunk, and the sessions that cache their sizes are unknown.
                 leader.sessions.table.lock().broadcast(&Event::ForgetAll);
-                leader.measures.lock().forget_from(block, length);
+                leader.jobs.lock().discard_lengths_from(block, length);
             }
         }
     }
@@ -409,7 +409,7 @@ fn judge(leader: &Leader, now: Duration) {
             }
             Liveness::Dead => {
                 tracing::warn!(%minion, "minion is dead: silent for {:?}", patience.dead);
-                leader.order_queue.lock().spare(*minion);
+                leader.jobs.lock().orders.spare(*minion);
             }
         }
     }
@@ -527,7 +527,7 @@ async fn drop_decided(leader: &Leader) -> Result<(), FsError> {
                 continue;
             }
             let roster = leader.roster.lock();
-            let mut order_queue = leader.order_queue.lock();
+            let mut jobs = leader.jobs.lock();
             let placement = row.placement;
             for (minion, health) in &row.replicas {
                 // Retain the row while unknown blocks are spared, or a reported replica would be
@@ -537,7 +537,7 @@ async fn drop_decided(leader: &Leader) -> Result<(), FsError> {
                 if is_gone || *health == ReplicaHealth::Lost && !roster.is_alive(*minion) {
                     dropped.push((*block, *minion, ReplicaNews::Dropped { placement }));
                 } else {
-                    order_queue.issue(*minion, *block, Task::Drop { placement });
+                    jobs.orders.issue(*minion, *block, Task::Drop { placement });
                 }
             }
         }

@@ -8,44 +8,10 @@ use crate::engine::{
     reader::{BlockRow, BlockState, ReplicaHealth},
 };
 use dfs_proto::{
-    id::{BlockId, MinionId},
+    id::MinionId,
     minion::{Liveness, Task},
 };
-use std::collections::{BTreeMap, HashMap};
-
-/// Measured replica lengths of blocks without a writer. `None` means that the replica is absent.
-#[derive(Debug, Default)]
-pub struct Measures {
-    lengths: HashMap<BlockId, BTreeMap<MinionId, Option<u32>>>,
-}
-
-impl Measures {
-    /// Records a minion's measurement.
-    pub fn tell(&mut self, block: BlockId, minion: MinionId, length: Option<u32>) {
-        self.lengths
-            .entry(block)
-            .or_default()
-            .insert(minion, length);
-    }
-
-    /// Discards a block's measurements, once it is settled or they are stale.
-    pub fn forget(&mut self, block: BlockId) {
-        self.lengths.remove(&block);
-    }
-
-    /// Discards the measurements that reach the sealed `length`, because those replicas must
-    /// confirm the seal. Shorter ones remain, and determine the length if no replica confirms.
-    pub fn forget_from(&mut self, block: BlockId, length: u32) {
-        if let Some(lengths) = self.lengths.get_mut(&block) {
-            lengths.retain(|_, has| has.unwrap_or(0) < length);
-        }
-    }
-
-    /// Returns a block's measurements.
-    pub fn of(&self, block: BlockId) -> BTreeMap<MinionId, Option<u32>> {
-        self.lengths.get(&block).cloned().unwrap_or_default()
-    }
-}
+use std::collections::BTreeMap;
 
 /// The next step towards a settled block.
 #[derive(Clone, PartialEq, Eq, Debug)]

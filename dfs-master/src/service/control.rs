@@ -8,7 +8,7 @@ use crate::{
         leader::{Leader, unexpected},
         reader::{BlockRow, BlockState, Holes, ReplicaHealth},
     },
-    repair::{Remedy, missing, remedy},
+    repair::{FollowUp, Remedy, missing, remedy},
     service::standby,
 };
 use dfs_proto::{
@@ -23,10 +23,6 @@ use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
 use tarpc::context::Context;
 
-/// Consecutive failed seals after which a replica is stuck. Each takes a minute on a hung disk.
-const SEALS_MAX: u32 = 3;
-/// Maximum replicas whose failed seals are counted.
-const SEALS_KNOWN_MAX: usize = 65_536;
 /// Rows compared with a report at a time.
 const PAGE: usize = 1024;
 
@@ -39,8 +35,6 @@ pub struct ControlService {
     pub leader: Arc<Leader>,
     /// Each minion's report cursor: the next page number and the last block listed.
     pub reports: Arc<Mutex<HashMap<MinionId, (u32, BlockId)>>>,
-    /// The number of failed seals of each replica.
-    pub seals: Arc<Mutex<HashMap<(BlockId, MinionId), u32>>>,
     admission: Arc<Mutex<Admission>>,
 }
 
@@ -50,7 +44,6 @@ impl ControlService {
         ControlService {
             leader,
             reports: Arc::default(),
-            seals: Arc::default(),
             admission: Arc::default(),
         }
     }
@@ -88,93 +81,40 @@ impl ControlService {
     /// Processes an order's result. A failure is logged, and the next scan of the block reissues
     /// the order.
     fn finish(&self, minion: MinionId, finished: &Finished, news: &mut News) {
-        let Some(order) = self.leader.order_queue.lock().finish(minion, finished) else {
+        let leader = &self.leader;
+        let Some((task, follow_up)) = leader.jobs.lock().finish(minion, finished, leader.now())
+        else {
             return;
         };
-        let block = order.block;
-        let state = match &finished.outcome {
-            Ok(state) => state,
-            Err(why) => {
-                self.leader.compactions.lock().fail(block);
-                let now = self.leader.now();
-                self.leader.replications.lock().fail(block, minion, now);
-                tracing::warn!(%block, %minion, task = order.task.name(), "order failed: {why}");
-                if matches!(order.task, Task::Seal { .. }) && self.is_stuck(block, minion) {
-                    news.push((block, minion, ReplicaNews::Worthless));
+        let block = finished.block;
+        let mut log = |change| news.push((block, minion, change));
+        match follow_up {
+            FollowUp::Log(change) => {
+                if matches!(task, Task::Drop { .. } | Task::Copy { .. }) {
+                    leader.replicas.damaged.lock().remove(&(block, minion));
                 }
-                return;
+                log(change);
             }
-        };
-        match (&order.task, state) {
-            (Task::Seal { length }, Some(state)) if state.sealed && state.length == *length => {
-                let length = *length;
-                self.seals.lock().remove(&(block, minion));
-                // One replica is whole, so the lengths of shorter ones no longer matter.
-                self.leader.measures.lock().forget(block);
-                news.push((block, minion, ReplicaNews::Sealed { length }));
-            }
-            (Task::Seal { length: 1.. }, state) if self.may_be_the_best(block) => {
+            FollowUp::Unsealed { ordered, found } if ordered > 0 && self.may_be_the_best(block) => {
                 // Possibly no replica reaches the sealed length. Record this one, even if it is
                 // missing.
-                let length = state.as_ref().map(|state| state.length);
-                self.leader.measures.lock().tell(block, minion, length);
+                leader.jobs.lock().record_length(block, minion, found);
             }
-            (Task::Seal { .. }, Some(_)) => news.push((block, minion, ReplicaNews::Worthless)),
-            (Task::Seal { .. }, None) => news.push((block, minion, ReplicaNews::Lost)),
-            (Task::Measure, state) => {
-                let length = state.as_ref().map(|state| state.length);
-                self.leader.measures.lock().tell(block, minion, length);
-            }
-            (Task::Drop { placement }, _) => {
-                let placement = *placement;
-                self.leader.replicas.damaged.lock().remove(&(block, minion));
-                self.leader.punches.lock().forget(block);
-                self.leader.replications.lock().dropped(block, minion);
-                news.push((block, minion, ReplicaNews::Dropped { placement }));
-            }
-            (Task::Compaction { .. }, state) => {
-                let length = state.as_ref().map_or(0, |state| state.length);
-                self.leader.compactions.lock().copied(block, length);
-            }
-            (Task::Copy { length, .. }, Some(state))
-                if state.sealed && state.length == *length && !state.damaged =>
-            {
-                let length = *length;
-                self.leader.replicas.damaged.lock().remove(&(block, minion));
-                let now = self.leader.now();
-                self.leader
-                    .replications
-                    .lock()
-                    .end(block, minion, length, now);
-                news.push((block, minion, ReplicaNews::Copied { length }));
-            }
-            (Task::Copy { .. }, _) => {
-                let now = self.leader.now();
-                self.leader.replications.lock().fail(block, minion, now);
-            }
-            (Task::Punch { count, .. }, _) => {
-                let mut punches = self.leader.punches.lock();
-                punches.carried_out(block, minion, *count);
-            }
+            FollowUp::Unsealed { found: Some(_), .. } => log(ReplicaNews::Worthless),
+            FollowUp::Unsealed { found: None, .. } => log(ReplicaNews::Lost),
+            // A pending seal blocks re-replication.
+            FollowUp::Stuck if self.is_replaceable(block, minion) => log(ReplicaNews::Worthless),
+            FollowUp::Stuck | FollowUp::Nothing => {}
         }
-        if let Some(state) = state.as_ref().filter(|state| state.damaged) {
-            self.leader.replicas.note_damaged(state.block, minion);
+        match &finished.outcome {
+            Ok(Some(state)) if state.damaged => leader.replicas.note_damaged(state.block, minion),
+            Ok(_) => {}
+            Err(why) => tracing::warn!(%block, %minion, task = task.name(), "order failed: {why}"),
         }
     }
 
-    /// Counts a failed seal. Returns whether the replica keeps failing while a live minion holds a
-    /// whole one. A pending seal blocks re-replication.
-    fn is_stuck(&self, block: BlockId, minion: MinionId) -> bool {
-        let mut seals = self.seals.lock();
-        if seals.len() > SEALS_KNOWN_MAX {
-            seals.clear();
-        }
-        let failed = seals.entry((block, minion)).or_default();
-        *failed += 1;
-        if *failed < SEALS_MAX {
-            return false;
-        }
-        seals.remove(&(block, minion));
+    /// Whether another live minion holds a whole replica.
+    fn is_replaceable(&self, block: BlockId, minion: MinionId) -> bool {
         let row = self.leader.reader.block(block).ok().flatten();
         let roster = self.leader.roster.lock();
         let mut replicas = row.iter().flat_map(|row| &row.replicas);
@@ -202,13 +142,13 @@ impl ControlService {
             Remedy::Spare => self.leader.replicas.spare(block, minion),
             Remedy::Record(what) => news.push((block, minion, what)),
             Remedy::Order(task) => {
-                let mut order_queue = self.leader.order_queue.lock();
+                let mut jobs = self.leader.jobs.lock();
                 // The minion deletes an unfinished copy itself, and a finished one is compared on
                 // completion.
-                let is_copied = order_queue.copies(minion, block);
+                let is_copied = jobs.orders.copies(minion, block);
                 let goes = !is_copied || !matches!(task, Task::Drop { .. });
                 if goes {
-                    order_queue.issue_or_have_reported(minion, block, task);
+                    jobs.orders.issue_or_have_reported(minion, block, task);
                 }
             }
             Remedy::End => {
@@ -218,11 +158,11 @@ impl ControlService {
                 // The ticks order a pending punch after the readers' grace period.
                 let holes = self.leader.reader.holes(block)?;
                 let due = !self.leader.reader.has_pending_punch(block)?;
-                let mut order_queue = self.leader.order_queue.lock();
+                let mut jobs = self.leader.jobs.lock();
                 // A running copy is compared on completion.
-                let due = due && !order_queue.copies(minion, block);
+                let due = due && !jobs.orders.copies(minion, block);
                 if let Some(Holes { count, ranges }) = holes.filter(|_| due) {
-                    order_queue.issue_or_have_reported(
+                    jobs.orders.issue_or_have_reported(
                         minion,
                         block,
                         Task::Punch { count, ranges },
@@ -350,7 +290,7 @@ impl Control for ControlService {
                 member.link = Some(self.admission.lock().link());
             }
         }
-        leader.order_queue.lock().spare(minion);
+        leader.jobs.lock().orders.spare(minion);
         self.reports.lock().remove(&minion);
         tracing::info!(%minion, host, incarnation, "minion registered");
         leader.replicas.survey.lock().restart();
@@ -402,14 +342,14 @@ impl Control for ControlService {
         );
         self.log_news(news).await?;
         self.compare_copied(minion, &finished).await?;
-        let orders = leader.order_queue.lock().for_minion(minion);
+        let orders = leader.jobs.lock().orders.for_minion(minion);
         let fenced = leader.replicas.unsettled.lock().fenced.clone();
         let report = leader
             .roster
             .lock()
             .get(minion)
             .is_some_and(|m| m.report_wanted);
-        let report = report || leader.order_queue.lock().wants_report(minion);
+        let report = report || leader.jobs.lock().orders.wants_report(minion);
         Ok(HeartbeatAnswer {
             orders,
             fenced,
@@ -435,7 +375,7 @@ impl Control for ControlService {
             return Err(FsError::UnknownMinion(minion));
         }
         if page == 0 {
-            leader.order_queue.lock().is_reporting(minion);
+            leader.jobs.lock().orders.is_reporting(minion);
         }
         replicas.sort_unstable_by_key(|held| held.block);
         let from = match page {

@@ -46,10 +46,10 @@ pub(super) async fn begin(
     row: &BlockRow,
 ) -> Result<Begun, FsError> {
     let now = leader.now();
-    if leader.compactions.lock().is_source(source) {
+    if leader.jobs.lock().is_compaction_source(source) {
         return Ok(Begun::Soon);
     }
-    if !leader.compactions.lock().may_begin(source, now) {
+    if !leader.jobs.lock().may_compact(source, now) {
         return Ok(Begun::NotNow);
     }
     let by = match free(leader, source, row) {
@@ -69,13 +69,13 @@ pub(super) async fn defragment(
     row: &BlockRow,
 ) -> Result<Begun, FsError> {
     let now = leader.now();
-    if !leader.compactions.lock().may_begin(source, now) {
+    if !leader.jobs.lock().may_compact(source, now) {
         return Ok(Begun::NotNow);
     }
     let Some(cut) = leader.reader.cut(source)? else {
         return Ok(Begun::NotNow);
     };
-    if !leader.compactions.lock().may_defragment(cut.inode, now) {
+    if !leader.jobs.lock().may_defragment(cut.inode, now) {
         return Ok(Begun::NotNow);
     }
     let by = match free(leader, source, row) {
@@ -93,7 +93,7 @@ pub(super) async fn defragment(
         row.is_some_and(|row| {
             row.is_settled()
                 && row.counting().any(|(of, _)| *of == by)
-                && !leader.compactions.lock().is_source(block)
+                && !leader.jobs.lock().is_compaction_source(block)
                 && !leader.replicas.is_damaged(block, by)
         })
     };
@@ -121,7 +121,7 @@ fn free(leader: &Leader, source: BlockId, row: &BlockRow) -> Result<MinionId, Be
         takes && !leader.replicas.is_damaged(source, *minion)
     };
     let fit: Vec<MinionId> = row.counting().map(|(of, _)| *of).filter(fit).collect();
-    let free = |minion: &&MinionId| !leader.compactions.lock().is_busy(**minion);
+    let free = |minion: &&MinionId| !leader.jobs.lock().is_compacting(**minion);
     match fit.iter().find(free) {
         Some(by) => Ok(*by),
         None if fit.is_empty() => Err(Begun::NotNow),
@@ -159,7 +159,7 @@ async fn copy(
         since: now,
     };
     // Register before allocating, so that the block never appears to have lost its writer.
-    leader.compactions.lock().begin(block, compaction);
+    leader.jobs.lock().begin_compaction(block, compaction);
     let begun = step(
         leader,
         block,
@@ -168,7 +168,7 @@ async fn copy(
     )
     .await;
     if let Err(error) = begun {
-        leader.compactions.lock().give_up(block, now);
+        leader.jobs.lock().abandon_compaction(block, now);
         return Err(error);
     }
     tracing::debug!(%source, %block, %by, ?file, "compaction started");
@@ -187,7 +187,7 @@ async fn copy(
         sources,
         chain,
     };
-    leader.order_queue.lock().issue(by, block, task);
+    leader.jobs.lock().orders.issue(by, block, task);
     Ok(Begun::Soon)
 }
 
@@ -220,23 +220,23 @@ fn place(
 
 /// Advances each running compaction by one step.
 pub(super) async fn advance(leader: &Leader) -> Result<(), FsError> {
-    let stages = leader.compactions.lock().stages();
+    let stages = leader.jobs.lock().compaction_stages();
     for (block, by, stage, since) in stages {
         let now = leader.now();
         let late = now.saturating_sub(since) > STAGE_MAX;
         match stage {
             Stage::Copying if !late && leader.roster.lock().is_alive(by) => {}
             Stage::Copied(length) => {
-                let right = leader.compactions.lock().get(block).map(|one| {
+                let right = leader.jobs.lock().compaction(block).map(|one| {
                     let right = one.length() == length;
                     right.then_some(one.session)
                 });
                 let Some(Some(session)) = right else {
-                    leader.compactions.lock().give_up(block, now);
+                    leader.jobs.lock().abandon_compaction(block, now);
                     continue;
                 };
                 step(leader, block, session, CompactionStep::End(length)).await?;
-                leader.compactions.lock().seal(block, now);
+                leader.jobs.lock().seal_compaction(block, now);
             }
             Stage::Sealing if !late => {
                 let row = leader.reader.block(block)?;
@@ -247,11 +247,11 @@ pub(super) async fn advance(leader: &Leader) -> Result<(), FsError> {
                     }
                     Some(_) => {}
                     // The new block was unreferenced for too long and has been collected.
-                    None => leader.compactions.lock().give_up(block, now),
+                    None => leader.jobs.lock().abandon_compaction(block, now),
                 }
             }
             Stage::Copying | Stage::Sealing | Stage::Failed => {
-                leader.compactions.lock().give_up(block, now);
+                leader.jobs.lock().abandon_compaction(block, now);
             }
         }
     }
@@ -261,7 +261,7 @@ pub(super) async fn advance(leader: &Leader) -> Result<(), FsError> {
 /// Points files at the new block and notifies their lease holders. Does not wait: the old block
 /// outlives every cached layout.
 async fn swap_in(leader: &Leader, block: BlockId) -> Result<(), FsError> {
-    let Some(compaction) = leader.compactions.lock().end(block, leader.now()) else {
+    let Some(compaction) = leader.jobs.lock().end_compaction(block, leader.now()) else {
         return Ok(());
     };
     let mut files = 0;

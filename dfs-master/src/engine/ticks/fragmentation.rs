@@ -6,12 +6,12 @@ use super::{PAGE, compaction, grace_ago};
 use crate::engine::{
     command::Act,
     leader::Leader,
-    reader::{BlockRow, Holes, is_due},
+    reader::{BlockRow, is_due},
 };
 use dfs_proto::{
     error::FsError,
     id::{BlockId, MinionId},
-    minion::{Liveness, Task},
+    minion::Liveness,
 };
 
 /// Maximum blocks in one `Punch` command.
@@ -90,36 +90,27 @@ async fn order(leader: &Leader, decided: Vec<BlockId>) -> Result<(), FsError> {
     let mut done = Vec::new();
     for block in decided {
         let (row, holes) = (leader.reader.block(block)?, leader.reader.holes(block)?);
-        let (Some(row), Some(Holes { count, ranges })) = (row, holes) else {
+        let (Some(row), Some(holes)) = (row, holes) else {
             continue;
         };
-        let minions = expected(leader, block, &row);
-        let missing = leader.punches.lock().missing(block, count, &minions);
-        if missing.is_empty() {
-            done.push((block, count));
-            continue;
-        }
-        let mut order_queue = leader.order_queue.lock();
-        for minion in missing {
-            let ranges = ranges.clone();
-            order_queue.issue(minion, block, Task::Punch { count, ranges });
+        let minions = expected(leader, &row);
+        if leader.jobs.lock().advance_punch(block, &holes, &minions) {
+            done.push((block, holes.count));
         }
     }
     if !done.is_empty() {
         leader.act(Act::Punched(done.clone())).await?;
-        let mut punches = leader.punches.lock();
-        done.iter().for_each(|(block, _)| punches.forget(*block));
+        let mut jobs = leader.jobs.lock();
+        done.iter().for_each(|(block, _)| jobs.end_punch(*block));
     }
     Ok(())
 }
 
 /// Returns the minions that must punch: those with a valid replica. A dead minion gets the order
-/// after its next report, and a copying minion after its copy.
-fn expected(leader: &Leader, block: BlockId, row: &BlockRow) -> Vec<MinionId> {
-    let (roster, order_queue) = (leader.roster.lock(), leader.order_queue.lock());
-    let there = |minion: &MinionId| {
-        roster.liveness(*minion) != Liveness::Dead && !order_queue.copies(*minion, block)
-    };
+/// after its next report.
+fn expected(leader: &Leader, row: &BlockRow) -> Vec<MinionId> {
+    let roster = leader.roster.lock();
+    let there = |minion: &MinionId| roster.liveness(*minion) != Liveness::Dead;
     row.counting()
         .map(|(minion, _)| *minion)
         .filter(there)

@@ -72,18 +72,18 @@ impl Found {
         for (block, row) in page {
             let damaged = |minion| leader.replicas.is_damaged(*block, minion);
             let replica_plan = replica_plan(row, *wanted, repair_minions, damaged);
-            let mut replications = leader.replications.lock();
+            let mut jobs = leader.jobs.lock();
             match replica_plan {
-                ReplicaPlan::Copy { left, .. } => replications.want(*block, left),
-                ReplicaPlan::Nothing => replications.dequeue(*block),
+                ReplicaPlan::Copy { left, .. } => jobs.want_copy(*block, left),
+                ReplicaPlan::Nothing => jobs.dequeue_copy(*block),
                 ReplicaPlan::GiveUp(minion) => {
-                    replications.dequeue(*block);
+                    jobs.dequeue_copy(*block);
                     if self.give_up.len() < DROPPED_MAX {
                         self.give_up.push((*block, minion, row.placement));
                     }
                 }
                 ReplicaPlan::Remove(minions) => {
-                    replications.dequeue(*block);
+                    jobs.dequeue_copy(*block);
                     if self.remove.len() < DROPPED_MAX {
                         self.remove.push((*block, minions, row.placement));
                     }
@@ -126,11 +126,11 @@ fn order_removal(
             continue;
         }
         let roster = leader.roster.lock();
-        let mut order_queue = leader.order_queue.lock();
+        let mut jobs = leader.jobs.lock();
         for minion in minions {
             match roster.get(minion) {
-                Some(_) if order_queue.copies(minion, block) => {}
-                Some(_) => drop(order_queue.issue(minion, block, Task::Drop { placement })),
+                Some(_) if jobs.orders.copies(minion, block) => {}
+                Some(_) => drop(jobs.orders.issue(minion, block, Task::Drop { placement })),
                 None => gone.push((block, minion, ReplicaNews::Dropped { placement })),
             }
         }
@@ -143,17 +143,16 @@ pub(super) async fn advance(leader: &Leader) -> Result<(), FsError> {
     let now = leader.now();
     let timed_out = {
         let roster = leader.roster.lock();
-        let mut replications = leader.replications.lock();
-        replications.give_up(now, |minion| !roster.is_alive(minion))
+        let mut jobs = leader.jobs.lock();
+        jobs.expire_copies(now, |minion| !roster.is_alive(minion))
     };
     for (block, minion) in timed_out {
         tracing::info!(%block, %minion, "re-replication timed out and will be retried");
-        leader.order_queue.lock().withdraw(minion, block);
     }
     let next: Vec<BlockId> = leader
-        .replications
+        .jobs
         .lock()
-        .next(now)
+        .due_copies(now)
         .take(EXAMINED_MAX)
         .collect();
     if next.is_empty() {
@@ -168,21 +167,10 @@ pub(super) async fn advance(leader: &Leader) -> Result<(), FsError> {
             .as_ref()
             .map(|row| replica_plan(row, wanted, &repair_minions, damaged));
         let (Some(row), Some(ReplicaPlan::Copy { left, to, from })) = (&row, found) else {
-            leader.replications.lock().dequeue(block);
+            leader.jobs.lock().dequeue_copy(block);
             continue;
         };
-        let to = {
-            let (replications, order_queue) =
-                (leader.replications.lock(), leader.order_queue.lock());
-            // A pending drop order would delete the new copy.
-            let free = |minion: &&MinionId| {
-                !replications.is_busy(**minion) && !order_queue.waits(**minion, block)
-            };
-            let free = to.iter().filter(free);
-            free.min_by_key(|minion| replications.failures(block, **minion))
-                .copied()
-        };
-        let Some(to) = to else {
+        let Some(to) = leader.jobs.lock().copy_target(block, &to) else {
             continue;
         };
         if !settled {
@@ -220,7 +208,5 @@ fn order(
         urgent: left <= 1,
         sources,
     };
-    if leader.order_queue.lock().issue(to, block, task) {
-        leader.replications.lock().begin(block, to, leader.now());
-    }
+    leader.jobs.lock().order_copy(block, to, task, leader.now());
 }

@@ -95,6 +95,7 @@ fn record(leader: &Leader, block: BlockId, row: &BlockRow) -> Result<BlockRecord
     let stay = leader.roster.lock().staying();
     let usual = usize::try_from(leader.copies(None).wanted).unwrap_or(usize::MAX);
     let copies = row.wants.copies(usual, stay);
+    let ordered = leader.jobs.lock().orders.minions_of(block);
     Ok(BlockRecord {
         block,
         sealed: row.sealed(),
@@ -104,7 +105,7 @@ fn record(leader: &Leader, block: BlockId, row: &BlockRow) -> Result<BlockRecord
         placement: row.placement,
         copies: u32::try_from(copies).unwrap_or(u32::MAX),
         replicas,
-        ordered: leader.order_queue.lock().minions_of(block),
+        ordered,
         inodes: leader.reader.users(block, INODES)?,
     })
 }
@@ -132,12 +133,12 @@ pub(super) async fn heal(leader: &Arc<Leader>, bad: Vec<BadReplica>) -> Result<(
             leader.replicas.note_damaged(block, minion);
         } else if row.state == BlockState::Open {
             leader.ending.lock().insert(block);
-        } else if !leader.order_queue.lock().waits(minion, block) {
+        } else if !leader.jobs.lock().orders.waits(minion, block) {
             tracing::warn!(%block, %minion, "a check found a replica missing: {why}");
             control.act_on(minion, block, missing(minion, &row), &mut news)?;
         }
         let left = row.counting().count().saturating_sub(1);
-        leader.replications.lock().want(block, left);
+        leader.jobs.lock().want_copy(block, left);
     }
     control.log_news(news).await
 }
@@ -155,7 +156,7 @@ pub(super) async fn compare(
         return Err(FsError::UnknownMinion(minion));
     }
     leader.settled().await?;
-    held.retain(|replica| !leader.order_queue.lock().waits(minion, replica.block));
+    held.retain(|replica| !leader.jobs.lock().orders.waits(minion, replica.block));
     let control = ControlService::of(Arc::clone(leader));
     let mut news = Vec::new();
     control.compare(minion, &held, &mut news)?;

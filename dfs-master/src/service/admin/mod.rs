@@ -41,13 +41,13 @@ pub struct AdminService {
 
 fn repairs(leader: &Leader) -> RepairProgress {
     let now = leader.now();
-    let replications = leader.replications.lock();
-    let (wanting, moving, under_way) = replications.counts();
+    let jobs = leader.jobs.lock();
+    let (wanting, moving, under_way) = jobs.copy_counts();
     let Replicated {
         copies,
         bytes,
         failures,
-    } = replications.replicated;
+    } = jobs.replicated;
     RepairProgress {
         wanting: wanting as u64,
         moving: moving as u64,
@@ -55,11 +55,8 @@ fn repairs(leader: &Leader) -> RepairProgress {
         copies,
         bytes,
         failures,
-        bytes_per_s: replications.rate.bytes(now),
-        left_ms: replications
-            .rate
-            .left((wanting + moving) as u64, now)
-            .map(millis),
+        bytes_per_s: jobs.rate.bytes(now),
+        left_ms: jobs.rate.left((wanting + moving) as u64, now).map(millis),
     }
 }
 

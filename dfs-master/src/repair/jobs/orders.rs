@@ -86,7 +86,7 @@ impl OrderQueue {
     }
 
     /// Cancels a pending order.
-    pub fn withdraw(&mut self, minion: MinionId, block: BlockId) {
+    pub(super) fn withdraw(&mut self, minion: MinionId, block: BlockId) {
         if let Some(waiting) = self.waiting.get_mut(&minion) {
             waiting.remove(&block);
         }
@@ -123,7 +123,7 @@ impl OrderQueue {
     }
 
     /// Removes and returns the pending order that `finished` refers to, unless it was replaced.
-    pub fn finish(&mut self, minion: MinionId, finished: &Finished) -> Option<Order> {
+    pub(super) fn finish(&mut self, minion: MinionId, finished: &Finished) -> Option<Order> {
         let waiting = self.waiting.get_mut(&minion)?;
         let order = waiting.get(&finished.block)?;
         if (order.term, order.number) != (finished.term, finished.number) {
