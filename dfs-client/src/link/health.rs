@@ -1,38 +1,43 @@
-//! Per-minion latency and failure tracking, for replica selection and hedge delays.
+//! The health of one minion. Reads and writes both feed it, and both act on its [`State`].
+//!
+//! Slow reads alone never exclude a minion from writes. Their margin is within the noise of a busy
+//! machine, and an exclusion can cost new blocks a replica.
 
-use super::{ejection::Ejection, order::is_slow, quantiles::Quantiles};
+mod ejection;
+mod latency;
+mod patience;
+mod quantiles;
+
+use ejection::Ejection;
+use latency::Latencies;
+pub(crate) use latency::{Comparison, Signal};
+use patience::PATIENCE_MAX;
+pub(crate) use patience::{patience, silence};
 use std::time::Duration;
 
 /// How long a minion that did not answer counts as suspect.
 const SUSPECT_FOR: Duration = Duration::from_secs(5);
 
-/// Minimum hedge delay. Shorter delays are normal on a busy machine.
-pub(crate) const PATIENCE_MIN: Duration = Duration::from_millis(5);
-
-/// Maximum hedge delay.
-pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(300);
-
-/// Multiple of the hedge delay after which an unresponsive minion is bypassed.
-const SILENT_TIMES: u32 = 4;
-
 /// Interval between probe reads to a demoted minion.
 const TRIAL_EVERY: Duration = Duration::from_millis(500);
 
-/// Minimum excess sync latency over a block's other replicas. Smaller differences come from disk
-/// load.
-const SYNC_SLOW_BY: Duration = Duration::from_millis(250);
+/// The verdict on a minion, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum State {
+    /// Reads and writes use the minion.
+    Healthy,
+    /// Reads were slow or got no reply. Reads prefer other replicas and probe this one.
+    Slow,
+    /// Pings or syncs were slow. As `Slow`, and writes avoid the minion.
+    Ejected,
+    /// A call failed recently. Reads try the minion last, writes avoid it, and timeouts are short.
+    Suspect,
+}
 
-/// A class of reads of similar size, whose latencies are comparable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SizeClass(usize);
-
-/// The upper size limit of each class but the last.
-const CLASSES: [u32; 2] = [64 << 10, 256 << 10];
-
-impl SizeClass {
-    /// Returns the class of a read of `bytes`.
-    pub(crate) fn of(bytes: u32) -> SizeClass {
-        SizeClass(CLASSES.partition_point(|most| *most < bytes))
+impl State {
+    /// Whether writers should avoid the minion.
+    pub(crate) fn is_doubted(self) -> bool {
+        self >= State::Ejected
     }
 }
 
@@ -42,21 +47,36 @@ pub(crate) struct Health {
     suspect_until: Duration,
     /// The time of the last reply of any kind.
     heard: Duration,
+    /// A read bypassed the minion, which has not replied since.
     silent: bool,
-    reads: [Reads; CLASSES.len() + 1],
     trial_at: Duration,
-    syncs: Quantiles,
-    /// Whether the minion is excluded from writes.
-    pub(crate) ejection: Ejection,
-}
-
-#[derive(Debug, Default)]
-struct Reads {
-    took: Quantiles,
-    slow: bool,
+    ejection: Ejection,
+    pub(crate) latencies: Latencies,
 }
 
 impl Health {
+    /// Returns the state that applies to all requests.
+    pub(crate) fn state(&self, now: Duration) -> State {
+        if self.suspect_until > now {
+            State::Suspect
+        } else if self.is_ejected() {
+            State::Ejected
+        } else if self.silent {
+            State::Slow
+        } else {
+            State::Healthy
+        }
+    }
+
+    /// Returns the state for reads of one size. An outlier is slow for that size only, because
+    /// probes of other sizes cannot show its recovery.
+    pub(crate) fn state_for(&self, now: Duration, read: Signal) -> State {
+        match self.state(now) {
+            State::Healthy if self.latencies.is_outlier(read) => State::Slow,
+            state => state,
+        }
+    }
+
     /// Records a successful call.
     pub(crate) fn answered(&mut self, now: Duration) {
         self.suspect_until = Duration::ZERO;
@@ -69,16 +89,11 @@ impl Health {
         self.silent = false;
     }
 
-    /// Records the latency of a read.
-    pub(crate) fn read(&mut self, now: Duration, class: SizeClass, took: Duration) {
-        self.reads[class.0].took.note(now, took);
-    }
-
     /// Records a hedged read lost after `waited`. The unknown latency counts as twice that. The
     /// estimate thus doubles until few reads exceed it.
-    pub(crate) fn lost(&mut self, now: Duration, class: SizeClass, waited: Duration) {
+    pub(crate) fn lost(&mut self, now: Duration, read: Signal, waited: Duration) {
         let guess = (waited * 2).min(PATIENCE_MAX * 2);
-        self.reads[class.0].took.note(now, guess);
+        self.latencies.record(now, read, guess);
     }
 
     /// Records a call without a reply.
@@ -96,54 +111,24 @@ impl Health {
         self.silent = true;
     }
 
-    /// Whether the minion was bypassed and has not replied since.
-    pub(crate) fn is_silent(&self) -> bool {
-        self.silent
-    }
-
     /// Whether the minion has sent any reply since `since`.
     pub(crate) fn has_answered(&self, since: Duration) -> bool {
         self.heard >= since
     }
 
-    /// Whether the minion failed recently and has not succeeded since.
-    pub(crate) fn is_suspect(&self, now: Duration) -> bool {
-        self.suspect_until > now
+    /// Ejects the minion from writes. Returns `false` if it already was ejected.
+    pub(crate) fn eject(&mut self, now: Duration) -> bool {
+        self.ejection.begin(now)
     }
 
-    /// Whether writers should avoid the minion.
-    pub(crate) fn is_doubted(&self, now: Duration) -> bool {
-        self.is_suspect(now) || self.ejection.is_ejected()
+    /// Whether the minion awaits readmission. It may be suspect at the same time.
+    pub(crate) fn is_ejected(&self) -> bool {
+        self.ejection.is_ejected()
     }
 
-    /// Records the latency of a sync.
-    pub(crate) fn synced(&mut self, now: Duration, took: Duration) {
-        self.syncs.note(now, took);
-    }
-
-    /// Returns the recent median sync latency.
-    pub(crate) fn syncs_lately(&self, now: Duration) -> Option<Duration> {
-        self.syncs.lately(now)
-    }
-
-    /// Returns the recent median read latency.
-    pub(crate) fn lately(&self, now: Duration, class: SizeClass) -> Option<Duration> {
-        self.reads[class.0].took.lately(now)
-    }
-
-    /// Returns the 95th percentile of read latency.
-    pub(crate) fn p95(&self, now: Duration, class: SizeClass) -> Option<Duration> {
-        self.reads[class.0].took.p95(now)
-    }
-
-    /// Whether the minion was last rated slow relative to its peers.
-    pub(crate) fn was_slow(&self, class: SizeClass) -> bool {
-        self.reads[class.0].slow
-    }
-
-    /// Sets the slow rating; returns whether it changed.
-    pub(crate) fn note_slow(&mut self, class: SizeClass, slow: bool) -> bool {
-        std::mem::replace(&mut self.reads[class.0].slow, slow) != slow
+    /// Ends an expired ejection if pings are normal. Returns whether it did.
+    pub(crate) fn readmit(&mut self, now: Duration) -> bool {
+        self.ejection.end(now, &self.latencies)
     }
 
     /// Whether a probe read is due. If so, schedules the next.
@@ -156,39 +141,10 @@ impl Health {
     }
 }
 
-/// Returns the hedge delay: the minion's own p95, capped at twice that of the fastest other
-/// replica. That replica would have replied by then. Without samples for this minion, uses the
-/// slowest other replica.
-pub(crate) fn patience(
-    own: Option<Duration>,
-    others: impl IntoIterator<Item = Duration>,
-) -> Duration {
-    let others: Vec<Duration> = others.into_iter().collect();
-    let expected = match (own, others.iter().min()) {
-        (Some(own), Some(fastest)) => Some(own.min(*fastest * 2)),
-        _ => own.or_else(|| others.iter().max().copied()),
-    };
-    expected.map_or(PATIENCE_MAX, |e| e.clamp(PATIENCE_MIN, PATIENCE_MAX))
-}
-
-/// Returns how long a minion may be unresponsive before a read is hedged regardless of the budget.
-/// Few reads of a healthy minion take this long, even under overload. An unresponsive minion is
-/// then ranked last, so each incident costs one extra read.
-pub(crate) fn silence(patience: Duration) -> Duration {
-    (patience * SILENT_TIMES).min(PATIENCE_MAX)
-}
-
-/// Whether syncs take one minion much longer than the others that have the same blocks.
-pub(crate) fn syncs_slowly(
-    own: Option<Duration>,
-    others: impl IntoIterator<Item = Duration>,
-) -> bool {
-    is_slow(own, others, false, SYNC_SLOW_BY)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_proto::id::MinionId;
 
     const MS: Duration = Duration::from_millis(1);
 
@@ -197,25 +153,25 @@ mod tests {
         let now = Duration::from_secs(100);
         let mut health = Health::default();
         health.failed(now);
-        assert!(health.is_suspect(now));
-        assert!(!health.is_suspect(now + SUSPECT_FOR));
+        assert_eq!(health.state(now), State::Suspect);
+        assert_eq!(health.state(now + SUSPECT_FOR), State::Healthy);
         health.answered(now);
-        assert!(!health.is_suspect(now));
+        assert_eq!(health.state(now), State::Healthy);
         health.failed(now);
         health.note_back();
-        assert!(!health.is_suspect(now));
+        assert_eq!(health.state(now), State::Healthy);
     }
 
     #[test]
-    fn a_bypassed_minion_counts_as_silent_until_any_reply() {
+    fn a_bypassed_minion_counts_as_slow_until_any_reply() {
         let now = Duration::from_secs(100);
         let mut health = Health::default();
         health.answered(now);
         assert!(health.has_answered(now) && !health.has_answered(now + MS));
         health.passed_over();
-        assert!(health.is_silent());
+        assert_eq!(health.state(now), State::Slow);
         health.answered(now + MS);
-        assert!(!health.is_silent());
+        assert_eq!(health.state(now + MS), State::Healthy);
     }
 
     #[test]
@@ -228,30 +184,28 @@ mod tests {
     }
 
     #[test]
-    fn sizes_fall_into_three_classes() {
-        let class = |kib: u32| SizeClass::of(kib << 10);
-        assert_eq!(class(1), class(64));
-        assert_ne!(class(64), class(65));
-        assert_eq!(class(65), class(256));
-        assert_ne!(class(256), class(257));
-        assert_eq!(class(257), class(2048));
+    fn slow_reads_demote_a_minion_without_excluding_it_from_writes() {
+        let now = Duration::from_secs(100);
+        let mut health = Health::default();
+        let medians = [(MinionId(1), 600 * MS), (MinionId(2), MS)];
+        let comparison = Comparison::of(MinionId(1), &medians);
+        health.latencies.judge(Signal::SmallRead, comparison);
+        assert_eq!(health.state_for(now, Signal::SmallRead), State::Slow);
+        assert_eq!(health.state_for(now, Signal::LargeRead), State::Healthy);
+        health.passed_over();
+        assert!(!health.state(now).is_doubted());
     }
 
     #[test]
-    fn the_hedge_delay_follows_the_minions_p95_within_bounds() {
-        assert_eq!(patience(None, []), PATIENCE_MAX);
-        assert_eq!(patience(None, [9 * MS, 20 * MS]), 20 * MS);
-        assert_eq!(patience(Some(7 * MS), [20 * MS]), 7 * MS);
-        assert_eq!(patience(Some(270 * MS), [20 * MS, 9 * MS]), 18 * MS);
-        assert_eq!(patience(Some(MS), []), PATIENCE_MIN);
-        assert_eq!(patience(Some(2000 * MS), []), PATIENCE_MAX);
-    }
-
-    #[test]
-    fn the_silence_limit_exceeds_the_hedge_delay_and_is_bounded() {
-        assert_eq!(silence(PATIENCE_MIN), 20 * MS);
-        assert_eq!(silence(50 * MS), 200 * MS);
-        assert_eq!(silence(PATIENCE_MAX), PATIENCE_MAX);
+    fn an_ejection_applies_to_reads_and_outlasts_suspicion() {
+        let now = Duration::from_secs(100);
+        let mut health = Health::default();
+        health.failed(now);
+        assert!(health.eject(now));
+        assert_eq!(health.state(now), State::Suspect);
+        health.answered(now);
+        assert_eq!(health.state_for(now, Signal::SmallRead), State::Ejected);
+        assert!(health.state(now).is_doubted());
     }
 
     /// A minion that turns slow loses hedged reads, which doubles its latency estimate. Detection
@@ -259,17 +213,17 @@ mod tests {
     #[test]
     fn a_slow_minion_is_detected_after_few_lost_hedged_reads() {
         let mut health = Health::default();
-        let class = SizeClass::of(4096);
+        let read = Signal::read(4096);
         let mut now = Duration::from_secs(100);
         for _ in 0..1000 {
             now += MS;
-            health.read(now, class, MS);
+            health.latencies.record(now, read, MS);
         }
         let mut lost = 0;
-        while health.lately(now, class).expect("known") < 4 * MS {
+        while health.latencies.median(now, read).expect("known") < 4 * MS {
             now += 6 * MS;
-            let waited = patience(health.p95(now, class), []);
-            health.lost(now, class, waited + MS);
+            let waited = patience(health.latencies.p95(now, read), []);
+            health.lost(now, read, waited + MS);
             lost += 1;
         }
         assert!(lost <= 9, "{lost} hedged reads");

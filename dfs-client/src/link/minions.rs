@@ -9,7 +9,7 @@ mod reads;
 use super::{
     budget::{Budget, Counts, Tally},
     flow::BEHIND_MAX,
-    health::{Health, SizeClass},
+    health::{Comparison, Health, Signal, State},
     waits::{Wait, Waits},
 };
 use crate::settings::Settings;
@@ -77,10 +77,43 @@ struct Peer {
 }
 
 impl Peer {
+    fn state(&self, now: Duration) -> State {
+        self.health.lock().state(now)
+    }
+
+    /// Updates and returns whether the minion is an outlier among the `medians` of a signal.
+    fn judge(&self, signal: Signal, medians: &[(MinionId, Duration)]) -> bool {
+        let minion = self.entry.minion;
+        let comparison = Comparison::of(minion, medians);
+        let mut health = self.health.lock();
+        let was_slow = health.latencies.is_outlier(signal);
+        let slow = health.latencies.judge(signal, comparison);
+        if slow != was_slow {
+            tracing::debug!(%minion, ?signal, slow, "latency rating changed");
+        }
+        slow
+    }
+
     /// Whether the minion appears fit for new blocks.
     fn is_sound(&self, now: Duration) -> bool {
-        self.entry.liveness == Liveness::Alive && !self.health.lock().is_doubted(now)
+        self.entry.liveness == Liveness::Alive && !self.state(now).is_doubted()
     }
+}
+
+type Peers = HashMap<MinionId, Peer>;
+
+/// Returns the recent median latency of each of `minions` that has enough samples.
+fn medians(
+    peers: &Peers,
+    minions: &[MinionId],
+    signal: Signal,
+    now: Duration,
+) -> Vec<(MinionId, Duration)> {
+    let median = |m: &MinionId| peers.get(m)?.health.lock().latencies.median(now, signal);
+    minions
+        .iter()
+        .filter_map(|m| Some((*m, median(m)?)))
+        .collect()
 }
 
 /// The minions of the cluster.
@@ -90,7 +123,7 @@ pub(crate) struct Minions {
     /// Current waits, for diagnostics.
     waits: Waits,
     host: String,
-    peers: RwLock<HashMap<MinionId, Peer>>,
+    peers: RwLock<Peers>,
     budget: Mutex<Budget>,
     pub(crate) counts: Counts,
     reported: Mutex<Tally>,
@@ -166,9 +199,7 @@ impl Minions {
     pub(crate) fn doubted(&self) -> Vec<MinionId> {
         let now = self.clock.monotonic();
         let peers = self.peers.read();
-        let doubted = peers
-            .iter()
-            .filter(|(_, p)| p.health.lock().is_doubted(now));
+        let doubted = peers.iter().filter(|(_, p)| p.state(now).is_doubted());
         doubted.map(|(minion, _)| *minion).collect()
     }
 
@@ -208,9 +239,7 @@ impl Minions {
     pub(crate) fn is_doubted(&self, minion: MinionId) -> bool {
         let now = self.clock.monotonic();
         let peers = self.peers.read();
-        peers
-            .get(&minion)
-            .is_none_or(|p| p.health.lock().is_doubted(now))
+        peers.get(&minion).is_none_or(|p| p.state(now).is_doubted())
     }
 
     /// Appends to a block at the head of its chain.
@@ -243,10 +272,7 @@ impl Minions {
             client.sync(context, capability, block, end).await
         });
         sync.await?;
-        if let Some(peer) = self.peers.read().get(&minion) {
-            let now = self.clock.monotonic();
-            peer.health.lock().synced(now, now.saturating_sub(began));
-        }
+        self.record(minion, Signal::Sync, began);
         Ok(())
     }
 
@@ -270,12 +296,17 @@ impl Minions {
         });
         let bytes = read.await?;
         fetching.have_arrived();
-        if let Some(peer) = self.peers.read().get(&minion) {
-            let (now, class) = (self.clock.monotonic(), SizeClass::of(end - start));
-            let took = now.saturating_sub(began);
-            peer.health.lock().read(now, class, took);
-        }
+        self.record(minion, Signal::read(end - start), began);
         Ok(bytes)
+    }
+
+    /// Records the latency of a request that has just succeeded.
+    fn record(&self, minion: MinionId, signal: Signal, began: Duration) {
+        if let Some(peer) = self.peers.read().get(&minion) {
+            let now = self.clock.monotonic();
+            let took = now.saturating_sub(began);
+            peer.health.lock().latencies.record(now, signal, took);
+        }
     }
 
     /// Awaits a reply for `timeout` plus the estimated queueing delay.
@@ -321,7 +352,7 @@ impl Minions {
             )));
         };
         let began = self.clock.monotonic();
-        let timeout = match health.lock().is_suspect(began) {
+        let timeout = match health.lock().state(began) == State::Suspect {
             true => timeout.min(SUSPECT_TIMEOUT),
             false => timeout,
         };

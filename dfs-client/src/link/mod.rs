@@ -1,14 +1,12 @@
 //! The client's network layer: the session with the master and the connections to minions.
 
 mod budget;
-mod ejection;
 mod flow;
 mod health;
 mod lease;
 mod master;
 mod minions;
 mod order;
-mod quantiles;
 mod tickets;
 mod waits;
 

@@ -4,11 +4,11 @@
 //! During a slow append, the client pings all minions of the chain at once. Only measurements from
 //! one machine are comparable: a stalled minion would blame its neighbour.
 
-use super::{Minions, Peer};
-use crate::link::health::{Health, syncs_slowly};
+use super::{Minions, Peer, Peers, medians};
+use crate::link::health::Signal;
 use dfs_proto::{block::BlockPlace, id::MinionId, wire::within};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use std::{collections::HashMap, time::Duration};
+use std::time::Duration;
 
 /// A minion counts as stalled if its ping takes this long while another has replied.
 const PING_MAX: Duration = Duration::from_secs(1);
@@ -36,31 +36,21 @@ impl Minions {
                 continue;
             };
             one_answered |= took < PING_MAX / 4;
-            let stands = took >= PING_MAX && one_answered;
+            let stalled = took >= PING_MAX && one_answered;
             let peers = self.peers.read();
-            let others = minions.iter().filter(|m| **m != minion);
-            let others = others.filter_map(|m| peers.get(m)?.health.lock().ejection.lately(now));
-            let others: Vec<Duration> = others.collect();
             let spared = !known.contains(&minion) && can_spare(&peers, minion, least, now);
             let Some(peer) = peers.get(&minion).filter(|_| spared) else {
                 continue;
             };
-            let mut health = peer.health.lock();
-            if stands {
-                health.failed(now);
+            if stalled {
+                peer.health.lock().failed(now);
             }
-            if stands || health.ejection.lags(now, others) {
-                self.ejection(minion, &mut health, now);
+            if stalled || peer.judge(Signal::Ping, &medians(&peers, minions, Signal::Ping, now)) {
+                eject(peer, now);
                 return Some(minion);
             }
         }
         None
-    }
-
-    fn ejection(&self, minion: MinionId, health: &mut Health, now: Duration) {
-        if health.ejection.begin(now) {
-            tracing::info!(%minion, "minion ejected from writes: far slower than its peers");
-        }
     }
 
     /// Returns a minion's ping latency: [`PING_MAX`] on timeout, `None` if it is unreachable.
@@ -85,7 +75,7 @@ impl Minions {
         if took < PING_MAX {
             health.heard(now);
         }
-        health.ejection.ping(now, took);
+        health.latencies.record(now, Signal::Ping, took);
         (minion, Some(took))
     }
 
@@ -93,9 +83,7 @@ impl Minions {
     pub(crate) async fn visit(&self) {
         let ejected: Vec<MinionId> = {
             let peers = self.peers.read();
-            let ejected = peers
-                .iter()
-                .filter(|(_, p)| p.health.lock().ejection.is_ejected());
+            let ejected = peers.iter().filter(|(_, p)| p.health.lock().is_ejected());
             ejected.map(|(minion, _)| *minion).collect()
         };
         join_all(ejected.iter().map(|m| self.ping(*m))).await;
@@ -104,7 +92,7 @@ impl Minions {
             let peers = self.peers.read();
             let back = peers
                 .get(&minion)
-                .is_some_and(|p| p.health.lock().ejection.end(now));
+                .is_some_and(|p| p.health.lock().readmit(now));
             if back {
                 tracing::info!(%minion, "minion readmitted to writes: latency is normal again");
             }
@@ -116,26 +104,26 @@ impl Minions {
     pub(crate) fn judge_syncs(&self, place: &BlockPlace, least: usize) {
         let now = self.clock.monotonic();
         let peers = self.peers.read();
-        let lately = |m: &MinionId| peers.get(m)?.health.lock().syncs_lately(now);
-        for minion in &place.replicas {
-            let others = place.replicas.iter().filter(|m| *m != minion);
-            let slow = syncs_slowly(lately(minion), others.filter_map(lately));
-            let spared = slow && can_spare(&peers, *minion, least, now);
-            if let Some(peer) = peers.get(minion).filter(|_| spared) {
-                self.ejection(*minion, &mut peer.health.lock(), now);
+        let medians = medians(&peers, &place.replicas, Signal::Sync, now);
+        for peer in place.replicas.iter().filter_map(|m| peers.get(m)) {
+            let slow = peer.judge(Signal::Sync, &medians);
+            if slow && can_spare(&peers, peer.entry.minion, least, now) {
+                eject(peer, now);
             }
         }
     }
 }
 
+fn eject(peer: &Peer, now: Duration) {
+    if peer.health.lock().eject(now) {
+        let minion = peer.entry.minion;
+        tracing::info!(%minion, "minion ejected from writes: far slower than its peers");
+    }
+}
+
 /// Whether enough healthy minions remain for a new block without this one. Otherwise the master
 /// would pick among the avoided minions, which may be dead.
-fn can_spare(
-    peers: &HashMap<MinionId, Peer>,
-    minion: MinionId,
-    least: usize,
-    now: Duration,
-) -> bool {
+fn can_spare(peers: &Peers, minion: MinionId, least: usize, now: Duration) -> bool {
     let others = peers.values().filter(|p| p.entry.minion != minion);
     others.filter(|p| p.is_sound(now)).count() >= least
 }

@@ -1,9 +1,9 @@
 //! Replica selection and hedge timing for reads, and the recording of their outcomes.
 
-use super::Minions;
+use super::{Minions, medians};
 use crate::link::{
     budget::{Counts, Tally},
-    health::{SizeClass, patience, silence},
+    health::{Signal, State, patience, silence},
     order::{Order, Standing, order},
 };
 use dfs_proto::{
@@ -25,44 +25,34 @@ pub(crate) struct Patience {
 impl Minions {
     /// Ranks a block's replicas for a read of `bytes`.
     pub(crate) fn order(&self, place: &BlockPlace, bytes: u32) -> Order {
-        let (now, class) = (self.clock.monotonic(), SizeClass::of(bytes));
+        let (now, read) = (self.clock.monotonic(), Signal::read(bytes));
         Counts::count(&self.counts.reads);
         self.budget.lock().earn();
         let peers = self.peers.read();
+        let medians = medians(&peers, &place.replicas, read, now);
         let standing = |minion: &MinionId| {
             let peer = peers.get(minion);
-            let health = peer.map(|p| p.health.lock());
-            let health = health.as_ref();
             let near = peer.is_some_and(|p| p.near);
+            let state = peer.map_or(State::Suspect, |peer| {
+                peer.judge(read, &medians);
+                peer.health.lock().state_for(now, read)
+            });
             Standing {
                 minion: *minion,
-                suspect: health.is_none_or(|h| h.is_suspect(now)),
+                state,
                 late: peer.is_none_or(|p| p.entry.liveness != Liveness::Alive),
-                silent: health.is_some_and(|h| h.is_silent() || h.ejection.is_ejected()),
                 near,
-                lately: health.and_then(|h| h.lately(now, class)),
-                was_slow: health.is_some_and(|h| h.was_slow(class)),
                 share: share(*minion, place.block, near),
             }
         };
         let mut standings: Vec<Standing> = place.replicas.iter().map(standing).collect();
         order(&mut standings);
-        let mut trial = None;
-        for (rank, standing) in standings.iter().enumerate() {
-            let Some(peer) = peers.get(&standing.minion) else {
-                continue;
-            };
-            let mut health = peer.health.lock();
-            if health.note_slow(class, standing.was_slow) {
-                let (minion, slow) = (standing.minion, standing.was_slow);
-                tracing::debug!(%minion, slow, "read latency rating changed");
-            }
-            let behind = standing.was_slow || standing.silent;
-            let sound = !standing.suspect && !standing.late;
-            if trial.is_none() && rank > 0 && behind && sound && health.try_now(now) {
-                trial = Some(standing.minion);
-            }
-        }
+        let trial = standings
+            .iter()
+            .skip(1)
+            .filter(|s| matches!(s.state, State::Slow | State::Ejected) && !s.late)
+            .map(|s| s.minion)
+            .find(|m| peers.get(m).is_some_and(|p| p.health.lock().try_now(now)));
         Order {
             replicas: standings.into_iter().map(|s| s.minion).collect(),
             trial: trial.filter(|_| self.may_try()),
@@ -71,9 +61,9 @@ impl Minions {
 
     /// Returns the hedge delays for a read of `bytes` from a minion.
     pub(crate) fn patience(&self, minion: MinionId, place: &BlockPlace, bytes: u32) -> Patience {
-        let (now, class) = (self.clock.monotonic(), SizeClass::of(bytes));
+        let (now, read) = (self.clock.monotonic(), Signal::read(bytes));
         let peers = self.peers.read();
-        let p95 = |m: &MinionId| peers.get(m)?.health.lock().p95(now, class);
+        let p95 = |m: &MinionId| peers.get(m)?.health.lock().latencies.p95(now, read);
         let others = place.replicas.iter().filter(|other| **other != minion);
         let (late, behind) = (
             patience(p95(&minion), others.filter_map(p95)),
@@ -119,10 +109,10 @@ impl Minions {
 
     /// Records that a minion lost a hedged read that was sent at `asked`.
     pub(crate) fn lost(&self, minion: MinionId, bytes: u32, asked: Duration) {
-        let (now, class) = (self.clock.monotonic(), SizeClass::of(bytes));
+        let (now, read) = (self.clock.monotonic(), Signal::read(bytes));
         if let Some(peer) = self.peers.read().get(&minion) {
             let waited = now.saturating_sub(asked);
-            peer.health.lock().lost(now, class, waited);
+            peer.health.lock().lost(now, read, waited);
         }
     }
 

@@ -49,11 +49,6 @@ impl Quantiles {
     pub(crate) fn p95(&self, now: Duration) -> Option<Duration> {
         self.of_last(now, (20, KEPT_MAX), 95)
     }
-
-    /// Returns the median of the last few samples, which reacts once half of them change.
-    pub(crate) fn lately(&self, now: Duration) -> Option<Duration> {
-        self.of_last(now, (4, 16), 50)
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,242 @@
+//! A minion's latencies of reads, syncs and pings, and the outlier rule for all three.
+//!
+//! An outlier's recent median is four times that of a block's other replicas, and exceeds it by the
+//! signal's margin. Load that slows all replicas alike therefore produces no outlier.
+
+use super::quantiles::Quantiles;
+use dfs_proto::id::MinionId;
+use std::time::Duration;
+
+/// Multiple of its peers' latency at which a minion becomes an outlier.
+const OUTLIER_FACTOR: u32 = 4;
+
+/// Multiple below which an outlier has recovered.
+const RECOVERED_FACTOR: u32 = 2;
+
+/// Ping latency that always counts as normal. Overloaded machines still meet it.
+const PING_NORMAL: Duration = Duration::from_millis(100);
+
+/// A kind of request whose latencies are comparable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Signal {
+    SmallRead,
+    MediumRead,
+    LargeRead,
+    Sync,
+    /// Measures network and CPU latency during a slow append or an ejection.
+    Ping,
+}
+
+const SIGNALS: usize = Signal::Ping as usize + 1;
+
+impl Signal {
+    /// Returns the signal for a read of `bytes`.
+    pub(crate) fn read(bytes: u32) -> Signal {
+        match bytes.div_ceil(1024) {
+            0..=64 => Signal::SmallRead,
+            65..=256 => Signal::MediumRead,
+            _ => Signal::LargeRead,
+        }
+    }
+
+    /// Returns an outlier's minimum excess latency.
+    fn margin(self) -> Duration {
+        match self {
+            // Half the minimum hedge delay.
+            Signal::SmallRead | Signal::MediumRead | Signal::LargeRead => {
+                Duration::from_micros(2500)
+            }
+            // Smaller differences come from disk load.
+            Signal::Sync => Duration::from_millis(250),
+            // Below this, a stream with 8 MiB in flight still reaches 160 MB/s. More is not worth
+            // losing a replica.
+            Signal::Ping => Duration::from_millis(50),
+        }
+    }
+}
+
+/// A minion's median latency beside that of its peers.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Comparison {
+    own: Duration,
+    /// The upper median over the peers.
+    usual: Duration,
+}
+
+impl Comparison {
+    /// Compares `minion` with the rest of `medians`. Returns `None` if either side is unmeasured.
+    pub(crate) fn of(minion: MinionId, medians: &[(MinionId, Duration)]) -> Option<Comparison> {
+        let own = medians.iter().find(|(m, _)| *m == minion)?.1;
+        let others = medians.iter().filter(|(m, _)| *m != minion);
+        let mut others: Vec<Duration> = others.map(|(_, median)| *median).collect();
+        others.sort_unstable();
+        let usual = *others.get(others.len() / 2)?;
+        Some(Comparison { own, usual })
+    }
+
+    fn exceeds(self, factor: u32, margin: Duration) -> bool {
+        self.own >= self.usual * factor && self.own >= self.usual + margin
+    }
+}
+
+/// The recent latencies of one minion. Pure: times are arguments.
+#[derive(Debug, Default)]
+pub(crate) struct Latencies {
+    samples: [Quantiles; SIGNALS],
+    outlier: [bool; SIGNALS],
+    best_ping: Option<Duration>,
+}
+
+impl Latencies {
+    /// Records the latency of a request.
+    pub(crate) fn record(&mut self, now: Duration, signal: Signal, took: Duration) {
+        self.samples[signal as usize].note(now, took);
+        if signal == Signal::Ping {
+            // The best latency rises by 2 % per ping, so a permanently longer route is accepted
+            // within minutes.
+            let best = self.best_ping.map_or(took, |best| best + best / 50);
+            self.best_ping = Some(best.min(took));
+        }
+    }
+
+    /// Returns the median of the last few samples, which reacts once half of them change.
+    pub(crate) fn median(&self, now: Duration, signal: Signal) -> Option<Duration> {
+        let count = if signal == Signal::Ping { 8 } else { 16 };
+        self.samples[signal as usize].of_last(now, (4, count), 50)
+    }
+
+    /// Returns the 95th percentile.
+    pub(crate) fn p95(&self, now: Duration, signal: Signal) -> Option<Duration> {
+        self.samples[signal as usize].p95(now)
+    }
+
+    /// Decides whether the minion is an outlier. Stores and returns the verdict.
+    pub(crate) fn judge(&mut self, signal: Signal, comparison: Option<Comparison>) -> bool {
+        let outlier = comparison.is_some_and(|comparison| {
+            let slow = comparison.exceeds(OUTLIER_FACTOR, signal.margin());
+            let best = self.best_ping.unwrap_or_default();
+            match signal {
+                // A distant minion is always slower than its peers without being faulty.
+                Signal::Ping => slow && comparison.own >= best * OUTLIER_FACTOR,
+                Signal::Sync => slow,
+                // Only reads need hysteresis, because an ejection has a minimum duration.
+                _ if self.is_outlier(signal) => {
+                    comparison.exceeds(RECOVERED_FACTOR, signal.margin() / 2)
+                }
+                _ => slow,
+            }
+        });
+        self.outlier[signal as usize] = outlier;
+        outlier
+    }
+
+    /// Returns the last verdict.
+    pub(crate) fn is_outlier(&self, signal: Signal) -> bool {
+        self.outlier[signal as usize]
+    }
+
+    /// Whether recent pings are fast enough to end an ejection.
+    pub(super) fn pings_are_normal(&self, now: Duration) -> bool {
+        let limit = PING_NORMAL.max(self.best_ping.unwrap_or_default() * RECOVERED_FACTOR);
+        self.median(now, Signal::Ping).is_some_and(|m| m < limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    const NOW: Duration = Duration::from_secs(100);
+
+    /// Records the samples `own` and judges them against the medians `others`, all in milliseconds.
+    fn judged(latencies: &mut Latencies, signal: Signal, own: &[u32], others: &[u32]) -> bool {
+        for took in own {
+            latencies.record(NOW, signal, *took * MS);
+        }
+        let others = (1..).zip(others).map(|(m, ms)| (MinionId(m), *ms * MS));
+        let own = latencies.median(NOW, signal).map(|own| (MinionId(0), own));
+        let medians: Vec<_> = others.chain(own).collect();
+        latencies.judge(signal, Comparison::of(MinionId(0), &medians))
+    }
+
+    #[test]
+    fn sizes_fall_into_three_classes() {
+        let class = |kib: u32| Signal::read(kib << 10);
+        assert_eq!(class(1), class(64));
+        assert_ne!(class(64), class(65));
+        assert_eq!(class(65), class(256));
+        assert_ne!(class(256), class(257));
+        assert_eq!(class(257), class(2048));
+    }
+
+    #[test]
+    fn a_lagging_minion_is_an_outlier_and_a_distant_one_is_not() {
+        let lags = |own: &[u32], others: &[u32]| {
+            judged(&mut Latencies::default(), Signal::Ping, own, others)
+        };
+        assert!(lags(&[1, 400, 300, 800, 1, 500], &[1, 2]));
+        assert!(!lags(&[1, 400, 1, 1, 500, 1], &[1, 2]));
+        assert!(!lags(&[80, 81, 82, 83, 82], &[1, 2]), "far away");
+        assert!(!lags(&[1, 15, 15, 15, 15], &[1, 2]), "below the margin");
+        assert!(!lags(&[1, 400, 400], &[1, 2]), "too few samples");
+        assert!(!lags(&[1, 400, 300, 800, 1, 500], &[]), "alone");
+        assert!(!lags(&[1, 400, 300, 800, 1, 500], &[1, 100]));
+    }
+
+    #[test]
+    fn a_permanently_higher_latency_is_accepted_within_minutes() {
+        let mut latencies = Latencies::default();
+        judged(&mut latencies, Signal::Ping, &[1; 4], &[1, 1]);
+        let mut pings = 1;
+        while judged(&mut latencies, Signal::Ping, &[80], &[1, 1]) || pings <= 8 {
+            pings += 1;
+        }
+        assert!((60..200).contains(&pings), "{pings} pings");
+    }
+
+    #[test]
+    fn equally_slow_minions_are_not_outliers() {
+        for signal in [Signal::SmallRead, Signal::Sync, Signal::Ping] {
+            let own = [1, 900, 900, 900];
+            assert!(!judged(
+                &mut Latencies::default(),
+                signal,
+                &own,
+                &[300, 400]
+            ));
+            assert!(judged(&mut Latencies::default(), signal, &own, &[3, 4]));
+        }
+    }
+
+    #[test]
+    fn syncs_have_a_wide_margin_and_no_hysteresis() {
+        let mut latencies = Latencies::default();
+        for (own, outlier) in [(259, false), (260, true), (259, false)] {
+            assert_eq!(
+                judged(&mut latencies, Signal::Sync, &[own; 16], &[10]),
+                outlier
+            );
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn reads_are_slow_from_four_times_the_usual_until_below_twice(
+            steps in prop::collection::vec((0u32..40, prop::collection::vec(0u32..10, 0..5)), 1..20),
+        ) {
+            let (mut latencies, mut slow) = (Latencies::default(), false);
+            for (own, mut others) in steps {
+                let verdict = judged(&mut latencies, Signal::SmallRead, &[own; 16], &others);
+                others.sort_unstable();
+                slow = match others.get(others.len() / 2) {
+                    Some(usual) if slow => own >= usual * 2 && own >= usual + 2,
+                    Some(usual) => own >= usual * 4 && own >= usual + 3,
+                    None => false,
+                };
+                prop_assert_eq!(verdict, slow);
+            }
+        }
+    }
+}
