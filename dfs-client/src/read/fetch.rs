@@ -115,9 +115,9 @@ impl Fetcher {
         ahead: bool,
     ) -> Fetched {
         let mut flights = self.flights.lock();
-        let in_flight = flights.entry(place.block).or_default();
+        let in_flight = flights.get(&place.block);
         let brings = |f: &&Flight| f.start <= wanted.0 && wanted.1 <= f.end;
-        if let Some(flight) = in_flight.iter().find(brings) {
+        if let Some(flight) = in_flight.and_then(|all| all.iter().find(brings)) {
             return flight.fetched.clone();
         }
         let (start, end) = unit;
@@ -133,7 +133,7 @@ impl Fetcher {
             .map(|result| result.unwrap_or_else(|_| Err(cut_short())))
             .boxed()
             .shared();
-        in_flight.push(Flight {
+        flights.entry(place.block).or_default().push(Flight {
             start,
             end,
             fetched: fetched.clone(),
@@ -246,5 +246,38 @@ fn unread(place: &BlockPlace, failures: &[MinionFailure]) -> Unread {
         too_large: failures
             .iter()
             .any(|f| matches!(f.failure, Failure::TooLarge(_))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Settings;
+    use dfs_host::{board::Board, clock::ManualClock};
+    use dfs_proto::block::Capability;
+
+    #[tokio::test]
+    async fn read_ahead_over_the_limit_leaves_no_entry() {
+        let clock = Arc::new(ManualClock::new());
+        let waits = Board::new(clock.clone());
+        let minions = Minions::new(&Settings::default(), clock, Arc::default(), waits);
+        let (bad, _reports) = mpsc::channel(1);
+        let fetcher = Arc::new(Fetcher::new(
+            Arc::new(minions),
+            1 << 20,
+            bad,
+            Handle::current(),
+        ));
+        fetcher.ahead.forget_permits(AHEAD_BYTES_MAX);
+        let place = Arc::new(BlockPlace {
+            block: BlockId(1),
+            replicas: Vec::new(),
+            sealed: None,
+            placement: 0,
+            capability: Capability::default(),
+        });
+        let unit = (0, UNIT_BYTES);
+        drop(fetcher.flight(&place, unit, unit, true));
+        assert!(fetcher.flights.lock().is_empty());
     }
 }
