@@ -6,15 +6,15 @@ use super::{
 };
 use crate::{
     error::Error,
-    link::{Reply, Source},
-    write::{Owner, Sent},
+    link::{Reply, Session, Source},
+    write::Sent,
 };
 use bytes::Bytes;
 use dfs_proto::{
     attr::Attr,
     change::{Change, Changed, CommitBytes, FileCommit},
     error::FsError,
-    extent::{Extent, FileRange},
+    extent::Extent,
     id::BlockId,
     view::EXTENTS_PER_COMMIT_MAX,
 };
@@ -110,17 +110,7 @@ impl File {
                     continue;
                 }
                 Next::Move(bytes, version) => {
-                    let session = self.session();
-                    let owner = Owner {
-                        inode: self.inode,
-                        policy: self.state.lock().committed.attr.policy,
-                    };
-                    let blocks = &self.core.blocks;
-                    let share = blocks.shared(owner.policy);
-                    let segments = vec![(0, bytes)];
-                    // Sync, to match the durability that the data had in the master's log.
-                    let sent = blocks.send(&share, &session, owner, segments, true);
-                    let sent = sent.await;
+                    let sent = self.send_inline(bytes).await;
                     moved = Some((self.or_drop_batches(sent, None)?, version));
                     continue;
                 }
@@ -151,6 +141,34 @@ impl File {
                 Err(error) => return self.or_drop_batches(Err(error), Some(proposal.upto)),
             }
         }
+    }
+
+    /// Commits the replicated batches to the master's synced log, with the synced lengths of
+    /// `blocks`. Without a batch, sends an empty commit, unless the synced log is up to date.
+    pub(super) async fn commit_durably(
+        self: &Arc<Self>,
+        session: &Arc<Session>,
+        blocks: Vec<BlockId>,
+    ) -> Result<(), Error> {
+        let _lane = self.lane.lock().await;
+        if self.commit_held(true).await? {
+            return Ok(());
+        }
+        let master = &self.core.master;
+        let index = self.state.lock().committed.index;
+        let synced = self.core.blocks.news(blocks);
+        if synced.is_empty() && master.synced_index() >= index {
+            return Ok(());
+        }
+        let change = Change::Commit {
+            files: Vec::new(),
+            synced: synced.clone(),
+            durable: true,
+        };
+        let reply = master.change(session, change).await?;
+        master.note_log_synced(reply.source.index);
+        self.core.blocks.committed(&[], &synced);
+        Ok(())
     }
 
     async fn propose(
@@ -275,33 +293,6 @@ impl File {
         }
         self.progress.notify_waiters();
         outcome
-    }
-
-    pub(super) fn gave_up(&self, what: &str) -> Error {
-        Error::TimedOut {
-            waited_for: format!("inode {}: {what}", self.inode),
-            after: self.core.settings.operation_timeout,
-        }
-    }
-
-    /// Refreshes the file from the master. Returns whether the result is leased.
-    pub(crate) async fn refresh(&self) -> Result<bool, Error> {
-        self.refresh_for(FileRange::default()).await
-    }
-
-    /// Like [`File::refresh`], and fetches the layout of `part` in the same reply. With concurrent
-    /// writers, only a single reply is consistent.
-    pub(super) async fn refresh_for(&self, part: FileRange) -> Result<bool, Error> {
-        let reply = self.core.master.view(self.inode, part).await?;
-        let Reply { source, answer, .. } = reply;
-        let now = self.core.now();
-        self.core.attrs.learn(&answer.attr, source, now);
-        self.learn(answer, source.index);
-        if source.stamp.is_none() {
-            // No recall comes without a lease, so the next read must refresh again.
-            self.core.cache_holder.forget_content(self.inode);
-        }
-        Ok(source.stamp.is_some())
     }
 }
 

@@ -204,6 +204,26 @@ impl File {
         known.is_some_and(|(attr, _)| Some(attr.data_version) == version)
     }
 
+    /// Refreshes the file from the master. Returns whether the result is leased.
+    pub(crate) async fn refresh(&self) -> Result<bool, Error> {
+        self.refresh_for(FileRange::default()).await
+    }
+
+    /// Like [`File::refresh`], and fetches the layout of `part` in the same reply. With concurrent
+    /// writers, only a single reply is consistent.
+    async fn refresh_for(&self, part: FileRange) -> Result<bool, Error> {
+        let reply = self.core.master.view(self.inode, part).await?;
+        let Reply { source, answer, .. } = reply;
+        let now = self.core.now();
+        self.core.attrs.learn(&answer.attr, source, now);
+        self.learn(answer, source.index);
+        if source.stamp.is_none() {
+            // No recall comes without a lease, so the next read must refresh again.
+            self.core.cache_holder.forget_content(self.inode);
+        }
+        Ok(source.stamp.is_some())
+    }
+
     pub(super) async fn locate(&self, from: u64) -> Result<(), Error> {
         let inode = self.inode;
         let locate = |client: MasterClient, context, session: SessionId| async move {

@@ -2,6 +2,8 @@
 //!
 //! All handles of an inode share one [`File`]. Reads layer dirty data over in-flight data over
 //! committed data. A mutex, the *lane*, serialises all changes to the inode in request order (D7).
+//!
+//! On the write path, each module calls only later ones: `sync`, `flush`, `commit`, `send`, `state`.
 
 mod commit;
 mod copy;
@@ -12,6 +14,7 @@ mod locks;
 mod quota;
 mod range;
 mod seek;
+mod send;
 mod setattr;
 mod state;
 mod sync;

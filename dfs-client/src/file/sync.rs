@@ -44,40 +44,17 @@ impl File {
             return Ok(());
         }
         let (writes, ride) = {
-            let state = self.state.lock();
-            (
-                state.buffer.writes(),
-                state.buffer.dirty_bytes() <= RIDE_BYTES,
-            )
+            let buffer = &self.state.lock().buffer;
+            (buffer.writes(), buffer.dirty_bytes() <= RIDE_BYTES)
         };
-        self.send_dirty(ride).await;
-        // Later writes may have joined the same batch.
-        let sent = self.state.lock().buffer.writes();
-        self.arrival(sent).await?;
+        self.replicate(ride).await?;
         let unsynced = self.state.lock().unsynced();
-        let blocks = &self.core.blocks;
-        if let Err(error) = blocks.sync(unsynced.clone()).await {
+        if let Err(error) = self.core.blocks.sync(unsynced.clone()).await {
             self.state.lock().errors.record(error);
             return Ok(());
         }
-        let lane = self.lane.lock().await;
-        let committed = self.commit_held(true).await?;
-        let reported: Vec<BlockId> = unsynced.keys().copied().collect();
-        let index = self.state.lock().committed.index;
-        let news = blocks.news(reported);
-        let logged = self.core.master.synced_index() >= index;
-        let nothing_to_report = committed || (logged && news.is_empty());
-        if !nothing_to_report {
-            let change = Change::Commit {
-                files: Vec::new(),
-                synced: news.clone(),
-                durable: true,
-            };
-            let reply = self.core.master.change(&session, change).await?;
-            self.core.master.note_log_synced(reply.source.index);
-            blocks.committed(&[], &news);
-        }
-        drop(lane);
+        let blocks = unsynced.keys().copied().collect();
+        self.commit_durably(&session, blocks).await?;
         if session.ended.is_cancelled() {
             // An ended session's blocks are no longer tracked, synced or not. The move to the next
             // session determines durability and reports any error to the handles.
@@ -137,7 +114,7 @@ impl File {
     }
 
     /// Whether all writes up to number `wanted` are durable.
-    pub(crate) fn is_durable(&self, wanted: u64) -> bool {
+    fn is_durable(&self, wanted: u64) -> bool {
         let state = self.state.lock();
         state.durability.covers(wanted)
             && state.durability.unsynced().is_empty()

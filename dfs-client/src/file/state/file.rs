@@ -8,13 +8,16 @@ use crate::{
     core::Core,
     error::Error,
     file::locks::Locks,
-    link::Session,
-    write::{Account, Charge, Share},
+    link::{Session, Wait},
+    write::{Account, Share},
 };
 use dfs_proto::{attr::Attr, id::InodeId, view::View};
 use parking_lot::Mutex;
 use std::sync::{Arc, atomic::AtomicBool};
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
 
 /// The mutable state of a file. One mutex covers all parts, so a change to several is atomic.
 #[derive(Debug)]
@@ -176,58 +179,10 @@ impl File {
         }
     }
 
-    /// Buffers a write and returns its offset. Returns `None` if `claimed` is set and the write
-    /// lease is missing. The caller has reserved dirty-byte budget; this releases any unused part.
-    pub(crate) fn put(
-        self: &Arc<Self>,
-        offset: Option<u64>,
-        data: &[u8],
-        kill_privileges: bool,
-        claimed: bool,
-        charge: &mut Option<Charge>,
-    ) -> Result<Option<u64>, Error> {
-        let mtime = self.core.master.now();
-        let now = self.core.now();
-        let mut state = self.state.lock();
-        if state.errors.is_lost() || (claimed && !state.may_write()) {
-            let lost = state.errors.is_lost();
-            drop(state);
-            self.core.give_back(data.len() as u64);
-            return match lost {
-                true => Err(Error::HandleLost(self.inode)),
-                false => Ok(None),
-            };
-        }
-        let offset = offset.unwrap_or_else(|| state.size());
-        let buffer = &mut state.buffer;
-        let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
-        let starts_aging = buffer.start_aging();
-        state.lease.note_write(now);
-        drop(state);
-        if put.overwritten > 0 {
-            self.core.give_back(put.overwritten);
-        }
-        if starts_aging {
-            self.core.note_dirty(self.inode);
-        }
-        if put.starts_write_back {
-            self.kick();
-        }
-        Ok(Some(offset))
-    }
-
     /// Queues the file for background write-back, in case no caller waits to commit it.
     pub(in crate::file) fn ages(&self) {
         if self.state.lock().buffer.start_aging() {
             self.core.note_dirty(self.inode);
-        }
-    }
-
-    /// Starts write-back once the file's dirty data has aged.
-    pub(crate) fn aged(self: &Arc<Self>) {
-        self.state.lock().buffer.stop_aging();
-        if self.is_unsent() {
-            self.kick();
         }
     }
 
@@ -285,6 +240,36 @@ impl File {
         let until = Instant::now() + self.core.settings.operation_timeout;
         self.wait_until(|f| !f.is_between_sessions(), until, "a new session")
             .await
+    }
+
+    /// Waits until `done` holds, checking it at each progress notification.
+    pub(in crate::file) async fn wait_until(
+        &self,
+        done: impl Fn(&File) -> bool,
+        until: Instant,
+        what: &'static str,
+    ) -> Result<(), Error> {
+        let inode = self.inode;
+        let mut row = None;
+        loop {
+            let progress = self.progress.notified();
+            tokio::pin!(progress);
+            progress.as_mut().enable();
+            if done(self) {
+                return Ok(());
+            }
+            row.get_or_insert_with(|| self.core.waits.write(Wait::File { inode, what }));
+            if timeout_at(until, progress).await.is_err() {
+                return Err(self.gave_up(what));
+            }
+        }
+    }
+
+    pub(in crate::file) fn gave_up(&self, what: &str) -> Error {
+        Error::TimedOut {
+            waited_for: format!("inode {}: {what}", self.inode),
+            after: self.core.settings.operation_timeout,
+        }
     }
 
     /// Fails if the file was lost with its session.

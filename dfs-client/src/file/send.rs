@@ -1,0 +1,124 @@
+//! Replicates a file's batches to minions. Retries after a timeout, and drops the batch after any
+//! other error. Never commits.
+
+use super::state::{File, Stage};
+use crate::{
+    error::Error,
+    write::{Owner, Sent},
+};
+use bytes::Bytes;
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
+
+/// Minimum size of a flush that goes to a block dedicated to the file.
+const OWN_BLOCK_BYTES: u64 = 512 << 10;
+
+impl File {
+    /// Sends a batch in its own task, so that it survives cancellation of the caller. Retries for
+    /// as long as the session lives.
+    pub(super) async fn send_batch(self: &Arc<Self>, number: u64, sync: bool) {
+        let unsent = {
+            let mut state = self.state.lock();
+            let batch = state.buffer.batch(number);
+            batch.is_some_and(|b| matches!(b.stage, Stage::Sending))
+        };
+        if unsent {
+            // Errors are recorded on the file.
+            let _ = self.sending(number, sync).await;
+        }
+    }
+
+    fn sending(self: &Arc<Self>, number: u64, sync: bool) -> JoinHandle<()> {
+        let file = self.clone();
+        self.core.runtime.spawn(async move {
+            loop {
+                let error = match file.try_send(number, sync).await {
+                    Ok(()) => break,
+                    Err(error) => error,
+                };
+                let lasting = matches!(error, Error::TimedOut { .. });
+                file.state.lock().errors.record(error);
+                if !lasting {
+                    file.drop_batch(number);
+                    break;
+                }
+                tracing::warn!(inode = %file.inode, "written bytes cannot be flushed; retrying");
+                sleep(Duration::from_secs(1)).await;
+            }
+            // The caller that was to commit the batch may have timed out.
+            file.ages();
+            file.progress.notify_waiters();
+        })
+    }
+
+    async fn try_send(&self, number: u64, sync: bool) -> Result<(), Error> {
+        let (segments, session, policy, sync, own) = {
+            let mut state = self.state.lock();
+            let policy = state.committed.attr.policy;
+            let (size, overwrites) = (state.committed.attr.size, state.durability.overwrites);
+            let session = state.session.clone();
+            let Some(batch) = state.buffer.batch(number) else {
+                return Ok(());
+            };
+            if !matches!(batch.stage, Stage::Sending) {
+                return Ok(());
+            }
+            let over = batch.segments.first().is_some_and(|(at, _)| *at < size);
+            let own = batch.bytes >= OWN_BLOCK_BYTES;
+            let small = batch.bytes < OWN_BLOCK_BYTES;
+            let sync = sync || (overwrites && over && small);
+            (batch.segments.clone(), session, policy, sync, own)
+        };
+        let owner = Owner {
+            inode: self.inode,
+            policy,
+        };
+        let blocks = &self.core.blocks;
+        let shared = (!own).then(|| blocks.shared(policy));
+        let share = shared.as_deref().unwrap_or(&self.stream);
+        let sent = blocks.send(share, &session, owner, segments, sync).await?;
+        if let Some(batch) = self.state.lock().buffer.batch(number) {
+            batch.note_arrived(sent);
+        }
+        Ok(())
+    }
+
+    /// Waits until every batch with these writes is replicated or has failed.
+    pub(super) async fn arrival(&self, writes: u64) -> Result<(), Error> {
+        let until = Instant::now() + self.core.settings.operation_timeout;
+        let arrived = |file: &File| file.state.lock().buffer.is_replicated(writes);
+        self.wait_until(arrived, until, "replication of written data")
+            .await
+    }
+
+    /// Discards a batch.
+    pub(super) fn drop_batch(&self, number: u64) {
+        let Some(gone) = self.state.lock().buffer.remove(number) else {
+            return;
+        };
+        self.core.give_back(gone.bytes);
+        // The grant did not cover these bytes, so the next write must ask again.
+        self.core.grants.recall();
+        // The kernel's pages hold data that will never be committed.
+        self.core.attrs.doubt_pages(self.inode);
+        self.core.cache_holder.forget_attributes(self.inode);
+        self.core.cache_holder.forget_content(self.inode);
+    }
+
+    /// Copies committed inline data to a block.
+    pub(super) async fn send_inline(&self, bytes: Bytes) -> Result<Sent, Error> {
+        let session = self.session();
+        let owner = Owner {
+            inode: self.inode,
+            policy: self.state.lock().committed.attr.policy,
+        };
+        let blocks = &self.core.blocks;
+        let share = blocks.shared(owner.policy);
+        let segments = vec![(0, bytes)];
+        // Sync, to match the durability that the data had in the master's log.
+        blocks.send(&share, &session, owner, segments, true).await
+    }
+}
