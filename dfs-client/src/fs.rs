@@ -517,12 +517,14 @@ impl Dfs {
         Ok(())
     }
 
-    /// Flushes all dirty data and ends the session, within `deadline`.
+    /// Flushes all dirty data and ends the session, within `deadline`. Fails if write-back fails
+    /// during that flush.
     pub async fn shutdown(&self, deadline: Duration) -> Result<(), Error> {
         let work = async {
             let files = self.table.all();
             let flushes = files.iter().map(|file| async move {
-                let mut seen = u64::MAX;
+                // A flush only records the error of a batch that it drops.
+                let mut seen = file.error_count();
                 file.flush().await?;
                 file.check(&mut seen)
             });

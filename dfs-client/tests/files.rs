@@ -14,6 +14,7 @@ use dfs_client::{Dfs, Error, OpenFile, OpenHow};
 use dfs_proto::{
     attr::SetAttr,
     change::RenameMode,
+    error::FsError,
     id::{InodeId, MinionId},
     name::Name,
 };
@@ -330,6 +331,25 @@ async fn a_minion_killed_under_a_writer_and_a_reader() {
     assert!(pause < Duration::from_secs(2), "{pause:?}");
     let other = cluster.client().await;
     assert!(whole(&other, file.inode()).await == data);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shutdown_fails_only_if_its_own_flush_drops_data() {
+    let cluster = Cluster::start().await;
+    cluster.world.lock().full = [1, 2, 3].map(MinionId).to_vec();
+    let is_full = |outcome| matches!(outcome, Err(Error::Refused(FsError::NoSpace(_))));
+    let deadline = Duration::from_secs(20);
+
+    let dfs = cluster.client().await;
+    let file = create(&dfs, "dirty").await;
+    write(&file, 0, &bytes(1, 100_000)).await;
+    assert!(is_full(dfs.shutdown(deadline).await));
+
+    let dfs = cluster.client().await;
+    let file = create(&dfs, "reported").await;
+    write(&file, 0, &bytes(2, 100_000)).await;
+    assert!(is_full(file.flush().await));
+    dfs.shutdown(deadline).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -470,6 +470,9 @@ impl World {
                 }
                 Ok(Changed::Done)
             }
+            Change::Allocate { .. } if self.full.len() == roster.len() => {
+                Err(FsError::NoSpace("all minions are full".to_owned()))
+            }
             Change::Allocate { avoid, .. } => Ok(self.allocate(session, &avoid, roster)),
             Change::Commit { files, synced, .. } => {
                 self.commits += 1;
