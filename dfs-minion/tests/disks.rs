@@ -105,6 +105,21 @@ async fn read(client: &MinionClient, block: BlockId) -> Result<(), BlockError> {
     Ok(())
 }
 
+/// Asserts that both a read and a verification of `block` report its failed disk.
+async fn assert_disk_failed(client: &MinionClient, block: BlockId) {
+    assert_eq!(
+        read(client, block).await,
+        Err(BlockError::DiskFailed(block))
+    );
+    let look = Look {
+        read: true,
+        hurry: true,
+    };
+    let looked = client.look(within(TIMEOUT), Capability::default(), block, look);
+    let looked = looked.await.expect("the link holds");
+    assert_eq!(looked, Err(BlockError::DiskFailed(block)));
+}
+
 fn failed(known: &Known, path: &str) -> Option<String> {
     let heartbeat = known.heartbeats.get(&MINION)?;
     let mut disks = heartbeat.disks.iter();
@@ -138,17 +153,7 @@ async fn a_removed_disk_is_reported_lost_and_the_other_still_serves() {
         .until("its blocks are reported lost", lost)
         .await;
     for block in &gone {
-        assert_eq!(
-            read(&client, *block).await,
-            Err(BlockError::DiskFailed(*block))
-        );
-        let look = Look {
-            read: true,
-            hurry: true,
-        };
-        let looked = client.look(within(TIMEOUT), Capability::default(), *block, look);
-        let looked = looked.await.expect("the link holds");
-        assert_eq!(looked, Err(BlockError::DiskFailed(*block)));
+        assert_disk_failed(&client, *block).await;
     }
     for block in &kept {
         assert_eq!(read(&client, *block).await, Ok(()));
