@@ -131,13 +131,12 @@ async fn recover(
         }
     }
     // Copies of different file systems are ambiguous without `--filesystem`.
-    if let [first, .., last] = offers.as_slice()
-        && let (ours, theirs) = (first.standby.filesystem, last.standby.filesystem)
-        && ours != theirs
-        && filesystem.is_none()
-    {
-        let at = last.at.clone();
-        return Err(RecoverError::Foreign { at, ours, theirs });
+    if filesystem.is_none() {
+        same_filesystem(
+            offers
+                .iter()
+                .map(|offer| (&*offer.at, offer.standby.filesystem)),
+        )?;
     }
     offers.sort_by_key(|offer| std::cmp::Reverse(offer.reach()));
     for offer in &offers {
@@ -170,6 +169,19 @@ async fn recover(
             Err(RecoverError::None(all.collect::<Vec<_>>().join("\n")))
         }
     }
+}
+
+/// Rejects the first minion whose file system differs from the first minion's.
+fn same_filesystem<'a>(
+    mut minions: impl Iterator<Item = (&'a str, FilesystemId)>,
+) -> Result<(), RecoverError> {
+    if let Some((_, ours)) = minions.next()
+        && let Some((at, theirs)) = minions.find(|(_, theirs)| *theirs != ours)
+    {
+        let at = at.to_owned();
+        return Err(RecoverError::Foreign { at, ours, theirs });
+    }
+    Ok(())
 }
 
 fn summary(made: &Made, data: &Path, at: &str, more: &str) -> String {
@@ -222,4 +234,21 @@ async fn make(
     }
     drop(lock);
     made
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_foreign_standby_copy_is_rejected_at_any_position() {
+        let check = |ids: [u8; 3]| {
+            let ids = ids.map(|id| format!("{id:032x}").parse().expect("an id"));
+            same_filesystem(["a", "b", "c"].into_iter().zip(ids))
+        };
+        assert!(check([1, 1, 1]).is_ok());
+        for (ids, named) in [([2, 1, 1], "b"), ([1, 2, 1], "b"), ([1, 1, 2], "c")] {
+            assert!(matches!(check(ids), Err(RecoverError::Foreign { at, .. }) if at == named));
+        }
+    }
 }
