@@ -32,7 +32,7 @@ use std::{io, sync::Arc};
 use tarpc::server::Channel;
 use tokio::{
     sync::{Semaphore, watch},
-    task::{JoinHandle, JoinSet},
+    task::{JoinError, JoinHandle, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -66,6 +66,9 @@ pub enum DaemonError {
     /// The heartbeat loop failed permanently.
     #[error(transparent)]
     Heartbeat(#[from] HeartbeatError),
+    /// The main task panicked, in a build that unwinds.
+    #[error("the minion's main task failed: {0}")]
+    Task(#[from] JoinError),
 }
 
 impl DaemonError {
@@ -145,7 +148,7 @@ pub async fn run(
     let running = start(settings, clock, shutdown).await?;
     tracing::info!(addresses = %running.addresses.join(" "), "serving blocks");
     dfs_host::notify::ready();
-    running.ended.await.unwrap_or(Ok(()))
+    running.ended.await?
 }
 
 /// Like [`start`], but on the given disks, which may be simulated. New disk ids derive from `seed`.

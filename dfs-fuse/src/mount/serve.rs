@@ -147,7 +147,8 @@ pub async fn run(
     let outcome = tokio::select! {
         result = &mut ended => {
             tracing::info!("{} was unmounted", dir.display());
-            result.unwrap_or(Ok(())).map_err(MountError::Session)
+            let panicked = |_| Err(io::Error::other("the session thread panicked"));
+            result.unwrap_or_else(panicked).map_err(MountError::Session)
         }
         () = shutdown.cancelled() => {
             notify::stopping();
