@@ -4,15 +4,19 @@ use crate::{
     admin::Admin,
     args,
     failure::{Failure, machine},
+    place,
     status::{failed_disks, is_drained, minions},
     text::count,
 };
-use dfs_proto::id::MinionId;
+use dfs_proto::{error::FsError, id::MinionId};
 use std::{io::Write, time::Duration};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Interval between polls of a drain's progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest master outage that `drain --wait` tolerates: the start timeout of dfs-master.service.
+const OUTAGE_MAX: Duration = Duration::from_secs(600);
 
 /// Runs `dfs minion`.
 pub(crate) async fn run(args: &args::Minion, out: &mut dyn Write) -> Result<(), Failure> {
@@ -32,10 +36,10 @@ async fn list(args: &args::MinionList, out: &mut dyn Write) -> Result<(), Failur
 
 async fn drain(args: &args::MinionDrain, out: &mut dyn Write) -> Result<(), Failure> {
     let minion = MinionId(args.one.minion);
-    Admin::of(&args.one.master)
-        .await?
-        .drain(minion, true)
-        .await?;
+    // Select the masters once: during an outage, discovery could find another cluster.
+    let masters = place::masters(&args.one.master)?;
+    let connect = || Admin::reach(masters.clone(), args.one.master.timeout);
+    connect().await?.drain(minion, true).await?;
     let mut say = |what: &str| {
         let said = writeln!(out, "minion {minion}: {what}").and_then(|()| out.flush());
         said.map_err(machine("print"))
@@ -49,7 +53,7 @@ async fn drain(args: &args::MinionDrain, out: &mut dyn Write) -> Result<(), Fail
     let mut printed = None;
     loop {
         // Reconnect for each poll, because the master may have been replaced.
-        let status = Admin::of(&args.one.master).await?.status().await?;
+        let status = through_outage(OUTAGE_MAX, async || connect().await?.status().await).await?;
         let found = status.minions.iter().find(|one| one.minion == minion);
         let Some(one) = found.filter(|one| one.drains) else {
             return Err(Failure::NotDrained(minion));
@@ -66,6 +70,35 @@ async fn drain(args: &args::MinionDrain, out: &mut dyn Write) -> Result<(), Fail
     }
 }
 
+/// Retries `poll` while the master is unavailable, for at most `timeout`.
+async fn through_outage<T>(
+    timeout: Duration,
+    mut poll: impl AsyncFnMut() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let deadline = Instant::now() + timeout;
+    let mut outcome = poll().await;
+    if outcome.as_ref().is_err_and(is_outage) {
+        let seconds = timeout.as_secs();
+        eprintln!("dfs: the master is unavailable; retrying for up to {seconds} s");
+    }
+    while outcome.as_ref().is_err_and(is_outage) && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+        outcome = poll().await;
+    }
+    outcome
+}
+
+fn is_outage(failure: &Failure) -> bool {
+    matches!(
+        failure,
+        Failure::Unreachable { .. }
+            | Failure::Refused {
+                source: FsError::NotLeader { .. } | FsError::Unavailable(_),
+                ..
+            }
+    )
+}
+
 async fn undrain(args: &args::MinionNamed, out: &mut dyn Write) -> Result<(), Failure> {
     let minion = MinionId(args.minion);
     Admin::of(&args.master).await?.drain(minion, false).await?;
@@ -77,4 +110,25 @@ async fn remove(args: &args::MinionRemove, out: &mut dyn Write) -> Result<(), Fa
     let admin = Admin::of(&args.one.master).await?;
     admin.remove_minion(minion, args.lose_blocks).await?;
     writeln!(out, "minion {minion}: removed").map_err(machine("print"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_outage_is_retried_and_only_until_the_timeout() {
+        let down = || Failure::Unreachable {
+            why: String::new(),
+            asked: String::new(),
+        };
+        let survives = async |failure, timeout| {
+            let mut first = Some(failure);
+            let poll = async || first.take().map_or(Ok(()), Err);
+            through_outage(timeout, poll).await.is_ok()
+        };
+        assert!(survives(down(), OUTAGE_MAX).await);
+        assert!(!survives(down(), Duration::ZERO).await);
+        assert!(!survives(Failure::NotDrained(MinionId(1)), OUTAGE_MAX).await);
+    }
 }
