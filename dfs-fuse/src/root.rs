@@ -32,7 +32,7 @@ pub(crate) struct Root {
     attr: Mutex<Attr>,
     /// The first entries, with attributes, and their directory version.
     listing: Mutex<(Listing, Option<u64>)>,
-    /// The root's ACLs, if they exist and were requested.
+    /// The root's ACLs, as last fetched.
     access: Mutex<Option<FoundAcl>>,
     default: Mutex<Option<FoundAcl>>,
     /// When a request timed out, unless a later one succeeded.
@@ -46,11 +46,19 @@ impl Root {
         let listing = dfs
             .readdir(InodeId::ROOT, 0, ENTRIES_PER_ANSWER_MAX, true)
             .await?;
+        let acls = attr.acls;
+        let acl = |kind| async move {
+            match acls.has(kind) {
+                true => dfs.acl(InodeId::ROOT, kind).await,
+                false => Ok(None),
+            }
+        };
+        let (access, default) = (acl(AclKind::Access).await?, acl(AclKind::Default).await?);
         Ok(Root {
             attr: Mutex::new(attr),
             listing: Mutex::new((listing, version(dfs))),
-            access: Mutex::default(),
-            default: Mutex::default(),
+            access: Mutex::new(access),
+            default: Mutex::new(default),
             silent: Mutex::default(),
         })
     }
@@ -139,6 +147,8 @@ impl Root {
     }
 
     /// Returns an ACL. The root falls back to its last known one.
+    ///
+    /// An ACL that exists but was never fetched is an error. The mode alone could grant more.
     pub(crate) async fn acl(
         &self,
         dfs: &Dfs,
@@ -155,14 +165,26 @@ impl Root {
             AclKind::Access => &self.access,
             AclKind::Default => &self.default,
         };
-        match self.answer(dfs.acl(inode, kind)).await {
-            Some(found) => {
-                let found = found?;
-                known().lock().clone_from(&found);
-                Ok(found)
+        let answer = self.answer(dfs.acl(inode, kind)).await;
+        let last = known().lock().clone();
+        let found = match answer {
+            Some(found) => found?,
+            None if last.is_some() => return Ok(last),
+            None if dfs.is_heard(OUTAGE_TIMEOUT).await => {
+                // The master is only slow.
+                let found = dfs.acl(inode, kind).await?;
+                *self.silent.lock() = None;
+                found
             }
-            None => Ok(known().lock().clone()),
-        }
+            None => {
+                return Err(Error::TimedOut {
+                    waited_for: "the ACL of the root".to_owned(),
+                    after: TIMEOUT,
+                });
+            }
+        };
+        known().lock().clone_from(&found);
+        Ok(found)
     }
 
     /// Whether `inode` is the root and a request for it timed out recently.

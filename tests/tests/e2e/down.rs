@@ -73,3 +73,19 @@ fn with_every_daemon_down_nothing_hangs() {
         Vec::<String>::new()
     );
 }
+
+#[test]
+fn the_root_keeps_its_acl_while_the_master_is_down() {
+    let mut cluster = Cluster::start();
+    cluster.announce(&[""]);
+    let first = cluster.path().display();
+    shell::ok(&format!("setfacl -m u:1001:--- {first}"));
+    // The new mount's kernel has not requested the ACL.
+    cluster.add_mount();
+    cluster.master.kill();
+    let at = cluster.mounts[1].path().display();
+    let script = format!("df {at} && ls -l {at} && getfacl -n {at}");
+    let ended = shell::start(&script).end(Duration::from_secs(20));
+    assert!(ended.output.contains("user:1001:---"), "{}", ended.output);
+    cluster.start_master();
+}
