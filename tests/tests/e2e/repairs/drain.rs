@@ -91,7 +91,7 @@ fn a_drain_needs_enough_remaining_minions_and_can_be_cancelled() {
     ok(&cluster, "drain 2");
     refused(&cluster, "drain 3", "1 of 2 minions would be left");
     let back = ok(&cluster, "undrain 2");
-    assert!(back.contains("no more"), "{back}");
+    assert!(back.contains("no longer draining"), "{back}");
     assert_eq!(state(&cluster, 2).as_deref(), Some("alive"));
     ok(&cluster, "drain 3");
     cluster.end();

@@ -95,7 +95,7 @@ fn attribute_namespaces_enforce_their_permissions() {
 #[test]
 fn a_missing_label_is_unsupported_without_selinux() {
     if !is_root() {
-        println!("skipped: not root");
+        println!("left out: needs root");
         return;
     }
     let cluster = Cluster::start();
