@@ -207,7 +207,7 @@ fn lives(seed: u64) -> u32 {
             }
             Err(refused) => panic!("seed {seed}: {refused}"),
         };
-        disk.heal();
+        disk.clear_faults();
         model.settle(&log);
         let again = open(&disk).expect("opens again");
         assert_eq!(

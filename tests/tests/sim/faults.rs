@@ -330,7 +330,7 @@ impl Faults {
             }
             Undo::RepairDisk(place) => {
                 self.world.trouble(place);
-                self.world.machine(place).disk.heal();
+                self.world.machine(place).disk.clear_faults();
                 // The minion may have taken the disk out of service. A restart probes it again.
                 if place == self.victim && !self.down.contains(&place) {
                     self.kill(sim, place, Crash::Kill);

@@ -5,6 +5,7 @@
 
 mod graph;
 mod layers;
+mod prose;
 mod source;
 mod words;
 

@@ -45,7 +45,7 @@ const EXEMPT_PATHS: &[(&str, &str)] = &[
 ];
 
 /// The words of an identifier: `BlockCache`, `block_cache` and `BLOCK_CACHE` have the same two.
-fn split(identifier: &str) -> Vec<String> {
+pub(crate) fn split(identifier: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut before_lower = false;
     for letter in identifier.chars() {

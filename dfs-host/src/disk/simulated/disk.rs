@@ -57,7 +57,7 @@ impl SimulatedDisk {
     }
 
     /// Cancels all pending faults.
-    pub fn heal(&self) {
+    pub fn clear_faults(&self) {
         self.state.lock().faults.clear();
     }
 

@@ -196,7 +196,7 @@ fn faults_apply_only_to_their_class_of_call() {
     assert_eq!(errno(file.write_at(&[b"w"], 0)), Some(libc::EIO));
     disk.fail_after(1, Fault::Full);
     disk.fail_after(1, Fault::Error);
-    disk.heal();
+    disk.clear_faults();
     file.write_at(&[b"w"], 0).expect("faults were cancelled");
     disk.fail_after(1, Fault::Full);
     assert_eq!(
