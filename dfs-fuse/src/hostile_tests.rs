@@ -1,4 +1,4 @@
-//! Feeds corrupted input to the mount's settings parser.
+//! Feeds corrupted TOML to the parser of the mount's settings file.
 
 use crate::hostile;
 use dfs_hostile::{Counting, Trial};

@@ -47,7 +47,7 @@ pub enum DaemonError {
     #[error(transparent)]
     Folder(#[from] FolderError),
     /// The tables are damaged, or their disk failed.
-    #[error("the master's tables: {0}")]
+    #[error("the master's tables cannot be used: {0}")]
     Tables(#[from] Damage),
     /// The log or its Raft group failed.
     #[error(transparent)]

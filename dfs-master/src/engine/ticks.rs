@@ -281,7 +281,7 @@ impl Ticks {
         let late = self.unwatched.iter();
         let late = late.filter(|(_, since)| now.saturating_sub(**since) > TERM);
         for session in late.map(|(session, _)| *session).collect::<Vec<_>>() {
-            tracing::info!(%session, "ending an orphaned session");
+            tracing::info!(%session, "ending a stored session that has been untracked for a term");
             leader.end_session(session).await?;
         }
         Ok(())

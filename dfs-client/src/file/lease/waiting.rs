@@ -1,4 +1,4 @@
-//! Tracks pending writes, and whether the kernel may hold a page locked for each.
+//! Tracks an open file's pending writes, and whether the kernel may hold a page locked for each.
 //!
 //! The kernel locks a written page until the reply if the page was empty, and nothing can read it
 //! meanwhile. A page that is read after the write arrived is therefore not held for it.

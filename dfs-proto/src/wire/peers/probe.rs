@@ -1,4 +1,4 @@
-//! Tests whether a minion is reachable from this process.
+//! Probes whether a minion is reachable from this process.
 
 use super::{peer::PoolSettings, pool::Pool};
 use crate::{
