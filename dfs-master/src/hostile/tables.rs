@@ -111,7 +111,9 @@ pub fn snapshot(bytes: &[u8]) -> Verdict {
     let audited = audit(&reader.view_tables(), &mut |_| true);
     let found = check(&reader.view_tables()).map_err(|damage| damage.to_string())?;
     let audited = audited.map_err(|ended| ended.to_string())?;
-    let but_locks = found.iter().filter(|rule| !rule.0.contains("lock"));
+    let but_locks = found
+        .iter()
+        .filter(|rule| !rule.0.split(' ').any(|word| word.starts_with("lock")));
     let overlooked = audited.listed.is_empty() && but_locks.count() > 0;
     assert!(!overlooked, "{found:?}");
     Ok(())
