@@ -368,7 +368,7 @@ fn unmounting_a_bind_mount_leaves_the_original_running() {
     let held = fs::File::create(dir.join("file")).expect("makes");
     for (from, shows) in [
         (dir.clone(), "a bind mount of"),
-        (dir.join("part"), "a part"),
+        (dir.join("part"), "the whole mount"),
     ] {
         bind(&from);
         let forced = dfs(&format!("umount --force {at}"));

@@ -55,7 +55,7 @@ fn problems_name_file_line_key_and_remedy() {
         ("master", "copys = 2", 2, "did you mean"),
         ("master", "socket = false", 2, "none"),
         ("master", "sync = true", 2, "group or always"),
-        ("master", "dead-after = 0", 2, "longer"),
+        ("master", "dead-after = 0", 2, "must satisfy"),
         ("master", "log = 'verbose'", 2, "debug or trace"),
         ("master", "log = 'info debug'", 2, "debug or trace"),
         ("master", "log = 'master=debug'", 2, "dfs_master"),

@@ -180,7 +180,7 @@ fn an_invalid_policy_is_refused() {
     // The replica count is capped at the number of minions, with a warning.
     let said = ok(&format!("set {at} --copies 3"));
     assert!(
-        said.contains("too few minions: 1 copy of each block of it"),
+        said.contains("too few minions: now 1 copy of each block"),
         "{said}"
     );
     pattern::write(&folder.join("large"), 1, FILE).expect("is written");
