@@ -20,9 +20,9 @@ pub fn describe(_: TokenStream) -> TokenStream {
     let package = env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default();
     let root = Path::new(&package).join("..");
     let short = |hash: &str| hash.chars().take(DIGITS).collect::<String>();
-    let commit = env::var("DFS_COMMIT")
-        .ok()
-        .filter(|named| !named.is_empty())
+    let named = env::var("DFS_COMMIT").ok().filter(|name| !name.is_empty());
+    let follows_git = named.is_none();
+    let commit = named
         .or_else(|| (!ARCHIVED.starts_with('$')).then(|| short(ARCHIVED)))
         .or_else(|| git(&root, &["rev-parse", "HEAD"]).map(|hash| short(&hash)))
         .unwrap_or_else(|| "unknown commit".to_owned());
@@ -34,7 +34,7 @@ pub fn describe(_: TokenStream) -> TokenStream {
     let names = ["HEAD", "logs/HEAD", "reftable/tables.list"];
     for name in names.into_iter().chain(branch.as_deref()) {
         let file = git(&root, &["rev-parse", "--git-path", name]).map(|path| root.join(path));
-        if let Some(file) = file.filter(|file| file.is_file()) {
+        if let Some(file) = file.filter(|file| follows_git && file.is_file()) {
             inputs += &format!("const _: &[u8] = include_bytes!({file:?});");
         }
     }
