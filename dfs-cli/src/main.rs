@@ -5,23 +5,19 @@ mod args;
 mod backup;
 mod check;
 mod failure;
-mod locate;
-mod ls;
+mod files;
+mod launch;
+mod local;
 mod minion;
-mod mount;
 mod mounts;
 mod place;
-mod policy;
-mod quota;
-mod stat;
 mod status;
 mod text;
-mod umount;
 mod why;
 
 use args::{Command, Line};
 use clap::Parser;
-use dfs_host::version;
+use dfs_host::{limits, version};
 use failure::{Failure, machine};
 use std::{
     io::{BufWriter, Write},
@@ -30,6 +26,7 @@ use std::{
 
 fn main() -> ExitCode {
     version::set(version::describe!());
+    limits::no_core_dumps();
     let line = Line::parse();
     match run(&line.command) {
         Ok(()) => ExitCode::SUCCESS,
@@ -49,18 +46,18 @@ fn run(command: &Command) -> Result<(), Failure> {
     let done = runtime.block_on(async {
         match command {
             Command::Status(args) => status::run(args, &mut out).await,
-            Command::Ls(args) => ls::run(args, &mut out).await,
-            Command::Stat(args) => stat::run(args, &mut out).await,
-            Command::Locate(args) => locate::run(args, &mut out).await,
+            Command::Ls(args) => files::ls::run(args, &mut out).await,
+            Command::Stat(args) => files::stat::run(args, &mut out).await,
+            Command::Locate(args) => files::locate::run(args, &mut out).await,
             Command::Why(args) => why::run(args, &mut out).await,
             Command::Check(args) => check::run(args, &mut out).await,
-            Command::Quota(args) => quota::run(args, &mut out).await,
-            Command::Policy(args) => policy::run(args, &mut out).await,
+            Command::Quota(args) => files::quota::run(args, &mut out).await,
+            Command::Policy(args) => files::policy::run(args, &mut out).await,
             Command::Minion(args) => minion::run(args, &mut out).await,
             Command::Backup(args) => backup::backup(args, &mut out).await,
             Command::Restore(args) => backup::restore(args),
-            Command::Mount(args) => mount::run(args).await,
-            Command::Umount(args) => umount::run(args).await,
+            Command::Mount(args) => local::mount::run(args).await,
+            Command::Umount(args) => local::umount::run(args).await,
             Command::Mounts(args) => mounts::run(args, &mut out).await,
         }
     });

@@ -17,6 +17,7 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
     version::set(version::describe!());
+    limits::no_core_dumps();
     if let Some(ended) = mount::run_as_guard() {
         return ended;
     }

@@ -1,4 +1,4 @@
-//! Raises the process's limit on open file descriptors.
+//! Sets the process's limits on open files and core dumps.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
@@ -9,6 +9,19 @@ pub fn open_files() {
         .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
     if let Err(error) = raised {
         tracing::debug!("cannot raise the limit on open files: {error}");
+    }
+}
+
+/// Excludes the process's memory from core dumps, because it holds keys and file contents (T9).
+///
+/// The kernel ignores the size limit when it pipes a dump to a program, but obeys the filter.
+/// `PR_SET_DUMPABLE` would also hide /proc/PID from the process's own user.
+pub fn no_core_dumps() {
+    let limited = getrlimit(Resource::RLIMIT_CORE)
+        .and_then(|(_, most)| setrlimit(Resource::RLIMIT_CORE, 0, most));
+    let filtered = std::fs::write("/proc/self/coredump_filter", "0");
+    if let Err(error) = filtered.and(limited.map_err(Into::into)) {
+        tracing::debug!("cannot restrict core dumps: {error}");
     }
 }
 

@@ -11,6 +11,7 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
     version::set(version::describe!());
+    limits::no_core_dumps();
     if recover::is_subcommand(std::env::args_os()) {
         return recover::main();
     }

@@ -11,6 +11,7 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
     version::set(version::describe!());
+    limits::no_core_dumps();
     let (settings, warnings) = settings::load(Settings::review);
     settings.logs.init();
     warnings.log();

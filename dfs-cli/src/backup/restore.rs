@@ -4,7 +4,7 @@
 use crate::{
     args,
     failure::{Failure, machine},
-    mount::program,
+    launch::program,
 };
 use std::process::Command;
 

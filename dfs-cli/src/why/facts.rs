@@ -2,7 +2,7 @@
 //! Pure.
 
 use crate::{
-    quota::reached,
+    files::quota::reached,
     text::{count, printable, span},
 };
 use dfs_host::settings::show_bytes;

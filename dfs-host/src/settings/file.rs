@@ -44,8 +44,7 @@ pub(super) fn read(path: &Path) -> Result<String, SettingsError> {
 
 /// All settings of a file with this text, in the order of their lines.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, SettingsError> {
-    let text = text.trim_start_matches('\u{feff}');
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let text = normal_text(text);
     let origin = |offset: usize| {
         let breaks = text.bytes().take(offset).filter(|byte| *byte == b'\n');
         Origin::File(path.to_owned(), breaks.count() + 1)
@@ -60,7 +59,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, SettingsErr
     let mut settings: Vec<Setting> = Vec::new();
     for (key, value) in entries {
         let mut setting = Setting {
-            key: key.get_ref().trim().to_lowercase().replace('_', "-"),
+            key: normal_key(key.get_ref()),
             values: Vec::new(),
             origin: origin(key.span().start),
         };
@@ -79,6 +78,17 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, SettingsErr
         settings.push(setting);
     }
     Ok(settings)
+}
+
+/// Removes the byte order mark and unifies line endings.
+pub(super) fn normal_text(text: &str) -> String {
+    let text = text.trim_start_matches('\u{feff}');
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// Spells a key like its flag.
+pub(super) fn normal_key(key: &str) -> String {
+    key.trim().to_lowercase().replace('_', "-")
 }
 
 fn values(value: Value) -> Option<Vec<String>> {

@@ -1,5 +1,6 @@
 //! Settings: one clap struct for each program, filled from flags, environment and a TOML file.
 
+mod edit;
 mod error;
 mod file;
 mod load;
@@ -7,6 +8,7 @@ mod report;
 mod units;
 mod values;
 
+pub use edit::SettingsFile;
 pub use error::{SettingsError, WRONG};
 pub use load::{load, try_load, try_load_text};
 pub use report::{Finding, Warnings};

@@ -4,7 +4,7 @@ use crate::{
     admin::Admin,
     args,
     failure::{Failure, machine},
-    ls::mode,
+    files::ls::mode,
     text::{count, moment, printable, thousands},
 };
 use dfs_host::settings::show_bytes;
@@ -75,7 +75,7 @@ fn render(path: &str, attr: &Attr, more: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ls::tests::file;
+    use crate::files::ls::tests::file;
 
     #[test]
     fn a_file_is_described() {

@@ -5,6 +5,7 @@
 use crate::{
     args,
     failure::Failure,
+    launch::program,
     mounts::{self, Mount, State},
 };
 use std::{
@@ -94,14 +95,6 @@ fn free(dir: &Path) -> Result<PathBuf, String> {
         None => fs::canonicalize(&absolute)
             .map_err(|error| format!("{error}; make the directory first")),
     }
-}
-
-/// Finds another dfs executable: next to this one, or else through PATH.
-pub(crate) fn program(name: &str) -> PathBuf {
-    let beside = std::env::current_exe().ok();
-    let beside = beside.and_then(|exe| Some(exe.parent()?.join(name)));
-    let there = beside.filter(|path| path.exists());
-    there.unwrap_or_else(|| PathBuf::from(name))
 }
 
 fn start(args: &args::Mount, dir: &Path, master: &str, stderr: Stdio) -> Result<Child, String> {

@@ -1,0 +1,114 @@
+//! Arguments of the commands that inspect and maintain the cluster.
+
+use super::master::Master;
+use clap::{Args, Subcommand};
+use dfs_proto::id::FilesystemId;
+use std::path::PathBuf;
+
+#[derive(Debug, Args)]
+pub(crate) struct Status {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+
+    /// Exit with 4 unless the cluster is healthy
+    #[arg(long)]
+    pub(crate) check: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Check {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// Repair faults and wait for completion; without this, damaged replicas are still replaced in
+    /// the background
+    #[arg(long)]
+    pub(crate) repair: bool,
+
+    /// Check only the presence and length of replicas; read no data
+    #[arg(long)]
+    pub(crate) quick: bool,
+
+    /// Run at full speed; do not yield to other I/O
+    #[arg(long)]
+    pub(crate) hurry: bool,
+
+    /// Print the findings as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+/// Subcommands of `dfs minion`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Minion {
+    /// List the minions, as `dfs status` does
+    List(MinionList),
+    /// Stop placing blocks on a minion, and copy its blocks to other minions
+    Drain(MinionDrain),
+    /// Return a draining or drained minion to service
+    Undrain(MinionNamed),
+    /// Remove a minion that is drained and stopped, or permanently dead
+    Remove(MinionRemove),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MinionList {
+    #[command(flatten)]
+    pub(crate) master: Master,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MinionNamed {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// The minion's number, as `dfs minion list` shows it
+    pub(crate) minion: u32,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MinionDrain {
+    #[command(flatten)]
+    pub(crate) one: MinionNamed,
+
+    /// Wait until the minion is drained, and show progress
+    #[arg(long)]
+    pub(crate) wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MinionRemove {
+    #[command(flatten)]
+    pub(crate) one: MinionNamed,
+
+    /// Remove even if blocks have no other copy; they are lost unless the minion returns
+    #[arg(long)]
+    pub(crate) lose_blocks: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Backup {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// The backup file to create; must not exist
+    pub(crate) file: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Restore {
+    /// The backup file
+    pub(crate) file: PathBuf,
+
+    /// Data folder to create; must be empty or absent
+    #[arg(long)]
+    pub(crate) data: PathBuf,
+
+    /// Expected file system id, as `dfs status` shows it; any other is refused
+    #[arg(long, value_name = "ID")]
+    pub(crate) filesystem: Option<FilesystemId>,
+}

@@ -1,0 +1,113 @@
+//! Arguments of the commands about files and directories.
+
+use super::master::Master;
+use clap::{Args, Subcommand};
+use dfs_host::settings::{UnitError, parse_bytes};
+use std::{num::ParseIntError, path::PathBuf};
+
+#[derive(Debug, Args)]
+pub(crate) struct Ls {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// Path below a mount or, with --master or DFS_MASTER, absolute in the file system
+    #[arg(default_value = ".")]
+    pub(crate) path: PathBuf,
+
+    /// Print entries in directory order as they arrive, without buffering
+    #[arg(short = 'U', long)]
+    pub(crate) unsorted: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Named {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// Path below a mount or, with --master or DFS_MASTER, absolute in the file system
+    pub(crate) path: PathBuf,
+}
+
+/// Subcommands of `dfs quota`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Quota {
+    /// Set or change a directory's quota; omitted limits stay unchanged
+    Set(QuotaSet),
+    /// Show the quotas that a path counts against, nearest first
+    Show(Named),
+    /// List all quotas
+    List(QuotaList),
+    /// Remove a directory's quota
+    Remove(Named),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct QuotaSet {
+    #[command(flatten)]
+    pub(crate) named: Named,
+
+    /// Maximum bytes in the tree, before replication, like 10GiB; `none` for no limit
+    #[arg(long, value_name = "SIZE", value_parser = parse_limit, required_unless_present = "inodes")]
+    pub(crate) bytes: Option<Limit>,
+
+    /// Maximum files, directories and links in the tree, including its root; `none` for no limit
+    #[arg(long, value_name = "NUMBER", value_parser = parse_count)]
+    pub(crate) inodes: Option<Limit>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct QuotaList {
+    #[command(flatten)]
+    pub(crate) master: Master,
+}
+
+/// Subcommands of `dfs policy`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Policy {
+    /// Set the number of copies for new and existing files in a directory tree
+    Set(PolicySet),
+    /// Show the policy that applies to a path
+    Show(Named),
+    /// List all policies
+    List(PolicyList),
+    /// Remove a directory's policy, so that it inherits its parent's
+    Remove(Named),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PolicySet {
+    #[command(flatten)]
+    pub(crate) named: Named,
+
+    /// Copies of each block, capped at the number of minions
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) copies: u32,
+
+    /// Minimum copies required for a write [default: 2, capped at --copies]
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) copies_min: Option<u32>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PolicyList {
+    #[command(flatten)]
+    pub(crate) master: Master,
+}
+
+/// A limit, or none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Limit(pub(crate) Option<u64>);
+
+fn parse_limit(text: &str) -> Result<Limit, UnitError> {
+    match text {
+        "none" => Ok(Limit(None)),
+        size => parse_bytes(size).map(|bytes| Limit(Some(bytes))),
+    }
+}
+
+fn parse_count(text: &str) -> Result<Limit, ParseIntError> {
+    match text {
+        "none" => Ok(Limit(None)),
+        number => number.parse().map(|number| Limit(Some(number))),
+    }
+}

@@ -1,0 +1,62 @@
+//! Arguments of the commands about this machine's mounts.
+
+use clap::Args;
+use dfs_host::settings::{parse_duration, parse_timeout};
+use std::{path::PathBuf, time::Duration};
+
+#[derive(Debug, Args)]
+pub(crate) struct Mount {
+    /// An empty directory
+    pub(crate) dir: PathBuf,
+
+    /// Addresses of the masters, separated by commas
+    #[arg(
+        long,
+        env = "DFS_MASTER",
+        value_name = "ADDR",
+        default_value = "127.0.0.1:7400"
+    )]
+    pub(crate) master: String,
+
+    /// Mount options, separated by commas, as for mount(8)
+    #[arg(short, value_name = "OPTIONS")]
+    pub(crate) options: Vec<String>,
+
+    /// Time to wait for the mount to respond
+    #[arg(long, default_value = "20s", value_name = "TIME", value_parser = parse_timeout)]
+    pub(crate) timeout: Duration,
+
+    /// Further arguments for dfs-fuse, after --
+    #[arg(last = true)]
+    pub(crate) rest: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Umount {
+    /// The mount point
+    pub(crate) dir: PathBuf,
+
+    /// Detach even if files are in use
+    #[arg(short, long)]
+    pub(crate) lazy: bool,
+
+    /// Disconnect all users, detach the mount and kill its process in any state; unflushed writes
+    /// are lost (requires root)
+    #[arg(short, long, conflicts_with = "lazy")]
+    pub(crate) force: bool,
+
+    /// Time to wait for the mount to flush its dirty data
+    #[arg(long, default_value = "60s", value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) timeout: Duration,
+
+    /// Wait this long for programs to leave a busy mount, then flush their writes and disconnect them
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with_all = ["force", "lazy"])]
+    pub(crate) grace: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Mounts {
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}

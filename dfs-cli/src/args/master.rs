@@ -1,0 +1,19 @@
+//! The options that all commands with a master share.
+
+use clap::Args;
+use dfs_host::settings::parse_timeout;
+use std::time::Duration;
+
+/// Options that select the master.
+#[derive(Debug, Args)]
+pub(crate) struct Master {
+    /// Master addresses, separated by commas [default, in order: the path's mount, DFS_MASTER, the
+    /// current directory's mount, 127.0.0.1:7400 if a master listens there, the only cluster on
+    /// this machine]
+    #[arg(long, value_name = "ADDR", value_delimiter = ',')]
+    pub(crate) master: Vec<String>,
+
+    /// Time to wait for a reply
+    #[arg(long, default_value = "900ms", value_name = "TIME", value_parser = parse_timeout)]
+    pub(crate) timeout: Duration,
+}

@@ -1,0 +1,100 @@
+//! The command line of `dfs`: the list of commands, with one file for each group's arguments.
+
+mod cluster;
+mod files;
+mod local;
+mod master;
+
+pub(crate) use cluster::{
+    Backup, Check, Minion, MinionDrain, MinionList, MinionNamed, MinionRemove, Restore, Status,
+};
+pub(crate) use files::{
+    Limit, Ls, Named, Policy, PolicyList, PolicySet, Quota, QuotaList, QuotaSet,
+};
+pub(crate) use local::{Mount, Mounts, Umount};
+pub(crate) use master::Master;
+
+use clap::{Parser, Subcommand};
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  done; for `status`: the master answered
+  1  refused or not found; the message says why
+  2  the command line is wrong
+  3  no master answered in time
+  4  `status --check`: the cluster needs attention
+`check` has its own codes, which add up as in fsck(8):
+  0  all is well
+  1  faults were repaired
+  4  faults remain
+  8  the check is incomplete, or no master answered";
+
+/// Inspect, administer and mount a dfs file system.
+#[derive(Debug, Parser)]
+#[command(name = "dfs", version = dfs_host::version::get(), after_help = EXIT_CODES)]
+pub(crate) struct Line {
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+/// The subcommands.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Show cluster health: minions, under-replicated blocks, sessions, alarms
+    Status(Status),
+    /// List a directory
+    Ls(Ls),
+    /// Show the attributes of a file or directory
+    Stat(Named),
+    /// Show the layout of a file: extents, blocks, replicas by minion
+    Locate(Named),
+    /// Explain why access to a file is blocked, and suggest a remedy
+    Why(Named),
+    /// Verify metadata and replicas, and optionally repair faults
+    Check(Check),
+    /// Limit the bytes and inodes in a directory tree
+    #[command(subcommand)]
+    Quota(Quota),
+    /// Set the number of copies for a directory tree
+    #[command(subcommand)]
+    Policy(Policy),
+    /// List minions, or decommission one: drain it, stop it, remove it
+    #[command(subcommand)]
+    Minion(Minion),
+    /// Write a snapshot of the master's metadata to a file; block data is not included
+    Backup(Backup),
+    /// Create a master's data folder from a backup
+    Restore(Restore),
+    /// Mount the file system on a directory
+    Mount(Mount),
+    /// Detach a mount, even if its daemon is dead or busy
+    Umount(Umount),
+    /// List the mounts on this machine and their blocked operations
+    Mounts(Mounts),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_command_line_is_consistent_and_documents_its_exit_codes() {
+        Line::command().debug_assert();
+        let help = Line::command().render_help().to_string();
+        assert!(help.contains("Exit codes:"), "{help}");
+    }
+
+    #[test]
+    fn a_quota_has_a_limit() {
+        let line = |text: &str| Line::try_parse_from(text.split(' '));
+        assert!(line("dfs quota set /a").is_err());
+        assert!(line("dfs quota set /a --bytes 10x").is_err());
+        let set = line("dfs quota set /a --bytes 10G --inodes none").expect("is right");
+        let Command::Quota(Quota::Set(set)) = set.command else {
+            panic!("{set:?}");
+        };
+        let limits = (set.bytes, set.inodes);
+        assert_eq!(limits, (Some(Limit(Some(10 << 30))), Some(Limit(None))));
+    }
+}

@@ -1,0 +1,7 @@
+//! The commands about files and directories, one in each file.
+
+pub(crate) mod locate;
+pub(crate) mod ls;
+pub(crate) mod policy;
+pub(crate) mod quota;
+pub(crate) mod stat;
