@@ -1,5 +1,7 @@
 //! Writes and verifies offset-dependent data, to detect lost, stale, torn or misplaced bytes.
 
+pub use dfs_hostile::{fill, mix};
+
 use crate::wait::{self, Stopwatch};
 use std::{
     fs::File,
@@ -10,22 +12,6 @@ use std::{
 
 /// Bytes per read or write call.
 const STEP: usize = 1 << 20;
-
-/// Fills `into` with the bytes of stream `seed` from `offset` on, a multiple of 8.
-pub fn fill(seed: u64, offset: u64, into: &mut [u8]) {
-    for (at, word) in (offset / 8..).zip(into.chunks_mut(8)) {
-        let mixed = mix(seed ^ mix(at));
-        word.copy_from_slice(&mixed.to_le_bytes()[..word.len()]);
-    }
-}
-
-/// Hashes a number with the finaliser of SplitMix64.
-pub fn mix(number: u64) -> u64 {
-    let mut z = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
-}
 
 /// The latency of the calls of a long read or write.
 #[derive(Clone, Copy, Debug, Default)]
@@ -69,7 +55,7 @@ pub fn write(path: &Path, seed: u64, bytes: u64) -> io::Result<Pace> {
 pub fn write_until(path: &Path, seed: u64, over: impl Fn() -> bool) -> io::Result<Written> {
     let file = File::create(path)?;
     write_steps(file, seed, UNTIL_BYTES_MAX, || {
-        wait::last(Duration::from_millis(4));
+        wait::last(Duration::from_millis(20));
         over()
     })
 }

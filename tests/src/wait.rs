@@ -42,7 +42,9 @@ pub fn poll<T>(timeout: Duration, mut ask: impl FnMut() -> Option<T>) -> Option<
         if watch.elapsed() >= timeout {
             return None;
         }
-        std::thread::sleep(Duration::from_millis(5));
+        // Backs off, because a status query every 5 ms takes a third of a processor.
+        let pause = watch.elapsed() / 20;
+        std::thread::sleep(pause.clamp(Duration::from_millis(5), Duration::from_millis(50)));
     }
 }
 

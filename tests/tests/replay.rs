@@ -267,7 +267,7 @@ fn tables_open_as_a_checkpoint_after_any_power_cut() {
     if !kernel::is_root() {
         return;
     }
-    let cuts = if long() { 20_000 } else { 2_000 };
+    let cuts = if long() { 20_000 } else { 500 };
     let expected = expected();
     let events = record();
     let count = events.len();

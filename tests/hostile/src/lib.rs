@@ -6,9 +6,11 @@
 
 mod allocator;
 mod mutate;
+mod stream;
 
 pub use allocator::{Counting, peak_of};
 pub use mutate::{Random, mutated};
+pub use stream::{fill, mix};
 
 use std::{
     fs,

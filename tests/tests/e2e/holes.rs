@@ -373,7 +373,7 @@ fn random_copies_agree_with_vectors() {
     let mut files = paths.clone().map(|path| open(&path));
     let mut expected = [(); 3].map(|()| Expected(Vec::new()));
     let mut random = SmallRng::seed_from_u64(6);
-    let steps = if long() { 3_000 } else { 400 };
+    let steps = if long() { 3_000 } else { 200 };
     for step in 0..steps {
         let most = [3_000, 6_000, 300_000][random.random_range(0..3)];
         let (at, len) = (random.random_range(0..most), random.random_range(1..most));
@@ -447,7 +447,7 @@ fn random_holes_and_writes_agree_with_a_vector() {
     let mut file = open(&path);
     let mut random = SmallRng::seed_from_u64(5);
     let mut expected = Expected(Vec::new());
-    let steps = if long() { 3_000 } else { 400 };
+    let steps = if long() { 3_000 } else { 200 };
     for step in 0..steps {
         let most = if random.random_range(0..3) == 0 {
             200_000

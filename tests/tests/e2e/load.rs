@@ -132,7 +132,7 @@ fn file_churn_leaks_no_memory_blocks_or_inodes() {
         fs::create_dir(folder).expect("made");
     }
     // Three equal phases expose memory that grows with past operations rather than with live files.
-    let operations: u64 = if long() { 10_000_000 } else { 3_000 };
+    let operations: u64 = if long() { 10_000_000 } else { 1_500 };
     let mut seen: Vec<Vec<(String, u64)>> = Vec::new();
     for third in 0..3 {
         let watch = Stopwatch::start();

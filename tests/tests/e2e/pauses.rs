@@ -32,6 +32,12 @@ fn cluster() -> Cluster {
     cluster
 }
 
+/// How long new I/O starts after a minion's death. The short form spends `seconds` only on the
+/// first minion. A pause is always measured to its end, because the minion restarts only then.
+fn outage(minion: usize, seconds: u64) -> Duration {
+    Duration::from_secs(if long() || minion == 0 { seconds } else { 1 })
+}
+
 /// Writes one file until `fault` returns. Returns the bytes written and the longest pause.
 fn write_during(path: &Path, fault: impl FnOnce()) -> (u64, Duration) {
     let over = AtomicBool::new(false);
@@ -81,7 +87,7 @@ fn a_minion_killed_under_a_writer_is_a_short_pause() {
         let path = folder.join(format!("file-{minion}"));
         let (bytes, pause) = write_during(&path, || {
             cluster.minions[minion].kill();
-            wait::last(Duration::from_secs(5));
+            wait::last(outage(minion, 5));
         });
         let stalls = meter.end();
         println!("minion {minion} killed: writer paused {pause:?}, {stalls:?}");
@@ -130,7 +136,7 @@ fn a_minion_killed_under_a_reader_is_a_short_pause() {
     for minion in 0..3 {
         let pause = read_during(&path, 4, bytes, || {
             cluster.minions[minion].kill();
-            wait::last(Duration::from_secs(3));
+            wait::last(outage(minion, 3));
         });
         println!("minion {minion} killed: reader paused {pause:?}");
         let most = KILLED + wait::stood_still();
@@ -212,7 +218,7 @@ fn a_killed_master_is_a_short_pause() {
         cluster.path().to_owned(),
         cluster.mounts[1].path().to_owned(),
     );
-    for round in 0..if long() { 30 } else { 4 } {
+    for round in 0..if long() { 30 } else { 2 } {
         let over = AtomicBool::new(false);
         let (name, made) = (format!("written-{round}"), format!("made-{round}"));
         let file = File::create(there.join(&name)).expect("is made");

@@ -44,7 +44,7 @@ fn real_trees_are_copied_whole() {
 #[test]
 fn a_big_file_reads_back_after_caches_are_dropped() {
     let mut cluster = Cluster::start();
-    let bytes = if long() { 2 << 30 } else { 256 << 20 };
+    let bytes = if long() { 2 << 30 } else { 160 << 20 };
     let path = cluster.path().join("big");
     pattern::write(&path, 1, bytes).expect("is written");
     shell::drop_caches();

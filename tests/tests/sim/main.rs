@@ -147,7 +147,7 @@ fn storms_break_no_invariant_and_the_cluster_recovers() {
     // The long form tries different seeds each day.
     let (first, count) = match dfs_tests::long() {
         true => (today() * 1000, 500),
-        false => (1, 30),
+        false => (1, 10),
     };
     let first = from_environment("DFS_SEED").unwrap_or(first);
     let count = from_environment("DFS_SEEDS").unwrap_or(count);

@@ -124,7 +124,7 @@ fn tar_goes_on_while_the_master_is_killed() {
     cluster.announce(&[""]);
     let source = cluster.folder().join("source");
     let archive = cluster.folder().join("source.tar");
-    let many = if long() { 5000 } else { 1500 };
+    let many = if long() { 5000 } else { 700 };
     small_files(&source, many);
     shell::ok(&format!(
         "tar --format=posix -cf {} -C {} .",

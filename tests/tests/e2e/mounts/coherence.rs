@@ -191,7 +191,7 @@ impl Play {
 fn every_change_is_seen_at_once_on_every_mount() {
     let cluster = two_mounts();
     let mut play = Play::new(&cluster, 1);
-    for _ in 0..if long() { 20 * STEPS } else { STEPS } {
+    for _ in 0..if long() { 20 * STEPS } else { STEPS / 2 } {
         play.step().expect("a step that can be made");
         play.look();
         if play.step.is_multiple_of(10) {

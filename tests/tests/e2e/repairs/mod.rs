@@ -106,6 +106,10 @@ fn load(folder: &Path, over: &AtomicBool) -> Duration {
         longest = longest.max(pace.longest);
         let pace = pattern::verify(&path, round, 4 << 20).expect("every byte is right");
         longest = longest.max(pace.longest);
+        if !long() {
+            // Leaves processor time and disk bandwidth to concurrent tests.
+            wait::last(Duration::from_millis(150));
+        }
     }
     longest
 }

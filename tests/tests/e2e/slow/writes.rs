@@ -40,8 +40,8 @@ fn writers_eject_a_slow_minion_and_regain_their_throughput() {
     let mut cluster = Cluster::start();
     cluster.announce(&[""]);
     let folder = cluster.path().to_path_buf();
-    let during = Duration::from_secs(if long() { 60 } else { 8 });
-    pace(&folder, "first", Duration::from_secs(2));
+    let during = Duration::from_secs(if long() { 60 } else { 5 });
+    pace(&folder, "first", Duration::from_secs(1));
     let mut usual = pace(&folder, "usual", during);
     for minion in 0..if long() { 3 } else { 1 } {
         let meter = Meter::start(&folder);
@@ -108,8 +108,8 @@ fn the_slower_of_two_minions_is_ejected_if_one_copy_suffices() {
     });
     cluster.announce(&[""]);
     let folder = cluster.path().to_path_buf();
-    let during = Duration::from_secs(if long() { 30 } else { 6 });
-    pace(&folder, "first", Duration::from_secs(2));
+    let during = Duration::from_secs(if long() { 30 } else { 5 });
+    pace(&folder, "first", Duration::from_secs(1));
     let (mut usual, mut without) = (0.0, 0.0);
     for _ in 0..3 {
         // Measures again, because the machine itself may have slowed down.

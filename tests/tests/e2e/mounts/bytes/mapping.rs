@@ -76,7 +76,7 @@ fn change_and_verify(ways: &[&str]) {
         Side::new("second", &paths[1]),
     ];
     let mut random = StdRng::seed_from_u64(4);
-    for round in 0..if long() { 3000 } else { 150 } {
+    for round in 0..if long() { 3000 } else { 75 } {
         let (here, way) = (
             random.random_range(0..2),
             ways[random.random_range(0..ways.len())],

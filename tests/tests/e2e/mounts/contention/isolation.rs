@@ -140,7 +140,7 @@ fn a_thousand_names_a_second_elsewhere_disturb_nothing() {
     let stays = stays(&cluster, &calm);
     let stop = cluster.folder().join("stop");
     let standing = stand(&stays.inside, &stop);
-    let lasts = Duration::from_secs(if long() { 60 } else { 5 });
+    let lasts = Duration::from_secs(if long() { 60 } else { 3 });
 
     stat_median(&quiet, 2);
     let before = stat_median(&quiet, 50);

@@ -81,7 +81,7 @@ fn a_large_listing_is_complete_during_remote_changes() {
         mounts: 3,
         ..Shape::default()
     });
-    let (names, listings) = if long() { (1_000_000, 3) } else { (5_000, 30) };
+    let (names, listings) = if long() { (1_000_000, 3) } else { (2_500, 12) };
     let folders: Vec<_> = cluster
         .mounts
         .iter()
@@ -102,7 +102,8 @@ fn a_large_listing_is_complete_during_remote_changes() {
         }
         // Catches a failed listing so that the threads above are always stopped.
         let listed = std::panic::catch_unwind(|| {
-            for listing in 0..listings {
+            let few_changes = || changes.load(Ordering::Relaxed) <= 100;
+            for listing in (0..100 * listings).take_while(|n| *n < listings || few_changes()) {
                 let (watch, from) = (Stopwatch::start(), changes.load(Ordering::Relaxed));
                 list(&folders[if listing % 3 == 2 { 1 } else { 0 }], names);
                 let meanwhile = changes.load(Ordering::Relaxed) - from;

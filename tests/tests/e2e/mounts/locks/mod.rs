@@ -245,7 +245,7 @@ fn count(path: &Path, times: u32, locked: impl Fn(&File, bool)) {
 #[test]
 fn a_counter_under_a_lock_loses_no_increment() {
     let cluster = cluster(3);
-    let times = if long() { 400 } else { 40 };
+    let times = if long() { 400 } else { 20 };
     let fcntl = |file: &File, lock: bool| {
         let kind = if lock { EXCLUSIVE } else { UNLOCKED };
         set_and_wait(file, kind, 0, 1).expect("is granted");

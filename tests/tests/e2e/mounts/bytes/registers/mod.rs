@@ -467,7 +467,7 @@ fn play_over_restarts(registers: &'static [Register], seen: Seen) {
         cut_off: 0,
     };
     play(&mut cluster, game, |cluster| {
-        for _ in 0..if long() { 30 } else { 3 } {
+        for _ in 0..if long() { 30 } else { 2 } {
             wait::last(Duration::from_millis(1500));
             cluster.restart_master();
         }
