@@ -9,6 +9,7 @@ type Parser = fn(&[u8]) -> Result<(), String>;
 
 static PARSER: LazyLock<Parser> = LazyLock::new(|| {
     let crates = [
+        dfs_trust::hostile::PARSERS,
         dfs_proto::hostile::PARSERS,
         dfs_minion::hostile::PARSERS,
         dfs_master::hostile::PARSERS,

@@ -12,14 +12,21 @@ use std::fs;
 
 /// The workspace crates that each crate may depend on.
 const BELOW: &[(&str, &[&str])] = &[
-    ("dfs-proto", &[]),
+    ("dfs-trust", &[]),
+    ("dfs-proto", &["dfs-trust"]),
     ("dfs-commit", &[]),
-    ("dfs-host", &["dfs-commit", "dfs-proto"]),
-    ("dfs-minion", &["dfs-proto", "dfs-host"]),
-    ("dfs-master", &["dfs-proto", "dfs-host"]),
-    ("dfs-client", &["dfs-proto", "dfs-host"]),
-    ("dfs-fuse", &["dfs-proto", "dfs-host", "dfs-client"]),
-    ("dfs-cli", &["dfs-proto", "dfs-host", "dfs-client"]),
+    ("dfs-host", &["dfs-commit", "dfs-trust", "dfs-proto"]),
+    ("dfs-minion", &["dfs-trust", "dfs-proto", "dfs-host"]),
+    ("dfs-master", &["dfs-trust", "dfs-proto", "dfs-host"]),
+    ("dfs-client", &["dfs-trust", "dfs-proto", "dfs-host"]),
+    (
+        "dfs-fuse",
+        &["dfs-trust", "dfs-proto", "dfs-host", "dfs-client"],
+    ),
+    (
+        "dfs-cli",
+        &["dfs-trust", "dfs-proto", "dfs-host", "dfs-client"],
+    ),
 ];
 
 /// Modules by layer.
@@ -29,6 +36,17 @@ type Layers = &'static [(u32, &'static [&'static str])];
 /// the longest match wins. Every new module needs an entry.
 const LAYERS: &[(&str, Layers)] = &[
     ("dfs-commit", &[(0, &["lib"])]),
+    (
+        "dfs-trust",
+        &[
+            (0, &["secret", "files"]),
+            (1, &["identity"]),
+            (2, &["capability", "tls"]),
+            (3, &["authority"]),
+            (4, &["token"]),
+            (5, &["lib", "hostile"]),
+        ],
+    ),
     (
         "dfs-proto",
         &[
@@ -60,10 +78,13 @@ const LAYERS: &[(&str, Layers)] = &[
     (
         "dfs-minion",
         &[
-            (0, &["config", "settings", "metrics", "pace"]),
+            (0, &["config", "settings", "metrics", "pace", "flights"]),
             (1, &["format", "marker"]),
             (2, &["store"]),
-            (3, &["append", "commit", "scrub", "orders", "standby"]),
+            (
+                3,
+                &["append", "commit", "guard", "scrub", "orders", "standby"],
+            ),
             (4, &["service", "heartbeat"]),
             (5, &["daemon"]),
             (6, &["lib", "main", "hostile"]),
@@ -74,9 +95,19 @@ const LAYERS: &[(&str, Layers)] = &[
         &[
             (0, &["config", "folder", "metrics"]),
             (1, &["tables", "cluster"]),
-            (2, &["namespace", "blocks", "locks", "quota", "policy"]),
+            (
+                2,
+                &[
+                    "namespace",
+                    "blocks",
+                    "locks",
+                    "quota",
+                    "policy",
+                    "identity",
+                ],
+            ),
             (3, &["engine"]),
-            (4, &["repair", "raft", "lease", "standby"]),
+            (4, &["repair", "raft", "lease", "standby", "trust"]),
             (5, &["engine/leader", "engine/proposer", "engine/ticks"]),
             (6, &["service"]),
             (7, &["daemon"]),
@@ -117,17 +148,12 @@ const LAYERS: &[(&str, Layers)] = &[
     (
         "dfs-cli",
         &[
-            (0, &["args", "failure", "text"]),
-            (1, &["mounts"]),
-            (2, &["place"]),
+            (0, &["args", "failure", "network", "obstacle", "text"]),
+            (1, &["keyring", "mounts"]),
+            (2, &["place", "launch"]),
             (3, &["admin"]),
-            (
-                4,
-                &[
-                    "status", "ls", "stat", "locate", "quota", "policy", "mount", "umount",
-                ],
-            ),
-            (5, &["check", "minion", "why", "backup"]),
+            (4, &["status", "files", "local", "trust"]),
+            (5, &["check", "minion", "why", "backup", "setup"]),
             (6, &["main"]),
         ],
     ),

@@ -6,8 +6,9 @@
 use std::{fs, path::Path, path::PathBuf};
 
 /// The top-level folders that hold crates.
-pub(crate) const CRATES: [&str; 9] = [
+pub(crate) const CRATES: [&str; 10] = [
     "dfs-commit",
+    "dfs-trust",
     "dfs-proto",
     "dfs-host",
     "dfs-minion",

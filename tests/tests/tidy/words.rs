@@ -27,6 +27,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("server", "tarpc::server"),
     ("Server", "tarpc::client::RpcError"),
     ("ServerError", "tarpc"),
+    ("ServerAuth", "rcgen"),
     ("split_first_chunk", "std"),
     ("split_last_chunk", "std"),
     ("split_last_chunk_mut", "std"),
@@ -38,8 +39,10 @@ const OTHERS: &[(&str, &str)] = &[
     ("worker_threads", "tokio::runtime::Builder"),
 ];
 
-/// Paths where a banned word belongs to another crate: openraft calls masters nodes.
+/// Paths where a banned word belongs to another crate: openraft calls masters nodes, and rustls
+/// calls the accepting end a server.
 const EXEMPT_PATHS: &[(&str, &str)] = &[
+    ("dfs-trust/src/tls/", "server"),
     ("dfs-master/src/raft/", "node"),
     ("dfs-proto/src/log/record.rs", "node"),
 ];

@@ -1,0 +1,6 @@
+//! An identity's name, key and certificates, and the folder that holds them.
+
+pub(crate) mod certificate;
+pub(crate) mod credentials;
+pub(crate) mod key;
+pub(crate) mod principal;

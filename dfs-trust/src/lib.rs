@@ -1,0 +1,38 @@
+//! Keys, certificates, tokens and capabilities: all cryptography of dfs, without any network code.
+//!
+//! A master holds the [`Authority`]. A [`Token`] admits a machine, which then holds [`Credentials`]
+//! for mutual TLS. A minion serves a block only for a [`Capability`].
+//!
+//! Certificates prove a name and never expire. The master's table of identities decides on access.
+
+mod authority;
+mod capability;
+mod files;
+#[cfg(any(test, fuzzing))]
+pub mod hostile;
+#[cfg(test)]
+mod hostile_tests;
+mod identity;
+mod secret;
+mod tls;
+mod token;
+
+pub use authority::{
+    ca::{Authority, Issuer},
+    derive::Receipt,
+};
+pub use capability::{BlockKey, BlockKeys, Capability, Refusal, Right, Terms};
+pub use files::{FileError, FileProblem, Invalid, write_private};
+pub use identity::{
+    certificate::{Certificate, Certificates, Generation, Peer},
+    credentials::{Credentials, Holding},
+    key::{KeyHash, KeyRequest, PrivateKey, PublicKey},
+    principal::{IdentityId, Principal, Role, UnknownRole},
+};
+pub use rustls;
+pub use secret::{JoinSecret, Secret};
+pub use tls::{
+    config::{Expected, WallClock, anonymous_config},
+    verifier::{OtherFilesystem, explain},
+};
+pub use token::{BadToken, Token};
