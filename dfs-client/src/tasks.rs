@@ -1,5 +1,5 @@
-//! Background tasks: session events and recalls, write-back, lazy closes, syncs, access times and
-//! bad-replica reports.
+//! Background tasks: session events and recalls, write-back, lazy closes, syncs, access times,
+//! bad-replica reports and renewed certificates.
 //!
 //! All tasks stop with the client.
 
@@ -12,6 +12,7 @@ use crate::{
 };
 use dfs_proto::{
     change::{ACCESSES_MAX, Change, Changed},
+    error::FsError,
     id::InodeId,
     session::{BadReplica, Event, Events, Recall},
 };
@@ -65,6 +66,9 @@ pub(crate) fn start(
         watch(&c, &t, session).await;
     });
     runtime.spawn(watch);
+    let renewer = core.master.renewer();
+    let renew = async move { renewer.run().await };
+    runtime.spawn(stop.clone().run_until_cancelled_owned(renew));
     let (c, t) = (core.clone(), table.clone());
     let age = stop.clone().run_until_cancelled_owned(async move {
         age(&c, &t).await;
@@ -125,7 +129,7 @@ async fn watch(core: &Arc<Core>, table: &Arc<Table>, first: Arc<Session>) {
             }
             Err(_) if session.ended.is_cancelled() => {
                 let old = session;
-                session = next_session(core).await;
+                session = next_session(core, table).await;
                 after = 0;
                 if session.id != old.id {
                     tokio::select! {
@@ -196,12 +200,23 @@ async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64)
     core.master.committed(session, last).await;
 }
 
-async fn next_session(core: &Core) -> Arc<Session> {
+async fn next_session(core: &Core, table: &Table) -> Arc<Session> {
+    let mut logged = None;
     loop {
         match core.master.session().await {
             Ok(session) => return session,
             Err(error) => {
-                tracing::warn!("cannot open a session; retrying: {error}");
+                if logged.as_ref() != Some(&error) {
+                    tracing::warn!("cannot open a session; retrying: {error}");
+                }
+                if let Error::Refused(FsError::Denied(_)) = error {
+                    // A revoked client gets no session, so its open files must not wait for one.
+                    for file in table.all() {
+                        table.forget(&file);
+                        file.lose();
+                    }
+                }
+                logged = Some(error);
                 sleep(Duration::from_secs(1)).await;
             }
         }

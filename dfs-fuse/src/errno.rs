@@ -55,7 +55,7 @@ fn of_refusal(refusal: &FsError) -> Errno {
         FsError::NoLocks(_) => Errno::ENOLCK,
         FsError::QuotaOfBytes { .. } | FsError::QuotaOfInodes { .. } => Errno::EDQUOT,
         FsError::CrossesQuota => Errno::EXDEV,
-        FsError::NoDefaultAcl => Errno::EACCES,
+        FsError::NoDefaultAcl | FsError::Denied(_) => Errno::EACCES,
         FsError::SessionEnded(_)
         | FsError::AnswerDropped(_)
         | FsError::TooManyOutstanding

@@ -160,6 +160,9 @@ pub enum FsError {
         "the master's tables contradict themselves: {0}; `dfs check --repair` fixes what it can"
     )]
     Contradictory(String),
+    /// The caller's identity may not make this call; the text gives the reason. Retrying is futile.
+    #[error("permission denied: {0}")]
+    Denied(String),
 }
 
 /// An error returned by a minion.
@@ -235,4 +238,11 @@ pub enum BlockError {
     /// The minion is overloaded or shutting down; retry, or use another replica.
     #[error("the minion is not able to answer now: {0}")]
     Unavailable(String),
+    /// The caller is revoked, or its role may not make this call.
+    #[error("permission denied: {0}")]
+    Denied(String),
+    /// The capability is missing, expired or invalid: ask the master again. The reply does not
+    /// reveal whether the block exists, and implies no fault of the minion.
+    #[error("the request has no valid capability for block {0}")]
+    Unauthorized(BlockId),
 }

@@ -20,7 +20,7 @@ use dfs_proto::{
     session::{BadReplica, Event, Events, LockWish, SessionGrant, SessionHello},
     time::Timestamp,
     view::View,
-    wire::{Address, Pool, PoolSettings, within},
+    wire::{Address, DialError, Keyring, Pool, PoolSettings, Renewer, within},
 };
 use parking_lot::{Mutex, RwLock};
 use std::{
@@ -55,6 +55,10 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 pub(crate) struct Session {
     pub(crate) id: SessionId,
     pub(crate) term: Duration,
+    /// See [`SessionGrant::read_only`].
+    pub(crate) read_only: bool,
+    /// See [`SessionGrant::squash`].
+    pub(crate) squash: bool,
     /// How long leases last after the sending of a renewal.
     lease: Duration,
     /// Cancelled when the master said that the session is over.
@@ -129,6 +133,7 @@ impl Master {
         settings: Arc<Settings>,
         clock: Arc<dyn Clock>,
         waits: Waits,
+        keyring: Keyring,
     ) -> Result<Master, Error> {
         let parse = |text: &String| {
             text.parse()
@@ -146,6 +151,7 @@ impl Master {
             backoff_min: Duration::from_millis(20),
             backoff_max: Duration::from_millis(200),
             filesystem: Arc::new(move || known.get().copied()),
+            keyring,
             ..PoolSettings::default()
         });
         Ok(Master {
@@ -166,6 +172,14 @@ impl Master {
             losses: watch::Sender::new(0),
             grant: Mutex::new(None),
         })
+    }
+
+    pub(crate) fn keyring(&self) -> &Keyring {
+        self.pool.keyring()
+    }
+
+    pub(crate) fn renewer(&self) -> Renewer {
+        Renewer::new(self.pool.settings().clone(), self.addresses.clone())
     }
 
     /// The file system, as soon as it is known.
@@ -194,7 +208,8 @@ impl Master {
         }
     }
 
-    fn live_session(&self) -> Option<Arc<Session>> {
+    /// Returns the current session, unless it has ended.
+    pub(crate) fn live_session(&self) -> Option<Arc<Session>> {
         let session = self.session.read();
         session.clone().filter(|s| !s.ended.is_cancelled())
     }
@@ -218,6 +233,8 @@ impl Master {
         self.set_clock(grant.now);
         let session = Arc::new(Session {
             id: grant.session,
+            read_only: grant.read_only,
+            squash: grant.squash,
             term: Duration::from_millis(u64::from(grant.term_ms)),
             lease: Duration::from_millis(u64::from(grant.lease_ms)),
             ended: CancellationToken::new(),
@@ -532,7 +549,7 @@ impl Master {
             Ok(client) => client,
             Err(error) => {
                 self.losses.send_modify(|losses| *losses += 1);
-                return Verdict::Again(error.to_string());
+                return self.unreachable(&error);
             }
         };
         match send(client, within(left)).await {
@@ -546,6 +563,19 @@ impl Master {
                 Verdict::Again(error.to_string())
             }
         }
+    }
+
+    /// Judges a failed dial. A refusal is final for a new client and for a revoked identity.
+    /// Otherwise the mount waits, because its machine may be joining at this moment.
+    fn unreachable<T>(&self, error: &DialError) -> Verdict<T> {
+        match error {
+            DialError::BackingOff { last, .. } => return self.unreachable(last),
+            // An earlier attempt of a change may have applied, so the caches are void.
+            DialError::Denied { .. } => self.live_session().iter().for_each(|live| self.end(live)),
+            _ if error.is_refusal() && self.filesystem.get().is_none() => {}
+            _ => return Verdict::Again(error.to_string()),
+        }
+        Verdict::Refused(FsError::Denied(error.to_string()))
     }
 
     fn timed_out(&self, what: &str, after: Duration, why: &str) -> Error {

@@ -8,6 +8,7 @@ mod choose;
 mod grants;
 #[cfg(test)]
 mod grants_tests;
+pub mod limits;
 mod liveness;
 mod room;
 mod roster;

@@ -268,7 +268,7 @@ impl Standbys {
                     0 => 0,
                     _ => u64::try_from(waited.as_millis()).unwrap_or(u64::MAX),
                 },
-                bytes: have.snapshot_bytes + have.log_bytes,
+                bytes: have.snapshot_bytes.saturating_add(have.log_bytes),
             })
         });
         status.collect()

@@ -17,12 +17,13 @@ use crate::{
         reader::Reader,
         replies::{self, Admission},
     },
+    identity,
     namespace::{open, session},
     policy, quota,
     tables::{
         key::{Key, all},
         rows::{
-            EpochsRow, FilesystemRow, InodeRow, MinionRow, NumbersRow, RecoveredRow,
+            EpochsRow, FilesystemRow, InodeRow, KeyNumberRow, MinionRow, NumbersRow, RecoveredRow,
             ReservedInodesRow,
         },
         txn::{Direction, Rows, Tables, Txn},
@@ -36,6 +37,7 @@ use dfs_proto::{
     minion::Registration,
     time::Timestamp,
 };
+use dfs_trust::IdentityId;
 use std::ops::ControlFlow;
 
 /// The state machine.
@@ -214,6 +216,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             format(txn, now, &row, (*uid, *gid), *mode)
         }
         Act::BeginEpoch { log_end } => epoch(txn, *log_end),
+        Act::RotateKeys { steps } => rotate_keys(txn, *steps),
         Act::ReserveInodes { until } => reserve_inodes(txn, *until),
         Act::Recover {
             log_end,
@@ -227,6 +230,8 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         } => session::begin(txn, now, *session, host, purpose).map(|()| Outcome::Done),
         Act::EndSession { session } => session::end(txn, now, *session).map(|()| Outcome::Done),
         Act::RegisterMinion(registration) => register(txn, registration),
+        Act::OwnSession(id, owner) => session::own(txn, *id, *owner).map(|()| Outcome::Done),
+        Act::OwnMinion(minion, owner) => own_minion(txn, *minion, *owner),
         Act::DrainMinion { minion, drains } => drain(txn, *minion, Some(*drains)),
         Act::RemoveMinion { minion } => drain(txn, *minion, None),
         Act::SealMeasured {
@@ -261,6 +266,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             step,
         } => compaction(txn, now, (*session, *block), step),
         Act::Overtaken(opens, mark) => each(opens, |one| open::set_overtaken(txn, *one, *mark)),
+        Act::Trust(actor, change) => identity::apply(txn, now, actor, change).map(Outcome::Audited),
         Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),
         Act::Change { .. } => unreachable!("apply_one handles session changes"),
     }
@@ -283,6 +289,13 @@ fn rule(txn: &mut Txn<'_>, act: &Act) -> Result<(), FsError> {
 
 fn each<T>(all: &[T], act: impl FnMut(&T) -> Result<(), FsError>) -> Result<Outcome, FsError> {
     all.iter().try_for_each(act)?;
+    Ok(Outcome::Done)
+}
+
+fn rotate_keys(txn: &mut Txn<'_>, steps: u64) -> Result<Outcome, FsError> {
+    let before = txn.row::<KeyNumberRow>(())?.unwrap_or_default();
+    let number = before.number.saturating_add(steps);
+    txn.put((), &KeyNumberRow { number });
     Ok(Outcome::Done)
 }
 
@@ -389,7 +402,7 @@ fn format(
 fn free_number(txn: &Txn<'_>, last: u32) -> Result<MinionId, Damage> {
     let mut minion = MinionId(last.saturating_add(1));
     while txn.has::<MinionRow>(minion)? {
-        minion.0 = minion.0.saturating_add(1);
+        minion.0 = minion.0.checked_add(1).unwrap_or(1);
     }
     Ok(minion)
 }
@@ -421,6 +434,7 @@ fn register(txn: &mut Txn<'_>, registration: &Registration) -> Result<Outcome, F
     let row = MinionRow {
         registration: registration.clone(),
         incarnation,
+        owner: before.as_ref().and_then(|row| row.owner),
         drains: before.is_some_and(|row| row.drains),
     };
     txn.put(minion, &row);
@@ -428,6 +442,14 @@ fn register(txn: &mut Txn<'_>, registration: &Registration) -> Result<Outcome, F
         minion,
         incarnation,
     })
+}
+
+fn own_minion(txn: &mut Txn<'_>, minion: MinionId, owner: IdentityId) -> Result<Outcome, FsError> {
+    let row = txn.row::<MinionRow>(minion)?;
+    let mut row = row.ok_or(FsError::UnknownMinion(minion))?;
+    row.owner = Some(owner);
+    txn.put(minion, &row);
+    Ok(Outcome::Done)
 }
 
 /// Starts or stops draining a minion; `None` removes the minion.

@@ -7,6 +7,7 @@
 pub use crate::{
     blocks::{fragmentation::Move, replicas::ReplicaNews, seal::Measured},
     engine::audit::Fix,
+    identity::TrustChange,
     tables::rows::{PositionRow as Position, Wants},
 };
 use dfs_proto::{
@@ -15,9 +16,11 @@ use dfs_proto::{
     error::FsError,
     id::{BlockId, FilesystemId, InodeId, MinionId, SessionId},
     minion::Registration,
+    service::{Actor, AuditEntry},
     time::Timestamp,
     view::Limits,
 };
+use dfs_trust::IdentityId;
 use serde::{Deserialize, Serialize};
 
 /// One operation with its timestamp.
@@ -192,6 +195,17 @@ pub enum Act {
         /// The first id that stays unreserved.
         until: u64,
     },
+    /// Advances the number of the block keys. Returns `Done`.
+    RotateKeys {
+        /// One step leaves current capabilities valid; two steps expire them all.
+        steps: u64,
+    },
+    /// Gives a session to an identity (T3). Returns `Done`.
+    OwnSession(SessionId, IdentityId),
+    /// Gives a minion number to an identity (T3). Returns `Done`.
+    OwnMinion(MinionId, IdentityId),
+    /// Changes identities or the protection, with an audit entry. Returns `Audited`.
+    Trust(Actor, TrustChange),
 }
 
 /// A step of a compaction.
@@ -246,6 +260,8 @@ pub enum Outcome {
         /// Whether the step reached its limit, so that work may remain.
         more: bool,
     },
+    /// The entry that the command added to the audit log.
+    Audited(AuditEntry),
     /// The command was refused, for example because it names another file system.
     Refused(FsError),
 }
@@ -257,19 +273,23 @@ impl Command {
             Act::Format { .. }
             | Act::BeginEpoch { .. }
             | Act::ReserveInodes { .. }
+            | Act::RotateKeys { .. }
             | Act::Recover { .. }
             | Act::RegisterMinion(_)
+            | Act::OwnMinion(..)
             | Act::DrainMinion { .. }
             | Act::RemoveMinion { .. }
             | Act::SealMeasured { .. }
             | Act::CollectGarbage { .. }
             | Act::Quota { .. }
             | Act::Policy { .. }
+            | Act::Trust(..)
             | Act::Fix(_) => true,
             Act::Change { change, .. } => {
                 matches!(change, Change::Sync | Change::Commit { durable: true, .. })
             }
             Act::OpenSession { .. }
+            | Act::OwnSession(..)
             | Act::EndSession { .. }
             | Act::Replicas(_)
             | Act::Count { .. }

@@ -8,12 +8,14 @@
 //! lease is granted inside a view of the tables.
 
 mod host;
+mod owners;
 mod replicas;
 mod sessions;
 mod space;
 mod standby;
 
 pub use host::Host;
+pub use owners::Owners;
 pub use replicas::{Replicas, Unsettled};
 pub use sessions::Sessions;
 pub use space::SpaceState;
@@ -23,23 +25,31 @@ use crate::{
     cluster::{Grants, Roster, StandbyCandidate, copies, total_and_free},
     engine::{
         audit::Runs,
-        command::{Act, Outcome},
+        command::{Act, Outcome, TrustChange},
         ids::Ids,
         proposer::Proposer,
         reader::{BlockRow, Reader, Recovered, ReplicaHealth},
     },
     lease::{LogPositions, ReadLease},
     repair::Jobs,
+    trust::TrustState,
 };
 use dfs_proto::{
     block::Copies,
     error::FsError,
     id::{BlockId, COUNTER_BITS, InodeId, MinionId, SessionId},
+    minion::MinionEntry,
+    service::Actor,
     session::Event,
     view::Space,
 };
+use dfs_trust::IdentityId;
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 /// For this long after startup, the master drops no unknown block.
 const YOUNG: Duration = Duration::from_secs(10);
@@ -66,6 +76,10 @@ pub struct Leader {
     pub roster: Mutex<Roster>,
     /// Sessions, leases and wait queues.
     pub sessions: Sessions,
+    /// The owners of sessions and minion numbers.
+    pub owners: Owners,
+    /// The authority, identities and tokens.
+    pub trust: TrustState,
     /// Space grants and the reserve.
     pub space: SpaceState,
     /// Damaged, spared and missing replicas.
@@ -78,6 +92,7 @@ pub struct Leader {
     pub checks: Runs,
     /// Open blocks marked for early sealing since the last tick.
     pub ending: Mutex<BTreeSet<BlockId>>,
+    key_number: AtomicU64,
 }
 
 /// Why a leadership could not begin.
@@ -107,18 +122,23 @@ impl Leader {
             roster.register(minion, row.registration, row.incarnation, now);
             roster.drain(minion, row.drains);
         }
+        let owners = Owners::load(&reader)?;
+        let entries = roster.entries(|minion| owners.of_minion(minion));
         Ok(Leader {
             ids: Ids::of(epoch, reader.reserved_inodes()?),
             positions: LogPositions::of(reader.epochs()?),
             recovered: reader.recovered()?,
             // A new session gets the roster in its grant. An inherited one gets it as an event.
-            sessions: Sessions::inherit(&reader, epoch, &Event::Roster(roster.entries()), now)?,
+            sessions: Sessions::inherit(&reader, epoch, &Event::Roster(entries), now)?,
             roster: Mutex::new(roster),
+            owners,
+            trust: TrustState::new(host.trust.clone(), host.clock.clone(), &reader, epoch)?,
             space: SpaceState::open(&host)?,
             replicas: Replicas::default(),
             standby: StandbyState::new(epoch, now),
             jobs: Mutex::new(Jobs::of(epoch)),
             ending: Mutex::default(),
+            key_number: reader.key_number()?.into(),
             checks: Runs::default(),
             host,
             proposer,
@@ -164,6 +184,43 @@ impl Leader {
         }
     }
 
+    /// Logs an audited change and applies it to the open links. Not cancellation-safe.
+    pub async fn change_trust(&self, actor: Actor, change: TrustChange) -> Result<(), FsError> {
+        let proposal = self.proposer.submit(Act::Trust(actor, change)).await?;
+        // There is no deadline, because a change that applies late must still reach the links.
+        let entry = match proposal.outcome().await?.1 {
+            Outcome::Audited(entry) => entry,
+            Outcome::Refused(error) => return Err(error),
+            other => return Err(unexpected(&other)),
+        };
+        let json = serde_json::json!({
+            "number": entry.number,
+            "actor": entry.actor.to_string(),
+            "action": entry.action,
+            "detail": entry.detail,
+        });
+        tracing::info!("audit {json}");
+        self.trust.refresh(&self.reader)
+    }
+
+    /// Adds an entry to the audit log. Only a secured file system has one.
+    pub async fn record(&self, actor: Actor, action: &str, detail: String) -> Result<(), FsError> {
+        if !self.trust.is_secured() {
+            return Ok(());
+        }
+        let action = action.to_owned();
+        self.change_trust(actor, TrustChange::Record { action, detail })
+            .await
+    }
+
+    /// Ends plain TCP once all known machines have changed to TLS.
+    pub async fn close_when_joined(&self) -> Result<(), FsError> {
+        match self.trust.may_close() {
+            true => self.change_trust(Actor::Master, TrustChange::Close).await,
+            false => Ok(()),
+        }
+    }
+
     /// Ends a session that has expired or can no longer be served.
     pub async fn end_session(&self, session: SessionId) -> Result<(), FsError> {
         self.sessions.table.lock().end(session);
@@ -172,9 +229,56 @@ impl Leader {
         ended
     }
 
+    /// Gives a session to an identity.
+    pub async fn own_session(&self, session: SessionId, owner: IdentityId) -> Result<(), FsError> {
+        let proposal = self
+            .proposer
+            .submit(Act::OwnSession(session, owner))
+            .await?;
+        // The act is now certain to apply, even if the caller is cancelled.
+        self.owners.set_session(session, owner);
+        proposal.outcome().await.map(drop)
+    }
+
+    /// Gives the number of a registered minion to an identity, durably.
+    pub async fn own_minion(&self, minion: MinionId, owner: IdentityId) -> Result<(), FsError> {
+        if self.owners.of_minion(minion) == Some(owner) {
+            return Ok(());
+        }
+        let proposal = self.proposer.submit(Act::OwnMinion(minion, owner)).await?;
+        // Blocks are placed on the minion during the sync, and their capabilities need its identity.
+        self.owners.set_minion(minion, owner);
+        self.broadcast_roster();
+        if let (_, Outcome::Refused(error)) = proposal.outcome().await? {
+            self.owners.remove_minion(minion);
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    /// The number of the block keys that sign capabilities now.
+    pub fn key_number(&self) -> u64 {
+        self.key_number.load(Ordering::Relaxed)
+    }
+
+    /// Advances the block keys. Two steps expire all capabilities with each minion's next heartbeat.
+    pub async fn rotate_block_keys(&self, steps: u64) -> Result<(), FsError> {
+        self.act(Act::RotateKeys { steps }).await?;
+        self.key_number
+            .fetch_max(self.reader.key_number()?, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The roster as sessions receive it.
+    pub fn roster_entries(&self) -> Vec<MinionEntry> {
+        self.roster
+            .lock()
+            .entries(|minion| self.owners.of_minion(minion))
+    }
+
     /// Sends the current roster to all sessions.
     pub fn broadcast_roster(&self) {
-        let entries = self.roster.lock().entries();
+        let entries = self.roster_entries();
         self.sessions
             .table
             .lock()

@@ -8,6 +8,7 @@ mod awake;
 mod compaction;
 mod count;
 mod fragmentation;
+mod keys;
 mod replicate;
 mod space;
 
@@ -70,6 +71,7 @@ pub struct Ticks {
     /// Open blocks that could have more copies, and since when.
     under_replicated: BTreeMap<BlockId, Duration>,
     fragmentation: fragmentation::Round,
+    rotation: keys::Rotation,
 }
 
 /// The cursor and findings of a scan of unsettled blocks, which may span several ticks.
@@ -136,8 +138,10 @@ impl Ticks {
         note("orphaned session cleanup", unwatched);
         sweep_leases(leader, now);
         leader.sessions.wait_queues.lock().lapse(now);
+        note("ending plain TCP", leader.close_when_joined().await);
         note("block sealing", self.settle(leader).await);
         note("garbage collection", collect_garbage(leader).await);
+        note("key rotation", self.rotation.step(leader, now).await);
         note("counting", count(leader).await);
         note("compaction", compaction::advance(leader).await);
         note("fragmentation scan", self.fragmentation.step(leader).await);
@@ -425,9 +429,11 @@ fn judge(leader: &Leader, now: Duration) {
 }
 
 fn sweep_leases(leader: &Leader, now: Duration) {
+    let is_open = |session| leader.sessions.table.lock().is_open(session);
+    leader.owners.sweep(is_open);
     // List the holders first, so that a session that opens meanwhile is not taken for ended.
     let mut gone = leader.sessions.leases.lock().holders_to_sweep();
-    gone.retain(|session| !leader.sessions.table.lock().is_open(*session));
+    gone.retain(|session| !is_open(*session));
     leader
         .sessions
         .leases

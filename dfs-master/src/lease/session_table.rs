@@ -346,8 +346,9 @@ impl SessionEntry {
             self.events.push_back((number, Event::ForgetAll));
         }
         // Only the newest roster matters.
-        if let (Event::Roster(_), Some((_, Event::Roster(_)))) = (&event, self.events.back()) {
-            self.events.pop_back();
+        if matches!(event, Event::Roster(_)) {
+            self.events
+                .retain(|(_, older)| !matches!(older, Event::Roster(_)));
         }
         self.events.push_back((number, event));
         self.last.send_replace(number);

@@ -17,6 +17,7 @@ use dfs_proto::{
     id::{InodeId, SessionId},
     time::Timestamp,
 };
+use dfs_trust::IdentityId;
 use std::ops::ControlFlow;
 
 /// Maximum rows removed by the command that ends a session.
@@ -38,10 +39,20 @@ pub fn begin(
         purpose: purpose.to_owned(),
         opened: now,
         ended: false,
+        owner: None,
     };
     txn.insert(session, &row);
     txn.insert(session, &ProgressRow::default());
     space::count(txn, |totals| totals.sessions += 1)?;
+    Ok(())
+}
+
+/// Records a session's owner.
+pub fn own(txn: &mut Txn<'_>, session: SessionId, owner: IdentityId) -> Result<(), FsError> {
+    let row = txn.row::<SessionRow>(session)?;
+    let mut row = row.ok_or(FsError::SessionEnded(session))?;
+    row.owner = Some(owner);
+    txn.put(session, &row);
     Ok(())
 }
 

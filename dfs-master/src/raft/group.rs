@@ -26,7 +26,7 @@ use bytes::Bytes;
 use dfs_host::{disk::Disk, threads};
 use dfs_proto::{
     id::FilesystemId,
-    log::{Kept, record::Spot},
+    log::{LogEnd, record::Spot},
 };
 use openraft::{Config, Raft, SnapshotPolicy, impls::BasicNode, raft::ClientWriteResult};
 use parking_lot::Mutex;
@@ -233,12 +233,25 @@ impl Group {
     }
 
     /// Compares a standby copy with this log.
-    pub fn kinship(&self, copy: &Kept) -> Result<Kinship, GroupError> {
-        let Kept {
+    pub fn kinship(&self, copy: &LogEnd) -> Result<Kinship, GroupError> {
+        let LogEnd {
             end, chain, index, ..
         } = *copy;
         let kinship = self.journal.with(|log| log.kinship(end, chain, index));
         kinship.map_err(stopped)
+    }
+
+    /// The synced end of the log, for the leader of `epoch`.
+    pub fn synced_end(&self, epoch: u64) -> Result<Option<LogEnd>, GroupError> {
+        // Read first: a later index could lie beyond the position.
+        let index = *self.journal.synced().borrow();
+        let synced = self.journal.with(|log| log.synced_chain());
+        Ok(synced.map_err(stopped)?.map(|(end, chain)| LogEnd {
+            epoch,
+            end,
+            chain,
+            index,
+        }))
     }
 
     /// Reads at most `most` synced bytes at `from`, and returns them with their position. Returns

@@ -2,7 +2,7 @@
 //! copies.
 
 use crate::{
-    cluster::{Admission, Rejection},
+    cluster::{Admission, Rejection, limits},
     engine::{
         command::{Act, Outcome, ReplicaNews},
         leader::{Leader, unexpected},
@@ -107,7 +107,7 @@ impl ControlService {
             FollowUp::Stuck | FollowUp::Nothing => {}
         }
         match &finished.outcome {
-            Ok(Some(state)) if state.damaged => leader.replicas.note_damaged(state.block, minion),
+            Ok(Some(state)) if state.damaged => leader.replicas.note_damaged(block, minion),
             Ok(_) => {}
             Err(why) => tracing::warn!(%block, %minion, task = task.name(), "order failed: {why}"),
         }
@@ -181,7 +181,9 @@ impl ControlService {
     ) -> Result<(), FsError> {
         for held in replicas {
             let row = self.leader.reader.block(held.block)?;
-            if held.damaged {
+            // Invented replicas must not fill the bounded list of damage (T11).
+            let mut holders = row.iter().flat_map(|row| &row.replicas);
+            if held.damaged && holders.any(|(of, _)| *of == minion) {
                 self.leader.replicas.note_damaged(held.block, minion);
             }
             let goes = row
@@ -263,7 +265,7 @@ impl Control for ControlService {
     async fn register(
         self,
         _: Context,
-        registration: Registration,
+        mut registration: Registration,
         accept_new_disks: bool,
     ) -> Result<Registered, FsError> {
         let leader = &self.leader;
@@ -271,6 +273,7 @@ impl Control for ControlService {
         if let Some(theirs) = registration.filesystem.filter(|theirs| *theirs != ours) {
             return Err(FsError::WrongFilesystem { ours, theirs });
         }
+        limits::registration(&mut registration)?;
         self.admit(&registration, accept_new_disks)?;
         let outcome = leader
             .act(Act::RegisterMinion(registration.clone()))
@@ -302,10 +305,16 @@ impl Control for ControlService {
             heartbeat_interval_ms: u32::try_from(leader.host.timeouts.heartbeat.as_millis())
                 .unwrap_or(u32::MAX),
             incarnation,
+            access: None,
         })
     }
 
-    async fn heartbeat(self, _: Context, heartbeat: Heartbeat) -> Result<HeartbeatAnswer, FsError> {
+    async fn heartbeat(
+        self,
+        _: Context,
+        mut heartbeat: Heartbeat,
+    ) -> Result<HeartbeatAnswer, FsError> {
+        limits::heartbeat(&mut heartbeat)?;
         let leader = &self.leader;
         let Heartbeat {
             minion,
@@ -316,6 +325,7 @@ impl Control for ControlService {
             finished,
             changed,
             lost,
+            revocations: _,
         } = heartbeat;
         let volumes = volumes.into_iter().collect();
         leader.withhold_own_space(&mut disks, &volumes);
@@ -354,14 +364,16 @@ impl Control for ControlService {
             orders,
             fenced,
             report,
+            access: None,
         })
     }
 
     async fn keep(self, _: Context, keep: StandbyRequest) -> Result<StandbyReply, FsError> {
-        standby::keep(&self.leader, keep).await
+        standby::keep(&self.leader, keep, standby::Proof::Claim).await
     }
 
     async fn report(self, _: Context, report: Report) -> Result<(), FsError> {
+        limits::report(&report)?;
         let Report {
             minion,
             incarnation,
@@ -403,7 +415,9 @@ impl Control for ControlService {
                 member.report_wanted = false;
             }
         } else {
-            self.reports.lock().insert(minion, (page + 1, named_to));
+            self.reports
+                .lock()
+                .insert(minion, (page.wrapping_add(1), named_to));
         }
         Ok(())
     }

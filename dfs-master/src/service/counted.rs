@@ -1,28 +1,9 @@
-//! Counts client requests by session and operation, for metrics.
+//! Names the session and operation of each client request, for the guard and the metrics.
 
-use crate::metrics::Metrics;
 use dfs_proto::{change::Change, id::SessionId, service::MasterRequest};
-use std::sync::Arc;
-use tarpc::{ServerError, context::Context, server::request_hook::BeforeRequest};
-
-/// Runs before each request of a client.
-#[derive(Clone, Debug)]
-pub struct Counted {
-    /// The counters.
-    pub metrics: Arc<Metrics>,
-}
-
-impl BeforeRequest<MasterRequest> for Counted {
-    async fn before(&mut self, _: &mut Context, asked: &MasterRequest) -> Result<(), ServerError> {
-        if let Some((session, name)) = call(asked) {
-            self.metrics.calls.add(session, name);
-        }
-        Ok(())
-    }
-}
 
 /// Returns a request's session and the name of its call or change.
-fn call(asked: &MasterRequest) -> Option<(SessionId, &'static str)> {
+pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, &'static str)> {
     use MasterRequest as Asked;
     Some(match asked {
         Asked::OpenSession { .. } | Asked::Statfs { .. } => return None,

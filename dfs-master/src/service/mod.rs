@@ -1,18 +1,23 @@
-//! The master's three RPC services, for clients, minions and administration.
+//! The master's RPC services, for clients, minions and administration.
 
 mod admin;
+mod capability;
 mod change;
+mod confine;
 mod control;
 mod counted;
 mod footprint;
 mod grace;
+mod guard;
 mod locks;
 mod master;
 mod share;
 mod space;
 mod standby;
+pub mod trust;
 
 pub use admin::AdminService;
 pub use control::ControlService;
-pub use counted::Counted;
+pub use guard::{Guard, Guarded, Guards};
 pub use master::MasterService;
+pub use trust::{JoinService, TrustService};

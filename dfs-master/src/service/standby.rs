@@ -11,8 +11,8 @@ use dfs_proto::{
     error::FsError,
     id::MinionId,
     log::{
-        BackupPart, Kept, STANDBY_PART_MAX, SnapshotPart, StandbyReply, StandbyRequest, StreamSpot,
-        record::Spot,
+        BackupPart, Kept, LogEnd, LogReceipt, STANDBY_PART_MAX, SnapshotPart, StandbyReply,
+        StandbyRequest, StreamSpot, record::Spot,
     },
     payload::Payload,
 };
@@ -25,44 +25,43 @@ const HANG: Duration = Duration::from_millis(2500);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The evidence with which a standby minion can stop this master.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Proof {
+    /// The claim suffices: the caller is local, or the file system is open.
+    Claim,
+    /// A receipt must confirm the claim (T11).
+    Receipt,
+}
+
 fn stopped(error: GroupError) -> FsError {
     FsError::Unavailable(error.to_string())
 }
 
 /// Returns the next part of a minion's standby copy, given its current position.
-pub(super) async fn keep(leader: &Leader, keep: StandbyRequest) -> Result<StandbyReply, FsError> {
+pub(super) async fn keep(
+    leader: &Leader,
+    keep: StandbyRequest,
+    proof: Proof,
+) -> Result<StandbyReply, FsError> {
     let StandbyRequest {
         minion,
         incarnation,
         have,
+        receipt,
     } = keep;
     let until = Instant::now() + HANG;
     if leader.roster.lock().current(minion, incarnation).is_none() {
         return Err(FsError::UnknownMinion(minion));
     }
-    if let Some(later) = have
-        .map(|have| have.epoch)
-        .filter(|epoch| *epoch > leader.ids.epoch())
-    {
-        leader
-            .standby
-            .outdated
-            .send_replace(Some(Outdated::Replaced(later)));
-        return Err(FsError::Unavailable(
-            "a later master has replaced this one".to_owned(),
-        ));
-    }
     if let Some(have) = have
-        && has_lost_entries(leader, &have)?
+        && let Some(claimed) = outdated_by(leader, &have.log_end())?
     {
-        tracing::error!(%minion, "a standby copy is ahead of this master's log: the log was rolled back");
-        leader
-            .standby
-            .outdated
-            .send_replace(Some(Outdated::RolledBack));
-        return Err(FsError::Unavailable(
-            "this master has lost a part of its log".to_owned(),
-        ));
+        let how = match proof {
+            Proof::Claim => claimed,
+            Proof::Receipt => proven(leader, receipt)?.ok_or_else(|| unproven(minion))?,
+        };
+        return Err(stop(leader, minion, how));
     }
     let (chosen, suffice) = {
         let mut standbys = leader.standby.minions.lock();
@@ -90,12 +89,60 @@ pub(super) async fn keep(leader: &Leader, keep: StandbyRequest) -> Result<Standb
     }
 }
 
-/// Whether a standby copy has entries that this log has lost, although only synced entries are
-/// copied. Copies from before a recovery do not count: the recovery may have used a shorter one.
-fn has_lost_entries(leader: &Leader, have: &Kept) -> Result<bool, FsError> {
+/// How this master is outdated, if a log once reached this synced position.
+fn outdated_by(leader: &Leader, reached: &LogEnd) -> Result<Option<Outdated>, FsError> {
+    if reached.epoch > leader.ids.epoch() {
+        return Ok(Some(Outdated::Replaced(reached.epoch)));
+    }
+    // Positions from before a recovery do not count: the recovery may have used a shorter copy.
     let since = leader.recovered.map_or(0, |recovered| recovered.epoch);
-    let kinship = leader.host.group.kinship(have);
-    Ok(kinship.map_err(stopped)? == Kinship::Stranger && have.epoch >= since)
+    let kinship = leader.host.group.kinship(reached).map_err(stopped)?;
+    Ok((kinship == Kinship::Stranger && reached.epoch >= since).then_some(Outdated::RolledBack))
+}
+
+/// Signs the synced end of the log, if the file system is secured.
+fn sign(leader: &Leader) -> Result<Option<LogReceipt>, FsError> {
+    let Some(authority) = leader.trust.authority() else {
+        return Ok(None);
+    };
+    let reached = leader.host.group.synced_end(leader.ids.epoch());
+    Ok(reached.map_err(stopped)?.map(|reached| LogReceipt {
+        reached,
+        proof: authority.receipt(&reached.encode()),
+    }))
+}
+
+/// How a genuine receipt shows this master to be outdated, if it does.
+fn proven(leader: &Leader, receipt: Option<LogReceipt>) -> Result<Option<Outdated>, FsError> {
+    match (leader.trust.authority(), receipt) {
+        (Some(authority), Some(LogReceipt { reached, proof }))
+            if authority.accepts(&proof, &reached.encode()) =>
+        {
+            outdated_by(leader, &reached)
+        }
+        _ => Ok(None),
+    }
+}
+
+/// The refusal leaves the minion's copy as it is, in case the claim is true.
+fn unproven(minion: MinionId) -> FsError {
+    FsError::Denied(format!(
+        "minion {minion} claims a later log than this master's, without a receipt. If the master \
+         was set back or replaced, stop it; otherwise revoke the minion"
+    ))
+}
+
+/// Stops this master for good, and returns the error for the minion.
+fn stop(leader: &Leader, minion: MinionId, how: Outdated) -> FsError {
+    let why = match how {
+        Outdated::Replaced(_) => "a later master has replaced this one",
+        Outdated::RolledBack => {
+            tracing::error!(%minion, "a standby copy is ahead of this master's log: the log was rolled back");
+            "this master has lost a part of its log"
+        }
+    };
+    leader.standby.outdated.send_replace(Some(how));
+    FsError::Unavailable(why.to_owned())
 }
 
 async fn next(
@@ -106,7 +153,7 @@ async fn next(
     let epoch = leader.ids.epoch();
     let group = &leader.host.group;
     let usable = match have.filter(|have| have.epoch <= epoch) {
-        Some(have) => group.kinship(&have).map_err(stopped)? == Kinship::GoesOn,
+        Some(have) => group.kinship(&have.log_end()).map_err(stopped)? == Kinship::GoesOn,
         None => false,
     };
     if !usable
@@ -138,11 +185,15 @@ async fn next(
     {
         return Ok(Some(StandbyReply::Snapshot { epoch, part }));
     }
-    Ok(log.map(|(at, bytes)| StandbyReply::Log {
+    let Some((at, bytes)) = log else {
+        return Ok(None);
+    };
+    Ok(Some(StandbyReply::Log {
         epoch,
         anew,
         at,
         bytes: Payload(bytes),
+        receipt: sign(leader)?,
     }))
 }
 

@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 /// Parts that are read ahead.
 const AHEAD: usize = 2;
-/// A stream expires after this time without a request.
+/// A stream expires after this time without progress.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum concurrent backups.
 const BACKUPS_MAX: usize = 2;
@@ -50,6 +50,8 @@ struct Stream {
 struct Entry {
     number: u64,
     used: Duration,
+    /// The offset that was requested at `used`.
+    offset: u64,
     stream: Arc<tokio::sync::Mutex<Stream>>,
 }
 
@@ -107,6 +109,7 @@ impl Outgoing {
         let entry = Entry {
             number,
             used: now,
+            offset: 0,
             stream: Arc::new(tokio::sync::Mutex::new(stream)),
         };
         all.insert(recipient, entry);
@@ -131,7 +134,10 @@ impl Outgoing {
             let Some(entry) = entry.filter(|entry| entry.number == at.stream) else {
                 return Ok(None);
             };
-            entry.used = now;
+            // Endless retries must not pin the view, because the tables grow while it exists.
+            if at.offset > entry.offset {
+                (entry.used, entry.offset) = (now, at.offset);
+            }
             Arc::clone(&entry.stream)
         };
         let part = stream.lock().await.part(at.offset).await;

@@ -162,6 +162,11 @@ impl Orders {
                 Err(BlockError::Short { .. } | BlockError::Sealed { .. }) => {
                     Ok(self.store.replica(block))
                 }
+                // The order is wrong, not the replica. A failure would make the master drop it.
+                Err(BlockError::Malformed(why)) => {
+                    tracing::warn!("{why}: its writer or another minion gave a false length");
+                    Ok(self.store.replica(block))
+                }
                 Err(BlockError::NotHere(_)) => Ok(None),
                 // Possibly transient. Retry here, because the master abandons a replica after a few
                 // failures.
@@ -189,6 +194,7 @@ impl Orders {
             block: order.block,
             session: *session,
             chain,
+            capability: &order.capability,
         };
         let written =
             compaction::compaction(&self.store, &self.appender, &self.pace, &target, sources);
@@ -221,6 +227,7 @@ impl Orders {
             block: order.block,
             session: *session,
             length: *length,
+            capability: order.capability.clone(),
             urgency: match urgent {
                 true => Urgency::Now,
                 false => Urgency::Someday,

@@ -5,7 +5,7 @@ use crate::store::Drive;
 use dfs_host::disk::is_scarce;
 use dfs_proto::{
     id::FilesystemId,
-    log::{Kept, SnapshotPart, StandbyCopy, StandbyFile, StandbyReply, record::Spot},
+    log::{Kept, LogReceipt, SnapshotPart, StandbyCopy, StandbyFile, StandbyReply, record::Spot},
 };
 use parking_lot::Mutex;
 use std::{io, sync::Arc};
@@ -96,6 +96,11 @@ impl Catalog {
         self.state.lock().copy.as_ref()?.kept()
     }
 
+    /// Returns the last receipt that came with the log.
+    pub(crate) fn receipt(&self) -> Option<LogReceipt> {
+        self.state.lock().copy.as_ref()?.receipt.latest
+    }
+
     /// Describes the standby copy for master recovery.
     pub(crate) fn standby(&self) -> Option<StandbyCopy> {
         let state = self.state.lock();
@@ -136,6 +141,7 @@ impl Catalog {
                 anew,
                 at,
                 bytes,
+                receipt,
             } => {
                 if let Some(by) = state.replaced(epoch, anew)? {
                     return Ok(Taken::Replaced { by });
@@ -147,7 +153,7 @@ impl Catalog {
                     state.copy = None;
                     state.copy = Some(Copy::begin(Arc::clone(&drive.disk), ours, epoch)?);
                 }
-                state.take_log(at, &bytes.0)
+                state.take_log(at, &bytes.0, receipt)
             }
             StandbyReply::Snapshot { epoch, part } => self.take_part(&mut state, epoch, &part),
         }
@@ -239,10 +245,16 @@ impl State {
         Ok((!follows).then(|| copy.epoch()))
     }
 
-    fn take_log(&mut self, at: Spot, bytes: &[u8]) -> io::Result<Taken> {
+    fn take_log(
+        &mut self,
+        at: Spot,
+        bytes: &[u8],
+        receipt: Option<LogReceipt>,
+    ) -> io::Result<Taken> {
         let Some(copy) = &mut self.copy else {
             return Ok(Taken::Nothing);
         };
+        copy.receipt.latest = receipt;
         match copy.take_log(at, bytes) {
             Ok(()) => Ok(Taken::Here {
                 more: bytes.len() >= LOG_MORE,

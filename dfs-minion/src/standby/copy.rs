@@ -5,7 +5,10 @@
 //! the copy is rebuilt. Data is synced only in [`Copy::sync`] and when a snapshot completes. All
 //! calls block.
 
-use super::manifest::{FOLDER, Manifest};
+use super::{
+    manifest::{FOLDER, Manifest},
+    receipt::StoredReceipt,
+};
 use dfs_host::disk::{self, Disk, DiskFile};
 use dfs_proto::{
     checksum::SelfSummed,
@@ -65,6 +68,7 @@ pub(crate) struct Copy {
     arriving: Option<Arriving>,
     unsynced: bool,
     damage: Option<String>,
+    pub(super) receipt: StoredReceipt,
 }
 
 fn segment_name(sequence: u32) -> String {
@@ -90,6 +94,7 @@ impl Copy {
         };
         let mut copy = Copy::of(disk, manifest);
         copy.clear(|name| name.ends_with(".new"))?;
+        copy.receipt = StoredReceipt::load(&*copy.disk);
         copy.damage = copy.load()?.err();
         if let Some(damage) = &copy.damage {
             tracing::warn!("the standby copy is damaged: {damage}; rebuilding it");
@@ -136,6 +141,7 @@ impl Copy {
             arriving: None,
             unsynced: false,
             damage: None,
+            receipt: StoredReceipt::default(),
         }
     }
 
@@ -410,6 +416,7 @@ impl Copy {
             last.file.sync()?;
             self.disk.sync_folder(FOLDER)?;
         }
+        self.receipt.save(&*self.disk)?;
         self.unsynced = false;
         Ok(())
     }

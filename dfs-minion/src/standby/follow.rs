@@ -124,10 +124,13 @@ impl Follower {
     async fn poll(&self, master: &Master) -> Result<Taken, ()> {
         let peer = [master.address.clone()];
         let client = self.control.control(&peer).await.map_err(drop)?;
+        let state = |catalog: &Catalog| Ok((catalog.kept(), catalog.receipt()));
+        let (have, receipt) = on(&self.catalog, state).await?;
         let keep = StandbyRequest {
             minion: master.minion,
             incarnation: master.incarnation,
-            have: on(&self.catalog, |catalog| Ok(catalog.kept())).await?,
+            have,
+            receipt,
         };
         let answer = match client.keep(within(TIMEOUT), keep).await {
             Ok(Ok(answer)) => answer,

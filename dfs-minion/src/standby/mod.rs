@@ -7,6 +7,7 @@ mod catalog;
 mod copy;
 mod follow;
 mod manifest;
+mod receipt;
 
 #[cfg(test)]
 mod copy_tests;

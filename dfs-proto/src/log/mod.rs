@@ -4,6 +4,6 @@ pub mod record;
 mod standby;
 
 pub use standby::{
-    BackupPart, Kept, STANDBY_PART_MAX, SnapshotPart, StandbyCopy, StandbyFile, StandbyReply,
-    StandbyRequest, StandbyStatus, StreamSpot,
+    BackupPart, Kept, LogEnd, LogReceipt, STANDBY_PART_MAX, SnapshotPart, StandbyCopy, StandbyFile,
+    StandbyReply, StandbyRequest, StandbyStatus, StreamSpot,
 };

@@ -8,6 +8,7 @@ use crate::{
     log::record::Spot,
     payload::Payload,
 };
+use dfs_trust::Receipt;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of log or snapshot bytes in one reply.
@@ -47,6 +48,62 @@ pub struct Kept {
     pub arriving: Option<StreamSpot>,
 }
 
+/// The synced end of a master's log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LogEnd {
+    /// The master's epoch.
+    pub epoch: u64,
+    /// The position after the last record.
+    pub end: Spot,
+    /// Checksum of that record.
+    pub chain: u32,
+    /// The log has all entries up to this index.
+    pub index: u64,
+}
+
+impl LogEnd {
+    /// The bytes that a receipt signs.
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).expect("encoding into memory cannot fail")
+    }
+}
+
+impl Kept {
+    /// The end of the copied log.
+    pub fn log_end(&self) -> LogEnd {
+        LogEnd {
+            epoch: self.epoch,
+            end: self.end,
+            chain: self.chain,
+            index: self.index,
+        }
+    }
+}
+
+/// A master's proof that its log once reached a position (T11). Minions store it on disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LogReceipt {
+    /// The position.
+    pub reached: LogEnd,
+    /// The authority's HMAC of it.
+    pub proof: Receipt,
+}
+
+impl LogReceipt {
+    /// An upper bound of the encoded size.
+    pub const BYTES_MAX: usize = 128;
+
+    /// The stored form.
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).expect("encoding into memory cannot fail")
+    }
+
+    /// Parses the stored form, without verifying it.
+    pub fn decode(bytes: &[u8]) -> Option<LogReceipt> {
+        postcard::from_bytes(bytes).ok()
+    }
+}
+
 /// A minion's request for the next part of its standby copy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StandbyRequest {
@@ -56,6 +113,8 @@ pub struct StandbyRequest {
     pub incarnation: u64,
     /// The state of its copy; `None` if it has no usable one.
     pub have: Option<Kept>,
+    /// The last receipt that came with the log.
+    pub receipt: Option<LogReceipt>,
 }
 
 /// A part of a snapshot.
@@ -90,6 +149,8 @@ pub enum StandbyReply {
         at: Spot,
         /// The bytes; at offset 0 they include the whole segment header.
         bytes: Payload,
+        /// The receipt of a secured master.
+        receipt: Option<LogReceipt>,
     },
     /// The next part of a snapshot.
     Snapshot {

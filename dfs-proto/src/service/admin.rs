@@ -3,12 +3,13 @@
 
 use crate::{
     attr::Attr,
-    block::{Copies, ReplicaState},
+    block::{Capability, Copies, ReplicaState},
     error::FsError,
-    id::{BlockId, FilesystemId, InodeId, MinionId, SessionId},
+    id::{BlockId, DiskId, FilesystemId, InodeId, MinionId, SessionId},
     log::{BackupPart, StandbyStatus, StreamSpot},
     minion::{DiskState, Liveness},
     service::check::{BlockRecord, TablesCheck, TablesCheckRequest},
+    service::identity::Security,
     session::BadReplica,
     view::{Cookie, Layout, Limits, Listing, Space},
 };
@@ -23,6 +24,11 @@ pub struct Alarm {
     pub what: String,
     /// The remedy, in one sentence.
     pub remedy: String,
+}
+
+impl Alarm {
+    /// The opening words of the alarm that names a refused machine.
+    pub const REFUSED: &str = "The master refused";
 }
 
 /// A minion's status, for display.
@@ -133,6 +139,22 @@ pub struct Status {
     pub alarms: Vec<Alarm>,
     /// The standby copies of the log, ordered by minion.
     pub standby_copies: Vec<StandbyStatus>,
+    /// The protection from the network.
+    pub security: Security,
+}
+
+impl Status {
+    /// Prepares the status for a client: removes the other clients, and the disk ids, which prove a
+    /// minion number.
+    pub fn reduce_to_health(&mut self) {
+        self.sessions.clear();
+        self.alarms
+            .retain(|alarm| !alarm.what.starts_with(Alarm::REFUSED));
+        self.security.awaited.clear();
+        for disk in self.minions.iter_mut().flat_map(|one| &mut one.disks) {
+            disk.disk = DiskId(0);
+        }
+    }
 }
 
 /// A quota's status, for display.
@@ -247,4 +269,7 @@ pub trait Admin {
     /// Returns a part of a point-in-time backup of all metadata. `None` starts a new backup. Later
     /// calls pass the position after the previous part, or the same position to retry.
     async fn backup(at: Option<StreamSpot>) -> Result<BackupPart, FsError>;
+
+    /// Returns the caller's capability to list and verify the replicas of a minion.
+    async fn inspect(minion: MinionId) -> Result<Capability, FsError>;
 }

@@ -41,6 +41,7 @@ const RELEASED: &[(&str, &[&str])] = &[
     ("beat_every", &["dfs-master/"]),
     // A call of the admin protocol.
     ("heal", &["dfs-proto/", "dfs-master/", "dfs-cli/"]),
+    ("Heal", &["dfs-master/src/service/", "tests/tests/trust/"]),
     // A value in the output of `dfs check --json`.
     ("Thin", &["dfs-cli/src/check/"]),
     // Deprecated aliases in the client's API.

@@ -94,6 +94,15 @@ impl Log {
         })
     }
 
+    /// Returns the end of the synced records, with the checksum of the last one.
+    pub(crate) fn synced_chain(&self) -> Result<Option<(Spot, u32)>, LogError> {
+        let Some(segment) = self.segment(self.synced.segment) else {
+            return Ok(None);
+        };
+        let chain = self.checksum_before(segment, self.synced, self.synced_end(segment))?;
+        Ok(chain.map(|chain| (self.synced, chain)))
+    }
+
     /// Returns the checksum of the record that ends at `at`, if any. The segment is synced up to
     /// `end`.
     fn checksum_before(

@@ -59,6 +59,9 @@ impl Jobs {
                 self.end_seal(block, minion);
                 return FollowUp::Log(ReplicaNews::Sealed { length });
             }
+            // No piece ends at the length. The minion that measured it may have lied, in order to
+            // have all other replicas dropped (T11).
+            Task::Seal { length } if !is_sealed && found > Some(length) => {}
             Task::Seal { length: ordered } => return FollowUp::Unsealed { ordered, found },
             Task::Drop { placement } => {
                 self.end_punch(block);

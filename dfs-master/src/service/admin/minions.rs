@@ -51,8 +51,14 @@ pub(super) async fn remove(leader: &Leader, minion: MinionId, lose: bool) -> Res
         minion,
         lose,
     )?;
+    forget(leader, minion).await
+}
+
+/// Removes a minion unconditionally; its replicas no longer count.
+pub(in crate::service) async fn forget(leader: &Leader, minion: MinionId) -> Result<(), FsError> {
     leader.act(Act::RemoveMinion { minion }).await?;
     leader.roster.lock().remove(minion);
+    leader.owners.remove_minion(minion);
     leader
         .replicas
         .damaged

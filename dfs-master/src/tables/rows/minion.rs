@@ -1,7 +1,11 @@
-//! The minion row (`M minion`): its latest registration and drain state.
+//! The minion row (`M minion`): its latest registration, drain state and owner.
 
-use crate::tables::{key::Key, row::Row};
+use crate::tables::{
+    key::Key,
+    row::{Row, with_end},
+};
 use dfs_proto::{id::MinionId, minion::Registration};
+use dfs_trust::IdentityId;
 use serde::{Deserialize, Serialize};
 
 /// A minion.
@@ -13,18 +17,13 @@ pub struct MinionRow {
     pub incarnation: u64,
     /// Whether the minion is being drained.
     pub drains: bool,
-}
-
-/// The row format before draining was added.
-#[derive(Deserialize)]
-struct Version1 {
-    registration: Registration,
-    incarnation: u64,
+    /// The identity that may use the number (T3).
+    pub owner: Option<IdentityId>,
 }
 
 impl Row for MinionRow {
     type Id<'a> = MinionId;
-    const VERSION: u8 = 2;
+    const VERSION: u8 = 3;
     const WHAT: &'static str = "minion";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
@@ -32,15 +31,11 @@ impl Row for MinionRow {
     }
 
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        let (old, rest): (Version1, _) = match version {
-            1 => postcard::take_from_bytes(bytes).ok()?,
-            _ => return None,
-        };
-        rest.is_empty().then_some(MinionRow {
-            registration: old.registration,
-            incarnation: old.incarnation,
-            drains: false,
-        })
+        match version {
+            1 => with_end(bytes, &[0, 0]),
+            2 => with_end(bytes, &[0]),
+            _ => None,
+        }
     }
 }
 
@@ -75,15 +70,19 @@ mod tests {
             },
             incarnation: 3,
             drains: true,
+            owner: None,
         };
         golden::check(
             MinionId(1),
             &row,
             "4d00000001",
-            "02010201010103613a3101680001300102017003020104000301",
+            "03010201010103613a310168000130010201700302010400030100",
         );
-        // A version 1 row.
+        // Each earlier version lacks one more field.
         let mut old = row::encode(&row, Vec::new());
+        old.pop();
+        old[0] = 2;
+        assert_eq!(row::decode::<MinionRow>(b"M", &old).expect("is read"), row);
         old.pop();
         old[0] = 1;
         let upgraded: MinionRow = row::decode(b"M", &old).expect("is read");

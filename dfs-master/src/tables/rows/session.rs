@@ -8,6 +8,7 @@ use dfs_proto::{
     id::{InodeId, SessionId},
     time::Timestamp,
 };
+use dfs_trust::IdentityId;
 use serde::{Deserialize, Serialize};
 
 /// A session.
@@ -21,14 +22,21 @@ pub struct SessionRow {
     pub opened: Timestamp,
     /// Whether the session has ended and its rows await removal.
     pub ended: bool,
+    /// The identity that may use the session (T3).
+    pub owner: Option<IdentityId>,
 }
 
 impl Row for SessionRow {
     type Id<'a> = SessionId;
+    const VERSION: u8 = 2;
     const WHAT: &'static str = "session";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
         Key::Session(id)
+    }
+
+    fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
+        with_end(bytes, &[0]).filter(|_| version == 1)
     }
 }
 
@@ -66,13 +74,16 @@ mod tests {
             purpose: "mount".to_owned(),
             opened: Timestamp::EPOCH,
             ended: false,
+            owner: Some(IdentityId(9)),
         };
         golden::check(
             SessionId(5),
             &row,
             "530000000000000005",
-            "010168056d6f756e74000000",
+            "020168056d6f756e740000000109",
         );
+        let upgraded = SessionRow::upgrade(1, b"\x01h\x05mount\0\0\0");
+        assert_eq!(upgraded, Some(SessionRow { owner: None, ..row }));
         let id = (SessionId(5), InodeId(3));
         let row = OpenRow { overtaken: true };
         golden::check(id, &row, "4f00000000000000050000000000000003", "0201");

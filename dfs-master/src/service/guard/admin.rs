@@ -1,0 +1,89 @@
+//! Guards the services of the `dfs` command: administration, trust and joining.
+
+use super::{link::Guarded, table::Call};
+use crate::service::{
+    admin::AdminService,
+    capability, confine,
+    trust::{JoinService, TrustService, settings},
+};
+use dfs_proto::service::{
+    Admin, AdminRequest, AdminResponse, Join, JoinRequest, JoinResponse, Trust, TrustRequest,
+    TrustResponse,
+};
+use dfs_trust::Role;
+use tarpc::{ServerError, context::Context, server::Serve};
+
+impl Serve for Guarded<AdminService> {
+    type Req = AdminRequest;
+    type Resp = AdminResponse;
+
+    async fn serve(
+        self,
+        context: Context,
+        mut request: Self::Req,
+    ) -> Result<Self::Resp, ServerError> {
+        let Guarded { guard, service } = self;
+        if let Err(error) = guard.permit(&request) {
+            return Ok(request.refuse(error));
+        }
+        // A caller on the socket may do everything, unless it names an identity with another root.
+        let rights = Some(guard.access.rights());
+        let rights = rights.filter(|rights| guard.is_certified() || rights.below.is_some());
+        let confined =
+            match confine::admit_admin(&guard.leader, rights.unwrap_or_default(), &mut request) {
+                Ok(confined) => confined,
+                Err(error) => return Ok(request.refuse(error)),
+            };
+        let inspected = match request {
+            AdminRequest::Inspect { minion } => Some(minion),
+            _ => None,
+        };
+        let audited = settings::audited(&request);
+        let mut reply = service.serve().serve(context, request).await?;
+        if let Some((action, detail)) = audited.filter(|_| settings::took_effect(&reply))
+            && let Err(error) = guard
+                .leader
+                .record(guard.access.actor(), action, detail)
+                .await
+        {
+            tracing::warn!(action, "the audit entry was not written: {error}");
+        }
+        if let (Some(minion), AdminResponse::Inspect(Ok(signed))) = (inspected, &mut reply) {
+            *signed = capability::inspection(&guard.leader, &guard.access, minion);
+        }
+        if let Some(confined) = confined {
+            confined.translate(&mut reply);
+        }
+        if let AdminResponse::Status(Ok(status)) = &mut reply
+            && guard.is_certified()
+            && guard.identity(Role::Client).is_some()
+        {
+            status.reduce_to_health();
+        }
+        Ok(reply)
+    }
+}
+
+impl Serve for Guarded<TrustService> {
+    type Req = TrustRequest;
+    type Resp = TrustResponse;
+
+    async fn serve(self, context: Context, request: Self::Req) -> Result<Self::Resp, ServerError> {
+        match self.guard.permit(&request) {
+            Ok(()) => self.service.serve().serve(context, request).await,
+            Err(error) => Ok(request.refuse(error)),
+        }
+    }
+}
+
+impl Serve for Guarded<JoinService> {
+    type Req = JoinRequest;
+    type Resp = JoinResponse;
+
+    async fn serve(self, context: Context, request: Self::Req) -> Result<Self::Resp, ServerError> {
+        match self.guard.permit(&request) {
+            Ok(()) => self.service.serve().serve(context, request).await,
+            Err(error) => Ok(request.refuse(error)),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Guards the clients' service: a session belongs to the identity that opened it (T3).
+
+use super::{
+    link::{Guard, Guarded},
+    table::Call,
+};
+use crate::service::{capability, confine, counted, master::MasterService};
+use dfs_proto::{
+    error::FsError,
+    id::SessionId,
+    service::{Master, MasterRequest, MasterResponse, Rights},
+};
+use dfs_trust::{IdentityId, Role};
+use tarpc::{ServerError, context::Context, server::Serve};
+
+/// Owns the sessions that begin without an identity on a closed file system, so that no remote
+/// client adopts them. No identity has this number, because epochs begin at 1.
+const LOCAL: IdentityId = IdentityId(0);
+
+impl Serve for Guarded<MasterService> {
+    type Req = MasterRequest;
+    type Resp = MasterResponse;
+
+    async fn serve(
+        self,
+        context: Context,
+        mut request: Self::Req,
+    ) -> Result<Self::Resp, ServerError> {
+        let Guarded { guard, service } = self;
+        if let Err(error) = guard.permit(&request) {
+            return Ok(request.refuse(error));
+        }
+        let call = counted::call(&request);
+        if let Some((session, name)) = call {
+            if let Err(error) = guard.check_session(session).await {
+                return Ok(request.refuse(error));
+            }
+            guard.leader.host.metrics.calls.add(session, name);
+        }
+        let rights = guard.access.rights();
+        let confined = match confine::admit_master(&guard.leader, rights, &mut request) {
+            Ok(confined) => confined,
+            Err(error) => return Ok(request.refuse(error)),
+        };
+        let _opening = match request {
+            MasterRequest::OpenSession { .. } => Some(guard.shared.opening.read().await),
+            _ => None,
+        };
+        let mut reply = service.serve().serve(context, request).await?;
+        if let Some(confined) = confined {
+            confined.translate(&mut reply);
+        }
+        if let Some((session, _)) = call {
+            capability::sign_reply(&guard.leader, &guard.access, session, &mut reply);
+        }
+        if let MasterResponse::OpenSession(Ok(grant)) = &reply
+            && let Err(error) = guard.own_new_session(grant.session, rights).await
+        {
+            return Ok(MasterResponse::OpenSession(Err(error)));
+        }
+        Ok(reply)
+    }
+}
+
+impl Guard {
+    async fn own_new_session(&self, session: SessionId, granted: Rights) -> Result<(), FsError> {
+        let local = self.leader.trust.is_closed().then_some(LOCAL);
+        if let Some(owner) = self.identity(Role::Client).or(local) {
+            self.leader.own_session(session, owner).await?;
+        }
+        // A concurrent change of rights has missed this session.
+        match self.access.rights() == granted {
+            true => Ok(()),
+            false => self.leader.end_session(session).await,
+        }
+    }
+
+    /// Checks that the caller owns a session, or adopts it. A foreign session appears to have ended.
+    async fn check_session(&self, session: SessionId) -> Result<(), FsError> {
+        let Some(identity) = self.identity(Role::Client) else {
+            return Ok(());
+        };
+        let is_own = || self.leader.owners.of_session(session) == Some(identity);
+        if !is_own() && self.may_adopt(session) {
+            let _adopting = self.shared.opening.write().await;
+            if !is_own() && self.may_adopt(session) {
+                self.leader.own_session(session, identity).await?;
+            }
+        }
+        is_own().then_some(()).ok_or(FsError::SessionEnded(session))
+    }
+
+    /// A mount continues its session when it gets an identity. A limited client must begin anew,
+    /// because the session's handles, leases and blocks may exceed its rights.
+    fn may_adopt(&self, session: SessionId) -> bool {
+        let is_free = !self.is_certified() || self.leader.owners.of_session(session).is_none();
+        is_free
+            && self.access.rights() == Rights::default()
+            && self.leader.sessions.table.lock().is_open(session)
+    }
+}
