@@ -3,12 +3,14 @@
 use crate::{
     args,
     failure::Failure,
+    keyring::{catch_up, keyring, keyring_for, renewer},
+    mounts::relay::relay,
     place::{self, Masters, Place},
     text::printable,
 };
 use dfs_proto::{
     attr::{Attr, FileKind},
-    block::{Copies, ReplicaState},
+    block::{Capability, Copies, ReplicaState},
     error::FsError,
     id::{BlockId, InodeId, MinionId},
     log::{BackupPart, StreamSpot},
@@ -18,7 +20,11 @@ use dfs_proto::{
     },
     session::BadReplica,
     view::{Cookie, Layout, Limits, Listing},
-    wire::{Address, Client, Greeting, ServiceKind, dial, within},
+    wire::{Address, Client, DialError, Greeting, ServiceKind, dial_as, within},
+};
+use nix::{
+    errno::Errno,
+    unistd::{AccessFlags, access},
 };
 use std::{path::Path, time::Duration};
 use tarpc::client::RpcError;
@@ -39,11 +45,13 @@ const LINKS_MAX: u32 = 40;
 /// A connection to a master.
 pub(crate) struct Admin {
     client: AdminClient,
-    masters: Masters,
+    pub(crate) masters: Masters,
     /// Address of the connected master.
     pub(crate) address: Address,
     /// Deadline for the first reply.
     first: Instant,
+    /// Set if a mount relays the requests: the explanation for those that it rejects.
+    pub(crate) relayed: Option<String>,
 }
 
 impl Admin {
@@ -58,13 +66,48 @@ impl Admin {
         path: &Path,
     ) -> Result<(Admin, Place), Failure> {
         let place = place::place(named, path)?;
-        let admin = Admin::reach(place.masters.clone(), named.timeout).await?;
+        let admin = Admin::of_place(&place, named.timeout).await?;
         Ok((admin, place))
+    }
+
+    /// Connects so that `place` has the meaning that it has on its mount. A mount of another
+    /// identity may have another root; it then resolves the path itself.
+    pub(crate) async fn of_place(place: &Place, timeout: Duration) -> Result<Admin, Failure> {
+        let mut admin = Admin::reach(place.masters.clone(), timeout).await?;
+        if let Some(point) = &place.mounted
+            && admin.relayed.is_none()
+            && let Some(mount) = relay(point).await
+            && let Ok(Ok(root)) = mount.find(within(timeout / 2), "/".into()).await
+            && root.btime != admin.find_exact(b"/").await?.btime
+        {
+            admin.client = mount;
+            admin.relayed = Some(format!(
+                "{} has the root of another identity: use --master and the whole path",
+                point.display()
+            ));
+        }
+        Ok(admin)
     }
 
     /// Connects to the first master that responds within `timeout`.
     pub(crate) async fn reach(masters: Masters, timeout: Duration) -> Result<Admin, Failure> {
         let first = Instant::now() + timeout;
+        // A dial without a key would raise an alarm at the master.
+        if let (Some(point), [address, ..]) = (&masters.mount, &masters.addresses[..])
+            && lacks_key(address)
+            && let Some(client) = relay(point).await
+        {
+            let why =
+                "this request needs an identity: run it with sudo, or name one with --identity";
+            let (address, relayed) = (address.clone(), Some(why.to_owned()));
+            return Ok(Admin {
+                client,
+                masters,
+                address,
+                first,
+                relayed,
+            });
+        }
         let greeting = Greeting {
             service: ServiceKind::Admin,
             filesystem: None,
@@ -75,20 +118,30 @@ impl Admin {
             // Split the remaining time evenly among the remaining addresses.
             let part = first.duration_since(Instant::now()) / left.max(1);
             left -= 1;
-            match dial(address, &greeting, part).await {
+            match dial_as(keyring_for(address), address, &greeting, part).await {
                 Ok(dialed) => {
+                    catch_up(&renewer(address), part / 2).await;
                     return Ok(Admin {
                         client: AdminClient::over(dialed.link),
                         address: address.clone(),
                         masters,
                         first,
+                        relayed: None,
                     });
                 }
-                Err(error) => errors.push(error.to_string()),
+                Err(error) => errors.push(error),
             }
         }
+        let why = errors
+            .iter()
+            .map(DialError::to_string)
+            .collect::<Vec<_>>()
+            .join("; ");
+        if errors.iter().any(DialError::is_refusal) {
+            return Err(Failure::Untrusted(why));
+        }
         Err(Failure::Unreachable {
-            why: errors.join("; "),
+            why,
             asked: masters.because,
         })
     }
@@ -98,6 +151,11 @@ impl Admin {
         let left = self.first.duration_since(Instant::now());
         let answer = self.client.status(within(left)).await;
         self.answer("status", answer)
+    }
+
+    /// The state of the cluster, at any time after the first request.
+    pub(crate) async fn status_again(&self) -> Result<Status, Failure> {
+        self.answer("status", self.client.status(within(PAGE_TIMEOUT)).await)
     }
 
     /// Returns one page of a directory.
@@ -119,6 +177,12 @@ impl Admin {
     ) -> Result<Option<Layout>, Failure> {
         let answer = self.client.layout(within(PAGE_TIMEOUT), inode, from);
         self.answer("the layout", answer.await)
+    }
+
+    /// Returns the capability to inspect a minion's replicas.
+    pub(crate) async fn inspect(&self, minion: MinionId) -> Result<Capability, Failure> {
+        let answer = self.client.inspect(within(PAGE_TIMEOUT), minion).await;
+        self.answer("the inspection", answer)
     }
 
     /// Returns the target of a symbolic link.
@@ -328,11 +392,22 @@ impl Admin {
         normal(&[&from, &path[end..]].concat()).ok_or_else(leads_out)
     }
 
-    fn answer<T>(
+    /// Maps a reply to its value or a failure; `what` names the request.
+    pub(crate) fn answer<T>(
         &self,
         what: &str,
         answer: Result<Result<T, FsError>, RpcError>,
     ) -> Result<T, Failure> {
+        match (&self.relayed, &answer) {
+            (None, _) | (_, Err(RpcError::DeadlineExceeded)) => {}
+            (Some(_), Ok(Err(FsError::Unavailable(why)))) => {
+                let (why, asked) = (why.clone(), self.masters.because.clone());
+                return Err(Failure::Unreachable { why, asked });
+            }
+            // The relay has rejected the request or the user.
+            (Some(why), Err(_)) => return Err(Failure::Untrusted(why.clone())),
+            (Some(_), Ok(_)) => {}
+        }
         match answer {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(source)) => Err(Failure::Refused {
@@ -349,6 +424,14 @@ impl Admin {
                 asked: self.masters.because.clone(),
             }),
         }
+    }
+}
+
+/// Whether this user has no key for a master's port, or no permission for its socket.
+fn lacks_key(address: &Address) -> bool {
+    match address {
+        Address::Unix(socket) => access(socket, AccessFlags::W_OK) == Err(Errno::EACCES),
+        _ => keyring().principal().is_none(),
     }
 }
 

@@ -114,6 +114,7 @@ impl World {
             finished: Vec::new(),
             changed: Vec::new(),
             lost: Vec::new(),
+            revocations: 0,
         };
         let answer = self
             .control

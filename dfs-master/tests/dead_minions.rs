@@ -188,6 +188,7 @@ async fn heartbeat_and_report(control: &ControlService, member: &Registered) {
         finished: Vec::new(),
         changed: Vec::new(),
         lost: Vec::new(),
+        revocations: 0,
     };
     let answer = control.clone().heartbeat(within(SOON), heartbeat).await;
     let answer = answer.expect("answered");

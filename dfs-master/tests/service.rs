@@ -331,6 +331,7 @@ async fn minions_register_send_heartbeats_and_get_blocks() {
         finished: Vec::new(),
         changed: Vec::new(),
         lost: Vec::new(),
+        revocations: 0,
     };
     let stale = heartbeat(&minions[0], minions[0].incarnation + 1);
     let refused = control

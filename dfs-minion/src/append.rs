@@ -10,13 +10,13 @@
 use crate::store::{Accepted, Block, Pending, Store};
 use bytes::Bytes;
 use dfs_proto::{
-    block::Piece,
+    block::{Capability, Piece},
     checksum::Crc32c,
     error::BlockError,
     extent::{BLOCK_BYTES_MAX, PIECE_BYTES_MAX},
     id::{MinionId, SessionId},
     service::{Append, Appended, MinionClient},
-    wire::{Address, Pool, within},
+    wire::{Address, ExpectedMinion, Pool, within},
 };
 use futures::future::try_join_all;
 use parking_lot::RwLock;
@@ -192,14 +192,13 @@ impl Appender {
         append: &Append,
         deadline: Instant,
     ) -> Result<Option<Appended>, BlockError> {
-        let Some((next, behind)) = append.chain.split_first() else {
-            return Ok(None);
-        };
-        if append.bytes.0.len() > SPREAD_BYTES_MAX {
-            let sent = self.forward_to(next, behind, append, deadline);
+        let mut each = expected(&append.capability, &append.chain);
+        if append.bytes.0.len() > SPREAD_BYTES_MAX
+            && let Some(next) = each.next()
+        {
+            let sent = self.forward_to(next, &append.chain[1..], append, deadline);
             return sent.await.map(Some);
         }
-        let each = append.chain.iter();
         let sent = each.map(|minion| self.forward_to(minion, &[], append, deadline));
         let sent = try_join_all(sent).await?;
         Ok(sent.into_iter().reduce(|one, other| Appended {
@@ -210,7 +209,7 @@ impl Appender {
 
     async fn forward_to(
         &self,
-        (minion, addresses): &(MinionId, Vec<String>),
+        (next, addresses): (ExpectedMinion, &[String]),
         behind: &[(MinionId, Vec<String>)],
         append: &Append,
         deadline: Instant,
@@ -222,14 +221,16 @@ impl Appender {
             timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
             ..append.clone()
         };
-        let sent = self.send(*minion, addresses, message, left).await;
+        let sent = self.send(next, addresses, message, left).await;
         sent.map_err(|error| match error {
             // A minion further down failed. The writer needs that minion's id.
             ForwardError::Block(BlockError::NextFailed { minion, why }) => {
                 BlockError::NextFailed { minion, why }
             }
+            // The next minion works, and the writer needs a new capability.
+            ForwardError::Block(error @ BlockError::Unauthorized(_)) => error,
             error => BlockError::NextFailed {
-                minion: *minion,
+                minion: next.minion,
                 why: error.to_string(),
             },
         })
@@ -237,7 +238,7 @@ impl Appender {
 
     async fn send(
         &self,
-        minion: MinionId,
+        minion: ExpectedMinion,
         addresses: &[String],
         message: Append,
         left: Duration,
@@ -256,6 +257,26 @@ impl Appender {
             }
         }
     }
+}
+
+/// Pairs `peers` with the last identities that the capability names. The addresses may come from a
+/// client, so only the identity shows that a link leads to the right minion.
+pub(crate) fn expected<'a>(
+    capability: &Capability,
+    peers: &'a [(MinionId, Vec<String>)],
+) -> std::vec::IntoIter<(ExpectedMinion, &'a [String])> {
+    let capability = dfs_trust::Capability::from_bytes(&capability.0).ok();
+    let named = capability
+        .as_ref()
+        .map_or(&[][..], |parsed| parsed.replicas());
+    let mut named = named[named.len().saturating_sub(peers.len())..]
+        .iter()
+        .copied();
+    let pairs = peers.iter().map(|(minion, addresses)| {
+        let identity = named.next().filter(|id| *id != Capability::UNIDENTIFIED);
+        ((*minion, identity).into(), &addresses[..])
+    });
+    pairs.collect::<Vec<_>>().into_iter()
 }
 
 /// How the next minion failed.

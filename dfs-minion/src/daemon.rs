@@ -2,12 +2,14 @@
 
 use crate::{
     append::{Appender, Fenced},
+    flights::Flights,
+    guard::{Gate, Guarded},
     heartbeat::{HeartbeatError, HeartbeatLoop, Introduction},
     marker::{self, MarkerError, Sighting},
     orders::Orders,
     pace::Pace,
     scrub::{Late, Scrubber},
-    service::{Flights, Service, SharedIdentity},
+    service::{Service, SharedIdentity},
     settings::Settings,
     standby::{Catalog, Follower},
     store::{BLOCKS, Drive, Store},
@@ -16,16 +18,17 @@ use dfs_host::{
     clock::Clock,
     disk::{Disk, RealDisk},
     folder::{self, FolderError, FolderLock},
-    threads,
+    identity, threads,
 };
 use dfs_proto::{
     id::{DiskId, FilesystemId, MinionId},
     service::Minion,
     wire::{
-        Accepted, Address, Identity, ListenError, Listener, NotAnAddress, Pool, PoolSettings,
-        ServiceKind, answer, channel, serve,
+        Accepted, Address, Keyring, ListenError, Listener, NotAnAddress, Pool, PoolSettings,
+        Renewer, ServiceKind, Welcome, answer, channel, serve,
     },
 };
+use dfs_trust::Role;
 use parking_lot::RwLock;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{io, sync::Arc};
@@ -152,13 +155,17 @@ pub async fn run(
 }
 
 /// Like [`start`], but on the given disks, which may be simulated. New disk ids derive from `seed`.
+/// The machine's default identity is not used.
 pub async fn start_on_disks(
-    settings: Settings,
+    mut settings: Settings,
     disks: Vec<DataDisk>,
     clock: Arc<dyn Clock>,
     seed: u64,
     shutdown: CancellationToken,
 ) -> Result<Running, DaemonError> {
+    settings
+        .identity
+        .get_or_insert_with(|| identity::NONE.into());
     start_on(settings, disks, None, Vec::new(), clock, seed, shutdown).await
 }
 
@@ -171,6 +178,8 @@ async fn start_on(
     seed: u64,
     shutdown: CancellationToken,
 ) -> Result<Running, DaemonError> {
+    let keyring = identity::keyring(settings.identity.as_deref(), Role::Minion);
+    let keyring = keyring.map_err(DaemonError::Setting)?;
     let opening = {
         let (settings, clock) = (settings.clone(), Arc::clone(&clock));
         move || open(&settings, disks, clock, seed)
@@ -181,17 +190,21 @@ async fn start_on(
     let store = Arc::new(store);
     let mut listeners = vec![Listener::bind(&settings.listen.parse()?).await?];
     let in_memory = matches!(listeners[0].address(), Address::Memory(_));
-    if let Some(socket) = socket.filter(|_| !in_memory) {
+    if let Some(socket) = socket.filter(|socket| !in_memory && *socket != listeners[0].address()) {
         listeners.push(Listener::bind(&socket).await?);
     }
     let bound: Vec<Address> = listeners.iter().map(Listener::address).collect();
     let addresses: Vec<String> = bound.iter().map(Address::to_string).collect();
-    let parts = Parts::new(&settings, store, catalog, owner, seed);
+    let gate = Gate::new(Arc::clone(&clock));
+    let parts = Parts::new(&settings, store, catalog, owner, keyring, gate, seed);
     let (heartbeats, follower) = parts.heartbeats(&settings, &bound, seed)?;
+    let renewer = Renewer::new(parts.pools.clone(), heartbeats.masters.clone());
     let stop = shutdown.child_token();
     let mut serving = JoinSet::new();
     for listener in listeners {
-        let listener = listener.offering(&[ServiceKind::Minion]);
+        let listener = listener
+            .offering(&[ServiceKind::Minion])
+            .secured(&parts.pools.keyring);
         serving.spawn(parts.serve(listener, stop.clone()));
     }
     let scrubber = Scrubber {
@@ -205,6 +218,7 @@ async fn start_on(
         let ended = tokio::select! {
             () = scrubber.run() => Ok(()),
             () = follower.run() => Ok(()),
+            () = renewer.run() => Ok(()),
             () = shutdown.cancelled() => Ok(()),
             error = heartbeats.run() => Err(DaemonError::from(error)),
         };
@@ -265,6 +279,7 @@ struct Parts {
     store: Arc<Store>,
     appender: Arc<Appender>,
     fenced: Arc<Fenced>,
+    gate: Arc<Gate>,
     own_identity: SharedIdentity,
     catalog: Arc<Catalog>,
     pace: Arc<Pace>,
@@ -278,9 +293,11 @@ impl Parts {
         store: Arc<Store>,
         catalog: Catalog,
         owner: Owner,
+        keyring: Keyring,
+        gate: Gate,
         seed: u64,
     ) -> Parts {
-        let own_identity: SharedIdentity = Arc::new(RwLock::new(Identity {
+        let own_identity: SharedIdentity = Arc::new(RwLock::new(Welcome {
             filesystem: owner.map(|(filesystem, _)| filesystem),
             minion: owner.map(|(_, minion)| minion),
             build: build(),
@@ -291,6 +308,7 @@ impl Parts {
         let pools = PoolSettings {
             seed,
             filesystem: Arc::new(move || known.read().filesystem),
+            keyring,
             ..PoolSettings::default()
         };
         let fenced = Arc::new(Fenced::default());
@@ -305,6 +323,7 @@ impl Parts {
             store,
             appender,
             fenced,
+            gate: Arc::new(gate),
             own_identity,
             catalog: Arc::new(catalog),
             pace: Arc::new(Pace::new(settings.background_rate)),
@@ -350,6 +369,7 @@ impl Parts {
                 Arc::clone(&self.pace),
             )),
             fenced: Arc::clone(&self.fenced),
+            gate: Arc::clone(&self.gate),
             own_identity: Arc::clone(&self.own_identity),
             introduction: Introduction {
                 addresses,
@@ -380,10 +400,18 @@ impl Parts {
             flights: self.flights.clone(),
             reads: Arc::new(Semaphore::new(0)),
         };
+        let gate = Arc::clone(&self.gate);
+        let listener = listener.admitting(move |caller, _| gate.admit(caller));
+        let (gate, keyring) = (Arc::clone(&self.gate), self.pools.keyring.clone());
         let links = stop.clone();
-        let services = Arc::new(move |accepted: Accepted| {
-            let requests = channel(accepted.link).execute(service.for_link().serve());
-            tokio::spawn(answer(requests, links.clone()));
+        let services = Arc::new(move |Accepted { link, caller, .. }| {
+            let requests = channel(link).execute(Guarded {
+                gate: Arc::clone(&gate),
+                keyring: keyring.clone(),
+                caller,
+                service: service.for_link(&caller).serve(),
+            });
+            tokio::spawn(answer(requests, gate.closing(&caller, &links)));
         });
         serve(listener, identity, services, stop)
     }

@@ -1,10 +1,11 @@
 //! The heartbeat loop: registers with the master, reports replicas and receives orders.
 //!
-//! One task retries indefinitely, and the minion serves whether or not a master responds. If a
-//! heartbeat gets no reply, the next one repeats its updates.
+//! One task retries indefinitely. If a heartbeat gets no reply, the next one repeats its updates.
+//! The minion serves without a master, but accepts capabilities only for a limited time (T6).
 
 use crate::{
     append::Fenced,
+    guard::Gate,
     marker::Marker,
     orders::Orders,
     scrub::Late,
@@ -84,6 +85,7 @@ pub(crate) struct HeartbeatLoop {
     pub(crate) scrub: Arc<Late>,
     pub(crate) orders: Arc<Orders>,
     pub(crate) fenced: Arc<Fenced>,
+    pub(crate) gate: Arc<Gate>,
     pub(crate) own_identity: SharedIdentity,
     pub(crate) introduction: Introduction,
     /// Publishes the master that registered this minion.
@@ -100,6 +102,8 @@ enum Ended {
     Lost(String),
     /// The registration is not the current one.
     Unregistered,
+    /// The minion has a new identity, which the link does not carry.
+    Joined,
     /// The error is permanent.
     Fatal(HeartbeatError),
 }
@@ -139,6 +143,7 @@ impl HeartbeatLoop {
                 Ended::Unregistered => {
                     tracing::info!(%master, "the master no longer knows this minion; registering again");
                 }
+                Ended::Joined => tracing::info!(%master, "registering with the new identity"),
                 Ended::Lost(why) => {
                     if outage.is_new(&master, &why) {
                         tracing::warn!(%master, "no master: {why}; retrying");
@@ -163,14 +168,20 @@ impl HeartbeatLoop {
         master: &Address,
         outage: &mut Outage,
     ) -> Result<std::convert::Infallible, Ended> {
+        let principal = self.control.keyring().principal();
+        let mut credentials = self.control.keyring().credentials();
         let peer = [master.clone()];
         let client = self.control.control(&peer).await;
-        let client = client.map_err(|error| match error {
+        let mut client = client.map_err(|error| match error {
             DialError::WrongFilesystem { .. } => refused(master, &error),
             DialError::BackingOff { last, .. } => Ended::Lost(last.to_string()),
             error => Ended::Lost(error.to_string()),
         })?;
-        let registered = self.register(master, &client).await?;
+        let sent = self.gate.now();
+        let mut registered = self.register(master, &client).await?;
+        if let Some(access) = registered.access.take() {
+            self.gate.update(registered.filesystem, access, sent);
+        }
         // Report lost blocks again: after a new registration the master may not know them.
         self.failed.fill(false);
         self.lost.clear();
@@ -192,7 +203,23 @@ impl HeartbeatLoop {
                 _ = ticks.tick() => {}
                 () = self.orders.ended.notified() => {}
             }
+            if self.control.keyring().principal() != principal {
+                return Err(Ended::Joined);
+            }
+            if self.control.keyring().credentials() != credentials {
+                // The master closes the links of an ended CA. The registration stays valid.
+                credentials = self.control.keyring().credentials();
+                client = self.control.control(&peer).await.unwrap_or(client);
+            }
+            let (sent, enforced) = (self.gate.now(), self.gate.revocations());
             let answer = self.heartbeat(master, &client, &registered).await?;
+            if let Some(access) = answer.access {
+                self.gate.update(registered.filesystem, access, sent);
+            }
+            if self.gate.revocations() != enforced {
+                // `dfs revoke` waits for the confirmation.
+                ticks.reset_immediately();
+            }
             self.fenced.set(&answer.fenced);
             self.orders.carry_out(answer.orders);
             if answer.report {
@@ -308,6 +335,7 @@ impl HeartbeatLoop {
                 .filter_map(|block| self.store.replica(*block))
                 .collect(),
             lost: self.lost[..lost].to_vec(),
+            revocations: self.gate.revocations(),
         };
         let answer = client.heartbeat(within(TIMEOUT), heartbeat).await;
         match self.answered(master, answer) {

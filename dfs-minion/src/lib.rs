@@ -6,7 +6,9 @@
 
 mod append;
 pub mod daemon;
+mod flights;
 mod format;
+mod guard;
 mod heartbeat;
 #[cfg(any(test, fuzzing))]
 pub mod hostile;

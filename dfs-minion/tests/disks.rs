@@ -226,6 +226,7 @@ async fn orders_for_blocks_on_a_failed_disk_finish() {
                 number,
                 block,
                 task,
+                capability: Default::default(),
             },
         )
     };

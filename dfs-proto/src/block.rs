@@ -6,12 +6,27 @@ use crate::{
     id::{BlockId, InodeId, MinionId},
 };
 use bytes::Bytes;
+use dfs_trust::IdentityId;
 use serde::{Deserialize, Serialize};
 
-/// The master's authorization for requests to a minion. Opaque to clients, and empty until
-/// authorization is implemented.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+/// The master's authorization for requests to a minion: an encoded [`dfs_trust::Capability`].
+/// Opaque to clients, and empty unless the file system is secured.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Capability(pub Bytes);
+
+impl Capability {
+    /// The block that a capability for inspection names. It stands for all blocks of a minion.
+    pub const ALL_BLOCKS: BlockId = BlockId(0);
+
+    /// Holds the position of a replica whose minion has no identity yet.
+    pub const UNIDENTIFIED: IdentityId = IdentityId(0);
+}
+
+impl std::fmt::Debug for Capability {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(if self.0.is_empty() { "none" } else { "***" })
+    }
+}
 
 /// The maximum number of copies in a policy.
 pub const COPIES_MAX: u32 = 16;

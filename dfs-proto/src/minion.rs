@@ -1,9 +1,10 @@
 //! Messages between minions and the master: registration, heartbeats, block reports and orders.
 
 use crate::{
-    block::ReplicaState,
+    block::{Capability, ReplicaState},
     id::{BlockId, DiskId, FilesystemId, MinionId, SessionId},
 };
+use dfs_trust::{BlockKeys, IdentityId};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of replicas in one report page.
@@ -32,6 +33,8 @@ pub struct MinionEntry {
     pub host: String,
     /// The minion's liveness.
     pub liveness: Liveness,
+    /// The identity that must answer at the addresses, once the minion has one.
+    pub identity: Option<IdentityId>,
 }
 
 /// A minion's registration, sent at startup and whenever the master does not recognize it.
@@ -65,6 +68,19 @@ pub struct Registered {
     pub heartbeat_interval_ms: u32,
     /// Identifies this registration in heartbeats and reports. A later registration invalidates it.
     pub incarnation: u64,
+    /// Keys and revocations, for a minion with an identity.
+    pub access: Option<BlockAccess>,
+}
+
+/// The facts by which a minion of a secured file system admits requests.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BlockAccess {
+    /// The keys that verify capabilities.
+    pub keys: BlockKeys,
+    /// The version of the list of revoked identities.
+    pub revocations: u64,
+    /// The revoked identities; `None` if the minion already has this version.
+    pub revoked: Option<Vec<IdentityId>>,
 }
 
 /// The state of one data directory.
@@ -106,6 +122,8 @@ pub struct Heartbeat {
     pub changed: Vec<ReplicaState>,
     /// Blocks lost with a failed disk.
     pub lost: Vec<BlockId>,
+    /// The version of [`BlockAccess::revoked`] that the minion enforces.
+    pub revocations: u64,
 }
 
 /// The master's reply to a heartbeat.
@@ -117,6 +135,8 @@ pub struct HeartbeatAnswer {
     pub fenced: Vec<SessionId>,
     /// Whether the minion must send a full block report.
     pub report: bool,
+    /// Keys and revocations, for a minion with an identity.
+    pub access: Option<BlockAccess>,
 }
 
 /// A page of a minion's block report. Pages are numbered from 0 and ordered by block id. A replica
@@ -147,6 +167,8 @@ pub struct Order {
     pub block: BlockId,
     /// The operation.
     pub task: Task,
+    /// Lets a copy read from its sources, or a compaction write to its chain.
+    pub capability: Capability,
 }
 
 /// An operation on a block.

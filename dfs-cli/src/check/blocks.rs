@@ -40,7 +40,7 @@ pub(super) struct Tally {
 
 /// A check of blocks.
 pub(super) struct Blocks<'a> {
-    pub(super) minions: &'a Minions,
+    pub(super) minions: &'a Minions<'a>,
     /// Whether replica data is read and verified.
     pub(super) read: bool,
     pub(super) tally: Tally,

@@ -42,7 +42,7 @@ async fn check(args: &args::Check) -> Result<Report, Failure> {
     let mut asker = Asker::reach(&args.master).await?;
     let status = asker.ask(async |admin| admin.status().await).await?;
     let tables = tables::check(&mut asker, args.repair, args.hurry).await?;
-    let minions = Minions::of(&status, args.hurry);
+    let minions = Minions::of(&args.master, &status, args.hurry);
     let mut blocks = Blocks {
         minions: &minions,
         read: !args.quick,

@@ -1,9 +1,10 @@
 //! Minion RPCs for `dfs check`, with a concurrency limit per minion and backoff from unresponsive
 //! minions.
 
-use super::judge::Seen;
+use super::{judge::Seen, permit::Permit};
+use crate::{args, keyring::keyring};
 use dfs_proto::{
-    block::{Capability, ReplicaState},
+    block::ReplicaState,
     error::BlockError,
     id::{BlockId, MinionId},
     service::{HELD_PER_ANSWER_MAX, Look, MinionClient, Status},
@@ -30,26 +31,28 @@ const ASK_AGAIN: Duration = Duration::from_secs(60);
 const AT_ONCE: usize = 2;
 const AT_ONCE_IN_A_HURRY: usize = 8;
 
-struct Endpoint {
+struct Endpoint<'a> {
+    permit: Permit<'a>,
     addresses: Vec<Address>,
-    permits: Semaphore,
+    turns: Semaphore,
 }
 
 /// The minions of a cluster.
-pub(super) struct Minions {
+pub(super) struct Minions<'a> {
     pool: Pool<MinionClient>,
-    all: BTreeMap<MinionId, Endpoint>,
+    all: BTreeMap<MinionId, Endpoint<'a>>,
     /// Unresponsive minions, with the last error and its time.
     silent: Mutex<BTreeMap<MinionId, (String, Instant)>>,
     hurry: bool,
 }
 
-impl Minions {
+impl<'a> Minions<'a> {
     /// Builds the set from the master's status.
-    pub(super) fn of(status: &Status, hurry: bool) -> Minions {
+    pub(super) fn of(master: &'a args::Master, status: &Status, hurry: bool) -> Minions<'a> {
         let filesystem = status.filesystem;
         let settings = PoolSettings {
             filesystem: Arc::new(move || Some(filesystem)),
+            keyring: keyring().clone(),
             ..PoolSettings::default()
         };
         let at_once = if hurry { AT_ONCE_IN_A_HURRY } else { AT_ONCE };
@@ -57,7 +60,8 @@ impl Minions {
             let addresses = minion.addresses.iter();
             let one = Endpoint {
                 addresses: addresses.filter_map(|text| text.parse().ok()).collect(),
-                permits: Semaphore::new(at_once),
+                turns: Semaphore::new(at_once),
+                permit: Permit::new(master, minion.minion),
             };
             (minion.minion, one)
         });
@@ -115,7 +119,7 @@ impl Minions {
             // The minion joined after the check began.
             return Seen::Unseen;
         };
-        let Ok(_permit) = one.permits.acquire().await else {
+        let Ok(_turn) = one.turns.acquire().await else {
             return Seen::Unseen;
         };
         let Some(client) = self.client(minion, block.0).await else {
@@ -125,7 +129,9 @@ impl Minions {
             read,
             hurry: self.hurry,
         };
-        let asked = client.look(within(LOOK_TIMEOUT), Capability::default(), block, look);
+        let asked = one
+            .permit
+            .present(|capability| client.look(within(LOOK_TIMEOUT), capability, block, look));
         let answer = tokio::select! {
             answer = asked => answer,
             () = self.falls_silent(minion) => return Seen::Unseen,
@@ -138,8 +144,8 @@ impl Minions {
                 self.note_silent(minion, &error.to_string());
                 Seen::Unseen
             }
-            Err(error) => {
-                self.note_silent(minion, &error.to_string());
+            Err(why) => {
+                self.note_silent(minion, &why);
                 Seen::Unseen
             }
         }
@@ -163,15 +169,17 @@ impl Minions {
     pub(super) async fn held(&self, minion: MinionId, after: BlockId) -> Option<Vec<ReplicaState>> {
         let client = self.client(minion, 0).await?;
         let most = HELD_PER_ANSWER_MAX;
-        let asked = client.held(within(CALL_TIMEOUT), Capability::default(), after, most);
+        let permit = &self.all.get(&minion)?.permit;
+        let asked =
+            permit.present(|capability| client.held(within(CALL_TIMEOUT), capability, after, most));
         match asked.await {
             Ok(Ok(held)) => Some(held),
             Ok(Err(error)) => {
                 self.note_silent(minion, &error.to_string());
                 None
             }
-            Err(error) => {
-                self.note_silent(minion, &error.to_string());
+            Err(why) => {
+                self.note_silent(minion, &why);
                 None
             }
         }
@@ -180,7 +188,9 @@ impl Minions {
     /// Returns a replica's state, or `None` if it is absent or the minion does not respond.
     pub(super) async fn measure(&self, minion: MinionId, block: BlockId) -> Option<ReplicaState> {
         let client = self.client(minion, 0).await?;
-        let asked = client.measure(within(CALL_TIMEOUT), Capability::default(), block);
+        let permit = &self.all.get(&minion)?.permit;
+        let asked =
+            permit.present(|capability| client.measure(within(CALL_TIMEOUT), capability, block));
         asked.await.ok()?.ok()
     }
 }

@@ -6,6 +6,7 @@ mod blocks;
 mod command;
 mod judge;
 mod minions;
+mod permit;
 mod progress;
 mod repair;
 mod report;

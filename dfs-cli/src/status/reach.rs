@@ -3,12 +3,14 @@
 //! A heartbeat proves only that a minion reaches the master. A firewall or a wrong `advertise` can
 //! still block every connection to that minion.
 
+use crate::{admin::Admin, keyring::keyring};
 use dfs_proto::{
     id::MinionId,
     minion::Liveness,
     service::{Alarm, MinionStatus, Status},
-    wire::{probe, within},
+    wire::{DialError, probe, within},
 };
+use dfs_trust::Role;
 use futures::{StreamExt, future::join_all, stream};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -32,7 +34,11 @@ pub(crate) struct Reach {
 
 impl Reach {
     /// Probes the minions that send heartbeats, and adds an alarm for each unreachable one.
-    pub(crate) async fn check(status: &mut Status) -> Reach {
+    pub(crate) async fn check(admin: &Admin, status: &mut Status) -> Reach {
+        // A user without a key cannot dial the minions.
+        if admin.relayed.is_some() {
+            return Reach::default();
+        }
         let reach = Reach::of(status).await;
         let alarms = status.minions.iter().filter_map(|one| reach.alarm(one));
         status.alarms.extend(alarms);
@@ -48,15 +54,30 @@ impl Reach {
         let dials = stream::iter(alive).map(|one| async move {
             (
                 one,
-                probe(Some(status.filesystem), one.minion, &one.addresses).await,
+                probe(
+                    keyring(),
+                    Some(status.filesystem),
+                    one.minion,
+                    &one.addresses,
+                )
+                .await,
             )
         });
         let mut reached = Vec::new();
         for (one, link) in dials.buffered(AT_ONCE).collect::<Vec<_>>().await {
             match link {
                 Ok(client) => reached.push((one, client)),
+                // The minion has replied, and this user has no key.
+                Err(DialError::NoIdentity { .. }) => {}
                 Err(error) => drop(reach.from_here.insert(one.minion, error.to_string())),
             }
+        }
+        let own = keyring()
+            .credentials()
+            .filter(|own| own.filesystem() == status.filesystem.0);
+        if own.is_some_and(|own| own.principal().role != Role::Admin) {
+            // Only an administrator may make a minion dial.
+            return reach;
         }
         let pairs = reached.iter().enumerate().flat_map(|(at, from)| {
             let peers = reached[at + 1..].iter().chain(&reached[..at]);

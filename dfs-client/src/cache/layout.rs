@@ -39,12 +39,21 @@ impl Part {
     }
 }
 
+/// An extent and the place that came with it. A limited client's capability covers only the extents
+/// of one reply, so a later place of the same block is no substitute.
+#[derive(Debug, Clone)]
+struct Located {
+    extent: Extent,
+    place: Arc<BlockPlace>,
+}
+
 /// The known extents of a file.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Extents {
-    by_offset: BTreeMap<u64, Extent>,
+    by_offset: BTreeMap<u64, Located>,
     /// The cached ranges (start -> end), neither overlapping nor adjacent.
     known: BTreeMap<u64, u64>,
+    /// The latest place of each block, so that equal places share their memory.
     places: HashMap<BlockId, Arc<BlockPlace>>,
     /// The offset at which the next eviction starts.
     hand: u64,
@@ -73,29 +82,37 @@ impl Extents {
             end: layout.until,
         };
         self.clear(range);
-        for extent in layout.extents {
-            if let Some(extent) = extent.clip(range) {
-                self.by_offset.insert(extent.file_offset, extent);
+        for place in layout.blocks {
+            if self.places.get(&place.block).map(Arc::as_ref) != Some(&place) {
+                self.places.insert(place.block, Arc::new(place));
             }
         }
-        for place in layout.blocks {
-            self.places.insert(place.block, Arc::new(place));
-        }
         self.mark_known(range);
+        for extent in layout.extents.iter().filter_map(|e| e.clip(range)) {
+            match self.places.get(&extent.block) {
+                Some(place) => self.insert(extent, place.clone()),
+                None => self.mark_unknown(extent.range()),
+            }
+        }
+    }
+
+    fn insert(&mut self, extent: Extent, place: Arc<BlockPlace>) {
+        self.by_offset
+            .insert(extent.file_offset, Located { extent, place });
     }
 
     /// Points a range at bytes that this client has written.
     pub(crate) fn put(&mut self, extent: Extent, place: &Arc<BlockPlace>) {
         self.clear(extent.range());
         self.mark_known(extent.range());
-        let known = self.places.entry(extent.block);
-        known.or_insert_with(|| place.clone());
         let before = self.by_offset.range_mut(..extent.file_offset).next_back();
         match before {
-            Some((_, last)) if last.continues_with(&extent) => last.len += extent.len,
-            _ => {
-                self.by_offset.insert(extent.file_offset, extent);
+            Some((_, last)) if last.extent.continues_with(&extent) => {
+                last.extent.len += extent.len;
+                // The writer's capability covers the whole block.
+                last.place = place.clone();
             }
+            _ => self.insert(extent, place.clone()),
         }
         if self.by_offset.len() > EXTENTS_MAX {
             self.evict();
@@ -116,7 +133,7 @@ impl Extents {
         let range = FileRange { start, end };
         self.clear(range);
         self.mark_unknown(range);
-        let used: HashSet<BlockId> = self.by_offset.values().map(|e| e.block).collect();
+        let used: HashSet<BlockId> = self.by_offset.values().map(|e| e.extent.block).collect();
         self.places.retain(|block, _| used.contains(block));
         range
     }
@@ -135,15 +152,10 @@ impl Extents {
         self.mark_known(range);
     }
 
-    /// Returns the cached place of a block.
-    pub(crate) fn place(&self, block: BlockId) -> Option<&Arc<BlockPlace>> {
-        self.places.get(&block)
-    }
-
-    /// Returns the cached extent that contains offset `at`.
-    pub(crate) fn at(&self, at: u64) -> Option<Extent> {
-        let (_, extent) = self.by_offset.range(..=at).next_back()?;
-        (extent.range().end > at).then_some(*extent)
+    /// Returns the cached extent that contains offset `at`, and its block's place.
+    pub(crate) fn at(&self, at: u64) -> Option<(Extent, &Arc<BlockPlace>)> {
+        let (_, Located { extent, place }) = self.by_offset.range(..=at).next_back()?;
+        (extent.range().end > at).then_some((*extent, place))
     }
 
     /// Splits `range` into parts, in order and without gaps.
@@ -167,7 +179,7 @@ impl Extents {
         };
         let rest = FileRange { start: at, end };
         let here = self.by_offset.range(..=at).next_back();
-        if let Some(extent) = here.and_then(|(_, e)| e.clip(rest)) {
+        if let Some(extent) = here.and_then(|(_, e)| e.extent.clip(rest)) {
             return Part::Stored(extent);
         }
         let next = self.by_offset.range(at..).next();
@@ -193,16 +205,16 @@ impl Extents {
         }
         let before = self.by_offset.range(..range.start).next_back();
         let first = before.map_or(range.start, |(start, _)| *start);
-        let hit: Vec<Extent> = self
+        let hit: Vec<Located> = self
             .by_offset
             .range(first..range.end)
-            .map(|(_, e)| *e)
-            .filter(|e| !e.range().overlap(range).is_empty())
+            .filter(|(_, e)| !e.extent.range().overlap(range).is_empty())
+            .map(|(_, e)| e.clone())
             .collect();
-        for extent in hit {
+        for Located { extent, place } in hit {
             self.by_offset.remove(&extent.file_offset);
             for left in extent.without(range).into_iter().flatten() {
-                self.by_offset.insert(left.file_offset, left);
+                self.insert(left, place.clone());
             }
         }
     }
@@ -252,6 +264,33 @@ mod tests {
             sealed: None,
             placement: 0,
             capability: Capability::default(),
+        }
+    }
+
+    #[test]
+    fn each_extent_retains_the_capability_of_its_reply() {
+        let mut extents = Extents::default();
+        let replies = [(0, "first"), (10, "second")];
+        for (from, capability) in replies {
+            let extent = Extent {
+                file_offset: from,
+                len: 10,
+                block: BlockId(1),
+                block_offset: 0,
+            };
+            let capability = Capability(capability.into());
+            extents.learn(Layout {
+                extents: vec![extent],
+                blocks: vec![BlockPlace {
+                    capability,
+                    ..place(1)
+                }],
+                from,
+                until: from + 10,
+            });
+        }
+        for (at, capability) in replies {
+            assert_eq!(extents.at(at).unwrap().1.capability.0, capability);
         }
     }
 

@@ -152,7 +152,7 @@ impl File {
                 Ok(parts) => return Ok((gather(parts), range.end)),
                 Err(failure) => failure,
             };
-            // Retry with a fresh layout, because blocks move and are deleted.
+            // Retry with a fresh layout, because blocks move and capabilities expire.
             let again = failed.as_ref().is_some_and(|(_, before)| before.for_good);
             if (unread.for_good && again) || Instant::now() + wait >= until {
                 let why = unread.why;
@@ -328,8 +328,7 @@ impl State {
 /// Adds a stored part, cut at the units in which blocks are fetched.
 fn push_stored(plan: &mut Plan, extents: &Extents, part: Extent) -> Result<(), Unplanned> {
     let unknown = || Unplanned::Unknown(part.file_offset);
-    let place = extents.place(part.block).ok_or_else(unknown)?;
-    let whole = extents.at(part.file_offset).ok_or_else(unknown)?;
+    let (whole, place) = extents.at(part.file_offset).ok_or_else(unknown)?;
     let around = (whole.block_offset, whole.block_end());
     let (mut at, mut offset) = (part.file_offset, part.block_offset);
     while offset < part.block_end() {

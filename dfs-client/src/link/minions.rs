@@ -20,7 +20,7 @@ use dfs_proto::{
     id::{BlockId, FilesystemId, MinionId},
     minion::{Liveness, MinionEntry},
     service::{Append, Appended, BlockBytes, MinionClient},
-    wire::{Address, Pool, PoolSettings, within},
+    wire::{Address, Keyring, Pool, PoolSettings, within},
 };
 use flows::Flows;
 pub(crate) use flows::Transfer;
@@ -66,6 +66,13 @@ pub(crate) enum Failure {
 pub(crate) struct MinionFailure {
     pub(crate) minion: MinionId,
     pub(crate) failure: Failure,
+}
+
+impl MinionFailure {
+    /// Whether the minion works, and only the capability was out of date.
+    pub(crate) fn is_unauthorized(&self) -> bool {
+        matches!(self.failure, Failure::Refused(BlockError::Unauthorized(_)))
+    }
 }
 
 #[derive(Debug)]
@@ -136,11 +143,13 @@ impl Minions {
         clock: Arc<dyn Clock>,
         filesystem: Arc<OnceLock<FilesystemId>>,
         waits: Waits,
+        keyring: Keyring,
     ) -> Minions {
         let pool = Pool::new(PoolSettings {
             bulk_links: 2,
             backoff_max: Duration::from_secs(1),
             filesystem: Arc::new(move || filesystem.get().copied()),
+            keyring,
             ..PoolSettings::default()
         });
         Minions {
@@ -344,9 +353,9 @@ impl Minions {
         let known = {
             let peers = self.peers.read();
             let peer = peers.get(&minion);
-            peer.map(|p| (p.addresses.clone(), p.health.clone()))
+            peer.map(|p| (p.entry.identity, p.addresses.clone(), p.health.clone()))
         };
-        let Some((addresses, health)) = known else {
+        let Some((identity, addresses, health)) = known else {
             return Err(fail(Failure::Unreachable(
                 "it is not in the roster".to_owned(),
             )));
@@ -358,8 +367,8 @@ impl Minions {
         };
         let _row = self.waits.write(Wait::Minion { minion, what });
         let dialed = match bulk {
-            Some(key) => self.pool.bulk_of(minion, &addresses, key).await,
-            None => self.pool.control_of(minion, &addresses).await,
+            Some(key) => self.pool.bulk_of((minion, identity), &addresses, key).await,
+            None => self.pool.control_of((minion, identity), &addresses).await,
         };
         let client = match dialed {
             Ok(client) => client,

@@ -193,7 +193,7 @@ impl Fetcher {
         let damaged = match failure {
             Failure::Damaged(_) | Failure::Refused(BlockError::Damaged { .. }) => true,
             Failure::Refused(BlockError::NotHere(_) | BlockError::Short { .. }) => false,
-            // The master detects dead minions itself, and `Gone` is normal.
+            // The master detects dead minions itself, and `Gone` and `Unauthorized` are normal.
             _ => return,
         };
         tracing::warn!(%block, %minion, "a replica cannot be read: {failure}");
@@ -230,6 +230,7 @@ fn unread(place: &BlockPlace, failures: &[MinionFailure]) -> Unread {
                 | BlockError::Short { .. }
                 | BlockError::Damaged { .. }
                 | BlockError::Gone(_)
+                | BlockError::Denied(_)
         ),
         Failure::Unreachable(_) | Failure::TimedOut(_) | Failure::TooLarge(_) | Failure::Lags => {
             false
@@ -260,7 +261,13 @@ mod tests {
     async fn read_ahead_over_the_limit_leaves_no_entry() {
         let clock = Arc::new(ManualClock::new());
         let waits = Board::new(clock.clone());
-        let minions = Minions::new(&Settings::default(), clock, Arc::default(), waits);
+        let minions = Minions::new(
+            &Settings::default(),
+            clock,
+            Arc::default(),
+            waits,
+            Default::default(),
+        );
         let (bad, _reports) = mpsc::channel(1);
         let fetcher = Arc::new(Fetcher::new(
             Arc::new(minions),

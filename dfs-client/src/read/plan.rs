@@ -3,7 +3,7 @@
 //! Later layers are painted over earlier ones.
 
 use bytes::{Bytes, BytesMut};
-use dfs_proto::{block::BlockPlace, extent::FileRange, id::BlockId};
+use dfs_proto::{block::BlockPlace, extent::FileRange};
 use std::sync::Arc;
 
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
@@ -35,8 +35,8 @@ pub(crate) struct Span {
     pub(crate) source: Source,
 }
 
-/// A span's block, `around` and `along`.
-type Together<'a> = (BlockId, &'a mut (u32, u32), &'a mut (u32, u32));
+/// A span's place, `around` and `along`.
+type Together<'a> = (&'a BlockPlace, &'a mut (u32, u32), &'a mut (u32, u32));
 
 /// The spans of a range, in order, without gap or overlap.
 #[derive(Debug, Default)]
@@ -53,7 +53,7 @@ impl Plan {
     }
 
     /// Coalesces the fetches of spans that are adjacent in their block and within one `unit`,
-    /// regardless of file order.
+    /// regardless of file order. One fetch presents one capability, so the spans must share it.
     pub(crate) fn join(&mut self, unit: u32) {
         let mut stored: Vec<Together<'_>> = Vec::new();
         for span in &mut self.spans {
@@ -64,13 +64,14 @@ impl Plan {
                 ..
             } = &mut span.source
             {
-                stored.push((place.block, around, along));
+                stored.push((&**place, around, along));
             }
         }
-        stored.sort_by_key(|(block, around, along)| (*block, **around, **along));
-        for side_by_side in
-            stored.chunk_by_mut(|(one, a, _), (other, b, _)| one == other && b.0 <= a.1)
-        {
+        stored.sort_by_key(|(place, around, along)| (place.block, **around, **along));
+        let adjacent = |(one, a, _): &Together<'_>, (other, b, _): &Together<'_>| {
+            one.block == other.block && b.0 <= a.1 && one.capability == other.capability
+        };
+        for side_by_side in stored.chunk_by_mut(adjacent) {
             let start = side_by_side.iter().map(|(_, around, _)| around.0).min();
             let end = side_by_side.iter().map(|(_, around, _)| around.1).max();
             let whole = start.zip(end).unwrap_or_default();
@@ -172,7 +173,7 @@ pub(crate) fn zeros(len: u64) -> Bytes {
 #[expect(clippy::cast_possible_truncation, reason = "small numbers of a test")]
 mod tests {
     use super::*;
-    use dfs_proto::block::Capability;
+    use dfs_proto::{block::Capability, id::BlockId};
     use proptest::prelude::*;
 
     /// Extents of one block in any order of the file, as a plan.

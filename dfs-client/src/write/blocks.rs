@@ -196,6 +196,8 @@ impl Blocks {
             }) = failure
             {
                 avoid.push(minion);
+            } else if failure.as_ref().is_some_and(MinionFailure::is_unauthorized) {
+                tracing::debug!(block = %block.id(), "capability expired; moving on to a new block");
             } else if let Some(failure) = &failure {
                 tracing::warn!(block = %block.id(), "moving on to another block: {failure}");
                 avoid.extend(culprit(failure).or(match failure.failure {

@@ -5,7 +5,7 @@ use crate::{error::Error, link::Session};
 use dfs_proto::{
     change::Change,
     error::FsError,
-    id::{BlockId, SessionId},
+    id::{BlockId, InodeId, SessionId},
     service::MasterClient,
 };
 use futures::future::{join_all, try_join_all};
@@ -89,7 +89,8 @@ impl Blocks {
                 self.minions.judge_syncs(&block.place, block.least());
                 return Ok(());
             }
-            // New writes move to live minions; existing data stays on its replicas.
+            // New writes move to live minions; existing data stays on its replicas. The seal also
+            // syncs the replicas, which ends the wait if the capability has expired.
             block.close();
             self.seal_if_closed(block);
             let enough = block.enough();
@@ -118,7 +119,21 @@ impl Blocks {
         };
         let unsynced = |client: MasterClient, context, session: SessionId| {
             let pending = vec![(block.id(), end)];
-            async move { client.unsynced(context, session, inode, pending).await }
+            async move {
+                match client
+                    .unsynced(context, session, inode, pending.clone())
+                    .await
+                {
+                    // The inode only selects the policy, and a limited client cannot name a removed
+                    // one.
+                    Ok(Err(FsError::Stale(_))) => {
+                        client
+                            .unsynced(context, session, InodeId::ROOT, pending)
+                            .await
+                    }
+                    answer => answer,
+                }
+            }
         };
         let asked = self.master.ask("the list of unsynced blocks", unsynced);
         let kept = match timeout(SYNC_MAX, asked).await {

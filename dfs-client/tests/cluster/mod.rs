@@ -14,7 +14,7 @@ use dfs_proto::{
     name::Name,
     service::{Master, Minion},
     session::Recall,
-    wire::{Accepted, Address, Identity, Listener, answer, channel, serve},
+    wire::{Accepted, Address, Listener, Welcome, answer, channel, serve},
 };
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use parking_lot::Mutex;
@@ -53,6 +53,7 @@ impl Cluster {
         let name = format!("{}-{number}", std::process::id());
         let ids = [1, 2, 3].map(MinionId);
         let entry = |minion: MinionId| MinionEntry {
+            identity: None,
             minion,
             addresses: vec![format!("memory:{name}-minion{minion}")],
             host: format!("host{minion}"),
@@ -80,7 +81,7 @@ impl Cluster {
         let life = CancellationToken::new();
         let address = Address::Memory(format!("{}-minion{id}", self.name));
         let listener = Listener::bind(&address).await.unwrap();
-        let identity = Identity {
+        let identity = Welcome {
             filesystem: Some(world::FILESYSTEM),
             minion: Some(id),
             build: String::new(),
@@ -100,7 +101,7 @@ impl Cluster {
         self.master_life = CancellationToken::new();
         let address = Address::Memory(format!("{}-master", self.name));
         let listener = Listener::bind(&address).await.unwrap();
-        let identity = Identity {
+        let identity = Welcome {
             filesystem: Some(world::FILESYSTEM),
             minion: None,
             build: String::new(),

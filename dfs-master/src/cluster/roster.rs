@@ -228,9 +228,13 @@ impl Roster {
     }
 
     /// Returns the entries that are sent to clients.
-    pub fn entries(&self) -> Vec<MinionEntry> {
+    pub fn entries(
+        &self,
+        owner: impl Fn(MinionId) -> Option<dfs_trust::IdentityId>,
+    ) -> Vec<MinionEntry> {
         let entry = |(minion, member): (MinionId, &Member)| MinionEntry {
             minion,
+            identity: owner(minion),
             addresses: member.registration.addresses.clone(),
             host: member.registration.host.clone(),
             liveness: member.liveness,

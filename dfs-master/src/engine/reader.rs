@@ -4,8 +4,8 @@
 //! are short and long results are paged.
 
 pub use crate::tables::rows::{
-    BlockRow, BlockState, MinionRow, QuotaRow, RecoveredRow as Recovered, ReplicaHealth,
-    ReservedInodesRow, SessionRow, TotalsRow as Totals, Wants,
+    BlockRow, BlockState, KeyNumberRow, MinionRow, QuotaRow, RecoveredRow as Recovered,
+    ReplicaHealth, ReservedInodesRow, SessionRow, TotalsRow as Totals, Wants,
 };
 pub use crate::{
     blocks::{
@@ -151,6 +151,12 @@ impl Reader {
     /// When the log was recovered from a copy, if it ever was.
     pub fn recovered(&self) -> Result<Option<Recovered>, FsError> {
         Ok(self.tables.view().row::<Recovered>(())?)
+    }
+
+    /// The number of the current block keys.
+    pub fn key_number(&self) -> Result<u64, FsError> {
+        let row = self.tables.view().row::<KeyNumberRow>(())?;
+        Ok(row.unwrap_or_default().number)
     }
 
     /// The end of all reservations of inode ids; unknown after a recovery, which may lose some.

@@ -14,11 +14,11 @@ use crate::{
         key::{Counter, Key},
         row::{self, Row},
         rows::{
-            AmpleRow, BlockRow, DirentRow, EpochsRow, ExtentRow, FilesystemRow, FragmentedRow,
-            HolesRow, InlineRow, InodeRow, ListingRow, LockRow, LockedRow, MinionRow, NumbersRow,
-            OpenRow, PolicyRow, PositionRow, ProgressRow, QuotaRow, RecoveredRow, ReplyRow,
-            ReservedInodesRow, SessionRow, TotalsRow, TrimRow, UncountedRow, UnusedRow, UseRow,
-            WritingRow, XattrRow,
+            AmpleRow, AuditRow, BlockRow, DirentRow, EpochsRow, ExtentRow, FilesystemRow,
+            FragmentedRow, HolesRow, IdentityRow, InlineRow, InodeRow, KeyNumberRow, ListingRow,
+            LockRow, LockedRow, MinionRow, NumbersRow, OpenRow, PolicyRow, PositionRow,
+            ProgressRow, QuotaRow, RecoveredRow, ReplyRow, ReservedInodesRow, SecurityRow,
+            SessionRow, TotalsRow, TrimRow, UncountedRow, UnusedRow, UseRow, WritingRow, XattrRow,
         },
     },
 };
@@ -62,12 +62,16 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Uncounted(_) => row::<UncountedRow>(key, value),
         Key::Policy(_) => row::<PolicyRow>(key, value),
         Key::Ample(_) => row::<AmpleRow>(key, value),
+        Key::Identity(_) => row::<IdentityRow>(key, value),
+        Key::Audit(_) => row::<AuditRow>(key, value),
+        Key::Counter(Counter::Security) => row::<SecurityRow>(key, value),
         Key::Counter(Counter::Filesystem) => row::<FilesystemRow>(key, value),
         Key::Counter(Counter::Numbers) => row::<NumbersRow>(key, value),
         Key::Counter(Counter::Epochs) => row::<EpochsRow>(key, value),
         Key::Counter(Counter::Totals) => row::<TotalsRow>(key, value),
         Key::Counter(Counter::Position) => row::<PositionRow>(key, value),
         Key::Counter(Counter::Recovered) => row::<RecoveredRow>(key, value),
+        Key::Counter(Counter::KeyNumber) => row::<KeyNumberRow>(key, value),
         Key::Counter(Counter::ReservedInodes) => row::<ReservedInodesRow>(key, value),
     }
 }

@@ -103,8 +103,10 @@ impl Master for MasterService {
             })
             .await?;
         leader.sessions.table.lock().open(session, leader.now());
-        let roster = leader.roster.lock().entries();
+        let roster = leader.roster_entries();
         Ok(SessionGrant {
+            read_only: false,
+            squash: false,
             session,
             filesystem: leader.host.filesystem,
             term_ms: millis(TERM),

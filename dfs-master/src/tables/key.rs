@@ -9,6 +9,7 @@ pub mod all;
 
 use crate::tables::damage::Damage;
 use dfs_proto::id::{BlockId, InodeId, MinionId, SessionId};
+use dfs_trust::IdentityId;
 use std::ops::{Bound, Deref};
 
 /// The longest key: a directory entry or attribute with a name of 255 bytes.
@@ -128,6 +129,10 @@ pub enum Key<'a> {
     Policy(InodeId),
     /// `J block`: a block that may have more replicas than its files require.
     Ample(BlockId),
+    /// `V identity`: an identity.
+    Identity(IdentityId),
+    /// `A number`: an entry of the audit log.
+    Audit(u64),
     /// `C counter`: a singleton row.
     Counter(Counter),
 }
@@ -149,6 +154,10 @@ pub enum Counter {
     Recovered,
     /// `C i`: the end of the reserved 32-bit inode ids.
     ReservedInodes,
+    /// `C s`: the file system is secured.
+    Security,
+    /// The number of the current block keys.
+    KeyNumber,
 }
 
 /// The bytes of a key, without an allocation.
@@ -310,6 +319,8 @@ impl Key<'_> {
             Key::Uncounted(inode) => of(b'Z').u64(inode.0),
             Key::Policy(directory) => of(b'P').u64(directory.0),
             Key::Ample(block) => of(b'J').u64(block.0),
+            Key::Identity(identity) => of(b'V').u64(identity.0),
+            Key::Audit(number) => of(b'A').u64(number),
             Key::Counter(counter) => of(b'C').then(&[match counter {
                 Counter::Filesystem => b'f',
                 Counter::Numbers => b'n',
@@ -318,6 +329,8 @@ impl Key<'_> {
                 Counter::Position => b'p',
                 Counter::Recovered => b'r',
                 Counter::ReservedInodes => b'i',
+                Counter::Security => b's',
+                Counter::KeyNumber => b'k',
             }]),
         }
     }
@@ -377,6 +390,8 @@ impl Key<'_> {
             b'Z' => parts.u64().map(|inode| Key::Uncounted(InodeId(inode))),
             b'P' => parts.u64().map(|inode| Key::Policy(InodeId(inode))),
             b'J' => parts.u64().map(|block| Key::Ample(BlockId(block))),
+            b'V' => parts.u64().map(|id| Key::Identity(IdentityId(id))),
+            b'A' => parts.u64().map(Key::Audit),
             b'C' => parts.counter(),
             _ => None,
         };
@@ -451,6 +466,8 @@ impl<'a> Parts<'a> {
             b'p' => Counter::Position,
             b'r' => Counter::Recovered,
             b'i' => Counter::ReservedInodes,
+            b's' => Counter::Security,
+            b'k' => Counter::KeyNumber,
             _ => return None,
         }))
     }

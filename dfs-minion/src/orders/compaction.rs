@@ -11,7 +11,7 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use dfs_proto::{
-    block::Piece,
+    block::{Capability, Piece},
     checksum::Crc32c,
     error::BlockError,
     extent::PIECE_BYTES_MAX,
@@ -41,6 +41,8 @@ pub(crate) struct Target<'a> {
     pub(crate) session: SessionId,
     /// The other minions that receive a replica.
     pub(crate) chain: &'a [(MinionId, Vec<String>)],
+    /// The authorization to write to them.
+    pub(crate) capability: &'a Capability,
 }
 
 /// Copies `sources` into the target. The seal that follows syncs it on every minion.
@@ -121,7 +123,7 @@ impl Batch {
             return Ok(());
         }
         let append = Append {
-            capability: Default::default(),
+            capability: target.capability.clone(),
             session: target.session,
             block: target.block,
             pieces,

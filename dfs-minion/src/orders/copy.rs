@@ -7,7 +7,7 @@
 //! after it has been read back from the disk.
 
 use crate::{
-    append::Appender,
+    append::{Appender, expected},
     pace::{Pace, Urgency},
     store::{Block, Store},
 };
@@ -19,7 +19,7 @@ use dfs_proto::{
     extent::PIECE_BYTES_MAX,
     id::{BlockId, InodeId, MinionId, SessionId},
     service::{BlockBytes, GivenUp, MinionClient},
-    wire::{Address, within},
+    wire::{Address, ExpectedMinion, within},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -67,6 +67,8 @@ pub(crate) struct Target {
     pub(crate) session: SessionId,
     /// Payload bytes.
     pub(crate) length: u32,
+    /// The authorization to read from the sources.
+    pub(crate) capability: Capability,
     /// The copy's priority relative to client I/O.
     pub(crate) urgency: Urgency,
 }
@@ -75,7 +77,8 @@ pub(crate) struct Target {
 struct Sources<'a> {
     appender: &'a Appender,
     block: BlockId,
-    minions: Vec<(MinionId, Vec<Address>)>,
+    capability: &'a Capability,
+    minions: Vec<(ExpectedMinion, Vec<Address>)>,
     /// The sources that have failed a request.
     failed: Vec<MinionId>,
 }
@@ -88,11 +91,12 @@ pub(crate) async fn copy(
     target: &Target,
     sources: &[(MinionId, Vec<String>)],
 ) -> Result<ReplicaState, CopyError> {
-    let addresses = |of: &Vec<String>| of.iter().filter_map(|text| text.parse().ok()).collect();
-    let minions = sources.iter().map(|(minion, of)| (*minion, addresses(of)));
+    let addresses = |of: &[String]| of.iter().filter_map(|text| text.parse().ok()).collect();
+    let minions = expected(&target.capability, sources).map(|(minion, of)| (minion, addresses(of)));
     let mut sources = Sources {
         appender,
         block: target.block,
+        capability: &target.capability,
         minions: minions.collect(),
         failed: Vec::new(),
     };
@@ -229,9 +233,9 @@ fn check(answer: BlockBytes, at: u32, length: u32) -> Result<(Vec<Piece>, Bytes)
 
 impl Sources<'_> {
     async fn given_up(&mut self) -> Result<GivenUp, CopyError> {
-        let block = self.block;
+        let (block, capability) = (self.block, self.capability);
         let ask = |client: MinionClient| async move {
-            let asked = client.given_up(within(ANSWER_MAX), Capability::default(), block);
+            let asked = client.given_up(within(ANSWER_MAX), capability.clone(), block);
             let answer = asked.await.map_err(|error| error.to_string())?;
             answer.map_err(|error| error.to_string())
         };
@@ -246,9 +250,9 @@ impl Sources<'_> {
         end: u32,
         length: u32,
     ) -> Result<Option<(Vec<Piece>, Bytes)>, CopyError> {
-        let block = self.block;
+        let (block, capability) = (self.block, self.capability);
         let ask = |client: MinionClient| async move {
-            let asked = client.read(within(ANSWER_MAX), Capability::default(), block, at, end);
+            let asked = client.read(within(ANSWER_MAX), capability.clone(), block, at, end);
             match asked.await.map_err(|error| error.to_string())? {
                 Ok(answer) => check(answer, at, length).map(Some),
                 Err(BlockError::Gone(_)) => Ok(None),
@@ -285,15 +289,15 @@ impl Sources<'_> {
                 Ok(answer) => {
                     let next = self.minions.get(1);
                     if since.elapsed() > SLOW
-                        && next.is_some_and(|(next, _)| !self.failed.contains(next))
+                        && next.is_some_and(|(next, _)| !self.failed.contains(&next.minion))
                     {
                         self.minions.rotate_left(1);
                     }
                     return Ok(answer);
                 }
                 Err(why) => {
-                    errors.push(format!("minion {minion}: {why}"));
-                    self.failed.push(*minion);
+                    errors.push(format!("minion {}: {why}", minion.minion));
+                    self.failed.push(minion.minion);
                 }
             }
             self.minions.rotate_left(1);

@@ -11,8 +11,8 @@ use dfs_proto::{
     payload::Payload,
     service::{Append, Appended, Control, MinionClient},
     wire::{
-        Accepted, Address, Client, Greeting, Identity, Listener, ServiceKind, answer, channel,
-        dial, serve, within,
+        Accepted, Address, Client, Greeting, Listener, ServiceKind, Welcome, answer, channel, dial,
+        serve, within,
     },
 };
 use parking_lot::Mutex;
@@ -64,6 +64,7 @@ impl Control for Master {
             minion,
             heartbeat_interval_ms: 20,
             incarnation: 1,
+            access: None,
         })
     }
 
@@ -87,6 +88,7 @@ impl Control for Master {
             orders: orders.map(|(_, order)| order.clone()).collect(),
             fenced: known.fenced.clone(),
             report: known.want_report,
+            access: None,
         })
     }
 
@@ -108,7 +110,7 @@ impl Master {
         let at: Address = address.parse().expect("an address");
         let listener = Listener::bind(&at).await.expect("free");
         let bound = listener.address().to_string();
-        let identity = || Identity {
+        let identity = || Welcome {
             filesystem: Some(FILESYSTEM),
             minion: None,
             build: "test".to_owned(),
@@ -154,6 +156,7 @@ impl Master {
             number,
             block,
             task,
+            capability: Default::default(),
         };
         self.known.lock().orders.push((minion, order));
         let ended = |known: &Known| known.finished.iter().any(|f| f.number == number);

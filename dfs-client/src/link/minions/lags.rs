@@ -55,13 +55,21 @@ impl Minions {
 
     /// Returns a minion's ping latency: [`PING_MAX`] on timeout, `None` if it is unreachable.
     async fn ping(&self, minion: MinionId) -> (MinionId, Option<Duration>) {
-        let (addresses, health) = match self.peers.read().get(&minion) {
-            Some(peer) => (peer.addresses.clone(), peer.health.clone()),
+        let (identity, addresses, health) = match self.peers.read().get(&minion) {
+            Some(peer) => (
+                peer.entry.identity,
+                peer.addresses.clone(),
+                peer.health.clone(),
+            ),
             None => return (minion, None),
         };
         let began = self.clock.monotonic();
         let answer = async {
-            let client = self.pool.control_of(minion, &addresses).await.ok()?;
+            let client = self
+                .pool
+                .control_of((minion, identity), &addresses)
+                .await
+                .ok()?;
             client.whoami(within(PING_MAX * 2)).await.ok()
         };
         let answer = tokio::time::timeout(PING_MAX, answer).await;

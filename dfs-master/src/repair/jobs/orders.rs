@@ -61,6 +61,7 @@ impl OrderQueue {
             number: self.number,
             block,
             task,
+            capability: Default::default(),
         };
         waiting.insert(block, order);
         true

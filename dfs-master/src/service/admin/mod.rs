@@ -2,8 +2,8 @@
 
 mod check;
 mod health;
-mod minions;
-mod paths;
+pub(super) mod minions;
+pub(super) mod paths;
 mod policy;
 mod quota;
 
@@ -11,7 +11,7 @@ use crate::{engine::leader::Leader, repair::Replicated, service::standby};
 use bytes::Bytes;
 use dfs_proto::{
     attr::Attr,
-    block::{Copies, ReplicaState},
+    block::{Capability, Copies, ReplicaState},
     error::FsError,
     id::{BlockId, InodeId, MinionId, SessionId},
     log::{BackupPart, StreamSpot},
@@ -156,7 +156,7 @@ impl Admin for AdminService {
                 .checkpoint_failure()
                 .map(|why| why.to_string()),
         };
-        let alarms = alarms(&health);
+        let alarms = [leader.trust.alarms(now), alarms(&health)].concat();
         drop(reserve);
         Ok(Status {
             filesystem: leader.host.filesystem,
@@ -175,6 +175,7 @@ impl Admin for AdminService {
             alarms,
             minions,
             standby_copies,
+            security: leader.trust.security(),
         })
     }
 
@@ -323,6 +324,14 @@ impl Admin for AdminService {
         held: Vec<ReplicaState>,
     ) -> Result<(), FsError> {
         check::compare(&self.leader, minion, held).await
+    }
+
+    async fn inspect(self, _: Context, minion: MinionId) -> Result<Capability, FsError> {
+        // Like all capabilities, this one is signed as the reply leaves.
+        let known = self.leader.roster.lock().get(minion).is_some();
+        known
+            .then(Capability::default)
+            .ok_or(FsError::UnknownMinion(minion))
     }
 
     async fn check_tables(

@@ -84,6 +84,13 @@ pub struct RecoveredRow {
     pub epoch: u64,
 }
 
+/// The number from which the current block keys derive. It is no secret.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct KeyNumberRow {
+    /// The rotations so far.
+    pub number: u64,
+}
+
 macro_rules! counter {
     ($row:ident, $counter:ident, $what:literal) => {
         impl Row for $row {
@@ -103,6 +110,7 @@ counter!(EpochsRow, Epochs, "epochs");
 counter!(TotalsRow, Totals, "totals");
 counter!(PositionRow, Position, "position");
 counter!(RecoveredRow, Recovered, "recovery");
+counter!(KeyNumberRow, KeyNumber, "key number");
 counter!(ReservedInodesRow, ReservedInodes, "reserved inodes");
 
 #[cfg(test)]
@@ -143,6 +151,7 @@ mod tests {
             epoch: 300,
         };
         golden::check((), &row, "4372", "010000ac02");
+        golden::check((), &KeyNumberRow { number: 300 }, "436b", "01ac02");
         golden::check((), &ReservedInodesRow { until: 300 }, "4369", "01ac02");
     }
 }

@@ -11,6 +11,7 @@ mod minion;
 mod quota;
 mod reply;
 mod session;
+mod trust;
 mod xattr;
 
 pub use block::{
@@ -18,7 +19,8 @@ pub use block::{
     WritingRow,
 };
 pub use counter::{
-    EpochsRow, FilesystemRow, NumbersRow, PositionRow, RecoveredRow, ReservedInodesRow, TotalsRow,
+    EpochsRow, FilesystemRow, KeyNumberRow, NumbersRow, PositionRow, RecoveredRow,
+    ReservedInodesRow, TotalsRow,
 };
 pub use dirent::{DirentRow, ListingRow};
 pub use extent::{ExtentId, ExtentRow, TrimRow, UseId, UseRow};
@@ -29,6 +31,7 @@ pub use minion::MinionRow;
 pub use quota::{Counted, PolicyRow, QuotaRow, UncountedRow};
 pub use reply::{ProgressRow, Remembered, ReplyRow};
 pub use session::{OpenRow, SessionRow};
+pub use trust::{AuditRow, IdentityRow, SecurityRow};
 pub use xattr::XattrRow;
 
 /// Golden tests, which pin each row version's on-disk bytes.

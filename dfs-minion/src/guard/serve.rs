@@ -1,0 +1,143 @@
+//! Checks each request's role and capability before the service sees it (T4).
+
+use super::{gate::Gate, table, trim::trim};
+use dfs_proto::{
+    block::Capability,
+    error::BlockError,
+    id::BlockId,
+    service::{Append, MinionRequest as Call, MinionResponse as Reply},
+    wire::{Address, Caller, Keyring},
+};
+use dfs_trust::{
+    IdentityId,
+    Right::{self, Inspect, Read, Write},
+};
+use std::{ops::Range, sync::Arc};
+use tarpc::{RequestName, ServerError, context::Context, server::Serve};
+
+/// The service of one link, behind the checks.
+#[derive(Clone)]
+pub(crate) struct Guarded<S> {
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) keyring: Keyring,
+    pub(crate) caller: Caller,
+    pub(crate) service: S,
+}
+
+/// The block range that a reply must stay within, if the caller is limited.
+type Limit = Option<Range<u32>>;
+
+impl<S: Serve<Req = Call, Resp = Reply>> Serve for Guarded<S> {
+    type Req = Call;
+    type Resp = Reply;
+
+    async fn serve(self, context: Context, mut call: Call) -> Result<Reply, ServerError> {
+        let limit = match self.admit(&mut call) {
+            Ok(limit) => limit,
+            Err(error) => return Ok(table::rejection(&call, error)),
+        };
+        let mut reply = self.service.serve(context, call).await?;
+        if let (Some(limit), Reply::Read(Ok(bytes))) = (limit, &mut reply) {
+            trim(bytes, limit);
+        }
+        Ok(reply)
+    }
+}
+
+impl<S> Guarded<S> {
+    fn admit(&self, call: &mut Call) -> Result<Limit, BlockError> {
+        let principal = match self.caller {
+            Caller::Certified { principal, .. } => principal,
+            Caller::Local { .. } => return Ok(None),
+            Caller::Open if self.keyring.allows_plain() => return Ok(None),
+            Caller::Open | Caller::Anonymous => {
+                return Err(BlockError::Denied("the caller has no identity".to_owned()));
+            }
+        };
+        self.gate.admit(&self.caller).map_err(BlockError::Denied)?;
+        if !table::roles(call).contains(&principal.role) {
+            let why = format!("{principal} may not call {}", call.name());
+            return Err(BlockError::Denied(why));
+        }
+        if self.keyring.allows_plain() {
+            // Until all machines have joined, chains carry appends of mounts without an identity.
+            return Ok(None);
+        }
+        self.authorize(principal.id, call)
+    }
+
+    fn authorize(&self, caller: IdentityId, call: &mut Call) -> Result<Limit, BlockError> {
+        let holds = |capability: &Capability, block: BlockId, rights: &[Right]| {
+            let verified = self.gate.verify(capability, block)?;
+            let terms = verified.terms();
+            let fits = terms.identity == caller && rights.contains(&terms.right);
+            fits.then_some(verified)
+                .ok_or(BlockError::Unauthorized(block))
+        };
+        match call {
+            Call::Append { append } => self.authorize_append(caller, append)?,
+            Call::Sync {
+                capability, block, ..
+            } => drop(holds(capability, *block, &[Write])?),
+            Call::Read {
+                capability,
+                block,
+                start,
+                end,
+            } => {
+                // A writer may read its block, which contains only its own bytes.
+                let verified = holds(capability, *block, &[Read, Write])?;
+                if let Some(ranges) = &verified.terms().ranges {
+                    let around = ranges
+                        .iter()
+                        .find(|range| range.start <= *start && *end <= range.end);
+                    return around
+                        .cloned()
+                        .map(Some)
+                        .ok_or(BlockError::Unauthorized(*block));
+                }
+            }
+            Call::GivenUp { capability, block } => drop(holds(capability, *block, &[Read])?),
+            Call::Measure { capability, .. }
+            | Call::Look { capability, .. }
+            | Call::Held { capability, .. } => {
+                holds(capability, Capability::ALL_BLOCKS, &[Inspect])?;
+            }
+            Call::Probe { addresses, .. } => retain_tcp(addresses),
+            Call::Whoami { .. } | Call::Standby { .. } | Call::ReadStandby { .. } => {}
+        }
+        Ok(None)
+    }
+
+    /// Accepts an append from the capability's holder, or from a minion earlier in its chain.
+    fn authorize_append(&self, caller: IdentityId, append: &mut Append) -> Result<(), BlockError> {
+        let verified = self.gate.verify(&append.capability, append.block)?;
+        let (terms, chain) = (verified.terms(), verified.replicas());
+        let own = self.keyring.principal().map(|principal| principal.id);
+        // The minions of one machine may share an identity, which then appears more than once.
+        let is_own = |minion: &IdentityId| Some(*minion) == own;
+        let positions = chain
+            .iter()
+            .position(is_own)
+            .zip(chain.iter().rposition(is_own));
+        let (first, last) = positions.ok_or(BlockError::Unauthorized(append.block))?;
+        let (upstream, downstream) = (&chain[..last], &chain[first + 1..]);
+        let mut parties = downstream.iter().chain([&terms.identity]);
+        let fits = terms.right == Write
+            && terms.session == append.session.0
+            && (terms.identity == caller || upstream.contains(&caller))
+            && append.chain.len() <= downstream.len()
+            && !parties.any(|identity| self.gate.is_revoked(*identity));
+        for (_, addresses) in &mut append.chain {
+            retain_tcp(addresses);
+        }
+        fits.then_some(())
+            .ok_or(BlockError::Unauthorized(append.block))
+    }
+}
+
+/// Removes socket addresses. A daemon trusts every caller on its socket, so a remote caller must not
+/// direct this minion there.
+fn retain_tcp(addresses: &mut Vec<String>) {
+    addresses.retain(|text| matches!(text.parse(), Ok(Address::Tcp(_))));
+}

@@ -1,0 +1,36 @@
+//! The roles that may make each call (T2). A new call does not compile without an entry.
+
+use dfs_proto::{
+    error::BlockError,
+    service::{MinionRequest as Call, MinionResponse as Reply},
+};
+use dfs_trust::Role::{self, Admin, Client, Master, Minion};
+
+/// Returns the roles that may make a call. Most calls need a capability too.
+pub(super) fn roles(call: &Call) -> &'static [Role] {
+    match call {
+        Call::Append { .. } | Call::Sync { .. } | Call::Read { .. } => &[Client, Minion],
+        Call::GivenUp { .. } => &[Minion],
+        Call::Measure { .. } | Call::Look { .. } | Call::Held { .. } => &[Master, Admin],
+        Call::Standby { .. } | Call::ReadStandby { .. } => &[Master],
+        Call::Probe { .. } => &[Admin],
+        Call::Whoami { .. } => &[Client, Minion, Master, Admin],
+    }
+}
+
+/// Returns the reply that rejects a call.
+pub(super) fn rejection(call: &Call, error: BlockError) -> Reply {
+    match call {
+        Call::Append { .. } => Reply::Append(Err(error)),
+        Call::Sync { .. } => Reply::Sync(Err(error)),
+        Call::Read { .. } => Reply::Read(Err(error)),
+        Call::GivenUp { .. } => Reply::GivenUp(Err(error)),
+        Call::Measure { .. } => Reply::Measure(Err(error)),
+        Call::Look { .. } => Reply::Look(Err(error)),
+        Call::Held { .. } => Reply::Held(Err(error)),
+        Call::Standby { .. } => Reply::Standby(Err(error)),
+        Call::ReadStandby { .. } => Reply::ReadStandby(Err(error)),
+        Call::Probe { .. } => Reply::Probe(Err(error.to_string())),
+        Call::Whoami { .. } => Reply::Whoami(None),
+    }
+}
