@@ -1,5 +1,6 @@
 //! Errors of the `dfs` command, with their messages, remedies and exit codes.
 
+use crate::obstacle::Obstacle;
 use dfs_proto::{error::FsError, id::MinionId};
 use std::{io, path::PathBuf, time::Duration};
 
@@ -20,6 +21,38 @@ pub(crate) enum Failure {
     /// The command names no master, and discovery found more than one.
     #[error("this machine uses several masters; choose one:\n  {}", .0.join("\n  "))]
     SeveralClusters(Vec<String>),
+    /// The identity is missing, unusable or rejected.
+    #[error("{0}")]
+    Untrusted(String),
+    /// The token is malformed.
+    #[error(transparent)]
+    Token(#[from] dfs_trust::BadToken),
+    /// No address of the token answered.
+    #[error(
+        "no master answers: {0}\nthe token is unused; check the firewall, or get a token with \
+         another address: dfs invite --advertise HOST"
+    )]
+    TokenUnreachable(String),
+    /// A join failed before the master's decision arrived, or with an unusable answer.
+    #[error("cannot join: {0}")]
+    NotJoined(String),
+    /// A key or certificate cannot be read or written.
+    #[error(transparent)]
+    Keys(#[from] dfs_trust::FileError),
+    /// A daemon's settings file is invalid.
+    #[error(transparent)]
+    Settings(#[from] dfs_host::settings::SettingsError),
+    /// The operator must act first.
+    #[error(transparent)]
+    Obstacle(#[from] Obstacle),
+    /// A daemon did not start or stop.
+    #[error("cannot {doing}: {why}")]
+    Daemon {
+        /// The attempted action.
+        doing: String,
+        /// The reason, and the place of the log.
+        why: String,
+    },
     /// An invalid address.
     #[error("{0}")]
     Address(#[from] dfs_proto::wire::NotAnAddress),
@@ -146,8 +179,10 @@ impl Failure {
     pub(crate) fn code(&self) -> u8 {
         match self {
             Failure::OutputClosed => 0,
-            Failure::Address(_) | Failure::NotAbsolute(_) => 2,
-            Failure::Unreachable { .. } | Failure::SeveralClusters(_) => 3,
+            Failure::Address(_) | Failure::Token(_) | Failure::NotAbsolute(_) => 2,
+            Failure::Unreachable { .. }
+            | Failure::TokenUnreachable(_)
+            | Failure::SeveralClusters(_) => 3,
             Failure::NeedsAttention => 4,
             Failure::Found { code, .. } => *code,
             Failure::Unchecked(why) => match why.code() {
@@ -156,6 +191,12 @@ impl Failure {
                 _ => 8,
             },
             Failure::Refused { .. }
+            | Failure::Untrusted(_)
+            | Failure::NotJoined(_)
+            | Failure::Keys(_)
+            | Failure::Settings(_)
+            | Failure::Obstacle(_)
+            | Failure::Daemon { .. }
             | Failure::NotDrained(_)
             | Failure::NotMounted(_)
             | Failure::LeadsOut { .. }

@@ -6,13 +6,18 @@ mod backup;
 mod check;
 mod failure;
 mod files;
+mod keyring;
 mod launch;
 mod local;
 mod minion;
 mod mounts;
+mod network;
+mod obstacle;
 mod place;
+mod setup;
 mod status;
 mod text;
+mod trust;
 mod why;
 
 use args::{Command, Line};
@@ -28,7 +33,7 @@ fn main() -> ExitCode {
     version::set(version::describe!());
     limits::no_core_dumps();
     let line = Line::parse();
-    match run(&line.command) {
+    match run(&line) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if failure.code() != 0 {
@@ -39,12 +44,21 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: &Command) -> Result<(), Failure> {
+fn run(line: &Line) -> Result<(), Failure> {
+    let identity = line.identity_folder.as_deref();
+    identity.map_or(Ok(()), keyring::select)?;
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build().map_err(machine("start"))?;
     let mut out = BufWriter::new(std::io::stdout().lock());
     let done = runtime.block_on(async {
-        match command {
+        match &line.command {
+            Command::Init(args) => setup::init::run(args, &mut out).await,
+            Command::Join(args) => setup::join::run(args, identity, &mut out).await,
+            Command::Invite(args) => trust::invite::run(args, &mut out).await,
+            Command::Identity(args) => trust::identity::run(args, &mut out).await,
+            Command::Revoke(args) => trust::revoke::run(args, &mut out).await,
+            Command::Audit(args) => trust::audit::run(args, &mut out).await,
+            Command::Authority(args) => trust::authority::run(args, &mut out).await,
             Command::Status(args) => status::run(args, &mut out).await,
             Command::Ls(args) => files::ls::run(args, &mut out).await,
             Command::Stat(args) => files::stat::run(args, &mut out).await,
@@ -56,7 +70,7 @@ fn run(command: &Command) -> Result<(), Failure> {
             Command::Minion(args) => minion::run(args, &mut out).await,
             Command::Backup(args) => backup::backup(args, &mut out).await,
             Command::Restore(args) => backup::restore(args),
-            Command::Mount(args) => local::mount::run(args).await,
+            Command::Mount(args) => local::mount::run(args, identity).await,
             Command::Umount(args) => local::umount::run(args).await,
             Command::Mounts(args) => mounts::run(args, &mut out).await,
         }

@@ -13,6 +13,7 @@ use dfs_host::{board::Board, clock::Clock};
 use dfs_proto::{
     id::InodeId,
     session::{BadReplica, Recall},
+    wire::Keyring,
 };
 use parking_lot::{Mutex, RwLock};
 use std::{
@@ -69,14 +70,20 @@ impl Core {
         settings: Settings,
         clock: Arc<dyn Clock>,
         cache_holder: Arc<dyn CacheHolder>,
+        keyring: Keyring,
     ) -> Result<(Arc<Core>, mpsc::Receiver<BadReplica>), Error> {
         let settings = Arc::new(settings);
         let runtime = Handle::current();
         let waits = Board::new(clock.clone());
-        let master = Master::new(settings.clone(), clock.clone(), waits.clone())?;
+        let master = Master::new(
+            settings.clone(),
+            clock.clone(),
+            waits.clone(),
+            keyring.clone(),
+        )?;
         let master = Arc::new(master);
         let known = master.filesystem();
-        let minions = Minions::new(&settings, clock.clone(), known, waits.clone());
+        let minions = Minions::new(&settings, clock.clone(), known, waits.clone(), keyring);
         let minions = Arc::new(minions);
         let (bad, bad_replicas) = mpsc::channel(BAD_MAX);
         let fetcher = Fetcher::new(minions.clone(), settings.cache_bytes, bad, runtime.clone());

@@ -23,6 +23,7 @@ use dfs_proto::{
     name::Name,
     service::MasterClient,
     view::{Content, Cookie, Layout, Listing, Space, View},
+    wire::Keyring,
 };
 use parking_lot::Mutex;
 use std::{
@@ -107,7 +108,26 @@ impl Dfs {
         clock: Arc<dyn Clock>,
         cache_holder: Arc<dyn CacheHolder>,
     ) -> Result<Dfs, Error> {
-        let (core, bad) = Core::new(settings, clock, cache_holder)?;
+        Dfs::connect_for_as(settings, clock, cache_holder, Keyring::default()).await
+    }
+
+    /// Like [`Dfs::connect`], with an identity, which a secured file system demands over TCP.
+    pub async fn connect_as(
+        settings: Settings,
+        clock: Arc<dyn Clock>,
+        keyring: Keyring,
+    ) -> Result<Dfs, Error> {
+        Dfs::connect_for_as(settings, clock, Arc::new(NoCache), keyring).await
+    }
+
+    /// Like [`Dfs::connect_for`], with an identity.
+    pub async fn connect_for_as(
+        settings: Settings,
+        clock: Arc<dyn Clock>,
+        cache_holder: Arc<dyn CacheHolder>,
+        keyring: Keyring,
+    ) -> Result<Dfs, Error> {
+        let (core, bad) = Core::new(settings, clock, cache_holder, keyring)?;
         let session = core.master.session().await?;
         let stop = CancellationToken::new();
         let table = Arc::new(Table::default());
@@ -125,6 +145,11 @@ impl Dfs {
         dfs.getattr(InodeId::ROOT).await?;
         dfs.statfs(InodeId::ROOT).await?;
         Ok(dfs)
+    }
+
+    /// Returns the client's identity.
+    pub fn keyring(&self) -> &Keyring {
+        self.core.master.keyring()
     }
 
     /// Returns the client's settings.
@@ -171,6 +196,9 @@ impl Dfs {
         let Some(atime) = relatime(&seen, self.core.master.now()) else {
             return false;
         };
+        if self.core.master.live_session().is_some_and(|s| s.read_only) {
+            return false;
+        }
         self.core.attrs.accesses.note(Access {
             inode,
             atime,

@@ -22,6 +22,7 @@ mod write;
 
 pub use cache_grant::{CacheGrant, FoundAcl, Kept, absence};
 pub use cache_holder::CacheHolder;
+pub use dfs_proto::wire::Keyring;
 pub use error::Error;
 pub use file::{Seek, Waiting};
 pub use fs::{Dfs, OpenHow, Opened};

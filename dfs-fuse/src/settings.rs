@@ -3,7 +3,9 @@
 use clap::Parser;
 use dfs_host::{
     logs::LogSettings,
-    settings::{Finding, parse_address, parse_bytes, parse_name, parse_period, parse_timeout},
+    settings::{
+        Finding, parse_address, parse_bytes, parse_name, parse_path, parse_period, parse_timeout,
+    },
 };
 use std::{path::PathBuf, time::Duration};
 
@@ -21,6 +23,11 @@ pub struct Settings {
     /// Addresses of the masters, separated by commas
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7400", value_parser = parse_address)]
     pub master: Vec<String>,
+
+    /// Folder with this mount's tls.crt, tls.key and ca.crt, or "none"; also `-o identity=DIR`
+    /// [default: $CREDENTIALS_DIRECTORY, /var/lib/dfs/identity/client, then ~/.config/dfs]
+    #[arg(long, value_name = "DIR", value_parser = parse_path)]
+    pub identity: Option<PathBuf>,
 
     /// Mount options as mount(8) passes them: ro, noatime, nodiratime, nosuid, nodev, noexec, sync
     /// and their opposites, nonempty (hide the directory's contents), owner_only or private (for

@@ -15,3 +15,5 @@ pub mod settings;
 pub mod signals;
 pub mod threads;
 pub mod version;
+
+pub use settings::{identity, paths};

@@ -2,6 +2,10 @@
 //!
 //! Tests use the same code to run any number of masters in one process.
 
+mod listen;
+
+pub use listen::listen;
+
 use crate::{
     cluster::LivenessTimeouts,
     config::{Settings, TimeoutOrderError},
@@ -15,7 +19,8 @@ use crate::{
     folder::{self, FolderError},
     metrics::Metrics,
     raft::{Group, GroupError, Opening},
-    service::{AdminService, ControlService, Counted, MasterService},
+    service::trust::{HEARTBEAT_MAX, resume},
+    trust::TrustSettings,
 };
 use dfs_host::{
     clock::Clock,
@@ -26,14 +31,10 @@ use dfs_host::{
 use dfs_proto::{
     error::FsError,
     id::FilesystemId,
-    service::{Admin as _, Control as _, Master as _},
-    wire::{
-        Accepted, Address, Identity, ListenError, Listener, ServiceKind, answer, channel, serve,
-    },
+    wire::{Address, ListenError, Listener},
 };
 use rand::{TryRng, rngs::SysRng};
 use std::{os::unix::fs::MetadataExt, sync::Arc};
-use tarpc::server::{Channel, request_hook::RequestHook};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -55,6 +56,9 @@ pub enum DaemonError {
     /// The timeout settings contradict each other.
     #[error(transparent)]
     Settings(#[from] TimeoutOrderError),
+    /// The heartbeat interval is too long for a secured file system (T6).
+    #[error("--beat-every must be at most 5s in a secured file system, so that revocations arrive")]
+    SlowHeartbeat,
     /// An address is malformed.
     #[error(transparent)]
     Address(#[from] dfs_proto::wire::NotAnAddress),
@@ -88,7 +92,10 @@ impl From<LeaderError> for DaemonError {
 impl DaemonError {
     /// Whether the settings caused the error, so that a restart would fail again.
     pub fn is_of_settings(&self) -> bool {
-        matches!(self, DaemonError::Settings(_) | DaemonError::Address(_))
+        matches!(
+            self,
+            DaemonError::Settings(_) | DaemonError::SlowHeartbeat | DaemonError::Address(_)
+        )
     }
 }
 
@@ -127,6 +134,7 @@ pub async fn start(
     let tables = Storage::Folder(settings.data.join("tables"));
     let stores = Stores { disk, tables };
     let leader = lead(&settings, stores, clock, shutdown.clone()).await?;
+    let listeners = with_chosen_ports(&leader, listeners).await?;
     let running = serve_all(leader, listeners, Some(lock), shutdown);
     dfs_host::folder::note_addresses(&settings.data, &running.addresses);
     let addresses = running.addresses.join(" ");
@@ -145,6 +153,7 @@ pub async fn start_on(
     settings.check()?;
     let listeners = bind(&settings).await?;
     let leader = lead(&settings, stores, clock, shutdown.clone()).await?;
+    let listeners = with_chosen_ports(&leader, listeners).await?;
     let running = serve_all(Arc::clone(&leader), listeners, None, shutdown);
     Ok((running, leader))
 }
@@ -158,9 +167,13 @@ fn serve_all(
     let addresses = listeners.iter().map(|l| l.address().to_string()).collect();
     let filesystem = leader.host.filesystem;
     tokio::spawn(ticks::run(Arc::clone(&leader), shutdown.clone()));
-    listen(&leader, listeners, &shutdown);
+    let accepting = listen(&leader, listeners, &shutdown);
+    if let Some(notice) = leader.trust.security().notice() {
+        tracing::info!("{notice}");
+    }
     let ended = tokio::spawn(async move {
         let ended = wait_and_stop(&leader, &shutdown).await;
+        accepting.wait().await;
         drop(lock);
         ended
     });
@@ -203,15 +216,28 @@ async fn bind(settings: &Settings) -> Result<Vec<Listener>, DaemonError> {
         Some(path) => addresses.push(Address::Unix(path.into())),
         None => addresses.push(Address::Unix(settings.data.join("socket"))),
     }
-    let offered = [
-        ServiceKind::Master,
-        ServiceKind::Control,
-        ServiceKind::Admin,
-    ];
     let mut listeners = Vec::with_capacity(addresses.len());
     for address in addresses {
-        listeners.push(Listener::bind(&address).await?.offering(&offered));
+        listeners.push(Listener::bind(&address).await?);
     }
+    Ok(listeners)
+}
+
+/// Adds the TCP ports that `dfs init` chose, unless the settings name one.
+async fn with_chosen_ports(
+    leader: &Leader,
+    configured: Vec<Listener>,
+) -> Result<Vec<Listener>, DaemonError> {
+    let mut listeners = Vec::new();
+    if !configured
+        .iter()
+        .any(|one| matches!(one.address(), Address::Tcp(_)))
+    {
+        for port in leader.trust.chosen_ports() {
+            listeners.push(Listener::bind(&port.parse()?).await?);
+        }
+    }
+    listeners.extend(configured);
     Ok(listeners)
 }
 
@@ -268,9 +294,16 @@ pub async fn lead(
         timeouts: liveness_timeouts(settings),
         reserve_bytes: settings.reserve,
         spare_unknown_for: settings.spare_unknown_for,
+        trust: TrustSettings::of(settings),
     };
     let leader = Arc::new(Leader::new(host, proposer, epoch, since)?);
     leader.reserve_inodes().await?;
+    if leader.trust.is_secured() {
+        if settings.beat_every > HEARTBEAT_MAX {
+            return Err(DaemonError::SlowHeartbeat);
+        }
+        resume(&leader).await?;
+    }
     Ok(leader)
 }
 
@@ -338,56 +371,6 @@ fn owner() -> (u32, u32) {
     us.ok()
         .filter(|us| us.0 >= FIRST_REGULAR_UID)
         .unwrap_or((0, 0))
-}
-
-/// Serves the three services on these listeners until `shutdown`.
-pub fn listen(leader: &Arc<Leader>, listeners: Vec<Listener>, shutdown: &CancellationToken) {
-    let (filesystem, build) = (Some(leader.host.filesystem), leader.host.build.clone());
-    let socket = listeners.iter().find_map(|one| match one.address() {
-        Address::Unix(path) => path.to_str().map(str::to_owned),
-        Address::Tcp(_) | Address::Memory(_) => None,
-    });
-    let identity = move || Identity {
-        filesystem,
-        minion: None,
-        build: build.clone(),
-        socket: socket.clone(),
-    };
-    let identity: Arc<dyn Fn() -> Identity + Send + Sync> = Arc::new(identity);
-    let master = MasterService {
-        leader: Arc::clone(leader),
-    };
-    let counted = Counted {
-        metrics: Arc::clone(&leader.host.metrics),
-    };
-    let control = ControlService::of(Arc::clone(leader));
-    let admin = AdminService {
-        leader: Arc::clone(leader),
-    };
-    let ending = shutdown.clone();
-    let services = move |accepted: Accepted| {
-        let (link, ending) = (accepted.link, ending.clone());
-        match accepted.service {
-            ServiceKind::Master => tokio::spawn(answer(
-                channel(link).execute(master.clone().serve().before(counted.clone())),
-                ending,
-            )),
-            ServiceKind::Control => tokio::spawn(answer(
-                channel(link).execute(control.for_link().serve()),
-                ending,
-            )),
-            ServiceKind::Admin => {
-                tokio::spawn(answer(channel(link).execute(admin.clone().serve()), ending))
-            }
-            // The handshake has already rejected this service.
-            ServiceKind::Minion => return,
-        };
-    };
-    let services: Arc<dyn Fn(Accepted) + Send + Sync> = Arc::new(services);
-    for listener in listeners {
-        let (identity, services) = (Arc::clone(&identity), Arc::clone(&services));
-        tokio::spawn(serve(listener, identity, services, shutdown.clone()));
-    }
 }
 
 /// Stops the master on shutdown, on a log failure, or when its data folder proves outdated.

@@ -6,19 +6,20 @@
 
 use crate::{
     append::Appender,
+    flights::Flights,
     pace::{Pace, Urgency},
     standby::Catalog,
     store::{READ_BYTES_MAX, Store},
 };
 use dfs_host::threads;
 use dfs_proto::{
-    block::{COPIES_MAX, Capability, ReplicaState},
+    block::{Capability, ReplicaState},
     error::BlockError,
     id::{BlockId, MinionId},
     log::{STANDBY_PART_MAX, StandbyCopy, StandbyFile},
     payload::Payload,
     service::{Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked, Minion},
-    wire::{Identity, probe},
+    wire::{Caller, Welcome, probe},
 };
 use parking_lot::RwLock;
 use std::{sync::Arc, time::Duration};
@@ -29,7 +30,7 @@ use tokio::{sync::Semaphore, time::timeout};
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// This minion's identity. A new minion fills it in at registration.
-pub(crate) type SharedIdentity = Arc<RwLock<Identity>>;
+pub(crate) type SharedIdentity = Arc<RwLock<Welcome>>;
 
 /// The service, one clone for each request.
 #[derive(Clone)]
@@ -40,39 +41,10 @@ pub(crate) struct Service {
     pub(crate) catalog: Arc<Catalog>,
     /// Throttles background work while requests arrive.
     pub(crate) pace: Arc<Pace>,
-    /// KiB of appends in flight, across all links.
+    /// The budgets for appends in flight.
     pub(crate) flights: Flights,
     /// KiB of unsent read replies on this link. A client that stops receiving blocks no other link.
     pub(crate) reads: Arc<Semaphore>,
-}
-
-/// Positions in a chain.
-const PLACES: usize = COPIES_MAX as usize;
-
-/// Budgets in KiB for appends in flight, by the number of downstream minions. A forwarded append
-/// waits only for appends with shorter chains, which prevents deadlock.
-#[derive(Clone)]
-pub(crate) struct Flights {
-    places: [Arc<Semaphore>; PLACES],
-    /// Budget for appends that have arrived and await admission.
-    waiting: Arc<Semaphore>,
-}
-
-/// Maximum KiB of appends awaiting admission, across all links.
-const WAITING_KIB: usize = 256 << 10;
-
-impl Flights {
-    /// Creates a budget of `kib` for each chain position.
-    pub(crate) fn of(kib: usize) -> Flights {
-        Flights {
-            places: std::array::from_fn(|_| Arc::new(Semaphore::new(kib))),
-            waiting: Arc::new(Semaphore::new(WAITING_KIB)),
-        }
-    }
-
-    fn at(&self, behind: usize) -> Arc<Semaphore> {
-        Arc::clone(&self.places[behind.min(PLACES - 1)])
-    }
 }
 
 /// Maximum KiB of read replies in flight on one link.
@@ -80,9 +52,12 @@ const READ_FLIGHT_KIB: usize = 16 << 10;
 
 impl Service {
     /// Clones the service for a new link, with its own read budget.
-    pub(crate) fn for_link(&self) -> Service {
+    pub(crate) fn for_link(&self, caller: &Caller) -> Service {
         Service {
             reads: Arc::new(Semaphore::new(READ_FLIGHT_KIB)),
+            flights: self
+                .flights
+                .for_identity(caller.principal().map(|named| named.id)),
             ..self.clone()
         }
     }
@@ -94,14 +69,9 @@ impl Service {
         (bytes, behind): (u64, usize),
         work: impl Future<Output = Result<T, BlockError>> + Send + 'static,
     ) -> Result<T, BlockError> {
-        let kib = u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX);
         let refused = || BlockError::Unavailable("too many bytes in flight".into());
-        let waits = self.flights.waiting.try_acquire_many(kib);
-        let waits = waits.map_err(|_| refused())?;
-        let permit = self.flights.at(behind).acquire_many_owned(kib);
-        let permit = timeout(WAIT_MAX, permit).await;
-        let permit = permit.ok().and_then(Result::ok).ok_or_else(refused)?;
-        drop(waits);
+        let permit = timeout(WAIT_MAX, self.flights.admit(bytes, behind)).await;
+        let permit = permit.ok().flatten().ok_or_else(refused)?;
         let task = tokio::spawn(async move {
             let answer = work.await;
             drop(permit);
@@ -214,7 +184,13 @@ impl Minion for Service {
         addresses: Vec<String>,
     ) -> Result<(), String> {
         let filesystem = self.own_identity.read().filesystem;
-        let link = probe(filesystem, minion, &addresses).await;
+        let link = probe(
+            self.appender.minions.keyring(),
+            filesystem,
+            minion,
+            &addresses,
+        )
+        .await;
         link.map(drop).map_err(|error| error.to_string())
     }
 

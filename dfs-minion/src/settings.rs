@@ -15,7 +15,7 @@ use std::{path::PathBuf, time::Duration};
 #[command(name = "dfs-minion", version = dfs_host::version::get())]
 pub struct Settings {
     /// Data directories, one for each disk, separated by commas
-    #[arg(long, value_delimiter = ',', default_value = "/var/lib/dfs/minion", value_parser = parse_path)]
+    #[arg(long, value_delimiter = ',', default_values_os_t = [dfs_host::paths::minion_data()], value_parser = parse_path)]
     pub data: Vec<PathBuf>,
 
     /// Addresses of the masters, separated by commas
@@ -33,6 +33,11 @@ pub struct Settings {
     /// Unix socket for local peers, or "none" [default: `socket` in the first data directory]
     #[arg(long, value_parser = parse_socket)]
     pub socket: Option<String>,
+
+    /// Folder with this minion's tls.crt, tls.key and ca.crt, or "none" [default:
+    /// $CREDENTIALS_DIRECTORY, then /var/lib/dfs/identity/minion]
+    #[arg(long, value_name = "DIR", value_parser = parse_path)]
+    pub identity: Option<PathBuf>,
 
     /// Name of this machine; replicas of a block go to different machines [default: the host name]
     #[arg(long, value_parser = parse_name)]

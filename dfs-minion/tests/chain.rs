@@ -19,7 +19,7 @@ use dfs_proto::{
     id::{BlockId, FilesystemId, MinionId},
     minion::{BlockRange, Task},
     service::MinionClient,
-    wire::{Accepted, Address, Identity, Listener, serve, within},
+    wire::{Accepted, Address, Listener, Welcome, serve, within},
 };
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
@@ -368,7 +368,7 @@ async fn a_frozen_downstream_minion_fails_the_append_at_its_timeout() {
     let held = Arc::new(Mutex::new(Vec::new()));
     let frozen: Address = "memory:frozen-one".parse().expect("an address");
     let listener = Listener::bind(&frozen).await.expect("free");
-    let identity = || Identity {
+    let identity = || Welcome {
         filesystem: Some(FILESYSTEM),
         minion: Some(MinionId(9)),
         build: String::new(),
@@ -433,7 +433,7 @@ async fn a_minion_of_another_file_system_stops_with_an_error() {
     }
     let stop = CancellationToken::new();
     let other = Master::default();
-    let identity = || Identity {
+    let identity = || Welcome {
         filesystem: Some(FilesystemId(0xbad)),
         minion: None,
         build: String::new(),

@@ -14,7 +14,7 @@ use dfs_proto::{
     payload::{Gathered, Payload},
     service::{Append, Appended, BlockBytes, GivenUp, Look, Looked, Minion, MinionClient},
     wire::{
-        Accepted, Address, ByteStream, Client, Greeting, Identity, Listener, ServiceKind, answer,
+        Accepted, Address, ByteStream, Client, Greeting, Listener, ServiceKind, Welcome, answer,
         channel, dial, serve, within,
     },
 };
@@ -208,7 +208,7 @@ async fn start(at: &Address) -> MinionClient {
     let listener = Listener::bind(at).await.expect("listens");
     let address = listener.address();
     let source = Source(Bytes::from(vec![9u8; MIB]));
-    let identity = || Identity {
+    let identity = || Welcome {
         filesystem: None,
         minion: None,
         build: String::new(),

@@ -11,7 +11,7 @@ use crate::{
         MasterResponse, MinionRequest, MinionResponse,
     },
     wire::{
-        Address, FRAME_BYTES_MAX, Greeting, Identity, Incoming, Link, Outgoing, PAYLOADS_MAX,
+        Address, FRAME_BYTES_MAX, Greeting, Incoming, Link, Outgoing, PAYLOADS_MAX, Welcome,
         handshake::{self, Kind, Refusal},
         transport,
     },
@@ -185,8 +185,12 @@ pub fn handshake(bytes: &[u8]) -> Verdict {
     let body = &received.body;
     match received.kind {
         Kind::Greeting => round_trip::<Greeting>(received.version, Kind::Greeting, body),
-        Kind::Welcome => round_trip::<Identity>(received.version, Kind::Welcome, body),
+        Kind::Welcome => round_trip::<Welcome>(received.version, Kind::Welcome, body),
         Kind::Refusal => round_trip::<Refusal>(received.version, Kind::Refusal, body),
+        Kind::Inquiry => round_trip::<()>(received.version, Kind::Inquiry, body),
+        Kind::Authorities => {
+            round_trip::<handshake::Authorities>(received.version, Kind::Authorities, body)
+        }
     }
 }
 

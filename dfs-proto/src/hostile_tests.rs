@@ -17,7 +17,7 @@ use crate::{
     },
     time::Timestamp,
     wire::{
-        Greeting, Identity, Incoming, Link, Outgoing, PROTOCOL_VERSION, ServiceKind,
+        Greeting, Incoming, Link, Outgoing, PROTOCOL_VERSION, ServiceKind, Welcome,
         handshake::{Kind, Refusal, encode},
         transport, within,
     },
@@ -250,7 +250,7 @@ fn hostile_handshakes() {
         service: ServiceKind::Minion,
         filesystem: Some(FilesystemId(7)),
     };
-    let identity = Identity {
+    let identity = Welcome {
         filesystem: None,
         minion: Some(MinionId(1)),
         build: "0.1.0".to_owned(),

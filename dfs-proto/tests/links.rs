@@ -10,8 +10,8 @@ use dfs_proto::{
     payload::{Gathered, Payload},
     service::{Append, Appended, BlockBytes, GivenUp, Look, Looked, Minion, MinionClient},
     wire::{
-        Address, Client, DialError, Dialed, Greeting, Identity, Listener, PROTOCOL_VERSION,
-        ServiceKind, answer, channel, dial, serve, within,
+        Address, Client, DialError, Dialed, Greeting, Listener, PROTOCOL_VERSION, ServiceKind,
+        Welcome, answer, channel, dial, serve, within,
     },
 };
 use std::{sync::Arc, time::Duration};
@@ -122,7 +122,7 @@ async fn start(at: &Address) -> (Address, tokio_util::sync::DropGuard) {
     let listener = listener.offering(&[ServiceKind::Minion]);
     let address = listener.address();
     let shutdown = CancellationToken::new();
-    let identity = || Identity {
+    let identity = || Welcome {
         filesystem: Some(FilesystemId(1)),
         minion: Some(MinionId(3)),
         build: "test".to_owned(),
@@ -144,7 +144,11 @@ async fn start(at: &Address) -> (Address, tokio_util::sync::DropGuard) {
 
 async fn calls_work_over(at: Address) {
     let (address, _running) = start(&at).await;
-    let Dialed { link, identity } = dial(&address, &greeting(), SECOND).await.expect("a link");
+    let Dialed {
+        link,
+        welcome: identity,
+        ..
+    } = dial(&address, &greeting(), SECOND).await.expect("a link");
     assert_eq!(identity.minion, Some(MinionId(3)));
     let client = MinionClient::over(link);
     for len in [0, 1, 4096, 4097, 65536, 1 << 20, 5_000_001] {

@@ -7,7 +7,7 @@ use dfs_proto::{
     log::{StandbyCopy, StandbyFile},
     service::{Append, Appended, BlockBytes, GivenUp, Look, Looked, Minion, MinionClient},
     wire::{
-        Accepted, Address, DialError, Identity, Listener, Pool, PoolSettings, answer, channel,
+        Accepted, Address, DialError, Listener, Pool, PoolSettings, Welcome, answer, channel,
         serve, within,
     },
 };
@@ -136,7 +136,7 @@ async fn run_with(at: &Address, minion: u32, socket: Option<String>) -> Running 
     let shutdown = CancellationToken::new();
     let links = Arc::new(AtomicUsize::new(0));
     let minion = MinionId(minion);
-    let identity = move || Identity {
+    let identity = move || Welcome {
         filesystem: None,
         minion: Some(minion),
         build: String::new(),

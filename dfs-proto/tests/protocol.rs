@@ -8,8 +8,8 @@ use dfs_proto::{
     service::{BlockBytes, MinionRequest, MinionResponse},
     time::Timestamp,
     wire::{
-        Address, DialError, Framed, Greeting, Identity, Link, Listener, PROTOCOL_VERSION,
-        ServiceKind, dial, serve, transport, within,
+        Address, DialError, Framed, Greeting, Link, Listener, PROTOCOL_VERSION, ServiceKind,
+        Welcome, dial, serve, transport, within,
     },
 };
 use futures::{SinkExt, StreamExt};
@@ -65,8 +65,8 @@ fn greeting() -> Greeting {
     }
 }
 
-fn identity() -> Identity {
-    Identity {
+fn identity() -> Welcome {
+    Welcome {
         filesystem: Some(FilesystemId(0x1f)),
         minion: Some(MinionId(3)),
         build: "0.1.0".to_owned(),
@@ -75,7 +75,7 @@ fn identity() -> Identity {
 }
 
 /// Dials a mock listener that replies with `answer`. Returns the greeting sent and the dial result.
-async fn dialed(answer: Vec<u8>) -> (Vec<u8>, Result<Identity, DialError>) {
+async fn dialed(answer: Vec<u8>) -> (Vec<u8>, Result<Welcome, DialError>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("listens");
     let address = Address::Tcp(listener.local_addr().expect("bound").to_string());
     let listening = tokio::spawn(async move {
@@ -90,7 +90,7 @@ async fn dialed(answer: Vec<u8>) -> (Vec<u8>, Result<Identity, DialError>) {
     });
     let dialed = dial(&address, &greeting(), SECOND * 5).await;
     let (greeting, _stream) = listening.await.expect("listens");
-    (greeting, dialed.map(|dialed| dialed.identity))
+    (greeting, dialed.map(|dialed| dialed.welcome))
 }
 
 /// Sends these bytes to a listener and returns its reply.

@@ -1,10 +1,13 @@
 //! The command line of `dfs`: the list of commands, with one file for each group's arguments.
 
+mod authority;
 mod cluster;
 mod files;
 mod local;
 mod master;
+mod trust;
 
+pub(crate) use authority::{Authority, AuthorityExport, AuthorityIssuer};
 pub(crate) use cluster::{
     Backup, Check, Minion, MinionDrain, MinionList, MinionNamed, MinionRemove, Restore, Status,
 };
@@ -13,8 +16,13 @@ pub(crate) use files::{
 };
 pub(crate) use local::{Mount, Mounts, Umount};
 pub(crate) use master::Master;
+pub(crate) use trust::{
+    Guest, Identity, IdentityAdd, IdentityConfirm, IdentitySet, Init, Invite, Join, Listing,
+    Machine, Revoke, Rights,
+};
 
 use clap::{Parser, Subcommand};
+use std::path::PathBuf;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -35,11 +43,35 @@ Exit codes:
 pub(crate) struct Line {
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// Folder with tls.crt, tls.key and ca.crt, or "none" [default: ~/.config/dfs, then this machine's]
+    #[arg(
+        long = "identity",
+        global = true,
+        value_name = "DIR",
+        env = "DFS_IDENTITY"
+    )]
+    pub(crate) identity_folder: Option<PathBuf>,
 }
 
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Create a secure file system on this machine, or secure the one whose master runs here
+    Init(Init),
+    /// Add this machine to a file system, with a token from `dfs init` or `dfs invite`
+    Join(Join),
+    /// Print the command that admits one more machine
+    Invite(Invite),
+    /// List the admitted identities, or change their rights
+    #[command(subcommand)]
+    Identity(Identity),
+    /// Cut off a machine or an identity permanently
+    Revoke(Revoke),
+    /// List the last 10,000 joins, revocations and changes of rights and settings
+    Audit(Listing),
+    /// Save or renew the key behind all certificates, or delegate to an external issuer
+    #[command(subcommand)]
+    Authority(Authority),
     /// Show cluster health: minions, under-replicated blocks, sessions, alarms
     Status(Status),
     /// List a directory

@@ -5,8 +5,9 @@
 use crate::{
     args,
     failure::Failure,
-    launch::program,
-    mounts::{self, Mount, State},
+    launch::{logged_since, program},
+    mounts::{self, Mount, State, clusters},
+    network::MASTER_PORT,
 };
 use std::{
     fs::{self, File},
@@ -28,12 +29,14 @@ const DAEMON: &str = "dfs-fuse";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs `dfs mount`.
-pub(crate) async fn run(args: &args::Mount) -> Result<(), Failure> {
+pub(crate) async fn run(args: &args::Mount, identity: Option<&Path>) -> Result<(), Failure> {
     let cannot = |why: String| Failure::CannotMount {
         dir: args.dir.clone(),
         why,
     };
-    let master = dfs_proto::mount::masters_of(&args.master);
+    let named = args.master.as_deref().map(dfs_proto::mount::masters_of);
+    let master = named.or_else(|| Some(clusters::joined(identity)?.0));
+    let master = master.unwrap_or_else(|| format!("127.0.0.1:{MASTER_PORT}"));
     let dir = free(&args.dir).map_err(&cannot)?;
     if is_autofs(&dir) {
         // Opening the directory triggers the automounter, unless the automounter runs this command.
@@ -52,7 +55,7 @@ pub(crate) async fn run(args: &args::Mount) -> Result<(), Failure> {
         .map_or(0, |known| known.len());
     // Without a log, a pipe carries the errors of the start.
     let stderr = file.map_or_else(Stdio::piped, Stdio::from);
-    let mut child = start(args, &dir, &master, stderr).map_err(&cannot)?;
+    let mut child = start(args, identity, &dir, &master, stderr).map_err(&cannot)?;
     match timeout(args.timeout, outcome(&dir, &mut child)).await {
         Ok(Ok(None)) => Ok(()),
         Ok(Ok(Some(status))) => {
@@ -97,10 +100,19 @@ fn free(dir: &Path) -> Result<PathBuf, String> {
     }
 }
 
-fn start(args: &args::Mount, dir: &Path, master: &str, stderr: Stdio) -> Result<Child, String> {
+fn start(
+    args: &args::Mount,
+    identity: Option<&Path>,
+    dir: &Path,
+    master: &str,
+    stderr: Stdio,
+) -> Result<Child, String> {
     let program = program(DAEMON);
     let mut command = Command::new(&program);
     command.arg(dir).args(["--master", master]);
+    if let Some(folder) = identity {
+        command.arg("--identity").arg(folder);
+    }
     for options in &args.options {
         command.args(["-o", options]);
     }
@@ -151,15 +163,6 @@ fn open_log(dir: &Path) -> Result<(PathBuf, File), String> {
         }
     }
     Err(why)
-}
-
-/// Returns the log's contents after the first `logged` bytes.
-fn logged_since(log: &Path, logged: u64) -> String {
-    let bytes = fs::read(log).unwrap_or_default();
-    let from = usize::try_from(logged)
-        .unwrap_or(bytes.len())
-        .min(bytes.len());
-    String::from_utf8_lossy(&bytes[from..]).into_owned()
 }
 
 /// Returns `None` once the daemon serves, or its exit status if it exits first.

@@ -5,6 +5,7 @@
 //! injection.
 
 use nix::mount::MsFlags;
+use std::path::Path;
 
 /// Parsed mount options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +63,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
             // mount(8) consumes `private` as a propagation flag.
             "owner_only" | "private" => read.private = true,
             "plain_source" => read.plain_source = true,
+            _ if identity_in(option).is_some() => {}
             _ => {
                 let (flag, set) = flag(option).ok_or_else(|| UnknownOption(option.to_owned()))?;
                 read.flags.set(flag, set);
@@ -69,6 +71,16 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
         }
     }
     Ok(read)
+}
+
+/// The folder that the last `identity=DIR` names.
+pub(crate) fn identity(options: &[String]) -> Option<&Path> {
+    options.iter().rev().find_map(|option| identity_in(option))
+}
+
+fn identity_in(option: &str) -> Option<&Path> {
+    let folder = option.trim().strip_prefix("identity=")?;
+    (!folder.is_empty()).then(|| Path::new(folder))
 }
 
 /// Checks options without mounting.
@@ -119,6 +131,13 @@ mod tests {
     }
 
     #[test]
+    fn the_last_identity_counts() {
+        let options = ["identity=/a", " identity=/b ", "ro"].map(str::to_owned);
+        assert_eq!(check(&options), Ok(()));
+        assert_eq!(identity(&options), Some(Path::new("/b")));
+    }
+
+    #[test]
     fn fstab_options_are_accepted() {
         let read = read_all("defaults,_netdev,noatime,ro,rw,x-systemd.automount,nofail");
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
@@ -140,6 +159,7 @@ mod tests {
             "strictatime",
             "fsname=x",
             "fd=3",
+            "identity=",
             "user_id=0",
             "rootmode=40000",
         ] {

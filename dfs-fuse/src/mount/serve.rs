@@ -9,7 +9,7 @@ use super::{
     guard::Guard,
     options::{self, UnknownOption},
     point::{self, PointError},
-    report,
+    relay, report,
 };
 use crate::{
     accesses::Counted,
@@ -21,8 +21,9 @@ use crate::{
     settings::Settings,
 };
 use dfs_client::{Dfs, Error};
-use dfs_host::{board::Board, clock::Clock, notify};
-use dfs_proto::wire::{Greeting, ServiceKind, dial};
+use dfs_host::{board::Board, clock::Clock, identity, notify};
+use dfs_proto::wire::{DialError, Greeting, Keyring, ServiceKind, dial_as};
+use dfs_trust::Role;
 use fuser::{Config, Session, SessionACL};
 use std::{
     fs, io,
@@ -78,6 +79,12 @@ pub enum MountError {
         /// The last error.
         why: String,
     },
+    /// The files of the identity are unusable.
+    #[error("{0}")]
+    Identity(String),
+    /// The mount and every master do not trust each other.
+    #[error("{0}")]
+    Refused(String),
     /// The file system failed.
     #[error(transparent)]
     Filesystem(#[from] Error),
@@ -94,7 +101,9 @@ impl MountError {
     pub fn is_of_settings(&self) -> bool {
         matches!(
             self,
-            MountError::Option(_) | MountError::Filesystem(Error::NotAnAddress(_))
+            MountError::Option(_)
+                | MountError::Identity(_)
+                | MountError::Filesystem(Error::NotAnAddress(_))
         )
     }
 }
@@ -139,8 +148,9 @@ pub async fn run(
     let guard = connection.as_ref().map(Guard::start).transpose();
     let guard = guard.inspect_err(|error| tracing::info!("cannot start the mount guard: {error}"));
     let reports = device.clone().map(|device| {
+        let relay = relay::serve(device.clone(), dir.clone(), dfs.clone());
         let reports = report::serve(device, dfs.clone(), answers);
-        AbortOnDropHandle::new(tokio::spawn(reports))
+        AbortOnDropHandle::new(tokio::spawn(futures::future::join(relay, reports)))
     });
 
     let mut left = settings.stop_timeout;
@@ -200,6 +210,8 @@ async fn connect(
         dirty_bytes: settings.dirty_bytes,
         ..dfs_client::Settings::default()
     };
+    let folder = options::identity(&settings.options).or(settings.identity.as_deref());
+    let keyring = identity::keyring(folder, Role::Client).map_err(MountError::Identity)?;
     let until = Instant::now() + settings.wait;
     let mut last_error = None;
     loop {
@@ -208,16 +220,22 @@ async fn connect(
             false => until.saturating_duration_since(Instant::now()),
         };
         let cache_holder = Arc::new(invalidator.clone());
-        let connecting = Dfs::connect_for(client.clone(), clock.clone(), cache_holder);
+        let connecting =
+            Dfs::connect_for_as(client.clone(), clock.clone(), cache_holder, keyring.clone());
         let connected = tokio::select! {
             connected = timeout(left, connecting) => connected,
+            Some(why) = refusal(&settings.master, &keyring), if !settings.retry => {
+                return Err(MountError::Refused(why));
+            }
             () = shutdown.cancelled() => return Ok(None),
         };
         match connected {
             Ok(Ok(dfs)) => return Ok(Some(dfs)),
             Ok(Err(error @ Error::NotAnAddress(_))) => return Err(error.into()),
             Ok(Err(error)) => last_error = Some(error.to_string()),
-            Err(_) => last_error = diagnose(&settings.master).await.or(last_error),
+            Err(_) => {
+                last_error = describe(&diagnose(&settings.master, &keyring).await).or(last_error)
+            }
         }
         let failed = MountError::NoMaster {
             master: settings.master.join(", "),
@@ -237,17 +255,29 @@ async fn connect(
 }
 
 /// Dials each master once and returns the errors. A cancelled client does not report its own.
-async fn diagnose(masters: &[String]) -> Option<String> {
+async fn diagnose(masters: &[String], keyring: &Keyring) -> Vec<DialError> {
     let greeting = Greeting {
         service: ServiceKind::Master,
         filesystem: None,
     };
     let attempts = masters.iter().map(|master| async {
-        let dialed = dial(&master.parse().ok()?, &greeting, DIAGNOSIS).await;
-        Some(dialed.err()?.to_string())
+        let dialed = dial_as(keyring, &master.parse().ok()?, &greeting, DIAGNOSIS).await;
+        dialed.err()
     });
     let errors = futures::future::join_all(attempts).await;
-    let errors: Vec<String> = errors.into_iter().flatten().collect();
+    errors.into_iter().flatten().collect()
+}
+
+/// Explains a slow start if every master refuses this mount, because waiting would not help.
+async fn refusal(masters: &[String], keyring: &Keyring) -> Option<String> {
+    sleep(DIAGNOSIS).await;
+    let errors = diagnose(masters, keyring).await;
+    let refusals = errors.iter().filter(|error| error.is_refusal()).count();
+    describe(&errors).filter(|_| refusals == masters.len())
+}
+
+fn describe(errors: &[DialError]) -> Option<String> {
+    let errors: Vec<String> = errors.iter().map(DialError::to_string).collect();
     (!errors.is_empty()).then(|| errors.join("; "))
 }
 

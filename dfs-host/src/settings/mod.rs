@@ -3,7 +3,9 @@
 mod edit;
 mod error;
 mod file;
+pub mod identity;
 mod load;
+pub mod paths;
 mod report;
 mod units;
 mod values;

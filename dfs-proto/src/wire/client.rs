@@ -1,7 +1,9 @@
-//! Builds tarpc clients for the four services on top of a link.
+//! Builds tarpc clients for the services on top of a link.
 
 use super::{codec::transport, handshake::ServiceKind, transport::Link};
-use crate::service::{AdminClient, ControlClient, MasterClient, MinionClient};
+use crate::service::{
+    AdminClient, ControlClient, JoinClient, MasterClient, MinionClient, TrustClient,
+};
 
 /// An RPC client that the pool can construct.
 pub trait Client: Clone + Send + Sync + 'static {
@@ -32,3 +34,5 @@ client!(MasterClient, Master);
 client!(ControlClient, Control);
 client!(MinionClient, Minion);
 client!(AdminClient, Admin);
+client!(TrustClient, Trust);
+client!(JoinClient, Join);

@@ -1,213 +1,291 @@
-//! Opens outgoing links: connects, performs the handshake, and describes any failure.
+//! Opens outgoing links: connects, starts TLS if there is an identity, and performs the handshake.
+//!
+//! A process with an identity never sends a greeting to a master over plain TCP (T1).
 
 use super::{
+    dial_error::DialError,
     handshake::{
-        self, Greeting, Identity, Kind, NotARecord, PROTOCOL_VERSION, Refusal, ServiceKind,
+        self, Authorities, Greeting, Kind, Named, NotARecord, PROTOCOL_VERSION, Record, Secured,
+        ServiceKind, Welcome,
     },
-    transport::{Address, Link, connect_memory, connect_tcp, connect_unix},
+    keyring::{Keyring, Keys},
+    transport::{Address, Link, connect_memory, connect_tcp, connect_unix, tls},
 };
-use crate::id::{FilesystemId, MinionId};
-use std::{io, sync::Arc, time::Duration};
+use dfs_trust::{Expected, Principal, Token};
+use std::time::Duration;
+use tokio_rustls::TlsConnector;
 
 /// A link whose handshake is done.
 #[derive(Debug)]
 pub struct Dialed {
     /// The link.
     pub link: Link,
-    /// The peer's identity.
-    pub identity: Identity,
+    /// The peer's answer to the greeting.
+    pub welcome: Welcome,
+    /// The peer's identity: verified with TLS, named on a local link, and absent on plain TCP.
+    pub peer: Option<Principal>,
 }
 
-/// The reason why a link could not be opened.
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum DialError {
-    /// The connection failed.
-    #[error("cannot reach {address}: {why}")]
-    Unreachable {
-        /// The dialed address.
-        address: Address,
-        /// The I/O error's kind.
-        kind: io::ErrorKind,
-        /// The I/O error's text.
-        why: String,
-    },
-    /// The connection or the handshake timed out.
-    #[error("{address} did not answer within {} ms", .timeout.as_millis())]
-    TimedOut {
-        /// The dialed address.
-        address: Address,
-        /// The time allowed.
-        timeout: Duration,
-    },
-    /// The peer's reply is not a valid dfs handshake.
-    #[error(
-        "the listener at {address} is not a dfs daemon, or the connection corrupts data: {why}"
-    )]
-    Foreign {
-        /// The dialed address.
-        address: Address,
-        /// The cause.
-        why: String,
-    },
-    /// The peer uses another protocol version.
-    #[error(
-        "{address} speaks version {theirs} of the protocol and this program version {ours}: \
-         use builds of the same release"
-    )]
-    Version {
-        /// The dialed address.
-        address: Address,
-        /// Our version.
-        ours: u16,
-        /// The peer's version.
-        theirs: u16,
-    },
-    /// The peer belongs to another file system.
-    #[error("{address} belongs to file system {theirs}, not to {ours}")]
-    WrongFilesystem {
-        /// The dialed address.
-        address: Address,
-        /// Our file system.
-        ours: FilesystemId,
-        /// The peer's file system.
-        theirs: FilesystemId,
-    },
-    /// The peer does not offer the service.
-    #[error("{address} has no {service} service: is it the address of another daemon?")]
-    NoSuchService {
-        /// The dialed address.
-        address: Address,
-        /// The requested service.
-        service: ServiceKind,
-    },
-    /// The peer is not the expected minion.
-    #[error("minion {expected} was expected at {address}, and {} is there",
-        .found.map_or("none that has registered".to_owned(), |m| format!("minion {m}")))]
-    WrongMinion {
-        /// The dialed address.
-        address: Address,
-        /// The expected minion.
-        expected: MinionId,
-        /// The peer's minion id, if it has one.
-        found: Option<MinionId>,
-    },
-    /// The last attempts failed and the next one is not due yet.
-    #[error("{last} (next attempt in {} ms)", .wait.as_millis())]
-    BackingOff {
-        /// The time until the next attempt.
-        wait: Duration,
-        /// The last attempt's error.
-        last: Arc<DialError>,
-    },
-    /// The only address is a socket that is not on this machine.
-    #[error("{address} is not on this machine, and no other address is known")]
-    NoSocket {
-        /// The socket's address.
-        address: Address,
-    },
-    /// The attempt was cancelled because this program is shutting down.
-    #[error("this program is going down")]
-    Stopped,
-    /// There was no address to dial.
-    #[error("no address is known")]
-    NoAddress,
-}
-
-/// Opens a link within `timeout`, handshake included.
+/// Opens a link without an identity within `timeout`, handshake included.
 pub async fn dial(
     address: &Address,
     greeting: &Greeting,
     timeout: Duration,
 ) -> Result<Dialed, DialError> {
-    let attempt = async {
-        let mut link = connect(address)
-            .await
-            .map_err(|e| unreachable(address, &e))?;
-        let identity = introduce(&mut link, address, greeting).await?;
-        Ok(Dialed { link, identity })
-    };
-    let timed_out = |_| DialError::TimedOut {
-        address: address.clone(),
-        timeout,
-    };
-    tokio::time::timeout(timeout, attempt)
-        .await
-        .map_err(timed_out)?
+    dial_as(&Keyring::default(), address, greeting, timeout).await
 }
 
-async fn connect(address: &Address) -> io::Result<Link> {
-    match address {
-        Address::Tcp(at) => connect_tcp(at).await,
-        Address::Unix(path) => connect_unix(path).await,
-        Address::Memory(name) => connect_memory(name).await,
-    }
-}
-
-fn unreachable(address: &Address, error: &io::Error) -> DialError {
-    DialError::Unreachable {
-        address: address.clone(),
-        kind: error.kind(),
-        why: error.to_string(),
-    }
-}
-
-/// Exchanges greeting and welcome, and checks the peer's identity.
-async fn introduce(
-    link: &mut Link,
+/// Like [`dial`], with the keyring's identity. The peer's role must fit the requested service.
+pub async fn dial_as(
+    keyring: &Keyring,
     address: &Address,
     greeting: &Greeting,
-) -> Result<Identity, DialError> {
-    let foreign = |why: String| DialError::Foreign {
-        address: address.clone(),
-        why,
-    };
-    handshake::send(link, Kind::Greeting, greeting)
+    timeout: Duration,
+) -> Result<Dialed, DialError> {
+    let attempt = Attempt { address, greeting };
+    attempt
+        .within(timeout, Box::pin(attempt.open_as(keyring)))
         .await
-        .map_err(|e| unreachable(address, &e))?;
-    let record = match handshake::receive(link).await {
-        Ok(record) => record,
-        Err(NotARecord::Io(e)) => return Err(unreachable(address, &e)),
-        Err(other) => return Err(foreign(other.to_string())),
+}
+
+/// Opens an anonymous link for one call, to a master of the authority that `token` names. The
+/// token's secret is not used (T8).
+pub async fn dial_to_join(
+    address: &Address,
+    token: &Token,
+    service: ServiceKind,
+    timeout: Duration,
+) -> Result<Dialed, DialError> {
+    let greeting = &Greeting {
+        service,
+        filesystem: None,
     };
-    if record.version != PROTOCOL_VERSION {
-        return Err(DialError::Version {
-            address: address.clone(),
-            ours: PROTOCOL_VERSION,
-            theirs: record.version,
-        });
-    }
-    let damaged = |e: postcard::Error| foreign(format!("its answer is damaged: {e}"));
-    let identity: Identity = match record.kind {
-        Kind::Welcome => postcard::from_bytes(&record.body).map_err(damaged)?,
-        Kind::Refusal => {
-            let refusal = postcard::from_bytes(&record.body).map_err(damaged)?;
-            return Err(refused(address, refusal));
+    let attempt = Attempt { address, greeting };
+    attempt
+        .within(timeout, Box::pin(attempt.open_pinned(token)))
+        .await
+}
+
+impl Dialed {
+    /// Switches to the daemon's Unix socket if it is on this host, which saves most of the CPU cost.
+    /// `listed` are the daemon's known addresses, for a welcome that names no socket.
+    pub async fn nearer(
+        self,
+        keyring: &Keyring,
+        listed: &[Address],
+        greeting: &Greeting,
+        timeout: Duration,
+    ) -> Dialed {
+        let named = self
+            .welcome
+            .socket
+            .as_ref()
+            .map(|path| Address::Unix(path.into()));
+        let exists = |at: &&Address| matches!(at, Address::Unix(path) if path.exists());
+        if self.link.is_same_host()
+            && let Some(socket) = named.iter().chain(listed).find(exists)
+        {
+            let attempt = Attempt {
+                address: socket,
+                greeting,
+            };
+            let state = keyring.state();
+            // The socket may belong to another user, or the daemon may be on another host with the
+            // same address.
+            if let Ok((nearer, _)) = attempt
+                .within(timeout, attempt.open_plain(state.keys()))
+                .await
+                && nearer.welcome == self.welcome
+            {
+                return nearer;
+            }
         }
-        Kind::Greeting => return Err(foreign("the peer replied with a greeting".to_owned())),
-    };
-    match (greeting.filesystem, identity.filesystem) {
-        (Some(ours), Some(theirs)) if ours != theirs => Err(DialError::WrongFilesystem {
-            address: address.clone(),
-            ours,
-            theirs,
-        }),
-        _ => Ok(identity),
+        self
     }
 }
 
-fn refused(address: &Address, refusal: Refusal) -> DialError {
-    let address = address.clone();
-    match refusal {
-        Refusal::Version => DialError::Foreign {
-            address,
-            why: "the peer rejected its own protocol version".to_owned(),
-        },
-        Refusal::Filesystem { listener, dialer } => DialError::WrongFilesystem {
-            address,
-            ours: dialer,
-            theirs: listener,
-        },
-        Refusal::Service(service) => DialError::NoSuchService { address, service },
-        Refusal::Malformed(why) => DialError::Foreign { address, why },
+/// A dialed link, with the policy that its listener has announced.
+type Opened = (Dialed, Option<Secured>);
+
+/// One attempt to open a link.
+struct Attempt<'a> {
+    address: &'a Address,
+    greeting: &'a Greeting,
+}
+
+impl Attempt<'_> {
+    async fn within<T>(
+        &self,
+        timeout: Duration,
+        work: impl Future<Output = Result<T, DialError>>,
+    ) -> Result<T, DialError> {
+        let address = self.address.clone();
+        let done = tokio::time::timeout(timeout, work).await;
+        done.unwrap_or(Err(DialError::TimedOut { address, timeout }))
+    }
+
+    async fn open_as(&self, keyring: &Keyring) -> Result<Dialed, DialError> {
+        let state = keyring.state();
+        let to_master = self.greeting.service != ServiceKind::Minion;
+        let keys = match self.greeting.filesystem {
+            None if to_master => state.loaded.as_deref(),
+            _ => state.keys(),
+        };
+        let mut opened = match (self.address, keys) {
+            (Address::Tcp(_), Some(keys)) => self.open_tls(&keys.connector).await,
+            _ => self.open_plain(keys).await,
+        };
+        match &mut opened {
+            Ok((dialed, secured)) if to_master => {
+                keyring.follow(dialed.welcome.filesystem, *secured)
+            }
+            // The minion has not joined yet, and the master still allows that.
+            Err(DialError::NotSecured { .. }) if !to_master && state.plain.is_some() => {
+                opened = self.open_plain(None).await;
+            }
+            Err(DialError::NoIdentity { problem, .. }) => {
+                *problem = keyring.problem();
+                if to_master {
+                    // A minion that has missed the joining must not keep its blocks open to all.
+                    keyring.allow_plain(false);
+                }
+            }
+            _ => {}
+        }
+        Ok(opened?.0)
+    }
+
+    async fn open_pinned(&self, token: &Token) -> Result<Dialed, DialError> {
+        let offered = self.inquire().await?;
+        let pinned = offered.certificates.iter().find(|ca| token.matches(ca));
+        let config = pinned.and_then(|ca| dfs_trust::anonymous_config(ca).ok());
+        let config = config.ok_or_else(|| DialError::WrongAuthority {
+            address: self.address.clone(),
+            theirs: offered.filesystem,
+        })?;
+        Ok(self.open_tls(&config.into()).await?.0)
+    }
+
+    /// Opens a link without TLS. A local link names the identity of `keys`.
+    async fn open_plain(&self, keys: Option<&Keys>) -> Result<Opened, DialError> {
+        let mut link = self.connect().await?;
+        let named = keys.map(|keys| Named {
+            filesystem: keys.filesystem(),
+            principal: keys.credentials.principal(),
+        });
+        let (welcome, secured) = self.introduce(&mut link, named).await?;
+        let peer = secured.and_then(|secured| secured.principal);
+        let peer = peer.filter(|_| !link.is_plain_tcp());
+        Ok((
+            Dialed {
+                link,
+                welcome,
+                peer,
+            },
+            secured,
+        ))
+    }
+
+    async fn open_tls(&self, connector: &TlsConnector) -> Result<Opened, DialError> {
+        let expected = match self.greeting.service {
+            ServiceKind::Minion => Expected::AnyMinion,
+            _ => Expected::Master,
+        };
+        let (mut link, peer) = match tls::connect(self.connect().await?, connector, expected).await
+        {
+            Ok(established) => established,
+            // A daemon without an identity closes the connection.
+            Err(error) if tls::cause(&error).is_none() => {
+                let address = self.address.clone();
+                return Err(match self.inquire().await?.certificates.is_empty() {
+                    true => DialError::NotSecured { address },
+                    false => DialError::of_io(&address, &error),
+                });
+            }
+            Err(error) => return Err(DialError::of_io(self.address, &error)),
+        };
+        let (welcome, secured) = self.introduce(&mut link, None).await?;
+        let peer = peer.map(|peer| peer.principal);
+        Ok((
+            Dialed {
+                link,
+                welcome,
+                peer,
+            },
+            secured,
+        ))
+    }
+
+    async fn connect(&self) -> Result<Link, DialError> {
+        let connected = match self.address {
+            Address::Tcp(at) => connect_tcp(at).await,
+            Address::Unix(path) => connect_unix(path).await,
+            Address::Memory(name) => connect_memory(name).await,
+        };
+        connected.map_err(|error| DialError::of_io(self.address, &error))
+    }
+
+    /// Asks in plain text for the listener's CA certificates. The answer is not authentic.
+    async fn inquire(&self) -> Result<Authorities, DialError> {
+        let mut link = self.connect().await?;
+        let sent = handshake::send(&mut link, Kind::Inquiry, &()).await;
+        sent.map_err(|error| DialError::of_io(self.address, &error))?;
+        let record = self.receive(&mut link, Kind::Authorities).await?;
+        postcard::from_bytes(&record.body).map_err(|error| self.damaged(&error))
+    }
+
+    /// Exchanges greeting and welcome, and checks the peer's file system.
+    async fn introduce(
+        &self,
+        link: &mut Link,
+        named: Option<Named>,
+    ) -> Result<(Welcome, Option<Secured>), DialError> {
+        let sent = handshake::send_extended(link, Kind::Greeting, self.greeting, named).await;
+        sent.map_err(|error| DialError::of_io(self.address, &error))?;
+        let record = self.receive(link, Kind::Welcome).await?;
+        let decoded = record.extended::<Welcome, Secured>();
+        let (welcome, secured) = decoded.map_err(|error| self.damaged(&error))?;
+        match (self.greeting.filesystem, welcome.filesystem) {
+            (Some(ours), Some(theirs)) if ours != theirs => Err(DialError::WrongFilesystem {
+                address: self.address.clone(),
+                ours,
+                theirs,
+            }),
+            _ => Ok((welcome, secured)),
+        }
+    }
+
+    /// Receives a record of the `expected` kind; a refusal becomes its error.
+    async fn receive(&self, link: &mut Link, expected: Kind) -> Result<Record, DialError> {
+        let record = handshake::receive(link)
+            .await
+            .map_err(|error| match error {
+                NotARecord::Io(error) => DialError::of_io(self.address, &error),
+                other => self.foreign(other.to_string()),
+            })?;
+        if record.version != PROTOCOL_VERSION {
+            return Err(DialError::Version {
+                address: self.address.clone(),
+                ours: PROTOCOL_VERSION,
+                theirs: record.version,
+            });
+        }
+        match record.kind {
+            kind if kind == expected => Ok(record),
+            Kind::Refusal => Err(match postcard::from_bytes(&record.body) {
+                Ok(refusal) => DialError::of_refusal(self.address, refusal),
+                Err(error) => self.damaged(&error),
+            }),
+            _ => Err(self.foreign("the peer replied with the wrong kind of record".to_owned())),
+        }
+    }
+
+    fn damaged(&self, error: &postcard::Error) -> DialError {
+        self.foreign(format!("its answer is damaged: {error}"))
+    }
+
+    fn foreign(&self, why: String) -> DialError {
+        let address = self.address.clone();
+        DialError::Foreign { address, why }
     }
 }

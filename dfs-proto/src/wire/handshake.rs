@@ -1,15 +1,18 @@
-//! The connection handshake, which exchanges protocol version, service and identity before any
+//! The connection handshake, which exchanges protocol version, service and file system before any
 //! frame.
 //!
 //! The dialer sends a greeting. The listener replies with a welcome, or with a refusal and then
 //! closes. Each record holds magic, version, kind, body length, checksum and body. This layout
 //! never changes, so any two versions can report their mismatch.
+//!
+//! In a secured file system, an extension may follow the message in a record's body.
 
 use crate::{
     checksum::Crc32c,
     id::{FilesystemId, MinionId},
 };
-use serde::{Deserialize, Serialize};
+use dfs_trust::{Certificate, Principal};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -18,7 +21,8 @@ pub const PROTOCOL_VERSION: u16 = 7;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;
-const BODY_BYTES_MAX: usize = 1024;
+/// Room for several CA certificates.
+const BODY_BYTES_MAX: usize = 4096;
 
 /// The service that a dialer requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -31,6 +35,10 @@ pub enum ServiceKind {
     Minion,
     /// `dfs` -> master.
     Admin,
+    /// Any member -> master, about identities.
+    Trust,
+    /// A joining machine -> master.
+    Join,
 }
 
 impl fmt::Display for ServiceKind {
@@ -40,6 +48,8 @@ impl fmt::Display for ServiceKind {
             ServiceKind::Control => "control",
             ServiceKind::Minion => "minion",
             ServiceKind::Admin => "admin",
+            ServiceKind::Trust => "trust",
+            ServiceKind::Join => "join",
         })
     }
 }
@@ -55,7 +65,7 @@ pub struct Greeting {
 
 /// The listener's handshake message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct Welcome {
     /// The listener's file system; `None` if not yet known.
     pub filesystem: Option<FilesystemId>,
     /// The listener's id, if it is a registered minion.
@@ -66,20 +76,51 @@ pub struct Identity {
     pub socket: Option<String>,
 }
 
-/// The listener's rejection, sent instead of its identity. Add variants only at the end.
+/// The extension of a greeting on a local link: the dialer's identity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Named {
+    pub(crate) filesystem: FilesystemId,
+    pub(crate) principal: Principal,
+}
+
+/// The extension of a welcome: the listener's identity and policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Secured {
+    pub(crate) principal: Option<Principal>,
+    /// Whether plain TCP is still allowed.
+    pub(crate) plain: bool,
+}
+
+/// The answer to an inquiry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Authorities {
+    pub(crate) filesystem: Option<FilesystemId>,
+    /// The CA certificates; none if the listener has no identity.
+    pub(crate) certificates: Vec<Certificate>,
+}
+
+/// The listener's rejection, sent instead of its welcome. The texts are for the listener's log.
+/// Add variants only at the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// The protocol versions differ; the record carries the listener's.
+    /// The record carries the listener's version.
+    #[error("it speaks another protocol version")]
     Version,
-    /// The file systems differ.
+    #[error("it belongs to file system {dialer}, this daemon to {listener}")]
     Filesystem {
         listener: FilesystemId,
         dialer: FilesystemId,
     },
-    /// The listener does not offer this service.
+    #[error("it wants the {0} service, which is not offered here")]
     Service(ServiceKind),
-    /// The greeting is malformed; the text gives the cause.
+    /// The greeting is malformed.
+    #[error("{0}")]
     Malformed(String),
+    #[error("it has no identity; `dfs invite` admits a machine")]
+    NoIdentity,
+    /// The daemon rejects this caller.
+    #[error("{0}")]
+    Denied(String),
 }
 
 /// The type of a handshake record.
@@ -88,6 +129,9 @@ pub(crate) enum Kind {
     Greeting = 1,
     Welcome = 2,
     Refusal = 3,
+    /// Asks for the CA certificates, in place of a greeting.
+    Inquiry = 4,
+    Authorities = 5,
 }
 
 /// A received record. Its body can be decoded only by the same protocol version.
@@ -96,6 +140,20 @@ pub(crate) struct Record {
     pub(crate) version: u16,
     pub(crate) kind: Kind,
     pub(crate) body: Vec<u8>,
+}
+
+impl Record {
+    /// Decodes the body's message, and its extension if there is one.
+    pub(crate) fn extended<T, E>(&self) -> postcard::Result<(T, Option<E>)>
+    where
+        T: DeserializeOwned,
+        E: DeserializeOwned,
+    {
+        match postcard::take_from_bytes(&self.body)? {
+            (message, []) => Ok((message, None)),
+            (message, rest) => Ok((message, Some(postcard::from_bytes(rest)?))),
+        }
+    }
 }
 
 /// Why no record could be read.
@@ -135,6 +193,19 @@ pub(crate) async fn send(
     link.flush().await
 }
 
+/// Sends a record of our version, with an optional extension.
+pub(crate) async fn send_extended(
+    link: &mut (impl AsyncWrite + Unpin),
+    kind: Kind,
+    message: &impl Serialize,
+    extension: Option<impl Serialize>,
+) -> io::Result<()> {
+    match extension {
+        Some(extension) => send(link, kind, &(message, extension)).await,
+        None => send(link, kind, message).await,
+    }
+}
+
 /// Receives a record of any version.
 pub(crate) async fn receive(link: &mut (impl AsyncRead + Unpin)) -> Result<Record, NotARecord> {
     let mut head = [0; HEAD_BYTES];
@@ -157,6 +228,8 @@ pub(crate) async fn receive(link: &mut (impl AsyncRead + Unpin)) -> Result<Recor
         1 => Kind::Greeting,
         2 => Kind::Welcome,
         3 => Kind::Refusal,
+        4 => Kind::Inquiry,
+        5 => Kind::Authorities,
         _ => return Err(NotARecord::Damaged),
     };
     let version = u16::from_le_bytes([head[4], head[5]]);

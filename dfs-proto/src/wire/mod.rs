@@ -1,32 +1,42 @@
 //! The RPC transport between cluster processes: addresses, handshake, framing and connection pools.
 //!
 //! - [`Address`] names a listener.
-//! - [`Link`] is a connection over TCP, a Unix socket or memory.
+//! - [`Link`] is a connection over TLS, plain TCP, a Unix socket or memory.
+//! - [`Keyring`] holds the identity for TLS, and [`Caller`] is the peer of an accepted link.
 //! - [`dial`] and [`serve`] open links and perform the handshake.
 //! - [`Framed`] turns a link into a tarpc transport.
 //! - [`Pool`] maintains links to many peers.
 //!
 //! docs/protocol.md specifies the byte format.
 
+mod accept;
+mod admission;
 mod client;
 mod codec;
 mod deadline;
 mod dial;
+mod dial_error;
 pub(crate) mod handshake;
+mod keyring;
 mod peers;
+mod refusals;
 mod serve;
 mod transport;
 
+pub use accept::Accepted;
+pub use admission::Caller;
 pub use client::Client;
 pub use codec::{
     FRAME_BYTES_MAX, FrameError, MESSAGE_BYTES_MAX, PAYLOADS_BYTES_MAX, PAYLOADS_MAX, WireError,
 };
 pub use codec::{Framed, Incoming, Outgoing, transport};
 pub use deadline::within;
-pub use dial::{DialError, Dialed, dial};
-pub use handshake::{Greeting, Identity, PROTOCOL_VERSION, ServiceKind};
-pub use peers::{Pool, PoolSettings, probe};
-pub use serve::{Accepted, answer, channel, serve};
+pub use dial::{Dialed, dial, dial_as, dial_to_join};
+pub use dial_error::DialError;
+pub use handshake::{Greeting, PROTOCOL_VERSION, ServiceKind, Welcome};
+pub use keyring::Keyring;
+pub use peers::{ExpectedMinion, Pool, PoolSettings, Renewer, probe};
+pub use serve::{answer, channel, serve};
 pub use transport::{
     Address, ByteStream, Dialing, Link, LinkWatch, ListenError, Listener, Network, NotAnAddress,
     simulate,

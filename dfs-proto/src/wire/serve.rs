@@ -1,50 +1,45 @@
 //! The listening side of the RPC layer: accepts links, performs handshakes and dispatches requests.
 
 use super::{
+    accept::{Accepted, Acceptor},
+    admission::Caller,
     codec::{Framed, transport},
-    handshake::{self, Greeting, Identity, Kind, PROTOCOL_VERSION, Refusal, ServiceKind},
+    handshake::Welcome,
     transport::{Link, Listener},
 };
 use futures::{Stream, StreamExt};
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tarpc::{ClientMessage, Response, server::BaseChannel};
 use tokio::{
-    sync::Semaphore,
+    sync::{Semaphore, oneshot},
     task::{AbortHandle, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
 
-/// Time for the whole handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The maximum number of pending handshakes.
+/// The lifetime of an anonymous link.
+const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum number of pending handshakes and anonymous links together.
 const HANDSHAKES_MAX: usize = 1024;
 /// The maximum number of concurrent requests per link. Reading pauses at the limit.
 const REQUESTS_MAX: usize = 8192;
 /// The delay after a failed accept.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// A link whose handshake is done.
-#[derive(Debug)]
-pub struct Accepted {
-    /// The requested service.
-    pub service: ServiceKind,
-    /// The link.
-    pub link: Link,
-    /// The peer's address, for logs.
-    pub from: String,
-}
-
 /// Accepts links until `shutdown`. Each handshake has its own timeout. A link goes to `services` if
-/// its version, file system and service match.
+/// its version, file system and service match, and the listener admits its caller.
 pub async fn serve(
     mut listener: Listener,
-    identity: Arc<dyn Fn() -> Identity + Send + Sync>,
+    welcome: Arc<dyn Fn() -> Welcome + Send + Sync>,
     services: Arc<dyn Fn(Accepted) + Send + Sync>,
     shutdown: CancellationToken,
 ) {
-    let offered: Arc<[ServiceKind]> = listener.offers().into();
+    let acceptor = Arc::new(Acceptor {
+        admission: listener.admission(),
+        welcome,
+        refusals: Mutex::default(),
+    });
     let mut handshakes = JoinSet::new();
     // Pending handshakes, and some finished ones, oldest first.
     let mut oldest = VecDeque::new();
@@ -56,11 +51,10 @@ pub async fn serve(
         };
         match accepted {
             Ok(link) => {
-                let (identity, services, offered) =
-                    (identity.clone(), services.clone(), offered.clone());
+                let (acceptor, services) = (acceptor.clone(), services.clone());
                 oldest.push_back(handshakes.spawn(async move {
-                    if let Some(accepted) = welcome(link, &*identity, &offered).await {
-                        services(accepted);
+                    if let Some(accepted) = acceptor.accept(link).await {
+                        dispatch(accepted, &*services).await;
                     }
                 }));
             }
@@ -74,94 +68,28 @@ pub async fn serve(
             oldest.pop_front();
         }
         if oldest.len() > HANDSHAKES_MAX {
+            oldest.retain(|handshake| !handshake.is_finished());
+        }
+        if oldest.len() > HANDSHAKES_MAX {
             // Legitimate handshakes take milliseconds, so abort the oldest.
             oldest.pop_front().inspect(AbortHandle::abort);
         }
     }
 }
 
-/// Performs the handshake. A rejection is logged, and its reason is sent to the peer if possible.
-async fn welcome(
-    mut link: Link,
-    identity: &(dyn Fn() -> Identity + Send + Sync),
-    offered: &[ServiceKind],
-) -> Option<Accepted> {
-    let from = link.peer().to_owned();
-    let exchange = async {
-        let greeting = match greeting(&mut link).await {
-            Ok(greeting) => greeting,
-            Err((refusal, why)) => {
-                if let Some(refusal) = refusal {
-                    handshake::send(&mut link, Kind::Refusal, &refusal)
-                        .await
-                        .ok();
-                }
-                return Err(why);
-            }
-        };
-        let identity = identity();
-        if let Some((refusal, why)) = objection(&greeting, &identity, offered) {
-            handshake::send(&mut link, Kind::Refusal, &refusal)
-                .await
-                .ok();
-            return Err(why);
-        }
-        handshake::send(&mut link, Kind::Welcome, &identity)
-            .await
-            .map_err(|e| e.to_string())?;
-        Ok(greeting.service)
-    };
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, exchange).await {
-        Ok(Ok(service)) => Some(Accepted {
-            service,
-            link,
-            from,
-        }),
-        Ok(Err(why)) => {
-            tracing::warn!(from, "connection refused: {why}");
-            None
-        }
-        Err(_) => {
-            tracing::warn!(from, "connection closed: no greeting in time");
-            None
-        }
+/// Passes a link to its service. An anonymous link ends with this future, and so continues to count
+/// as a pending handshake.
+async fn dispatch(mut accepted: Accepted, services: &(dyn Fn(Accepted) + Send + Sync)) {
+    if accepted.caller != Caller::Anonymous {
+        return services(accepted);
     }
-}
-
-async fn greeting(link: &mut Link) -> Result<Greeting, (Option<Refusal>, String)> {
-    let record = match handshake::receive(link).await {
-        Ok(record) => record,
-        Err(error) => return Err((None, error.to_string())),
-    };
-    if record.version != PROTOCOL_VERSION {
-        let theirs = record.version;
-        let why = format!("it speaks protocol version {theirs}, this daemon {PROTOCOL_VERSION}");
-        return Err((Some(Refusal::Version), why));
-    }
-    let malformed = |why: String| (Some(Refusal::Malformed(why.clone())), why);
-    if record.kind != Kind::Greeting {
-        return Err(malformed("the first record is not a greeting".to_owned()));
-    }
-    postcard::from_bytes(&record.body).map_err(|e| malformed(format!("invalid greeting: {e}")))
-}
-
-fn objection(
-    greeting: &Greeting,
-    identity: &Identity,
-    offered: &[ServiceKind],
-) -> Option<(Refusal, String)> {
-    if let (Some(dialer), Some(listener)) = (greeting.filesystem, identity.filesystem)
-        && dialer != listener
-    {
-        let why = format!("it belongs to file system {dialer}, this daemon to {listener}");
-        return Some((Refusal::Filesystem { listener, dialer }, why));
-    }
-    if !offered.is_empty() && !offered.contains(&greeting.service) {
-        let service = greeting.service;
-        let why = format!("it wants the {service} service, which is not offered here");
-        return Some((Refusal::Service(service), why));
-    }
-    None
+    let (mut tie, link_dropped) = oneshot::channel::<()>();
+    accepted.link.restrict();
+    accepted.link.end_when(async move { tie.closed().await });
+    services(accepted);
+    tokio::time::timeout(ANONYMOUS_TIMEOUT, link_dropped)
+        .await
+        .ok();
 }
 
 /// A link as the server's end of a tarpc channel.

@@ -16,6 +16,8 @@ pub const MESSAGE_BYTES_MAX: usize = 2 << 20;
 pub const PAYLOADS_MAX: usize = 256;
 /// The maximum total size of a frame's payloads.
 pub const PAYLOADS_BYTES_MAX: usize = 8 << 20;
+/// The longest message of an anonymous peer, in bytes.
+pub(crate) const ANONYMOUS_BYTES_MAX: usize = 64 << 10;
 /// The longest frame, in bytes.
 pub const FRAME_BYTES_MAX: usize =
     PREFIX_BYTES + PAYLOADS_MAX * ROW_BYTES + MESSAGE_BYTES_MAX + PAYLOADS_BYTES_MAX;
@@ -60,6 +62,9 @@ pub enum FrameError {
     /// The message cannot be deserialised.
     #[error("the message of a frame cannot be decoded: {0}")]
     Undecodable(postcard::Error),
+    /// An anonymous peer sent more than it may.
+    #[error("a peer without an identity may send one message of {ANONYMOUS_BYTES_MAX} bytes")]
+    Restricted,
     /// The frame has trailing bytes or unreferenced payloads.
     #[error("a frame has trailing bytes or unreferenced payloads")]
     Surplus,
@@ -86,7 +91,7 @@ pub enum WireError {
     /// The listener's heartbeats stopped arriving.
     #[error("the connection is lost: the peer's heartbeats are missing")]
     Silent,
-    /// A send was attempted after the link had ended.
+    /// This end has closed the link.
     #[error("the connection has ended")]
     Ended,
 }

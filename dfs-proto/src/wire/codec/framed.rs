@@ -23,9 +23,9 @@ use tokio::io::AsyncWrite;
 /// Builds the tarpc transport for a link after its handshake.
 pub fn transport<Item: Incoming, SinkItem: Outgoing>(link: Link) -> Framed<Item, SinkItem> {
     Framed {
-        reader: Reader::default(),
+        reader: Reader::new(link.is_restricted()),
         reading: Stall::default(),
-        writer: Writer::new(link.leaves_memory()),
+        writer: Writer::new(link.needs_checksums()),
         writing: Stall::default(),
         heartbeat: link
             .leaves_memory()
@@ -57,7 +57,9 @@ impl<Item, SinkItem> Framed<Item, SinkItem> {
             self.link.mark_closed();
             let peer = self.link.peer();
             match &error {
-                WireError::Io(_) | WireError::Truncated | WireError::Silent => {
+                // Any host can open an anonymous link, and must not fill the log.
+                _ if self.link.is_restricted() => tracing::debug!(peer, "{error}"),
+                WireError::Io(_) | WireError::Truncated | WireError::Silent | WireError::Ended => {
                     tracing::info!(peer, "{error}")
                 }
                 _ => tracing::warn!(peer, "connection closed: {error}"),
@@ -116,6 +118,9 @@ impl<Item: Incoming, SinkItem: Outgoing> Stream for Framed<Item, SinkItem> {
         if this.ended {
             return Poll::Ready(None);
         }
+        if this.link.must_end(cx) {
+            return Poll::Ready(Some(Err(this.end(WireError::Ended))));
+        }
         if SinkItem::ANSWER && this.writer.is_full() {
             this.writer.wake_when_not_full(cx.waker());
             return Poll::Pending;
@@ -165,8 +170,15 @@ impl<Item, SinkItem: Outgoing> Sink<SinkItem> for Framed<Item, SinkItem> {
         while !this.writer.is_empty() {
             ready!(this.poll_write(cx))?;
         }
-        let flushed = ready!(Pin::new(&mut this.link).poll_flush(cx));
-        Poll::Ready(flushed.map_err(|e| this.end(e.into())))
+        // TLS holds back encrypted bytes that the socket has not taken.
+        let flushed = match Pin::new(&mut this.link).poll_flush(cx) {
+            Poll::Ready(flushed) => flushed.map_err(WireError::Io),
+            Poll::Pending => {
+                ready!(this.writing.poll(this.writer.written(), cx));
+                Err(WireError::Stalled)
+            }
+        };
+        Poll::Ready(flushed.map_err(|e| this.end(e)))
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), WireError>> {

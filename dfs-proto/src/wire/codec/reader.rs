@@ -6,7 +6,9 @@
 
 use super::{
     buffers::Buffer,
-    frame::{self, FrameError, PREFIX_BYTES, Prefix, ROW_BYTES, Row, WireError},
+    frame::{
+        self, ANONYMOUS_BYTES_MAX, FrameError, PREFIX_BYTES, Prefix, ROW_BYTES, Row, WireError,
+    },
     message::Incoming,
 };
 use crate::{checksum::Crc32c, payload};
@@ -39,9 +41,19 @@ pub(super) struct Reader {
     filling: Option<(Buffer, usize)>,
     /// Total bytes received.
     received: u64,
+    /// The frames that an anonymous peer may still send; `None` for other peers.
+    frames_left: Option<u8>,
 }
 
 impl Reader {
+    /// A `restricted` reader accepts one small frame without payloads.
+    pub(super) fn new(restricted: bool) -> Reader {
+        Reader {
+            frames_left: restricted.then_some(1),
+            ..Reader::default()
+        }
+    }
+
     /// Returns the total bytes received.
     pub(super) fn received(&self) -> u64 {
         self.received
@@ -88,6 +100,11 @@ impl Reader {
             return Ok(None);
         };
         let prefix = Prefix::decode(prefix)?;
+        if let Some(left) = self.frames_left
+            && (left == 0 || prefix.payloads > 0 || prefix.message_bytes > ANONYMOUS_BYTES_MAX)
+        {
+            return Err(FrameError::Restricted);
+        }
         let Some(head) = rest.get(..prefix.head_bytes()) else {
             // Grow with the received bytes, not the announced length. A peer that sends only a
             // prefix then costs no more memory than an idle one.
@@ -101,6 +118,7 @@ impl Reader {
         self.rows.clear();
         frame::decode_table(&head[..prefix.payloads * ROW_BYTES], &mut self.rows)?;
         self.start += PREFIX_BYTES;
+        self.frames_left = self.frames_left.map(|left| left - 1);
         Ok(Some(prefix))
     }
 

@@ -3,14 +3,17 @@
 //! Each attempt runs as its own task. It survives cancelled callers, and concurrent callers share
 //! it.
 
-use super::backoff::Backoff;
-use crate::id::{FilesystemId, MinionId};
+use super::{backoff::Backoff, expected::Expected};
+use crate::id::FilesystemId;
 use crate::wire::{
     client::Client,
-    dial::{DialError, Dialed, dial},
-    handshake::Greeting,
+    dial::{Dialed, dial_as},
+    dial_error::DialError,
+    handshake::{Greeting, ServiceKind},
+    keyring::Keyring,
     transport::{Address, LinkWatch},
 };
+use dfs_trust::Credentials;
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -18,7 +21,6 @@ use futures::{
 use parking_lot::Mutex;
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
-    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -43,6 +45,8 @@ pub struct PoolSettings {
     pub seed: u64,
     /// Returns our file system id, once it is known.
     pub filesystem: Arc<dyn Fn() -> Option<FilesystemId> + Send + Sync>,
+    /// Our identity. The pool replaces its links when the credentials change.
+    pub keyring: Keyring,
 }
 
 impl Default for PoolSettings {
@@ -57,6 +61,7 @@ impl Default for PoolSettings {
             peers_max: 1024,
             seed: 0,
             filesystem: Arc::new(|| None),
+            keyring: Keyring::default(),
         }
     }
 }
@@ -65,15 +70,31 @@ impl Default for PoolSettings {
 pub(super) struct Peer<C> {
     settings: Arc<PoolSettings>,
     addresses: Vec<Address>,
-    minion: Option<MinionId>,
+    expected: Expected,
     slots: Vec<Mutex<Slot<C>>>,
     trouble: Mutex<Trouble>,
 }
 
 /// Holds one link, or the attempt to open it.
 struct Slot<C> {
-    client: Option<(C, LinkWatch)>,
+    client: Option<(C, Standing)>,
     dialing: Option<Dialing<C>>,
+}
+
+/// The facts that decide whether a link may take further calls.
+struct Standing {
+    watch: LinkWatch,
+    /// Our credentials when the link was dialed.
+    credentials: Option<Arc<Credentials>>,
+    plain: bool,
+}
+
+impl Standing {
+    /// An outdated link still completes its calls in flight.
+    fn is_current(&self, keyring: &Keyring) -> bool {
+        let forbidden = self.plain && self.credentials.is_some() && !keyring.allows_plain();
+        self.watch.is_open() && self.credentials == keyring.credentials() && !forbidden
+    }
 }
 
 type Dialing<C> = Shared<BoxFuture<'static, Result<C, DialError>>>;
@@ -92,7 +113,7 @@ impl<C: Client> Peer<C> {
         settings: Arc<PoolSettings>,
         links: usize,
         addresses: &[Address],
-        minion: Option<MinionId>,
+        expected: Expected,
     ) -> Peer<C> {
         let slot = || {
             Mutex::new(Slot {
@@ -103,23 +124,22 @@ impl<C: Client> Peer<C> {
         Peer {
             settings,
             addresses: addresses.to_vec(),
-            minion,
+            expected,
             slots: (0..links).map(|_| slot()).collect(),
             trouble: Mutex::default(),
         }
     }
 
-    /// Returns the expected minion id, if any.
-    pub(super) fn minion(&self) -> Option<MinionId> {
-        self.minion
+    pub(super) fn expected(&self) -> Expected {
+        self.expected
     }
 
     /// Returns the client in slot `at`, dialing if needed.
     pub(super) async fn client(self: &Arc<Self>, at: usize) -> Result<C, DialError> {
         let dialing = {
             let mut slot = self.slots[at].lock();
-            if let Some((client, watch)) = &slot.client {
-                if watch.is_open() {
+            if let Some((client, standing)) = &slot.client {
+                if standing.is_current(&self.settings.keyring) {
                     return Ok(client.clone());
                 }
                 slot.client = None;
@@ -146,7 +166,7 @@ impl<C: Client> Peer<C> {
             if slot
                 .client
                 .as_ref()
-                .is_some_and(|(_, watch)| !watch.is_open())
+                .is_some_and(|(_, standing)| !standing.watch.is_open())
             {
                 slot.client = None;
             }
@@ -155,14 +175,19 @@ impl<C: Client> Peer<C> {
 
     /// Opens a link and stores it in slot `at`.
     async fn open(self: Arc<Self>, at: usize) -> Result<C, DialError> {
+        let credentials = self.settings.keyring.credentials();
         let dialed = self.dial().await;
         let mut slot = self.slots[at].lock();
         slot.dialing = None;
         match dialed {
             Ok(dialed) => {
-                let watch = dialed.link.watch();
+                let standing = Standing {
+                    watch: dialed.link.watch(),
+                    credentials,
+                    plain: dialed.link.is_plain_tcp(),
+                };
                 let client = C::over(dialed.link);
-                slot.client = Some((client.clone(), watch));
+                slot.client = Some((client.clone(), standing));
                 *self.trouble.lock() = Trouble::default();
                 Ok(client)
             }
@@ -207,7 +232,20 @@ impl<C: Client> Peer<C> {
         };
         let here = |address: &&Address| matches!(address, Address::Unix(_));
         let exists = |address: &&Address| matches!(address, Address::Unix(path) if path.exists());
-        let local = self.addresses.iter().filter(exists);
+        let keyring = &self.settings.keyring;
+        // A remote minion's socket path may exist here under any user's control. With an identity,
+        // TLS first shows that the minion is on this host.
+        let verifies = C::SERVICE == ServiceKind::Minion
+            && keyring.principal().is_some()
+            && self
+                .addresses
+                .iter()
+                .any(|at| matches!(at, Address::Tcp(_)));
+        let (first, later): (&[Address], &[Address]) = match verifies {
+            true => (&[], &self.addresses),
+            false => (&self.addresses, &[]),
+        };
+        let local = first.iter().filter(exists);
         let remote = self.addresses.iter().filter(|address| !here(address));
         let order: Vec<_> = local.chain(remote).collect();
         let end = Instant::now() + self.settings.dial_timeout;
@@ -220,44 +258,15 @@ impl<C: Client> Peer<C> {
         for (tried, address) in order.iter().enumerate() {
             let left = u32::try_from(order.len() - tried).unwrap_or(u32::MAX);
             let share = end.saturating_duration_since(Instant::now()) / left;
-            match dial(address, &greeting, share)
-                .await
-                .and_then(|d| self.check_minion(d, address))
-            {
-                Ok(dialed) => return Ok(self.nearer(dialed, &greeting, end).await),
+            let dialed = dial_as(keyring, address, &greeting, share).await;
+            match dialed.and_then(|dialed| self.expected.check(dialed, address)) {
+                Ok(dialed) => {
+                    let left = end.saturating_duration_since(Instant::now());
+                    return Ok(dialed.nearer(keyring, later, &greeting, left).await);
+                }
                 Err(error) => failed = error,
             }
         }
         Err(failed)
-    }
-
-    /// Switches to the daemon's Unix socket if it is on this host, which halves the CPU cost.
-    async fn nearer(&self, dialed: Dialed, greeting: &Greeting, end: Instant) -> Dialed {
-        let socket = dialed.identity.socket.as_ref().map(PathBuf::from);
-        let socket = socket.filter(|path| dialed.link.is_same_host() && path.exists());
-        let Some(socket) = socket.map(Address::Unix) else {
-            return dialed;
-        };
-        let left = end.saturating_duration_since(Instant::now());
-        match dial(&socket, greeting, left).await {
-            Ok(nearer) if nearer.identity == dialed.identity => nearer,
-            // The socket belongs to another user, or the daemon is on another host with the same
-            // address.
-            _ => dialed,
-        }
-    }
-
-    /// Rejects a peer that is not the expected minion.
-    fn check_minion(&self, dialed: Dialed, address: &Address) -> Result<Dialed, DialError> {
-        match self.minion {
-            Some(expected) if dialed.identity.minion != Some(expected) => {
-                Err(DialError::WrongMinion {
-                    address: address.clone(),
-                    expected,
-                    found: dialed.identity.minion,
-                })
-            }
-            _ => Ok(dialed),
-        }
     }
 }

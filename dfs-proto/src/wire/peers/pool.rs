@@ -5,9 +5,12 @@
 //! unreachable peer fail fast until the next attempt is due. The pool detects a broken link and
 //! replaces it on the next call.
 
-use super::peer::{Peer, PoolSettings};
-use crate::id::MinionId;
-use crate::wire::{client::Client, dial::DialError, transport::Address};
+use super::{
+    expected::{Expected, ExpectedMinion},
+    peer::{Peer, PoolSettings},
+};
+use crate::wire::{client::Client, dial_error::DialError, keyring::Keyring, transport::Address};
+use dfs_trust::IdentityId;
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
 use tokio::time::Instant;
@@ -18,7 +21,7 @@ pub struct Pool<C> {
     peers: Arc<Mutex<Peers<C>>>,
 }
 
-/// Keyed by address list, with one entry per minion id expected at those addresses.
+/// Keyed by address list, with one entry per minion expected at those addresses.
 type Peers<C> = HashMap<Vec<Address>, Vec<Entry<C>>>;
 
 struct Entry<C> {
@@ -46,29 +49,59 @@ impl<C: Client> Pool<C> {
 
     /// The link for small calls to the peer at these addresses.
     pub async fn control(&self, peer: &[Address]) -> Result<C, DialError> {
-        self.peer(None, peer).client(0).await
+        self.peer(Expected::default(), peer).client(0).await
     }
 
     /// The bulk link to the peer at these addresses. Equal keys use the same link.
     pub async fn bulk(&self, peer: &[Address], key: u64) -> Result<C, DialError> {
-        self.peer(None, peer).client(self.slot_of(key)).await
+        self.peer(Expected::default(), peer)
+            .client(self.slot_of(key))
+            .await
     }
 
     /// Like [`Pool::control`], but verifies that the peer is this minion.
-    pub async fn control_of(&self, minion: MinionId, peer: &[Address]) -> Result<C, DialError> {
-        self.peer(Some(minion), peer).client(0).await
+    pub async fn control_of(
+        &self,
+        minion: impl Into<ExpectedMinion>,
+        peer: &[Address],
+    ) -> Result<C, DialError> {
+        self.peer(Expected::minion(minion), peer).client(0).await
     }
 
     /// Like [`Pool::bulk`], but verifies that the peer is this minion.
     pub async fn bulk_of(
         &self,
-        minion: MinionId,
+        minion: impl Into<ExpectedMinion>,
         peer: &[Address],
         key: u64,
     ) -> Result<C, DialError> {
-        self.peer(Some(minion), peer)
+        self.peer(Expected::minion(minion), peer)
             .client(self.slot_of(key))
             .await
+    }
+
+    /// Like [`Pool::bulk`], but verifies that the peer has this identity.
+    pub async fn bulk_of_identity(
+        &self,
+        identity: IdentityId,
+        peer: &[Address],
+        key: u64,
+    ) -> Result<C, DialError> {
+        let expected = Expected {
+            minion: None,
+            identity: Some(identity),
+        };
+        self.peer(expected, peer).client(self.slot_of(key)).await
+    }
+
+    /// The keyring that the pool dials with.
+    pub fn keyring(&self) -> &Keyring {
+        &self.settings.keyring
+    }
+
+    /// The pool's configuration.
+    pub fn settings(&self) -> &PoolSettings {
+        &self.settings
     }
 
     /// Drops a peer's closed links. This is optional: it only frees their memory before the next
@@ -87,19 +120,19 @@ impl<C: Client> Pool<C> {
         1 + usize::try_from(mixed % links).expect("fewer than 2^32 links")
     }
 
-    fn peer(&self, minion: Option<MinionId>, addresses: &[Address]) -> Arc<Peer<C>> {
+    fn peer(&self, expected: Expected, addresses: &[Address]) -> Arc<Peer<C>> {
         let now = Instant::now();
         let mut peers = self.peers.lock();
         let known = peers.get_mut(addresses).into_iter().flatten();
         for entry in known {
-            if entry.peer.minion() == minion {
+            if entry.peer.expected() == expected {
                 entry.used = now;
                 return entry.peer.clone();
             }
         }
         self.evict(&mut peers, now);
         let links = 1 + self.settings.bulk_links.max(1);
-        let peer = Arc::new(Peer::new(self.settings.clone(), links, addresses, minion));
+        let peer = Arc::new(Peer::new(self.settings.clone(), links, addresses, expected));
         let entry = Entry {
             peer: peer.clone(),
             used: now,

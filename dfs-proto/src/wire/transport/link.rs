@@ -1,10 +1,12 @@
-//! A byte-stream connection that hides whether it runs over TCP, a Unix socket or memory.
+//! A byte-stream connection that hides whether it runs over TLS, TCP, a Unix socket or memory.
 //!
 //! A transport only has to be `AsyncRead + AsyncWrite`. A link stores its peer's address for logs,
 //! and updates its [`LinkWatch`] when it closes.
 
+use futures::future::BoxFuture;
 use std::{
     fmt, io,
+    net::IpAddr,
     pin::Pin,
     sync::{
         Arc,
@@ -13,16 +15,18 @@ use std::{
     task::{Context, Poll},
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf},
+    io::{AsyncRead, AsyncWrite, BufReader, DuplexStream, ReadBuf},
     net::{TcpStream, UnixStream},
 };
+use tokio_rustls::TlsStream;
 
-/// The requirements on a custom transport, such as TLS or a simulated network.
+/// The requirements on a custom transport, such as a simulated network.
 pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> ByteStream for T {}
 
 enum Carrier {
     Tcp(TcpStream),
+    Tls(Box<TlsStream<BufReader<Link>>>),
     Unix(UnixStream),
     Memory(DuplexStream),
     Other(Box<dyn ByteStream>),
@@ -33,6 +37,9 @@ pub struct Link {
     carrier: Carrier,
     peer: Arc<str>,
     open: Arc<AtomicBool>,
+    /// The link ends when one of these completes.
+    endings: Vec<BoxFuture<'static, ()>>,
+    restricted: bool,
 }
 
 /// Observes whether a link is still usable, without owning it.
@@ -52,11 +59,18 @@ impl Link {
             carrier,
             peer: Arc::from(peer),
             open: Arc::new(AtomicBool::new(true)),
+            endings: Vec::new(),
+            restricted: false,
         }
     }
 
     pub(crate) fn tcp(stream: TcpStream, peer: &str) -> Link {
         Link::over(Carrier::Tcp(stream), peer)
+    }
+
+    pub(crate) fn tls(stream: TlsStream<BufReader<Link>>) -> Link {
+        let peer = stream.get_ref().0.get_ref().peer.clone();
+        Link::over(Carrier::Tls(Box::new(stream)), &peer)
     }
 
     pub(crate) fn unix(stream: UnixStream, peer: &str) -> Link {
@@ -77,6 +91,14 @@ impl Link {
         &self.peer
     }
 
+    /// The user at the other end of a Unix socket.
+    pub fn uid(&self) -> Option<u32> {
+        match &self.carrier {
+            Carrier::Unix(stream) => stream.peer_cred().ok().map(|peer| peer.uid()),
+            _ => None,
+        }
+    }
+
     /// A watch that outlives the link.
     pub fn watch(&self) -> LinkWatch {
         LinkWatch(self.open.clone())
@@ -87,18 +109,68 @@ impl Link {
         self.open.store(false, Ordering::Release);
     }
 
-    /// Whether this is a TCP link with the same IP address at both ends.
-    pub(crate) fn is_same_host(&self) -> bool {
-        let Carrier::Tcp(stream) = &self.carrier else {
-            return false;
-        };
-        let ends = stream
-            .local_addr()
-            .and_then(|here| Ok((here, stream.peer_addr()?)));
-        ends.is_ok_and(|(here, there)| here.ip() == there.ip())
+    /// Makes the codec stop receiving when `ending` completes.
+    pub(crate) fn end_when(&mut self, ending: impl Future<Output = ()> + Send + 'static) {
+        self.endings.push(Box::pin(ending));
     }
 
-    /// Whether the bytes may leave this host's memory, and so be corrupted in transit.
+    /// Whether an ending has completed. Do not call it again after it returned true.
+    pub(crate) fn must_end(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut endings = self.endings.iter_mut();
+        endings.any(|ending| ending.as_mut().poll(cx).is_ready())
+    }
+
+    /// Makes the codec accept only one small message.
+    pub(crate) fn restrict(&mut self) {
+        self.restricted = true;
+    }
+
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.restricted
+    }
+
+    /// Waits for the next byte of plain TCP without consuming it. Other links return `None`.
+    pub(crate) async fn peek_tcp(&mut self) -> io::Result<Option<u8>> {
+        let Carrier::Tcp(stream) = &mut self.carrier else {
+            return Ok(None);
+        };
+        let mut byte = [0];
+        match stream.peek(&mut byte).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(Some(byte[0])),
+        }
+    }
+
+    /// The local and the remote IP address of a TCP link, with or without TLS.
+    fn ends(&self) -> Option<(IpAddr, IpAddr)> {
+        match &self.carrier {
+            Carrier::Tcp(tcp) => Some((tcp.local_addr().ok()?.ip(), tcp.peer_addr().ok()?.ip())),
+            Carrier::Tls(tls) => tls.get_ref().0.get_ref().ends(),
+            Carrier::Unix(_) | Carrier::Memory(_) | Carrier::Other(_) => None,
+        }
+    }
+
+    /// The address from which this machine reaches the peer.
+    pub fn local_ip(&self) -> Option<IpAddr> {
+        self.ends().map(|(here, _)| here.to_canonical())
+    }
+
+    /// Whether this is a TCP link within one host.
+    pub(crate) fn is_same_host(&self) -> bool {
+        self.ends()
+            .is_some_and(|(here, there)| here == there || there.is_loopback())
+    }
+
+    pub(crate) fn is_plain_tcp(&self) -> bool {
+        matches!(self.carrier, Carrier::Tcp(_))
+    }
+
+    /// Whether bytes may be corrupted in transit without the transport detecting it.
+    pub(crate) fn needs_checksums(&self) -> bool {
+        matches!(self.carrier, Carrier::Tcp(_) | Carrier::Other(_))
+    }
+
+    /// Whether the bytes may leave this host's memory, so that the peer can vanish silently.
     pub(crate) fn leaves_memory(&self) -> bool {
         !matches!(self.carrier, Carrier::Unix(_) | Carrier::Memory(_))
     }
@@ -120,6 +192,7 @@ macro_rules! carried {
     ($self:expr, $stream:ident => $call:expr) => {
         match &mut $self.get_mut().carrier {
             Carrier::Tcp($stream) => $call,
+            Carrier::Tls($stream) => $call,
             Carrier::Unix($stream) => $call,
             Carrier::Memory($stream) => $call,
             Carrier::Other($stream) => $call,
@@ -133,7 +206,13 @@ impl AsyncRead for Link {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        carried!(self, stream => Pin::new(stream).poll_read(cx, buf))
+        match carried!(self, stream => Pin::new(stream).poll_read(cx, buf)) {
+            // TLS reports a close without its closing alert. Frames detect truncation themselves.
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Poll::Ready(Ok(()))
+            }
+            read => read,
+        }
     }
 }
 
@@ -157,6 +236,7 @@ impl AsyncWrite for Link {
     fn is_write_vectored(&self) -> bool {
         match &self.carrier {
             Carrier::Tcp(stream) => stream.is_write_vectored(),
+            Carrier::Tls(stream) => stream.is_write_vectored(),
             Carrier::Unix(stream) => stream.is_write_vectored(),
             Carrier::Memory(stream) => stream.is_write_vectored(),
             Carrier::Other(stream) => stream.is_write_vectored(),

@@ -1,15 +1,19 @@
 //! Binds a TCP, Unix-socket or in-memory address and accepts links on it.
 
 use super::{address::Address, link::Link, memory::MemoryListener, tcp, unix::SocketFile};
-use crate::wire::handshake::ServiceKind;
-use std::io;
+use crate::wire::{
+    admission::{Admission, Caller},
+    handshake::ServiceKind,
+    keyring::Keyring,
+};
+use std::{io, sync::Arc};
 use tokio::net::TcpListener;
 
 /// A bound listener.
 pub struct Listener {
     kind: Bound,
     address: Address,
-    offered: Vec<ServiceKind>,
+    admission: Admission,
 }
 
 enum Bound {
@@ -77,13 +81,40 @@ impl Listener {
         Ok(Listener {
             kind,
             address,
-            offered: Vec::new(),
+            admission: Admission::default(),
         })
     }
 
     /// Restricts the listener to these services. By default it accepts greetings for any service.
     pub fn offering(mut self, services: &[ServiceKind]) -> Listener {
-        self.offered = services.to_vec();
+        self.admission.offered = services.to_vec();
+        self
+    }
+
+    /// Uses the keyring's identity and policy. A Unix socket needs them too, to announce them.
+    pub fn secured(mut self, keyring: &Keyring) -> Listener {
+        self.admission.keyring = keyring.clone();
+        self
+    }
+
+    /// Admits anonymous callers to this service, for one message of at most 64 KiB.
+    pub fn joining(mut self, service: ServiceKind) -> Listener {
+        self.admission.joining = Some(service);
+        self
+    }
+
+    /// Lets `check` reject a caller before its welcome. The caller receives the reason.
+    pub fn admitting(
+        mut self,
+        check: impl Fn(&Caller, ServiceKind) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Listener {
+        self.admission.check = Some(Arc::new(check));
+        self
+    }
+
+    /// Calls `note` with the peer's address and the cause of each failed handshake.
+    pub fn on_refusal(mut self, note: impl Fn(&str, &str) + Send + Sync + 'static) -> Listener {
+        self.admission.on_refusal = Some(Arc::new(note));
         self
     }
 
@@ -92,8 +123,8 @@ impl Listener {
         self.address.clone()
     }
 
-    pub(crate) fn offers(&self) -> Vec<ServiceKind> {
-        self.offered.clone()
+    pub(crate) fn admission(&self) -> Admission {
+        self.admission.clone()
     }
 
     pub(crate) async fn accept(&mut self) -> io::Result<Link> {

@@ -1,4 +1,4 @@
-//! Byte transports: addresses, listeners and links over TCP, Unix sockets and memory.
+//! Byte transports: addresses, listeners and links over TLS, TCP, Unix sockets and memory.
 
 mod address;
 mod link;
@@ -6,6 +6,7 @@ mod listener;
 mod memory;
 mod resolver;
 mod tcp;
+pub(crate) mod tls;
 mod unix;
 
 pub use address::{Address, NotAnAddress};

@@ -1,0 +1,183 @@
+//! The listener's handshake: detects TLS, identifies the caller and answers its greeting (T1).
+
+use super::{
+    admission::{Admission, Caller},
+    handshake::{
+        self, Authorities, Greeting, Kind, Named, PROTOCOL_VERSION, Record, Refusal, ServiceKind,
+        Welcome,
+    },
+    keyring::{Keys, State},
+    refusals::Refusals,
+    transport::{Link, tls},
+};
+use dfs_trust::WallClock;
+use parking_lot::Mutex;
+use std::{io, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep, timeout};
+
+/// Time for the whole handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between comparisons of an external certificate's expiry with the wall clock.
+const EXPIRY_CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The time after the end of a CA in which dialers complete their calls and move to new links.
+const DRAIN: Duration = Duration::from_secs(2);
+
+/// A link whose handshake is done.
+#[derive(Debug)]
+pub struct Accepted {
+    /// The requested service.
+    pub service: ServiceKind,
+    /// The link.
+    pub link: Link,
+    /// The peer's address, for logs.
+    pub from: String,
+    /// The peer.
+    pub caller: Caller,
+}
+
+/// Why a handshake failed.
+#[derive(Debug, thiserror::Error)]
+enum Failed {
+    #[error("{}", tls::cause(.0).map_or_else(|| .0.to_string(), dfs_trust::explain))]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Record(#[from] handshake::NotARecord),
+    #[error("it speaks protocol version {0}, this daemon {PROTOCOL_VERSION}")]
+    Version(u16),
+    #[error(transparent)]
+    Refused(Refusal),
+    #[error("no greeting in time")]
+    TimedOut,
+}
+
+/// The state that the handshakes of one listener share.
+pub(super) struct Acceptor {
+    pub(super) admission: Admission,
+    pub(super) welcome: Arc<dyn Fn() -> Welcome + Send + Sync>,
+    pub(super) refusals: Mutex<Refusals>,
+}
+
+impl Acceptor {
+    /// Performs the handshake. A rejection is logged, and its reason is sent to the peer if possible.
+    pub(super) async fn accept(&self, link: Link) -> Option<Accepted> {
+        let from = link.peer().to_owned();
+        let exchanged = timeout(HANDSHAKE_TIMEOUT, self.exchange(link)).await;
+        let why = match exchanged.unwrap_or(Err(Failed::TimedOut)) {
+            Ok(accepted) => return accepted,
+            Err(failed) => failed.to_string(),
+        };
+        if self.refusals.lock().is_due(&from, Instant::now()) {
+            tracing::warn!(from, "connection refused: {why}");
+        }
+        if let Some(note) = &self.admission.on_refusal {
+            note(&from, &why);
+        }
+        None
+    }
+
+    /// Returns `None` if the dialer only finds out whether and how this daemon is secured.
+    async fn exchange(&self, mut link: Link) -> Result<Option<Accepted>, Failed> {
+        let first = link.peek_tcp().await?;
+        let state = self.admission.keyring.state();
+        let (mut link, caller) = match (first, state.keys()) {
+            (None, _) => (link, Caller::Local { principal: None }),
+            (Some(tls::FIRST_BYTE), Some(keys)) => Box::pin(encrypt(link, keys)).await?,
+            (Some(tls::FIRST_BYTE), None) => return Ok(None),
+            (Some(_), _) => (link, Caller::Open),
+        };
+        let record = handshake::receive(&mut link).await?;
+        if record.version != PROTOCOL_VERSION {
+            refuse(&mut link, &Refusal::Version).await;
+            return Err(Failed::Version(record.version));
+        }
+        let welcome = (self.welcome)();
+        if record.kind == Kind::Inquiry {
+            handshake::send(&mut link, Kind::Authorities, &authorities(&state, &welcome)).await?;
+            return Ok(None);
+        }
+        let (service, caller) = match self.admit(&record, caller, &welcome, &state) {
+            Ok(admitted) => admitted,
+            Err(refusal) => {
+                refuse(&mut link, &refusal).await;
+                return Err(Failed::Refused(refusal));
+            }
+        };
+        handshake::send_extended(&mut link, Kind::Welcome, &welcome, state.secured()).await?;
+        // Mounts and minions learn the end of plain TCP from the master's next welcome.
+        let follows = matches!(service, ServiceKind::Master | ServiceKind::Control);
+        if let Some(plain) = state.plain.filter(|_| follows || caller == Caller::Open) {
+            // A child token has its own lock, so that links do not contend.
+            link.end_when(plain.child_token().cancelled_owned());
+        }
+        let from = link.peer().to_owned();
+        Ok(Some(Accepted {
+            service,
+            link,
+            from,
+            caller,
+        }))
+    }
+
+    fn admit(
+        &self,
+        record: &Record,
+        mut caller: Caller,
+        welcome: &Welcome,
+        state: &State,
+    ) -> Result<(ServiceKind, Caller), Refusal> {
+        if record.kind != Kind::Greeting {
+            return Err(Refusal::Malformed(
+                "the first record is not a greeting".to_owned(),
+            ));
+        }
+        let (greeting, named) = record
+            .extended::<Greeting, Named>()
+            .map_err(|error| Refusal::Malformed(format!("invalid greeting: {error}")))?;
+        if let Caller::Local { principal } = &mut caller {
+            let named = named.filter(|named| Some(named.filesystem) == welcome.filesystem);
+            *principal = named.map(|named| named.principal);
+        }
+        let plain = state.plain.is_some();
+        self.admission.judge(&caller, &greeting, welcome, plain)?;
+        Ok((greeting.service, caller))
+    }
+}
+
+async fn encrypt(link: Link, keys: &Keys) -> io::Result<(Link, Caller)> {
+    let (mut link, peer) = tls::accept(link, &keys.acceptor).await?;
+    let Some(peer) = peer else {
+        return Ok((link, Caller::Anonymous));
+    };
+    // Any certificate accepted while a stolen CA counted may be forged.
+    let distrusted = keys.distrusted.child_token();
+    link.end_when(async move {
+        distrusted.cancelled().await;
+        sleep(DRAIN).await;
+    });
+    if let Some(expires) = peer.expires {
+        link.end_when(async move {
+            while WallClock::system().seconds() <= expires {
+                sleep(EXPIRY_CHECK_EVERY).await;
+            }
+        });
+    }
+    let caller = Caller::Certified {
+        principal: peer.principal,
+        key: peer.key,
+        external: peer.external,
+    };
+    Ok((link, caller))
+}
+
+fn authorities(state: &State, welcome: &Welcome) -> Authorities {
+    let of = |keys: &Keys| keys.credentials.certificates().authorities.clone();
+    Authorities {
+        filesystem: welcome.filesystem,
+        certificates: state.keys().map(of).unwrap_or_default(),
+    }
+}
+
+/// Sends a refusal. The peer may already be gone.
+async fn refuse(link: &mut Link, refusal: &Refusal) {
+    handshake::send(link, Kind::Refusal, refusal).await.ok();
+}
