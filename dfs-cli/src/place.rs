@@ -3,7 +3,9 @@
 use crate::{
     args,
     failure::Failure,
+    keyring,
     mounts::{self, Mount, clusters},
+    network::MASTER_PORT,
 };
 use dfs_proto::wire::Address;
 use std::{
@@ -11,15 +13,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The port of a master with default settings.
-const DEFAULT_PORT: u16 = 7400;
-
 /// The masters to contact, and why they were chosen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Masters {
     pub(crate) addresses: Vec<Address>,
     /// Completes "asked because ...".
     pub(crate) because: String,
+    /// The mount point whose process can relay requests to them, if it is known.
+    pub(crate) mount: Option<PathBuf>,
 }
 
 /// A path in a file system.
@@ -34,23 +35,27 @@ pub(crate) struct Place {
 
 /// The masters for a command without a path.
 pub(crate) fn masters(named: &args::Master) -> Result<Masters, Failure> {
-    if let Some(given) = given(named).or_else(of_environment) {
-        return given;
-    }
-    let mounts = mounts::all().unwrap_or_default();
-    let here = std::env::current_dir().ok();
-    let mount = here.and_then(|here| mounts::mount_of(&here, &mounts));
-    match mount.and_then(|mount| Some((mount, mount.master.as_ref()?))) {
-        Some((mount, master)) => of_mount(&mount.point, master),
-        None => of_machine(&mounts),
-    }
+    chosen(named).unwrap_or_else(|| {
+        let mounts = mounts::all().unwrap_or_default();
+        Ok(with_mount(of_machine(&mounts)?, &mounts))
+    })
 }
 
-/// The default address if a process listens there, else the only cluster of this machine.
+/// The masters that the caller chose: by option, variable or current directory.
+pub(crate) fn chosen(named: &args::Master) -> Option<Result<Masters, Failure>> {
+    given(named).or_else(of_environment).or_else(|| {
+        let mounts = mounts::all().ok()?;
+        let mount = mounts::mount_of(&std::env::current_dir().ok()?, &mounts)?;
+        Some(of_mount(&mount.point, mount.master.as_ref()?))
+    })
+}
+
+/// The joined cluster, else the default address if a process listens there, else the only cluster
+/// of this machine.
 fn of_machine(mounts: &[Mount]) -> Result<Masters, Failure> {
-    let default = [format!("127.0.0.1:{DEFAULT_PORT}")];
-    let mut found = Vec::new();
-    if !clusters::listens_on_loopback(DEFAULT_PORT) {
+    let default = [format!("127.0.0.1:{MASTER_PORT}")];
+    let mut found = Vec::from_iter(clusters::joined(keyring::selected().as_deref()));
+    if found.is_empty() && !clusters::listens_on_loopback(MASTER_PORT) {
         found.extend(clusters::discover(mounts));
     }
     match &found[..] {
@@ -65,6 +70,24 @@ fn of_machine(mounts: &[Mount]) -> Result<Masters, Failure> {
             Err(Failure::SeveralClusters(several.iter().map(line).collect()))
         }
     }
+}
+
+/// Adds a mount of this machine's masters. The installed mount may use another of their addresses.
+fn with_mount(masters: Masters, mounts: &[Mount]) -> Masters {
+    let trusted = || mounts.iter().filter(|one| clusters::is_trusted(one));
+    let is_theirs = |one: &&Mount| {
+        let mut listed = one.master.iter().flat_map(|listed| listed.split(','));
+        listed.any(|text| {
+            text.parse()
+                .is_ok_and(|address| masters.addresses.contains(&address))
+        })
+    };
+    let installed = || trusted().find(|one| one.point == dfs_host::paths::mount_point());
+    let mount = trusted()
+        .find(is_theirs)
+        .or_else(installed)
+        .map(|one| one.point.clone());
+    Masters { mount, ..masters }
 }
 
 /// Resolves a path from the command line.
@@ -110,13 +133,16 @@ fn of_environment() -> Option<Result<Masters, Failure>> {
 
 fn of_mount(point: &Path, master: &str) -> Result<Masters, Failure> {
     let listed: Vec<String> = master.split(',').map(str::to_owned).collect();
-    some(&listed, format!("{} is mounted from it", point.display()))
+    let masters = some(&listed, format!("{} is mounted from it", point.display()))?;
+    let mount = Some(point.to_owned());
+    Ok(Masters { mount, ..masters })
 }
 
 fn some(listed: &[String], because: String) -> Result<Masters, Failure> {
     let addresses: Result<_, _> = listed.iter().map(|text| text.trim().parse()).collect();
     Ok(Masters {
         addresses: addresses?,
+        mount: None,
         because,
     })
 }

@@ -1,7 +1,16 @@
 //! Formats tables, timestamps, durations and counts for display.
 
+use crate::failure::{Failure, machine};
 use dfs_proto::time::Timestamp;
-use std::fmt::Write;
+use std::{
+    fmt::{Display, Write},
+    io,
+};
+
+/// Prints text or indented JSON, and ends the line.
+pub(crate) fn print(out: &mut dyn io::Write, shown: impl Display) -> Result<(), Failure> {
+    writeln!(out, "{shown:#}").map_err(machine("print"))
+}
 
 /// A text table whose columns fit their contents. Numeric columns are right-aligned, except the
 /// last.

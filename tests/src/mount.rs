@@ -118,6 +118,14 @@ impl Drop for Mount {
     }
 }
 
+/// Disconnects and detaches the mount at `point`, if there is one.
+pub(crate) fn abandon(point: &Path) {
+    if let Some(connection) = connection(point) {
+        let _ = fs::write(control(connection, "abort"), "1");
+        let _ = kernel::detach(point);
+    }
+}
+
 fn connection_now(point: &Path) -> Option<u32> {
     connection(point)
 }

@@ -48,7 +48,12 @@ fn a_mount_stops_before_minions_and_master() {
     assert!(mount.contains("Before=remote-fs.target"));
     for unit in ["dfs-master", "dfs-minion", "dfs-mount@"] {
         let unit = text(&format!("packaging/systemd/{unit}.service"));
-        for line in ["Type=notify", "Restart=on-failure", "NoNewPrivileges=yes"] {
+        for line in [
+            "Type=notify",
+            "Restart=on-failure",
+            "NoNewPrivileges=yes",
+            "LimitCORE=0",
+        ] {
             assert!(unit.contains(line), "{line} in\n{unit}");
         }
     }
@@ -68,7 +73,7 @@ fn examples<T: CommandFactory + clap::Parser>(name: &str) {
         .map(|arg| arg.get_long().unwrap_or(arg.get_id().as_str()).to_owned())
         .collect();
     let settings = example.lines().filter_map(|line| {
-        let setting = line.strip_prefix("# ")?;
+        let setting = line.strip_prefix("# ").unwrap_or(line);
         let (key, _) = setting.split_once(" = ")?;
         (!key.contains(' ')).then(|| (key.to_owned(), setting.to_owned()))
     });

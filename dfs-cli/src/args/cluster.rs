@@ -111,4 +111,12 @@ pub(crate) struct Restore {
     /// Expected file system id, as `dfs status` shows it; any other is refused
     #[arg(long, value_name = "ID")]
     pub(crate) filesystem: Option<FilesystemId>,
+
+    /// File written by `dfs authority export`; without an authority, all machines must join again
+    #[arg(long, value_name = "FILE")]
+    pub(crate) authority: Option<PathBuf>,
+
+    /// Folder in which the master will expect its authority, if its settings name one
+    #[arg(long, value_name = "DIR")]
+    pub(crate) authority_folder: Option<PathBuf>,
 }

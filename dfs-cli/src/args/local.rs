@@ -9,14 +9,10 @@ pub(crate) struct Mount {
     /// An empty directory
     pub(crate) dir: PathBuf,
 
-    /// Addresses of the masters, separated by commas
-    #[arg(
-        long,
-        env = "DFS_MASTER",
-        value_name = "ADDR",
-        default_value = "127.0.0.1:7400"
-    )]
-    pub(crate) master: String,
+    /// Addresses of the masters, separated by commas [default: the joined cluster's, or
+    /// 127.0.0.1:7400]
+    #[arg(long, env = "DFS_MASTER", value_name = "ADDR")]
+    pub(crate) master: Option<String>,
 
     /// Mount options, separated by commas, as for mount(8)
     #[arg(short, value_name = "OPTIONS")]

@@ -8,12 +8,12 @@ use std::time::Duration;
 #[derive(Debug, Args)]
 pub(crate) struct Master {
     /// Master addresses, separated by commas [default, in order: the path's mount, DFS_MASTER, the
-    /// current directory's mount, 127.0.0.1:7400 if a master listens there, the only cluster on
-    /// this machine]
+    /// current directory's mount, the joined cluster, 127.0.0.1:7400 if a master listens there,
+    /// the only cluster on this machine]
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     pub(crate) master: Vec<String>,
 
     /// Time to wait for a reply
-    #[arg(long, default_value = "900ms", value_name = "TIME", value_parser = parse_timeout)]
+    #[arg(long, env = "DFS_TIMEOUT", default_value = "900ms", value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
 }

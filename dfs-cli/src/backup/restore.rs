@@ -16,6 +16,12 @@ pub(crate) fn run(args: &args::Restore) -> Result<(), Failure> {
     if let Some(filesystem) = args.filesystem {
         command.args(["--filesystem", &filesystem.to_string()]);
     }
+    if let Some(file) = &args.authority {
+        command.arg("--authority").arg(file);
+    }
+    if let Some(folder) = &args.authority_folder {
+        command.arg("--authority-folder").arg(folder);
+    }
     let status = command.status().map_err(machine("start dfs-master"))?;
     match status.success() {
         true => Ok(()),

@@ -1,5 +1,9 @@
 //! Starts and stops daemons: as systemd units, or as detached processes.
 
+mod daemon;
+mod detached;
 mod program;
 
+pub(crate) use daemon::{Daemon, has_units};
+pub(crate) use detached::{Detached, logged_since};
 pub(crate) use program::program;

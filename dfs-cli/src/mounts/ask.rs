@@ -57,7 +57,7 @@ impl State {
 /// Returns the current state of a mount's daemon.
 pub(crate) async fn ask(mount: &Mount) -> State {
     let mut silent = None;
-    for name in names(mount) {
+    for name in sockets(&socket_names(&mount.device)) {
         let mut peer = None;
         let asked = timeout(ANSWER_MAX, read_report(&name, mount, &mut peer)).await;
         let why = match asked {
@@ -82,11 +82,11 @@ pub(crate) async fn ask(mount: &Mount) -> State {
     }
 }
 
-/// Returns the mount's report socket names, in descending order.
-fn names(mount: &Mount) -> Vec<String> {
+/// Returns the abstract socket names with this prefix, in descending order.
+pub(super) fn sockets(prefix: &str) -> Vec<String> {
     let sockets = fs::read("/proc/net/unix").unwrap_or_default();
     let sockets = String::from_utf8_lossy(&sockets);
-    let begin = format!("@{}", socket_names(&mount.device));
+    let begin = format!("@{prefix}");
     let names = sockets.lines().filter_map(|line| {
         let name = line.split_whitespace().last()?;
         name.starts_with(&begin).then(|| name[1..].to_owned())

@@ -3,15 +3,16 @@
 //! Reads local files only, so a dead master or mount cannot delay it.
 
 use super::Mount;
+use crate::network::MASTER_PORT;
+use dfs_host::{paths, settings::SettingsFile};
+use dfs_proto::wire::Address;
+use dfs_trust::Role;
 use std::{
     collections::BTreeMap,
     env, fs,
     net::Ipv4Addr,
     path::{Path, PathBuf},
 };
-
-/// Data folder of the master that the systemd unit starts.
-const INSTALLED: &str = "/var/lib/dfs/master";
 
 /// TCP_LISTEN, as /proc/net/tcp prints it.
 const LISTENING: &str = "0A";
@@ -20,17 +21,73 @@ const LISTENING: &str = "0A";
 ///
 /// An installed master hides all other clusters: its failure must not redirect commands to them.
 pub(crate) fn discover(mounts: &[Mount]) -> BTreeMap<String, String> {
-    if let Some(installed) = master_in(Path::new(INSTALLED)) {
+    if let Some(installed) = master_in(&paths::master_data()) {
         return BTreeMap::from([installed]);
     }
-    let caller = nix::unistd::geteuid().as_raw();
-    // Any user can mount with any source, and must not redirect the commands of other users.
-    let trusted = |mount: &&Mount| [Some(0), Some(caller)].contains(&mount.user);
-    let mounted = mounts.iter().filter(trusted).filter_map(|mount| {
-        let origin = format!("{} is mounted from it", mount.point.display());
-        Some((mount.master.clone()?, origin))
-    });
+    let mounted = mounts
+        .iter()
+        .filter(|mount| is_trusted(mount))
+        .filter_map(|mount| {
+            let origin = format!("{} is mounted from it", mount.point.display());
+            Some((mount.master.clone()?, origin))
+        });
     quickstarts().chain(mounted).collect()
+}
+
+/// Whether a mount belongs to this machine, and to root or the caller. Any user can mount with any
+/// source, and must not redirect the commands of other users.
+pub(crate) fn is_trusted(mount: &Mount) -> bool {
+    let caller = nix::unistd::geteuid().as_raw();
+    [Some(0), Some(caller)].contains(&mount.user) && mount.point.starts_with(paths::rooted("/"))
+}
+
+/// The masters that `dfs init` or `dfs join` recorded for an identity, this user or this machine.
+pub(crate) fn joined(identity: Option<&Path>) -> Option<(String, String)> {
+    let personal = || master_in(&paths::personal_identity()?);
+    let recorded = identity
+        .and_then(master_in)
+        .or_else(personal)
+        .or_else(installed_master);
+    // The socket of a secured quickstart also leads to its identity.
+    recorded.or_else(|| quickstarts().find(|(master, _)| has_default_port(master)))
+}
+
+fn installed_master() -> Option<(String, String)> {
+    let folders = [Role::Admin, Role::Client, Role::Minion].map(paths::identity);
+    folders.iter().find(|folder| folder.exists())?;
+    // The master's socket works even if the administrator's key is lost.
+    socket_in(&paths::master_data()).or_else(|| {
+        let file = paths::settings().join("mount.toml");
+        let masters = SettingsFile::open(&file).ok()?.get("master")?;
+        Some((masters, format!("{} names it", file.display())))
+    })
+}
+
+/// The folder of the quickstart cluster whose master has this socket.
+pub(crate) fn quickstart_of(master: &Address) -> Option<PathBuf> {
+    let Address::Unix(socket) = master else {
+        return None;
+    };
+    let folder = std::path::absolute(socket)
+        .ok()?
+        .ancestors()
+        .nth(2)?
+        .to_owned();
+    (socket.ends_with("master/socket") && folder.join("run/dir").exists()).then_some(folder)
+}
+
+fn has_default_port(master: &str) -> bool {
+    let folder = master.parse().ok().as_ref().and_then(quickstart_of);
+    let noted = folder.and_then(|folder| master_in(&folder.join("identity/admin")));
+    noted.is_some_and(|(address, _)| address.ends_with(&format!(":{MASTER_PORT}")))
+}
+
+fn socket_in(folder: &Path) -> Option<(String, String)> {
+    let socket = folder.join("socket");
+    let origin = "it is the socket of this machine's master".to_owned();
+    socket
+        .exists()
+        .then(|| (format!("unix:{}", socket.display()), origin))
 }
 
 /// Masters that scripts/quickstart has started in its default folder and has not stopped.
@@ -47,7 +104,10 @@ fn quickstarts() -> impl Iterator<Item = (String, String)> {
         .flatten()
         .flatten()
         .filter(|data| data.path().join("run/master.pid").exists())
-        .filter_map(|data| master_in(&data.path().join("master")))
+        .filter_map(|data| match data.path().join("identity").exists() {
+            true => socket_in(&data.path().join("master")),
+            false => master_in(&data.path().join("master")),
+        })
 }
 
 fn master_in(folder: &Path) -> Option<(String, String)> {

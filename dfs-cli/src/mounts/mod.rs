@@ -6,6 +6,7 @@ mod ask;
 pub(crate) mod clusters;
 mod command;
 pub(crate) mod daemon;
+pub(crate) mod relay;
 
 pub(crate) use {
     ask::{State, ask},

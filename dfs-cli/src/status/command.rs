@@ -16,7 +16,7 @@ use std::io::Write;
 pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
     let mut status = admin.status().await?;
-    let reach = Reach::check(&mut status).await;
+    let reach = Reach::check(&admin, &mut status).await;
     let (health, sentence) = health(&status, &reach);
     let text = match args.json {
         true => json::render(&status, health, &sentence),

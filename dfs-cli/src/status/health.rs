@@ -211,6 +211,7 @@ pub(crate) mod tests {
     /// A healthy cluster of three minions.
     pub(crate) fn cluster() -> Status {
         Status {
+            security: Default::default(),
             filesystem: FilesystemId(0xabc),
             build: "0.1.0".to_owned(),
             up_ms: 7_500_000,

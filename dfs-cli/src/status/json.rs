@@ -5,7 +5,7 @@ use super::{health::Health, page::state};
 use dfs_proto::{
     log::StandbyStatus,
     minion::DiskState,
-    service::{MinionStatus, SessionStatus, Status},
+    service::{MinionStatus, Protection, Security, SessionStatus, Status},
 };
 use serde_json::{Value, json};
 
@@ -18,6 +18,7 @@ pub(crate) fn render(status: &Status, health: Health, sentence: &str) -> String 
         "health": health.word(),
         "sentence": sentence,
         "filesystem": status.filesystem.to_string(),
+        "security": security(&status.security),
         "build": status.build,
         "up_ms": status.up_ms,
         "space": {
@@ -49,6 +50,22 @@ pub(crate) fn render(status: &Status, health: Health, sentence: &str) -> String 
         "alarms": alarms.collect::<Vec<_>>(),
     });
     format!("{value:#}")
+}
+
+fn security(security: &Security) -> Value {
+    let protection = match security.protection {
+        Protection::Local => "local",
+        Protection::Open => "open",
+        Protection::Insecure => "insecure",
+        Protection::Securing => "securing",
+        Protection::Secured => "secured",
+    };
+    json!({
+        "protection": protection,
+        "notice": security.notice(),
+        "listen": security.listen,
+        "awaited": security.awaited,
+    })
 }
 
 fn minion(minion: &MinionStatus, status: &Status) -> Value {

@@ -1,6 +1,6 @@
 //! Renders the cluster status as text.
 
-use crate::text::{Table, count, span, thousands};
+use crate::text::{Table, count, printable, span, thousands};
 use dfs_host::settings::show_bytes;
 use dfs_proto::{
     log::StandbyStatus,
@@ -18,6 +18,13 @@ pub(crate) fn render(status: &Status, address: &str, sentence: &str) -> String {
             page.push_str("\n\n");
         }
     };
+    section(
+        status
+            .security
+            .notice()
+            .map(|notice| printable(notice.as_bytes()))
+            .unwrap_or_default(),
+    );
     section(format!("{sentence}\n\n{}", summary(status, address)));
     section(minions(status));
     section(failed_disks(status));
@@ -242,6 +249,9 @@ fn sessions(status: &Status) -> String {
         ]);
     }
     match status.sessions.is_empty() {
+        true if status.security.protection == dfs_proto::service::Protection::Secured => {
+            "no sessions listed: nothing is mounted, or the caller is no administrator".to_owned()
+        }
         true => "no sessions: nothing is mounted".to_owned(),
         false => table.render(),
     }

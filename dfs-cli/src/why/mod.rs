@@ -38,9 +38,9 @@ pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), F
 
 /// Diagnoses a path. Requires a reachable master.
 async fn diagnose(place: &Place, within: Duration) -> Result<Vec<String>, Failure> {
-    let admin = Admin::reach(place.masters.clone(), within).await?;
+    let admin = Admin::of_place(place, within).await?;
     let mut status = admin.status().await?;
-    Reach::check(&mut status).await;
+    Reach::check(&admin, &mut status).await;
     let attr = admin.find(place, true).await?;
     let mut facts = Facts::of(&status, attr.policy);
     for quota in admin.quotas_of(attr.inode).await? {

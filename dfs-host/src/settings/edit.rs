@@ -59,7 +59,10 @@ impl SettingsFile {
 
     /// Replaces a key's value, or appends the key.
     pub fn set(&mut self, key: &str, value: impl Into<Value>) {
-        let (before, value) = (self.list(key), value.into().to_string());
+        let (before, value) = (
+            self.get(key).map(|_| self.list(key)),
+            value.into().to_string(),
+        );
         let table: BTreeMap<String, Spanned<Value>> =
             toml::from_str(&self.text).expect("the text is valid");
         match table.iter().find(|(name, _)| file::normal_key(name) == key) {
@@ -69,7 +72,7 @@ impl SettingsFile {
                 lines.trim_start().clone_into(&mut self.text);
             }
         }
-        self.changed |= self.list(key) != before;
+        self.changed |= Some(self.list(key)) != before;
     }
 
     /// Writes a changed or missing file atomically, as UTF-8. Mode, owner and symbolic links stay.

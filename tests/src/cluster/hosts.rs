@@ -97,6 +97,12 @@ impl Host {
         ["nsenter".to_owned(), namespace]
     }
 
+    /// The processes that run on this host.
+    pub(super) fn processes(&self) -> Vec<u32> {
+        let listed = shell::run(&format!("ip netns pids {}", self.namespace)).output;
+        listed.lines().flat_map(str::parse).collect()
+    }
+
     /// Starts dropping the packets from this host to `other`.
     pub fn lose(&self, other: &Host) {
         let Host { namespace, .. } = self;

@@ -4,8 +4,10 @@
 //! ERROR log line that the test has not announced fails it.
 
 mod hosts;
+mod machines;
 
 pub use hosts::Host;
+pub use machines::{Machine, Machines};
 
 use crate::{
     admin, kernel, logs,

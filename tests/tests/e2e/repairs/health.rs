@@ -41,7 +41,7 @@ fn assert_failing(cluster: &Cluster, part: &str) {
     let shell::Ended { status, output, .. } = check(cluster);
     assert_eq!(status.code(), Some(4), "{output}");
     assert!(
-        output.starts_with("failing") && output.contains(part),
+        output.lines().any(|line| line.starts_with("failing")) && output.contains(part),
         "{output}"
     );
 }

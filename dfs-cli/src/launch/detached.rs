@@ -1,0 +1,174 @@
+//! Runs a daemon without systemd, with a pid file and a log file.
+//!
+//! The daemon reports readiness through sd_notify, as it does to systemd.
+
+use super::program::program;
+use crate::failure::{Failure, machine};
+use dfs_host::folder;
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use std::{
+    ffi::OsString,
+    fs::{self, File},
+    io::{self, Seek, SeekFrom, Write},
+    os::{
+        fd::AsRawFd,
+        unix::{fs::OpenOptionsExt, process::CommandExt},
+    },
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    time::Duration,
+};
+use tokio::{
+    net::UnixDatagram,
+    time::{interval, timeout},
+};
+
+/// Interval between checks for a daemon's exit.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The start timeout of the master's unit.
+const START_TIMEOUT: Duration = Duration::from_secs(600);
+/// The stop timeout of the mount's unit.
+const STOP_TIMEOUT: Duration = Duration::from_secs(150);
+
+/// A daemon that outlives this command.
+#[derive(Clone, Debug)]
+pub(crate) struct Detached {
+    /// The stem of its files, such as `minion-2`.
+    pub(crate) name: String,
+    pub(crate) program: &'static str,
+    /// Paths must be absolute: the daemon runs in `/`.
+    pub(crate) arguments: Vec<OsString>,
+    /// The folder of the pid file.
+    pub(crate) run: PathBuf,
+    /// The folder of the log.
+    pub(crate) logs: PathBuf,
+}
+
+impl Detached {
+    pub(crate) fn log(&self) -> PathBuf {
+        self.logs.join(format!("{}.log", self.name))
+    }
+
+    fn pid_file(&self) -> PathBuf {
+        self.run.join(format!("{}.pid", self.name))
+    }
+
+    /// The running daemon. The check of its output detects a reused pid, and allows a rotated log.
+    pub(crate) fn pid(&self) -> Option<Pid> {
+        let pid = fs::read_to_string(self.pid_file()).ok()?;
+        let pid = Pid::from_raw(pid.trim().parse().ok()?);
+        let output = fs::read_link(format!("/proc/{pid}/fd/1")).ok()?;
+        let log = output.strip_prefix(self.logs.canonicalize().ok()?).ok()?;
+        let ours = log.to_str()?.starts_with(&format!("{}.", self.name));
+        ours.then_some(pid)
+    }
+
+    /// Starts the daemon unless it runs, and waits until it serves.
+    pub(crate) async fn start(&self) -> Result<(), Failure> {
+        if self.pid().is_some() {
+            return Ok(());
+        }
+        let logged = fs::metadata(self.log()).map_or(0, |log| log.len());
+        let why = match timeout(START_TIMEOUT, self.launch()).await {
+            Ok(Ok(None)) => return Ok(()),
+            Ok(Ok(Some(status))) => format!("it ended ({status})"),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("it is not ready after {} s", START_TIMEOUT.as_secs()),
+        };
+        let said = logged_since(&self.log(), logged);
+        Err(Failure::Daemon {
+            doing: format!("start {}", self.program),
+            why: format!("{why}; see {}\n{}", self.log().display(), said.trim_end()),
+        })
+    }
+
+    /// Returns `None` once the daemon serves, or its exit status if it exits first.
+    async fn launch(&self) -> io::Result<Option<ExitStatus>> {
+        folder::create(&self.run)?;
+        folder::create(&self.logs)?;
+        // A path through the descriptor fits a socket address, however long the folder's path is.
+        let (run, own) = (File::open(&self.run)?, std::process::id());
+        let path = format!("/proc/{own}/fd/{}/{}.ready", run.as_raw_fd(), self.name);
+        // An interrupted start leaves its socket behind.
+        let _ = fs::remove_file(&path);
+        let notices = UnixDatagram::bind(&path)?;
+        let outcome = readiness(&notices, self.spawn(&path)?).await;
+        fs::remove_file(&path)?;
+        outcome
+    }
+
+    fn spawn(&self, notify: &str) -> io::Result<Child> {
+        let mut options = File::options();
+        let log = options
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(self.log())?;
+        let mut pid_file = folder::create_file(&self.pid_file())?;
+        let child = Command::new(program(self.program))
+            .args(&self.arguments)
+            .env("NOTIFY_SOCKET", notify)
+            .env_remove("JOURNAL_STREAM")
+            .current_dir("/")
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            // A separate process group shields the daemon from Ctrl-C.
+            .process_group(0)
+            .spawn()?;
+        writeln!(pid_file, "{}", child.id())?;
+        Ok(child)
+    }
+
+    /// Asks a running daemon to stop, and waits until it has released its folders and ports.
+    pub(crate) async fn stop(&self) -> Result<(), Failure> {
+        let Some(pid) = self.pid() else {
+            return Ok(());
+        };
+        let doing = format!("stop {} (pid {pid})", self.program);
+        kill(pid, Signal::SIGTERM).map_err(|errno| machine(&doing)(errno.into()))?;
+        let ended = timeout(STOP_TIMEOUT, async {
+            let mut poll = interval(POLL_INTERVAL);
+            while !has_exited(pid) {
+                poll.tick().await;
+            }
+        });
+        if ended.await.is_err() {
+            let why = format!("it still runs; see {}", self.log().display());
+            return Err(Failure::Daemon { doing, why });
+        }
+        fs::remove_file(self.pid_file()).map_err(machine(doing))
+    }
+}
+
+/// Whether all threads have ended. The first thread is a zombie before the last closes the files.
+fn has_exited(pid: Pid) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+    threads <= 1 && !crate::mounts::daemon::lives(pid.as_raw().unsigned_abs())
+}
+
+async fn readiness(notices: &UnixDatagram, mut child: Child) -> io::Result<Option<ExitStatus>> {
+    let mut notice = [0; 64];
+    loop {
+        if let Ok(length) = timeout(POLL_INTERVAL, notices.recv(&mut notice)).await
+            && notice[..length?].starts_with(b"READY=1")
+        {
+            return Ok(None);
+        }
+        if let Some(status) = child.try_wait()? {
+            return Ok(Some(status));
+        }
+    }
+}
+
+/// Returns a log's contents after the first `logged` bytes.
+pub(crate) fn logged_since(log: &Path, logged: u64) -> String {
+    let rest = File::open(log).and_then(|mut file| {
+        file.seek(SeekFrom::Start(logged))?;
+        io::read_to_string(file)
+    });
+    rest.unwrap_or_default()
+}

@@ -1,0 +1,113 @@
+//! Finds this machine's name, address and free ports. No function here sends a packet.
+
+use dfs_host::{paths, settings::SettingsFile};
+use std::{
+    fs,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket},
+};
+
+/// The default port of a master.
+pub(crate) const MASTER_PORT: u16 = 7400;
+/// The default port of a minion.
+pub(crate) const MINION_PORT: u16 = 7500;
+
+pub(crate) fn host_name() -> String {
+    let name = fs::read_to_string("/proc/sys/kernel/hostname");
+    name.map_or_else(|_| "localhost".to_owned(), |name| name.trim().to_owned())
+}
+
+/// The listen address for all interfaces, with IPv6 if one socket can serve both families.
+pub(crate) fn wildcard(port: u16) -> String {
+    match fs::read("/proc/sys/net/ipv6/bindv6only").is_ok_and(|only| only.starts_with(b"0")) {
+        true => format!("[::]:{port}"),
+        false => format!("0.0.0.0:{port}"),
+    }
+}
+
+/// The first free port from `first` on.
+pub(crate) fn free_port(first: u16) -> u16 {
+    let is_free = |port: &u16| TcpListener::bind(wildcard(*port)).is_ok();
+    (first..u16::MAX).find(is_free).unwrap_or(first)
+}
+
+/// The host and port of a TCP address.
+pub(crate) fn split(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host, port.parse().ok()?)).filter(|_| !address.starts_with("unix:"))
+}
+
+pub(crate) fn is_wildcard(host: &str) -> bool {
+    ip_of(host).is_some_and(|ip| ip.is_unspecified())
+}
+
+pub(crate) fn is_loopback(host: &str) -> bool {
+    ip_of(host).map_or(host == "localhost", |ip| ip.is_loopback())
+}
+
+fn ip_of(host: &str) -> Option<IpAddr> {
+    host.trim_matches(['[', ']']).parse().ok()
+}
+
+/// Formats an IP address so that a port can follow.
+pub(crate) fn host_of(ip: IpAddr) -> String {
+    match ip.to_canonical() {
+        IpAddr::V4(ip) => ip.to_string(),
+        IpAddr::V6(ip) => format!("[{ip}]"),
+    }
+}
+
+/// The host that the installed minion advertises, or else a detected address.
+pub(crate) fn own_host() -> Option<String> {
+    let minion = SettingsFile::open(&paths::settings().join("minion.toml")).ok();
+    let advertised = minion.and_then(|file| Some(split(&file.get("advertise")?)?.0.to_owned()));
+    advertised
+        .filter(|host| !is_wildcard(host))
+        .or_else(detected_host)
+}
+
+/// The source address of the default route, or of another route, or a global IPv6 address.
+fn detected_host() -> Option<String> {
+    let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let source = neighbour(&routes).and_then(|neighbour| {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+        socket.connect((neighbour, MASTER_PORT)).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    });
+    source.or_else(global_ipv6).map(host_of)
+}
+
+/// An address on the best route: its gateway, or the first host of its network.
+fn neighbour(routes: &str) -> Option<Ipv4Addr> {
+    let ip = |hex| Some(u32::from_be(u32::from_str_radix(hex, 16).ok()?));
+    let routes = routes.lines().filter_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, network, gateway, _, _, _, metric, ..] = fields[..] else {
+            return None;
+        };
+        let (network, gateway) = (ip(network)?, ip(gateway)?);
+        let neighbour = if gateway == 0 { network | 1 } else { gateway };
+        Some((network != 0, metric.parse::<u32>().ok()?, neighbour))
+    });
+    routes.min().map(|(_, _, neighbour)| neighbour.into())
+}
+
+fn global_ipv6() -> Option<IpAddr> {
+    let addresses = fs::read_to_string("/proc/net/if_inet6").ok()?;
+    let global = |line: &&str| line.split_whitespace().nth(3) == Some("00");
+    let hex = addresses.lines().find(global)?.get(..32)?;
+    Some(Ipv6Addr::from(u128::from_str_radix(hex, 16).ok()?).into())
+}
+
+#[cfg(all(test, target_endian = "little"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_route_with_the_lowest_metric_decides() {
+        let bridge = "Iface Destination Gateway Flags RefCnt Use Metric\nbr0 000011AC 0 1 0 0 0\n";
+        assert_eq!(neighbour(bridge), Some(Ipv4Addr::new(172, 17, 0, 1)));
+        let all = format!("{bridge}wlan0 0 0100000A 3 0 0 600\neth0 0 0101A8C0 3 0 0 100\n");
+        assert_eq!(neighbour(&all), Some(Ipv4Addr::new(192, 168, 1, 1)));
+        assert_eq!(neighbour(""), None);
+    }
+}

@@ -1,0 +1,144 @@
+//! Exchanges a token for identities, and stores them.
+//!
+//! The keys are on disk before the token is spent. A repeated command therefore offers the same
+//! keys, which the master answers again.
+
+use super::disks::{self, Owner};
+use crate::{
+    failure::Failure,
+    trust::link::{DIAL_TIMEOUT, soon},
+};
+use dfs_proto::{
+    error::FsError,
+    id::{DiskId, FilesystemId},
+    service::{Application, JoinClient, Rights},
+    wire::{Address, Client, Dialed, Greeting, Keyring, ServiceKind, dial_as},
+};
+use dfs_trust::{Credentials, PrivateKey, Role, Token};
+use std::path::{Path, PathBuf};
+
+/// The place for an identity that a token may grant.
+pub(super) struct Slot {
+    pub(super) role: Role,
+    pub(super) folder: PathBuf,
+    pub(super) owner: Option<Owner>,
+}
+
+impl Slot {
+    /// A slot for the caller's own use.
+    pub(super) fn new(role: Role, folder: &Path) -> Slot {
+        Slot {
+            role,
+            folder: folder.to_owned(),
+            owner: None,
+        }
+    }
+
+    /// The usable identity in the folder.
+    pub(super) fn load(&self) -> Option<Credentials> {
+        Credentials::load(&self.folder).ok().flatten()
+    }
+
+    pub(super) fn store(&self, credentials: &Credentials) -> Result<(), Failure> {
+        credentials.save(&self.folder)?;
+        disks::hand_over(&self.folder, self.owner)
+    }
+
+    fn pending_key(&self) -> PathBuf {
+        self.folder.join(format!("joining-{}.key", self.role))
+    }
+
+    /// Removes the offered key, so that the next join has a new one.
+    pub(super) fn finish(&self) -> Result<(), Failure> {
+        disks::remove(&self.pending_key())?;
+        // Only the folder of a role that was not granted is empty.
+        let _ = std::fs::remove_dir(&self.folder);
+        Ok(())
+    }
+}
+
+/// The identities that a token has granted.
+pub(super) struct Granted {
+    pub(super) identities: Vec<Credentials>,
+    pub(super) rights: Rights,
+}
+
+impl Granted {
+    pub(super) fn of(&self, role: Role) -> Option<&Credentials> {
+        self.identities
+            .iter()
+            .find(|one| one.principal().role == role)
+    }
+}
+
+/// Spends the token on a link to the verified master (T8).
+pub(super) async fn redeem(
+    master: Dialed,
+    token: &Token,
+    machine: &str,
+    slots: &[Slot],
+    disks: Vec<DiskId>,
+) -> Result<Granted, Failure> {
+    let mut keys = Vec::new();
+    for slot in slots {
+        disks::hand_over(&slot.folder, None)?;
+        keys.push((
+            slot.role,
+            PrivateKey::load_or_generate(&slot.pending_key())?,
+        ));
+    }
+    let application = Application {
+        secret: token.secret.clone(),
+        machine: machine.to_owned(),
+        keys: keys
+            .iter()
+            .map(|(role, key)| (*role, key.request(&token.secret)))
+            .collect(),
+        disks,
+    };
+    let answer = JoinClient::over(master.link)
+        .join(soon(), application)
+        .await;
+    let answer =
+        answer.map_err(|error| Failure::NotJoined(format!("{error}; repeat the command")))?;
+    if let Err(FsError::Denied(_) | FsError::Invalid(_)) = answer {
+        slots.iter().try_for_each(Slot::finish)?;
+    }
+    let what = "cannot join".to_owned();
+    let admitted = answer.map_err(|source| Failure::Refused { what, source })?;
+    let mut identities = Vec::new();
+    for (principal, certificates) in admitted.certificates {
+        if let Some((_, key)) = keys.iter().find(|(role, _)| *role == principal.role) {
+            let credentials = Credentials::new(key.clone(), certificates);
+            identities.push(credentials.map_err(|error| Failure::NotJoined(error.to_string()))?);
+        }
+    }
+    Ok(Granted {
+        identities,
+        rights: admitted.rights,
+    })
+}
+
+/// Whether one of the comma-separated masters serves the identity's file system and accepts it.
+pub(super) async fn is_accepted(credentials: &Credentials, masters: &str) -> bool {
+    let greeting = Greeting {
+        service: match credentials.principal().role {
+            Role::Minion => ServiceKind::Control,
+            _ => ServiceKind::Admin,
+        },
+        filesystem: Some(FilesystemId(credentials.filesystem())),
+    };
+    let keyring = Keyring::of(credentials.clone());
+    for address in masters
+        .split(',')
+        .flat_map(|text| text.trim().parse::<Address>())
+    {
+        if dial_as(&keyring, &address, &greeting, DIAL_TIMEOUT)
+            .await
+            .is_ok()
+        {
+            return true;
+        }
+    }
+    false
+}

@@ -1,0 +1,271 @@
+//! `dfs init`: creates a secure file system, or secures the one whose master runs on this machine.
+//!
+//! The master creates the authority. This machine's other daemons then join through its socket.
+
+use super::{
+    disks,
+    enrol::Slot,
+    founder::Founder,
+    report::Member,
+    site::{Installation, Part},
+    start,
+};
+use crate::{
+    args::{self, Guest},
+    failure::Failure,
+    keyring::keyring,
+    mounts::clusters,
+    network::{self, MASTER_PORT},
+    obstacle::Obstacle,
+    place,
+    text::{print, printable},
+    trust::{
+        invite::{join_line, roles},
+        link::{DIAL_TIMEOUT, soon},
+    },
+};
+use dfs_host::{folder::note_addresses, paths};
+use dfs_proto::{
+    service::Status,
+    wire::{Address, Greeting, ServiceKind, dial_as},
+};
+use dfs_trust::{Role, Secret};
+use nix::unistd::geteuid;
+use serde_json::json;
+use std::{collections::BTreeSet, io::Write, os::unix::fs::MetadataExt, path::Path};
+
+/// Machines that the default number of copies needs.
+const MACHINES_WANTED: usize = 3;
+
+/// A token, with the known machine that it is for.
+type Invitation = (Option<String>, Secret<String>);
+
+/// Runs `dfs init`.
+pub(crate) async fn run(args: &args::Init, out: &mut dyn Write) -> Result<(), Failure> {
+    let named = place::chosen(&args.master).transpose()?;
+    let named = named.and_then(|masters| masters.addresses.into_iter().next());
+    let (founder, member) = match named.as_ref().and_then(clusters::quickstart_of) {
+        Some(folder) => of_quickstart(&folder, &args.machine).await?,
+        None => of_installation(named, args).await?,
+    };
+    let trust = &founder.trust;
+    let mut status = founder.settled_status(args.close).await?;
+    let mut excluded = Vec::new();
+    if args.close {
+        excluded = status.security.awaited;
+        status.security = trust.call("close", trust.client.close(soon())).await?;
+    }
+    let invitations = match args.close {
+        true => Vec::new(),
+        false => invitations(&founder, &status).await?,
+    };
+    if args.json {
+        let mut report = member.as_json(status.filesystem);
+        let as_json =
+            |(machine, token): &Invitation| json!({ "machine": machine, "token": token.expose() });
+        report["master"] = json!(founder.address);
+        report["invitations"] = invitations.iter().map(as_json).collect();
+        report["awaited"] = json!(status.security.awaited);
+        report["cut_off"] = json!(excluded);
+        return print(out, report);
+    }
+    print(
+        out,
+        format!("file system {} at {}", status.filesystem, founder.address),
+    )?;
+    print(out, member.as_text(Some("the master".to_owned())))?;
+    if !excluded.is_empty() {
+        let machines = printable(excluded.join(", ").as_bytes());
+        print(out, format!("Cut off until they join: {machines}"))?;
+    }
+    print(out, next_steps(&founder, &status, &invitations))
+}
+
+async fn of_quickstart(folder: &Path, args: &args::Machine) -> Result<(Founder, Member), Failure> {
+    if !folder
+        .metadata()
+        .is_ok_and(|known| known.uid() == geteuid().as_raw())
+    {
+        return Err(Obstacle::OtherOwner(folder.to_owned()).into());
+    }
+    if !args.data.is_empty() {
+        return Err(Obstacle::QuickstartData.into());
+    }
+    let (socket, name) = (
+        Address::Unix(folder.join("master/socket")),
+        network::host_name(),
+    );
+    let mut parts = Part::quickstart_minions(folder)?;
+    let founder = Founder::secure(socket, &name, args).await?;
+    let slot = |role: Role| Slot::new(role, &folder.join("identity").join(role.as_str()));
+    founder.enrol(slot(Role::Admin), None).await?;
+    note_addresses(
+        &slot(Role::Admin).folder,
+        std::slice::from_ref(&founder.address),
+    );
+    let client = founder.enrol(slot(Role::Client), None).await?;
+    let mut minions = Vec::new();
+    for part in &mut parts {
+        minions.push(founder.start_minion(part).await?);
+    }
+    let mount = start::existing_mount(&client).await;
+    Ok((
+        founder,
+        Member {
+            name,
+            minions,
+            mount,
+        },
+    ))
+}
+
+async fn of_installation(
+    named: Option<Address>,
+    args: &args::Init,
+) -> Result<(Founder, Member), Failure> {
+    let mut site = Installation::open(&args.machine.data)?;
+    let socket = match named {
+        Some(address) => socket_of(address).await?,
+        None => start_master(&mut site, args.close).await?,
+    };
+    let (name, was_mounted) = (site.name(), site.mount.daemon.runs());
+    let founder = Founder::secure(socket, &name, &args.machine).await?;
+    let status = founder.trust.admin.status_again().await?;
+    founder
+        .enrol(Slot::new(Role::Admin, &paths::identity(Role::Admin)), None)
+        .await?;
+    let slot = Slot::new(Role::Client, &site.mount.identity);
+    let client = founder.enrol(slot, Some(&site.mount)).await?;
+    // The master's machine in an existing cluster gets no daemon that it did not have.
+    let mut minions = Vec::new();
+    if status.minions.is_empty()
+        || site.minion.disks().next().is_some()
+        || !args.machine.data.is_empty()
+    {
+        minions.push(founder.start_minion(&mut site.minion).await?);
+    }
+    let alone = status.minions.iter().all(|one| one.host == name);
+    let wanted = !args.machine.no_mount && (alone || was_mounted);
+    let mount = start::mount(&mut site.mount, &client, &founder.route, wanted).await?;
+    Ok((
+        founder,
+        Member {
+            name,
+            minions,
+            mount,
+        },
+    ))
+}
+
+/// Starts the installed master unless it runs, and returns its socket.
+async fn start_master(site: &mut Installation, close: bool) -> Result<Address, Failure> {
+    if site.mastered().is_none() {
+        if let Some((_, filesystem)) = site.memberships().pop() {
+            return Err(Obstacle::Member(filesystem).into());
+        }
+        if close {
+            return Err(Obstacle::NothingToClose.into());
+        }
+        let settings = &mut site.master.settings;
+        if settings.list("listen").is_empty() {
+            if network::free_port(MASTER_PORT) != MASTER_PORT {
+                let file = settings.path().display().to_string();
+                return Err(Obstacle::PortInUse(MASTER_PORT, file).into());
+            }
+            // The master opens its port once it has an authority.
+            settings.set("listen", Vec::<String>::new());
+        }
+    }
+    disks::hand_over(&paths::authority(), site.master.owner())?;
+    if !site.master.runs_unmanaged() {
+        site.master.apply().await?;
+    }
+    Ok(site.master_socket())
+}
+
+/// The socket of a running master, which must be on this machine.
+async fn socket_of(address: Address) -> Result<Address, Obstacle> {
+    if let Address::Unix(_) = address {
+        return Ok(address);
+    }
+    let welcome = async |address: &Address, filesystem| {
+        let greeting = Greeting {
+            service: ServiceKind::Admin,
+            filesystem,
+        };
+        Some(
+            dial_as(keyring(), address, &greeting, DIAL_TIMEOUT)
+                .await
+                .ok()?
+                .welcome,
+        )
+    };
+    let socket = async {
+        let remote = welcome(&address, None).await?;
+        let socket = Address::Unix(remote.socket?.into());
+        welcome(&socket, remote.filesystem).await.map(|_| socket)
+    };
+    socket
+        .await
+        .ok_or_else(|| Obstacle::RemoteMaster(address.to_string()))
+}
+
+/// Invites the machines that still use plain TCP, or else those that three copies need.
+async fn invitations(founder: &Founder, status: &Status) -> Result<Vec<Invitation>, Failure> {
+    let storing: BTreeSet<_> = status.minions.iter().map(|one| &one.host).collect();
+    let mut invitations = Vec::new();
+    for machine in &status.security.awaited {
+        let guest = match status.sessions.iter().any(|one| one.host == *machine) {
+            _ if !storing.contains(machine) => Guest::Client,
+            true => Guest::Machine,
+            false => Guest::Minion,
+        };
+        let machine = Some(machine.clone());
+        invitations.push((
+            machine.clone(),
+            founder.invite(roles(guest), machine).await?,
+        ));
+    }
+    if status.security.notice().is_none() {
+        for _ in storing.len()..MACHINES_WANTED {
+            invitations.push((None, founder.invite(roles(Guest::Machine), None).await?));
+        }
+    }
+    Ok(invitations)
+}
+
+fn next_steps(founder: &Founder, status: &Status, invitations: &[Invitation]) -> String {
+    let sudo = if geteuid().is_root() { "sudo " } else { "" };
+    let is_open = status.security.notice().is_some();
+    let mut lines = vec![match invitations {
+        [] if !is_open => "Only admitted machines have access, and all network traffic is encrypted.",
+        [(Some(_), _), ..] => "Still OPEN until these machines have joined. On each, within 1 h:",
+        _ if is_open => "Still OPEN: a daemon or mount without an identity is connected.",
+        _ => "Three copies need three machines. Paste one line on each further machine, within 1 h:",
+    }
+    .to_owned()];
+    for (machine, token) in invitations {
+        lines.extend(
+            machine
+                .iter()
+                .map(|name| format!("on {}:", printable(name.as_bytes()))),
+        );
+        lines.push(format!("  {}", join_line(token)));
+    }
+    if is_open {
+        lines.push(format!(
+            "To cut off all that have not joined: {sudo}dfs init --close"
+        ));
+    }
+    if network::is_loopback(&founder.route.host) {
+        lines.push(format!(
+            "Other machines cannot reach {}: set `listen` in master.toml, restart the master, and \
+             run `{sudo}dfs init --advertise HOST`.",
+            founder.address
+        ));
+    }
+    lines.push(format!(
+        "More: {sudo}dfs invite. Save the authority: {sudo}dfs authority export FILE"
+    ));
+    lines.join("\n")
+}

@@ -1,0 +1,281 @@
+//! `dfs join`: admits this machine with a token, and starts the daemons that the token allows.
+//!
+//! The command changes no identity, setting or data before the master has accepted the token.
+
+use super::{
+    enrol::{Granted, Slot, redeem},
+    replace,
+    report::Member,
+    site::{self, Installation},
+    start::{self, Route},
+};
+use crate::{
+    args,
+    failure::{Failure, machine},
+    network,
+    obstacle::Obstacle,
+    text::print,
+    trust::link::DIAL_TIMEOUT,
+};
+use dfs_host::{folder, paths};
+use dfs_proto::{
+    error::FsError,
+    id::FilesystemId,
+    wire::{Dialed, ServiceKind, dial_to_join},
+};
+use dfs_trust::{BadToken, Role, Token};
+use serde_json::json;
+use std::{
+    io::{self, IsTerminal, Read, Write},
+    path::{Path, PathBuf},
+};
+
+/// Far more than the whole output of `dfs init`.
+const INPUT_BYTES_MAX: u64 = 1 << 20;
+
+/// Runs `dfs join`. With an `identity` folder, or without root, it only stores the identity.
+pub(crate) async fn run(
+    args: &args::Join,
+    identity: Option<&Path>,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let token = match args.token == ["-"] {
+        true => token_in(&input().map_err(machine("read the token"))?)?,
+        false => token_in(&args.token.join(" "))?,
+    };
+    let (master, filesystem) = verify(&token).await?;
+    let personal = match identity {
+        Some(folder) => Some(vec![
+            Slot::new(Role::Client, folder),
+            Slot::new(Role::Admin, folder),
+        ]),
+        None if site::may_install() => None,
+        // Without the client's role, a forgotten sudo cannot spend a machine's token.
+        None => {
+            let folder = paths::personal_identity().ok_or(Obstacle::NeedsRoot)?;
+            Some(vec![Slot::new(Role::Admin, &folder)])
+        }
+    };
+    let (member, granted) = match &personal {
+        Some(slots) => as_person(slots, &token, master, filesystem).await?,
+        None => as_machine(&args.machine, &token, master, filesystem).await?,
+    };
+    let mut principals = granted.identities.iter().map(|one| one.principal());
+    if args.json {
+        let mut report = member.as_json(filesystem);
+        report["identities"] = principals
+            .map(|one| json!({ "identity": one.id.to_string(), "role": one.role.as_str() }))
+            .collect();
+        return print(out, report);
+    }
+    let limit = if granted.rights.read_only {
+        " (read-only)"
+    } else {
+        ""
+    };
+    let role = principals.next().filter(|_| member.minions.is_empty());
+    print(out, member.as_text(role.map(|one| format!("{one}{limit}"))))?;
+    personal.map_or(Ok(()), |slots| {
+        print(
+            out,
+            format!("The identity is in {}.", slots[0].folder.display()),
+        )
+    })
+}
+
+fn input() -> io::Result<String> {
+    if io::stdin().is_terminal() {
+        eprint!("Paste the token: ");
+        return io::stdin().lines().next().unwrap_or(Ok(String::new()));
+    }
+    let mut bytes = Vec::new();
+    io::stdin().take(INPUT_BYTES_MAX).read_to_end(&mut bytes)?;
+    // A token is ASCII, so this also decodes UTF-16 and drops a byte order mark.
+    let ascii = bytes.into_iter().filter(|byte| (1..0x80).contains(byte));
+    Ok(ascii.map(char::from).collect())
+}
+
+/// The first token in pasted text.
+fn token_in(text: &str) -> Result<Token, BadToken> {
+    let mut words = text.split(|c: char| c.is_whitespace() || "'\"`".contains(c));
+    words
+        .find_map(|word| word.parse().ok())
+        .map_or_else(|| text.parse(), Ok)
+}
+
+/// Connects to a master that has the token's authority.
+async fn verify(token: &Token) -> Result<(Dialed, FilesystemId), Failure> {
+    let mut errors = Vec::new();
+    for address in &token.addresses {
+        match dial_to_join(&address.parse()?, token, ServiceKind::Join, DIAL_TIMEOUT).await {
+            Ok(dialed) => match dialed.welcome.filesystem {
+                Some(filesystem) => return Ok((dialed, filesystem)),
+                None => errors.push(format!("{address} serves no file system")),
+            },
+            Err(error) if error.is_refusal() => return Err(Failure::NotJoined(error.to_string())),
+            Err(error) => errors.push(error.to_string()),
+        }
+    }
+    Err(Failure::TokenUnreachable(errors.join("; ")))
+}
+
+fn check_memberships(
+    memberships: impl IntoIterator<Item = (PathBuf, FilesystemId)>,
+    theirs: FilesystemId,
+) -> Result<(), Obstacle> {
+    match memberships.into_iter().find(|(_, ours)| *ours != theirs) {
+        Some((folder, ours)) => Err(Obstacle::OtherFilesystem {
+            folder,
+            ours,
+            theirs,
+        }),
+        None => Ok(()),
+    }
+}
+
+async fn as_person(
+    slots: &[Slot],
+    token: &Token,
+    master: Dialed,
+    filesystem: FilesystemId,
+) -> Result<(Member, Granted), Failure> {
+    check_memberships(site::membership(&slots[0].folder), filesystem)?;
+    let name = network::host_name();
+    let granted = redeem(master, token, &name, slots, Vec::new()).await;
+    let granted = granted.inspect_err(|_| {
+        if slots.iter().all(|slot| slot.role == Role::Admin) {
+            eprintln!("dfs: without sudo or --identity DIR, only an admin's token can be used");
+        }
+    })?;
+    store(slots, &granted)?;
+    folder::note_addresses(&slots[0].folder, &[token.addresses.join(",")]);
+    slots.iter().try_for_each(Slot::finish)?;
+    Ok((
+        Member {
+            name,
+            minions: Vec::new(),
+            mount: None,
+        },
+        granted,
+    ))
+}
+
+async fn as_machine(
+    args: &args::Machine,
+    token: &Token,
+    master: Dialed,
+    filesystem: FilesystemId,
+) -> Result<(Member, Granted), Failure> {
+    let mut site = Installation::open(&args.data)?;
+    if site.mastered() == Some(filesystem) && site.master.daemon.runs() {
+        return Err(Obstacle::OwnToken.into());
+    }
+    let replaces = replace::is_unused(&site).await;
+    if !replaces {
+        check_memberships(site.memberships(), filesystem)?;
+    }
+    let detected = master.link.local_ip().map(network::host_of);
+    let route = Route {
+        masters: token.addresses.clone(),
+        host: args
+            .advertise
+            .clone()
+            .or(detected)
+            .ok_or(Obstacle::NoAddress)?,
+        overrides: args.advertise.is_some() || replaces,
+    };
+    let slots = [
+        site.minion.minion_slot(),
+        Slot::new(Role::Client, &site.mount.identity),
+        Slot::new(Role::Admin, &paths::identity(Role::Admin)),
+    ];
+    let disks: Vec<_> = site
+        .minion
+        .disks()
+        .filter(|_| !replaces)
+        .map(|disk| disk.id)
+        .collect();
+    let apply = async |master| redeem(master, token, &site.name(), &slots, disks.clone()).await;
+    let granted = match apply(master).await {
+        // The token is valid, but a running minion's number cannot pass to a new identity.
+        Err(Failure::Refused {
+            source: FsError::Invalid(_),
+            ..
+        }) if site.minion.daemon.runs() => {
+            site.minion.daemon.stop().await?;
+            let granted = async { apply(verify(token).await?.0).await }.await;
+            if granted.is_err() {
+                site.minion.daemon.start().await?;
+            }
+            granted?
+        }
+        other => other?,
+    };
+    if replaces {
+        match replace::discard(&site).await? {
+            true => eprintln!("dfs: removed this machine's own empty file system"),
+            false => check_memberships(site.memberships(), filesystem)?,
+        }
+    }
+    retire(&site, &slots, &granted).await?;
+    store(&slots, &granted)?;
+    let member = start_daemons(&mut site, &granted, &route, args)
+        .await
+        .inspect_err(|_| {
+            eprintln!(
+                "dfs: this machine is admitted; remedy the following, and repeat the command"
+            );
+        })?;
+    slots.iter().try_for_each(Slot::finish)?;
+    Ok((member, granted))
+}
+
+/// Stops the daemons whose identities change: sessions and minion numbers belong to an identity.
+async fn retire(site: &Installation, slots: &[Slot], granted: &Granted) -> Result<(), Failure> {
+    for slot in slots {
+        let Some((old, new)) = slot.load().zip(granted.of(slot.role)) else {
+            continue;
+        };
+        let old = old.principal();
+        match slot.role {
+            _ if old == new.principal() => continue,
+            Role::Minion => site.minion.daemon.stop().await?,
+            Role::Client => site.mount.daemon.stop().await?,
+            Role::Admin | Role::Master => {}
+        }
+        if slot.role != Role::Minion {
+            eprintln!(
+                "dfs: {old} is replaced; if it is still active, end it: dfs revoke {}",
+                old.id
+            );
+        }
+    }
+    Ok(())
+}
+
+fn store(slots: &[Slot], granted: &Granted) -> Result<(), Failure> {
+    slots
+        .iter()
+        .try_for_each(|slot| granted.of(slot.role).map_or(Ok(()), |new| slot.store(new)))
+}
+
+async fn start_daemons(
+    site: &mut Installation,
+    granted: &Granted,
+    route: &Route,
+    args: &args::Machine,
+) -> Result<Member, Failure> {
+    let (mut minions, mut mount) = (Vec::new(), None);
+    if let Some(identity) = granted.of(Role::Minion) {
+        minions.push(start::minion(&mut site.minion, identity, route).await?);
+    }
+    if let Some(identity) = granted.identities.first() {
+        let wanted = granted.of(Role::Client).is_some() && !args.no_mount;
+        mount = start::mount(&mut site.mount, identity, route, wanted).await?;
+    }
+    Ok(Member {
+        name: site.name(),
+        minions,
+        mount,
+    })
+}

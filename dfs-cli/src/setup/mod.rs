@@ -1,0 +1,14 @@
+//! `dfs init` and `dfs join`: give this machine identities and settings, and start its daemons.
+//!
+//! Both commands can be repeated after a failure. They restart a running daemon only if its
+//! settings or its identity change.
+
+mod disks;
+mod enrol;
+mod founder;
+pub(crate) mod init;
+pub(crate) mod join;
+mod replace;
+mod report;
+mod site;
+mod start;

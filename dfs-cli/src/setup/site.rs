@@ -1,0 +1,242 @@
+//! The files and daemons of one cluster on this machine: an installation, or a quickstart.
+
+use super::{
+    disks::{self, Disk, Owner},
+    enrol::Slot,
+};
+use crate::{
+    failure::{Failure, machine},
+    launch::{Daemon, Detached, has_units},
+    network,
+    obstacle::Obstacle,
+};
+use dfs_host::{paths, settings::SettingsFile};
+use dfs_proto::{id::FilesystemId, wire::Address};
+use dfs_trust::{Credentials, Role};
+use nix::{
+    sys::stat::{Mode, umask},
+    unistd::{User, geteuid},
+};
+use std::{
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+/// A daemon with its files.
+pub(super) struct Part {
+    pub(super) daemon: Daemon,
+    pub(super) settings: SettingsFile,
+    pub(super) identity: PathBuf,
+    /// The data folders, or the mount point. Never empty.
+    pub(super) data: Vec<PathBuf>,
+}
+
+/// The daemons that `scripts/install` provides.
+pub(super) struct Installation {
+    pub(super) master: Part,
+    pub(super) minion: Part,
+    pub(super) mount: Part,
+}
+
+/// Whether the caller may write the installation's files.
+pub(super) fn may_install() -> bool {
+    geteuid().is_root() || paths::root().is_some()
+}
+
+impl Installation {
+    /// Reads the settings. `data` replaces those of the minion's folders that are still unused.
+    pub(super) fn open(data: &[PathBuf]) -> Result<Installation, Failure> {
+        if !may_install() {
+            return Err(Obstacle::NeedsRoot.into());
+        }
+        // The daemons' user must be able to pass through new parent folders.
+        umask(Mode::from_bits_truncate(0o022));
+        let units = paths::root().is_none() && has_units();
+        let mut site = Installation {
+            master: Part::installed(Role::Master, units)?,
+            minion: Part::installed(Role::Minion, units)?,
+            mount: Part::installed(Role::Client, units)?,
+        };
+        if !data.is_empty() {
+            site.minion.use_folders(data)?;
+        }
+        site.minion
+            .data
+            .iter()
+            .try_for_each(|data| disks::check_unused(data))?;
+        Ok(site)
+    }
+
+    /// The name under which the daemons report this machine.
+    pub(super) fn name(&self) -> String {
+        let named = self.minion.settings.get("host");
+        named
+            .or_else(|| self.mount.settings.get("host"))
+            .unwrap_or_else(network::host_name)
+    }
+
+    /// The file system in the master's data folder.
+    pub(super) fn mastered(&self) -> Option<FilesystemId> {
+        let marker = fs::read(self.master.data[0].join("dfs-master")).ok()?;
+        let marker: serde_json::Value = serde_json::from_slice(&marker).ok()?;
+        marker["filesystem"].as_str()?.parse().ok()
+    }
+
+    pub(super) fn master_socket(&self) -> Address {
+        let named = self.master.settings.get("socket").map(PathBuf::from);
+        Address::Unix(named.unwrap_or_else(|| self.master.data[0].join("socket")))
+    }
+
+    /// The folders that tie this machine to a file system.
+    pub(super) fn memberships(&self) -> Vec<(PathBuf, FilesystemId)> {
+        let master = self.mastered().map(|id| (self.master.data[0].clone(), id));
+        let disks = self
+            .minion
+            .disks()
+            .map(|disk| (disk.folder, disk.filesystem));
+        let identities = [
+            &self.minion.identity,
+            &self.mount.identity,
+            &paths::identity(Role::Admin),
+        ]
+        .map(|folder| membership(folder));
+        master
+            .into_iter()
+            .chain(disks)
+            .chain(identities.into_iter().flatten())
+            .collect()
+    }
+}
+
+/// The file system of the identity in a folder.
+pub(super) fn membership(folder: &Path) -> Option<(PathBuf, FilesystemId)> {
+    let credentials = Credentials::load(folder).ok()??;
+    Some((folder.to_owned(), FilesystemId(credentials.filesystem())))
+}
+
+impl Part {
+    fn installed(role: Role, units: bool) -> Result<Part, Failure> {
+        let (name, program, unit, folder) = match role {
+            Role::Master => ("master", "dfs-master", "dfs-master", paths::master_data()),
+            Role::Minion => ("minion", "dfs-minion", "dfs-minion", paths::minion_data()),
+            _ => (
+                "mount",
+                "dfs-fuse",
+                "dfs-mount@mnt-dfs",
+                paths::mount_point(),
+            ),
+        };
+        let settings = SettingsFile::open(&paths::settings().join(format!("{name}.toml")))?;
+        let mut arguments = vec!["--config".into(), settings.path().into()];
+        arguments.extend((role == Role::Client).then(|| folder.clone().into()));
+        let daemon = match units {
+            true => Daemon::Unit(unit.to_owned()),
+            false => Daemon::Detached(Detached {
+                name: name.to_owned(),
+                program,
+                arguments,
+                run: paths::run(),
+                logs: paths::rooted("/var/log/dfs"),
+            }),
+        };
+        // The daemons run in the root directory.
+        let path = |named: String| Path::new("/").join(named);
+        let data: Vec<_> = settings.list("data").into_iter().map(path).collect();
+        let identity = settings.get("identity").filter(|named| named != "none");
+        Ok(Part {
+            daemon,
+            identity: identity.map_or_else(|| paths::identity(role), path),
+            data: if data.is_empty() { vec![folder] } else { data },
+            settings,
+        })
+    }
+
+    /// The minions in a quickstart's folder. The script starts them with the same settings files.
+    pub(super) fn quickstart_minions(folder: &Path) -> Result<Vec<Part>, Failure> {
+        let names = (1..).map(|number| format!("minion-{number}"));
+        let minions = names
+            .take_while(|name| folder.join(name).is_dir())
+            .map(|name| {
+                let mut settings = SettingsFile::open(&folder.join(format!("{name}.toml")))?;
+                let (data, identity) = (folder.join(&name), folder.join("identity").join(&name));
+
+                settings.set("identity", identity.display().to_string());
+                let daemon = Daemon::Detached(Detached {
+                    name,
+                    program: "dfs-minion",
+                    arguments: vec![
+                        "--data".into(),
+                        data.clone().into(),
+                        "--config".into(),
+                        settings.path().into(),
+                    ],
+                    run: folder.join("run"),
+                    logs: folder.join("log"),
+                });
+                Ok(Part {
+                    daemon,
+                    settings,
+                    identity,
+                    data: vec![data],
+                })
+            });
+        minions.collect()
+    }
+
+    fn use_folders(&mut self, named: &[PathBuf]) -> Result<(), Failure> {
+        self.data.retain(|folder| folder.join("marker").exists());
+        for folder in named {
+            let folder = std::path::absolute(folder).map_err(machine("resolve --data"))?;
+            if !self.data.contains(&folder) {
+                self.data.push(folder);
+            }
+        }
+        let folders = self.data.iter().map(|folder| folder.display().to_string());
+        self.settings.set("data", folders.collect::<Vec<_>>());
+        Ok(())
+    }
+
+    pub(super) fn disks(&self) -> impl Iterator<Item = Disk> {
+        self.data.iter().filter_map(|folder| Disk::at(folder))
+    }
+
+    /// Whether the daemon was started in another way, so that its settings are unknown.
+    pub(super) fn runs_unmanaged(&self) -> bool {
+        disks::is_locked(&self.data[0]) && !self.daemon.runs()
+    }
+
+    /// The user of a master or minion, unless that is the caller.
+    pub(super) fn owner(&self) -> Option<Owner> {
+        if self.runs_unmanaged() {
+            let lock = fs::metadata(self.data[0].join("lock")).ok()?;
+            return Some((lock.uid(), lock.gid()));
+        }
+        let Daemon::Unit(_) = self.daemon else {
+            return None;
+        };
+        let user = User::from_name("dfs").ok()??;
+        Some((user.uid.as_raw(), user.gid.as_raw()))
+    }
+
+    pub(super) fn minion_slot(&self) -> Slot {
+        Slot {
+            owner: self.owner(),
+            ..Slot::new(Role::Minion, &self.identity)
+        }
+    }
+
+    pub(super) fn save(&self) -> Result<(), Failure> {
+        let doing = format!("write {}", self.settings.path().display());
+        self.settings.save().map_err(machine(doing))
+    }
+
+    /// Saves the settings, and makes the daemon run with them.
+    pub(super) async fn apply(&self) -> Result<(), Failure> {
+        if self.settings.is_changed() {
+            self.daemon.stop().await?;
+        }
+        self.save()?;
+        self.daemon.start().await
+    }
+}

@@ -1,0 +1,135 @@
+//! Completes the settings of a minion and a mount, and starts them. Settings that work stay.
+
+use super::{
+    disks::{self, Disk},
+    enrol::is_accepted,
+    report::Storage,
+    site::Part,
+};
+use crate::{
+    failure::{Failure, machine},
+    mounts::{self, State, clusters},
+    network::{self, MINION_PORT},
+    obstacle::Obstacle,
+};
+use dfs_trust::Credentials;
+use nix::sys::statvfs::statvfs;
+use std::{fs, path::PathBuf, time::Duration};
+use tokio::time::{interval, timeout};
+
+/// Time for a started minion to register.
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between checks for the registration.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The addresses between this machine and its cluster.
+pub(super) struct Route {
+    pub(super) masters: Vec<String>,
+    /// The host under which peers reach this machine.
+    pub(super) host: String,
+    /// Whether `host` replaces an existing `advertise`.
+    pub(super) overrides: bool,
+}
+
+/// Points a daemon at the master, unless its settings already do.
+async fn direct(part: &mut Part, identity: &Credentials, route: &Route) {
+    let masters = part.settings.get("master").unwrap_or_default();
+    if !is_accepted(identity, &masters).await {
+        part.settings.set("master", route.masters.clone());
+    }
+}
+
+/// Makes the minion serve other machines, and waits until it has its number.
+pub(super) async fn minion(
+    part: &mut Part,
+    identity: &Credentials,
+    route: &Route,
+) -> Result<Storage, Failure> {
+    if !part.runs_unmanaged() {
+        direct(part, identity, route).await;
+        expose(part, route).await?;
+        for folder in part.data.iter().filter(|folder| Disk::at(folder).is_none()) {
+            disks::hand_over(folder, part.owner())?;
+        }
+        part.apply().await?;
+    }
+    let registered = timeout(REGISTER_TIMEOUT, async {
+        let mut poll = interval(POLL_INTERVAL);
+        loop {
+            poll.tick().await;
+            if let Some(disk) = part.disks().next() {
+                return disk.minion;
+            }
+        }
+    });
+    let spaces = part.data.iter().flat_map(statvfs);
+    Ok(Storage {
+        minion: registered
+            .await
+            .map_err(|_| Obstacle::NotRegistered(part.daemon.log()))?,
+        data: part.data.clone(),
+        bytes_free: spaces
+            .map(|space| space.blocks_available() * space.fragment_size())
+            .sum(),
+    })
+}
+
+/// Gives the minion a port, and an address to advertise.
+async fn expose(part: &mut Part, route: &Route) -> Result<(), Failure> {
+    let is_new = part.disks().next().is_none();
+    let listen = part.settings.get("listen").unwrap_or_default();
+    let (port, needs_host) = match network::split(&listen) {
+        Some((host, port)) => (port, is_new && network::is_wildcard(host)),
+        None => {
+            part.daemon.stop().await?;
+            let port = network::free_port(MINION_PORT);
+            // The port's user may be this machine's real minion, started with other folders.
+            if is_new && port != MINION_PORT {
+                let file = part.settings.path().display().to_string();
+                return Err(Obstacle::PortInUse(MINION_PORT, file).into());
+            }
+            part.settings.set("listen", network::wildcard(port));
+            (port, true)
+        }
+    };
+    if route.overrides || needs_host && part.settings.get("advertise").is_none() {
+        part.settings
+            .set("advertise", format!("{}:{port}", route.host));
+    }
+    Ok(())
+}
+
+/// Returns a mount of the identity's file system. If there is none, mounts it if `wanted`.
+///
+/// The settings name the master in either case, because `dfs` finds it there.
+pub(super) async fn mount(
+    part: &mut Part,
+    identity: &Credentials,
+    route: &Route,
+    wanted: bool,
+) -> Result<Option<PathBuf>, Failure> {
+    direct(part, identity, route).await;
+    let existing = existing_mount(identity).await;
+    if existing.is_some() || !wanted {
+        return part.save().map(|()| existing);
+    }
+    let point = &part.data[0];
+    // A dead mount fails the check, and the daemon detaches it.
+    if let Ok(false) = point.try_exists() {
+        fs::create_dir_all(point).map_err(machine(format!("create {}", point.display())))?;
+    }
+    part.apply().await?;
+    Ok(Some(point.clone()))
+}
+
+pub(super) async fn existing_mount(identity: &Credentials) -> Option<PathBuf> {
+    for mount in mounts::all().ok()?.into_iter().filter(clusters::is_trusted) {
+        if let Some(masters) = &mount.master
+            && is_accepted(identity, masters).await
+            && matches!(mounts::ask(&mount).await, State::Serves(_))
+        {
+            return Some(mount.point);
+        }
+    }
+    None
+}

@@ -1,0 +1,87 @@
+//! `dfs invite`: obtains a token, and prints the command that redeems it.
+//!
+//! Only that command goes to standard output, so that `dfs join -` can read it from a pipe.
+
+use super::link::{Trust, after_marking};
+use crate::{
+    args::{self, Guest},
+    failure::Failure,
+    network::{self, is_loopback, is_wildcard, split},
+    obstacle::Obstacle,
+    text::print,
+};
+use dfs_proto::service::{Invite, Rights, Status};
+use dfs_trust::{Role, Secret};
+use serde_json::json;
+use std::io::{IsTerminal, Write};
+
+/// Runs `dfs invite`.
+pub(crate) async fn run(args: &args::Invite, out: &mut dyn Write) -> Result<(), Failure> {
+    let is_client = args.role == Guest::Client;
+    if !is_client && args.rights != args::Rights::default() {
+        return Err(Obstacle::RightsNeedClient.into());
+    }
+    let trust = Trust::of(&args.master).await?;
+    let status = trust.admin.status_again().await?;
+    let dialed = trust.admin.address.to_string();
+    let rights = Rights {
+        squash: is_client,
+        ..Rights::default()
+    };
+    let invite = Invite {
+        roles: roles(args.role),
+        rights: trust.amend(rights, &args.rights).await?,
+        addresses: vec![master_address(&status, &dialed, args.advertise.as_deref())?],
+        machine: None,
+    };
+    let token = trust
+        .call("invite", trust.client.invite(after_marking(), invite))
+        .await?;
+    if args.json {
+        return print(out, json!({ "token": token.expose() }));
+    }
+    if std::io::stdout().is_terminal() {
+        eprintln!("On one machine, within 1 h:");
+    }
+    print(out, join_line(&token))
+}
+
+pub(crate) fn roles(guest: Guest) -> Vec<Role> {
+    match guest {
+        Guest::Machine => vec![Role::Minion, Role::Client],
+        Guest::Minion => vec![Role::Minion],
+        Guest::Client => vec![Role::Client],
+        Guest::Admin => vec![Role::Admin],
+        Guest::Master => vec![Role::Master],
+    }
+}
+
+/// The command to paste. Quotes protect the brackets of an IPv6 address from the shell.
+pub(crate) fn join_line(token: &Secret<String>) -> String {
+    let quote = if token.expose().contains('[') {
+        "'"
+    } else {
+        ""
+    };
+    format!("sudo dfs join {quote}{}{quote}", token.expose())
+}
+
+/// The address under which other machines reach the master that this command has `dialed`.
+///
+/// Minions have no say in it: a malicious one could redirect the joining machines.
+pub(crate) fn master_address(
+    status: &Status,
+    dialed: &str,
+    advertise: Option<&str>,
+) -> Result<String, Obstacle> {
+    let bound = status.security.listen.iter().map(String::as_str);
+    let known = [dialed].into_iter().chain(bound).filter_map(split);
+    let best = known.min_by_key(|(host, _)| (is_loopback(host), is_wildcard(host)));
+    let (host, port) = best.ok_or(Obstacle::NotSecured)?;
+    let host = match advertise {
+        Some(named) => named.to_owned(),
+        None if is_wildcard(host) => network::own_host().ok_or(Obstacle::NoAddress)?,
+        None => host.to_owned(),
+    };
+    Ok(format!("{host}:{port}"))
+}

@@ -1,0 +1,123 @@
+//! Client of the master's trust service.
+
+use crate::{
+    admin::Admin,
+    args,
+    failure::Failure,
+    keyring::{catch_up, keyring, renewer},
+    mounts,
+    place::{Masters, Place},
+};
+use dfs_proto::{
+    error::FsError,
+    id::InodeId,
+    service::{IdentityStatus, Rights, TrustClient},
+    wire::{Address, Client, Greeting, ServiceKind, dial_as, within},
+};
+use std::{os::unix::ffi::OsStringExt, path::Path, time::Duration};
+use tarpc::{client::RpcError, context::Context};
+
+/// Timeout of a dial that follows a successful one, or that must not fail on a busy machine.
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The deadline of a call. A revocation waits for the minions.
+pub(crate) fn soon() -> Context {
+    within(Duration::from_secs(60))
+}
+
+/// The deadline of a call that marks every inode of a subtree.
+pub(crate) fn after_marking() -> Context {
+    within(Duration::from_secs(3600))
+}
+
+/// Connections to the admin and trust services of one master.
+pub(crate) struct Trust {
+    pub(crate) admin: Admin,
+    pub(crate) client: TrustClient,
+}
+
+impl Trust {
+    /// Connects to a master selected by the arguments or their defaults.
+    pub(crate) async fn of(named: &args::Master) -> Result<Trust, Failure> {
+        Trust::beside(Admin::of(named).await?).await
+    }
+
+    /// Connects to the socket of this machine's master.
+    pub(crate) async fn at(socket: Address) -> Result<Trust, Failure> {
+        let masters = Masters {
+            addresses: vec![socket],
+            because: "it is the socket of this machine's master".to_owned(),
+            mount: None,
+        };
+        Trust::beside(Admin::reach(masters, DIAL_TIMEOUT).await?).await
+    }
+
+    async fn beside(admin: Admin) -> Result<Trust, Failure> {
+        let greeting = Greeting {
+            service: ServiceKind::Trust,
+            filesystem: None,
+        };
+        let dialed = dial_as(keyring(), &admin.address, &greeting, DIAL_TIMEOUT).await;
+        let dialed = dialed.map_err(|error| {
+            Failure::Untrusted(admin.relayed.clone().unwrap_or_else(|| error.to_string()))
+        })?;
+        let client = TrustClient::over(dialed.link);
+        Ok(Trust { admin, client })
+    }
+
+    /// Lets this command's own identity change over during a renewal that `call` may cause.
+    pub(crate) async fn renewing<T>(&self, call: impl Future<Output = T>) -> T {
+        let renewer = renewer(&self.admin.address);
+        let answer = tokio::select! {
+            answer = call => answer,
+            () = renewer.run() => unreachable!("a renewer never returns"),
+        };
+        // An exit amid a handshake would raise the master's alarm about refused links.
+        catch_up(&renewer, DIAL_TIMEOUT).await;
+        answer
+    }
+
+    /// Awaits a call; `what` names it in an error.
+    pub(crate) async fn call<T>(
+        &self,
+        what: &str,
+        call: impl Future<Output = Result<Result<T, FsError>, RpcError>>,
+    ) -> Result<T, Failure> {
+        self.admin.answer(what, call.await)
+    }
+
+    pub(crate) async fn identities(&self) -> Result<Vec<IdentityStatus>, Failure> {
+        self.call("identities", self.client.identities(soon()))
+            .await
+    }
+
+    /// Applies the options of the command line to `rights`.
+    pub(crate) async fn amend(&self, rights: Rights, by: &args::Rights) -> Result<Rights, Failure> {
+        let below = match &by.below {
+            Some(path) => Some(self.admin.find(&self.place(path)?, true).await?.inode),
+            None => rights.below,
+        };
+        Ok(Rights {
+            below: below.filter(|below| *below != InodeId::ROOT),
+            read_only: by.read_only.unwrap_or(rights.read_only),
+            squash: by.squash_root.unwrap_or(rights.squash),
+        })
+    }
+
+    /// Takes a path below a mount, or else from the file system's root.
+    fn place(&self, path: &Path) -> Result<Place, Failure> {
+        let mounts = mounts::all().unwrap_or_default();
+        let absolute = std::path::absolute(path).unwrap_or_default();
+        let entered = mounts::enter(&absolute, &mounts, |at| std::fs::read_link(at).ok());
+        let (mounted, path) = match entered {
+            Some((mount, inside)) => (Some(mount.point.clone()), inside),
+            None if path.is_absolute() => (None, path.to_owned()),
+            None => return Err(Failure::NotMounted(path.to_owned())),
+        };
+        Ok(Place {
+            masters: self.admin.masters.clone(),
+            path: path.into_os_string().into_vec(),
+            mounted,
+        })
+    }
+}

@@ -1,0 +1,68 @@
+//! `dfs revoke`: cuts off identities, and reports which minions have confirmed it.
+
+use super::{
+    authority,
+    link::{Trust, soon},
+    names::select,
+};
+use crate::{
+    args,
+    failure::Failure,
+    text::{count, print, printable, span},
+};
+use dfs_proto::service::{IdentityStatus, Revocation};
+use serde_json::{Value, json};
+use std::io::Write;
+
+/// Runs `dfs revoke`.
+pub(crate) async fn run(args: &args::Revoke, out: &mut dyn Write) -> Result<(), Failure> {
+    let trust = Trust::of(&args.master).await?;
+    let all = trust.identities().await?;
+    let chosen = select(&all, "identity", &args.names)?;
+    let ids = chosen.iter().map(|one| one.principal.id).collect();
+    let call = trust.client.revoke(soon(), ids, args.lose_blocks);
+    let done = trust.call("revoke", trust.renewing(call)).await?;
+    match args.json {
+        true => print(out, as_json(&chosen, &done)),
+        false => print(out, as_text(&chosen, &done)),
+    }
+}
+
+fn as_text(revoked: &[&IdentityStatus], done: &Revocation) -> String {
+    let mut lines = Vec::new();
+    for one in revoked {
+        let machine = printable(one.machine.as_bytes());
+        lines.push(format!("revoked {} on {machine}", one.principal));
+    }
+    let minions = done.confirmed.len() + done.unconfirmed.len();
+    lines.push(format!(
+        "cut off after {}, confirmed by {} of {}{}",
+        span(done.took_ms),
+        done.confirmed.len(),
+        count(minions as u64, "minion"),
+        if done.sessions > 0 {
+            "; unflushed writes are lost"
+        } else {
+            ""
+        }
+    ));
+    for (minion, host) in &done.unconfirmed {
+        lines.push(format!(
+            "minion {minion} on {} has not confirmed; it serves no blocks after 60 s without a master",
+            printable(host.as_bytes())
+        ));
+    }
+    lines.extend(done.renewal.as_ref().map(authority::as_text));
+    lines.join("\n")
+}
+
+fn as_json(revoked: &[&IdentityStatus], done: &Revocation) -> Value {
+    json!({
+        "revoked": revoked.iter().map(|one| one.principal.id.to_string()).collect::<Value>(),
+        "renewal": done.renewal.as_ref().map(authority::as_json),
+        "sessions": done.sessions,
+        "took_ms": done.took_ms,
+        "confirmed": done.confirmed.iter().map(|minion| minion.0).collect::<Value>(),
+        "unconfirmed": done.unconfirmed.iter().map(|(minion, _)| minion.0).collect::<Value>(),
+    })
+}

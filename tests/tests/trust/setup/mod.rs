@@ -1,0 +1,7 @@
+//! The administrator's commands, with real daemons and mounts on separate machines.
+
+mod existing;
+mod fresh;
+mod mistakes;
+mod search;
+mod secrets;
