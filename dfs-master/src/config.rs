@@ -34,7 +34,7 @@ pub enum SyncMode {
 )]
 pub struct Settings {
     /// Folder for the log, the tables and the master's other state.
-    #[arg(long, default_value = "/var/lib/dfs/master", value_parser = parse_path)]
+    #[arg(long, default_value_os_t = dfs_host::paths::master_data(), value_parser = parse_path)]
     pub data: PathBuf,
 
     /// Where to listen: HOST:PORT (port 0 picks a free one) or unix:PATH; may be given several times.
@@ -44,6 +44,18 @@ pub struct Settings {
     /// Additional Unix socket to listen on; `none` disables it. Default: DATA/socket.
     #[arg(long, value_parser = parse_socket)]
     pub socket: Option<String>,
+
+    /// Folder with the authority. Default: /var/lib/dfs/authority, or DATA/authority with another --data
+    #[arg(long, value_name = "DIR", value_parser = parse_path)]
+    pub authority: Option<PathBuf>,
+
+    /// Folder with the master's key. Default: /var/lib/dfs/identity/master, or DATA/identity with another --data
+    #[arg(long, value_name = "DIR", value_parser = parse_path)]
+    pub identity: Option<PathBuf>,
+
+    /// Serve plain TCP without checks on purpose, and refuse `dfs init`; no effect once secured
+    #[arg(long)]
+    pub insecure: bool,
 
     /// Copies of every block. Default: 3, or as many as there are minions.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=16))]

@@ -1,8 +1,9 @@
 //! The master: the metadata daemon for the namespace, block locations, sessions and leases.
 //!
 //! Layers, lowest first: `config`, `folder`, `metrics` · `tables`, `cluster` · `namespace`,
-//! `blocks`, `locks`, `quota`, `policy` · `engine` · `raft`, `repair`, `lease`, `standby` ·
-//! `engine/leader`, `engine/proposer`, `engine/ticks` · `service` · `daemon` · `recover`.
+//! `blocks`, `locks`, `quota`, `policy`, `identity` · `engine` · `raft`, `repair`, `lease`,
+//! `standby`, `trust` · `engine/leader`, `engine/proposer`, `engine/ticks` · `service` · `daemon` ·
+//! `recover`.
 
 pub mod blocks;
 pub mod cluster;
@@ -14,6 +15,7 @@ pub mod folder;
 pub mod hostile;
 #[cfg(test)]
 mod hostile_tests;
+pub mod identity;
 pub mod lease;
 pub mod locks;
 pub mod metrics;
@@ -26,3 +28,4 @@ pub mod repair;
 pub mod service;
 pub mod standby;
 pub mod tables;
+pub mod trust;

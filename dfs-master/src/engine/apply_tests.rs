@@ -1,13 +1,22 @@
 //! Tests of the state machine through its commands and outcomes.
 
 use super::*;
-use crate::engine::{check::check, command::Grant};
+use crate::{
+    engine::{
+        audit::audit,
+        check::check,
+        command::{Grant, TrustChange},
+    },
+    identity::audit_log,
+    tables::rows::AuditRow,
+};
 use dfs_proto::{
     attr::{Attr, SetAttr, SetTime},
     change::{Access, Caller, Make, Ticket},
     extent::FileRange,
     id::{FilesystemId, SessionId},
     name::Name,
+    service::Actor,
     session::{LockKind, LockOwner, LockWish},
 };
 use std::sync::Arc;
@@ -402,4 +411,25 @@ fn an_access_advances_only_the_atime() {
         Timestamp::from_nanos(i128::from(bench.index) * 1_000_000_000)
     );
     assert_eq!(check(&bench.machine.reader().view_tables()), Ok(Vec::new()));
+}
+
+#[test]
+fn the_audit_log_retains_its_latest_entries_and_both_checks_find_a_gap() {
+    let mut bench = Bench::new(&Storage::Memory(Arc::default()));
+    for _ in 0..audit_log::ENTRIES_MAX + 2 {
+        bench.act(Act::Trust(Actor::Master, TrustChange::Close));
+    }
+    let reader = bench.machine.reader();
+    let log = audit_log::page(&reader.view_tables(), 0, usize::MAX).unwrap();
+    assert_eq!((log.len(), log[0].number), (10_000, 3));
+    assert_eq!(check(&reader.view_tables()), Ok(Vec::new()));
+
+    let removed = bench.machine.tables().transact(|txn| {
+        txn.delete::<AuditRow>(7);
+        Ok::<_, FsError>(())
+    });
+    removed.unwrap();
+    let (view, gap) = (reader.view_tables(), "the audit log lacks entry 7");
+    assert_eq!(check(&view).unwrap()[0].0, gap);
+    assert_eq!(audit(&view, &mut |_| true).unwrap().listed[0].what, gap);
 }

@@ -14,7 +14,7 @@ use crate::tables::{
     },
     txn::{Direction, Rows},
 };
-use crate::{policy, quota};
+use crate::{identity, policy, quota};
 use dfs_proto::{
     attr::{AclKind, FileKind},
     extent::Extent,
@@ -225,6 +225,7 @@ pub fn check(read: &impl Rows) -> Result<Vec<Violation>, Damage> {
     locks(&world, &mut found);
     totals(&world, &mut found);
     found.extend(quota::audit::audit(read)?.into_iter().map(Violation));
+    found.extend(identity::violations(read)?.into_iter().map(Violation));
     found.extend(policy::audit::audit(read)?.into_iter().map(Violation));
     Ok(found)
 }

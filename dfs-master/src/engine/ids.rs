@@ -1,9 +1,10 @@
-//! Allocates inode, block and session ids from the leader's epoch and a counter.
+//! Allocates inode, block, session and identity ids from the leader's epoch and a counter.
 //!
 //! Inode ids fit in 32 bits while such ids last, because 32-bit programs get EOVERFLOW for larger
 //! ones. The leader reserves them in batches, and syncs each reservation before using it (N6).
 
 use dfs_proto::id::{BlockId, InodeId, SessionId};
+use dfs_trust::IdentityId;
 use parking_lot::Mutex;
 use std::{
     ops::Range,
@@ -24,6 +25,7 @@ pub struct Ids {
     inodes: AtomicU64,
     blocks: AtomicU64,
     sessions: AtomicU64,
+    identities: AtomicU64,
 }
 
 impl Ids {
@@ -38,6 +40,7 @@ impl Ids {
             inodes: first(),
             blocks: first(),
             sessions: first(),
+            identities: first(),
         }
     }
 
@@ -72,6 +75,11 @@ impl Ids {
     /// A new block id.
     pub fn block(&self) -> BlockId {
         BlockId::of(self.epoch, self.blocks.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// A new identity number.
+    pub fn identity(&self) -> IdentityId {
+        IdentityId::of(self.epoch, self.identities.fetch_add(1, Ordering::Relaxed))
     }
 
     /// A new session id.

@@ -1,20 +1,26 @@
 //! Builds a master's data folder from a standby copy or a backup.
 
-use super::{fault::RecoverError, fetch::Offer};
+use super::{
+    authority::{Inheritance, Membership},
+    fault::RecoverError,
+    fetch::Offer,
+};
 use crate::{
     config::SyncMode,
     daemon::Stores,
     engine::{
         apply::{Machine, Settings as TableSettings},
         command::{Act, Outcome},
+        leader::unexpected,
         proposer::Proposer,
     },
     folder::{self, Home},
     metrics::Metrics,
     raft::{Copied, Group, GroupError, LogError, Opening, rebuild},
+    tables::{rows::SecurityRow, txn::Rows},
 };
 use dfs_host::{clock::Clock, disk::Disk};
-use dfs_proto::id::FilesystemId;
+use dfs_proto::{error::FsError, id::FilesystemId};
 use std::{io::BufReader, io::Read, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
 
@@ -55,6 +61,8 @@ pub struct Made {
     pub last: u64,
     /// The recovery epoch. All new ids come after it.
     pub epoch: u64,
+    /// The fate of the identities.
+    pub membership: Membership,
 }
 
 /// Rebuilds a master's data in empty stores.
@@ -65,11 +73,13 @@ pub async fn build(
     stores: Stores,
     source: Source<'_>,
     ours: Option<FilesystemId>,
+    inheritance: &Inheritance,
     random: u64,
     clock: Arc<dyn Clock>,
 ) -> Result<Made, RecoverError> {
     let Stores { disk, tables } = stores;
     let at = source.at();
+    let is_backup = matches!(source, Source::Backup(_));
     let (machine, copied) = match source {
         Source::StandbyCopy(offer) => {
             let copied = offer.segments(&*disk).await?;
@@ -93,8 +103,13 @@ pub async fn build(
         let theirs = filesystem;
         return Err(RecoverError::Foreign { at, ours, theirs });
     }
+    inheritance.check(filesystem)?;
     let last = log_of(&disk, filesystem, &position, copied, &at)?;
-    let epoch = begin(&disk, machine, filesystem, random, clock).await?;
+    let decide = |is_secured| inheritance.membership(is_secured, is_backup);
+    let (epoch, membership) = begin(&disk, machine, filesystem, random, clock, decide).await?;
+    if membership != Membership::Unsecured {
+        inheritance.save(filesystem)?;
+    }
     folder::made(
         &*disk,
         Home {
@@ -107,6 +122,7 @@ pub async fn build(
         snapshot,
         last,
         epoch,
+        membership,
     })
 }
 
@@ -159,13 +175,15 @@ fn log_of(
 }
 
 /// Replays the log into the tables, then logs a command that skips all ids that may be in use.
+/// `decide` learns whether the replayed file system is secured.
 async fn begin(
     disk: &Arc<dyn Disk>,
     machine: Machine,
     filesystem: FilesystemId,
     random: u64,
     clock: Arc<dyn Clock>,
-) -> Result<u64, RecoverError> {
+    decide: impl FnOnce(bool) -> Membership,
+) -> Result<(u64, Membership), RecoverError> {
     let metrics = Arc::new(Metrics::default());
     let group = Group::open(Opening {
         disk: Arc::clone(disk),
@@ -184,15 +202,23 @@ async fn begin(
         epochs: EPOCHS_SKIPPED + random % EPOCHS_SKIPPED,
         minions: MINIONS_SKIPPED,
     };
-    let begun = proposer.propose(first).await;
+    let begun = async {
+        let epoch = match proposer.propose(first).await?.1 {
+            Outcome::EpochBegun(epoch) => epoch,
+            other => return Err(unexpected(&other)),
+        };
+        let membership = decide(group.reader().view_tables().has::<SecurityRow>(())?);
+        for act in membership.acts() {
+            if let (_, Outcome::Refused(error)) = proposer.propose(act).await? {
+                return Err(error);
+            }
+        }
+        Ok((epoch, membership))
+    };
+    let begun: Result<_, FsError> = begun.await;
     ended.cancel();
     group.stop().await?;
-    match begun? {
-        (_, Outcome::EpochBegun(epoch)) => Ok(epoch),
-        (_, other) => Err(RecoverError::Begin(crate::engine::leader::unexpected(
-            &other,
-        ))),
-    }
+    Ok(begun?)
 }
 
 /// Adapts a disk file to sequential `Read`.

@@ -1,6 +1,6 @@
 //! Errors of `dfs-master recover` and `restore`, with their remedies.
 
-use crate::{engine::apply::Damage, folder::FolderError, raft::GroupError};
+use crate::{engine::apply::Damage, folder::FolderError, raft::GroupError, trust::KeyError};
 use dfs_host::folder::FolderError as LockError;
 use dfs_proto::{error::FsError, id::FilesystemId, wire::NotAnAddress};
 use std::{io, path::PathBuf};
@@ -77,6 +77,22 @@ pub enum RecoverError {
     /// The new master rejected its first command.
     #[error("the recovered master cannot start: {0}")]
     Begin(#[from] FsError),
+    /// The authority cannot be read or saved, or belongs to another file system.
+    #[error(transparent)]
+    Keys(#[from] KeyError),
+    /// The authority's folder holds an authority other than the exported one.
+    #[error(
+        "{} holds a different authority: omit --authority to use that one, or move it away",
+        .0.display()
+    )]
+    OtherAuthority(PathBuf),
+    /// The minion accepts only TLS, and no authority is at hand.
+    #[error(
+        "the minion at {0} belongs to a secured file system: pass the exported authority with \
+         --authority FILE, or run this on the minion's machine with --from \
+         unix:/var/lib/dfs/minion/socket"
+    )]
+    Secured(String),
     /// None of several copies is usable.
     #[error("none of these copies can be used:\n{0}")]
     None(String),

@@ -7,7 +7,7 @@ use dfs_proto::{
     error::BlockError,
     log::{StandbyCopy, StandbyFile, record::SEGMENT_HEADER_BYTES},
     service::MinionClient,
-    wire::{Address, Client, Greeting, ServiceKind, dial, within},
+    wire::{Address, Client, DialError, Greeting, Keyring, ServiceKind, dial_as, within},
 };
 use std::time::Duration;
 use tarpc::client::RpcError;
@@ -26,7 +26,7 @@ pub struct Offer {
 
 impl Offer {
     /// Queries a minion for its standby copy.
-    pub async fn ask(address: &Address) -> Result<Offer, RecoverError> {
+    pub async fn ask(address: &Address, keyring: &Keyring) -> Result<Offer, RecoverError> {
         let at = address.to_string();
         let greeting = Greeting {
             service: ServiceKind::Minion,
@@ -36,8 +36,11 @@ impl Offer {
             at: at.clone(),
             why,
         };
-        let dialed = dial(address, &greeting, TIMEOUT).await;
-        let dialed = dialed.map_err(|error| silent(error.to_string()))?;
+        let dialed = dial_as(keyring, address, &greeting, TIMEOUT).await;
+        let dialed = dialed.map_err(|error| match error {
+            DialError::NoIdentity { .. } => RecoverError::Secured(at.clone()),
+            error => silent(error.to_string()),
+        })?;
         let client = MinionClient::over(dialed.link);
         let there = client.standby(within(TIMEOUT)).await;
         let there = answered(there).map_err(silent)?;

@@ -1,6 +1,7 @@
 //! The command-line interface of `dfs-master recover` and `dfs-master restore`.
 
 use super::{
+    authority::{AuthorityOptions, Inheritance},
     build::{Made, Source, build},
     fault::RecoverError,
     fetch::Offer,
@@ -42,6 +43,10 @@ pub enum Line {
         #[arg(long, value_name = "ID")]
         filesystem: Option<FilesystemId>,
 
+        /// The options for a secured file system.
+        #[command(flatten)]
+        secured: AuthorityOptions,
+
         /// Logging settings.
         #[command(flatten)]
         logs: LogSettings,
@@ -58,6 +63,10 @@ pub enum Line {
         /// Expected file system id, as shown by `dfs status`; any other is rejected
         #[arg(long, value_name = "ID")]
         filesystem: Option<FilesystemId>,
+
+        /// The options for a secured file system.
+        #[command(flatten)]
+        secured: AuthorityOptions,
 
         /// Logging settings.
         #[command(flatten)]
@@ -103,15 +112,21 @@ pub async fn run(line: Line) -> Result<String, RecoverError> {
             from,
             data,
             filesystem,
+            secured,
             ..
-        } => recover(&from, &data, filesystem).await,
+        } => {
+            let inheritance = Inheritance::find(&secured, &data)?;
+            recover(&from, &data, filesystem, &inheritance).await
+        }
         Line::Restore {
             file,
             data,
             filesystem,
+            secured,
             ..
         } => {
-            let made = make(&data, Source::Backup(&file), filesystem).await?;
+            let inheritance = Inheritance::find(&secured, &data)?;
+            let made = make(&data, Source::Backup(&file), filesystem, &inheritance).await?;
             Ok(summary(&made, &data, &file.display().to_string(), ""))
         }
     }
@@ -121,11 +136,13 @@ async fn recover(
     from: &[String],
     data: &Path,
     filesystem: Option<FilesystemId>,
+    inheritance: &Inheritance,
 ) -> Result<String, RecoverError> {
     let mut offers = Vec::new();
     let mut refused = Vec::new();
+    let keyring = inheritance.keyring();
     for address in from {
-        match Offer::ask(&address.parse::<Address>()?).await {
+        match Offer::ask(&address.parse::<Address>()?, &keyring).await {
             Ok(offer) => offers.push(offer),
             Err(error) => refused.push(error),
         }
@@ -140,7 +157,7 @@ async fn recover(
     }
     offers.sort_by_key(|offer| std::cmp::Reverse(offer.reach()));
     for offer in &offers {
-        let made = make(data, Source::StandbyCopy(offer), filesystem).await;
+        let made = make(data, Source::StandbyCopy(offer), filesystem, inheritance).await;
         match made {
             Ok(made) => {
                 for error in refused {
@@ -188,12 +205,13 @@ fn summary(made: &Made, data: &Path, at: &str, more: &str) -> String {
     format!(
         "{} is the data folder of a master of file system {}: rebuilt from {at}, with a \
          snapshot as of entry {} and the log up to entry {}.{more}\nStart dfs-master with its \
-         settings and --data {}",
+         settings and --data {}{}",
         data.display(),
         made.filesystem,
         made.snapshot,
         made.last,
         data.display(),
+        made.membership.advice(),
     )
 }
 
@@ -202,6 +220,7 @@ async fn make(
     data: &Path,
     source: Source<'_>,
     filesystem: Option<FilesystemId>,
+    inheritance: &Inheritance,
 ) -> Result<Made, RecoverError> {
     let lock = dfs_host::folder::lock(data)?;
     let disk = RealDisk::open(data)?;
@@ -223,7 +242,14 @@ async fn make(
         tables: Storage::Folder(data.join("tables")),
     };
     let random = SysRng.try_next_u64().map_err(io::Error::other)?;
-    let made = build(stores, source, filesystem, random, Arc::new(SystemClock));
+    let made = build(
+        stores,
+        source,
+        filesystem,
+        inheritance,
+        random,
+        Arc::new(SystemClock),
+    );
     let made = made.await;
     if made.is_err() {
         for folder in ["log", "tables"] {

@@ -4,11 +4,13 @@
 //! `fetch` downloads the copy. `build` creates the folder and verifies it like a normal start. The
 //! marker is written last, so an interrupted recovery never passes as complete.
 
+mod authority;
 mod build;
 mod fault;
 mod fetch;
 mod line;
 
+pub use authority::{AuthorityOptions, Inheritance, Membership};
 pub use build::{Made, Source, build};
 pub use fault::RecoverError;
 pub use fetch::Offer;

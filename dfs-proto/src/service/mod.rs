@@ -1,10 +1,13 @@
-//! The four tarpc services of a cluster, one file each.
+//! The tarpc services of a cluster, one file each.
 
 mod admin;
 mod check;
 mod control;
+mod identity;
+mod join;
 mod master;
 mod minion;
+mod trust;
 
 pub use admin::{Admin, AdminClient, AdminRequest, AdminResponse};
 pub use admin::{
@@ -16,6 +19,13 @@ pub use check::{
     TablesCheckRequest,
 };
 pub use control::{Control, ControlClient, ControlRequest, ControlResponse};
+pub use identity::{
+    Actor, AuditEntry, IdentityState, IdentityStatus, Protection, Rights, Security,
+};
+pub use join::{Admitted, Application, Join, JoinClient, JoinRequest, JoinResponse};
 pub use master::{Master, MasterClient, MasterRequest, MasterResponse};
 pub use minion::{Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked};
 pub use minion::{Minion, MinionClient, MinionRequest, MinionResponse};
+pub use trust::{AUDIT_ENTRIES_PER_ANSWER_MAX, Invite, Revocation};
+pub use trust::{RENEWAL_POLL, Renewal, RenewalStep, Unrenewed};
+pub use trust::{Trust, TrustClient, TrustRequest, TrustResponse};

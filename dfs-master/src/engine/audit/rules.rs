@@ -6,7 +6,7 @@ use super::{
     holders, names,
     pass::{Ended, Pass},
 };
-use crate::tables::txn::Rows;
+use crate::{identity, tables::txn::Rows};
 
 /// Returns the inconsistencies in the tables. `proceed` is called periodically with the number of
 /// rows scanned. It may block, and returns whether to continue.
@@ -17,6 +17,9 @@ pub fn audit<R: Rows>(read: &R, proceed: &mut dyn FnMut(u64) -> bool) -> Result<
     bytes::check(&mut pass, &mut seen, &named)?;
     blocks::check(&mut pass, &mut seen)?;
     holders::check(&mut pass, &seen)?;
+    for what in identity::violations(read)? {
+        pass.faults.add(what, None);
+    }
     Ok(pass.end())
 }
 

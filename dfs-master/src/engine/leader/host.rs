@@ -1,6 +1,6 @@
 //! The parts of a master that outlive a leadership: its identity, settings, clock, disk and log.
 
-use crate::{cluster::LivenessTimeouts, metrics::Metrics, raft::Group};
+use crate::{cluster::LivenessTimeouts, metrics::Metrics, raft::Group, trust::TrustSettings};
 use dfs_host::{clock::Clock, disk::Disk};
 use dfs_proto::id::FilesystemId;
 use std::{sync::Arc, time::Duration};
@@ -28,4 +28,6 @@ pub struct Host {
     pub reserve_bytes: u64,
     /// How long unknown blocks are spared after a recovery from a copy.
     pub spare_unknown_for: Duration,
+    /// The settings that concern trust.
+    pub trust: TrustSettings,
 }

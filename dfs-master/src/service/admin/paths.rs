@@ -50,7 +50,7 @@ pub(super) async fn of(
 }
 
 /// Returns the paths of directories, omitting any that is unlinked or being moved.
-pub(super) async fn of_directories(
+pub(in crate::service) async fn of_directories(
     leader: &Leader,
     directories: Vec<InodeId>,
 ) -> Result<BTreeMap<InodeId, Bytes>, FsError> {

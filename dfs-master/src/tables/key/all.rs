@@ -119,6 +119,14 @@ pub fn locked_by(session: SessionId) -> KeyBytes {
 pub fn replies(session: SessionId) -> KeyBytes {
     KeyBytes::of(b'R').u64(session.0)
 }
+/// All identities.
+pub fn identities() -> KeyBytes {
+    KeyBytes::of(b'V')
+}
+/// The audit log.
+pub fn audit_log() -> KeyBytes {
+    KeyBytes::of(b'A')
+}
 /// All minions.
 pub fn minions() -> KeyBytes {
     KeyBytes::of(b'M')

@@ -1,0 +1,231 @@
+//! The log commands that secure a file system and change its identities.
+//!
+//! Each change writes its audit entry in the same transaction. No change reopens plain TCP (T1) or
+//! undoes a revocation (T6).
+
+use super::{audit_log, query};
+use crate::tables::{
+    rows::{AuditRow, IdentityRow, SecurityRow},
+    txn::{Rows, Txn},
+};
+use dfs_proto::{
+    error::FsError,
+    service::{Actor, AuditEntry, IdentityState, Rights},
+    time::Timestamp,
+};
+use dfs_trust::{IdentityId, KeyHash, Principal, Role};
+use serde::{Deserialize, Serialize};
+
+/// An identity to admit.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Newcomer {
+    /// A fresh number, and the role.
+    pub principal: Principal,
+    /// The hash of the public key; `None` with an external issuer.
+    pub key: Option<KeyHash>,
+    /// The limits of a client.
+    pub rights: Rights,
+}
+
+/// An audited change. Add variants only at the end: the log stores their index.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TrustChange {
+    /// Secures the file system, unless it is secured already.
+    Secure {
+        /// The machines for which plain TCP continues; with none it ends at once.
+        awaited: Vec<String>,
+        /// The addresses to bind if the settings name no TCP port.
+        listen: Vec<String>,
+    },
+    /// Ends plain TCP, also in a recovered copy that predates `Secure`.
+    Close,
+    /// Admits the identities of one machine.
+    Admit {
+        /// The machine's name.
+        machine: String,
+        /// The new identities.
+        newcomers: Vec<Newcomer>,
+        /// Earlier identities of the machine, which are revoked.
+        replaced: Vec<IdentityId>,
+        /// The names under which the machine may be awaited.
+        awaited_as: Vec<String>,
+    },
+    /// Replaces a client's rights.
+    Rights(IdentityId, Rights),
+    /// Revokes identities.
+    Revoke(Vec<IdentityId>),
+    /// Revokes all identities, because the authority that certified them is lost.
+    RevokeAll,
+    /// Marks all identities as unconfirmed, after a restore from a backup.
+    Suspend,
+    /// Accepts unconfirmed identities again.
+    Confirm(Vec<IdentityId>),
+    /// Only writes an audit entry.
+    Record {
+        /// The kind of action.
+        action: String,
+        /// The affected objects and their new values.
+        detail: String,
+    },
+}
+
+/// Applies a change and returns its audit entry.
+pub fn apply(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    actor: &Actor,
+    change: &TrustChange,
+) -> Result<AuditEntry, FsError> {
+    let (action, detail) = match change {
+        TrustChange::Secure { awaited, listen } => ("init", secure(txn, awaited, listen)?),
+        TrustChange::Close => ("close", close(txn)?),
+        TrustChange::Admit {
+            machine,
+            newcomers,
+            replaced,
+            awaited_as,
+        } => {
+            let mut security = security(txn)?;
+            security.awaited.retain(|name| !awaited_as.contains(name));
+            txn.put((), &security);
+            let mut detail = admit(txn, now, machine, newcomers)?;
+            if !replaced.is_empty() {
+                detail += "; revoked ";
+                detail += &set_state(txn, replaced, IdentityState::Revoked)?;
+            }
+            ("join", detail)
+        }
+        TrustChange::Rights(identity, rights) => ("rights", set_rights(txn, *identity, *rights)?),
+        TrustChange::Revoke(these) => ("revoke", set_state(txn, these, IdentityState::Revoked)?),
+        TrustChange::Confirm(these) => ("confirm", set_state(txn, these, IdentityState::Active)?),
+        TrustChange::RevokeAll => {
+            set_all(txn, IdentityState::Revoked)?;
+            ("revoke", "all identities of the lost authority".to_owned())
+        }
+        TrustChange::Suspend => {
+            set_all(txn, IdentityState::Unconfirmed)?;
+            ("restore", "all identities await confirmation".to_owned())
+        }
+        TrustChange::Record { action, detail } => (action.as_str(), detail.clone()),
+    };
+    let row = AuditRow {
+        at: now,
+        actor: actor.clone(),
+        action: action.to_owned(),
+        detail,
+    };
+    Ok(audit_log::append(txn, row)?)
+}
+
+fn security(txn: &Txn<'_>) -> Result<SecurityRow, FsError> {
+    let why = "the file system is not secured: run `sudo dfs init` first";
+    txn.row(())?.ok_or_else(|| FsError::Invalid(why.to_owned()))
+}
+
+fn identity(txn: &Txn<'_>, identity: IdentityId) -> Result<IdentityRow, FsError> {
+    let why = || format!("identity {identity} does not exist: see `dfs identity list`");
+    txn.row(identity)?.ok_or_else(|| FsError::Invalid(why()))
+}
+
+fn name(identity: IdentityId, row: &IdentityRow) -> String {
+    format!("{} {identity} on {}", row.role, row.machine)
+}
+
+fn secure(txn: &mut Txn<'_>, awaited: &[String], listen: &[String]) -> Result<String, FsError> {
+    let mut row = txn.row(())?.unwrap_or_else(|| SecurityRow {
+        closed: awaited.is_empty(),
+        awaited: awaited.to_vec(),
+        listen: Vec::new(),
+    });
+    row.listen = listen.to_vec();
+    txn.put((), &row);
+    Ok(match row.closed {
+        true => "TLS only".to_owned(),
+        false => format!("plain TCP continues for {}", row.awaited.join(", ")),
+    })
+}
+
+fn close(txn: &mut Txn<'_>) -> Result<String, FsError> {
+    let mut row = txn.row::<SecurityRow>(())?.unwrap_or_default();
+    let absent = std::mem::take(&mut row.awaited);
+    row.closed = true;
+    txn.put((), &row);
+    Ok(match absent.is_empty() {
+        true => "TLS only".to_owned(),
+        false => format!("TLS only; not joined: {}", absent.join(", ")),
+    })
+}
+
+fn admit(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    machine: &str,
+    newcomers: &[Newcomer],
+) -> Result<String, FsError> {
+    let mut names = Vec::new();
+    for &Newcomer {
+        principal,
+        key,
+        rights,
+    } in newcomers
+    {
+        if txn.has::<IdentityRow>(principal.id)? {
+            return Err(FsError::Exists);
+        }
+        let row = IdentityRow {
+            role: principal.role,
+            machine: machine.to_owned(),
+            key,
+            rights,
+            state: IdentityState::Active,
+            joined: now,
+        };
+        txn.insert(principal.id, &row);
+        names.push(match principal.role {
+            Role::Client => format!("{principal} ({rights})"),
+            _ => principal.to_string(),
+        });
+    }
+    Ok(format!("{machine}: {}", names.join(", ")))
+}
+
+fn set_rights(txn: &mut Txn<'_>, id: IdentityId, rights: Rights) -> Result<String, FsError> {
+    let row = identity(txn, id)?;
+    let name = name(id, &row);
+    if row.role != Role::Client {
+        return Err(FsError::Invalid(format!(
+            "{name} is not a client: only clients have limits"
+        )));
+    }
+    txn.put(id, &IdentityRow { rights, ..row });
+    Ok(format!("{name}: {rights}"))
+}
+
+fn set_state(
+    txn: &mut Txn<'_>,
+    identities: &[IdentityId],
+    state: IdentityState,
+) -> Result<String, FsError> {
+    let mut names = Vec::new();
+    for &id in identities {
+        let row = identity(txn, id)?;
+        let name = name(id, &row);
+        if row.state == IdentityState::Revoked && state != IdentityState::Revoked {
+            return Err(FsError::Invalid(format!(
+                "{name} is revoked: the machine must join again"
+            )));
+        }
+        txn.put(id, &IdentityRow { state, ..row });
+        names.push(name);
+    }
+    Ok(names.join(", "))
+}
+
+fn set_all(txn: &mut Txn<'_>, state: IdentityState) -> Result<(), FsError> {
+    for (id, row) in query::all(txn)? {
+        if row.state != IdentityState::Revoked {
+            txn.put(id, &IdentityRow { state, ..row });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,8 @@
+//! Identities and the audit log in the tables: their changes, queries and invariants.
+
+pub mod audit_log;
+mod change;
+mod query;
+
+pub use change::{Newcomer, TrustChange, apply};
+pub use query::{all, violations};

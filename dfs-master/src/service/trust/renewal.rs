@@ -1,0 +1,193 @@
+//! Replaces the authority while the file system runs.
+//!
+//! 1. The master saves a new CA and secret. The previous CA still counts.
+//! 2. Each identity calls `renew`, saves a certificate for its recorded key, and reports that.
+//! 3. After the last report the previous CA ends, and the next `renew` removes it everywhere.
+//!
+//! Reports live in memory. A restarted master finds both CAs in its folder, and collects them again.
+
+use super::init;
+use crate::{engine::leader::Leader, trust::KeyError};
+use dfs_proto::{
+    error::FsError,
+    service::{Actor, IdentityState, RENEWAL_POLL, Renewal, RenewalStep, Unrenewed},
+};
+use dfs_trust::{Authority, Certificates, Credentials, Holding, IdentityId, Principal, Role};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The longest wait for the reports of linked identities.
+const REPORTS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Performs an administrator's step.
+pub(super) async fn advance(
+    leader: &Leader,
+    actor: Actor,
+    step: RenewalStep,
+) -> Result<Renewal, FsError> {
+    let trust = &leader.trust;
+    let _changing = trust.changing.lock().await;
+    let present = trust.require_authority()?;
+    let begins = match step {
+        RenewalStep::Begin => !present.has_previous(),
+        RenewalStep::Force => true,
+        RenewalStep::Finish | RenewalStep::Query => false,
+    };
+    if begins {
+        begin(
+            leader,
+            &actor,
+            present.renewed(),
+            step == RenewalStep::Force,
+        )
+        .await?;
+    }
+    let authority = trust.require_authority()?;
+    if step != RenewalStep::Query {
+        await_reports(leader, &authority).await;
+    }
+    let unrenewed = unrenewed(leader, &authority);
+    let ends = unrenewed.is_empty() || matches!(step, RenewalStep::Force | RenewalStep::Finish);
+    if ends && authority.has_previous() {
+        finish(leader, actor, &authority, unrenewed.len()).await?;
+    }
+    Ok(Renewal {
+        authority: authority.generation(),
+        begun: begins,
+        previous_counts: !ends,
+        unrenewed,
+    })
+}
+
+/// Records an identity's credentials, and returns whether the renewal awaits no further report.
+pub(super) fn report(
+    leader: &Leader,
+    principal: Principal,
+    holding: &Holding,
+) -> Result<bool, FsError> {
+    let authority = leader.trust.require_authority()?;
+    if !authority.has_previous() {
+        return Ok(false);
+    }
+    is_renewable(leader, principal, holding)?;
+    leader.trust.renewed.send_modify(|reports| {
+        reports.insert(principal.id, holding.signer);
+    });
+    Ok(unrenewed(leader, &authority).is_empty())
+}
+
+/// Returns new certificates if the caller's are outdated, now or after one wait for a change.
+pub(super) async fn renew(
+    leader: &Leader,
+    principal: Principal,
+    holding: &Holding,
+    wait: bool,
+) -> Result<Option<Certificates>, FsError> {
+    let offer = || -> Result<_, FsError> {
+        // The authority is read first: a master is revoked before its successor's authority exists.
+        let authority = leader.trust.require_authority()?;
+        let due = is_renewable(leader, principal, holding)? && !authority.is_current(holding);
+        Ok(due.then(|| authority.certify(principal, &holding.key)))
+    };
+    let changed = leader.trust.keyring.changed();
+    match offer()? {
+        None if wait => {
+            timeout(RENEWAL_POLL, changed).await.ok();
+            offer()
+        }
+        offered => Ok(offered),
+    }
+}
+
+/// Only recorded keys are certified again. The identity of an external issuer has none.
+fn is_renewable(leader: &Leader, principal: Principal, holding: &Holding) -> Result<bool, FsError> {
+    let row = leader.trust.identity(principal.id);
+    let row = row.filter(|row| row.state == IdentityState::Active && row.role == principal.role);
+    match row.map(|row| row.key) {
+        Some(None) => Ok(false),
+        Some(Some(key)) if key == holding.key.hash() => Ok(true),
+        _ => Err(FsError::Invalid(format!(
+            "the key is not the recorded key of {principal}"
+        ))),
+    }
+}
+
+/// The identities that still depend on the previous CA.
+fn unrenewed(leader: &Leader, authority: &Authority) -> Vec<Unrenewed> {
+    let reports = leader.trust.renewed.borrow().clone();
+    let mut rows = leader.trust.identities();
+    rows.retain(|(id, row)| {
+        let counts = row.state != IdentityState::Revoked && row.role != Role::Master;
+        authority.has_previous() && counts && reports.get(id) != Some(&authority.generation())
+    });
+    let described = rows.into_iter().map(|(id, row)| Unrenewed {
+        principal: Principal { id, role: row.role },
+        external: row.key.is_none(),
+        machine: row.machine,
+    });
+    described.collect()
+}
+
+async fn await_reports(leader: &Leader, authority: &Authority) {
+    let mut reports = leader.trust.renewed.subscribe();
+    let is_linked = |one: &Unrenewed| !one.external && leader.trust.links(one.principal.id) > 0;
+    let reported = async {
+        while unrenewed(leader, authority).iter().any(is_linked) {
+            reports.changed().await.expect("the leader is borrowed");
+        }
+    };
+    timeout(REPORTS_TIMEOUT, reported).await.ok();
+}
+
+/// A stolen authority lay beside a master's key, which could ask for a new certificate. In that
+/// case a new identity replaces those of all masters.
+async fn begin(
+    leader: &Leader,
+    actor: &Actor,
+    next: Authority,
+    stolen: bool,
+) -> Result<(), FsError> {
+    let trust = &leader.trust;
+    let own = own_credentials(leader);
+    let credentials = if stolen {
+        let machine = trust.identity(own.principal().id).map(|row| row.machine);
+        let mut masters: Vec<_> = trust.identities().iter().map(|(id, _)| *id).collect();
+        masters.retain(|id| is_master(leader, *id) && trust.is_valid(*id));
+        init::enrol(leader, &next, &machine.unwrap_or_default(), masters).await?
+    } else {
+        init::current(own, &next)?
+    };
+    let detail = format!("new authority {}", next.generation());
+    switch(leader, next, credentials)?;
+    leader.record(actor.clone(), "renew", detail).await
+}
+
+async fn finish(
+    leader: &Leader,
+    actor: Actor,
+    authority: &Authority,
+    left: usize,
+) -> Result<(), FsError> {
+    let alone = authority.without_previous();
+    let credentials = init::current(own_credentials(leader), &alone)?;
+    switch(leader, alone, credentials)?;
+    let detail = format!("the previous authority has ended; identities left behind: {left}");
+    leader.record(actor, "renew", detail).await
+}
+
+/// The authority is durable before any machine can depend on it.
+fn switch(leader: &Leader, authority: Authority, credentials: Credentials) -> Result<(), KeyError> {
+    authority.save(&leader.trust.settings.folders.authority)?;
+    leader.trust.install(authority, credentials)
+}
+
+fn own_credentials(leader: &Leader) -> Credentials {
+    let own = leader.trust.keyring.credentials();
+    Credentials::clone(&own.expect("installed together with the authority"))
+}
+
+/// Whether the identity is a master's, and has therefore held the authority.
+pub(super) fn is_master(leader: &Leader, identity: IdentityId) -> bool {
+    let row = leader.trust.identity(identity);
+    row.is_some_and(|row| row.role == Role::Master)
+}

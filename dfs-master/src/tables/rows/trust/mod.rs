@@ -1,0 +1,119 @@
+//! Rows of a secured file system: identities (`V identity`), the audit log (`A number`) and the
+//! fact that it is secured (`C s`). None of them holds a secret (T9).
+
+use crate::tables::{
+    key::{Counter, Key},
+    row::Row,
+};
+use dfs_proto::{
+    service::{Actor, IdentityState, Rights},
+    time::Timestamp,
+};
+use dfs_trust::{IdentityId, KeyHash, Role};
+use serde::{Deserialize, Serialize};
+
+/// An identity. The row outlives a revocation.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct IdentityRow {
+    /// The role.
+    pub role: Role,
+    /// The machine's name, for display.
+    pub machine: String,
+    /// The hash of the public key; `None` with an external issuer.
+    pub key: Option<KeyHash>,
+    /// The limits of a client.
+    pub rights: Rights,
+    /// Whether the master accepts the identity.
+    pub state: IdentityState,
+    /// The time of admission.
+    pub joined: Timestamp,
+}
+
+impl Row for IdentityRow {
+    type Id<'a> = IdentityId;
+    const WHAT: &'static str = "identity";
+
+    fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
+        Key::Identity(id)
+    }
+}
+
+/// An entry of the audit log.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AuditRow {
+    /// The master's time.
+    pub at: Timestamp,
+    /// The originator.
+    pub actor: Actor,
+    /// The kind of action.
+    pub action: String,
+    /// The affected objects and their new values.
+    pub detail: String,
+}
+
+impl Row for AuditRow {
+    type Id<'a> = u64;
+    const WHAT: &'static str = "audit log";
+
+    fn key<'a>(number: Self::Id<'a>) -> Key<'a> {
+        Key::Audit(number)
+    }
+}
+
+/// Marks the file system as secured. The row is never deleted (T1).
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct SecurityRow {
+    /// Whether plain TCP has ended.
+    pub closed: bool,
+    /// The machines that have yet to join before plain TCP ends.
+    pub awaited: Vec<String>,
+    /// The addresses to bind if the settings name no TCP port.
+    pub listen: Vec<String>,
+}
+
+impl Row for SecurityRow {
+    type Id<'a> = ();
+    const WHAT: &'static str = "security";
+
+    fn key<'a>((): Self::Id<'a>) -> Key<'a> {
+        Key::Counter(Counter::Security)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tables::rows::golden;
+    use dfs_proto::id::InodeId;
+
+    #[test]
+    fn golden_bytes() {
+        let row = IdentityRow {
+            role: Role::Client,
+            machine: "m".to_owned(),
+            key: Some(KeyHash([7; 32])),
+            rights: Rights {
+                below: Some(InodeId(9)),
+                read_only: true,
+                squash: false,
+            },
+            state: IdentityState::Revoked,
+            joined: Timestamp::EPOCH,
+        };
+        let value = format!("0102016d01{}01090100020000", "07".repeat(32));
+        golden::check(IdentityId(5), &row, "560000000000000005", &value);
+        let row = AuditRow {
+            at: Timestamp::EPOCH,
+            actor: Actor::Identity(IdentityId(5)),
+            action: "a".to_owned(),
+            detail: "d".to_owned(),
+        };
+        golden::check(3, &row, "410000000000000003", "010000010501610164");
+        let row = SecurityRow {
+            closed: false,
+            awaited: vec!["m".to_owned()],
+            listen: Vec::new(),
+        };
+        golden::check((), &row, "4373", "010001016d00");
+    }
+}

@@ -1,0 +1,355 @@
+//! Decides which links a leader admits, from a copy of the identity rows in memory.
+//!
+//! The tables are the source of truth: [`TrustState::refresh`] follows every change. Only that
+//! method reads the tables, so the others may be called under any lock.
+
+use super::{
+    access::{Access, Shared},
+    folders::{Folders, KeyError},
+    identities::Identities,
+    refusals::Refusals,
+    tokens::Tokens,
+};
+use crate::{
+    config::Settings,
+    engine::reader::Reader,
+    identity,
+    tables::{
+        rows::{IdentityRow, SecurityRow},
+        txn::Rows,
+    },
+};
+use dfs_host::clock::Clock;
+use dfs_proto::{
+    error::FsError,
+    id::{InodeId, MinionId},
+    service::{Alarm, IdentityState, Protection, Security},
+    wire::{Caller, Keyring, ServiceKind},
+};
+use dfs_trust::{Authority, Credentials, Generation, IdentityId};
+use parking_lot::{Mutex, RwLock};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::sync::watch;
+
+/// The settings that concern trust.
+#[derive(Clone, Debug)]
+pub struct TrustSettings {
+    /// The locations of the secrets.
+    pub folders: Folders,
+    /// Whether the operator has chosen plain TCP.
+    pub insecure: bool,
+}
+
+impl TrustSettings {
+    /// Extracts them from a master's settings.
+    pub fn of(settings: &Settings) -> TrustSettings {
+        let default = Folders::of(&settings.data);
+        let folders = Folders {
+            authority: settings.authority.clone().unwrap_or(default.authority),
+            identity: settings.identity.clone().unwrap_or(default.identity),
+        };
+        TrustSettings {
+            folders,
+            insecure: settings.insecure,
+        }
+    }
+}
+
+/// One leader's state of trust.
+pub struct TrustState {
+    /// The settings.
+    pub settings: TrustSettings,
+    /// The master's credentials, and its listeners' policy.
+    pub keyring: Keyring,
+    /// The issued tokens.
+    pub tokens: Mutex<Tokens>,
+    /// The bound TCP addresses.
+    pub ports: Mutex<Vec<String>>,
+    /// Held from the checks of an init, join, revocation or renewal until it is applied.
+    pub changing: tokio::sync::Mutex<()>,
+    /// The serial of the revocations that each minion enforces.
+    pub enforced: watch::Sender<BTreeMap<MinionId, u64>>,
+    /// The CA that each identity has reported during a renewal.
+    pub renewed: watch::Sender<BTreeMap<IdentityId, Generation>>,
+    clock: Arc<dyn Clock>,
+    authority: RwLock<Option<Arc<Authority>>>,
+    known: RwLock<Known>,
+    /// Prevents an older view of the tables from replacing a newer one.
+    refreshing: Mutex<()>,
+    /// Shared by the plain links of mounts and minions, to count them.
+    plain: Arc<Shared>,
+    refusals: Mutex<Refusals>,
+}
+
+/// The copy of the tables.
+struct Known {
+    security: Option<SecurityRow>,
+    identities: Identities,
+}
+
+impl TrustState {
+    /// Reads the identities of a leader of `epoch`. The authority is installed later.
+    pub fn new(
+        settings: TrustSettings,
+        clock: Arc<dyn Clock>,
+        reader: &Reader,
+        epoch: u64,
+    ) -> Result<TrustState, FsError> {
+        let trust = TrustState {
+            settings,
+            keyring: Keyring::default(),
+            tokens: Mutex::default(),
+            ports: Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+            enforced: watch::Sender::default(),
+            renewed: watch::Sender::default(),
+            clock,
+            authority: RwLock::default(),
+            known: RwLock::new(Known {
+                security: None,
+                identities: Identities::of(epoch),
+            }),
+            refreshing: Mutex::default(),
+            plain: Arc::default(),
+            refusals: Mutex::default(),
+        };
+        trust.refresh(reader)?;
+        Ok(trust)
+    }
+
+    /// Rereads the tables, and closes the links that they no longer allow.
+    pub fn refresh(&self, reader: &Reader) -> Result<(), FsError> {
+        let _refreshing = self.refreshing.lock();
+        let (security, rows) = {
+            let view = reader.view_tables();
+            (view.row::<SecurityRow>(())?, identity::all(&view)?)
+        };
+        let mut known = self.known.write();
+        known.security = security;
+        for (identity, row) in rows {
+            known.identities.update(identity, row);
+        }
+        drop(known);
+        if self.is_closed() && self.keyring.allows_plain() {
+            self.keyring.allow_plain(false);
+        }
+        Ok(())
+    }
+
+    /// Whether `dfs init` has run. Plain TCP may continue until [`TrustState::is_closed`].
+    pub fn is_secured(&self) -> bool {
+        self.known.read().security.is_some()
+    }
+
+    /// Whether plain TCP has ended.
+    pub fn is_closed(&self) -> bool {
+        self.known
+            .read()
+            .security
+            .as_ref()
+            .is_some_and(|row| row.closed)
+    }
+
+    /// Whether plain TCP continues although no known machine needs it any more.
+    pub fn may_close(&self) -> bool {
+        let all_joined = |row: &SecurityRow| !row.closed && row.awaited.is_empty();
+        self.known.read().security.as_ref().is_some_and(all_joined)
+            && Arc::strong_count(&self.plain) == 1
+    }
+
+    /// The addresses that `dfs init` chose for a master without a TCP port.
+    pub fn chosen_ports(&self) -> Vec<String> {
+        let row = self.known.read().security.clone();
+        row.map(|row| row.listen).unwrap_or_default()
+    }
+
+    /// The file system's protection.
+    pub fn security(&self) -> Security {
+        let listen = self.ports.lock().clone();
+        let row = self.known.read().security.clone();
+        let protection = match &row {
+            Some(row) if row.closed => Protection::Secured,
+            Some(_) => Protection::Securing,
+            None if listen.is_empty() => Protection::Local,
+            None if self.settings.insecure => Protection::Insecure,
+            None => Protection::Open,
+        };
+        let awaited = row.map(|row| row.awaited).unwrap_or_default();
+        Security {
+            protection,
+            listen,
+            awaited,
+        }
+    }
+
+    /// The authority; `None` if the file system is not secured, or the authority is lost.
+    pub fn authority(&self) -> Option<Arc<Authority>> {
+        self.authority.read().clone()
+    }
+
+    /// The authority, or an error with the remedy.
+    pub fn require_authority(&self) -> Result<Arc<Authority>, FsError> {
+        let why = "the master has no authority: run `sudo dfs init` on its machine";
+        self.authority()
+            .ok_or_else(|| FsError::Invalid(why.to_owned()))
+    }
+
+    /// Starts to use a saved authority, and saves the master's credentials if they are new.
+    pub fn install(&self, authority: Authority, credentials: Credentials) -> Result<(), KeyError> {
+        let folder = &self.settings.folders.identity;
+        if Credentials::load(folder).ok().flatten().as_ref() != Some(&credentials) {
+            credentials.save(folder)?;
+        }
+        *self.authority.write() = Some(Arc::new(authority));
+        self.keyring.install(credentials);
+        Ok(())
+    }
+
+    /// Admits a link, or gives the reason for refusing it. `uid` is a local caller's.
+    pub fn admit(
+        &self,
+        caller: Caller,
+        service: ServiceKind,
+        from: &str,
+        uid: Option<u32>,
+    ) -> Result<Access, String> {
+        let is_daemon = matches!(service, ServiceKind::Master | ServiceKind::Control);
+        let known = self.known.read();
+        let (caller, shared) = match caller {
+            Caller::Certified {
+                principal,
+                key,
+                external,
+            } => {
+                let entry = known.identities.active(principal)?;
+                if entry.row.key != (!external).then_some(key) {
+                    return Err(format!("the key is not the recorded key of {principal}"));
+                }
+                (caller, Arc::clone(&entry.shared))
+            }
+            Caller::Local {
+                principal: Some(principal),
+            } => match known.identities.active(principal) {
+                Ok(entry) if is_daemon || service == ServiceKind::Admin => {
+                    (caller, Arc::clone(&entry.shared))
+                }
+                Err(why) if is_daemon => return Err(why),
+                // Administration over the socket depends on no identity.
+                Ok(_) => (caller, Arc::default()),
+                Err(_) => (Caller::Local { principal: None }, Arc::default()),
+            },
+            Caller::Open if is_daemon => (caller, Arc::clone(&self.plain)),
+            Caller::Local { principal: None } | Caller::Open | Caller::Anonymous => {
+                (caller, Arc::default())
+            }
+        };
+        Ok(Access::new(caller, from, uid, shared))
+    }
+
+    /// An identity's row.
+    pub fn identity(&self, identity: IdentityId) -> Option<IdentityRow> {
+        let known = self.known.read();
+        Some(known.identities.entries.get(&identity)?.row.clone())
+    }
+
+    /// Whether an identity exists and is not revoked.
+    pub fn is_valid(&self, identity: IdentityId) -> bool {
+        self.identity(identity)
+            .is_some_and(|row| row.state != IdentityState::Revoked)
+    }
+
+    /// All identities, ordered by number.
+    pub fn identities(&self) -> Vec<(IdentityId, IdentityRow)> {
+        let known = self.known.read();
+        let entries = known.identities.entries.iter();
+        entries
+            .map(|(id, entry)| (*id, entry.row.clone()))
+            .collect()
+    }
+
+    /// The number of an identity's open links.
+    pub fn links(&self, identity: IdentityId) -> usize {
+        let known = self.known.read();
+        let entry = known.identities.entries.get(&identity);
+        entry.map_or(0, |entry| Arc::strong_count(&entry.shared) - 1)
+    }
+
+    /// Whether a valid identity or a usable token is limited to this directory.
+    pub fn uses_subtree(&self, directory: InodeId) -> bool {
+        let invited = self
+            .tokens
+            .lock()
+            .uses_subtree(directory, self.clock.monotonic());
+        let uses = |row: &IdentityRow| {
+            row.state != IdentityState::Revoked && row.rights.below == Some(directory)
+        };
+        invited
+            || self
+                .known
+                .read()
+                .identities
+                .entries
+                .values()
+                .any(|entry| uses(&entry.row))
+    }
+
+    /// The identities that minions must refuse, and the serial of that list.
+    pub fn revocations(&self) -> (u64, Vec<IdentityId>) {
+        self.known.read().identities.revocations()
+    }
+
+    /// Records that a minion enforces the revocations up to `serial`.
+    pub fn confirm_revocations(&self, minion: MinionId, serial: u64) {
+        self.enforced
+            .send_if_modified(|all| all.insert(minion, serial) != Some(serial));
+    }
+
+    /// Raises the alarm for a refused link, which the listener has logged.
+    pub fn refused_link(&self, from: &str, why: &str) {
+        if self.is_secured() {
+            self.refusals.lock().note(from, why, self.clock.monotonic());
+        }
+    }
+
+    /// Raises the alarm for a refused call, and logs one line a minute for each peer.
+    pub fn refused(&self, from: &str, why: &str, now: Duration) {
+        let mut refusals = self.refusals.lock();
+        refusals.note(from, why, now);
+        if refusals.take_line(from, now) {
+            tracing::warn!(from, "call refused: {why}");
+        }
+    }
+
+    /// The alarm of a secured master without its authority.
+    pub fn lost_authority(&self) -> Option<Alarm> {
+        (self.is_secured() && self.authority().is_none()).then(|| Alarm {
+            what: format!(
+                "The authority is missing from {}: the master refuses all other machines.",
+                self.settings.folders.authority.display()
+            ),
+            remedy: "Put it back and restart the master, or run `sudo dfs init` for a new one \
+                     and join every machine again."
+                .to_owned(),
+        })
+    }
+
+    /// The alarms about trust, worst first.
+    pub fn alarms(&self, now: Duration) -> Vec<Alarm> {
+        let mut waiting = self.identities();
+        waiting.retain(|(_, row)| row.state == IdentityState::Unconfirmed);
+        let unconfirmed = (!waiting.is_empty()).then(|| Alarm {
+            what: format!(
+                "Identities from the backup are unconfirmed and refused: {}.",
+                waiting.len()
+            ),
+            remedy: "Review `dfs identity list`, repeat revocations made since the backup, then \
+                     run `dfs identity confirm --all`."
+                .to_owned(),
+        });
+        let refused = self.refusals.lock().alarm(now);
+        [self.lost_authority(), unconfirmed, refused]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+}

@@ -1,0 +1,7 @@
+//! The life of identities at the master: securing, joining, revoking and recovering.
+
+mod joining;
+mod recovery;
+mod revoking;
+mod securing;
+mod steps;
