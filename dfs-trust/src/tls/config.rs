@@ -148,6 +148,10 @@ fn roots(authorities: &[Certificate]) -> Arc<RootCertStore> {
 }
 
 /// rustls prefers AES-256, which is slower and no stronger than the P-256 keys allow.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; aws-lc-rs has, at a much larger build"
+)]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         cipher_suites: vec![
