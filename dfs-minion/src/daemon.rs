@@ -3,7 +3,7 @@
 use crate::{
     append::{Appender, Fenced},
     flights::Flights,
-    guard::{Gate, Guarded},
+    guard::{Gate, Guarded, secured},
     heartbeat::{HeartbeatError, HeartbeatLoop, Introduction},
     marker::{self, MarkerError, Sighting},
     orders::Orders,
@@ -187,6 +187,9 @@ async fn start_on(
     let opened = threads::blocking(opening).await;
     let stopped = |error| machine("opening".into(), error);
     let (store, catalog, owner) = opened.map_err(stopped)??;
+    if secured::is_recorded(&store) {
+        keyring.require_identity();
+    }
     let store = Arc::new(store);
     let mut listeners = vec![Listener::bind(&settings.listen.parse()?).await?];
     let in_memory = matches!(listeners[0].address(), Address::Memory(_));

@@ -5,7 +5,7 @@
 
 use crate::{
     append::Fenced,
-    guard::Gate,
+    guard::{Gate, secured},
     marker::Marker,
     orders::Orders,
     scrub::Late,
@@ -186,6 +186,9 @@ impl HeartbeatLoop {
         self.failed.fill(false);
         self.lost.clear();
         self.join(&registered).await?;
+        if self.control.keyring().principal().is_some() {
+            secured::record(&self.store);
+        }
         let minion = registered.minion;
         tracing::info!(%master, %minion, filesystem = %registered.filesystem, "registered");
         *outage = Outage::new();

@@ -6,16 +6,23 @@ use crate::{
 };
 use dfs_host::folder;
 use dfs_proto::id::{DiskId, FilesystemId, MinionId};
+use dfs_trust::Credentials;
+use nix::{
+    errno::Errno,
+    fcntl::{AtFlags, OFlag, openat},
+    sys::stat::Mode,
+    unistd::{fchownat, geteuid},
+};
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::lchown,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 /// The entries that a minion creates in a data folder. The marker comes last, as it must in a removal.
-pub(super) const MINION_ENTRIES: [&str; 7] = [
-    "blocks", "keepsake", "scrubbed", "address", "socket", "lock", "marker",
+pub(super) const MINION_ENTRIES: [&str; 8] = [
+    "blocks", "keepsake", "scrubbed", "secured", "address", "socket", "lock", "marker",
 ];
 
 /// A user and a group.
@@ -42,6 +49,12 @@ impl Disk {
     }
 }
 
+/// The file system that a master's marker names.
+pub(super) fn filesystem_in(marker: &Path) -> Option<FilesystemId> {
+    let marker: serde_json::Value = serde_json::from_slice(&fs::read(marker).ok()?).ok()?;
+    marker["filesystem"].as_str()?.parse().ok()
+}
+
 /// Whether a daemon holds the folder's lock.
 pub(super) fn is_locked(data: &Path) -> bool {
     File::open(data.join(folder::LOCK_FILE)).is_ok_and(|lock| lock.try_lock_shared().is_err())
@@ -63,16 +76,52 @@ pub(super) fn check_unused(data: &Path) -> Result<(), Obstacle> {
     }
 }
 
-/// Creates a private folder if needed, and gives it and its entries to a daemon's user.
+/// Creates a private folder if needed, and gives it and its key files to a daemon's user.
 pub(super) fn hand_over(path: &Path, owner: Option<Owner>) -> Result<(), Failure> {
-    let handed = folder::create(path).and_then(|()| {
+    let handed = open_folder(path).and_then(|folder| {
         let Some((user, group)) = owner else {
             return Ok(());
         };
-        let mut all = entries(path).chain([path.canonicalize()?]);
-        all.try_for_each(|path| lchown(path, Some(user), Some(group)))
+        let (user, group) = (Some(user.into()), Some(group.into()));
+        for name in Credentials::FILES.into_iter().chain(["."]) {
+            match fchownat(&folder, name, user, group, AtFlags::AT_SYMLINK_NOFOLLOW) {
+                Err(Errno::ENOENT) => {}
+                other => other?,
+            }
+        }
+        Ok(())
     });
     handed.map_err(machine(format!("prepare {}", path.display())))
+}
+
+/// Creates and opens a folder. Follows only the links of root and the caller: with its own link, a
+/// daemon's user could obtain any folder.
+fn open_folder(path: &Path) -> io::Result<File> {
+    folder::create(path)?;
+    let mut at = File::open("/")?;
+    for name in &std::path::absolute(path)? {
+        let open = |flag| {
+            openat(
+                &at,
+                name,
+                OFlag::O_PATH | OFlag::O_CLOEXEC | flag,
+                Mode::empty(),
+            )
+        };
+        let entry = File::from(open(OFlag::O_NOFOLLOW)?);
+        let known = entry.metadata()?;
+        at = match known.is_symlink() {
+            false => entry,
+            true if [0, geteuid().as_raw()].contains(&known.uid()) => {
+                open(OFlag::O_DIRECTORY)?.into()
+            }
+            true => {
+                let why = format!("{name:?} is another user's link; name its target instead");
+                return Err(io::Error::other(why));
+            }
+        };
+    }
+    Ok(at)
 }
 
 /// Removes a file or a tree, if it exists.

@@ -22,7 +22,8 @@ use crate::{
 };
 use dfs_client::{Dfs, Error};
 use dfs_host::{board::Board, clock::Clock, identity, notify};
-use dfs_proto::wire::{DialError, Greeting, Keyring, ServiceKind, dial_as};
+use dfs_proto::error::FsError;
+use dfs_proto::wire::{Greeting, Keyring, ServiceKind, dial_as};
 use dfs_trust::Role;
 use fuser::{Config, Session, SessionACL};
 use std::{
@@ -82,7 +83,7 @@ pub enum MountError {
     /// The files of the identity are unusable.
     #[error("{0}")]
     Identity(String),
-    /// The mount and every master do not trust each other.
+    /// The mount and the master do not trust each other.
     #[error("{0}")]
     Refused(String),
     /// The file system failed.
@@ -224,18 +225,16 @@ async fn connect(
             Dfs::connect_for_as(client.clone(), clock.clone(), cache_holder, keyring.clone());
         let connected = tokio::select! {
             connected = timeout(left, connecting) => connected,
-            Some(why) = refusal(&settings.master, &keyring), if !settings.retry => {
-                return Err(MountError::Refused(why));
-            }
             () = shutdown.cancelled() => return Ok(None),
         };
         match connected {
             Ok(Ok(dfs)) => return Ok(Some(dfs)),
             Ok(Err(error @ Error::NotAnAddress(_))) => return Err(error.into()),
-            Ok(Err(error)) => last_error = Some(error.to_string()),
-            Err(_) => {
-                last_error = describe(&diagnose(&settings.master, &keyring).await).or(last_error)
+            Ok(Err(Error::Refused(FsError::Denied(why)))) if !settings.retry => {
+                return Err(MountError::Refused(why));
             }
+            Ok(Err(error)) => last_error = Some(error.to_string()),
+            Err(_) => last_error = diagnose(&settings.master, &keyring).await.or(last_error),
         }
         let failed = MountError::NoMaster {
             master: settings.master.join(", "),
@@ -255,29 +254,17 @@ async fn connect(
 }
 
 /// Dials each master once and returns the errors. A cancelled client does not report its own.
-async fn diagnose(masters: &[String], keyring: &Keyring) -> Vec<DialError> {
+async fn diagnose(masters: &[String], keyring: &Keyring) -> Option<String> {
     let greeting = Greeting {
         service: ServiceKind::Master,
         filesystem: None,
     };
     let attempts = masters.iter().map(|master| async {
         let dialed = dial_as(keyring, &master.parse().ok()?, &greeting, DIAGNOSIS).await;
-        dialed.err()
+        Some(dialed.err()?.to_string())
     });
     let errors = futures::future::join_all(attempts).await;
-    errors.into_iter().flatten().collect()
-}
-
-/// Explains a slow start if every master refuses this mount, because waiting would not help.
-async fn refusal(masters: &[String], keyring: &Keyring) -> Option<String> {
-    sleep(DIAGNOSIS).await;
-    let errors = diagnose(masters, keyring).await;
-    let refusals = errors.iter().filter(|error| error.is_refusal()).count();
-    describe(&errors).filter(|_| refusals == masters.len())
-}
-
-fn describe(errors: &[DialError]) -> Option<String> {
-    let errors: Vec<String> = errors.iter().map(DialError::to_string).collect();
+    let errors: Vec<String> = errors.into_iter().flatten().collect();
     (!errors.is_empty()).then(|| errors.join("; "))
 }
 

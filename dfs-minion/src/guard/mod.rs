@@ -5,6 +5,7 @@
 //! capability.
 
 mod gate;
+pub(crate) mod secured;
 mod serve;
 mod table;
 mod trim;

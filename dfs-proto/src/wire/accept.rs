@@ -50,6 +50,17 @@ enum Failed {
     TimedOut,
 }
 
+impl Failed {
+    /// Whether this daemon rejected a greeting, or TLS failed. Lost links and stray bytes do not count.
+    fn is_refusal(&self) -> bool {
+        match self {
+            Failed::Io(error) => tls::cause(error).is_some(),
+            Failed::Version(_) | Failed::Refused(_) => true,
+            Failed::Record(_) | Failed::TimedOut => false,
+        }
+    }
+}
+
 /// The state that the handshakes of one listener share.
 pub(super) struct Acceptor {
     pub(super) admission: Admission,
@@ -62,22 +73,25 @@ impl Acceptor {
     pub(super) async fn accept(&self, link: Link) -> Option<Accepted> {
         let from = link.peer().to_owned();
         let exchanged = timeout(HANDSHAKE_TIMEOUT, self.exchange(link)).await;
-        let why = match exchanged.unwrap_or(Err(Failed::TimedOut)) {
+        let (why, refused) = match exchanged.unwrap_or(Err(Failed::TimedOut)) {
             Ok(accepted) => return accepted,
-            Err(failed) => failed.to_string(),
+            Err(failed) => (failed.to_string(), failed.is_refusal()),
         };
         if self.refusals.lock().is_due(&from, Instant::now()) {
             tracing::warn!(from, "connection refused: {why}");
         }
-        if let Some(note) = &self.admission.on_refusal {
+        if let Some(note) = self.admission.on_refusal.as_ref().filter(|_| refused) {
             note(&from, &why);
         }
         None
     }
 
-    /// Returns `None` if the dialer only finds out whether and how this daemon is secured.
+    /// Returns `None` if the dialer only finds out whether this daemon runs, or how it is secured.
     async fn exchange(&self, mut link: Link) -> Result<Option<Accepted>, Failed> {
-        let first = link.peek_tcp().await?;
+        let Ok(first) = link.peek_tcp().await else {
+            // A health check closes without sending a byte.
+            return Ok(None);
+        };
         let state = self.admission.keyring.state();
         let (mut link, caller) = match (first, state.keys()) {
             (None, _) => (link, Caller::Local { principal: None }),

@@ -133,6 +133,10 @@ impl Attempt<'_> {
         };
         let mut opened = match (self.address, keys) {
             (Address::Tcp(_), Some(keys)) => self.open_tls(&keys.connector).await,
+            (Address::Tcp(_), None) if state.needs_identity => Err(DialError::NoIdentity {
+                address: self.address.clone(),
+                problem: None,
+            }),
             _ => self.open_plain(keys).await,
         };
         match &mut opened {
@@ -194,12 +198,16 @@ impl Attempt<'_> {
         let (mut link, peer) = match tls::connect(self.connect().await?, connector, expected).await
         {
             Ok(established) => established,
-            // A daemon without an identity closes the connection.
+            // A daemon without an identity closes the connection. Any host can forge a refusal of the
+            // inquiry, so that must not reach the caller.
             Err(error) if tls::cause(&error).is_none() => {
                 let address = self.address.clone();
-                return Err(match self.inquire().await?.certificates.is_empty() {
-                    true => DialError::NotSecured { address },
-                    false => DialError::of_io(&address, &error),
+                return Err(match self.inquire().await {
+                    Ok(offered) if offered.certificates.is_empty() => {
+                        DialError::NotSecured { address }
+                    }
+                    Err(version @ DialError::Version { .. }) => version,
+                    _ => DialError::of_io(&address, &error),
                 });
             }
             Err(error) => return Err(DialError::of_io(self.address, &error)),

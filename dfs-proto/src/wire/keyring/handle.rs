@@ -149,6 +149,14 @@ impl Keyring {
         state.send_if_modified(|state| state.allow_plain(allowed));
     }
 
+    /// Forbids TCP in both directions while the identity is missing, for a daemon that has had one.
+    pub fn require_identity(&self) {
+        self.0
+            .state
+            .send_modify(|state| state.needs_identity = true);
+        self.allow_plain(false);
+    }
+
     /// Whether plain TCP is allowed.
     pub fn allows_plain(&self) -> bool {
         self.0.state.borrow().plain.is_some()

@@ -47,6 +47,8 @@ pub(crate) struct State {
     pub(crate) loaded: Option<Arc<Keys>>,
     /// Present while plain TCP is allowed, and cancelled afterwards.
     pub(crate) plain: Option<CancellationToken>,
+    /// Whether to dial no TCP address while the identity is missing.
+    pub(crate) needs_identity: bool,
     /// The file system of the master that answered last.
     filesystem: Option<FilesystemId>,
 }
@@ -57,6 +59,7 @@ impl State {
         State {
             plain: credentials.is_none().then(CancellationToken::new),
             loaded: credentials.map(|first| Keys::of(first, None)),
+            needs_identity: false,
             filesystem: None,
         }
     }
@@ -94,7 +97,9 @@ impl State {
     pub(super) fn follow(&mut self, id: Option<FilesystemId>, secured: Option<Secured>) -> bool {
         let before = self.principal();
         self.filesystem = id;
-        let plain = secured.map_or(self.keys().is_none(), |secured| secured.plain);
+        let plain = secured.map_or(self.keys().is_none() && !self.needs_identity, |secured| {
+            secured.plain
+        });
         self.allow_plain(plain) || self.principal() != before
     }
 }

@@ -112,7 +112,7 @@ impl Listener {
         self
     }
 
-    /// Calls `note` with the peer's address and the cause of each failed handshake.
+    /// Calls `note` with the peer's address and the cause of each refusal.
     pub fn on_refusal(mut self, note: impl Fn(&str, &str) + Send + Sync + 'static) -> Listener {
         self.admission.on_refusal = Some(Arc::new(note));
         self

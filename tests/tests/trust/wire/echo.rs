@@ -90,6 +90,8 @@ pub(super) struct Daemon {
     /// The port, then the socket.
     pub(super) addresses: Vec<Address>,
     callers: Arc<Mutex<Vec<Caller>>>,
+    /// The causes that would raise an alarm.
+    pub(super) refusals: Arc<Mutex<Vec<String>>>,
     _folder: tempfile::TempDir,
 }
 
@@ -97,6 +99,7 @@ impl Daemon {
     pub(super) async fn start(keyring: &Keyring) -> Daemon {
         let folder = tempfile::tempdir().expect("a folder");
         let (mut addresses, callers) = (Vec::new(), Arc::new(Mutex::new(Vec::new())));
+        let refusals = Arc::new(Mutex::new(Vec::new()));
         let socket = Address::Unix(folder.path().join("socket"));
         for at in [Address::Tcp("127.0.0.1:0".into()), socket] {
             let seen = callers.clone();
@@ -109,6 +112,8 @@ impl Daemon {
             };
             let listener = Listener::bind(&at).await.expect("bound").secured(keyring);
             let listener = listener.joining(ServiceKind::Join).admitting(check);
+            let noted = refusals.clone();
+            let listener = listener.on_refusal(move |_, why| noted.lock().push(why.to_owned()));
             addresses.push(listener.address());
             let welcome = || Welcome {
                 filesystem: Some(FilesystemId(FILESYSTEM)),
@@ -130,6 +135,7 @@ impl Daemon {
         Daemon {
             addresses,
             callers,
+            refusals,
             _folder: folder,
         }
     }

@@ -1,9 +1,11 @@
 //! TCP carries only mutual TLS 1.3 of the file system's own authority (T1).
 
 use super::echo::{Daemon, FILESYSTEM, REVOKED, SOON, ToMaster, ToMinion, member, principal};
+use crate::world::{World, until};
 use dfs_proto::{
+    checksum::Crc32c,
     id::FilesystemId,
-    wire::{DialError, Keyring},
+    wire::{Address, DialError, Greeting, Keyring, PROTOCOL_VERSION, ServiceKind, dial_as},
 };
 use dfs_trust::{
     Authority, Expected, Role, WallClock,
@@ -11,7 +13,7 @@ use dfs_trust::{
 };
 use std::{
     io::{Read, Write},
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
     sync::Arc,
 };
 
@@ -129,4 +131,79 @@ async fn a_listener_rejects_tls_1_2() {
     stream.read_to_end(&mut answer).unwrap();
     let fatal_protocol_version = [0x15, 3, 3, 0, 2, 2, 70];
     assert_eq!(answer, fatal_protocol_version);
+}
+
+#[tokio::test]
+async fn a_member_ignores_a_denial_in_plain_text() {
+    let head = [
+        &b"\xd5dfs"[..],
+        &PROTOCOL_VERSION.to_le_bytes(),
+        &[3, 0, 2, 0, 0, 0],
+    ]
+    .concat();
+    let denied = [5, 0];
+    let sum = Crc32c::of_parts([&head[..], &denied]).0.to_le_bytes();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = Address::Tcp(listener.local_addr().unwrap().to_string());
+    // The mock closes the TLS attempt, then denies the inquiry and one plain greeting.
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten().skip(1).take(2) {
+            stream
+                .write_all(&[&head[..], &sum, &denied].concat())
+                .unwrap();
+            stream.read_to_end(&mut Vec::new()).ok();
+        }
+    });
+    let greeting = Greeting {
+        service: ServiceKind::Master,
+        filesystem: None,
+    };
+    let dial = async |keyring| dial_as(&keyring, &address, &greeting, SOON).await;
+    let keyring = member(&Authority::generate(FILESYSTEM), Role::Client, 7);
+    assert!(matches!(
+        dial(keyring).await,
+        Err(DialError::Unreachable { .. })
+    ));
+    assert!(matches!(
+        dial(Keyring::default()).await,
+        Err(DialError::Denied { .. })
+    ));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_minion_that_has_lost_its_identity_serves_only_its_socket() {
+    let mut world = World::secured(1).await;
+    let minion = world.minions.remove(0);
+    let (member, data) = (minion.member.clone(), minion.data.clone());
+    until("the disk is marked", async || data.join("secured").exists()).await;
+    minion.stop().await;
+    world.stop_master().await;
+    std::fs::remove_dir_all(&member.folder).unwrap();
+    let (minion, none) = (world.start_minion(member, data).await, Keyring::default());
+    let plain = world.dial::<ToMinion>(&minion.address, &none).await;
+    assert!(
+        matches!(plain, Err(DialError::NoIdentity { .. })),
+        "{plain:?}"
+    );
+    world.dial::<ToMinion>(&minion.socket, &none).await.unwrap();
+
+    none.require_identity();
+    let open = Daemon::start(&Keyring::default()).await;
+    assert!(open.dial::<ToMaster>(&none).await.is_err() && open.last_caller().is_none());
+}
+
+#[tokio::test]
+async fn a_health_check_is_no_refusal() {
+    let (_, master) = Daemon::master().await;
+    drop(connect(&master));
+    connect(&master).write_all(b"GET / HTTP/1.0").unwrap();
+    master
+        .dial::<ToMaster>(&Keyring::default())
+        .await
+        .unwrap_err();
+    let refusals = master.refusals.lock();
+    assert!(
+        matches!(&refusals[..], [only] if only.contains("no identity")),
+        "{refusals:?}"
+    );
 }
