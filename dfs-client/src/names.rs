@@ -34,6 +34,23 @@ impl Dfs {
         }
     }
 
+    /// Fails if this client's identity may not write a file. The master rejects the writes anyway,
+    /// but programs expect the error from open(2).
+    pub async fn check_writable(&self, inode: InodeId) -> Result<(), Error> {
+        const READ_WRITE: u16 = 0o6;
+        let session = self.core.master.session().await?;
+        if session.read_only {
+            return Err(FsError::ReadOnly("this identity may only read".to_owned()).into());
+        }
+        if session.squash
+            && self.getattr(inode).await?.rights_without_root() & READ_WRITE != READ_WRITE
+        {
+            let why = "root owns it, and this identity squashes root";
+            return Err(FsError::Denied(why.to_owned()).into());
+        }
+        Ok(())
+    }
+
     /// The inode that the cache has for `name`, even if the entry has expired.
     pub fn last_named(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         self.core.attrs.old_name(parent, name)

@@ -75,6 +75,18 @@ pub struct Attr {
     pub policy: Option<Copies>,
 }
 
+impl Attr {
+    /// The permissions (`rwx`, three bits) that some user outside root and its group can have.
+    pub fn rights_without_root(&self) -> u16 {
+        match (self.uid, self.gid != 0 || self.acls.access) {
+            (0, false) => self.mode & 0o7,
+            (0, true) => (self.mode >> 3 | self.mode) & 0o7,
+            // The owner can change the mode.
+            _ => 0o7,
+        }
+    }
+}
+
 /// The longest access-control list, in bytes: the kernel reads one into a page. 511 entries fit.
 pub const ACL_BYTES_MAX: u32 = 4096;
 

@@ -41,6 +41,12 @@ pub fn socket_name(device: &str, pid: u32) -> String {
     format!("{}{pid}", socket_names(device))
 }
 
+/// Returns the prefix of the abstract socket names on which a mount relays admin requests; the
+/// process id follows. These links have no handshake, so the name has the protocol version.
+pub fn relay_names(device: &str, protocol: u32) -> String {
+    format!("dfs/relay/{protocol}/{device}/")
+}
+
 /// Prefix of an encoded source.
 const SOURCE: &str = "dfs@";
 

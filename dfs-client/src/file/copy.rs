@@ -60,7 +60,9 @@ impl File {
                 Ok(bytes) => copied += bytes,
                 // The call for the remainder reports the error.
                 Err(_) if copied > 0 => break,
-                Err(Error::Refused(FsError::Inline(_) | FsError::SyncFirst(_))) => {
+                Err(Error::Refused(
+                    FsError::Inline(_) | FsError::SyncFirst(_) | FsError::CrossesQuota,
+                )) => {
                     return self.copy_part(source, part).await;
                 }
                 Err(error) => return Err(error),

@@ -36,6 +36,8 @@ impl Master for Served {
         let session = SessionId(world.next);
         world.sessions.insert(session);
         Ok(SessionGrant {
+            read_only: false,
+            squash: false,
             session,
             filesystem: FILESYSTEM,
             term_ms: 30_000,

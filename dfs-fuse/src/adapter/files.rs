@@ -138,6 +138,9 @@ impl Adapter {
         let (dfs, files) = (self.dfs.clone(), self.files.clone());
         let invalidator = self.invalidator.clone();
         let work = async move {
+            if !reads_only {
+                dfs.check_writable(asked.inode).await?;
+            }
             let opened = dfs.open(asked.inode, how).await?;
             let keeps = revalidate_on_open(&invalidator, &opened).await;
             Ok((opened, keeps))

@@ -5,6 +5,7 @@ mod device;
 mod guard;
 mod options;
 mod point;
+mod relay;
 mod report;
 mod serve;
 

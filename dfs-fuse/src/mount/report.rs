@@ -26,7 +26,7 @@ const READ_MAX: Duration = Duration::from_secs(1);
 
 /// Serves reports until the future is dropped.
 pub(super) async fn serve(device: String, dfs: Dfs, answers: Answers) {
-    let listener = match listen(&device) {
+    let listener = match listen(&socket_name(&device, std::process::id())) {
         Ok(listener) => listener,
         Err(error) => {
             tracing::warn!("cannot open the report socket for `dfs mounts`: {error}");
@@ -48,8 +48,9 @@ pub(super) async fn serve(device: String, dfs: Dfs, answers: Answers) {
     }
 }
 
-fn listen(device: &str) -> io::Result<UnixListener> {
-    let address = SocketAddr::from_abstract_name(socket_name(device, std::process::id()))?;
+/// Binds an abstract socket name.
+pub(super) fn listen(name: &str) -> io::Result<UnixListener> {
+    let address = SocketAddr::from_abstract_name(name)?;
     let listener = Listener::bind_addr(&address)?;
     listener.set_nonblocking(true)?;
     UnixListener::from_std(listener)

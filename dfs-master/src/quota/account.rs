@@ -25,6 +25,11 @@ pub fn leads_up(read: &impl Rows, quota: Option<InodeId>) -> Result<bool, Damage
     Ok(upwards(read, quota)?.1.is_none())
 }
 
+/// Whether `quota` is `outer` or nested in it.
+pub fn is_within(read: &impl Rows, quota: Option<InodeId>, outer: InodeId) -> Result<bool, Damage> {
+    Ok(quota == Some(outer) || upwards(read, quota)?.0.contains(&outer))
+}
+
 /// Returns the intact part of a quota chain, and the missing or repeated quota that breaks it.
 pub(super) fn upwards(
     read: &impl Rows,

@@ -36,6 +36,10 @@ pub struct SessionGrant {
     pub lease_ms: u32,
     /// The minions.
     pub roster: Vec<MinionEntry>,
+    /// Whether the client's identity may only read. A change of rights ends the session.
+    pub read_only: bool,
+    /// Whether the client's identity may not act as root.
+    pub squash: bool,
     /// The master's clock.
     pub now: Timestamp,
 }

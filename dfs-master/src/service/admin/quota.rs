@@ -30,9 +30,9 @@ pub(super) async fn set(
     own.ok_or(FsError::NotFound)
 }
 
-/// Removes a quota.
+/// Removes a quota. One that marks the subtree of a client only loses its limits.
 pub(super) async fn remove(leader: &Leader, directory: InodeId) -> Result<(), FsError> {
-    let limits = None;
+    let limits = leader.trust.uses_subtree(directory).then(Limits::default);
     leader.act(Act::Quota { directory, limits }).await?;
     tracing::info!(%directory, "a quota was removed");
     ticks::count_at_once(leader).await;

@@ -1,0 +1,100 @@
+//! Accepts local users on the relay's abstract socket, and bounds their links.
+
+use super::{calls::Calls, user::User};
+use crate::mount::report::listen;
+use dfs_client::Dfs;
+use dfs_proto::{
+    error::FsError,
+    mount::relay_names,
+    service::AdminClient,
+    wire::{Address, Link, PROTOCOL_VERSION, Pool, PoolSettings, channel},
+};
+use futures::StreamExt;
+use std::{collections::HashMap, io, path::PathBuf, sync::Arc, time::Duration};
+use tarpc::server::Channel;
+use tokio::{
+    net::UnixStream,
+    sync::Semaphore,
+    task::{JoinSet, spawn_blocking},
+    time::{sleep, timeout},
+};
+
+/// Maximum concurrent links of one user.
+const USER_LINKS_MAX: usize = 16;
+/// Maximum concurrent links of all users.
+const LINKS_MAX: usize = 128;
+/// The lifetime of a link, and thus of the permissions that it has checked.
+const LINK_AGE_MAX: Duration = Duration::from_secs(600);
+/// Bounds the delay if an identity appears just before the wait for it.
+const IDENTITY_POLL: Duration = Duration::from_secs(10);
+/// The pause after a failed accept.
+const ACCEPT_RETRY: Duration = Duration::from_secs(1);
+
+/// The mount that relays.
+struct Relay {
+    dfs: Dfs,
+    /// The device number, as the mount table shows it.
+    device: String,
+    point: PathBuf,
+}
+
+/// Relays requests until the future is dropped.
+pub(in crate::mount) async fn serve(device: String, point: PathBuf, dfs: Dfs) {
+    // A mount without an identity has nothing to lend, but may get one later.
+    while dfs.keyring().principal().is_none() {
+        let _ = timeout(IDENTITY_POLL, dfs.keyring().changed()).await;
+    }
+    let prefix = relay_names(&device, PROTOCOL_VERSION.into());
+    let listener = match listen(&format!("{prefix}{}", std::process::id())) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::warn!("cannot open the relay socket for `dfs`: {error}"),
+    };
+    let relay = Arc::new(Relay { dfs, device, point });
+    let mut shares: HashMap<u32, Arc<Semaphore>> = HashMap::new();
+    let mut links = JoinSet::new();
+    loop {
+        let accepted = listener.accept().await;
+        let accepted = accepted.and_then(|(stream, _)| Ok((stream.peer_cred()?.uid(), stream)));
+        let Ok((uid, stream)) = accepted else {
+            sleep(ACCEPT_RETRY).await;
+            continue;
+        };
+        while links.try_join_next().is_some() {}
+        shares.retain(|_, share| share.available_permits() < USER_LINKS_MAX);
+        let unused = || Arc::new(Semaphore::new(USER_LINKS_MAX));
+        let share = shares.entry(uid).or_insert_with(unused).clone();
+        if let Ok(permit) = share.try_acquire_owned()
+            && links.len() < LINKS_MAX
+        {
+            let link = timeout(LINK_AGE_MAX, serve_link(relay.clone(), stream));
+            links.spawn(async move {
+                if let Ok(Err(error)) = link.await {
+                    tracing::debug!(uid, "no requests relayed: {error}");
+                }
+                drop(permit);
+            });
+        }
+    }
+}
+
+/// Answers one user's requests, one at a time.
+async fn serve_link(relay: Arc<Relay>, stream: UnixStream) -> io::Result<()> {
+    let (peer, mount) = (stream.peer_cred()?, relay.clone());
+    let user = spawn_blocking(move || User::of(peer, &mount.device, &mount.point)).await??;
+    let link = Link::other(stream, &format!("user {}", user.uid()));
+    let masters = relay.dfs.settings().master.iter();
+    let masters: Vec<Address> = masters.filter_map(|text| text.parse().ok()).collect();
+    let pool: Pool<AdminClient> = Pool::new(PoolSettings {
+        keyring: relay.dfs.keyring().clone(),
+        ..PoolSettings::default()
+    });
+    let master = pool.control(&masters).await;
+    let master = master.map_err(|why| FsError::Unavailable(why.to_string()));
+    let calls = Arc::new(Calls::new(relay.dfs.clone(), master, user));
+    let service = tarpc::server::serve(move |context, request| async move {
+        calls.answer(context, request).await
+    });
+    let requests = channel(link).execute(service);
+    requests.for_each(|request| request).await;
+    Ok(())
+}
