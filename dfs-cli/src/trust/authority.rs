@@ -7,8 +7,8 @@ use crate::{
     mounts,
     text::{print, printable},
 };
-use dfs_proto::service::{Renewal, RenewalStep, Unrenewed};
-use dfs_trust::Credentials;
+use dfs_proto::service::{IdentityState, IdentityStatus, Renewal, RenewalStep, Unrenewed};
+use dfs_trust::{Credentials, Role};
 use serde_json::{Value, json};
 use std::{
     fs::{self, DirBuilder, File},
@@ -116,12 +116,43 @@ async fn renew(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let trust = Trust::of(&args.master).await?;
+    let all = trust.identities().await?;
     let call = trust.renewing(trust.client.renew_authority(soon(), step));
     let renewal = trust.call("authority", call).await?;
+    if step == RenewalStep::Force {
+        warn_of_neighbours(
+            &all,
+            &all.iter().filter(|one| is_master(one)).collect::<Vec<_>>(),
+        );
+    }
     match args.json {
         true => print(out, as_json(&renewal)),
         false => print(out, as_text(&renewal)),
     }
+}
+
+/// Names the valid keys that share a disk with a `revoked` master. A renewal certifies them
+/// again, also for a thief. Only the administrator knows whether the disk or an export was stolen.
+pub(super) fn warn_of_neighbours(all: &[IdentityStatus], revoked: &[&IdentityStatus]) {
+    let exposed = all.iter().filter(|one| {
+        let beside = revoked
+            .iter()
+            .any(|other| is_master(other) && other.machine == one.machine);
+        beside && !is_master(one) && one.state != IdentityState::Revoked && !revoked.contains(one)
+    });
+    let numbers: Vec<_> = exposed.map(|one| one.principal.id.to_string()).collect();
+    if !numbers.is_empty() {
+        eprintln!(
+            "The other keys on the master's machine are STILL VALID. If its disk was stolen or \
+             copied, run:\n  sudo dfs revoke {}\nThen `sudo dfs init` makes new keys, and \
+             `dfs audit` shows any machine that a thief has admitted.",
+            numbers.join(" ")
+        );
+    }
+}
+
+fn is_master(one: &IdentityStatus) -> bool {
+    one.principal.role == Role::Master
 }
 
 pub(super) fn as_text(renewal: &Renewal) -> String {

@@ -22,6 +22,7 @@ pub(crate) async fn run(args: &args::Revoke, out: &mut dyn Write) -> Result<(), 
     let ids = chosen.iter().map(|one| one.principal.id).collect();
     let call = trust.client.revoke(soon(), ids, args.lose_blocks);
     let done = trust.call("revoke", trust.renewing(call)).await?;
+    authority::warn_of_neighbours(&all, &chosen);
     match args.json {
         true => print(out, as_json(&chosen, &done)),
         false => print(out, as_text(&chosen, &done)),

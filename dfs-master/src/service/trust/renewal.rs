@@ -7,7 +7,10 @@
 //! Reports live in memory. A restarted master finds both CAs in its folder, and collects them again.
 
 use super::init;
-use crate::{engine::leader::Leader, trust::KeyError};
+use crate::{
+    engine::leader::Leader,
+    trust::{KeyError, Tokens},
+};
 use dfs_proto::{
     error::FsError,
     service::{Actor, IdentityState, RENEWAL_POLL, Renewal, RenewalStep, Unrenewed},
@@ -140,7 +143,7 @@ async fn await_reports(leader: &Leader, authority: &Authority) {
 }
 
 /// A stolen authority lay beside a master's key, which could ask for a new certificate. In that
-/// case a new identity replaces those of all masters.
+/// case a new identity replaces those of all masters, and the tokens that a thief may hold end.
 async fn begin(
     leader: &Leader,
     actor: &Actor,
@@ -150,6 +153,7 @@ async fn begin(
     let trust = &leader.trust;
     let own = own_credentials(leader);
     let credentials = if stolen {
+        *trust.tokens.lock() = Tokens::default();
         let machine = trust.identity(own.principal().id).map(|row| row.machine);
         let mut masters: Vec<_> = trust.identities().iter().map(|(id, _)| *id).collect();
         masters.retain(|id| is_master(leader, *id) && trust.is_valid(*id));
@@ -158,7 +162,8 @@ async fn begin(
         init::current(own, &next)?
     };
     let detail = format!("new authority {}", next.generation());
-    switch(leader, next, credentials)?;
+    switch(leader, next.clone(), credentials)?;
+    init::record_authority(leader, &next).await?;
     leader.record(actor.clone(), "renew", detail).await
 }
 
