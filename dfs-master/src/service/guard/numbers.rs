@@ -2,6 +2,7 @@
 //!
 //! An identity gets one new number. With several, one machine could attract all replicas of a
 //! block. It may also adopt a number without a valid owner, by naming one of that minion's disks.
+//! Standby minions know all disks, so a further number must also be of the identity's own machine.
 
 use super::link::Guard;
 use crate::tables::{rows::NumbersRow, txn::Rows};
@@ -37,13 +38,19 @@ impl Guard {
                 _ => Ok(own),
             };
         };
-        let is_known = leader.roster.lock().get(minion).is_some();
+        let host = leader
+            .roster
+            .lock()
+            .get(minion)
+            .map(|it| it.registration.host.clone());
+        let machine = leader.trust.identity(identity).map(|row| row.machine);
+        let may_adopt = by_disks == Some(minion) && (own.is_none() || host == machine);
         let problem = match (leader.owners.of_minion(minion), own) {
             (Some(owner), _) if owner == identity => return Ok(Some(minion)),
             (Some(owner), _) if leader.trust.is_valid(owner) => "another identity has that number",
-            _ if by_disks == Some(minion) => return Ok(Some(minion)),
-            _ if is_known => "it has none of that minion's disks",
+            _ if may_adopt => return Ok(Some(minion)),
             (_, Some(_)) => "it already has a number, and each minion needs its own identity",
+            _ if host.is_some() => "it has none of that minion's disks",
             _ if minion.0 > self.last_number()?.saturating_add(AHEAD_MAX) => {
                 "that number was never assigned"
             }

@@ -1,6 +1,10 @@
 //! Tests that a minion number belongs to one identity and one process (T3).
 
-use super::{calls, fake::registration, matrix::send};
+use super::{
+    calls,
+    fake::{FakeMinion, registration},
+    matrix::send,
+};
 use crate::world::{World, soon, until};
 use dfs_proto::{
     error::FsError,
@@ -65,6 +69,10 @@ async fn only_the_minion_with_the_disks_adopts_a_number_of_an_open_cluster() {
     let control: ControlClient = world.call(&member).await;
     let claim = control.register(soon(), registration(Some(minion.id), 1), true);
     assert!(matches!(claim.await, Ok(Err(FsError::Denied(_)))));
+    let numbered = FakeMinion::start(&world).await;
+    let known = world.leader.reader.minions().unwrap().remove(0).1;
+    let second = numbered.control.register(soon(), known.registration, true);
+    assert!(matches!(second.await, Ok(Err(FsError::Denied(_)))));
     let credentials = Credentials::load(&member.folder).unwrap().unwrap();
     credentials.save(&minion.member.folder).unwrap();
     let owners = &world.leader.owners;
