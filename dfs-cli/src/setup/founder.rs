@@ -1,6 +1,7 @@
 //! Secures a master through its socket, and admits the other daemons of its machine.
 
 use super::{
+    disks,
     enrol::{Slot, is_accepted, redeem},
     report::Storage,
     site::Part,
@@ -118,7 +119,9 @@ impl Founder {
                 return Err(Obstacle::Member(filesystem).into());
             }
             if is_accepted(&old, &self.bound).await {
-                return Ok(old);
+                // An interrupted command may have left these steps undone.
+                disks::hand_over(&slot.folder, slot.owner)?;
+                return slot.finish().map(|()| old);
             }
             if let Some(part) = user {
                 part.daemon.stop().await?;

@@ -4,17 +4,28 @@ use super::{
     disks::{self, MINION_ENTRIES},
     site::Installation,
 };
-use crate::{failure::Failure, trust::link::Trust};
+use crate::{
+    failure::{Failure, machine},
+    trust::link::Trust,
+};
 use dfs_host::paths;
 use dfs_trust::{Credentials, Role};
 
+/// The name of the master's marker during the removal. No master starts from such a folder, and a
+/// repeated join completes the removal.
+const DISCARDED: &str = "discarded";
+
 /// Whether the machine's own file system has no file, and no other machine has ever used it.
 pub(super) async fn is_unused(site: &Installation) -> bool {
-    let own = site.mastered();
-    let managed = site.master.daemon.runs() && !site.minion.runs_unmanaged();
-    managed
-        && site.memberships().iter().all(|(_, id)| Some(*id) == own)
-        && is_empty(site).await.unwrap_or(false)
+    let discarded = disks::filesystem_in(&site.master.data[0].join(DISCARDED));
+    let own = discarded.or_else(|| site.mastered());
+    if site.minion.runs_unmanaged() || site.memberships().iter().any(|(_, id)| Some(*id) != own) {
+        return false;
+    }
+    match site.mastered() {
+        Some(_) => site.master.daemon.runs() && is_empty(site).await.unwrap_or(false),
+        None => discarded.is_some(),
+    }
 }
 
 async fn is_empty(site: &Installation) -> Result<bool, Failure> {
@@ -35,6 +46,11 @@ pub(super) async fn discard(site: &Installation) -> Result<bool, Failure> {
     if !is_unused(site).await {
         return site.mount.daemon.start().await.map(|()| false);
     }
+    let master = &site.master.data[0];
+    if site.mastered().is_some() {
+        let renamed = std::fs::rename(master.join("dfs-master"), master.join(DISCARDED));
+        renamed.map_err(machine(format!("discard {}", master.display())))?;
+    }
     site.minion.daemon.stop().await?;
     site.master.daemon.stop().await?;
     let admin = paths::identity(Role::Admin);
@@ -50,7 +66,6 @@ pub(super) async fn discard(site: &Installation) -> Result<bool, Failure> {
     ] {
         state.extend(Credentials::FILES.map(|name| folder.join(name)));
     }
-    let master = &site.master.data[0];
     if *master == paths::master_data() {
         state.extend(disks::entries(&paths::authority()));
     }
@@ -61,7 +76,7 @@ pub(super) async fn discard(site: &Installation) -> Result<bool, Failure> {
         "address",
         "authority",
         "identity",
-        "dfs-master",
+        DISCARDED,
     ];
     state.extend(of_master.map(|name| master.join(name)));
     state.iter().try_for_each(|path| disks::remove(path))?;

@@ -78,9 +78,7 @@ impl Installation {
 
     /// The file system in the master's data folder.
     pub(super) fn mastered(&self) -> Option<FilesystemId> {
-        let marker = fs::read(self.master.data[0].join("dfs-master")).ok()?;
-        let marker: serde_json::Value = serde_json::from_slice(&marker).ok()?;
-        marker["filesystem"].as_str()?.parse().ok()
+        disks::filesystem_in(&self.master.data[0].join("dfs-master"))
     }
 
     pub(super) fn master_socket(&self) -> Address {

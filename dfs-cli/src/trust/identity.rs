@@ -50,7 +50,7 @@ async fn add(args: &args::IdentityAdd, out: &mut dyn Write) -> Result<(), Failur
 async fn set(args: &args::IdentitySet) -> Result<Vec<IdentityStatus>, Failure> {
     let trust = Trust::of(&args.listing.master).await?;
     let mut clients = trust.identities().await?;
-    clients.retain(|one| one.principal.role == Role::Client);
+    clients.retain(|one| one.principal.role == Role::Client && one.state != IdentityState::Revoked);
     let client = select(&clients, "client", std::slice::from_ref(&args.name))?[0];
     let rights = trust.amend(client.rights, &args.rights).await?;
     let id = client.principal.id;

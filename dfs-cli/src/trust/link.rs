@@ -30,6 +30,14 @@ pub(crate) fn after_marking() -> Context {
     within(Duration::from_secs(3600))
 }
 
+/// Refuses a link that a mount relays.
+fn direct(admin: Admin) -> Result<Admin, Failure> {
+    match admin.relayed {
+        Some(why) => Err(Failure::Untrusted(why)),
+        None => Ok(admin),
+    }
+}
+
 /// Connections to the admin and trust services of one master.
 pub(crate) struct Trust {
     pub(crate) admin: Admin,
@@ -53,14 +61,13 @@ impl Trust {
     }
 
     async fn beside(admin: Admin) -> Result<Trust, Failure> {
+        let admin = direct(admin)?;
         let greeting = Greeting {
             service: ServiceKind::Trust,
             filesystem: None,
         };
         let dialed = dial_as(keyring(), &admin.address, &greeting, DIAL_TIMEOUT).await;
-        let dialed = dialed.map_err(|error| {
-            Failure::Untrusted(admin.relayed.clone().unwrap_or_else(|| error.to_string()))
-        })?;
+        let dialed = dialed.map_err(|error| Failure::Untrusted(error.to_string()))?;
         let client = TrustClient::over(dialed.link);
         Ok(Trust { admin, client })
     }
@@ -94,7 +101,12 @@ impl Trust {
     /// Applies the options of the command line to `rights`.
     pub(crate) async fn amend(&self, rights: Rights, by: &args::Rights) -> Result<Rights, Failure> {
         let below = match &by.below {
-            Some(path) => Some(self.admin.find(&self.place(path)?, true).await?.inode),
+            Some(path) => {
+                // The root of a limited mount must not be taken for the file system's root.
+                let place = self.place(path)?;
+                let admin = direct(Admin::of_place(&place, DIAL_TIMEOUT).await?)?;
+                Some(admin.find(&place, true).await?.inode)
+            }
             None => rights.below,
         };
         Ok(Rights {

@@ -4,7 +4,8 @@ use crate::obstacle::Obstacle;
 use dfs_proto::service::{IdentityState, IdentityStatus};
 use std::collections::BTreeSet;
 
-/// The unrevoked identities that the names select. `kind` describes `all` in an error.
+/// The identities that the names select. `kind` describes `all` in an error. Revoked identities count
+/// only if no other matches, so that an interrupted revocation can be repeated.
 ///
 /// Machines choose their own names. A number therefore wins over a name, and a name is refused if
 /// two identities of one role have it.
@@ -22,10 +23,10 @@ pub(super) fn select<'a>(
             true => numbered(one),
             false => one.machine.eq_ignore_ascii_case(&name),
         };
-        let valid = all.iter().filter(|one| one.state != IdentityState::Revoked);
-        let found: Vec<_> = valid.filter(matches).collect();
+        let is_revoked = |one: &&IdentityStatus| one.state == IdentityState::Revoked;
+        let (revoked, found): (Vec<_>, Vec<_>) = all.iter().filter(matches).partition(is_revoked);
         let roles: BTreeSet<_> = found.iter().map(|one| one.principal.role).collect();
-        if found.is_empty() {
+        if found.is_empty() && revoked.is_empty() {
             return Err(Obstacle::UnknownName { kind, name });
         }
         if roles.len() < found.len() {
@@ -33,7 +34,7 @@ pub(super) fn select<'a>(
             let candidates = candidates.join(", ");
             return Err(Obstacle::AmbiguousName { name, candidates });
         }
-        selected.extend(found);
+        selected.extend(if found.is_empty() { revoked } else { found });
     }
     selected.sort_by_key(|one| one.principal.id);
     selected.dedup_by_key(|one| one.principal.id);

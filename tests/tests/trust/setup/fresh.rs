@@ -55,6 +55,11 @@ fn a_client_is_limited_to_reading_one_subtree(alpha: &Machine, laptop: &Machine)
     );
     laptop.fails("touch mnt/dfs/new", "Read-only file system");
     laptop.ok("test ! -e var/lib/dfs/minion");
+    let as_admin = "dfs --identity ../alpha/var/lib/dfs/identity/admin";
+    laptop.fails(
+        &format!("{as_admin} invite client --below mnt/dfs"),
+        "the whole path",
+    );
     let listed = alpha.ok("dfs identity list | grep laptop");
     assert!(
         listed.contains("read-only, below /home/ann, root squashed"),
@@ -85,11 +90,16 @@ fn a_revoked_mount_is_cut_off_within_ten_seconds(
     beta.ok("cd mnt/dfs/home/ann; if flock -n held true; then exit 1; fi");
 
     wait::stood_still();
-    let watch = Stopwatch::start();
-    let revocation = alpha.json("revoke laptop");
-    assert_eq!(revocation["confirmed"], json!([1, 2, 3]), "{revocation}");
-    beta.ok("cd mnt/dfs/home/ann; flock held true; echo later >> notes; echo 50001 >> held");
-    let took = watch.elapsed();
+    // One script measures the time, because a busy host is slow to start each.
+    let micros = alpha.ok("start=${EPOCHREALTIME/[.,]}; dfs revoke laptop > revocation
+         cd ../beta/mnt/dfs/home/ann; exec 3>> held; flock 3; echo later >> notes; echo 50001 >&3
+         echo $((${EPOCHREALTIME/[.,]} - start))");
+    let took = Duration::from_micros(micros.trim().parse().unwrap());
+    let revocation = alpha.ok("cat revocation");
+    assert!(
+        revocation.contains("confirmed by 3 of 3 minions"),
+        "{revocation}"
+    );
     println!("the lock and the leases were free after {took:?}: {revocation}");
     assert!(
         took < Duration::from_secs(10) + wait::stood_still(),
@@ -99,10 +109,10 @@ fn a_revoked_mount_is_cut_off_within_ten_seconds(
     laptop.ok("echo > revoked");
     let held = holder.end(Duration::from_secs(60));
     assert!(held.status.success(), "{held:?}");
-    println!("the holder had its errors after {:?}", watch.elapsed());
     laptop.fails("dfs status", "revoked");
     alpha.ok("seq 50001 | cmp - mnt/dfs/home/ann/held; dfs audit | grep 'revoke .*laptop'");
-    alpha.fails("dfs revoke laptop", "dfs identity list");
+    assert_eq!(alpha.json("revoke laptop")["confirmed"], json!([1, 2, 3]));
+    alpha.fails("dfs revoke labtop", "dfs identity list");
 
     laptop.ok(&alpha.ok("dfs invite client"));
     laptop.ok("grep later mnt/dfs/home/ann/notes");

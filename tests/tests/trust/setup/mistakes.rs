@@ -54,6 +54,8 @@ fn a_failed_join_can_be_repeated_and_preserves_settings() {
     beta.fails(first, "minion.toml:1");
     beta.ok(r#"printf '# ours\r\nRack = "r1"\r\nthreds = 1\r\n' > etc/dfs/minion.toml"#);
     beta.fails(&format!("{first} --data full"), "name an empty folder");
+    beta.ok("mkdir other; ln -s other link; chown -h 65534 link");
+    beta.fails(&format!("{first} --identity link"), "another user's link");
     let join = format!("{first} --no-mount --data 'disk 1'");
     beta.fails(&join, "threads");
     beta.ok(&format!(
