@@ -327,18 +327,13 @@ impl HeartbeatLoop {
         let changed = self.store.take_changed(REPORT_PAGE_MAX);
         let lost = self.lost.len().min(REPORT_PAGE_MAX);
         let heartbeat = Heartbeat {
-            minion: registered.minion,
-            incarnation: registered.incarnation,
-            disks: disks(&self.store),
-            scrub_late_ms: self.scrub.millis(),
-            volumes: volumes(&self.store),
             finished,
             changed: changed
                 .iter()
                 .filter_map(|block| self.store.replica(*block))
                 .collect(),
             lost: self.lost[..lost].to_vec(),
-            revocations: self.gate.revocations(),
+            ..self.bare_heartbeat(registered)
         };
         let answer = client.heartbeat(within(TIMEOUT), heartbeat).await;
         match self.answered(master, answer) {
@@ -351,6 +346,21 @@ impl HeartbeatLoop {
                 self.store.requeue_changed(changed);
                 Err(ended)
             }
+        }
+    }
+
+    /// A heartbeat without news of replicas.
+    fn bare_heartbeat(&self, registered: &Registered) -> Heartbeat {
+        Heartbeat {
+            minion: registered.minion,
+            incarnation: registered.incarnation,
+            disks: disks(&self.store),
+            scrub_late_ms: self.scrub.millis(),
+            volumes: volumes(&self.store),
+            finished: Vec::new(),
+            changed: Vec::new(),
+            lost: Vec::new(),
+            revocations: self.gate.revocations(),
         }
     }
 
@@ -385,6 +395,15 @@ impl HeartbeatLoop {
             };
             let answer = client.report(within(TIMEOUT), report).await;
             self.answered(master, answer)?;
+            if page < last && self.control.keyring().principal().is_some() {
+                // Revocations must arrive during a long report (T6). Results and orders wait,
+                // because the remaining pages predate them.
+                let sent = self.gate.now();
+                let answer = client.heartbeat(within(TIMEOUT), self.bare_heartbeat(registered));
+                if let Some(access) = self.answered(master, answer.await)?.access {
+                    self.gate.update(registered.filesystem, access, sent);
+                }
+            }
         }
         Ok(())
     }

@@ -37,8 +37,9 @@ pub(in crate::service) fn sign_reply(
         }
         Blocks::Stored(layout) => {
             shorten(layout, REPLICAS_MAX);
-            // Files of many directories share a block.
-            let mut limits = rights.below.map(|_| ranges(&layout.extents));
+            // Files of many directories and owners share a block.
+            let is_limited = rights.below.is_some() || rights.squash;
+            let mut limits = is_limited.then(|| ranges(&layout.extents));
             for place in &mut layout.blocks {
                 let own = limits
                     .as_mut()

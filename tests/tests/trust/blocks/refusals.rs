@@ -212,6 +212,16 @@ async fn a_limited_client_reads_no_neighbouring_bytes() {
     write(&dfs, InodeId::ROOT, "after", &pattern(3, SMALL)).await;
     truncate(&dfs, inode, 8000).await;
 
+    let squashed = world
+        .limited(Rights {
+            squash: true,
+            ..Rights::default()
+        })
+        .await;
+    let place = locate(&world, &squashed, inode).await;
+    let own = link(&world, &squashed, place.replicas[0]).await;
+    assert_eq!(fetch(&own, &place, 0..1).await, unauthorized(&place));
+
     let layout = layout(&world, &ann, inode).await;
     let (place, extent) = (&layout.blocks[0], layout.extents[0]);
     let (start, end) = (extent.block_offset, extent.block_end());

@@ -10,7 +10,10 @@ use dfs_proto::{
 };
 use dfs_tests::{process::binary, shell};
 use dfs_trust::Role;
-use std::{cell::Cell, time::Duration};
+use std::time::Duration;
+
+/// Exceeds the grace periods of background work.
+const GRACE: Duration = Duration::from_secs(31);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn minions_copy_and_compact_with_the_capabilities_of_their_orders() {
@@ -20,14 +23,10 @@ async fn minions_copy_and_compact_with_the_capabilities_of_their_orders() {
     dfs.shutdown(PATIENCE).await.unwrap();
     let first = locate(&world, &ann, inode).await.block;
 
+    world.clock.skip(GRACE);
     world.add_minion().await;
     let admin: AdminClient = world.local().await;
-    let polls = Cell::new(0);
     let place = async || {
-        // Skips the grace periods of background work, and leaves time for heartbeats in between.
-        if polls.replace(polls.get() + 1) % 70 == 0 {
-            world.clock.skip(Duration::from_secs(11));
-        }
         let layout = admin.layout(soon(), inode, 0).await.unwrap().unwrap();
         layout.unwrap().blocks.remove(0)
     };
@@ -39,6 +38,7 @@ async fn minions_copy_and_compact_with_the_capabilities_of_their_orders() {
     let dfs = world.mount(&ann).await;
     truncate(&dfs, inode, SMALL as u64).await;
     dfs.shutdown(PATIENCE).await.unwrap();
+    world.clock.skip(GRACE);
     until("the block is compacted", async || {
         place().await.block != first
     })
