@@ -10,10 +10,8 @@ use dfs_proto::{
 use dfs_trust::{Authority, Role};
 use std::fs;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_claim_without_a_matching_receipt_does_not_stop_the_master() {
-    let world = World::secured(0).await;
-    let liar = FakeMinion::start(&world).await;
+/// Polls as a standby minion until the master sends a receipt.
+async fn first_receipt(liar: &FakeMinion) -> LogReceipt {
     let mut genuine = None;
     until("the log arrives", async || {
         liar.heartbeat(|_| ()).await.unwrap();
@@ -23,7 +21,14 @@ async fn a_claim_without_a_matching_receipt_does_not_stop_the_master() {
         genuine.is_some()
     })
     .await;
-    let genuine = genuine.unwrap();
+    genuine.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_without_a_matching_receipt_does_not_stop_the_master() {
+    let world = World::secured(0).await;
+    let liar = FakeMinion::start(&world).await;
+    let genuine = first_receipt(&liar).await;
     let LogEnd {
         epoch,
         end,
