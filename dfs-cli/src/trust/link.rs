@@ -38,6 +38,19 @@ fn direct(admin: Admin) -> Result<Admin, Failure> {
     }
 }
 
+/// Refuses a frozen or dead mount, because its root may be any subtree.
+async fn require_answer(point: &Path) -> Result<(), Failure> {
+    if let Some(mount) = mounts::relay::relay(point).await
+        && let Ok(Ok(_)) = mount.find(within(DIAL_TIMEOUT), "/".into()).await
+    {
+        return Ok(());
+    }
+    Err(Failure::Untrusted(format!(
+        "the mount at {} does not answer: give --below the path from the file system's root",
+        point.display()
+    )))
+}
+
 /// Connections to the admin and trust services of one master.
 pub(crate) struct Trust {
     pub(crate) admin: Admin,
@@ -104,6 +117,9 @@ impl Trust {
             Some(path) => {
                 // The root of a limited mount must not be taken for the file system's root.
                 let place = self.place(path)?;
+                if let Some(point) = &place.mounted {
+                    require_answer(point).await?;
+                }
                 let admin = direct(Admin::of_place(&place, DIAL_TIMEOUT).await?)?;
                 Some(admin.find(&place, true).await?.inode)
             }
