@@ -67,6 +67,8 @@ pub enum TrustChange {
         /// The affected objects and their new values.
         detail: String,
     },
+    /// Records the CA key in use, and a fresh identity number. Refuses a key that was superseded.
+    Authority(KeyHash, IdentityId),
 }
 
 /// Applies a change and returns its audit entry.
@@ -78,6 +80,7 @@ pub fn apply(
 ) -> Result<AuditEntry, FsError> {
     let (action, detail) = match change {
         TrustChange::Secure { awaited, listen } => ("init", secure(txn, awaited, listen)?),
+        TrustChange::Authority(key, since) => ("authority", set_authority(txn, *key, *since)?),
         TrustChange::Close => ("close", close(txn)?),
         TrustChange::Admit {
             machine,
@@ -135,7 +138,7 @@ fn secure(txn: &mut Txn<'_>, awaited: &[String], listen: &[String]) -> Result<St
     let mut row = txn.row(())?.unwrap_or_else(|| SecurityRow {
         closed: awaited.is_empty(),
         awaited: awaited.to_vec(),
-        listen: Vec::new(),
+        ..SecurityRow::default()
     });
     row.listen = listen.to_vec();
     txn.put((), &row);
@@ -143,6 +146,26 @@ fn secure(txn: &mut Txn<'_>, awaited: &[String], listen: &[String]) -> Result<St
         true => "TLS only".to_owned(),
         false => format!("plain TCP continues for {}", row.awaited.join(", ")),
     })
+}
+
+fn set_authority(txn: &mut Txn<'_>, key: KeyHash, since: IdentityId) -> Result<String, FsError> {
+    let mut row = security(txn)?;
+    match row
+        .authorities
+        .iter()
+        .rev()
+        .position(|(known, _)| *known == key)
+    {
+        None => row.authorities.push((key, since)),
+        Some(0) => {}
+        Some(_) => {
+            let why = "this authority has been replaced since: use a later export, or continue \
+                       without one and join each machine again";
+            return Err(FsError::Invalid(why.to_owned()));
+        }
+    }
+    txn.put((), &row);
+    Ok(format!("CA key with SHA-256 {key}"))
 }
 
 fn close(txn: &mut Txn<'_>) -> Result<String, FsError> {

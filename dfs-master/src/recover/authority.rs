@@ -146,6 +146,13 @@ impl Inheritance {
         }
     }
 
+    /// The command that rejects an authority older than the copy.
+    pub(super) fn claim(&self, epoch: u64) -> Option<Act> {
+        let (authority, _) = self.found.as_ref()?;
+        let change = TrustChange::Authority(authority.key_hash(), IdentityId::of(epoch, 0));
+        Some(Act::Trust(Actor::Master, change))
+    }
+
     /// Saves the authority at hand, or a new one.
     pub(super) fn save(&self, filesystem: FilesystemId) -> Result<(), KeyError> {
         match &self.found {

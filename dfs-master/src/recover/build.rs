@@ -105,8 +105,16 @@ pub async fn build(
     }
     inheritance.check(filesystem)?;
     let last = log_of(&disk, filesystem, &position, copied, &at)?;
-    let decide = |is_secured| inheritance.membership(is_secured, is_backup);
-    let (epoch, membership) = begin(&disk, machine, filesystem, random, clock, decide).await?;
+    let (epoch, membership) = begin(
+        &disk,
+        machine,
+        filesystem,
+        random,
+        clock,
+        inheritance,
+        is_backup,
+    )
+    .await?;
     if membership != Membership::Unsecured {
         inheritance.save(filesystem)?;
     }
@@ -175,14 +183,15 @@ fn log_of(
 }
 
 /// Replays the log into the tables, then logs a command that skips all ids that may be in use.
-/// `decide` learns whether the replayed file system is secured.
+/// In a secured file system, further commands settle the identities.
 async fn begin(
     disk: &Arc<dyn Disk>,
     machine: Machine,
     filesystem: FilesystemId,
     random: u64,
     clock: Arc<dyn Clock>,
-    decide: impl FnOnce(bool) -> Membership,
+    inheritance: &Inheritance,
+    is_backup: bool,
 ) -> Result<(u64, Membership), RecoverError> {
     let metrics = Arc::new(Metrics::default());
     let group = Group::open(Opening {
@@ -207,8 +216,13 @@ async fn begin(
             Outcome::EpochBegun(epoch) => epoch,
             other => return Err(unexpected(&other)),
         };
-        let membership = decide(group.reader().view_tables().has::<SecurityRow>(())?);
-        for act in membership.acts() {
+        let is_secured = group.reader().view_tables().has::<SecurityRow>(())?;
+        let membership = inheritance.membership(is_secured, is_backup);
+        for act in membership
+            .acts()
+            .into_iter()
+            .chain(inheritance.claim(epoch))
+        {
             if let (_, Outcome::Refused(error)) = proposer.propose(act).await? {
                 return Err(error);
             }

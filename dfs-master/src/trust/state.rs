@@ -187,6 +187,12 @@ impl TrustState {
         self.authority.read().clone()
     }
 
+    /// A number below all identities admitted under this authority, if it is the recorded one.
+    pub fn admitting_since(&self, authority: &Authority) -> Option<IdentityId> {
+        let (key, since) = *self.known.read().security.as_ref()?.authorities.last()?;
+        (key == authority.key_hash()).then_some(since)
+    }
+
     /// The authority, or an error with the remedy.
     pub fn require_authority(&self) -> Result<Arc<Authority>, FsError> {
         let why = "the master has no authority: run `sudo dfs init` on its machine";

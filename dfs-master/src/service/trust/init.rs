@@ -14,7 +14,7 @@ use dfs_proto::{
     service::{Actor, IdentityState, Rights, Security},
     wire::{Address, Listener},
 };
-use dfs_trust::{Authority, Credentials, IdentityId, Principal, Role};
+use dfs_trust::{Authority, Credentials, FileProblem, IdentityId, Principal, Role};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::sync::mpsc;
 
@@ -138,10 +138,30 @@ async fn find_or_create(leader: &Leader, actor: &Actor) -> Result<Authority, FsE
     Ok(authority)
 }
 
+/// Records a saved authority in the tables, unless they already name it.
+pub(super) async fn record_authority(
+    leader: &Leader,
+    authority: &Authority,
+) -> Result<(), FsError> {
+    if leader.trust.admitting_since(authority).is_some() {
+        return Ok(());
+    }
+    let change = TrustChange::Authority(authority.key_hash(), leader.ids.identity());
+    leader.change_trust(Actor::Master, change).await
+}
+
 /// Starts to use an authority, with the master's saved identity if that is valid, or a new one.
 async fn adopt(leader: &Leader, authority: Authority, machine: &str) -> Result<(), FsError> {
     let trust = &leader.trust;
-    let saved = Credentials::load(&trust.settings.folders.identity).map_err(KeyError::from)?;
+    record_authority(leader, &authority).await?;
+    let saved = match Credentials::load(&trust.settings.folders.identity) {
+        // A crash between the files of a new key leaves them mismatched.
+        Err(error) if matches!(error.problem, FileProblem::Invalid(_)) => {
+            tracing::warn!("the master replaces its identity: {error}");
+            None
+        }
+        loaded => loaded.map_err(KeyError::from)?,
+    };
     let known = saved.and_then(|saved| {
         let row = trust.identity(saved.principal().id)?;
         let is_ours = row.role == Role::Master && row.key == Some(saved.public_key().hash());

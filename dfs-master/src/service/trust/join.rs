@@ -170,7 +170,8 @@ fn predecessor(leader: &Leader, disks: &[DiskId]) -> Result<Option<(MinionId, St
     Ok(Some((minion, host)))
 }
 
-/// Certifies those keys that belong to active identities.
+/// Certifies those keys that belong to active identities admitted under this authority. Otherwise
+/// a stolen key could return after a renewal.
 fn answer(leader: &Leader, authority: &Authority, keys: &Keys<'_>) -> Admitted {
     let mut admitted = Admitted {
         filesystem: leader.host.filesystem,
@@ -178,7 +179,10 @@ fn answer(leader: &Leader, authority: &Authority, keys: &Keys<'_>) -> Admitted {
         rights: Rights::default(),
         minion: None,
     };
-    for (id, row) in recorded(leader, keys) {
+    let since = leader.trust.admitting_since(authority);
+    let mut identities = recorded(leader, keys);
+    identities.retain(|(id, _)| since.is_some_and(|since| since < *id));
+    for (id, row) in identities {
         match (row.state, row.role) {
             (IdentityState::Active, Role::Client) => admitted.rights = row.rights,
             (IdentityState::Active, Role::Minion) => admitted.minion = leader.owners.minion_of(id),

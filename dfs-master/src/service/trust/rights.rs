@@ -65,14 +65,11 @@ pub(super) async fn set(
     // Mounts flush the writes that they accepted under the old rights.
     leader.recall_all_space().await;
     let _changing = leader.trust.changing.lock().await;
-    let before = leader.trust.identity(identity).map(|row| row.rights);
     leader
         .change_trust(actor, TrustChange::Rights(identity, rights))
         .await?;
-    if before == Some(rights) {
-        return Ok(());
-    }
-    // Leases, open files and capabilities were granted under the old rights.
+    // Leases, open files and capabilities were granted under the old rights. This also runs for
+    // unchanged rights, so that a repeat completes an interrupted change.
     for session in leader.owners.sessions_of(identity) {
         leader.end_session(session).await?;
     }

@@ -4,11 +4,11 @@ use super::steps::{Applicant, CONTENT, assert_refused, assert_shut_out, await_re
 use crate::world::{Member, World, read, soon, until, write};
 use dfs_proto::{
     id::InodeId,
-    service::{Actor, AdminClient, Rights, TrustClient},
+    service::{Actor, AdminClient, RenewalStep, Rights, TrustClient},
     view::Limits,
     wire::Keyring,
 };
-use dfs_trust::Role;
+use dfs_trust::{Role, Token};
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,14 +171,36 @@ async fn the_audit_log_names_the_actor_of_each_change_and_survives_a_restart() {
     let actions: Vec<_> = log.iter().map(|entry| entry.action.as_str()).collect();
     assert_eq!(
         actions.join(" "),
-        "init join invite join invite join rights quota revoke"
+        "init authority join invite join invite join rights quota revoke"
     );
     assert_eq!(log[0].actor, Actor::Uid(nix::unistd::geteuid().as_raw()));
     assert!(
-        log[6..]
+        log[7..]
             .iter()
             .all(|entry| entry.actor == Actor::Identity(person.id))
     );
-    assert!(log[6].detail.ends_with("read-only"), "{log:?}");
+    assert!(log[7].detail.ends_with("read-only"), "{log:?}");
     assert_eq!(trust.audit(soon(), 6, 2).await.unwrap().unwrap(), log[6..8]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_left_behind_by_a_renewal_needs_a_new_token() {
+    let world = World::secured(0).await;
+    let laptop = Applicant::new("laptop", Role::Admin);
+    let used = world.invite(Role::Admin, Rights::default()).await;
+    laptop.present(&used).await.unwrap();
+    let trust: TrustClient = world.local().await;
+    trust
+        .renew_authority(soon(), RenewalStep::Force)
+        .await
+        .unwrap()
+        .unwrap();
+
+    let fresh = world.invite(Role::Admin, Rights::default()).await;
+    let repeat = Token {
+        authority: fresh.authority,
+        ..used
+    };
+    assert_refused(laptop.present(&repeat).await, "dfs invite");
+    assert_eq!(laptop.present(&fresh).await.unwrap().certificates.len(), 1);
 }

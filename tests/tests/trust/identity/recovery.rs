@@ -165,3 +165,21 @@ async fn a_backup_from_before_init_does_not_reopen_the_file_system() {
         Protection::Secured
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_from_before_a_renewal_is_refused() {
+    let world = World::secured(0).await;
+    for line in [
+        "authority export old.pem",
+        "authority renew",
+        "backup names",
+    ] {
+        dfs(&world, line);
+    }
+    let restored = run(
+        &world,
+        "dfs restore names --data rebuilt --authority old.pem",
+    );
+    assert_refused(restored, "use a later export");
+    run(&world, "dfs restore names --data rebuilt").unwrap();
+}

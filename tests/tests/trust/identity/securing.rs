@@ -79,6 +79,11 @@ async fn a_transition_survives_a_restart_until_it_is_closed() {
 async fn a_master_without_its_authority_refuses_tcp_until_init_makes_a_new_one() {
     let mut world = World::secured(0).await;
     let earlier = world.member(Role::Client).await;
+    // The master's own key, unlike the authority, is replaced without any effect on others.
+    fs::write(world.folder().join("identity/tls.key"), "torn").unwrap();
+    world.restart_master().await;
+    world.session(&earlier).await;
+
     fs::remove_dir_all(world.folder().join("authority")).unwrap();
     world.restart_master().await;
     assert!(!accepts_plain(&world).await);

@@ -69,6 +69,8 @@ pub struct SecurityRow {
     pub awaited: Vec<String>,
     /// The addresses to bind if the settings name no TCP port.
     pub listen: Vec<String>,
+    /// The hash of each CA key, oldest first, with a number below all identities admitted under it.
+    pub authorities: Vec<(KeyHash, IdentityId)>,
 }
 
 impl Row for SecurityRow {
@@ -113,7 +115,13 @@ mod tests {
             closed: false,
             awaited: vec!["m".to_owned()],
             listen: Vec::new(),
+            authorities: vec![(KeyHash([7; 32]), IdentityId(5))],
         };
-        golden::check((), &row, "4373", "010001016d00");
+        golden::check(
+            (),
+            &row,
+            "4373",
+            &format!("010001016d0001{}05", "07".repeat(32)),
+        );
     }
 }
