@@ -105,21 +105,21 @@ fn a_quickstart_admits_other_machines_after_init() {
     if !has_machines() {
         return;
     }
-    let (_machines, [desk, beta]) = Machines::named(["desk", "beta"]);
+    let (_machines, [alpha, beta]) = Machines::named(["alpha", "beta"]);
     let quickstart = format!("{TESTS}/../scripts/quickstart mnt/dfs --minions 2");
-    desk.ok(&quickstart);
-    desk.fails("dfs invite", "dfs init");
-    let writer = Writer::start(&desk);
-    let said = desk.ok("cd mnt/dfs; dfs init");
+    alpha.ok(&quickstart);
+    alpha.fails("dfs invite", "dfs init");
+    let writer = Writer::start(&alpha);
+    let said = alpha.ok("cd mnt/dfs; dfs init");
     beta.ok(join_lines::<2>(&said)[0]);
     writer.verify_on(&beta);
 
-    desk.ok(&format!(
+    alpha.ok(&format!(
         "{quickstart}; {quickstart} --stop; {quickstart}; test ! -e etc"
     ));
-    desk.until("dfs status --check");
-    assert_eq!(eavesdrop(&beta, &desk, "after-restart"), (false, false));
-    desk.ok(&format!(
+    alpha.until("dfs status --check");
+    assert_eq!(eavesdrop(&beta, &alpha, "after-restart"), (false, false));
+    alpha.ok(&format!(
         "dfs identity list | grep beta; {quickstart} --stop --wipe; rmdir state/dfs"
     ));
 }
