@@ -215,10 +215,23 @@ impl Leader {
 
     /// Ends plain TCP once all known machines have changed to TLS.
     pub async fn close_when_joined(&self) -> Result<(), FsError> {
-        match self.trust.may_close() {
+        let trust = &self.trust;
+        match trust.all_have_joined() && (!trust.has_plain_links() || self.all_use_identities()?) {
             true => self.change_trust(Actor::Master, TrustChange::Close).await,
             false => Ok(()),
         }
+    }
+
+    /// Whether each live session and minion is linked under an identity. Any remaining plain link
+    /// is then idle: a pool replaces a link only at its next use.
+    fn all_use_identities(&self) -> Result<bool, FsError> {
+        let sessions = self.reader.sessions(SessionId(0), usize::MAX)?;
+        let live = sessions.iter().filter(|(_, row)| !row.ended);
+        let minions = self.reader.minions()?;
+        let mut owners = live
+            .map(|(_, row)| row.owner)
+            .chain(minions.iter().map(|(_, row)| row.owner));
+        Ok(owners.all(|owner| owner.is_some_and(|owner| self.trust.links(owner) > 0)))
     }
 
     /// Ends a session that has expired or can no longer be served.

@@ -150,11 +150,15 @@ impl TrustState {
             .is_some_and(|row| row.closed)
     }
 
-    /// Whether plain TCP continues although no known machine needs it any more.
-    pub fn may_close(&self) -> bool {
+    /// Whether plain TCP continues although all known machines have joined.
+    pub fn all_have_joined(&self) -> bool {
         let all_joined = |row: &SecurityRow| !row.closed && row.awaited.is_empty();
         self.known.read().security.as_ref().is_some_and(all_joined)
-            && Arc::strong_count(&self.plain) == 1
+    }
+
+    /// Whether a mount or minion holds a plain link.
+    pub fn has_plain_links(&self) -> bool {
+        Arc::strong_count(&self.plain) > 1
     }
 
     /// The addresses that `dfs init` chose for a master without a TCP port.

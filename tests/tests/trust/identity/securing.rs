@@ -11,7 +11,7 @@ use dfs_master::{
 use dfs_proto::{
     id::InodeId,
     service::{AdminClient, Protection, Security, TrustClient},
-    wire::{Client, Greeting, Keyring, dial},
+    wire::{Client, Greeting, Keyring, ServiceKind, dial},
 };
 use dfs_trust::Role;
 use std::{fs, path::Path, sync::Arc};
@@ -46,7 +46,12 @@ async fn plain_tcp_ends_by_itself_when_the_last_daemon_has_changed_to_tls() {
         .join(&world, &minion.member.folder)
         .await;
     write(&mount, InodeId::ROOT, "during", &CONTENT).await;
-    assert!(!world.leader.trust.may_close() && accepts_plain(&world).await);
+    world.leader.close_when_joined().await.unwrap();
+    assert!(accepts_plain(&world).await, "the mount still needs it");
+    let idle = world
+        .link(&world.address, &Keyring::default(), ServiceKind::Master)
+        .await;
+    let _idle = idle.unwrap();
 
     let client = Applicant::new("beta", Role::Client)
         .join(&world, &folder)
