@@ -55,7 +55,7 @@ pub(crate) struct Core {
     pub(crate) buffers: Arc<Buffers>,
     pub(crate) grants: Grants,
     /// The dirty-byte budget.
-    dirty: Room,
+    pub(crate) dirty: Room,
     /// Signals that a writer waits for budget, so dirty files should flush.
     pub(crate) pressed: Notify,
     /// Limits concurrent lock waits.

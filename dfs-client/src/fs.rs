@@ -162,6 +162,11 @@ impl Dfs {
         self.core.waits.read(most)
     }
 
+    /// Returns the memory held by uncommitted writes, in bytes.
+    pub fn dirty_bytes(&self) -> u64 {
+        self.core.dirty.taken()
+    }
+
     pub(crate) fn now(&self) -> Duration {
         self.core.now()
     }

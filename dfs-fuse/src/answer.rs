@@ -4,13 +4,17 @@
 //! the reply arrives. So a request that reaches the operation deadline fails with EIO and is
 //! logged.
 
-use crate::errno;
+pub(crate) use crate::metrics::Request;
+
+use crate::{errno, metrics::Metrics};
 use dfs_client::Error;
-use dfs_host::board::{Board, Row};
-use dfs_proto::id::InodeId;
+use dfs_host::{
+    board::{Board, Row},
+    monitor::Operation,
+};
 use fuser::Errno;
 use std::{future::Future, sync::Arc, time::Duration};
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, time::Instant};
 
 /// A reply that can be an error.
 pub(crate) trait Refuse: Send + 'static {
@@ -45,15 +49,6 @@ refuse!(
     ReplyXattr
 );
 
-/// Identifies a request in logs and reports.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Request {
-    /// The operation.
-    pub(crate) verb: &'static str,
-    /// The target inode.
-    pub(crate) inode: InodeId,
-}
-
 /// Answers requests in tasks, by a deadline.
 #[derive(Debug, Clone)]
 pub(crate) struct Answers {
@@ -61,6 +56,8 @@ pub(crate) struct Answers {
     deadline: Duration,
     /// The pending requests.
     pub(crate) board: Arc<Board<Request>>,
+    /// The counters of finished requests.
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 impl Answers {
@@ -70,12 +67,19 @@ impl Answers {
             runtime,
             deadline,
             board,
+            metrics: Arc::default(),
         }
     }
 
     /// Lists a request as pending until the row is dropped.
     pub(crate) fn unanswered(&self, request: Request) -> Row<Request> {
         self.board.write(request)
+    }
+
+    /// Fails a request without starting a task.
+    pub(crate) fn refuse<R: Refuse>(&self, request: Request, reply: R, error: &Error) {
+        self.metrics.untimed(request);
+        refuse(&self.metrics, request, reply, error);
     }
 
     /// Spawns `work` without a deadline. The task must send its own reply and handle interrupts.
@@ -96,15 +100,19 @@ impl Answers {
         W: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let deadline = self.deadline;
+        let (metrics, since) = (self.metrics.clone(), Instant::now());
         let row = self.unanswered(request);
         self.runtime.spawn(async move {
             tokio::pin!(work);
-            match tokio::time::timeout(deadline, &mut work).await {
+            let outcome = tokio::time::timeout(deadline, &mut work).await;
+            metrics.record(request, since.elapsed());
+            match outcome {
                 Ok(Ok(value)) => done(reply, value),
-                Ok(Err(error)) => refuse(request, reply, &error),
+                Ok(Err(error)) => refuse(&metrics, request, reply, &error),
                 Err(_) => {
-                    let Request { verb, inode } = request;
+                    let (verb, inode) = (request.verb.name(), request.inode);
                     tracing::warn!(%inode, "{verb} timed out after {deadline:?}: the cluster did not answer");
+                    metrics.io_error(request);
                     reply.refuse(Errno::EIO);
                     drop(row);
                     // Let the operation finish. The client enforces its own deadlines.
@@ -116,10 +124,11 @@ impl Answers {
 }
 
 /// Replies with the error's errno, and logs a warning if the error needs attention.
-pub(crate) fn refuse<R: Refuse>(request: Request, reply: R, error: &Error) {
+pub(crate) fn refuse<R: Refuse>(metrics: &Metrics, request: Request, reply: R, error: &Error) {
     let errno = errno::of(error);
-    let Request { verb, inode } = request;
+    let (verb, inode) = (request.verb.name(), request.inode);
     if errno::is_alarming(error) {
+        metrics.io_error(request);
         tracing::warn!(%inode, "{verb} failed: {error}");
     } else {
         tracing::debug!(%inode, "{verb}: {error}");

@@ -15,10 +15,12 @@ pub mod hostile;
 #[cfg(test)]
 mod hostile_tests;
 mod listing;
+mod metrics;
 pub mod mount;
 mod reading;
 mod replier;
 mod root;
 mod settings;
 
+pub use mount::program;
 pub use settings::Settings;

@@ -10,6 +10,7 @@ use crate::{
     attr,
     forget::{Invalidator, References},
     listing::{self, AFTER_DOT, AFTER_DOTS, Listed, Names, OpenDirectory, Window},
+    metrics::Verb,
     root::Root,
 };
 use dfs_client::{CacheGrant, Dfs, Kept};
@@ -82,17 +83,22 @@ impl Reader {
         offset: u64,
         mut page: P,
     ) {
+        let request = Request {
+            verb: if P::ATTRS {
+                Verb::Readdirplus
+            } else {
+                Verb::Readdir
+            },
+            inode: directory.inode,
+        };
         if offset < AFTER_DOTS {
             directory.window().forget();
         } else if self.fill_from_window(&directory, offset, &mut page) {
+            answers.metrics.hit(request);
             self.accessed(&directory);
             page.finish();
             return self.after_reply(answers, &directory);
         }
-        let request = Request {
-            verb: if P::ATTRS { "readdirplus" } else { "readdir" },
-            inode: directory.inode,
-        };
         let (reader, open) = (self.clone(), directory.clone());
         let work = async move { reader.fetch(&open, offset, P::ATTRS).await };
         let (reader, then) = (self.clone(), answers.clone());

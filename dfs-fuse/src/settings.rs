@@ -3,6 +3,7 @@
 use clap::Parser;
 use dfs_host::{
     logs::LogSettings,
+    monitor::MetricsAddress,
     settings::{
         Finding, parse_address, parse_bytes, parse_name, parse_path, parse_period, parse_timeout,
     },
@@ -81,6 +82,11 @@ pub struct Settings {
     #[arg(long)]
     pub retry: bool,
 
+    /// Where to serve Prometheus metrics: HOST:PORT, PORT or "off"; also `-o metrics=ADDRESS`
+    /// [default: 127.0.0.1:7482 if free; off with Unix sockets only]
+    #[arg(long, value_name = "ADDRESS")]
+    pub metrics: Option<MetricsAddress>,
+
     /// Log settings
     #[command(flatten)]
     pub logs: LogSettings,
@@ -112,6 +118,7 @@ impl Settings {
         let mut settings = Settings::parse_from(["dfs-fuse", "/"]);
         settings.dir = dir;
         settings.master = master;
+        settings.metrics = Some(MetricsAddress::Off);
         settings
     }
 }

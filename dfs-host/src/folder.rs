@@ -68,7 +68,7 @@ pub fn lock(path: &Path) -> Result<FolderLock, FolderError> {
         }
         Err(TryLockError::Error(source)) => return Err(unusable(source)),
     }
-    let program = std::env::current_exe().ok();
+    let program = std::env::args_os().next().map(PathBuf::from);
     let program = program.as_deref().and_then(Path::file_name);
     let program = program.map_or("process".into(), |name| name.to_string_lossy());
     // The holder's name is informational, so a full disk must not fail the lock.
@@ -124,7 +124,9 @@ fn try_restrict(path: &Path, marker: &str, names: &[&str]) -> io::Result<()> {
         let (name, metadata) = (entry.file_name(), entry.metadata()?);
         let name = name.to_string_lossy();
         let name = name.trim_end_matches(".new");
-        if marked && (names.contains(&name) || [marker, LOCK_FILE, "address"].contains(&name)) {
+        if marked
+            && (names.contains(&name) || [marker, LOCK_FILE, "address", "http"].contains(&name))
+        {
             restrict_tree(&entry.path())?;
         } else if ![LOCK_FILE, "lost+found"].contains(&name) {
             shared |= metadata.mode() & SHARED != 0 || metadata.uid() != folder.uid();
@@ -153,12 +155,17 @@ fn restrict_tree(path: &Path) -> io::Result<()> {
 /// Records the daemon's listen addresses in its folder, for local operators and scripts. A failure,
 /// such as a full disk, is only logged.
 pub fn note_addresses(folder: &Path, addresses: &[String]) {
-    let text = addresses.join("\n") + "\n";
-    let fresh = folder.join("address.new");
+    note(folder, "address", &addresses.join("\n"));
+}
+
+/// Replaces the file `name` atomically, and logs a failure.
+pub(crate) fn note(folder: &Path, name: &str, lines: &str) {
+    let text = format!("{lines}\n");
+    let fresh = folder.join(format!("{name}.new"));
     let written = create_file(&fresh).and_then(|mut file| file.write_all(text.as_bytes()));
-    let written = written.and_then(|()| fs::rename(&fresh, folder.join("address")));
+    let written = written.and_then(|()| fs::rename(&fresh, folder.join(name)));
     if let Err(error) = written {
-        tracing::warn!("cannot write {}/address: {error}", folder.display());
+        tracing::warn!("cannot write {}/{name}: {error}", folder.display());
     }
 }
 

@@ -95,7 +95,7 @@ async fn measure(leader: &Arc<Leader>, transport: &Transport, what: &str, caller
     let counted = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
     let (entries, syncs) = (
         counted(&leader.host.metrics.log_entries),
-        counted(&leader.host.metrics.log_syncs),
+        leader.host.metrics.log_syncs.count(),
     );
     let (cpu_before, began) = (cpu(), Instant::now());
     let tasks: Vec<_> = sessions
@@ -122,7 +122,7 @@ async fn measure(leader: &Arc<Leader>, transport: &Transport, what: &str, caller
     let (took, used) = (began.elapsed().as_secs_f64(), cpu() - cpu_before);
     let all = (callers * each) as f64;
     let entries = counted(&leader.host.metrics.log_entries) - entries;
-    let syncs = counted(&leader.host.metrics.log_syncs) - syncs;
+    let syncs = leader.host.metrics.log_syncs.count() - syncs;
     println!(
         "{what:24} {callers:3} callers: {:8.0} ops/s {:7.1} us a call {:6.1} us CPU an op; {:.1} ops an entry, {:.1} entries a sync",
         all / took,
@@ -150,7 +150,7 @@ async fn run(sync: SyncMode) {
         .expect("leads");
     let socket = Address::Unix(data.path().join("socket"));
     let listener = Listener::bind(&socket).await.expect("bound");
-    daemon::listen(&leader, vec![listener], &stop);
+    daemon::listen(&leader, vec![listener], Arc::default(), &stop);
     let greeting = Greeting {
         service: MasterClient::SERVICE,
         filesystem: None,

@@ -3,6 +3,7 @@
 use clap::Parser;
 use dfs_host::{
     logs::LogSettings,
+    monitor::MetricsAddress,
     settings::{
         Finding, parse_bytes, parse_duration, parse_listen, parse_path, parse_period, parse_socket,
     },
@@ -98,6 +99,11 @@ pub struct Settings {
     #[arg(long, value_name = "BYTES", default_value = "256MiB", value_parser = parse_bytes)]
     pub reserve: u64,
 
+    /// Where to serve the page and Prometheus metrics: HOST:PORT, PORT or "off"
+    /// [default: 127.0.0.1:7480 if free; off with Unix sockets only]
+    #[arg(long, value_name = "ADDRESS")]
+    pub metrics: Option<MetricsAddress>,
+
     /// Logging settings.
     #[command(flatten)]
     pub logs: LogSettings,
@@ -185,6 +191,7 @@ impl Settings {
         settings.socket = Some("none".to_owned());
         settings.reserve = 1 << 20;
         settings.log_segment = 1 << 20;
+        settings.metrics = Some(MetricsAddress::Off);
         settings
     }
 }

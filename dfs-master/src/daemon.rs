@@ -3,6 +3,8 @@
 //! Tests use the same code to run any number of masters in one process.
 
 mod listen;
+mod measure;
+mod monitor;
 
 pub use listen::listen;
 
@@ -26,6 +28,7 @@ use dfs_host::{
     clock::Clock,
     disk::{Disk, RealDisk},
     folder::{FolderError as LockError, FolderLock},
+    monitor::EndpointError,
     notify,
 };
 use dfs_proto::{
@@ -33,6 +36,7 @@ use dfs_proto::{
     id::FilesystemId,
     wire::{Address, ListenError, Listener},
 };
+use monitor::Http;
 use rand::{TryRng, rngs::SysRng};
 use std::{os::unix::fs::MetadataExt, sync::Arc};
 use tokio::task::JoinHandle;
@@ -65,6 +69,9 @@ pub enum DaemonError {
     /// A listener could not be bound.
     #[error(transparent)]
     Listen(#[from] ListenError),
+    /// The address for metrics cannot be bound.
+    #[error(transparent)]
+    Metrics(#[from] EndpointError),
     /// I/O in the data folder failed.
     #[error("the master's data folder: {0}")]
     Io(#[from] std::io::Error),
@@ -105,6 +112,8 @@ pub struct Running {
     /// The bound addresses with their actual ports, formatted as `dfs_proto::wire::Address`. They
     /// follow the order of `listen`; the Unix socket comes last.
     pub addresses: Vec<String>,
+    /// The URL of the page, if HTTP is served from the start.
+    pub page: Option<String>,
     /// Its file system.
     pub filesystem: FilesystemId,
     /// Completes when the master has stopped, after cancellation or a failure.
@@ -135,7 +144,8 @@ pub async fn start(
     let stores = Stores { disk, tables };
     let leader = lead(&settings, stores, clock, shutdown.clone()).await?;
     let listeners = with_chosen_ports(&leader, listeners).await?;
-    let running = serve_all(leader, listeners, Some(lock), shutdown);
+    let http = Http::open(&leader, &settings, &listeners, Some(settings.data.clone())).await?;
+    let running = serve_all(leader, listeners, http, Some(lock), shutdown);
     dfs_host::folder::note_addresses(&settings.data, &running.addresses);
     let addresses = running.addresses.join(" ");
     tracing::info!(filesystem = %running.filesystem, addresses, "serving");
@@ -154,20 +164,28 @@ pub async fn start_on(
     let listeners = bind(&settings).await?;
     let leader = lead(&settings, stores, clock, shutdown.clone()).await?;
     let listeners = with_chosen_ports(&leader, listeners).await?;
-    let running = serve_all(Arc::clone(&leader), listeners, None, shutdown);
+    let http = Http::open(&leader, &settings, &listeners, None).await?;
+    let running = serve_all(Arc::clone(&leader), listeners, http, None, shutdown);
     Ok((running, leader))
 }
 
 fn serve_all(
     leader: Arc<Leader>,
     listeners: Vec<Listener>,
+    http: Option<Http>,
     lock: Option<FolderLock>,
     shutdown: CancellationToken,
 ) -> Running {
     let addresses = listeners.iter().map(|l| l.address().to_string()).collect();
     let filesystem = leader.host.filesystem;
     tokio::spawn(ticks::run(Arc::clone(&leader), shutdown.clone()));
-    let accepting = listen(&leader, listeners, &shutdown);
+    let page = leader.host.metrics.page.get().cloned();
+    let port_opened = Arc::default();
+    let accepting = listen(&leader, listeners, Arc::clone(&port_opened), &shutdown);
+    if let Some(http) = http {
+        let serving = http.serve(port_opened);
+        accepting.spawn(shutdown.clone().run_until_cancelled_owned(serving));
+    }
     if let Some(notice) = leader.trust.security().notice() {
         tracing::info!("{notice}");
     }
@@ -179,6 +197,7 @@ fn serve_all(
     });
     Running {
         addresses,
+        page,
         filesystem,
         ended,
     }

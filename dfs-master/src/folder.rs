@@ -19,7 +19,7 @@ const FORGETFUL: &str = "forgetful";
 /// The format version of log and tables together.
 const FORMAT: u32 = 1;
 /// Files that an uninitialised folder may contain.
-const OTHERS: [&str; 4] = ["lock", "address", "socket", MARKER_NEW];
+const OTHERS: [&str; 5] = ["lock", "address", "http", "socket", MARKER_NEW];
 
 /// The contents of the marker.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,10 +1,11 @@
 //! Counters of a master, for status and measurements.
 
+use dfs_host::monitor::{Histogram, Latencies, Timer};
 use dfs_proto::{id::SessionId, log::StandbyReply};
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, PoisonError,
+        Mutex, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -12,11 +13,55 @@ use std::{
 /// Calls are counted for at most this many of the newest sessions.
 const SESSIONS_MAX: usize = 1000;
 
+dfs_host::operations! {
+    /// The calls and changes of a session.
+    pub enum Verb {
+        Events = "events",
+        Committed = "committed",
+        Lookup = "lookup",
+        Parent = "parent",
+        Getattr = "getattr",
+        View = "view",
+        Claim = "claim",
+        GrantSpace = "grant_space",
+        Locate = "locate",
+        Unsynced = "unsynced",
+        Readdir = "readdir",
+        Readlink = "readlink",
+        Getxattr = "getxattr",
+        Listxattr = "listxattr",
+        ReportBad = "report_bad",
+        TestLock = "test_lock",
+        AwaitLock = "await_lock",
+        Make = "make",
+        Link = "link",
+        Unlink = "unlink",
+        Rmdir = "rmdir",
+        Rename = "rename",
+        Setattr = "setattr",
+        Setxattr = "setxattr",
+        Removexattr = "removexattr",
+        Open = "open",
+        Close = "close",
+        Allocate = "allocate",
+        Commit = "commit",
+        Seal = "seal",
+        Fallocate = "fallocate",
+        CloneRange = "clone_range",
+        Lock = "lock",
+        Unlock = "unlock",
+        Access = "access",
+        Locks = "locks",
+        Sync = "sync",
+        EndSession = "end_session",
+    }
+}
+
 /// Counters since the master's start.
 #[derive(Debug, Default)]
 pub struct Metrics {
     /// Syncs of the log.
-    pub log_syncs: AtomicU64,
+    pub log_syncs: Histogram,
     /// Entries appended to the log.
     pub log_entries: AtomicU64,
     /// Commands in those entries.
@@ -27,6 +72,10 @@ pub struct Metrics {
     pub standby_log_bytes: AtomicU64,
     /// Calls by session.
     pub calls: Calls,
+    /// The latency of calls, except long polls.
+    pub latencies: Latencies<Verb>,
+    /// The URL of the page, once HTTP is served.
+    pub page: OnceLock<String>,
 }
 
 /// Call counts by session and method name.
@@ -55,6 +104,12 @@ impl Calls {
 }
 
 impl Metrics {
+    /// Starts to time a call. A long poll waits on purpose, so it gets no timer.
+    pub fn time(&self, verb: Verb) -> Option<Timer<'_>> {
+        let is_poll = matches!(verb, Verb::Events | Verb::AwaitLock);
+        (!is_poll).then(|| self.latencies.start(verb))
+    }
+
     /// Counts a reply to a standby minion.
     pub fn note_standby(&self, answer: &StandbyReply) {
         Metrics::add(&self.standby_answers, 1);

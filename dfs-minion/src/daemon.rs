@@ -1,5 +1,7 @@
 //! Minion startup and shutdown: opens the disks, binds the listeners and runs the background tasks.
 
+mod monitor;
+
 use crate::{
     append::{Appender, Fenced},
     flights::Flights,
@@ -18,9 +20,12 @@ use dfs_host::{
     clock::Clock,
     disk::{Disk, RealDisk},
     folder::{self, FolderError, FolderLock},
-    identity, threads,
+    identity,
+    monitor::{EndpointError, note_url},
+    threads,
 };
 use dfs_proto::{
+    activity::Reporter,
     id::{DiskId, FilesystemId, MinionId},
     service::Minion,
     wire::{
@@ -66,6 +71,9 @@ pub enum DaemonError {
     /// A listener cannot be bound.
     #[error(transparent)]
     Listen(#[from] ListenError),
+    /// The address for metrics cannot be bound.
+    #[error(transparent)]
+    Metrics(#[from] EndpointError),
     /// The heartbeat loop failed permanently.
     #[error(transparent)]
     Heartbeat(#[from] HeartbeatError),
@@ -92,6 +100,8 @@ pub struct Running {
     /// The bound addresses, formatted as `dfs_proto::wire::Address`: TCP (or memory) first, then
     /// the Unix socket.
     pub addresses: Vec<String>,
+    /// The URL of the HTTP endpoint, unless metrics are off.
+    pub url: Option<String>,
     /// Completes when the minion has stopped.
     pub ended: JoinHandle<Result<(), DaemonError>>,
 }
@@ -137,6 +147,7 @@ pub async fn start(
     )
     .await?;
     if let Some(first) = settings.data.first() {
+        note_url(first, running.url.as_deref());
         folder::note_addresses(first, &running.addresses);
     }
     Ok(running)
@@ -204,6 +215,7 @@ async fn start_on(
     let renewer = Renewer::new(parts.pools.clone(), heartbeats.masters.clone());
     let stop = shutdown.child_token();
     let mut serving = JoinSet::new();
+    let url = monitor::start(&settings, &parts.store, &mut serving, &stop).await?;
     for listener in listeners {
         let listener = listener
             .offering(&[ServiceKind::Minion])
@@ -230,7 +242,11 @@ async fn start_on(
         drop((parts, locks));
         ended
     });
-    Ok(Running { addresses, ended })
+    Ok(Running {
+        addresses,
+        url,
+        ended,
+    })
 }
 
 type Owner = Option<(FilesystemId, MinionId)>;
@@ -381,6 +397,7 @@ impl Parts {
                 accept_new_disks: settings.accept_new_disks,
                 build: build(),
             },
+            reporter: Reporter::new(self.gate.now()),
             lost: Vec::new(),
             failed: vec![false; self.store.drives().len()],
         };

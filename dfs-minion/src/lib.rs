@@ -15,8 +15,10 @@ pub mod hostile;
 #[cfg(test)]
 mod hostile_tests;
 mod marker;
+mod metrics;
 mod orders;
 mod pace;
+pub mod program;
 mod scrub;
 mod service;
 pub mod settings;

@@ -7,6 +7,7 @@
 use crate::{
     append::Appender,
     flights::Flights,
+    metrics::Verb,
     pace::{Pace, Urgency},
     standby::Catalog,
     store::{READ_BYTES_MAX, Store},
@@ -87,8 +88,10 @@ impl Minion for Service {
         self.pace.request();
         let appender = Arc::clone(&self.appender);
         let holds = (append.bytes.0.len() as u64, append.chain.len());
-        self.within_budget(holds, async move { appender.append(append).await })
-            .await
+        let appending = self.within_budget(holds, async move { appender.append(append).await });
+        let appended = self.store.metrics.time(Verb::Append, appending).await?;
+        self.store.metrics.written_bytes.inc_by(holds.0);
+        Ok(appended)
     }
 
     async fn sync(
@@ -99,12 +102,15 @@ impl Minion for Service {
         end: u32,
     ) -> Result<(), BlockError> {
         self.pace.request();
-        let block = self.store.block(block).ok_or(BlockError::NotHere(block))?;
-        let pending = block.sync_to(end)?;
-        match timeout(WAIT_MAX, block.settled(pending)).await {
-            Ok(synced) => synced.map(drop),
-            Err(_) => Err(BlockError::Unavailable("the disk does not answer".into())),
-        }
+        let syncing = async {
+            let block = self.store.block(block).ok_or(BlockError::NotHere(block))?;
+            let pending = block.sync_to(end)?;
+            match timeout(WAIT_MAX, block.settled(pending)).await {
+                Ok(synced) => synced.map(drop),
+                Err(_) => Err(BlockError::Unavailable("the disk does not answer".into())),
+            }
+        };
+        self.store.metrics.time(Verb::Sync, syncing).await
     }
 
     async fn read(
@@ -123,10 +129,18 @@ impl Minion for Service {
             let permit = permit.await.ok();
             self.store.read(block, start, end, permit).await
         };
-        match timeout(WAIT_MAX, read).await {
-            Ok(read) => read,
-            Err(_) => Err(BlockError::Unavailable("the disk does not answer".into())),
-        }
+        let reading = async {
+            match timeout(WAIT_MAX, read).await {
+                Ok(read) => read,
+                Err(_) => Err(BlockError::Unavailable("the disk does not answer".into())),
+            }
+        };
+        let read = self.store.metrics.time(Verb::Read, reading).await?;
+        self.store
+            .metrics
+            .read_bytes
+            .inc_by(read.bytes.len() as u64);
+        Ok(read)
     }
 
     async fn measure(

@@ -3,6 +3,7 @@
 use clap::Parser;
 use dfs_host::{
     logs::LogSettings,
+    monitor::MetricsAddress,
     settings::{
         Finding, parse_address, parse_bytes, parse_listen, parse_name, parse_path, parse_period,
         parse_socket,
@@ -76,6 +77,11 @@ pub struct Settings {
     #[arg(long)]
     pub accept_new_disks: bool,
 
+    /// Where to serve Prometheus metrics: HOST:PORT, PORT or "off"
+    /// [default: 127.0.0.1:7481 if free; off with Unix sockets only]
+    #[arg(long, value_name = "ADDRESS")]
+    pub metrics: Option<MetricsAddress>,
+
     /// Log settings.
     #[command(flatten)]
     pub logs: LogSettings,
@@ -138,6 +144,7 @@ impl Settings {
         settings.data = data;
         settings.master = master;
         "127.0.0.1:0".clone_into(&mut settings.listen);
+        settings.metrics = Some(MetricsAddress::Off);
         settings
     }
 }

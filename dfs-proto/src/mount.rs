@@ -10,6 +10,8 @@ pub struct MountReport {
     pub pid: u32,
     /// The version of the program.
     pub version: String,
+    /// The URL of the mount's metrics, unless they are off.
+    pub metrics: Option<String>,
     /// Outstanding application requests, oldest first; truncated if there are many.
     pub requests: Vec<Pending>,
     /// The total number of outstanding requests.

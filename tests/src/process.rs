@@ -81,6 +81,10 @@ impl Daemon {
         let mut command = Command::new(words.next().expect("a program"));
         command.args(words);
         command.env("RUST_BACKTRACE", "1");
+        // A test that needs metrics passes `--metrics=0`, which overrides these variables.
+        for program in ["MASTER", "MINION", "FUSE"] {
+            command.env(format!("DFS_{program}_METRICS"), "off");
+        }
         let child = launcher::spawn(command, &self.log)
             .unwrap_or_else(|error| panic!("{}: {error}", self.program.display()));
         self.child = Some(child);

@@ -173,6 +173,7 @@ fn value(mount: &Mount, state: &State) -> Value {
         State::Serves(report) => json!({
             "pid": report.pid,
             "version": report.version,
+            "metrics": report.metrics,
             "requests_total": report.requests_total,
             "requests": report.requests,
             "waits": report.waits,
@@ -213,6 +214,7 @@ mod tests {
         State::Serves(MountReport {
             pid: 17,
             version: "1".to_owned(),
+            metrics: None,
             requests: vec![pending("write", Some(9), 12.34)],
             requests_total: 3,
             waits: vec![pending("the master: a change (refused)", None, 0.25)],

@@ -21,8 +21,8 @@ use std::{
 };
 
 /// The entries that a minion creates in a data folder. The marker comes last, as it must in a removal.
-pub(super) const MINION_ENTRIES: [&str; 8] = [
-    "blocks", "keepsake", "scrubbed", "secured", "address", "socket", "lock", "marker",
+pub(super) const MINION_ENTRIES: [&str; 9] = [
+    "blocks", "keepsake", "scrubbed", "secured", "address", "http", "socket", "lock", "marker",
 ];
 
 /// A user and a group.

@@ -64,6 +64,7 @@ pub(crate) async fn run(args: &args::Init, out: &mut dyn Write) -> Result<(), Fa
         let as_json =
             |(machine, token): &Invitation| json!({ "machine": machine, "token": token.expose() });
         report["master"] = json!(founder.address);
+        report["page"] = json!(status.page);
         report["invitations"] = invitations.iter().map(as_json).collect();
         report["awaited"] = json!(status.security.awaited);
         report["cut_off"] = json!(excluded);
@@ -74,6 +75,12 @@ pub(crate) async fn run(args: &args::Init, out: &mut dyn Write) -> Result<(), Fa
         format!("file system {} at {}", status.filesystem, founder.address),
     )?;
     print(out, member.as_text(Some("the master".to_owned())))?;
+    if let Some(url) = &status.page {
+        print(
+            out,
+            format!("Page for the browser: {}", printable(url.as_bytes())),
+        )?;
+    }
     if !excluded.is_empty() {
         let machines = printable(excluded.join(", ").as_bytes());
         print(out, format!("Cut off until they join: {machines}"))?;
@@ -138,7 +145,7 @@ async fn of_installation(
     let client = founder.enrol(slot, Some(&site.mount)).await?;
     // The master's machine in an existing cluster gets no daemon that it did not have.
     let mut minions = Vec::new();
-    if status.minions.is_empty()
+    if status.minions.is_empty() && !args.no_minion
         || site.minion.disks().next().is_some()
         || !args.machine.data.is_empty()
     {

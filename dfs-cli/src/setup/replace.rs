@@ -74,6 +74,7 @@ pub(super) async fn discard(site: &Installation) -> Result<bool, Failure> {
         "tables",
         "reserve",
         "address",
+        "http",
         "authority",
         "identity",
         DISCARDED,

@@ -1,7 +1,7 @@
 //! Renders the cluster status as JSON. Keys are never renamed. Ids that may exceed 2^53 are
 //! strings, because some JSON parsers round larger numbers.
 
-use super::{health::Health, page::state};
+use dfs_host::report::{Health, minion_state};
 use dfs_proto::{
     log::StandbyStatus,
     minion::DiskState,
@@ -20,6 +20,7 @@ pub(crate) fn render(status: &Status, health: Health, sentence: &str) -> String 
         "filesystem": status.filesystem.to_string(),
         "security": security(&status.security),
         "build": status.build,
+        "page": status.page,
         "up_ms": status.up_ms,
         "space": {
             "bytes_total": status.space.bytes_total,
@@ -74,7 +75,7 @@ fn minion(minion: &MinionStatus, status: &Status) -> Value {
         "host": minion.host,
         "rack": minion.rack,
         "addresses": minion.addresses,
-        "state": state(minion, status),
+        "state": minion_state(minion, status),
         "beat_age_ms": minion.heartbeat_age_ms,
         "up_ms": minion.up_ms,
         "disks": minion.disks.iter().map(disk).collect::<Vec<_>>(),
@@ -119,10 +120,9 @@ fn session(session: &SessionStatus) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::health::{health, tests::cluster},
-        *,
-    };
+    use super::*;
+    use crate::status::health_tests::cluster;
+    use dfs_host::report::health;
 
     #[test]
     fn json_has_the_stable_keys() {

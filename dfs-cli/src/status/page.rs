@@ -1,10 +1,9 @@
 //! Renders the cluster status as text.
 
 use crate::text::{Table, count, printable, span, thousands};
-use dfs_host::settings::show_bytes;
+use dfs_host::{report::minion_state, settings::show_bytes};
 use dfs_proto::{
     log::StandbyStatus,
-    minion::Liveness,
     service::{MinionStatus, Status},
 };
 use std::fmt::Write;
@@ -40,13 +39,14 @@ fn summary(status: &Status, address: &str) -> String {
     let space = &status.space;
     let used = space.bytes_total.saturating_sub(space.bytes_free);
     let (last, applied, synced) = status.log;
+    let page = status.page.as_deref().map(page_line).unwrap_or_default();
     format!(
         "space     {} used, {} free of {} (as files; every byte is kept {})\n\
          files     {}\n\
          copies    {} of each new block, at least {}; names, and files up to 4 KiB, are in the \
          log of the one master, and in its standby copies\n\
          master    {address}, up {}, build {}, log {last} (applied {applied}, synced {synced})\n\
-         system    {}",
+         {page}system    {}",
         show_bytes(used),
         show_bytes(space.bytes_free),
         show_bytes(space.bytes_total),
@@ -58,6 +58,16 @@ fn summary(status: &Status, address: &str) -> String {
         status.build,
         status.filesystem,
     )
+}
+
+fn page_line(url: &str) -> String {
+    let is_loopback = url.starts_with("http://127.") || url.starts_with("http://[::1]");
+    let reach = if is_loopback {
+        " (on the master's machine)"
+    } else {
+        ""
+    };
+    format!("page      {}{reach}\n", printable(url.as_bytes()))
 }
 
 fn times(copies: u32) -> String {
@@ -90,7 +100,7 @@ pub(crate) fn minions(status: &Status) -> String {
         };
         table.line(vec![
             minion.minion.to_string(),
-            state(minion, status).to_owned(),
+            minion_state(minion, status).to_owned(),
             span(minion.heartbeat_age_ms),
             sum(|disk| disk.bytes_free),
             sum(|disk| disk.bytes_total),
@@ -114,22 +124,6 @@ fn disks(minion: &MinionStatus) -> String {
     match serve.count() {
         serve if serve == all => all.to_string(),
         serve => format!("{serve} of {all}"),
-    }
-}
-
-/// Whether a draining minion has no replicas left.
-pub(crate) fn is_drained(minion: &MinionStatus, status: &Status) -> bool {
-    minion.drains && status.surveyed && minion.replicas == 0
-}
-
-/// Returns the minion's state in one word.
-pub(crate) fn state(minion: &MinionStatus, status: &Status) -> &'static str {
-    match minion.liveness {
-        Liveness::Alive if is_drained(minion, status) => "drained",
-        Liveness::Alive if minion.drains => "draining",
-        Liveness::Alive => "alive",
-        Liveness::Suspect => "suspect",
-        Liveness::Dead => "dead",
     }
 }
 
@@ -268,11 +262,10 @@ fn alarms(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::health::{health, tests::cluster},
-        *,
-    };
-    use dfs_proto::service::Alarm;
+    use super::*;
+    use crate::status::health_tests::cluster;
+    use dfs_host::report::health;
+    use dfs_proto::{minion::Liveness, service::Alarm};
 
     #[test]
     fn a_healthy_cluster_is_rendered() {

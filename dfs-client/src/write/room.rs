@@ -56,6 +56,12 @@ impl Room {
         Ok(())
     }
 
+    /// The reserved bytes.
+    pub(crate) fn taken(&self) -> u64 {
+        let size = self.size.lock();
+        (size.now + size.owed).saturating_sub(self.free.available_permits()) as u64
+    }
+
     /// Releases `bytes`.
     pub(crate) fn give_back(&self, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);

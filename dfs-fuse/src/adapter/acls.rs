@@ -9,6 +9,7 @@ use super::{
     shared::{Adapter, asked, done},
     xattrs::sized,
 };
+use crate::metrics::Verb;
 use bytes::Bytes;
 use dfs_proto::{attr::AclKind, change::XattrMode};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
@@ -26,7 +27,7 @@ impl Adapter {
         if !self.acls {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        let asked = asked("setxattr", inode);
+        let asked = asked(Verb::Setxattr, inode);
         let caller = Requester::of(request);
         let (name, value) = (
             Bytes::from_static(kind.name()),
@@ -51,10 +52,11 @@ impl Adapter {
         if !self.acls {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        let asked = asked("getxattr", inode);
+        let asked = asked(Verb::Getxattr, inode);
         let inode = asked.inode;
         let cache_grant = self.dfs.cache_grant();
         if cache_grant.has_no_acl(inode, kind) {
+            self.answers.metrics.hit(asked);
             return reply.error(Errno::ENODATA);
         }
         drop(cache_grant);

@@ -4,7 +4,7 @@ use super::{
     requester::{OwnerChanges, Requester},
     shared::{Adapter, asked},
 };
-use crate::{forget::Asks, replier::AttrReply};
+use crate::{forget::Asks, metrics::Verb, replier::AttrReply};
 use dfs_proto::{
     attr::{SetAttr, SetTime},
     error::FsError,
@@ -14,10 +14,10 @@ use fuser::{FileHandle, INodeNo, ReplyAttr, Request};
 impl Adapter {
     /// Answers getattr or statx, from the cache if possible.
     pub(super) fn get_attributes(&self, inode: INodeNo, reply: impl AttrReply) {
-        let asked = asked("getattr", inode);
+        let asked = asked(Verb::Getattr, inode);
         let looking = self.invalidator.looks(asked.inode, Asks::Attributes);
         let Some(reply) = self.replier.try_attributes(reply, asked.inode) else {
-            return;
+            return self.answers.metrics.hit(asked);
         };
         let (dfs, root) = (self.dfs.clone(), self.root.clone());
         let work = async move { root.getattr(&dfs, asked.inode).await };
@@ -37,7 +37,7 @@ impl Adapter {
         set: SetAttr,
         reply: ReplyAttr,
     ) {
-        let asked = asked("setattr", inode);
+        let asked = asked(Verb::Setattr, inode);
         if set.size.is_some() {
             // A truncation holds the inode lock.
             self.invalidator.no_write_in_flight(asked.inode);

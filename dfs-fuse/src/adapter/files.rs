@@ -2,8 +2,9 @@
 
 use super::shared::{Adapter, HeldFile, asked, done};
 use crate::{
-    answer, attr,
+    attr,
     forget::{Asks, BufferedWrite, Invalidator},
+    metrics::Verb,
 };
 use bytes::Bytes;
 use dfs_client::{Error, OpenFile, OpenHow, Opened, Seek, Waiting};
@@ -121,7 +122,7 @@ impl Adapter {
         kill_privileges: bool,
         reply: ReplyOpen,
     ) {
-        let asked = asked("open", inode);
+        let asked = asked(Verb::Open, inode);
         let truncate = flags.0 & libc::O_TRUNC != 0;
         let how_opened = flags.0;
         let how = OpenHow {
@@ -176,7 +177,7 @@ impl Adapter {
         flags: i32,
         reply: ReplyCreate,
     ) {
-        let asked = asked("create", parent);
+        let asked = asked(Verb::Create, parent);
         let (mode, exclusive) = (attr::permissions(mode), flags & libc::O_EXCL != 0);
         let direct = bypasses_page_cache(flags);
         let (dfs, files, replier) = (self.dfs.clone(), self.files.clone(), self.replier.clone());
@@ -227,7 +228,7 @@ impl Adapter {
         size: u32,
         reply: ReplyData,
     ) {
-        let asked = asked("read", inode);
+        let asked = asked(Verb::Read, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };
@@ -246,11 +247,13 @@ impl Adapter {
                 if counted {
                     self.dfs.accessed(asked.inode);
                 }
+                self.answers.metrics.hit(asked);
+                self.answers.metrics.read(asked, bytes.len() as u64);
                 reply.data(&bytes);
             }
-            Some(Err(error)) => answer::refuse(asked, reply, &error),
+            Some(Err(error)) => self.answers.refuse(asked, reply, &error),
             None => {
-                let dfs = self.dfs.clone();
+                let (dfs, metrics) = (self.dfs.clone(), self.answers.metrics.clone());
                 let work = async move {
                     match fills_pages {
                         true => held.file.read_kept(offset, size).await,
@@ -261,6 +264,7 @@ impl Adapter {
                     if counted {
                         dfs.accessed(asked.inode);
                     }
+                    metrics.read(asked, bytes.len() as u64);
                     reply.data(&bytes);
                     drop(looking);
                 });
@@ -270,7 +274,7 @@ impl Adapter {
 
     /// Replies with the target of a symbolic link.
     pub(super) fn read_link(&self, inode: INodeNo, reply: ReplyData) {
-        let asked = asked("readlink", inode);
+        let asked = asked(Verb::Readlink, inode);
         let (dfs, counted) = (self.dfs.clone(), self.counted.link());
         let work = async move {
             let target = dfs.readlink(asked.inode).await?;
@@ -285,29 +289,25 @@ impl Adapter {
 
     /// Writes a range, inline if the write buffer has space and no sync is needed.
     pub(super) fn write_file(&self, write: &Write<'_>, reply: ReplyWrite) {
-        let Write {
-            inode,
-            handle,
-            offset,
-            data,
-            kill_privileges: kill,
-            from_cache,
-            flags,
-        } = *write;
-        let asked = asked("write", inode);
-        let Some(held) = self.files.get(handle) else {
+        let (offset, data, flags) = (write.offset, write.data, write.flags);
+        let kill = write.kill_privileges;
+        let asked = asked(Verb::Write, write.inode);
+        let Some(held) = self.files.get(write.handle) else {
             return reply.error(Errno::EBADF);
         };
         held.note_use(&self.invalidator);
-        if from_cache {
+        let len = u32::try_from(data.len()).expect("a request is at most a few MiB");
+        let metrics = self.answers.metrics.clone();
+        let wrote = move |reply: ReplyWrite, ()| {
+            metrics.written(asked, u64::from(len));
+            reply.written(len);
+        };
+        if write.from_cache {
             let data = Bytes::copy_from_slice(data);
-            let len = u32::try_from(data.len()).expect("a request is at most a few MiB");
             let work = async move { held.file.write_back(offset, &data, kill).await };
-            let wrote = move |reply: ReplyWrite, ()| reply.written(len);
             return self.answers.later(asked, reply, work, wrote);
         }
         let sync = is_synced(flags.0);
-        let len = u32::try_from(data.len()).expect("a request is at most a few MiB");
         let direct = held.direct || flags.0 & libc::O_DIRECT != 0;
         let mut written = Written {
             invalidator: self.invalidator.clone(),
@@ -321,13 +321,15 @@ impl Adapter {
             waiting: (!direct).then(|| held.file.waits(offset, len)),
             buffered: (!direct).then(|| self.invalidator.buffered_write(asked.inode)),
         };
-        let wrote = move |reply: ReplyWrite, ()| reply.written(len);
         // The kernel does not refresh the size before an append, so ignore its offset and use the
         // true end. Use the request's flags, because fcntl(2) can change O_APPEND after the open.
         let place = (flags.0 & libc::O_APPEND == 0).then_some(offset);
         if !sync {
             match held.file.try_write(place, data, kill) {
-                Some(Ok(at)) if written.is_in_cache(at) => return wrote(reply, ()),
+                Some(Ok(at)) if written.is_in_cache(at) => {
+                    self.answers.metrics.hit(asked);
+                    return wrote(reply, ());
+                }
                 Some(Ok(at)) => {
                     let work = async move {
                         written.invalidate(at).await;
@@ -335,7 +337,7 @@ impl Adapter {
                     };
                     return self.answers.later(asked, reply, work, wrote);
                 }
-                Some(Err(error)) => return answer::refuse(asked, reply, &error),
+                Some(Err(error)) => return self.answers.refuse(asked, reply, &error),
                 None => {}
             }
         }
@@ -361,7 +363,7 @@ impl Adapter {
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let asked = asked("flush", inode);
+        let asked = asked(Verb::Flush, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };
@@ -375,8 +377,11 @@ impl Adapter {
             return self.answers.later(asked, reply, work, done);
         }
         match held.file.try_flush() {
-            Some(Ok(())) => reply.ok(),
-            Some(Err(error)) => answer::refuse(asked, reply, &error),
+            Some(Ok(())) => {
+                self.answers.metrics.hit(asked);
+                reply.ok();
+            }
+            Some(Err(error)) => self.answers.refuse(asked, reply, &error),
             None => {
                 let work = async move { held.file.flush().await };
                 self.answers.later(asked, reply, work, done);
@@ -393,7 +398,7 @@ impl Adapter {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let asked = asked("lseek", inode);
+        let asked = asked(Verb::Lseek, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };

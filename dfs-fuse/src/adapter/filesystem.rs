@@ -13,6 +13,7 @@ use super::{
 use crate::{
     attr,
     listing::{Names, OpenDirectory},
+    metrics::Verb,
 };
 use bytes::Bytes;
 use dfs_proto::{attr::AclKind, change::Make, extent::FileRange, id::InodeId};
@@ -121,7 +122,7 @@ impl Filesystem for Adapter {
         };
         match names::special(mode, rdev) {
             Some(what) => self.make(
-                asked("mknod", parent),
+                asked(Verb::Mknod, parent),
                 name,
                 what,
                 mode,
@@ -143,7 +144,7 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         if let Some((name, reply)) = named(name, reply) {
-            let asked = asked("mkdir", parent);
+            let asked = asked(Verb::Mkdir, parent);
             self.make(
                 asked,
                 name,
@@ -167,7 +168,7 @@ impl Filesystem for Adapter {
         if let Some((name, reply)) = named(name, reply) {
             let what = Make::Symlink(Bytes::copy_from_slice(target.as_os_str().as_bytes()));
             self.make(
-                asked("symlink", parent),
+                asked(Verb::Symlink, parent),
                 name,
                 what,
                 0o777,
@@ -330,7 +331,7 @@ impl Filesystem for Adapter {
         _data_only: bool,
         reply: ReplyEmpty,
     ) {
-        let asked = asked("fsync", inode);
+        let asked = asked(Verb::Fsync, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };
@@ -398,7 +399,7 @@ impl Filesystem for Adapter {
         _data_only: bool,
         reply: ReplyEmpty,
     ) {
-        let asked = asked("fsyncdir", inode);
+        let asked = asked(Verb::Fsyncdir, inode);
         let dfs = self.dfs.clone();
         let work = async move { dfs.sync_names().await };
         self.answers.later(asked, reply, work, done);
@@ -436,7 +437,7 @@ impl Filesystem for Adapter {
     }
 
     fn removexattr(&self, _: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let asked = asked("removexattr", inode);
+        let asked = asked(Verb::Removexattr, inode);
         let name = Bytes::copy_from_slice(name.as_bytes());
         let dfs = self.dfs.clone();
         let work = async move { dfs.removexattr(asked.inode, name).await };

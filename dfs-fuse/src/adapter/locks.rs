@@ -9,6 +9,7 @@ use super::{
 use crate::{
     answer::{self, Request as Asked},
     forget::Invalidator,
+    metrics::Verb,
 };
 use dfs_client::{Error, Locked, OpenFile};
 use dfs_proto::{
@@ -67,7 +68,7 @@ impl Adapter {
         wish: LockWish,
         reply: ReplyLock,
     ) {
-        let asked = asked("getlk", inode);
+        let asked = asked(Verb::Getlk, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };
@@ -99,14 +100,17 @@ impl Adapter {
             return reply.error(Errno::EBADF);
         };
         match wanted {
-            Some(Wanted::Lock(wish)) => self.lock(asked("lock", inode), held, wish, waits, reply),
+            Some(Wanted::Lock(wish)) => {
+                self.lock(asked(Verb::Lock, inode), held, wish, waits, reply)
+            }
             Some(Wanted::Unlock(owner, range)) => {
+                let asked = asked(Verb::Unlock, inode);
                 if held.file.unlock_now(owner, range).is_some() {
+                    self.answers.metrics.hit(asked);
                     return reply.ok();
                 }
                 let work = async move { held.file.unlock(owner, range).await };
-                self.answers
-                    .later(asked("unlock", inode), reply, work, done);
+                self.answers.later(asked, reply, work, done);
             }
             None => reply.error(Errno::EINVAL),
         }
@@ -122,8 +126,13 @@ impl Adapter {
     ) {
         held.file.set_reports_closes(held.flushes);
         match held.file.lock_now(wish) {
-            Some(Ok(_)) => return reply.ok(),
-            Some(Err(error)) if waits.is_none() => return answer::refuse(asked, reply, &error),
+            Some(Ok(_)) => {
+                self.answers.metrics.hit(asked);
+                return reply.ok();
+            }
+            Some(Err(error)) if waits.is_none() => {
+                return self.answers.refuse(asked, reply, &error);
+            }
             _ => {}
         }
         let invalidator = self.invalidator.clone();
@@ -136,6 +145,8 @@ impl Adapter {
         };
         let caller = self.interrupts.register(request);
         let row = self.answers.unanswered(asked);
+        let metrics = self.answers.metrics.clone();
+        metrics.untimed(asked);
         self.answers.spawn_unbounded(async move {
             let _row = row;
             match lock_or_wait(&held.file, wish, &caller).await {
@@ -144,7 +155,7 @@ impl Adapter {
                     reply.ok();
                 }
                 Ok(None) => reply.error(Errno::EINTR),
-                Err(error) => answer::refuse(asked, reply, &error),
+                Err(error) => answer::refuse(&metrics, asked, reply, &error),
             }
         });
     }

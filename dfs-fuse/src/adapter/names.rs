@@ -1,7 +1,7 @@
 //! Namespace requests: lookup, mknod, mkdir, symlink, link, rename, unlink and rmdir.
 
 use super::shared::{Adapter, asked, done, named};
-use crate::{answer::Request as Asked, attr};
+use crate::{answer::Request as Asked, attr, metrics::Verb};
 use dfs_client::{Dfs, Error, OpenFile, absence};
 use dfs_proto::{
     attr::Attr,
@@ -23,9 +23,9 @@ impl Adapter {
         let Some((name, reply)) = named(name, reply) else {
             return;
         };
-        let asked = asked("lookup", parent);
+        let asked = asked(Verb::Lookup, parent);
         let Some(reply) = self.replier.try_entry(reply, (asked.inode, &name)) else {
-            return;
+            return self.answers.metrics.hit(asked);
         };
         let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let looked_up = name.clone();
@@ -37,7 +37,7 @@ impl Adapter {
     /// Looks up an inode by id, or its parent if `above` is set. The kernel needs this for
     /// open_by_handle_at(2) on an inode that it has evicted.
     fn look_up_id(&self, inode: INodeNo, above: bool, reply: ReplyEntry) {
-        let asked = asked("lookup by id", inode);
+        let asked = asked(Verb::LookupById, inode);
         let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let work = async move {
             match above {
@@ -117,7 +117,7 @@ impl Adapter {
         let Some((name, reply)) = named(name, reply) else {
             return;
         };
-        let asked = asked("unlink", parent);
+        let asked = asked(Verb::Unlink, parent);
         let (dfs, forget) = (
             self.dfs.clone(),
             self.hide_from_listings(asked.inode, name.clone()),
@@ -145,7 +145,7 @@ impl Adapter {
         let Some((name, reply)) = named(name, reply) else {
             return;
         };
-        let asked = asked("rmdir", parent);
+        let asked = asked(Verb::Rmdir, parent);
         let (dfs, forget) = (
             self.dfs.clone(),
             self.hide_from_listings(asked.inode, name.clone()),
@@ -183,7 +183,7 @@ impl Adapter {
         let Some((new_name, reply)) = named(new_name, reply) else {
             return;
         };
-        let (asked, to) = (asked("rename", parent), InodeId(new_parent.0));
+        let (asked, to) = (asked(Verb::Rename, parent), InodeId(new_parent.0));
         let invalidate_listings = self.invalidate_listings([asked.inode, to]);
         let dfs = self.dfs.clone();
         let held = self.invalidator.holds(vec![asked.inode, to]);
@@ -222,7 +222,7 @@ impl Adapter {
         let Some((name, reply)) = named(new_name, reply) else {
             return;
         };
-        let (asked, parent) = (asked("link", inode), InodeId(new_parent.0));
+        let (asked, parent) = (asked(Verb::Link, inode), InodeId(new_parent.0));
         let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let held = self.invalidator.holds(vec![parent]);
         let linked = name.clone();

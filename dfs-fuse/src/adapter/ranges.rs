@@ -1,6 +1,7 @@
 //! Range requests that need not move data: fallocate, hole punching and copy_file_range.
 
 use super::shared::{Adapter, HeldFile, asked, done};
+use crate::metrics::Verb;
 use dfs_client::Error;
 use dfs_proto::extent::FileRange;
 use fuser::{Errno, FileHandle, INodeNo, ReplyEmpty, ReplyWrite, Request};
@@ -47,7 +48,7 @@ impl Adapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let asked = asked("fallocate", inode);
+        let asked = asked(Verb::Fallocate, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };
@@ -76,7 +77,7 @@ impl Adapter {
         len: u64,
         reply: ReplyWrite,
     ) {
-        let asked = asked("copy_file_range", inode);
+        let asked = asked(Verb::CopyFileRange, inode);
         let (Some(source), Some(held)) = (self.files.get(source), self.files.get(handle)) else {
             return reply.error(Errno::EBADF);
         };

@@ -8,6 +8,7 @@ use crate::{
     forget::Invalidator,
     handles::Handles,
     listing::OpenDirectory,
+    metrics::Verb,
     reading::Reader,
     replier::Replier,
     root::Root,
@@ -111,7 +112,7 @@ impl Adapter {
             clock,
             invalidator: invalidator.clone(),
             listed: Arc::default(),
-            references: Arc::default(),
+            references: answers.metrics.directories.references.clone(),
         };
         let replier = Replier {
             references: reader.references.clone(),
@@ -148,7 +149,7 @@ fn has_labels() -> bool {
     types.contains("selinuxfs")
 }
 
-pub(super) fn asked(verb: &'static str, inode: INodeNo) -> Asked {
+pub(super) fn asked(verb: Verb, inode: INodeNo) -> Asked {
     let inode = InodeId(inode.0);
     Asked { verb, inode }
 }

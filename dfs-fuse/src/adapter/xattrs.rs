@@ -1,6 +1,7 @@
 //! Extended attribute requests other than ACLs, and statfs.
 
 use super::shared::{Adapter, STATFS_BLOCK_BYTES, asked, done};
+use crate::metrics::Verb;
 use bytes::Bytes;
 use dfs_proto::{change::XattrMode, id::InodeId};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyStatfs, ReplyXattr, Request};
@@ -28,7 +29,7 @@ impl Adapter {
             libc::XATTR_REPLACE => XattrMode::Replace,
             _ => return reply.error(Errno::EINVAL),
         };
-        let asked = asked("setxattr", inode);
+        let asked = asked(Verb::Setxattr, inode);
         let name = Bytes::copy_from_slice(name.as_bytes());
         let value = Bytes::copy_from_slice(value);
         let dfs = self.dfs.clone();
@@ -38,9 +39,10 @@ impl Adapter {
 
     /// Replies with an attribute's value. A cached absence is answered inline.
     pub(super) fn get_xattr(&self, inode: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let asked = asked("getxattr", inode);
+        let asked = asked(Verb::Getxattr, inode);
         let known = self.dfs.try_getattr(asked.inode);
         if known.is_some_and(|attr| attr.xattrs == attr.acls.count()) {
+            self.answers.metrics.hit(asked);
             return reply.error(match name.as_bytes() == LABEL && !self.labels {
                 true => Errno::EOPNOTSUPP,
                 false => Errno::ENODATA,
@@ -62,9 +64,10 @@ impl Adapter {
         size: u32,
         reply: ReplyXattr,
     ) {
-        let asked = asked("listxattr", inode);
+        let asked = asked(Verb::Listxattr, inode);
         let known = self.dfs.try_getattr(asked.inode);
         if known.is_some_and(|attr| attr.xattrs == 0) {
+            self.answers.metrics.hit(asked);
             return sized(reply, &[], size);
         }
         let (dfs, root) = (self.dfs.clone(), self.root.clone());
@@ -86,7 +89,7 @@ impl Adapter {
         let dfs = self.dfs.clone();
         let work = async move { dfs.statfs(InodeId(inode.0)).await };
         self.answers
-            .later(asked("statfs", inode), reply, work, |reply, space| {
+            .later(asked(Verb::Statfs, inode), reply, work, |reply, space| {
                 let blocks = |bytes: u64| bytes / u64::from(STATFS_BLOCK_BYTES);
                 let inodes = space.inodes_used.saturating_add(space.inodes_free);
                 let name_bytes = u32::try_from(dfs_proto::name::NAME_BYTES_MAX).expect("is 255");

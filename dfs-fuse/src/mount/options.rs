@@ -4,6 +4,7 @@
 //! is rejected, to catch typos. No option text reaches the kernel or fusermount3, which prevents
 //! injection.
 
+use dfs_host::monitor::MetricsAddress;
 use nix::mount::MsFlags;
 use std::path::Path;
 
@@ -63,7 +64,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
             // mount(8) consumes `private` as a propagation flag.
             "owner_only" | "private" => read.private = true,
             "plain_source" => read.plain_source = true,
-            _ if identity_in(option).is_some() => {}
+            _ if identity_in(option).is_some() || metrics_in(option).is_some() => {}
             _ => {
                 let (flag, set) = flag(option).ok_or_else(|| UnknownOption(option.to_owned()))?;
                 read.flags.set(flag, set);
@@ -81,6 +82,15 @@ pub(crate) fn identity(options: &[String]) -> Option<&Path> {
 fn identity_in(option: &str) -> Option<&Path> {
     let folder = option.trim().strip_prefix("identity=")?;
     (!folder.is_empty()).then(|| Path::new(folder))
+}
+
+/// The address that the last `metrics=ADDRESS` names.
+pub(crate) fn metrics(options: &[String]) -> Option<MetricsAddress> {
+    options.iter().rev().find_map(|option| metrics_in(option))
+}
+
+fn metrics_in(option: &str) -> Option<MetricsAddress> {
+    option.trim().strip_prefix("metrics=")?.parse().ok()
 }
 
 /// Checks options without mounting.
@@ -160,6 +170,7 @@ mod tests {
             "fsname=x",
             "fd=3",
             "identity=",
+            "metrics=on",
             "user_id=0",
             "rootmode=40000",
         ] {

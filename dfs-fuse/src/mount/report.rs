@@ -3,6 +3,7 @@
 
 use crate::answer::Answers;
 use dfs_client::{Dfs, Wait};
+use dfs_host::monitor::Operation;
 use dfs_proto::mount::{MountReport, Pending, socket_name};
 use std::{
     io,
@@ -70,7 +71,7 @@ async fn send_report(mut stream: UnixStream, dfs: &Dfs, answers: &Answers) -> io
 fn report(dfs: &Dfs, answers: &Answers) -> MountReport {
     let requests = answers.board.read(LISTED_MAX).into_iter();
     let requests = requests.map(|(age, request)| Pending {
-        what: request.verb.to_owned(),
+        what: request.verb.name().to_owned(),
         inode: Some(request.inode.0),
         seconds: age.as_secs_f64(),
     });
@@ -86,6 +87,7 @@ fn report(dfs: &Dfs, answers: &Answers) -> MountReport {
     MountReport {
         pid: std::process::id(),
         version: dfs_host::version::get().to_owned(),
+        metrics: answers.metrics.url.get().cloned(),
         requests: requests.collect(),
         requests_total: answers.board.len() as u64,
         waits: waits.collect(),

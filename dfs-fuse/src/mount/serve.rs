@@ -4,10 +4,12 @@
 //! After an external unmount the daemon detaches nothing.
 
 use super::{
+    activity,
     connection::{Connection, warn_of_request_timeouts},
     device::{self, AttachError},
     guard::Guard,
-    options::{self, UnknownOption},
+    monitor,
+    options::{self, MountOptions, UnknownOption},
     point::{self, PointError},
     relay, report,
 };
@@ -21,7 +23,7 @@ use crate::{
     settings::Settings,
 };
 use dfs_client::{Dfs, Error};
-use dfs_host::{board::Board, clock::Clock, identity, notify};
+use dfs_host::{board::Board, clock::Clock, identity, monitor::EndpointError, notify};
 use dfs_proto::error::FsError;
 use dfs_proto::wire::{Greeting, Keyring, ServiceKind, dial_as};
 use dfs_trust::Role;
@@ -68,6 +70,9 @@ pub enum MountError {
     /// The kernel did not mount.
     #[error(transparent)]
     Attach(#[from] AttachError),
+    /// The address for metrics cannot be bound.
+    #[error(transparent)]
+    Metrics(#[from] EndpointError),
     /// No master answered.
     #[error(
         "no master answered at {master} within {waited:?}: {why} (is it running? --retry waits for it)"
@@ -117,6 +122,7 @@ pub async fn run(
 ) -> Result<(), MountError> {
     let options = options::read(&settings.options)?;
     let dir = prepare(&settings, options.nonempty).await?;
+    let endpoint = monitor::open(&settings).await?;
     warn_of_request_timeouts();
     let invalidator = Invalidator::default();
     let connecting = connect(&settings, &dir, &clock, &invalidator, &shutdown);
@@ -126,22 +132,14 @@ pub async fn run(
     let root = Root::learn(&dfs).await?;
     let board = Board::new(clock.clone());
     let answers = Answers::new(Handle::current(), settings.op_timeout, board);
+    let _monitor = endpoint.map(|endpoint| monitor::serve(endpoint, &dfs, &answers));
+    let _activity = activity::start(&dfs, &answers, clock.clone());
     let counted = Counted::of(options.flags);
     let shared = invalidator.clone();
     let adapter = Adapter::new(dfs.clone(), answers.clone(), root, clock, shared, counted);
     let files = adapter.files();
 
-    let master = settings.master.join(",");
-    let (to, config) = (dir.clone(), config(&settings));
-    let session = blocking(move || {
-        let device = device::attach(&to, &master, &options)?;
-        let session = Session::from_fd(adapter, device, SessionACL::All, config);
-        session.map_err(|error| {
-            let _ = device::detach(&to);
-            MountError::Session(error)
-        })
-    })
-    .await?;
+    let session = attach(&settings, dir.clone(), options, adapter).await?;
     invalidator.start(session.notifier())?;
     let mut ended = serve(session)?;
     let device = announce(&settings, &dir).await;
@@ -177,6 +175,25 @@ pub async fn run(
     drop((reports, guard));
     dfs.shutdown(left).await.map_err(MountError::Unsent)?;
     outcome
+}
+
+/// Mounts on `to` and completes the kernel's handshake.
+async fn attach(
+    settings: &Settings,
+    to: PathBuf,
+    options: MountOptions,
+    adapter: Adapter,
+) -> Result<Session<Adapter>, MountError> {
+    let (master, config) = (settings.master.join(","), config(settings));
+    blocking(move || {
+        let device = device::attach(&to, &master, &options)?;
+        let session = Session::from_fd(adapter, device, SessionACL::All, config);
+        session.map_err(|error| {
+            let _ = device::detach(&to);
+            MountError::Session(error)
+        })
+    })
+    .await
 }
 
 async fn prepare(settings: &Settings, nonempty: bool) -> Result<PathBuf, MountError> {

@@ -10,7 +10,7 @@ use dfs_proto::wire::{Accepted, Address, Listener, ServiceKind, Welcome, answer,
 use futures::FutureExt;
 use std::sync::Arc;
 use tarpc::server::Channel;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 const OFFERED: [ServiceKind; 5] = [
@@ -33,10 +33,12 @@ struct Services {
 }
 
 /// Serves on these listeners, and on those that `dfs init` adds, until `shutdown`.
+/// Each added listener notifies `port_opened`.
 /// The returned tracker completes when all their addresses are free again.
 pub fn listen(
     leader: &Arc<Leader>,
     listeners: Vec<Listener>,
+    port_opened: Arc<Notify>,
     shutdown: &CancellationToken,
 ) -> TaskTracker {
     let mut socket = None;
@@ -69,6 +71,7 @@ pub fn listen(
     accepting.spawn(shutdown.clone().run_until_cancelled_owned(async move {
         while let Some(listener) = later.recv().await {
             services.accept_on(listener);
+            port_opened.notify_one();
         }
     }));
     accepting.close();

@@ -107,6 +107,11 @@ impl Proposer {
         now(&*self.clock, &self.time)
     }
 
+    /// The number of acts that wait to enter the log.
+    pub fn queued(&self) -> usize {
+        WAITING_MAX - self.waiting.capacity()
+    }
+
     /// Queues an act for the log. After an error the act will never be applied.
     pub async fn submit(&self, act: Act) -> Result<Proposal, FsError> {
         let (answer, outcome) = oneshot::channel();

@@ -76,6 +76,7 @@ pub struct SessionTable {
     base: u64,
     /// The counts of pending inherited sessions.
     yet: watch::Sender<PendingSessions>,
+    recalls: u64,
 }
 
 impl SessionTable {
@@ -85,6 +86,7 @@ impl SessionTable {
             session_table: HashMap::new(),
             base: epoch << COUNTER_BITS,
             yet: watch::Sender::default(),
+            recalls: 0,
         }
     }
 
@@ -272,9 +274,14 @@ impl SessionTable {
 
     /// Queues an event and returns its number, or `None` if the session is not open.
     pub fn send_event(&mut self, session: SessionId, event: Event) -> Option<u64> {
-        self.session_table
-            .get_mut(&session)
-            .map(|session_entry| session_entry.push(event))
+        let session_entry = self.session_table.get_mut(&session)?;
+        self.recalls += u64::from(matches!(event, Event::Recall(_) | Event::Share(..)));
+        Some(session_entry.push(event))
+    }
+
+    /// The number of lease recalls and downgrades queued so far.
+    pub fn recalls(&self) -> u64 {
+        self.recalls
     }
 
     /// Whether a session has acknowledged the event of this number.

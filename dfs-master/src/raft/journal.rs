@@ -16,10 +16,10 @@ use dfs_host::threads::{self, Rest, Stepper};
 use parking_lot::Mutex;
 use std::{
     io,
-    sync::{Arc, OnceLock, atomic::Ordering},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 /// The longest that an acknowledged entry waits until its sync begins.
 const GROUP_WAIT: Duration = Duration::from_millis(40);
@@ -263,8 +263,10 @@ impl Shared {
         let unsynced = state.log.unsynced();
         drop(state);
         let synced = unsynced.map(|unsynced| {
-            self.metrics.log_syncs.fetch_add(1, Ordering::Relaxed);
-            unsynced.file.sync().map(|()| unsynced.upto)
+            let since = Instant::now();
+            let synced = unsynced.file.sync();
+            self.metrics.log_syncs.observe(since.elapsed());
+            synced.map(|()| unsynced.upto)
         });
         let mut state = self.state.lock();
         match synced {

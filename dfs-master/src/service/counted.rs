@@ -1,56 +1,57 @@
 //! Names the session and operation of each client request, for the guard and the metrics.
 
+use crate::metrics::Verb;
 use dfs_proto::{change::Change, id::SessionId, service::MasterRequest};
 
 /// Returns a request's session and the name of its call or change.
-pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, &'static str)> {
+pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
     use MasterRequest as Asked;
     Some(match asked {
         Asked::OpenSession { .. } | Asked::Statfs { .. } => return None,
-        Asked::Change { ticket, change } => (ticket.session, name(change)),
-        Asked::Events { session, .. } => (*session, "events"),
-        Asked::Committed { session, .. } => (*session, "committed"),
-        Asked::Lookup { session, .. } => (*session, "lookup"),
-        Asked::Parent { session, .. } => (*session, "parent"),
-        Asked::Getattr { session, .. } => (*session, "getattr"),
-        Asked::View { session, .. } => (*session, "view"),
-        Asked::Claim { session, .. } => (*session, "claim"),
-        Asked::GrantSpace { session, .. } => (*session, "grant_space"),
-        Asked::Locate { session, .. } => (*session, "locate"),
-        Asked::Unsynced { session, .. } => (*session, "unsynced"),
-        Asked::Readdir { session, .. } => (*session, "readdir"),
-        Asked::Readlink { session, .. } => (*session, "readlink"),
-        Asked::Getxattr { session, .. } => (*session, "getxattr"),
-        Asked::Listxattr { session, .. } => (*session, "listxattr"),
-        Asked::ReportBad { session, .. } => (*session, "report_bad"),
-        Asked::TestLock { session, .. } => (*session, "test_lock"),
-        Asked::AwaitLock { session, .. } => (*session, "await_lock"),
+        Asked::Change { ticket, change } => (ticket.session, verb(change)),
+        Asked::Events { session, .. } => (*session, Verb::Events),
+        Asked::Committed { session, .. } => (*session, Verb::Committed),
+        Asked::Lookup { session, .. } => (*session, Verb::Lookup),
+        Asked::Parent { session, .. } => (*session, Verb::Parent),
+        Asked::Getattr { session, .. } => (*session, Verb::Getattr),
+        Asked::View { session, .. } => (*session, Verb::View),
+        Asked::Claim { session, .. } => (*session, Verb::Claim),
+        Asked::GrantSpace { session, .. } => (*session, Verb::GrantSpace),
+        Asked::Locate { session, .. } => (*session, Verb::Locate),
+        Asked::Unsynced { session, .. } => (*session, Verb::Unsynced),
+        Asked::Readdir { session, .. } => (*session, Verb::Readdir),
+        Asked::Readlink { session, .. } => (*session, Verb::Readlink),
+        Asked::Getxattr { session, .. } => (*session, Verb::Getxattr),
+        Asked::Listxattr { session, .. } => (*session, Verb::Listxattr),
+        Asked::ReportBad { session, .. } => (*session, Verb::ReportBad),
+        Asked::TestLock { session, .. } => (*session, Verb::TestLock),
+        Asked::AwaitLock { session, .. } => (*session, Verb::AwaitLock),
     })
 }
 
 /// Returns a change's name in the metrics.
-fn name(change: &Change) -> &'static str {
+fn verb(change: &Change) -> Verb {
     match change {
-        Change::Make { .. } | Change::MakeUnnamed { .. } => "make",
-        Change::Link { .. } | Change::LinkUnnamed { .. } => "link",
-        Change::Unlink { .. } => "unlink",
-        Change::Rmdir { .. } => "rmdir",
-        Change::Rename { .. } => "rename",
-        Change::SetAttr { .. } => "setattr",
-        Change::SetXattr { .. } => "setxattr",
-        Change::RemoveXattr { .. } => "removexattr",
-        Change::Open { .. } => "open",
-        Change::Close { .. } => "close",
-        Change::Allocate { .. } => "allocate",
-        Change::Commit { .. } => "commit",
-        Change::Seal { .. } => "seal",
-        Change::Fallocate { .. } => "fallocate",
-        Change::CloneRange { .. } => "clone_range",
-        Change::Lock { .. } => "lock",
-        Change::Unlock { .. } => "unlock",
-        Change::Access { .. } => "access",
-        Change::Locks { .. } => "locks",
-        Change::Sync => "sync",
-        Change::EndSession => "end_session",
+        Change::Make { .. } | Change::MakeUnnamed { .. } => Verb::Make,
+        Change::Link { .. } | Change::LinkUnnamed { .. } => Verb::Link,
+        Change::Unlink { .. } => Verb::Unlink,
+        Change::Rmdir { .. } => Verb::Rmdir,
+        Change::Rename { .. } => Verb::Rename,
+        Change::SetAttr { .. } => Verb::Setattr,
+        Change::SetXattr { .. } => Verb::Setxattr,
+        Change::RemoveXattr { .. } => Verb::Removexattr,
+        Change::Open { .. } => Verb::Open,
+        Change::Close { .. } => Verb::Close,
+        Change::Allocate { .. } => Verb::Allocate,
+        Change::Commit { .. } => Verb::Commit,
+        Change::Seal { .. } => Verb::Seal,
+        Change::Fallocate { .. } => Verb::Fallocate,
+        Change::CloneRange { .. } => Verb::CloneRange,
+        Change::Lock { .. } => Verb::Lock,
+        Change::Unlock { .. } => Verb::Unlock,
+        Change::Access { .. } => Verb::Access,
+        Change::Locks { .. } => Verb::Locks,
+        Change::Sync => Verb::Sync,
+        Change::EndSession => Verb::EndSession,
     }
 }

@@ -1,7 +1,7 @@
 //! The block catalog: maps ids to local replicas and chooses the drive for new blocks.
 
 use super::{block::Block, drive::Drive, opened::OpenFiles, read::Buffers, write::Accepted};
-use crate::format::BlockHeader;
+use crate::{format::BlockHeader, metrics::Metrics};
 use bytes::Bytes;
 use dfs_host::clock::Clock;
 use dfs_proto::{
@@ -27,6 +27,8 @@ const REFUSED_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("not zero");
 
 /// The blocks of this minion.
 pub(crate) struct Store {
+    /// Counters of the calls that this store serves.
+    pub(crate) metrics: Metrics,
     pub(super) drives: Vec<Arc<Drive>>,
     pub(super) opened: OpenFiles,
     pub(super) buffers: Buffers,
@@ -50,6 +52,7 @@ impl Store {
         let blocks = found.into_iter().map(|block| (block.id, Arc::new(block)));
         Store {
             drives,
+            metrics: Metrics::default(),
             opened: OpenFiles::new(),
             buffers: Buffers::default(),
             changed: Mutex::new(changed),

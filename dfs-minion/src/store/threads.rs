@@ -89,6 +89,11 @@ impl DiskThreads {
         self.shared.queue.lock().ended
     }
 
+    /// The number of jobs that wait for a thread.
+    pub(crate) fn queued(&self) -> usize {
+        self.shared.queue.lock().jobs.len()
+    }
+
     fn queue(&self, job: Job, max: usize) -> Result<(), QueueFull> {
         if self.threads.is_empty() {
             simulate(Arc::clone(&self.shared), job);

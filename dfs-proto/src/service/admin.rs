@@ -2,6 +2,7 @@
 //! backups.
 
 use crate::{
+    activity::Overview,
     attr::Attr,
     block::{Capability, Copies, ReplicaState},
     error::FsError,
@@ -141,6 +142,8 @@ pub struct Status {
     pub standby_copies: Vec<StandbyStatus>,
     /// The protection from the network.
     pub security: Security,
+    /// The URL of the master's page, unless HTTP is off.
+    pub page: Option<String>,
 }
 
 impl Status {
@@ -272,4 +275,7 @@ pub trait Admin {
 
     /// Returns the caller's capability to list and verify the replicas of a minion.
     async fn inspect(minion: MinionId) -> Result<Capability, FsError>;
+
+    /// The current activity by mount, minion and directory.
+    async fn activity() -> Result<Overview, FsError>;
 }

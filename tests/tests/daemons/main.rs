@@ -1,7 +1,13 @@
 //! Tests the programs' operator interface: settings, logs, file modes and versions.
 
+mod integrations;
 mod logs;
+mod metrics;
+mod page;
 mod private;
 mod quickstart;
 mod settings;
+mod terminal;
+mod top;
+mod up;
 mod version;

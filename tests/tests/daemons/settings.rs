@@ -28,6 +28,7 @@ fn values_are_trimmed_and_normalized() {
         ("master", "log = 'Warning'", "log = 'warn'"),
         ("fuse", "log = 'dfs-fuse=off'", "log = 'info,dfs_fuse=off'"),
         ("fuse", "master = 'a:1, b:2'", "master = ['a:1', 'b:2']"),
+        ("fuse", "metrics = 9100", "metrics = 9100"),
         ("fuse", "retry = 'Yes'", "retry = true"),
     ] {
         let output = check("", program, typed, 0);
@@ -53,6 +54,7 @@ fn problems_name_file_line_key_and_remedy() {
         ("master", "copies = 0", 2, "from 1 to 16"),
         ("master", "copies = 'two'", 2, "whole number"),
         ("master", "copys = 2", 2, "did you mean"),
+        ("master", "metrics = true", 2, "host:port"),
         ("master", "socket = false", 2, "none"),
         ("master", "sync = true", 2, "group or always"),
         ("master", "dead-after = 0", 2, "must satisfy"),

@@ -25,7 +25,15 @@ const BELOW: &[(&str, &[&str])] = &[
     ),
     (
         "dfs-cli",
-        &["dfs-trust", "dfs-proto", "dfs-host", "dfs-client"],
+        &[
+            "dfs-trust",
+            "dfs-proto",
+            "dfs-host",
+            "dfs-client",
+            "dfs-master",
+            "dfs-minion",
+            "dfs-fuse",
+        ],
     ),
 ];
 
@@ -53,7 +61,15 @@ const LAYERS: &[(&str, Layers)] = &[
             (0, &["id", "time", "checksum", "payload"]),
             (
                 1,
-                &["name", "attr", "extent", "block", "error", "log/record"],
+                &[
+                    "name",
+                    "attr",
+                    "extent",
+                    "block",
+                    "error",
+                    "log/record",
+                    "activity",
+                ],
             ),
             (2, &["minion", "session", "view", "change", "log", "mount"]),
             (3, &["service"]),
@@ -68,10 +84,10 @@ const LAYERS: &[(&str, Layers)] = &[
                 0,
                 &[
                     "clock", "disk", "limits", "settings", "logs", "notify", "runtime", "signals",
-                    "folder", "threads", "version",
+                    "folder", "progress", "threads", "version",
                 ],
             ),
-            (1, &["board"]),
+            (1, &["board", "monitor", "report"]),
             (2, &["lib"]),
         ],
     ),
@@ -87,14 +103,14 @@ const LAYERS: &[(&str, Layers)] = &[
             ),
             (4, &["service", "heartbeat"]),
             (5, &["daemon"]),
-            (6, &["lib", "main", "hostile"]),
+            (6, &["lib", "program", "main", "hostile"]),
         ],
     ),
     (
         "dfs-master",
         &[
             (0, &["config", "folder", "metrics"]),
-            (1, &["tables", "cluster"]),
+            (1, &["tables", "cluster", "activity"]),
             (
                 2,
                 &[
@@ -110,9 +126,9 @@ const LAYERS: &[(&str, Layers)] = &[
             (4, &["repair", "raft", "lease", "standby", "trust"]),
             (5, &["engine/leader", "engine/proposer", "engine/ticks"]),
             (6, &["service"]),
-            (7, &["daemon"]),
+            (7, &["page", "daemon"]),
             (8, &["recover"]),
-            (9, &["lib", "main", "hostile"]),
+            (9, &["lib", "program", "main", "hostile"]),
         ],
     ),
     (
@@ -130,7 +146,7 @@ const LAYERS: &[(&str, Layers)] = &[
             (6, &["table"]),
             (7, &["handle", "locks", "tasks"]),
             (8, &["fs"]),
-            (9, &["names", "cache_grant"]),
+            (9, &["names", "cache_grant", "activity"]),
             (10, &["lib"]),
         ],
     ),
@@ -138,7 +154,10 @@ const LAYERS: &[(&str, Layers)] = &[
         "dfs-fuse",
         &[
             (0, &["settings", "errno", "attr", "accesses"]),
-            (1, &["answer", "handles", "listing", "forget", "root"]),
+            (
+                1,
+                &["answer", "handles", "listing", "forget", "metrics", "root"],
+            ),
             (2, &["reading", "replier"]),
             (3, &["adapter"]),
             (4, &["mount"]),
@@ -152,8 +171,14 @@ const LAYERS: &[(&str, Layers)] = &[
             (1, &["keyring", "mounts"]),
             (2, &["place", "launch"]),
             (3, &["admin"]),
-            (4, &["status", "files", "local", "trust"]),
-            (5, &["check", "minion", "why", "backup", "setup"]),
+            (4, &["status", "top", "files", "local", "trust"]),
+            (
+                5,
+                &[
+                    "check", "minion", "why", "bench", "complete", "manual", "backup", "setup",
+                    "up",
+                ],
+            ),
             (6, &["main"]),
         ],
     ),

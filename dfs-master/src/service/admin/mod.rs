@@ -1,5 +1,6 @@
 //! The master's admin RPC service, called by the `dfs` command.
 
+mod activity;
 mod check;
 mod health;
 pub(super) mod minions;
@@ -10,6 +11,7 @@ mod quota;
 use crate::{engine::leader::Leader, repair::Replicated, service::standby};
 use bytes::Bytes;
 use dfs_proto::{
+    activity::Overview,
     attr::Attr,
     block::{Capability, Copies, ReplicaState},
     error::FsError,
@@ -113,10 +115,17 @@ impl AdminService {
         }
         Ok(sessions)
     }
-}
 
-impl Admin for AdminService {
-    async fn status(self, _: Context) -> Result<Status, FsError> {
+    /// The state of the cluster.
+    pub fn report(&self) -> Result<Status, FsError> {
+        Ok(Status {
+            sessions: self.sessions(self.leader.now())?,
+            ..self.overview()?
+        })
+    }
+
+    /// The state of the cluster without the sessions, which are costly to list.
+    pub fn overview(&self) -> Result<Status, FsError> {
         let leader = &self.leader;
         let now = leader.now();
         let copies = leader.copies(None);
@@ -139,25 +148,27 @@ impl Admin for AdminService {
         };
         let damaged_replicas = leader.replicas.damaged.lock().len() as u64;
         let unwritable = policy::unwritable(leader)?;
-        let reserve = leader.space.reserve.lock();
+        let waiting = leader.replicas.unsettled.lock().waiting.len();
+        let spared = leader.replicas.spared.lock().len() as u64;
+        let read_only = leader.space.reserve.lock().read_only();
+        let reserve = leader.space.reserve.lock().held();
         let health = Health {
             copies: (leader.host.copies.0.unwrap_or(3), copies),
             minions: &minions,
             damaged_replicas,
             under_replicated: &under_replicated,
-            waiting: leader.replicas.unsettled.lock().waiting.len(),
-            read_only: reserve.read_only(),
-            reserve: reserve.held(),
+            waiting,
+            read_only,
+            reserve,
             missing_standbys,
             unwritable,
-            spared: leader.replicas.spared.lock().len() as u64,
+            spared,
             checkpoint_failure: leader
                 .reader
                 .checkpoint_failure()
                 .map(|why| why.to_string()),
         };
         let alarms = [leader.trust.alarms(now), alarms(&health)].concat();
-        drop(reserve);
         Ok(Status {
             filesystem: leader.host.filesystem,
             build: leader.host.build.clone(),
@@ -165,7 +176,7 @@ impl Admin for AdminService {
             space: leader.statfs(None)?,
             copies: copies.wanted,
             copies_min: copies.least,
-            sessions: self.sessions(now)?,
+            sessions: Vec::new(),
             blocks: leader.reader.totals()?.blocks,
             under_replicated,
             repairs: repairs(leader),
@@ -176,7 +187,18 @@ impl Admin for AdminService {
             minions,
             standby_copies,
             security: leader.trust.security(),
+            page: leader.host.metrics.page.get().cloned(),
         })
+    }
+}
+
+impl Admin for AdminService {
+    async fn status(self, _: Context) -> Result<Status, FsError> {
+        self.report()
+    }
+
+    async fn activity(self, _: Context) -> Result<Overview, FsError> {
+        activity::overview(&self.leader).await
     }
 
     async fn find(self, _: Context, path: Bytes) -> Result<Attr, FsError> {

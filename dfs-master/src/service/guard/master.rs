@@ -5,6 +5,7 @@ use super::{
     table::Call,
 };
 use crate::service::{capability, confine, counted, master::MasterService};
+use dfs_host::monitor::Operation;
 use dfs_proto::{
     error::FsError,
     id::SessionId,
@@ -31,11 +32,13 @@ impl Serve for Guarded<MasterService> {
             return Ok(request.refuse(error));
         }
         let call = counted::call(&request);
-        if let Some((session, name)) = call {
+        let metrics = &guard.leader.host.metrics;
+        let _timer = call.and_then(|(_, verb)| metrics.time(verb));
+        if let Some((session, verb)) = call {
             if let Err(error) = guard.check_session(session).await {
                 return Ok(request.refuse(error));
             }
-            guard.leader.host.metrics.calls.add(session, name);
+            metrics.calls.add(session, verb.name());
         }
         let rights = guard.access.rights();
         let confined = match confine::admit_master(&guard.leader, rights, &mut request) {

@@ -1,0 +1,191 @@
+//! Lists the master's metrics. The cluster's figures have the same source as `dfs status`.
+
+use crate::{engine::leader::Leader, service::AdminService};
+use dfs_host::monitor::Scrape;
+use dfs_proto::{
+    minion::Liveness,
+    service::{MinionStatus, Status},
+};
+use std::sync::{Arc, atomic::Ordering};
+
+/// Adds all metrics to a scrape. The cost grows with the minions, but not with files or sessions.
+pub(super) fn measure(leader: &Arc<Leader>, scrape: &mut Scrape<'_>) {
+    requests(leader, scrape);
+    sessions(leader, scrape);
+    let admin = AdminService {
+        leader: Arc::clone(leader),
+    };
+    let status = admin.overview();
+    // Unreadable tables count as one alarm, and `dfs status` shows the error.
+    let alarms = status.as_ref().map_or(1, |status| status.alarms.len());
+    scrape.gauge("dfs_master_alarms", "Alarms in `dfs status`.", alarms);
+    let read_only = u32::from(leader.space.reserve.lock().read_only());
+    scrape.gauge(
+        "dfs_master_read_only",
+        "1 if the master's disk is full.",
+        read_only,
+    );
+    if let Ok(status) = status {
+        contents(&status, scrape);
+        repair(&status, scrape);
+        minions(&status, scrape);
+    }
+}
+
+fn requests(leader: &Leader, scrape: &mut Scrape<'_>) {
+    let metrics = &leader.host.metrics;
+    scrape.latencies(
+        "dfs_master_operation_duration_seconds",
+        "Latency of client calls, except long polls.",
+        &metrics.latencies,
+    );
+    scrape.gauge(
+        "dfs_master_operations_in_flight",
+        "Unanswered client calls, except long polls.",
+        metrics.latencies.in_flight(),
+    );
+    scrape.histogram(
+        "dfs_master_log_sync_duration_seconds",
+        "Latency of syncs of the log.",
+        &metrics.log_syncs,
+    );
+    scrape.counter(
+        "dfs_master_log_commands_total",
+        "Commands submitted to the log.",
+        metrics.commands.load(Ordering::Relaxed),
+    );
+    let (last, applied, synced) = leader.host.group.progress();
+    let orders = leader.jobs.lock().orders.len();
+    let locks = leader.sessions.wait_queues.lock().len();
+    let queues = [
+        ("proposals", leader.proposer.queued() as u64),
+        ("unapplied", last.saturating_sub(applied)),
+        ("unsynced", last.saturating_sub(synced)),
+        ("orders", orders as u64),
+        ("locks", locks as u64),
+    ];
+    scrape.gauges(
+        "dfs_master_queue_length",
+        "Items that wait in a queue.",
+        queues.map(|(queue, length)| ([("queue", queue)], length)),
+    );
+}
+
+fn sessions(leader: &Leader, scrape: &mut Scrape<'_>) {
+    let open = leader.sessions.table.lock().len();
+    let recalls = leader.sessions.table.lock().recalls();
+    let leased = leader.sessions.leases.lock().len();
+    scrape.gauge("dfs_master_sessions", "Open sessions.", open);
+    scrape.gauge("dfs_master_leased_inodes", "Inodes with leases.", leased);
+    scrape.counter(
+        "dfs_master_lease_recalls_total",
+        "Leases recalled or downgraded.",
+        recalls,
+    );
+}
+
+fn contents(status: &Status, scrape: &mut Scrape<'_>) {
+    let space = &status.space;
+    scrape.gauge(
+        "dfs_master_size_bytes",
+        "Capacity for files, as in df.",
+        space.bytes_total,
+    );
+    scrape.gauge(
+        "dfs_master_free_bytes",
+        "Space available for files, as in df.",
+        space.bytes_free,
+    );
+    scrape.gauge("dfs_master_inodes", "Inodes in use.", space.inodes_used);
+    scrape.gauge("dfs_master_blocks", "Blocks of file data.", status.blocks);
+    let standbys = status.standby_copies.iter().filter(|copy| copy.whole);
+    scrape.gauges(
+        "dfs_master_standby_lag_seconds",
+        "Age of the oldest log entry that a usable standby copy lacks.",
+        standbys.map(|copy| ([("minion", copy.minion.0)], copy.behind_ms as f64 / 1e3)),
+    );
+}
+
+fn repair(status: &Status, scrape: &mut Scrape<'_>) {
+    // Zeros before the first survey would claim that all blocks are safe.
+    if status.surveyed {
+        let mut series = ["0", "1", "2+"].map(|left| ([("copies_left", left)], 0_u64));
+        for (left, blocks) in status.under_replicated.iter().enumerate() {
+            series[left.min(2)].1 += blocks;
+        }
+        scrape.gauges(
+            "dfs_master_under_replicated_blocks",
+            "Blocks with too few copies.",
+            series,
+        );
+    }
+    let repairs = &status.repairs;
+    scrape.gauge(
+        "dfs_master_damaged_replicas",
+        "Replicas known to be damaged.",
+        status.damaged_replicas,
+    );
+    scrape.gauges(
+        "dfs_master_repair_backlog_blocks",
+        "Blocks that are due to be copied.",
+        [
+            ([("reason", "under_replicated")], repairs.wanting),
+            ([("reason", "placement")], repairs.moving),
+        ],
+    );
+    scrape.gauge(
+        "dfs_master_repairs_in_flight",
+        "Copies in progress.",
+        repairs.under_way,
+    );
+    scrape.counter(
+        "dfs_master_repairs_total",
+        "Completed copies.",
+        repairs.copies,
+    );
+    scrape.counter(
+        "dfs_master_repair_bytes_total",
+        "Bytes of completed copies.",
+        repairs.bytes,
+    );
+    scrape.counter(
+        "dfs_master_repair_failures_total",
+        "Failed attempts to copy a block.",
+        repairs.failures,
+    );
+}
+
+fn minions(status: &Status, scrape: &mut Scrape<'_>) {
+    let mut by_minion = |name: &str, help: &str, value: fn(&MinionStatus) -> f64| {
+        let series = status.minions.iter().map(|one| {
+            let (minion, host) = (one.minion.0.to_string(), one.host.clone());
+            ([("minion", minion), ("host", host)], value(one))
+        });
+        scrape.gauges(name, help, series);
+    };
+    by_minion(
+        "dfs_master_minion_up",
+        "1 if the minion is alive, 0 if it is suspect or dead.",
+        |one| (one.liveness == Liveness::Alive).into(),
+    );
+    by_minion(
+        "dfs_master_minion_size_bytes",
+        "Size of the minion's disks.",
+        |one| one.disks.iter().map(|disk| disk.bytes_total as f64).sum(),
+    );
+    by_minion(
+        "dfs_master_minion_free_bytes",
+        "Space available for blocks on the minion.",
+        |one| one.disks.iter().map(|disk| disk.bytes_free as f64).sum(),
+    );
+    by_minion(
+        "dfs_master_minion_failed_disks",
+        "Disks of the minion that are out of service.",
+        |one| {
+            one.disks
+                .iter()
+                .filter_map(|disk| disk.failed.as_ref())
+                .count() as f64
+        },
+    );
+}
