@@ -148,7 +148,7 @@ impl Totals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::tests::cluster;
+    use crate::status::health_tests::cluster;
     use dfs_proto::block::Capability;
 
     #[test]

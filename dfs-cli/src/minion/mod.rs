@@ -5,11 +5,16 @@ use crate::{
     args,
     failure::{Failure, machine},
     place,
-    status::{failed_disks, is_drained, minions},
+    status::{failed_disks, minions},
     text::count,
 };
+use dfs_host::progress::{Progress, Unit};
+use dfs_host::report::is_drained;
 use dfs_proto::{error::FsError, id::MinionId};
-use std::{io::Write, time::Duration};
+use std::{
+    io::{self, IsTerminal, Write},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
 
 /// Interval between polls of a drain's progress.
@@ -50,7 +55,7 @@ async fn drain(args: &args::MinionDrain, out: &mut dyn Write) -> Result<(), Fail
              shows when it is drained",
         );
     }
-    let mut printed = None;
+    let (mut printed, mut progress) = (None, None);
     loop {
         // Reconnect for each poll, because the master may have been replaced.
         let status = through_outage(OUTAGE_MAX, async || connect().await?.status().await).await?;
@@ -59,11 +64,18 @@ async fn drain(args: &args::MinionDrain, out: &mut dyn Write) -> Result<(), Fail
             return Err(Failure::NotDrained(minion));
         };
         if is_drained(one, &status) {
+            drop(progress);
             return say("drained: it may be stopped, and removed");
         }
         let left = status.surveyed.then_some(one.replicas);
         if let Some(left) = left.filter(|left| printed != Some(*left)) {
-            say(&format!("{} left", count(left, "replica")))?;
+            let begin = || Progress::begin("replicas moved", Unit::Items, Some(left));
+            let progress = progress.get_or_insert_with(begin);
+            progress.left(left);
+            // On a shared terminal, the bar replaces these lines.
+            if !(progress.is_drawn() && io::stdout().is_terminal()) {
+                say(&format!("{} left", count(left, "replica")))?;
+            }
             printed = Some(left);
         }
         sleep(POLL_INTERVAL).await;

@@ -1,22 +1,26 @@
 //! Runs `dfs status`: fetches the status, probes the minions, prints, and sets the exit code.
 
-use super::{
-    health::{Health, health},
-    json, page,
-    reach::Reach,
-};
+use super::{json, page, reach::check_reach};
 use crate::{
     admin::Admin,
     args,
     failure::{Failure, machine},
 };
-use std::io::Write;
+use dfs_host::report::{Health, health};
+use dfs_proto::minion::Liveness;
+use std::{io::Write, time::Duration};
+use tokio::time::{Instant, interval};
+
+/// Time for the minions of a started cluster to register and report.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between checks of a started cluster.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Runs `dfs status`.
 pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
     let mut status = admin.status().await?;
-    let reach = Reach::check(&admin, &mut status).await;
+    let reach = check_reach(&admin, &mut status).await;
     let (health, sentence) = health(&status, &reach);
     let text = match args.json {
         true => json::render(&status, health, &sentence),
@@ -26,5 +30,30 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
     match args.check && health != Health::Well {
         true => Err(Failure::NeedsAttention),
         false => Ok(()),
+    }
+}
+
+/// Waits briefly for a healthy cluster with this many minions, and describes its health.
+pub(crate) async fn after_start(master: &args::Master, minions: usize) -> Result<String, Failure> {
+    let admin = Admin::of(master).await?;
+    let (deadline, mut poll) = (Instant::now() + SETTLE_TIMEOUT, interval(POLL_INTERVAL));
+    loop {
+        poll.tick().await;
+        let mut status = admin.status().await?;
+        let reach = check_reach(&admin, &mut status).await;
+        let (health, sentence) = health(&status, &reach);
+        // A single copy raises a permanent alarm.
+        let expected = if status.copies == 1 {
+            Health::Weakened
+        } else {
+            Health::Well
+        };
+        let alive = status
+            .minions
+            .iter()
+            .filter(|minion| minion.liveness == Liveness::Alive);
+        if health <= expected && alive.count() >= minions || Instant::now() >= deadline {
+            return Ok(sentence);
+        }
     }
 }

@@ -1,14 +1,12 @@
 //! `dfs status`: reports the cluster's state as text or JSON.
 
 mod command;
-mod health;
+#[cfg(test)]
+pub(crate) mod health_tests;
 mod json;
 mod page;
 mod reach;
 
-pub(crate) use command::run;
-pub(crate) use page::{failed_disks, is_drained, minions};
-pub(crate) use reach::Reach;
-
-#[cfg(test)]
-pub(crate) use health::tests;
+pub(crate) use command::{after_start, run};
+pub(crate) use page::{failed_disks, minions};
+pub(crate) use reach::check_reach;

@@ -4,15 +4,15 @@
 //! still block every connection to that minion.
 
 use crate::{admin::Admin, keyring::keyring};
+use dfs_host::report::Reach;
 use dfs_proto::{
-    id::MinionId,
     minion::Liveness,
     service::{Alarm, MinionStatus, Status},
     wire::{DialError, probe, within},
 };
 use dfs_trust::Role;
 use futures::{StreamExt, future::join_all, stream};
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 /// Peers that each minion dials, so that the cost grows linearly with the cluster.
 const PEERS_MAX: usize = 8;
@@ -21,93 +21,80 @@ const AT_ONCE: usize = 128;
 /// Deadline of a minion's probe of a peer; the dial itself takes at most one second.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The results of the probes.
-#[derive(Default)]
-pub(crate) struct Reach {
-    /// Minions that this machine cannot reach, with the error.
-    pub(super) from_here: BTreeMap<MinionId, String>,
-    /// Further minions that a peer cannot reach, with one such peer and its error.
-    pub(super) from_peer: BTreeMap<MinionId, (MinionId, String)>,
-    /// Whether any link between two minions works.
-    pub(super) any_chain: bool,
+/// Probes the minions that send heartbeats, and adds an alarm for each unreachable one.
+pub(crate) async fn check_reach(admin: &Admin, status: &mut Status) -> Reach {
+    // A user without a key cannot dial the minions.
+    if admin.relayed.is_some() {
+        return Reach::default();
+    }
+    let reach = probe_all(status).await;
+    let alarms = status.minions.iter().filter_map(|one| alarm(&reach, one));
+    status.alarms.extend(alarms);
+    reach
 }
 
-impl Reach {
-    /// Probes the minions that send heartbeats, and adds an alarm for each unreachable one.
-    pub(crate) async fn check(admin: &Admin, status: &mut Status) -> Reach {
-        // A user without a key cannot dial the minions.
-        if admin.relayed.is_some() {
-            return Reach::default();
-        }
-        let reach = Reach::of(status).await;
-        let alarms = status.minions.iter().filter_map(|one| reach.alarm(one));
-        status.alarms.extend(alarms);
-        reach
-    }
-
-    async fn of(status: &Status) -> Reach {
-        let mut reach = Reach::default();
-        let alive = status
-            .minions
-            .iter()
-            .filter(|one| one.liveness == Liveness::Alive && one.confirmed);
-        let dials = stream::iter(alive).map(|one| async move {
-            (
-                one,
-                probe(
-                    keyring(),
-                    Some(status.filesystem),
-                    one.minion,
-                    &one.addresses,
-                )
-                .await,
+async fn probe_all(status: &Status) -> Reach {
+    let mut reach = Reach::default();
+    let alive = status
+        .minions
+        .iter()
+        .filter(|one| one.liveness == Liveness::Alive && one.confirmed);
+    let dials = stream::iter(alive).map(|one| async move {
+        (
+            one,
+            probe(
+                keyring(),
+                Some(status.filesystem),
+                one.minion,
+                &one.addresses,
             )
-        });
-        let mut reached = Vec::new();
-        for (one, link) in dials.buffered(AT_ONCE).collect::<Vec<_>>().await {
-            match link {
-                Ok(client) => reached.push((one, client)),
-                // The minion has replied, and this user has no key.
-                Err(DialError::NoIdentity { .. }) => {}
-                Err(error) => drop(reach.from_here.insert(one.minion, error.to_string())),
-            }
+            .await,
+        )
+    });
+    let mut reached = Vec::new();
+    for (one, link) in dials.buffered(AT_ONCE).collect::<Vec<_>>().await {
+        match link {
+            Ok(client) => reached.push((one, client)),
+            // The minion has replied, and this user has no key.
+            Err(DialError::NoIdentity { .. }) => {}
+            Err(error) => drop(reach.from_here.insert(one.minion, error.to_string())),
         }
-        let own = keyring()
-            .credentials()
-            .filter(|own| own.filesystem() == status.filesystem.0);
-        if own.is_some_and(|own| own.principal().role != Role::Admin) {
-            // Only an administrator may make a minion dial.
-            return reach;
-        }
-        let pairs = reached.iter().enumerate().flat_map(|(at, from)| {
-            let peers = reached[at + 1..].iter().chain(&reached[..at]);
-            peers.take(PEERS_MAX).map(move |(to, _)| (from, *to))
-        });
-        let probes = pairs.map(|((from, client), to)| async move {
-            let answer = client.probe(within(PEER_TIMEOUT), to.minion, to.addresses.clone());
-            (from.minion, to.minion, answer.await)
-        });
-        for (from, to, answer) in join_all(probes).await {
-            match answer {
-                Ok(Ok(())) => reach.any_chain = true,
-                Ok(Err(why)) => drop(reach.from_peer.insert(to, (from, why))),
-                Err(error) => drop(reach.from_here.insert(from, error.to_string())),
-            }
-        }
-        reach
     }
+    let own = keyring()
+        .credentials()
+        .filter(|own| own.filesystem() == status.filesystem.0);
+    if own.is_some_and(|own| own.principal().role != Role::Admin) {
+        // Only an administrator may make a minion dial.
+        return reach;
+    }
+    let pairs = reached.iter().enumerate().flat_map(|(at, from)| {
+        let peers = reached[at + 1..].iter().chain(&reached[..at]);
+        peers.take(PEERS_MAX).map(move |(to, _)| (from, *to))
+    });
+    let probes = pairs.map(|((from, client), to)| async move {
+        let answer = client.probe(within(PEER_TIMEOUT), to.minion, to.addresses.clone());
+        (from.minion, to.minion, answer.await)
+    });
+    for (from, to, answer) in join_all(probes).await {
+        match answer {
+            Ok(Ok(())) => reach.any_chain = true,
+            Ok(Err(why)) => drop(reach.from_peer.insert(to, (from, why))),
+            Err(error) => drop(reach.from_here.insert(from, error.to_string())),
+        }
+    }
+    reach
+}
 
-    fn alarm(&self, one: &MinionStatus) -> Option<Alarm> {
-        let (minion, host) = (one.minion, &one.host);
-        let (from, why) = match (self.from_here.get(&minion), self.from_peer.get(&minion)) {
-            (Some(why), _) => ("this machine".to_owned(), why),
-            (None, Some((peer, why))) => (format!("minion {peer}"), why),
-            (None, None) => return None,
-        };
-        Some(Alarm {
-            what: format!("Minion {minion} on {host} is unreachable from {from}: {why}."),
-            remedy: "Check that the minion runs, its `listen` and `advertise`, and the firewall."
-                .to_owned(),
-        })
-    }
+fn alarm(reach: &Reach, one: &MinionStatus) -> Option<Alarm> {
+    let (minion, host) = (one.minion, &one.host);
+    let (from, why) = match (reach.from_here.get(&minion), reach.from_peer.get(&minion)) {
+        (Some(why), _) => ("this machine".to_owned(), why),
+        (None, Some((peer, why))) => (format!("minion {peer}"), why),
+        (None, None) => return None,
+    };
+    Some(Alarm {
+        what: format!("Minion {minion} on {host} is unreachable from {from}: {why}."),
+        remedy: "Check that the minion runs, its `listen` and `advertise`, and the firewall."
+            .to_owned(),
+    })
 }

@@ -210,7 +210,7 @@ impl<'a> Facts<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::tests::cluster;
+    use crate::status::health_tests::cluster;
     use dfs_proto::{
         block::Capability, extent::Extent, id::InodeId, service::RepairProgress, view::Limits,
     };

@@ -8,7 +8,7 @@ use crate::{
     failure::{Failure, machine},
     mounts,
     place::{self, Place},
-    status::Reach,
+    status::check_reach,
     text::printable,
 };
 use dfs_proto::attr::FileKind;
@@ -40,7 +40,7 @@ pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), F
 async fn diagnose(place: &Place, within: Duration) -> Result<Vec<String>, Failure> {
     let admin = Admin::of_place(place, within).await?;
     let mut status = admin.status().await?;
-    Reach::check(&admin, &mut status).await;
+    check_reach(&admin, &mut status).await;
     let attr = admin.find(place, true).await?;
     let mut facts = Facts::of(&status, attr.policy);
     for quota in admin.quotas_of(attr.inode).await? {

@@ -1,5 +1,6 @@
 //! Derives the alarms of `dfs status` from the leader's state. Pure.
 
+use dfs_host::report::is_full;
 use dfs_proto::{
     block::Copies,
     minion::Liveness,
@@ -166,7 +167,7 @@ fn of_minion(minion: &MinionStatus, alarms: &mut Vec<Alarm>) {
                  with an empty disk (--accept-new-disks), and restart the minion; or take \
                  it out of --data.",
             )),
-            None if disk.bytes_free < u64::from(dfs_proto::extent::BLOCK_BYTES_MAX) => {
+            None if is_full(disk) => {
                 let remedy = "Delete files, or add disks or minions.";
                 alarms.push(alarm(format!("Disk {at} is full."), remedy));
             }
