@@ -1,10 +1,11 @@
 //! The master: the metadata daemon for the namespace, block locations, sessions and leases.
 //!
-//! Layers, lowest first: `config`, `folder`, `metrics` · `tables`, `cluster` · `namespace`,
+//! Layers, lowest first: `config`, `folder`, `metrics` · `tables`, `cluster`, `activity` · `namespace`,
 //! `blocks`, `locks`, `quota`, `policy`, `identity` · `engine` · `raft`, `repair`, `lease`,
 //! `standby`, `trust` · `engine/leader`, `engine/proposer`, `engine/ticks` · `service` · `daemon` ·
 //! `recover`.
 
+pub mod activity;
 pub mod blocks;
 pub mod cluster;
 pub mod config;
@@ -20,7 +21,9 @@ pub mod lease;
 pub mod locks;
 pub mod metrics;
 pub mod namespace;
+pub mod page;
 pub mod policy;
+pub mod program;
 pub mod quota;
 pub mod raft;
 pub mod recover;

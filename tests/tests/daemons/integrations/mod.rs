@@ -7,7 +7,9 @@ mod browser;
 mod cargo_install;
 mod package;
 mod prometheus;
+mod sharing;
 mod shells;
+
 use std::env;
 
 /// Returns a `PATH` that includes the tools of scripts/integration-tools.

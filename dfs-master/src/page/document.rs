@@ -1,0 +1,122 @@
+//! Assembles the HTML document from its sections.
+//!
+//! Each section keeps its position in every state, because the script patches the page by position.
+
+use super::{
+    history::history,
+    parts::{bar, section},
+    replication::replication,
+    tables::{minions, mounts},
+    verdict::{alarms, banner, next_step},
+};
+use crate::activity::Activity;
+use dfs_host::{
+    report::{Health, Reach, count, health, moment, span, thousands},
+    settings::show_bytes,
+};
+use dfs_proto::{error::FsError, minion::Liveness, service::Status, time::Timestamp};
+use maud::{DOCTYPE, Markup, html};
+use std::time::Duration;
+
+/// The page of a cluster. `now` is the monotonic time, and `taken` the wall-clock time.
+pub(super) fn document(
+    status: &Status,
+    activity: &Activity,
+    now: Duration,
+    taken: Timestamp,
+) -> Markup {
+    // The master opens no connections, so it has no probe results.
+    let (health, sentence) = health(status, &Reach::default());
+    let content = html! {
+        (banner(health, &sentence, next_step(status)))
+        (figures(status))
+        (alarms(status))
+        (section("Replication", replication(status)))
+        (section("Activity", history(&activity.history(now))))
+        (section("Minions", minions(status, activity, now)))
+        (section("Mounts", mounts(status, activity, now)))
+        p.about {
+            "Master up " (span(status.up_ms)) " · " (status.build)
+            " · file system " (status.filesystem)
+        }
+    };
+    frame(health, taken, content)
+}
+
+/// The page of a master that cannot read its own state.
+pub(super) fn unavailable(error: &FsError, taken: Timestamp) -> Markup {
+    let sentence = format!("failing: the master cannot read its state: {error}.");
+    let content = banner(
+        Health::Failing,
+        &sentence,
+        "Check the master's log and disk.",
+    );
+    frame(Health::Failing, taken, content)
+}
+
+fn frame(health: Health, taken: Timestamp, content: Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { "dfs: " (health.word()) }
+                link rel="icon" href="icon.svg";
+                link rel="stylesheet" href="page.css";
+                script type="module" src="page.js" {}
+            }
+            body {
+                header {
+                    p.brand { img src="icon.svg" alt="" width="22" height="22"; "dfs" }
+                    nav aria-label="Sections" {
+                        @for title in ["Replication", "Activity", "Minions", "Mounts"] {
+                            a href={ "#" (title.to_lowercase()) } { (title) }
+                        }
+                    }
+                    p.clock {
+                        span id="taken" { (moment(taken)) " UTC" }
+                        button id="pause" type="button" hidden { "Pause" }
+                        noscript { a href="./" { "Reload" } }
+                    }
+                }
+                div id="stale" role="alert" {}
+                main { (content) }
+            }
+        }
+    }
+}
+
+fn figures(status: &Status) -> Markup {
+    let (free, total) = (status.space.bytes_free, status.space.bytes_total);
+    let all = &status.minions;
+    let alive = all
+        .iter()
+        .filter(|one| one.liveness == Liveness::Alive && one.confirmed);
+    let disks = all.iter().map(|one| one.disks.len() as u64).sum();
+    html! {
+        dl.figures {
+            div.card {
+                dt { "Free space" }
+                dd.figure { (show_bytes(free)) }
+                dd { "of " (show_bytes(total)) " for files" }
+                dd.failing[free == 0] { (bar(total.saturating_sub(free), free, total)) }
+            }
+            div.card {
+                dt { "Minions alive" }
+                dd.figure { (alive.count()) " of " (all.len()) }
+                dd { (count(disks, "disk")) " in all" }
+            }
+            div.card {
+                dt { "Files and directories" }
+                dd.figure { (thousands(status.space.inodes_used)) }
+                dd { "with " (count(status.blocks, "block")) }
+            }
+            div.card {
+                dt { "Copies wanted" }
+                dd.figure { (status.copies) }
+                dd { "a write needs " (status.copies_min) }
+            }
+        }
+    }
+}

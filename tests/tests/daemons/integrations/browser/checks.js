@@ -1,0 +1,102 @@
+// Checks the master's page in Chromium. Usage: node checks.js URL CHECK [ARGUMENT...]
+
+const assert = require("node:assert/strict");
+const { source: axeSource } = require("axe-core");
+const { chromium } = require("playwright-core");
+
+const [url, check, ...parameters] = process.argv.slice(2);
+// Script errors, violations of the content security policy, dialogs and foreign requests.
+const incidents = [];
+
+async function open(browser, options) {
+  const page = await browser.newPage(options);
+  page.setDefaultTimeout(60_000);
+  page.on("pageerror", (error) => incidents.push(error.message));
+  page.on("console", (line) => line.type() === "error" && incidents.push(line.text()));
+  page.on("dialog", (dialog) => incidents.push("a dialog") && dialog.dismiss());
+  page.on("request", (request) => {
+    if (!request.url().startsWith(url) || request.method() !== "GET") incidents.push(request.url());
+  });
+  await page.goto(url);
+  return page;
+}
+
+// Checks accessibility and overflow at both widths, in both colour schemes.
+async function audit(page, state) {
+  await page.evaluate(axeSource);
+  for (const width of [400, 1600]) {
+    for (const colorScheme of ["light", "dark"]) {
+      const name = `${state}-${width}-${colorScheme}`;
+      await page.setViewportSize({ width, height: 900 });
+      await page.emulateMedia({ colorScheme });
+      const folder = process.env.DFS_SCREENSHOTS;
+      if (folder) await page.screenshot({ path: `${folder}/${name}.png`, fullPage: true, caret: "initial" });
+      const violations = await page.evaluate(async () => {
+        const results = await axe.run({ preload: false, resultTypes: ["violations"] });
+        return results.violations.map(({ help, nodes }) => `${help}: ${nodes[0].html}`);
+      });
+      assert.deepEqual(violations, [], name);
+      const overflowing = await page.$$eval("html, .card, td, th", (all) =>
+        all.filter((one) => one.scrollWidth > one.clientWidth + 1).map((one) => one.outerHTML.slice(0, 200)),
+      );
+      assert.deepEqual(overflowing, [], name);
+    }
+  }
+}
+
+// The page shows `verdict` and its plots, with and without JavaScript.
+async function looks(browser, state, verdict) {
+  for (const javaScriptEnabled of [false, true]) {
+    const page = await open(browser, { javaScriptEnabled });
+    assert.match(await page.textContent("h1"), new RegExp(verdict));
+    assert.equal(await page.getByRole("img", { name: /of the last \d+ minutes/ }).count(), 3);
+    assert.equal(await page.locator("table:visible").count(), 2);
+    assert.equal(await page.isVisible("#pause"), javaScriptEnabled);
+    assert.equal(await page.isVisible("noscript a"), !javaScriptEnabled);
+    if (javaScriptEnabled) await audit(page, state);
+    await page.close();
+  }
+}
+
+// The keyboard reaches every control, a refresh preserves its state, and a frozen master is reported.
+async function live(browser, masterPid, lastMinionPid) {
+  const page = await open(browser);
+  for (const control of [/Replication/, /Activity/, /Minions/, /Mounts/, /Pause/, /more alarms/]) {
+    await page.keyboard.press("Tab");
+    assert.match(await page.textContent(":focus-visible"), control);
+  }
+  await page.keyboard.press("Enter");
+  process.kill(Number(lastMinionPid), "SIGKILL");
+  await page.getByText("Minion 50 on host-50 is dead.").waitFor();
+  assert.ok(await page.isVisible("details[open] > summary:focus"));
+
+  await page.keyboard.press("Shift+Tab");
+  await page.keyboard.press("Space");
+  assert.equal(await page.textContent(":focus"), "Resume");
+  await assert.rejects(page.waitForRequest(url, { timeout: 4000 }));
+  await page.keyboard.press("Space");
+
+  const warning = page.getByRole("alert").filter({ hasText: "The master does not answer" });
+  process.kill(Number(masterPid), "SIGSTOP");
+  await warning.waitFor();
+  assert.equal(await page.title(), "dfs: no answer");
+  await audit(page, "no-answer");
+  process.kill(Number(masterPid), "SIGCONT");
+  await warning.waitFor({ state: "hidden" });
+}
+
+async function main() {
+  const browser = await chromium.launch({
+    executablePath: process.env.CHROMIUM,
+    // The browser's own services must not reach the network either.
+    args: ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
+  });
+  try {
+    await { looks, live }[check](browser, ...parameters);
+    assert.deepEqual(incidents, []);
+  } finally {
+    await browser.close();
+  }
+}
+
+main();
