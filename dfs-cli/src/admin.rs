@@ -9,6 +9,7 @@ use crate::{
     text::printable,
 };
 use dfs_proto::{
+    activity::Overview,
     attr::{Attr, FileKind},
     block::{Capability, Copies, ReplicaState},
     error::FsError,
@@ -156,6 +157,14 @@ impl Admin {
     /// The state of the cluster, at any time after the first request.
     pub(crate) async fn status_again(&self) -> Result<Status, Failure> {
         self.answer("status", self.client.status(within(PAGE_TIMEOUT)).await)
+    }
+
+    /// The current activity of the cluster.
+    pub(crate) async fn activity(&self) -> Result<Overview, Failure> {
+        self.answer(
+            "the activity",
+            self.client.activity(within(PAGE_TIMEOUT)).await,
+        )
     }
 
     /// Returns one page of a directory.

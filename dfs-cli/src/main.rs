@@ -3,12 +3,15 @@
 mod admin;
 mod args;
 mod backup;
+mod bench;
 mod check;
+mod complete;
 mod failure;
 mod files;
 mod keyring;
 mod launch;
 mod local;
+mod manual;
 mod minion;
 mod mounts;
 mod network;
@@ -17,7 +20,9 @@ mod place;
 mod setup;
 mod status;
 mod text;
+mod top;
 mod trust;
+mod up;
 mod why;
 
 use args::{Command, Line};
@@ -28,10 +33,18 @@ use std::{
     io::{BufWriter, Write},
     process::ExitCode,
 };
+use tikv_jemallocator::Jemalloc;
+
+/// The allocator of the daemons, which releases memory a few seconds after a burst.
+#[global_allocator]
+static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
     version::set(version::describe!());
     limits::no_core_dumps();
+    if let Some(code) = launch::run_as_daemon() {
+        return code;
+    }
     let line = Line::parse();
     match run(&line) {
         Ok(()) => ExitCode::SUCCESS,
@@ -52,6 +65,8 @@ fn run(line: &Line) -> Result<(), Failure> {
     let mut out = BufWriter::new(std::io::stdout().lock());
     let done = runtime.block_on(async {
         match &line.command {
+            Command::Up(args) => up::start::run(args, &mut out).await,
+            Command::Down(args) => up::stop::run(args, &mut out).await,
             Command::Init(args) => setup::init::run(args, &mut out).await,
             Command::Join(args) => setup::join::run(args, identity, &mut out).await,
             Command::Invite(args) => trust::invite::run(args, &mut out).await,
@@ -60,6 +75,7 @@ fn run(line: &Line) -> Result<(), Failure> {
             Command::Audit(args) => trust::audit::run(args, &mut out).await,
             Command::Authority(args) => trust::authority::run(args, &mut out).await,
             Command::Status(args) => status::run(args, &mut out).await,
+            Command::Top(args) => top::run(args, &mut out).await,
             Command::Ls(args) => files::ls::run(args, &mut out).await,
             Command::Stat(args) => files::stat::run(args, &mut out).await,
             Command::Locate(args) => files::locate::run(args, &mut out).await,
@@ -72,6 +88,10 @@ fn run(line: &Line) -> Result<(), Failure> {
             Command::Restore(args) => backup::restore(args),
             Command::Mount(args) => local::mount::run(args, identity).await,
             Command::Umount(args) => local::umount::run(args).await,
+            Command::Bench(args) => bench::run(args, &mut out).await,
+            Command::Completions(args) => complete::completions(args, &mut out),
+            Command::Candidates(args) => complete::candidates(args, &mut out).await,
+            Command::Manual(args) => manual::run(args),
             Command::Mounts(args) => mounts::run(args, &mut out).await,
         }
     });

@@ -3,6 +3,7 @@
 //! [`Dfs`] has one method per file system call, in terms of inodes, names and bytes. It uses no
 //! FUSE types or errno values, so a mount, a gateway or a tool can build on it.
 
+mod activity;
 mod cache;
 mod cache_grant;
 mod cache_holder;
@@ -27,7 +28,7 @@ pub use error::Error;
 pub use file::{Seek, Waiting};
 pub use fs::{Dfs, OpenHow, Opened};
 pub use handle::OpenFile;
-pub use link::Wait;
+pub use link::{ActivitySource, Wait};
 pub use locks::Locked;
 pub use settings::Settings;
 

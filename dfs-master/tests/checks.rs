@@ -115,6 +115,7 @@ impl World {
             changed: Vec::new(),
             lost: Vec::new(),
             revocations: 0,
+            activity: None,
         };
         let answer = self
             .control
@@ -407,7 +408,7 @@ fn listen(
         loop {
             let reply = service
                 .clone()
-                .events(within(SOON), session, after, 0)
+                .events(within(SOON), session, after, 0, None)
                 .await;
             let reply = reply.expect("succeeds");
             after = reply.last;

@@ -117,14 +117,15 @@ impl Client {
         if let Some(session) = self.session {
             let events = service
                 .clone()
-                .events(within(SOON), session, 0, self.seen)
+                .events(within(SOON), session, 0, self.seen, None)
                 .await;
             match events {
                 Ok(batch) => {
                     assert!(!lost, "the session saw a lost change and was not ended");
                     // Acknowledge the cache invalidation.
                     let service = service.clone();
-                    let confirmed = service.events(within(SOON), session, batch.last, self.seen);
+                    let confirmed =
+                        service.events(within(SOON), session, batch.last, self.seen, None);
                     confirmed.await.expect("goes on");
                 }
                 Err(FsError::SessionEnded(_)) => {

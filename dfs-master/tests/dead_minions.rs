@@ -189,6 +189,7 @@ async fn heartbeat_and_report(control: &ControlService, member: &Registered) {
         changed: Vec::new(),
         lost: Vec::new(),
         revocations: 0,
+        activity: None,
     };
     let answer = control.clone().heartbeat(within(SOON), heartbeat).await;
     let answer = answer.expect("answered");

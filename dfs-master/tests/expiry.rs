@@ -141,7 +141,10 @@ async fn a_session_expires_without_renewal_but_not_by_a_master_stall() {
     }
     let fenced = change(&service, silent, 2, make("b")).await;
     assert_eq!(fenced, Err(FsError::SessionEnded(silent)));
-    let events = service.clone().events(within(SOON), silent, 0, 0).await;
+    let events = service
+        .clone()
+        .events(within(SOON), silent, 0, 0, None)
+        .await;
     assert_eq!(events, Err(FsError::SessionEnded(silent)));
     change(&service, lively, 1, make("b")).await.expect("made");
 }
@@ -301,7 +304,7 @@ fn acknowledge_events(service: &MasterService, session: SessionId) -> AbortHandl
         loop {
             let reply = service
                 .clone()
-                .events(within(SOON), session, after, 0)
+                .events(within(SOON), session, after, 0, None)
                 .await;
             let Ok(reply) = reply else { return };
             after = reply.last;
@@ -426,9 +429,15 @@ async fn under_a_new_leader(open_file: bool) -> (World, MasterService, SessionId
     drop(service);
     let leader = world.lead().await;
     let service = MasterService { leader };
-    let reply = service.clone().events(within(SOON), other, 0, 0).await;
+    let reply = service
+        .clone()
+        .events(within(SOON), other, 0, 0, None)
+        .await;
     let heard = reply.expect("known").last;
-    let reply = service.clone().events(within(SOON), other, heard, 0).await;
+    let reply = service
+        .clone()
+        .events(within(SOON), other, heard, 0, None)
+        .await;
     reply.expect("the invalidation is acknowledged");
     (world, service, other, attr.inode)
 }

@@ -165,14 +165,14 @@ async fn names_and_sessions_survive_a_restart() {
     let served = Served::start(data.path(), "restart").await;
     let master: MasterClient = served.client().await;
     let reply = master
-        .events(within(SOON), session, 0, index)
+        .events(within(SOON), session, 0, index, None)
         .await
         .expect("called");
     let reply = reply.expect("the log is complete");
     assert!(reply.synced_index >= index);
     assert_eq!(reply.events.first(), Some(&Event::ForgetAll));
     let reply = master
-        .events(within(SOON), session, reply.last, index)
+        .events(within(SOON), session, reply.last, index, None)
         .await
         .expect("called");
     assert!(reply.expect("confirmed").events.is_empty());
@@ -196,7 +196,7 @@ async fn names_and_sessions_survive_a_restart() {
     );
     assert!(!inodes.contains(&next), "no id twice");
     let events = master
-        .events(within(SOON), session, 0, u64::MAX)
+        .events(within(SOON), session, 0, u64::MAX, None)
         .await
         .expect("called");
     assert_eq!(
@@ -244,7 +244,7 @@ async fn access_time_updates_recall_no_leases() {
     let listen = async {
         let (mut after, mut recalls) = (0, Vec::new());
         while recalls.is_empty() {
-            let reply = master.events(within(SOON), keeps, after, 0).await;
+            let reply = master.events(within(SOON), keeps, after, 0, None).await;
             let reply = reply.expect("called").expect("succeeds");
             after = reply.last;
             recalls.extend(reply.events.into_iter().filter_map(|event| match event {
@@ -252,7 +252,7 @@ async fn access_time_updates_recall_no_leases() {
                 _ => None,
             }));
         }
-        let acknowledged = master.events(within(SOON), keeps, after, 0).await;
+        let acknowledged = master.events(within(SOON), keeps, after, 0, None).await;
         acknowledged.expect("called").expect("succeeds");
         recalls
     };
@@ -308,7 +308,7 @@ async fn minions_register_send_heartbeats_and_get_blocks() {
         [1, 2, 3]
     );
     let reply = master
-        .events(within(SOON), session, 0, 0)
+        .events(within(SOON), session, 0, 0, None)
         .await
         .expect("called")
         .expect("succeeds");
@@ -332,6 +332,7 @@ async fn minions_register_send_heartbeats_and_get_blocks() {
         changed: Vec::new(),
         lost: Vec::new(),
         revocations: 0,
+        activity: None,
     };
     let stale = heartbeat(&minions[0], minions[0].incarnation + 1);
     let refused = control

@@ -15,6 +15,7 @@ use crate::{
 };
 use dfs_host::threads;
 use dfs_proto::{
+    activity::{ActivityReport, Reporter},
     error::FsError,
     id::{BlockId, DiskId},
     minion::{
@@ -88,6 +89,7 @@ pub(crate) struct HeartbeatLoop {
     pub(crate) gate: Arc<Gate>,
     pub(crate) own_identity: SharedIdentity,
     pub(crate) introduction: Introduction,
+    pub(crate) reporter: Reporter,
     /// Publishes the master that registered this minion.
     pub(crate) registered: watch::Sender<Option<Master>>,
     /// Blocks on failed drives that are not yet reported to the master.
@@ -333,6 +335,7 @@ impl HeartbeatLoop {
                 .filter_map(|block| self.store.replica(*block))
                 .collect(),
             lost: self.lost[..lost].to_vec(),
+            activity: self.activity(),
             ..self.bare_heartbeat(registered)
         };
         let answer = client.heartbeat(within(TIMEOUT), heartbeat).await;
@@ -349,6 +352,13 @@ impl HeartbeatLoop {
         }
     }
 
+    fn activity(&mut self) -> Option<ActivityReport> {
+        let metrics = &self.store.metrics;
+        let mut report = self.reporter.due(self.gate.now(), || metrics.work())?;
+        report.waiting.operations = metrics.in_flight();
+        Some(report)
+    }
+
     /// A heartbeat without news of replicas.
     fn bare_heartbeat(&self, registered: &Registered) -> Heartbeat {
         Heartbeat {
@@ -361,6 +371,7 @@ impl HeartbeatLoop {
             changed: Vec::new(),
             lost: Vec::new(),
             revocations: self.gate.revocations(),
+            activity: None,
         }
     }
 

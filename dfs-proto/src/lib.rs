@@ -4,6 +4,7 @@
 //! services, and layer 4 the frames that carry them over a socket. The crate reads no clock, stores
 //! nothing and holds no policy.
 
+pub mod activity;
 pub mod attr;
 pub mod block;
 pub mod change;

@@ -1,6 +1,7 @@
 //! Messages between minions and the master: registration, heartbeats, block reports and orders.
 
 use crate::{
+    activity::ActivityReport,
     block::{Capability, ReplicaState},
     id::{BlockId, DiskId, FilesystemId, MinionId, SessionId},
 };
@@ -124,6 +125,8 @@ pub struct Heartbeat {
     pub lost: Vec<BlockId>,
     /// The version of [`BlockAccess::revoked`] that the minion enforces.
     pub revocations: u64,
+    /// The work since the previous report, if one is due.
+    pub activity: Option<ActivityReport>,
 }
 
 /// The master's reply to a heartbeat.

@@ -2,8 +2,9 @@
 
 use super::master::Master;
 use clap::{Args, Subcommand};
+use dfs_host::settings::parse_period;
 use dfs_proto::id::FilesystemId;
-use std::path::PathBuf;
+use std::{num::NonZeroUsize, path::PathBuf, time::Duration};
 
 #[derive(Debug, Args)]
 pub(crate) struct Status {
@@ -17,6 +18,24 @@ pub(crate) struct Status {
     /// Exit with 4 unless the cluster is healthy
     #[arg(long)]
     pub(crate) check: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Top {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// Time between updates
+    #[arg(long, default_value = "2s", value_name = "TIME", value_parser = parse_period)]
+    pub(crate) interval: Duration,
+
+    /// Print this many updates and exit [default: run until interrupted]
+    #[arg(long, short = 'n', value_name = "N")]
+    pub(crate) count: Option<NonZeroUsize>,
+
+    /// Print one line of JSON for each update
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]

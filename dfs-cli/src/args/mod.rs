@@ -5,21 +5,25 @@ mod cluster;
 mod files;
 mod local;
 mod master;
+mod tools;
 mod trust;
+mod up;
 
 pub(crate) use authority::{Authority, AuthorityExport, AuthorityIssuer};
 pub(crate) use cluster::{
-    Backup, Check, Minion, MinionDrain, MinionList, MinionNamed, MinionRemove, Restore, Status,
+    Backup, Check, Minion, MinionDrain, MinionList, MinionNamed, MinionRemove, Restore, Status, Top,
 };
 pub(crate) use files::{
     Limit, Ls, Named, Policy, PolicyList, PolicySet, Quota, QuotaList, QuotaSet,
 };
 pub(crate) use local::{Mount, Mounts, Umount};
 pub(crate) use master::Master;
+pub(crate) use tools::{Bench, Candidates, Completions, Manual, Shell};
 pub(crate) use trust::{
     Guest, Identity, IdentityAdd, IdentityConfirm, IdentitySet, Init, Invite, Join, Listing,
     Machine, Revoke, Rights,
 };
+pub(crate) use up::{Down, Up};
 
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
@@ -31,11 +35,22 @@ Exit codes:
   2  the command line is wrong
   3  no master answered in time
   4  `status --check`: the cluster needs attention
-`check` has its own codes, which add up as in fsck(8):
+`check` has its own codes; see `dfs check --help`.";
+
+const STATUS_EXIT_CODES: &str = "\
+Exit codes:
+  0  the master answered
+  1  the master refused
+  3  no master answered in time
+  4  with --check: the cluster needs attention";
+
+const CHECK_EXIT_CODES: &str = "\
+Exit codes:
   0  all is well
   1  faults were repaired
   4  faults remain
-  8  the check is incomplete, or no master answered";
+  8  the check is incomplete, or no master answered
+The codes add up, as in fsck(8).";
 
 /// Inspect, administer and mount a dfs file system.
 #[derive(Debug, Parser)]
@@ -56,6 +71,10 @@ pub(crate) struct Line {
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Start a private cluster on this machine and mount it; also restarts one after a crash
+    Up(Up),
+    /// Flush, unmount and stop a cluster of `dfs up`
+    Down(Down),
     /// Create a secure file system on this machine, or secure the one whose master runs here
     Init(Init),
     /// Add this machine to a file system, with a token from `dfs init` or `dfs invite`
@@ -73,7 +92,10 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Authority(Authority),
     /// Show cluster health: minions, under-replicated blocks, sessions, alarms
+    #[command(after_help = STATUS_EXIT_CODES)]
     Status(Status),
+    /// Watch operations, bytes and latency by mount, minion and directory
+    Top(Top),
     /// List a directory
     Ls(Ls),
     /// Show the attributes of a file or directory
@@ -83,6 +105,7 @@ pub(crate) enum Command {
     /// Explain why access to a file is blocked, and suggest a remedy
     Why(Named),
     /// Verify metadata and replicas, and optionally repair faults
+    #[command(after_help = CHECK_EXIT_CODES)]
     Check(Check),
     /// Limit the bytes and inodes in a directory tree
     #[command(subcommand)]
@@ -103,6 +126,19 @@ pub(crate) enum Command {
     Umount(Umount),
     /// List the mounts on this machine and their blocked operations
     Mounts(Mounts),
+    /// Measure the speed of a directory for about a minute, and compare it with normal figures
+    ///
+    /// The tests cover large and small files, names and fsync. They write at most 4.5 GiB and less
+    /// than half of the free space. Their folder is removed at the end, also after Ctrl-C.
+    Bench(Bench),
+    /// Print the script that completes commands, paths, minions and identities in a shell
+    Completions(Completions),
+    /// Print the completions of a command line, for the scripts of `dfs completions`
+    #[command(hide = true)]
+    Candidates(Candidates),
+    /// Write all man pages and completion scripts, for a package
+    #[command(hide = true)]
+    Manual(Manual),
 }
 
 #[cfg(test)]

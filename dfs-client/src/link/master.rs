@@ -5,6 +5,7 @@
 //! is never sent in another session.
 
 use super::{
+    activity::ActivitySource,
     lease::{Lease, Reply, Source},
     tickets::Tickets,
     waits::{Wait, Waits},
@@ -26,7 +27,7 @@ use parking_lot::{Mutex, RwLock};
 use std::{
     future::Future,
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
@@ -78,6 +79,7 @@ impl Session {
 /// The connection to the current master.
 pub(crate) struct Master {
     pub(crate) lease: Arc<Lease>,
+    pub(crate) activity: Mutex<Option<Weak<dyn ActivitySource>>>,
     pool: Pool<MasterClient>,
     addresses: Vec<Address>,
     settings: Arc<Settings>,
@@ -156,6 +158,7 @@ impl Master {
         });
         Ok(Master {
             lease: Arc::default(),
+            activity: Mutex::default(),
             pool,
             addresses,
             settings,
@@ -267,8 +270,10 @@ impl Master {
         let Ok(client) = self.pool.bulk(&self.addresses, 0).await else {
             return Err(self.timed_out("events", wait, "no link to the master"));
         };
+        let source = self.activity.lock().as_ref().and_then(Weak::upgrade);
+        let report = source.and_then(|source| source.report());
         let sent = self.clock.monotonic();
-        match client.events(within(wait), id, after, seen).await {
+        match client.events(within(wait), id, after, seen, report).await {
             Ok(Ok(events)) => {
                 match events.events.contains(&Event::ForgetAll) {
                     // The master does not wait for this invalidation, so the renewal must not

@@ -1,5 +1,6 @@
 //! The client's network layer: the session with the master and the connections to minions.
 
+mod activity;
 mod budget;
 mod flow;
 mod health;
@@ -10,6 +11,7 @@ mod order;
 mod tickets;
 mod waits;
 
+pub use activity::ActivitySource;
 pub(crate) use budget::{Counts, Tally};
 pub(crate) use lease::{Lease, Reply, Source};
 pub(crate) use master::{Master, Session};

@@ -3,6 +3,7 @@
 use super::world::{Answer, FILESYSTEM, World};
 use bytes::Bytes;
 use dfs_proto::{
+    activity::ActivityReport,
     attr::Attr,
     change::{Change, Changed, Logged, Ticket},
     error::FsError,
@@ -53,6 +54,7 @@ impl Master for Served {
         session: SessionId,
         after: u64,
         _: u64,
+        _: Option<ActivityReport>,
     ) -> Result<Events, FsError> {
         self.world.lock().known(session)?;
         let _ = tokio::time::timeout(Duration::from_secs(2), self.changed.notified()).await;

@@ -47,6 +47,8 @@ impl Aliases {
 struct Referenced {
     lookups: u64,
     aliases: Aliases,
+    /// The directory of the name that was used last.
+    directory: Option<InodeId>,
     pin: Option<Arc<OpenFile>>,
 }
 
@@ -68,6 +70,7 @@ impl References {
         let mut files = self.files.lock();
         let file = files.entry(attr.inode).or_default();
         file.lookups += 1;
+        file.directory = place.map(|(directory, _)| directory).or(file.directory);
         file.aliases = match (file.aliases, new) {
             (Aliases::None, other) | (other, Aliases::None) => other,
             (old, new) if old == new => old,
@@ -81,10 +84,16 @@ impl References {
             && file.aliases == Aliases::only(from)
         {
             file.aliases = Aliases::only(to);
+            file.directory = Some(to.0);
         }
         let mut renamed = self.renamed.lock();
         renamed.push_front(inode);
         renamed.truncate(RENAMED_MAX);
+    }
+
+    /// The directory in which the kernel last found a regular file.
+    pub(crate) fn directory_of(&self, inode: InodeId) -> Option<InodeId> {
+        self.files.lock().get(&inode)?.directory
     }
 
     /// Whether this mount renamed the file recently, as an editor does with its backup.

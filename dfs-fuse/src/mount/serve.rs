@@ -122,10 +122,12 @@ pub async fn run(
 ) -> Result<(), MountError> {
     let options = options::read(&settings.options)?;
     let dir = prepare(&settings, options.nonempty).await?;
-    let endpoint = monitor::open(&settings).await?;
+    let folder = options::identity(&settings.options).or(settings.identity.as_deref());
+    let keyring = identity::keyring(folder, Role::Client).map_err(MountError::Identity)?;
+    let endpoint = monitor::open(&settings, &keyring).await?;
     warn_of_request_timeouts();
     let invalidator = Invalidator::default();
-    let connecting = connect(&settings, &dir, &clock, &invalidator, &shutdown);
+    let connecting = connect(&settings, &dir, keyring, &clock, &invalidator, &shutdown);
     let Some(dfs) = connecting.await? else {
         return Ok(());
     };
@@ -215,6 +217,7 @@ async fn blocking<T: Send + 'static>(
 async fn connect(
     settings: &Settings,
     dir: &Path,
+    keyring: Keyring,
     clock: &Arc<dyn Clock>,
     invalidator: &Invalidator,
     shutdown: &CancellationToken,
@@ -228,8 +231,6 @@ async fn connect(
         dirty_bytes: settings.dirty_bytes,
         ..dfs_client::Settings::default()
     };
-    let folder = options::identity(&settings.options).or(settings.identity.as_deref());
-    let keyring = identity::keyring(folder, Role::Client).map_err(MountError::Identity)?;
     let until = Instant::now() + settings.wait;
     let mut last_error = None;
     loop {

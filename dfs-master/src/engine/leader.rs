@@ -22,6 +22,7 @@ pub use space::SpaceState;
 pub use standby::StandbyState;
 
 use crate::{
+    activity::Activity,
     cluster::{Grants, Roster, StandbyCandidate, copies, total_and_free},
     engine::{
         audit::Runs,
@@ -88,6 +89,8 @@ pub struct Leader {
     pub standby: StandbyState,
     /// Work assigned to minions. Locked after the roster; no other lock is taken under it.
     pub jobs: Mutex<Jobs>,
+    /// The work that mounts and minions report.
+    pub activity: Activity,
     /// Audit runs.
     pub checks: Runs,
     /// Open blocks marked for early sealing since the last tick.
@@ -139,6 +142,7 @@ impl Leader {
             jobs: Mutex::new(Jobs::of(epoch)),
             ending: Mutex::default(),
             key_number: reader.key_number()?.into(),
+            activity: Activity::new(now),
             checks: Runs::default(),
             host,
             proposer,

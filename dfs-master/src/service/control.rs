@@ -326,6 +326,7 @@ impl Control for ControlService {
             changed,
             lost,
             revocations: _,
+            activity,
         } = heartbeat;
         let volumes = volumes.into_iter().collect();
         leader.withhold_own_space(&mut disks, &volumes);
@@ -340,6 +341,9 @@ impl Control for ControlService {
         if heard.ok_or(FsError::UnknownMinion(minion))? {
             tracing::info!(%minion, "minion is back");
             leader.broadcast_roster();
+        }
+        if let Some(report) = activity {
+            leader.activity.note_minion(minion, report, leader.now());
         }
         let mut news = Vec::new();
         for finished in &finished {

@@ -10,6 +10,7 @@ use crate::{
 };
 use bytes::Bytes;
 use dfs_proto::{
+    activity::ActivityReport,
     attr::Attr,
     change::{Change, Changed, Logged, Ticket},
     error::FsError,
@@ -122,11 +123,15 @@ impl Master for MasterService {
         session: SessionId,
         after: u64,
         seen: u64,
+        activity: Option<ActivityReport>,
     ) -> Result<Events, FsError> {
         let leader = &self.leader;
         let ended = || FsError::SessionEnded(session);
         if !leader.sessions.table.lock().renew(session, leader.now()) {
             return Err(ended());
+        }
+        if let Some(report) = activity {
+            leader.activity.note_mount(session, report, leader.now());
         }
         // A stopped log ends this master, but must not end the session.
         let last = leader.host.group.last();

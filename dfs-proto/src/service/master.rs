@@ -1,6 +1,7 @@
 //! The master's RPC service for clients: sessions, namespace operations, file layouts and locks.
 
 use crate::{
+    activity::ActivityReport,
     attr::Attr,
     change::{Change, Changed, Logged, Ticket},
     error::FsError,
@@ -28,7 +29,12 @@ pub trait Master {
     /// Renews the session and long-polls for events after `after`, for at most a third of the term.
     /// `seen` is the highest log position that the session saw in a reply. If a power loss
     /// discarded that position, the call fails with `SessionEnded`.
-    async fn events(session: SessionId, after: u64, seen: u64) -> Result<Events, FsError>;
+    async fn events(
+        session: SessionId,
+        after: u64,
+        seen: u64,
+        activity: Option<ActivityReport>,
+    ) -> Result<Events, FsError>;
 
     /// Applies a change exactly once, however often it is retried with the same ticket.
     async fn change(ticket: Ticket, change: Change) -> Result<Logged<Changed>, FsError>;

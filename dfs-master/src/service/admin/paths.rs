@@ -38,7 +38,7 @@ pub(super) async fn of(
         let until = clock.monotonic() + PATHS_MAX;
         let named = reader.names_of(&asked, || clock.monotonic() < until)?;
         let directories = named.values().map(|(parent, _)| *parent).collect();
-        let above = paths(reader, directories)?;
+        let above = paths(reader, directories, || true)?;
         let path = |(inode, (parent, name)): (InodeId, (InodeId, Vec<u8>))| {
             let above = above.get(&parent)?;
             let above = above.strip_suffix(b"/").unwrap_or(above);
@@ -54,7 +54,19 @@ pub(in crate::service) async fn of_directories(
     leader: &Leader,
     directories: Vec<InodeId>,
 ) -> Result<BTreeMap<InodeId, Bytes>, FsError> {
-    scan(leader, move |reader| paths(reader, directories)).await
+    of_directories_within(leader, directories, Duration::MAX).await
+}
+
+/// Like [`of_directories`], but after `limit` it searches only the first page of each listing.
+pub(super) async fn of_directories_within(
+    leader: &Leader,
+    directories: Vec<InodeId>,
+    limit: Duration,
+) -> Result<BTreeMap<InodeId, Bytes>, FsError> {
+    let clock = Arc::clone(&leader.host.clock);
+    let until = clock.monotonic().saturating_add(limit);
+    let has_time = move || clock.monotonic() < until;
+    scan(leader, move |reader| paths(reader, directories, has_time)).await
 }
 
 /// Runs a scan on a blocking thread.
@@ -67,7 +79,11 @@ async fn scan<T: Send + 'static>(
     found.map_err(|error| FsError::Unavailable(error.to_string()))?
 }
 
-fn paths(reader: &Reader, directories: Vec<InodeId>) -> Result<BTreeMap<InodeId, Bytes>, FsError> {
+fn paths(
+    reader: &Reader,
+    directories: Vec<InodeId>,
+    has_time: impl Fn() -> bool,
+) -> Result<BTreeMap<InodeId, Bytes>, FsError> {
     // Each directory's parent, and the children to find in each parent.
     let mut above: BTreeMap<InodeId, InodeId> = BTreeMap::new();
     let mut inside: BTreeMap<InodeId, BTreeSet<InodeId>> = BTreeMap::new();
@@ -86,7 +102,7 @@ fn paths(reader: &Reader, directories: Vec<InodeId>) -> Result<BTreeMap<InodeId,
     }
     let mut names = BTreeMap::new();
     for (parent, looked_for) in inside {
-        find_names(reader, parent, looked_for, &mut names)?;
+        find_names(reader, parent, looked_for, &mut names, &has_time)?;
     }
     let path_of = |directory: &InodeId| {
         let mut parts: Vec<&[u8]> = Vec::new();
@@ -108,6 +124,7 @@ fn find_names(
     parent: InodeId,
     mut looked_for: BTreeSet<InodeId>,
     names: &mut BTreeMap<InodeId, Vec<u8>>,
+    has_time: impl Fn() -> bool,
 ) -> Result<(), FsError> {
     let mut after: Cookie = 0;
     while !looked_for.is_empty() {
@@ -122,7 +139,7 @@ fn find_names(
             }
             after = entry.cookie;
         }
-        if page.complete {
+        if page.complete || !has_time() {
             break;
         }
     }

@@ -54,6 +54,7 @@ pub(in crate::service) fn admit<'a>(
         | Call::Compare { .. }
         | Call::CheckTables { .. }
         | Call::Inspect { .. }
+        | Call::Activity {}
         | Call::Backup { .. } => Err(FsError::Denied(
             "a limited client may not administer the file system".to_owned(),
         )),

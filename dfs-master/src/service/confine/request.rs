@@ -3,6 +3,7 @@
 use super::{bounds::Bounds, reply::Reply, squash::Need};
 use crate::engine::leader::Leader;
 use dfs_proto::{
+    activity::DIRECTORIES_MAX,
     change::{Change, Ticket},
     error::FsError,
     id::InodeId,
@@ -49,7 +50,13 @@ impl Bounds<'_> {
     fn admit_request(self, request: &mut MasterRequest) -> Result<Option<InodeId>, FsError> {
         use MasterRequest as Call;
         let (inode, need) = match request {
-            Call::OpenSession { .. } | Call::Events { .. } | Call::Committed { .. } => {
+            Call::OpenSession { .. } | Call::Committed { .. } => return Ok(None),
+            Call::Events { activity, .. } => {
+                if let Some(report) = activity {
+                    let directories = &mut report.directories;
+                    directories.truncate(DIRECTORIES_MAX);
+                    directories.retain_mut(|(inode, _)| self.admit(inode, Need::Stat).is_ok());
+                }
                 return Ok(None);
             }
             Call::Change { ticket, change } => {

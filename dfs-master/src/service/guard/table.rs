@@ -91,7 +91,7 @@ permit! { AdminRequest, AdminResponse,
     [OPEN, ADMIN, CLIENT] => [Status, Find, List, Layout, Target, QuotasOf],
     [OPEN, ADMIN] => [
         SetQuota, RemoveQuota, Quotas, SetPolicy, Policies, Drain, RemoveMinion, Blocks, BlocksOf,
-        PathsOf, Heal, Compare, CheckTables, Backup, Inspect,
+        PathsOf, Heal, Compare, CheckTables, Backup, Inspect, Activity,
     ],
 }
 

@@ -113,7 +113,7 @@ pub(super) async fn allocate(
     // The session must outlast a slow test.
     tokio::spawn(async move {
         let mut after = 0;
-        while let Ok(Ok(events)) = master.events(soon(), session, after, 0).await {
+        while let Ok(Ok(events)) = master.events(soon(), session, after, 0, None).await {
             after = events.last;
         }
     });

@@ -54,7 +54,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
     };
     calls! { MasterRequest;
         [Client] OpenSession { hello: hello() }
-        [Client] Events { session, after: 0, seen: 0 }
+        [Client] Events { session, after: 0, seen: 0, activity: None }
         [Client] Change { ticket, change: Change::EndSession }
         [Client] Lookup { session, parent: inode, name: Name::new(b"a".as_slice()).unwrap() }
         [Client] Parent { session, inode }
@@ -110,6 +110,7 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] CheckTables { wish: TablesCheckRequest { run: Some(0), ..Default::default() } }
         [Admin] Backup { at: Some(StreamSpot { stream: 0, offset: 0 }) }
         [Admin] Inspect { minion }
+        [Admin] Activity {}
     }
 }
 

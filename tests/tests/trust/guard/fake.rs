@@ -97,5 +97,6 @@ pub(super) fn heartbeat(minion: MinionId, incarnation: u64) -> Heartbeat {
         changed: Vec::new(),
         lost: Vec::new(),
         revocations: 0,
+        activity: None,
     }
 }

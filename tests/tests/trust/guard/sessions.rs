@@ -35,7 +35,11 @@ async fn a_session_serves_only_its_owner_also_after_a_restart() {
         world.restart_master().await;
     }
     let master: MasterClient = world.call(&owner).await;
-    master.events(soon(), session, 0, 0).await.unwrap().unwrap();
+    master
+        .events(soon(), session, 0, 0, None)
+        .await
+        .unwrap()
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! Limited clients: one subtree (T5), read-only access and root squash.
 
+mod activity;
 mod border;
 mod calls;
 mod mounted;

@@ -79,7 +79,7 @@ impl Site {
         let seen = events.clone();
         tokio::spawn(async move {
             let mut after = 0;
-            while let Ok(Ok(batch)) = poller.events(soon(), session, after, 0).await {
+            while let Ok(Ok(batch)) = poller.events(soon(), session, after, 0, None).await {
                 seen.lock().unwrap().extend(batch.events);
                 after = batch.last;
             }

@@ -1,0 +1,11 @@
+//! The activity of mounts and minions: their reports to the master, and its overview for `dfs top`.
+//!
+//! The figures serve only for display. A sender may lie, so all arithmetic saturates.
+
+mod overview;
+mod report;
+mod work;
+
+pub use overview::{DirectoryLoad, Load, MinionLoad, MountLoad, Overview};
+pub use report::{ActivityReport, DIRECTORIES_MAX, Reporter, SPAN_MIN, Waiting};
+pub use work::{Rates, Work};
