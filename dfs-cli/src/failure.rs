@@ -53,6 +53,17 @@ pub(crate) enum Failure {
         /// The reason, and the place of the log.
         why: String,
     },
+    /// A cluster's folder is locked or unusable.
+    #[error(transparent)]
+    Folder(#[from] dfs_host::folder::FolderError),
+    /// The mount failed while `dfs down` stopped it.
+    #[error("the cluster is stopped, but recent writes may be lost; see {}\n{why}", .log.display())]
+    NotFlushed {
+        /// The mount's log.
+        log: PathBuf,
+        /// The mount's last error.
+        why: String,
+    },
     /// An invalid address.
     #[error("{0}")]
     Address(#[from] dfs_proto::wire::NotAnAddress),
@@ -155,6 +166,14 @@ pub(crate) enum Failure {
     /// dfs-master failed to restore and has printed the reason.
     #[error("nothing was restored")]
     NotRestored,
+    /// `bench` names no directory, and this many dfs mounts offer no clear default.
+    #[error(
+        "this machine has {0} dfs mounts: name the directory to measure, as in `dfs bench DIR`"
+    )]
+    NoDirectory(usize),
+    /// A signal ended `bench`; the text states the fate of its files.
+    #[error("interrupted; {0}")]
+    Interrupted(String),
     /// The output pipe was closed. The exit code is 0.
     #[error("the output was closed")]
     OutputClosed,
@@ -179,11 +198,15 @@ impl Failure {
     pub(crate) fn code(&self) -> u8 {
         match self {
             Failure::OutputClosed => 0,
-            Failure::Address(_) | Failure::Token(_) | Failure::NotAbsolute(_) => 2,
+            Failure::Address(_)
+            | Failure::Token(_)
+            | Failure::NotAbsolute(_)
+            | Failure::NoDirectory(_) => 2,
             Failure::Unreachable { .. }
             | Failure::TokenUnreachable(_)
             | Failure::SeveralClusters(_) => 3,
             Failure::NeedsAttention => 4,
+            Failure::Interrupted(_) => 130,
             Failure::Found { code, .. } => *code,
             Failure::Unchecked(why) => match why.code() {
                 0 => 0,
@@ -197,6 +220,8 @@ impl Failure {
             | Failure::Settings(_)
             | Failure::Obstacle(_)
             | Failure::Daemon { .. }
+            | Failure::Folder(_)
+            | Failure::NotFlushed { .. }
             | Failure::NotDrained(_)
             | Failure::NotMounted(_)
             | Failure::LeadsOut { .. }

@@ -1,4 +1,4 @@
-//! The reasons why `dfs` refuses to set up a machine or to change an identity, with their remedies.
+//! The reasons why `dfs` refuses to set up daemons or to change an identity, with their remedies.
 
 use dfs_proto::id::FilesystemId;
 use std::path::PathBuf;
@@ -38,7 +38,7 @@ pub(crate) enum Obstacle {
          or its folders with --data; otherwise set `listen` in {1}"
     )]
     PortInUse(u16, String),
-    #[error("--data does not apply to a quickstart cluster, whose minions have their folders")]
+    #[error("--data does not apply to a cluster of `dfs up`, whose minions have their folders")]
     QuickstartData,
     #[error("this machine has no network address: connect it, or name one with --advertise")]
     NoAddress,
@@ -52,4 +52,38 @@ pub(crate) enum Obstacle {
     AmbiguousName { name: String, candidates: String },
     #[error("--below, --read-only and --squash-root limit a client: use `dfs invite client`")]
     RightsNeedClient,
+    #[error("fusermount3 is missing: install the package fuse3")]
+    NoFusermount,
+    #[error("/dev/fuse is missing: modprobe fuse, or pass the device into the container")]
+    NoFuseDevice,
+    #[error(
+        "/dev/fuse is not writable: run as root, or have root set the usual udev mode: chmod 666 /dev/fuse"
+    )]
+    FuseDeviceClosed,
+    #[error("this user has no home directory: name a mount point and a folder with --data")]
+    NoHome,
+    #[error("{0} has a comma or an unprintable character: name another folder with --data")]
+    DataPath(String),
+    #[error("{0} is not empty and holds no cluster; name an empty folder with --data")]
+    NotACluster(String),
+    #[error("the mount would hide its own data: name a folder outside it with --data")]
+    DataBelowPoint,
+    #[error(
+        "the cluster runs on TCP ports, which all users can reach; run `dfs down {0}` and start it again"
+    )]
+    OpenPorts(String),
+    #[error("the cluster is mounted elsewhere; run `dfs down {0}` first, or name another --data")]
+    MountedElsewhere(String),
+    #[error(
+        "{0} is busy: another file system is mounted there; unmount it, or name another directory"
+    )]
+    PointMounted(String),
+    #[error("{0} is busy: it has files in it; name an empty directory")]
+    PointHasFiles(String),
+    #[error("{0} copies need {0} minions: say --minions {0}")]
+    TooFewMinions(u8),
+    #[error("there is no cluster in {0}; name another with --data")]
+    NoCluster(String),
+    #[error("name the cluster:\n  {}", .0.join("\n  "))]
+    UnnamedCluster(Vec<String>),
 }

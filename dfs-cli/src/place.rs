@@ -23,6 +23,14 @@ pub(crate) struct Masters {
     pub(crate) mount: Option<PathBuf>,
 }
 
+impl Masters {
+    /// The addresses as `--master` takes them.
+    pub(crate) fn listed(&self) -> String {
+        let addresses: Vec<_> = self.addresses.iter().map(Address::to_string).collect();
+        addresses.join(",")
+    }
+}
+
 /// A path in a file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
@@ -35,10 +43,13 @@ pub(crate) struct Place {
 
 /// The masters for a command without a path.
 pub(crate) fn masters(named: &args::Master) -> Result<Masters, Failure> {
-    chosen(named).unwrap_or_else(|| {
-        let mounts = mounts::all().unwrap_or_default();
-        Ok(with_mount(of_machine(&mounts)?, &mounts))
-    })
+    chosen(named).unwrap_or_else(of_this_machine)
+}
+
+/// The masters for a caller that chose none.
+pub(crate) fn of_this_machine() -> Result<Masters, Failure> {
+    let mounts = mounts::all().unwrap_or_default();
+    Ok(with_mount(discovered(&mounts)?, &mounts))
 }
 
 /// The masters that the caller chose: by option, variable or current directory.
@@ -52,7 +63,7 @@ pub(crate) fn chosen(named: &args::Master) -> Option<Result<Masters, Failure>> {
 
 /// The joined cluster, else the default address if a process listens there, else the only cluster
 /// of this machine.
-fn of_machine(mounts: &[Mount]) -> Result<Masters, Failure> {
+fn discovered(mounts: &[Mount]) -> Result<Masters, Failure> {
     let default = [format!("127.0.0.1:{MASTER_PORT}")];
     let mut found = Vec::from_iter(clusters::joined(keyring::selected().as_deref()));
     if found.is_empty() && !clusters::listens_on_loopback(MASTER_PORT) {
@@ -104,8 +115,15 @@ pub(crate) fn place(named: &args::Master, path: &Path) -> Result<Place, Failure>
             path: inside.into_os_string().into_vec(),
             mounted: Some(mount.point.clone()),
         }),
-        None => rooted(of_environment().ok_or_else(not_mounted)??, path),
+        None if is_local(path) => rooted(of_environment().ok_or_else(not_mounted)??, path),
+        None => rooted(masters(named)?, path),
     }
+}
+
+/// Whether a path may mean a file of this machine: it is relative, or its first name exists here.
+fn is_local(path: &Path) -> bool {
+    let first: PathBuf = path.components().take(2).collect();
+    path.is_relative() || first.parent().is_some() && first.symlink_metadata().is_ok()
 }
 
 /// A path from the root of the masters' file system.

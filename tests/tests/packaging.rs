@@ -201,7 +201,8 @@ fn the_quickstart_is_short_and_explains_its_errors() {
     ] {
         let quickstart = top().join("scripts/quickstart");
         let ended = shell::run(&format!(
-            "DFS_BIN=/bin {} {arguments}",
+            "DFS_BIN=$(dirname {:?}) {} {arguments}",
+            dfs_tests::process::binary("dfs"),
             quickstart.display()
         ));
         assert!(!ended.status.success());

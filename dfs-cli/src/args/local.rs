@@ -9,8 +9,8 @@ pub(crate) struct Mount {
     /// An empty directory
     pub(crate) dir: PathBuf,
 
-    /// Addresses of the masters, separated by commas [default: the joined cluster's, or
-    /// 127.0.0.1:7400]
+    /// Addresses of the masters, separated by commas [default: the joined cluster's, the only
+    /// cluster's on this machine, or 127.0.0.1:7400]
     #[arg(long, env = "DFS_MASTER", value_name = "ADDR")]
     pub(crate) master: Option<String>,
 

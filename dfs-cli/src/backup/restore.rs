@@ -6,11 +6,10 @@ use crate::{
     failure::{Failure, machine},
     launch::program,
 };
-use std::process::Command;
 
 /// Runs `dfs restore`.
 pub(crate) fn run(args: &args::Restore) -> Result<(), Failure> {
-    let mut command = Command::new(program("dfs-master"));
+    let mut command = program("dfs-master");
     command.arg("restore").arg(&args.file);
     command.arg("--data").arg(&args.data);
     if let Some(filesystem) = args.filesystem {

@@ -2,7 +2,7 @@
 //!
 //! The daemon reports readiness through sd_notify, as it does to systemd.
 
-use super::program::program;
+use super::program::{DETACH, program};
 use crate::failure::{Failure, machine};
 use dfs_host::folder;
 use nix::{
@@ -13,12 +13,9 @@ use std::{
     ffi::OsString,
     fs::{self, File},
     io::{self, Seek, SeekFrom, Write},
-    os::{
-        fd::AsRawFd,
-        unix::{fs::OpenOptionsExt, process::CommandExt},
-    },
+    os::{fd::AsRawFd, unix::fs::OpenOptionsExt},
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Child, ExitStatus, Stdio},
     time::Duration,
 };
 use tokio::{
@@ -31,7 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The start timeout of the master's unit.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
 /// The stop timeout of the mount's unit.
-const STOP_TIMEOUT: Duration = Duration::from_secs(150);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(150);
+/// Time for a killed daemon to release its folders and ports.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A daemon that outlives this command.
 #[derive(Clone, Debug)]
@@ -56,10 +55,23 @@ impl Detached {
         self.run.join(format!("{}.pid", self.name))
     }
 
+    fn recorded_pid(&self) -> Option<Pid> {
+        let pid = fs::read_to_string(self.pid_file()).ok()?;
+        pid.trim().parse().ok().map(Pid::from_raw)
+    }
+
+    /// Waits for a daemon that was just killed. It loses its command line before its locks.
+    async fn settle(&self) {
+        if let Some(pid) = self.recorded_pid()
+            && fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.is_empty())
+        {
+            exits_within(pid, EXIT_TIMEOUT).await;
+        }
+    }
+
     /// The running daemon. The check of its output detects a reused pid, and allows a rotated log.
     pub(crate) fn pid(&self) -> Option<Pid> {
-        let pid = fs::read_to_string(self.pid_file()).ok()?;
-        let pid = Pid::from_raw(pid.trim().parse().ok()?);
+        let pid = self.recorded_pid()?;
         let output = fs::read_link(format!("/proc/{pid}/fd/1")).ok()?;
         let log = output.strip_prefix(self.logs.canonicalize().ok()?).ok()?;
         let ours = log.to_str()?.starts_with(&format!("{}.", self.name));
@@ -68,6 +80,7 @@ impl Detached {
 
     /// Starts the daemon unless it runs, and waits until it serves.
     pub(crate) async fn start(&self) -> Result<(), Failure> {
+        self.settle().await;
         if self.pid().is_some() {
             return Ok(());
         }
@@ -108,16 +121,15 @@ impl Detached {
             .mode(0o600)
             .open(self.log())?;
         let mut pid_file = folder::create_file(&self.pid_file())?;
-        let child = Command::new(program(self.program))
+        let child = program(self.program)
             .args(&self.arguments)
             .env("NOTIFY_SOCKET", notify)
+            .env(DETACH, "1")
             .env_remove("JOURNAL_STREAM")
             .current_dir("/")
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // A separate process group shields the daemon from Ctrl-C.
-            .process_group(0)
             .spawn()?;
         writeln!(pid_file, "{}", child.id())?;
         Ok(child)
@@ -125,23 +137,54 @@ impl Detached {
 
     /// Asks a running daemon to stop, and waits until it has released its folders and ports.
     pub(crate) async fn stop(&self) -> Result<(), Failure> {
-        let Some(pid) = self.pid() else {
-            return Ok(());
-        };
-        let doing = format!("stop {} (pid {pid})", self.program);
-        kill(pid, Signal::SIGTERM).map_err(|errno| machine(&doing)(errno.into()))?;
-        let ended = timeout(STOP_TIMEOUT, async {
-            let mut poll = interval(POLL_INTERVAL);
-            while !has_exited(pid) {
-                poll.tick().await;
-            }
-        });
-        if ended.await.is_err() {
-            let why = format!("it still runs; see {}", self.log().display());
-            return Err(Failure::Daemon { doing, why });
-        }
-        fs::remove_file(self.pid_file()).map_err(machine(doing))
+        self.end(Signal::SIGTERM, STOP_TIMEOUT).await
     }
+
+    /// Like [`Detached::stop`], but kills the daemon after `grace`. Returns false in that case.
+    pub(crate) async fn stop_or_kill(&self, grace: Duration) -> Result<bool, Failure> {
+        match self.end(Signal::SIGTERM, grace).await {
+            Err(Failure::Daemon { .. }) => {
+                eprintln!(
+                    "dfs: {} did not stop within {} s: killing it",
+                    self.name,
+                    grace.as_secs()
+                );
+                self.end(Signal::SIGKILL, EXIT_TIMEOUT)
+                    .await
+                    .map(|()| false)
+            }
+            ended => ended.map(|()| true),
+        }
+    }
+
+    async fn end(&self, signal: Signal, limit: Duration) -> Result<(), Failure> {
+        self.settle().await;
+        if let Some(pid) = self.pid() {
+            let doing = format!("stop {} (pid {pid})", self.program);
+            // A frozen daemon must continue to act on the signal.
+            match kill(pid, signal).and_then(|()| kill(pid, Signal::SIGCONT)) {
+                Ok(()) | Err(nix::Error::ESRCH) => {}
+                Err(errno) => return Err(machine(doing)(errno.into())),
+            }
+            if !exits_within(pid, limit).await {
+                let why = format!("it still runs; see {}", self.log().display());
+                return Err(Failure::Daemon { doing, why });
+            }
+        }
+        // The file may be missing, and a stale one does no harm.
+        let _ = fs::remove_file(self.pid_file());
+        Ok(())
+    }
+}
+
+async fn exits_within(pid: Pid, limit: Duration) -> bool {
+    let exited = timeout(limit, async {
+        let mut poll = interval(POLL_INTERVAL);
+        while !has_exited(pid) {
+            poll.tick().await;
+        }
+    });
+    exited.await.is_ok()
 }
 
 /// Whether all threads have ended. The first thread is a zombie before the last closes the files.

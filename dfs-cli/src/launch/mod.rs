@@ -5,5 +5,5 @@ mod detached;
 mod program;
 
 pub(crate) use daemon::{Daemon, has_units};
-pub(crate) use detached::{Detached, logged_since};
-pub(crate) use program::program;
+pub(crate) use detached::{Detached, STOP_TIMEOUT, logged_since};
+pub(crate) use program::{program, run_as_daemon};

@@ -7,7 +7,7 @@ use crate::{
     failure::Failure,
     launch::{logged_since, program},
     mounts::{self, Mount, State, clusters},
-    network::MASTER_PORT,
+    place,
 };
 use std::{
     fs::{self, File},
@@ -17,13 +17,16 @@ use std::{
         process::CommandExt,
     },
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Child, ExitStatus, Stdio},
     time::Duration,
 };
 use tokio::time::timeout;
 
 /// The daemon of a mount.
 const DAEMON: &str = "dfs-fuse";
+
+/// Gives the daemon an identity that its options can override.
+const IDENTITY: &str = "DFS_FUSE_IDENTITY";
 
 /// Interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -35,8 +38,10 @@ pub(crate) async fn run(args: &args::Mount, identity: Option<&Path>) -> Result<(
         why,
     };
     let named = args.master.as_deref().map(dfs_proto::mount::masters_of);
-    let master = named.or_else(|| Some(clusters::joined(identity)?.0));
-    let master = master.unwrap_or_else(|| format!("127.0.0.1:{MASTER_PORT}"));
+    let master = match named.or_else(|| Some(clusters::joined(identity)?.0)) {
+        Some(master) => master,
+        None => place::of_this_machine()?.listed(),
+    };
     let dir = free(&args.dir).map_err(&cannot)?;
     if is_autofs(&dir) {
         // Opening the directory triggers the automounter, unless the automounter runs this command.
@@ -107,9 +112,17 @@ fn start(
     master: &str,
     stderr: Stdio,
 ) -> Result<Child, String> {
-    let program = program(DAEMON);
-    let mut command = Command::new(&program);
+    let mut command = program(DAEMON);
     command.arg(dir).args(["--master", master]);
+    if let Some(data) = master
+        .parse()
+        .ok()
+        .as_ref()
+        .and_then(clusters::quickstart_of)
+        && std::env::var_os(IDENTITY).is_none()
+    {
+        command.env(IDENTITY, data.join("identity/client"));
+    }
     if let Some(folder) = identity {
         command.arg("--identity").arg(folder);
     }
@@ -130,12 +143,9 @@ fn start(
     if !is_autofs(dir) {
         command.process_group(0);
     }
-    command.spawn().map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => {
-            format!("{DAEMON} is not installed: it is not beside dfs, nor in PATH")
-        }
-        _ => format!("{}: {error}", program.display()),
-    })
+    command
+        .spawn()
+        .map_err(|error| format!("cannot start {DAEMON}: {error}"))
 }
 
 /// Opens the daemon's log in the first writable folder.

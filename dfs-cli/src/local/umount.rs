@@ -191,7 +191,7 @@ async fn end(pid: u32, dir: &Path) -> Result<(), Failure> {
 }
 
 /// Unmounts with fusermount3, which needs no privileges, and falls back to umount.
-async fn detach(dir: &Path, lazy: bool) -> Result<(), Failure> {
+pub(crate) async fn detach(dir: &Path, lazy: bool) -> Result<(), Failure> {
     let (fuse, plain): (&[&str], &[&str]) = match lazy {
         true => (&["-u", "-z", "--"], &["-i", "-l", "--"]),
         false => (&["-u", "--"], &["-i", "--"]),

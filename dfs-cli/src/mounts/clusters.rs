@@ -31,7 +31,13 @@ pub(crate) fn discover(mounts: &[Mount]) -> BTreeMap<String, String> {
             let origin = format!("{} is mounted from it", mount.point.display());
             Some((mount.master.clone()?, origin))
         });
-    quickstarts().chain(mounted).collect()
+    let (running, crashed): (Vec<_>, Vec<_>) = started().partition(|data| has_master(data));
+    let running = running.iter().filter_map(|data| master_of(data));
+    let mut found: BTreeMap<_, _> = running.chain(mounted).collect();
+    if found.is_empty() {
+        found.extend(crashed.iter().filter_map(|data| master_of(data)));
+    }
+    found
 }
 
 /// Whether a mount belongs to this machine, and to root or the caller. Any user can mount with any
@@ -49,7 +55,8 @@ pub(crate) fn joined(identity: Option<&Path>) -> Option<(String, String)> {
         .or_else(personal)
         .or_else(installed_master);
     // The socket of a secured quickstart also leads to its identity.
-    recorded.or_else(|| quickstarts().find(|(master, _)| has_default_port(master)))
+    let mut quickstarts = started().filter_map(|data| master_of(&data));
+    recorded.or_else(|| quickstarts.find(|(master, _)| has_default_port(master)))
 }
 
 fn installed_master() -> Option<(String, String)> {
@@ -90,24 +97,40 @@ fn socket_in(folder: &Path) -> Option<(String, String)> {
         .then(|| (format!("unix:{}", socket.display()), origin))
 }
 
-/// Masters that scripts/quickstart has started in its default folder and has not stopped.
-fn quickstarts() -> impl Iterator<Item = (String, String)> {
-    let folder = |name| {
-        env::var_os(name)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
-    };
-    let state = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")));
-    let entries = state.and_then(|state| fs::read_dir(state.join("dfs")).ok());
+/// The default parent of the data folders of `dfs up`.
+pub(crate) fn state_folder() -> Option<PathBuf> {
+    let named = env::var_os("XDG_STATE_HOME").filter(|value| !value.is_empty());
+    let in_home = || Some(env::home_dir()?.join(".local/state"));
+    Some(named.map(PathBuf::from).or_else(in_home)?.join("dfs"))
+}
+
+/// The entries of [`state_folder`].
+pub(crate) fn default_folders() -> impl Iterator<Item = PathBuf> {
+    let entries = state_folder().and_then(|state| fs::read_dir(state).ok());
     entries
         .into_iter()
         .flatten()
         .flatten()
-        .filter(|data| data.path().join("run/master.pid").exists())
-        .filter_map(|data| match data.path().join("identity").exists() {
-            true => socket_in(&data.path().join("master")),
-            false => master_in(&data.path().join("master")),
-        })
+        .filter_map(|entry| entry.path().canonicalize().ok())
+}
+
+/// The default folders whose cluster `dfs up` has started and `dfs down` has not stopped.
+fn started() -> impl Iterator<Item = PathBuf> {
+    default_folders().filter(|data| data.join("run/master.pid").exists())
+}
+
+/// Whether the master runs. A process that reuses its pid has another output.
+fn has_master(data: &Path) -> bool {
+    let pid = fs::read_to_string(data.join("run/master.pid"));
+    let output = pid.and_then(|pid| fs::read_link(format!("/proc/{}/fd/1", pid.trim())));
+    output.is_ok_and(|log| log.starts_with(data))
+}
+
+fn master_of(data: &Path) -> Option<(String, String)> {
+    match data.join("identity").exists() {
+        true => socket_in(&data.join("master")),
+        false => master_in(&data.join("master")),
+    }
 }
 
 fn master_in(folder: &Path) -> Option<(String, String)> {

@@ -150,7 +150,7 @@ impl Part {
         })
     }
 
-    /// The minions in a quickstart's folder. The script starts them with the same settings files.
+    /// The minions in a quickstart's folder. `dfs up` starts them with the same settings files.
     pub(super) fn quickstart_minions(folder: &Path) -> Result<Vec<Part>, Failure> {
         let names = (1..).map(|number| format!("minion-{number}"));
         let minions = names

@@ -94,7 +94,7 @@ fn metrics_in(option: &str) -> Option<MetricsAddress> {
 }
 
 /// Checks options without mounting.
-pub fn check(options: &[String]) -> Result<(), UnknownOption> {
+pub(super) fn check(options: &[String]) -> Result<(), UnknownOption> {
     read(options).map(drop)
 }
 

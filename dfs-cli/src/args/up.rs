@@ -1,0 +1,51 @@
+//! Arguments of `dfs up` and `dfs down`.
+
+use clap::{Args, value_parser};
+use dfs_host::monitor::MetricsAddress;
+use dfs_proto::block::COPIES_MAX;
+use std::path::PathBuf;
+
+const EXAMPLES: &str = "\
+Examples:
+  dfs up
+  dfs up --metrics
+  dfs up ~/scratch --data /disk/scratch --minions 5 --copies 2";
+
+#[derive(Debug, Args)]
+#[command(args_override_self = true, after_help = EXAMPLES)]
+pub(crate) struct Up {
+    /// The mount point: an empty or new directory [default: ~/dfs]
+    pub(crate) dir: Option<PathBuf>,
+
+    /// Folder for data, settings and logs [default: one for each DIR in ~/.local/state/dfs]
+    #[arg(long)]
+    pub(crate) data: Option<PathBuf>,
+
+    /// Number of minions [default: as before, or 3]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=99))]
+    pub(crate) minions: Option<u8>,
+
+    /// Copies of every block [default: as before, or one on each minion up to 3]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=i64::from(COPIES_MAX)))]
+    pub(crate) copies: Option<u8>,
+
+    /// Serve the status page and Prometheus metrics, without a login, at HOST:PORT or on a free
+    /// loopback port
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) metrics: Option<Option<MetricsAddress>>,
+}
+
+#[derive(Debug, Args)]
+#[command(args_override_self = true)]
+pub(crate) struct Down {
+    /// The cluster's mount point [default: that of this user's only running cluster]
+    pub(crate) dir: Option<PathBuf>,
+
+    /// The cluster's data folder
+    #[arg(long)]
+    pub(crate) data: Option<PathBuf>,
+
+    /// Also delete the cluster with all files stored in it
+    #[arg(long)]
+    pub(crate) wipe: bool,
+}

@@ -1,0 +1,69 @@
+//! The checks of `dfs up` before it creates a file or starts a daemon.
+
+use super::{cluster::Cluster, find};
+use crate::{mounts::Mount, obstacle::Obstacle, text::shell_word};
+use nix::{
+    errno::Errno,
+    unistd::{AccessFlags, access, geteuid},
+};
+use std::{env, fs, path::Path};
+
+/// Checks that this user can run the cluster and mount it at `dir`.
+pub(super) fn check(cluster: &Cluster, dir: &Path) -> Result<(), Obstacle> {
+    check_fuse()?;
+    check_data(cluster)?;
+    check_mount_point(cluster, dir)
+}
+
+fn check_fuse() -> Result<(), Obstacle> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let is_installed = env::split_paths(&path).any(|folder| folder.join("fusermount3").exists());
+    match access("/dev/fuse", AccessFlags::W_OK) {
+        Err(Errno::ENOENT) => Err(Obstacle::NoFuseDevice),
+        Err(_) => Err(Obstacle::FuseDeviceClosed),
+        Ok(()) if is_installed || geteuid().is_root() => Ok(()),
+        Ok(()) => Err(Obstacle::NoFusermount),
+    }
+}
+
+fn check_data(cluster: &Cluster) -> Result<(), Obstacle> {
+    let data = &cluster.data;
+    if !find::fits_address(data) {
+        return Err(Obstacle::DataPath(shell_word(data)));
+    }
+    match cluster.owner() {
+        None if has_files(data) => Err(Obstacle::NotACluster(shell_word(data))),
+        Some(owner) if owner != geteuid().as_raw() => Err(Obstacle::OtherOwner(data.clone())),
+        Some(_) if has_open_ports(cluster) && cluster.runs() => {
+            Err(Obstacle::OpenPorts(cluster.as_arguments()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether the last start was by release 0.1.0, which used TCP without TLS.
+fn has_open_ports(cluster: &Cluster) -> bool {
+    let addresses = fs::read_to_string(cluster.data.join("master/address")).unwrap_or_default();
+    let has_port = addresses.lines().any(|line| !line.starts_with("unix:"));
+    has_port && !cluster.data.join("identity").exists()
+}
+
+fn check_mount_point(cluster: &Cluster, dir: &Path) -> Result<(), Obstacle> {
+    let is_recorded = cluster.dir().as_deref() == Some(dir);
+    if !is_recorded && cluster.mount().pid().is_some() {
+        return Err(Obstacle::MountedElsewhere(cluster.as_arguments()));
+    }
+    match find::mount_at(dir) {
+        Some(Mount {
+            master: Some(_), ..
+        }) if is_recorded => Ok(()),
+        Some(_) => Err(Obstacle::PointMounted(shell_word(dir))),
+        None if has_files(dir) => Err(Obstacle::PointHasFiles(shell_word(dir))),
+        None if cluster.data.starts_with(dir) => Err(Obstacle::DataBelowPoint),
+        None => Ok(()),
+    }
+}
+
+fn has_files(folder: &Path) -> bool {
+    fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some())
+}

@@ -1,0 +1,110 @@
+//! `dfs down`: flushes and detaches the mount, then stops the minions and the master.
+
+use super::{cluster::Cluster, find};
+use crate::{
+    args,
+    failure::Failure,
+    launch::{Detached, STOP_TIMEOUT},
+    local::umount,
+    mounts::{self, State},
+    obstacle::Obstacle,
+    text::{print, printable, shell_word},
+};
+use futures::future::try_join_all;
+use std::{
+    fs::File,
+    io::{self, Seek, SeekFrom, Write},
+    time::Duration,
+};
+
+/// Time for a master or minion to stop before it is killed, which loses no data.
+const GRACE: Duration = Duration::from_secs(20);
+
+/// Runs `dfs down`.
+pub(crate) async fn run(args: &args::Down, out: &mut dyn Write) -> Result<(), Failure> {
+    let cluster = match (&args.data, &args.dir) {
+        (Some(data), _) => find::in_folder(data)?,
+        (None, Some(dir)) => find::of_mount_point(&find::mount_point(Some(dir))?)?,
+        (None, None) => match only_cluster(args.wipe)? {
+            Some(cluster) => cluster,
+            None => return print(out, "no running cluster was found; --data names one"),
+        },
+    };
+    let data = shell_word(&cluster.data);
+    if cluster.owner().is_none() {
+        return Err(Obstacle::NoCluster(data).into());
+    }
+    let _lock = cluster.lock()?;
+    let loss = stop_mount(&cluster.mount()).await?;
+    let detached = detach_if_dead(&cluster).await;
+    let minions: Vec<_> = cluster.minions().collect();
+    try_join_all(minions.iter().map(|minion| minion.stop_or_kill(GRACE))).await?;
+    cluster.master().stop_or_kill(GRACE).await?;
+    if args.wipe {
+        cluster.wipe()?;
+        return detached.and(print(out, format!("stopped and wiped {data}")));
+    }
+    match loss {
+        Some(why) => Err(Failure::NotFlushed {
+            log: cluster.mount().log(),
+            why,
+        }),
+        None => detached.and(print(out, format!("stopped {data}"))),
+    }
+}
+
+/// The only running cluster, or else the only crashed one. A wipe accepts no doubt at all.
+fn only_cluster(wipe: bool) -> Result<Option<Cluster>, Obstacle> {
+    let mut found = find::all();
+    if !wipe {
+        match found.iter().any(Cluster::runs) {
+            true => found.retain(Cluster::runs),
+            false => found.retain(Cluster::is_started),
+        }
+    }
+    match &found[..] {
+        [] => Ok(None),
+        [only] if !wipe || only.runs() => Ok(found.pop()),
+        _ => {
+            let flag = if wipe { " --wipe" } else { "" };
+            let line = |one: &Cluster| format!("dfs down {}{flag}", one.as_arguments());
+            Err(Obstacle::UnnamedCluster(found.iter().map(line).collect()))
+        }
+    }
+}
+
+/// Stops the mount's daemon, and returns the reason if it may have lost writes.
+///
+/// Only a parent learns an exit status, so the outcome comes from the daemon's last log lines.
+async fn stop_mount(mount: &Detached) -> Result<Option<String>, Failure> {
+    let log = mount.pid().and_then(|pid| {
+        let mut log = File::open(format!("/proc/{pid}/fd/2")).ok()?;
+        log.seek(SeekFrom::End(0)).ok().map(|_| log)
+    });
+    if !mount.stop_or_kill(STOP_TIMEOUT).await? {
+        return Ok(Some("the mount was killed".to_owned()));
+    }
+    let lines = log
+        .and_then(|log| io::read_to_string(log).ok())
+        .unwrap_or_default();
+    let error = lines.lines().rfind(|line| is_error(line));
+    Ok(error.map(|line| printable(line.as_bytes())))
+}
+
+/// Recognizes an error in a text log, in a JSON log, and with logging off.
+fn is_error(line: &str) -> bool {
+    line.split_whitespace().nth(1) == Some("ERROR")
+        || line.contains(r#""level":"ERROR""#)
+        || line.starts_with("error: ")
+}
+
+/// Detaches the mount of a killed daemon. A live mount belongs to another daemon.
+async fn detach_if_dead(cluster: &Cluster) -> Result<(), Failure> {
+    if let Some(mount) = cluster.dir().and_then(|dir| find::mount_at(&dir))
+        && mount.master.is_some()
+        && matches!(mounts::ask(&mount).await, State::Dead)
+    {
+        umount::detach(&mount.point, true).await?;
+    }
+    Ok(())
+}
