@@ -4,18 +4,23 @@ use super::options;
 use crate::{answer::Answers, metrics::Verb, settings::Settings};
 use dfs_client::Dfs;
 use dfs_host::monitor::{Endpoint, EndpointError, Scrape, Site};
-use dfs_proto::wire::Address;
+use dfs_proto::wire::{Address, Keyring};
 use std::sync::Arc;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The default port, for a mount that reaches its master over TCP.
+/// The default port, for a mount that uses TCP.
 const PORT: u16 = 7482;
 
 /// Binds the address for metrics, if the mount has one.
-pub(super) async fn open(settings: &Settings) -> Result<Option<Endpoint>, EndpointError> {
+pub(super) async fn open(
+    settings: &Settings,
+    keyring: &Keyring,
+) -> Result<Option<Endpoint>, EndpointError> {
     let setting = options::metrics(&settings.options).or_else(|| settings.metrics.clone());
     let is_tcp = |master: &String| matches!(master.parse(), Ok(Address::Tcp(_)));
-    let default_port = settings.master.iter().any(is_tcp).then_some(PORT);
+    // After `dfs init`, the mount beside the master uses its socket, but reaches minions over TCP.
+    let uses_tcp = settings.master.iter().any(is_tcp) || keyring.principal().is_some();
+    let default_port = uses_tcp.then_some(PORT);
     Endpoint::open(setting.as_ref(), default_port).await
 }
 

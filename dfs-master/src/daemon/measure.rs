@@ -165,8 +165,8 @@ fn minions(status: &Status, scrape: &mut Scrape<'_>) {
     };
     by_minion(
         "dfs_master_minion_up",
-        "1 if the minion is alive, 0 if it is suspect or dead.",
-        |one| (one.liveness == Liveness::Alive).into(),
+        "1 if the minion sends heartbeats to this master.",
+        |one| (one.confirmed && one.liveness == Liveness::Alive).into(),
     );
     by_minion(
         "dfs_master_minion_size_bytes",

@@ -24,6 +24,8 @@ const BANNED: &[(&str, &str)] = &[
 /// External identifiers that contain a banned word. No identifier of this project belongs here.
 const OTHERS: &[(&str, &str)] = &[
     ("tokio_util", "crate"),
+    ("hyper_util", "crate"),
+    ("INTERNAL_SERVER_ERROR", "hyper::StatusCode"),
     ("server", "tarpc::server"),
     ("Server", "tarpc::client::RpcError"),
     ("ServerError", "tarpc"),
