@@ -6,7 +6,11 @@ use crate::{
     args,
     failure::{Failure, machine},
 };
-use dfs_host::{folder, settings::show_bytes};
+use dfs_host::{
+    folder,
+    progress::{Progress, Unit},
+    settings::show_bytes,
+};
 use dfs_proto::{checksum::SelfSummed, log::StreamSpot};
 use std::{
     fs::{self, File},
@@ -51,12 +55,15 @@ async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
     let mut file = folder::create_file(to).map_err(machine("write the file"))?;
     let mut sum = SelfSummed::default();
     let mut at: Option<StreamSpot> = None;
+    // The master streams the snapshot, so its size is unknown until the end.
+    let progress = Progress::begin("receiving the backup", Unit::Bytes, None);
     loop {
         let part = admin.backup(at).await?.part;
         let bytes = &part.bytes.0;
         file.write_all(bytes).map_err(machine("write the file"))?;
         sum.take(bytes);
         let next = part.at.offset + bytes.len() as u64;
+        progress.at(next);
         if part.last {
             let damaged = "checksum mismatch in the received backup; try again";
             if !sum.is_whole() {

@@ -5,9 +5,9 @@ use super::{
     asker::Asker,
     judge::{self, Fault, Seen},
     minions::Minions,
-    progress::Progress,
 };
 use crate::failure::Failure;
+use dfs_host::progress::{Progress, Unit};
 use dfs_proto::{
     block::ReplicaState,
     id::{BlockId, MinionId},
@@ -67,14 +67,14 @@ impl Blocks<'_> {
     ) -> Result<Vec<Fault>, Failure> {
         let mut faults: BTreeMap<Key, Fault> = BTreeMap::new();
         let mut suspects = Suspects::new();
-        let mut progress = Progress::begin("blocks", about);
+        let progress = Progress::begin("blocks", Unit::Items, Some(about));
         let mut after = BlockId(0);
         loop {
             let page = asker.ask(async |admin| admin.blocks(after).await).await?;
             let Some(last) = page.last() else { break };
             after = last.block;
             let all = |_| self.read;
-            for (record, seen) in self.look(&page, all, Some(&mut progress)).await {
+            for (record, seen) in self.look(&page, all, Some(&progress)).await {
                 self.count(&record, &seen);
                 for fault in judge::judge(&record, &seen) {
                     match fault.is_certain() {
@@ -96,7 +96,7 @@ impl Blocks<'_> {
         &self,
         records: &[BlockRecord],
         reads: impl Fn(BlockId) -> bool,
-        mut progress: Option<&mut Progress>,
+        progress: Option<&Progress>,
     ) -> Vec<(BlockRecord, BTreeMap<MinionId, Seen>)> {
         let mut found: Vec<(BlockRecord, BTreeMap<MinionId, Seen>)> = records
             .iter()
@@ -117,7 +117,7 @@ impl Blocks<'_> {
         while let Some((n, minion, seen)) = looked.next().await {
             found[n].1.insert(minion, seen);
             left[n] -= 1;
-            if let Some(progress) = progress.as_mut().filter(|_| left[n] == 0) {
+            if let Some(progress) = progress.filter(|_| left[n] == 0) {
                 progress.more(1);
             }
         }

@@ -7,7 +7,6 @@ mod command;
 mod judge;
 mod minions;
 mod permit;
-mod progress;
 mod repair;
 mod report;
 mod tables;

@@ -4,9 +4,9 @@ use super::{
     asker::Asker,
     blocks::{Blocks, Suspects, suspect},
     judge::{Fault, FaultKind, Paths},
-    progress::Progress,
 };
 use crate::failure::Failure;
+use dfs_host::progress::{Progress, Unit};
 use dfs_proto::{
     id::{BlockId, MinionId},
     service::BLOCKS_PER_ANSWER_MAX,
@@ -87,7 +87,7 @@ async fn wait(
     if all == 0 {
         return Ok(Vec::new());
     }
-    let mut progress = Progress::begin_waiting("repairs", all as u64);
+    let progress = Progress::begin("repairs", Unit::Steps, Some(all as u64));
     let mut better = Instant::now();
     loop {
         sleep(RECHECK_DELAY).await;

@@ -1,7 +1,8 @@
 //! Starts the master's audit of its tables and polls it to completion.
 
-use super::{asker::Asker, progress::Progress};
+use super::asker::Asker;
 use crate::failure::Failure;
+use dfs_host::progress::{Progress, Unit};
 use dfs_proto::service::{TableFault, TablesCheck, TablesCheckRequest};
 
 /// Maximum number of audit runs. A run that fixes rows is followed by another to recheck them.
@@ -69,8 +70,9 @@ async fn run(asker: &mut Asker<'_>, repair: bool, hurry: bool) -> Result<TablesC
             }
             reply => reply?,
         };
-        let progress =
-            progress.get_or_insert_with(|| Progress::begin("rows of the tables", reply.of));
+        let progress = progress.get_or_insert_with(|| {
+            Progress::begin("rows of the tables", Unit::Items, Some(reply.of))
+        });
         progress.at(reply.rows);
         if reply.ended {
             return Ok(reply);

@@ -19,7 +19,11 @@ use crate::{
     raft::{Copied, Group, GroupError, LogError, Opening, rebuild},
     tables::{rows::SecurityRow, txn::Rows},
 };
-use dfs_host::{clock::Clock, disk::Disk};
+use dfs_host::{
+    clock::Clock,
+    disk::Disk,
+    progress::{Progress, Unit},
+};
 use dfs_proto::{error::FsError, id::FilesystemId};
 use std::{io::BufReader, io::Read, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
@@ -85,15 +89,18 @@ pub async fn build(
             let copied = offer.segments(&*disk).await?;
             let file = disk.create(SNAPSHOT)?;
             offer.snapshot(&*file).await?;
-            let rows = BufReader::with_capacity(1 << 20, FileReader { file, offset: 0 });
+            let rows = FileReader { file, offset: 0 };
+            let bytes = Some(offer.standby.kept.snapshot_bytes);
             let name = format!("keepsake/snapshot-{:016x}", offer.standby.kept.snapshot);
-            let machine = install(&tables, rows, &at, &name)?;
+            let machine = install(&tables, rows, bytes, &at, &name)?;
             disk.remove(SNAPSHOT)?;
             (machine, copied)
         }
         Source::Backup(path) => {
-            let rows = BufReader::with_capacity(1 << 20, std::fs::File::open(path)?);
-            (install(&tables, rows, &at, "the backup")?, None)
+            let rows = std::fs::File::open(path)?;
+            // A pipe has no length.
+            let bytes = Some(rows.metadata()?.len()).filter(|bytes| *bytes > 0);
+            (install(&tables, rows, bytes, &at, "the backup")?, None)
         }
     };
     let position = machine.position();
@@ -104,6 +111,7 @@ pub async fn build(
         return Err(RecoverError::Foreign { at, ours, theirs });
     }
     inheritance.check(filesystem)?;
+    let _progress = Progress::begin("replaying the log", Unit::Time, None);
     let last = log_of(&disk, filesystem, &position, copied, &at)?;
     let (epoch, membership) = begin(
         &disk,
@@ -136,12 +144,15 @@ pub async fn build(
 
 fn install(
     tables: &crate::engine::apply::Storage,
-    mut rows: impl Read,
+    rows: impl Read,
+    bytes: Option<u64>,
     at: &str,
     name: &str,
 ) -> Result<Machine, RecoverError> {
     let damaged = |damage| RecoverError::tables(at, name, damage);
     let mut machine = Machine::open(tables, TableSettings::default()).map_err(damaged)?;
+    let progress = Progress::begin("loading the tables", Unit::Bytes, bytes);
+    let mut rows = BufReader::with_capacity(1 << 20, progress.reading(rows));
     machine.install(&mut rows).map_err(damaged)?;
     Ok(machine)
 }

@@ -2,7 +2,10 @@
 
 use super::fault::RecoverError;
 use crate::raft::{Copied, place_segment};
-use dfs_host::disk::{Disk, DiskFile};
+use dfs_host::{
+    disk::{Disk, DiskFile},
+    progress::{Progress, Unit},
+};
 use dfs_proto::{
     error::BlockError,
     log::{StandbyCopy, StandbyFile, record::SEGMENT_HEADER_BYTES},
@@ -85,6 +88,7 @@ impl Offer {
         from: StandbyFile,
         to: &dyn DiskFile,
         mut offset: u64,
+        progress: &Progress,
     ) -> Result<u64, RecoverError> {
         loop {
             let part = self.read(from, offset).await?;
@@ -93,13 +97,15 @@ impl Offer {
             }
             to.write_at(&[&part], offset)?;
             offset += part.len() as u64;
+            progress.more(part.len() as u64);
         }
     }
 
     /// Copies the snapshot to a new file.
     pub(super) async fn snapshot(&self, to: &dyn DiskFile) -> Result<(), RecoverError> {
-        let came = self.copy(StandbyFile::Snapshot, to, 0).await?;
         let expected = self.standby.kept.snapshot_bytes;
+        let progress = Progress::begin("fetching the snapshot", Unit::Bytes, Some(expected));
+        let came = self.copy(StandbyFile::Snapshot, to, 0, &progress).await?;
         match came == expected {
             true => Ok(()),
             false => Err(self.damaged(format!(
@@ -115,6 +121,7 @@ impl Offer {
         if kept.index <= kept.snapshot {
             return Ok(None);
         }
+        let progress = Progress::begin("fetching the log", Unit::Bytes, None);
         for sequence in kept.oldest..=kept.end.segment {
             let from = StandbyFile::Segment(sequence);
             let first = self.read(from, 0).await?;
@@ -122,7 +129,10 @@ impl Offer {
             let name = format!("keepsake/{sequence:08x}.seg");
             let file = placed
                 .ok_or_else(|| self.damaged(format!("{name} at byte 0: its header is damaged")))?;
-            let came = self.copy(from, &*file, first.len() as u64).await?;
+            progress.more(first.len() as u64);
+            let came = self
+                .copy(from, &*file, first.len() as u64, &progress)
+                .await?;
             let expected = match sequence == kept.end.segment {
                 true => kept.end.offset,
                 false => SEGMENT_HEADER_BYTES,
