@@ -1,0 +1,8 @@
+//! `dfs bench`: measures a directory with ordinary system calls, and compares with normal figures.
+
+mod command;
+mod report;
+mod scratch;
+mod workloads;
+
+pub(crate) use command::run;
