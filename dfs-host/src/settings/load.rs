@@ -127,7 +127,7 @@ fn fill<T: Parser>(
 }
 
 /// Gives each setting its environment variable, and adds `--config` and `--check-config`.
-fn with_variables(command: Command) -> Command {
+pub fn with_variables(command: Command) -> Command {
     let program = command.get_name().trim_start_matches("dfs-").to_owned();
     let file = |id: &'static str| {
         Arg::new(id)

@@ -1,5 +1,6 @@
 //! Tests the programs' operator interface: settings, logs, file modes and versions.
 
+mod installed;
 mod integrations;
 mod logs;
 mod metrics;

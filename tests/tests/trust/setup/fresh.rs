@@ -113,6 +113,8 @@ fn a_revoked_mount_is_cut_off_within_ten_seconds(
     alpha.ok("seq 50001 | cmp - mnt/dfs/home/ann/held; dfs audit | grep 'revoke .*laptop'");
     assert_eq!(alpha.json("revoke laptop")["confirmed"], json!([1, 2, 3]));
     alpha.fails("dfs revoke labtop", "dfs identity list");
+    let offered = alpha.ok("dfs candidates bash --timeout 20s 'dfs revoke '");
+    assert!(offered.contains("beta") && !offered.contains("laptop"));
 
     laptop.ok(&alpha.ok("dfs invite client"));
     laptop.ok("grep later mnt/dfs/home/ann/notes");

@@ -1,0 +1,130 @@
+//! The examples of all man pages. Each appears on the pages of the command that it runs.
+
+/// A command line and its purpose.
+pub(super) type Example = (&'static str, &'static str);
+
+/// dfs(1) shows only this many examples, from the start of the list.
+pub(super) const INTRODUCTORY: usize = 4;
+
+pub(super) const EXAMPLES: &[Example] = &[
+    (
+        "dfs up",
+        "Start a file system for this user, mounted on ~/dfs.",
+    ),
+    (
+        "sudo dfs init",
+        "Create a file system for several machines, and print the command that joins them.",
+    ),
+    ("dfs status", "Show the cluster's health."),
+    (
+        "dfs why /mnt/dfs/report.pdf",
+        "Explain why a file is blocked.",
+    ),
+    (
+        "dfs down",
+        "Stop the file system of dfs up. Its data remains.",
+    ),
+    (
+        "sudo dfs join - --data /disk1/dfs,/disk2/dfs",
+        "Join with two disks, and read the token from standard input.",
+    ),
+    (
+        "sudo dfs invite client --below /projects --read-only",
+        "Admit a machine that can only read one directory.",
+    ),
+    (
+        "sudo dfs identity set laptop --read-only=no",
+        "Allow a client to write.",
+    ),
+    ("sudo dfs revoke laptop", "Cut off a lost machine."),
+    (
+        "sudo dfs authority export /media/safe/dfs-authority",
+        "Save the authority for a recovery.",
+    ),
+    (
+        "dfs status --check --json",
+        "Report to a monitoring script.",
+    ),
+    ("dfs top --json", "Print the activity as JSON lines."),
+    (
+        "dfs ls --master 10.0.0.1:7400 /projects",
+        "List a directory without a mount.",
+    ),
+    (
+        "dfs locate /mnt/dfs/report.pdf",
+        "Show the minions that store a file.",
+    ),
+    (
+        "dfs check --quick",
+        "Find missing replicas without reading data.",
+    ),
+    (
+        "dfs check --repair",
+        "Verify all data, and repair the faults.",
+    ),
+    (
+        "dfs quota set /mnt/dfs/projects --bytes 100GiB",
+        "Limit a directory tree.",
+    ),
+    (
+        "dfs policy set /mnt/dfs/scratch --copies 1",
+        "Store temporary files only once.",
+    ),
+    (
+        "dfs minion drain 3 --wait",
+        "Move all replicas off minion 3.",
+    ),
+    (
+        "dfs minion remove 3",
+        "Remove minion 3 once it is drained and stopped.",
+    ),
+    (
+        "dfs backup /var/backups/dfs-metadata",
+        "Save the metadata while the cluster runs.",
+    ),
+    (
+        "dfs restore /var/backups/dfs-metadata --data /srv/master",
+        "Create a new data folder for the master.",
+    ),
+    (
+        "dfs mount /mnt/dfs --master 10.0.0.1:7400 -o ro",
+        "Mount read-only.",
+    ),
+    (
+        "dfs umount /mnt/dfs --grace 30s",
+        "Give programs 30 s to leave, then detach.",
+    ),
+    ("dfs bench /mnt/dfs", "Measure a mount."),
+    (
+        "dfs bench /var/tmp --time 10s",
+        "Measure a local disk for comparison.",
+    ),
+    (
+        "dfs completions bash > ~/.dfs.bash",
+        "For bash; load the file from ~/.bashrc.",
+    ),
+    (
+        "dfs completions zsh > ~/.dfs.zsh",
+        "For zsh; load the file from ~/.zshrc, after compinit.",
+    ),
+    (
+        "dfs completions fish > ~/.config/fish/completions/dfs.fish",
+        "For fish.",
+    ),
+    (
+        "dfs-master --check-config /etc/dfs/master.toml",
+        "Check the settings before a restart.",
+    ),
+    (
+        "dfs-master recover --from 10.0.0.2:7500 --data /srv/master",
+        "Rebuild a lost master. A secured file system also needs --authority.",
+    ),
+    (
+        "dfs-minion --master 10.0.0.1:7400 --listen 0.0.0.0:7500",
+        "Store blocks for a master on another machine.",
+    ),
+    (
+        "dfs-fuse /mnt/dfs --master 10.0.0.1:7400",
+        "Mount, and stay in the foreground.",
+    ),
+];
