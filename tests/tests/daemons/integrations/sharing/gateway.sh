@@ -1,0 +1,42 @@
+# Turns fresh mount, network and process namespaces into the gateway of docs/sharing.md, and runs
+# one scenario there. The host's files stay unchanged.
+# Arguments: the scenario, the gateway's mount, and a second mount of the same cluster.
+set -euo pipefail
+[ $$ = 1 ] || { echo "gateway.sh must run in its own namespaces"; exit 1; }
+here=$(dirname "$0")
+export LC_ALL=C.UTF-8 no_proxy='*'
+umask 022
+
+mount -t tmpfs -o mode=755 none /run
+mkdir -p /run/{test,homes}
+cp "$here"/*.{sh,py} "$here/../../../../../docs/sharing.md" /run/test
+install -D "$(command -v rclone)" /run/test/bin/rclone
+for folder in /etc /var; do
+    mkdir -p /run/{upper,work}$folder
+    mount -t overlay -o "lowerdir=$folder,upperdir=/run/upper$folder,workdir=/run/work$folder" none $folder
+done
+mount -t tmpfs -o mode=755 none /mnt
+mount --mkdir --move "$2" /mnt/dfs
+mount --mkdir --move "$3" /mnt/other
+# Copies of other tests' mounts would keep their daemons alive.
+findmnt -lno TARGET -t fuse.dfs | sed '\,^/mnt/,d' | xargs -rd '\n' umount -cl || true
+
+ip link set lo up
+ip address add 192.0.2.1 dev lo
+hostname gateway
+printf '127.0.0.1 localhost\n192.0.2.1 gateway\n' > /etc/hosts
+
+source /run/test/checks.sh
+useradd --defaults --base-dir /run/homes
+recipe 'The shared directory' 1
+cd ~team
+echo figures > report.txt
+mkdir -p 'tree/a folder/deeper'
+touch tree/empty
+echo text > 'tree/a folder/Grüße 日本 #1 & 100%+.txt'
+for size in 1 4096 4097 1000000 17000000; do
+    head -c $size /dev/urandom > "tree/a folder/deeper/$size"
+done
+
+source "/run/test/$1.sh"
+[ ! -e /run/test/failed ]
