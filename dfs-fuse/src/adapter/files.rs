@@ -247,8 +247,7 @@ impl Adapter {
                 if counted {
                     self.dfs.accessed(asked.inode);
                 }
-                self.answers.metrics.hit(asked);
-                self.answers.metrics.read(asked, bytes.len() as u64);
+                self.answers.metrics.data_hit(asked, bytes.len() as u64);
                 reply.data(&bytes);
             }
             Some(Err(error)) => self.answers.refuse(asked, reply, &error),
@@ -327,8 +326,8 @@ impl Adapter {
         if !sync {
             match held.file.try_write(place, data, kill) {
                 Some(Ok(at)) if written.is_in_cache(at) => {
-                    self.answers.metrics.hit(asked);
-                    return wrote(reply, ());
+                    self.answers.metrics.data_hit(asked, u64::from(len));
+                    return reply.written(len);
                 }
                 Some(Ok(at)) => {
                     let work = async move {

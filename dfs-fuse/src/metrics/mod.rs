@@ -29,11 +29,25 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// Counts a request that was answered from a cache or into the write buffer.
+    /// Counts a request that was answered from a cache.
     pub(crate) fn hit(&self, request: Request) {
         self.hits.of(request.verb).inc();
         self.directories
             .count(request.inode, |work| work.operations += 1);
+    }
+
+    /// Counts a hit of a read or write together with its bytes, which halves the locking.
+    pub(crate) fn data_hit(&self, request: Request, bytes: u64) {
+        self.hits.of(request.verb).inc();
+        self.directories.count(request.inode, |work| {
+            let (total, share) = match request.verb {
+                Verb::Read => (&self.read_bytes, &mut work.read_bytes),
+                _ => (&self.written_bytes, &mut work.written_bytes),
+            };
+            total.inc_by(bytes);
+            *share += bytes;
+            work.operations += 1;
+        });
     }
 
     /// Counts a request that ran as a task.
