@@ -24,8 +24,8 @@ use dfs_proto::{
     extent::FileRange,
     id::{InodeId, SessionId},
     name::Name,
-    service::{Admin as _, Master as _},
-    session::{Event, SessionHello},
+    service::{Admin as _, Master},
+    session::{Event, Events, SessionHello},
     wire::within,
 };
 use std::{sync::Arc, time::Duration};
@@ -121,6 +121,10 @@ async fn change(
     service.clone().change(within(SOON), ticket, change).await
 }
 
+async fn poll(service: &MasterService, session: SessionId, after: u64) -> Result<Events, FsError> {
+    Master::events(service.clone(), within(SOON), session, after, 0, None).await
+}
+
 #[tokio::test]
 async fn a_session_expires_without_renewal_but_not_by_a_master_stall() {
     let world = World::new();
@@ -141,10 +145,7 @@ async fn a_session_expires_without_renewal_but_not_by_a_master_stall() {
     }
     let fenced = change(&service, silent, 2, make("b")).await;
     assert_eq!(fenced, Err(FsError::SessionEnded(silent)));
-    let events = service
-        .clone()
-        .events(within(SOON), silent, 0, 0, None)
-        .await;
+    let events = poll(&service, silent, 0).await;
     assert_eq!(events, Err(FsError::SessionEnded(silent)));
     change(&service, lively, 1, make("b")).await.expect("made");
 }
@@ -302,10 +303,7 @@ fn acknowledge_events(service: &MasterService, session: SessionId) -> AbortHandl
     let attending = tokio::spawn(async move {
         let mut after = 0;
         loop {
-            let reply = service
-                .clone()
-                .events(within(SOON), session, after, 0, None)
-                .await;
+            let reply = poll(&service, session, after).await;
             let Ok(reply) = reply else { return };
             after = reply.last;
         }
@@ -429,15 +427,9 @@ async fn under_a_new_leader(open_file: bool) -> (World, MasterService, SessionId
     drop(service);
     let leader = world.lead().await;
     let service = MasterService { leader };
-    let reply = service
-        .clone()
-        .events(within(SOON), other, 0, 0, None)
-        .await;
+    let reply = poll(&service, other, 0).await;
     let heard = reply.expect("known").last;
-    let reply = service
-        .clone()
-        .events(within(SOON), other, heard, 0, None)
-        .await;
+    let reply = poll(&service, other, heard).await;
     reply.expect("the invalidation is acknowledged");
     (world, service, other, attr.inode)
 }
