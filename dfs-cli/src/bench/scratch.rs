@@ -53,7 +53,8 @@ impl Scratch {
         time: Duration,
         stop: CancellationToken,
     ) -> io::Result<Scratch> {
-        let space = statvfs(folder)?;
+        // If the master is slow, a mount repeats its last answer, and has none for the new folder.
+        let space = statvfs(folder.parent().unwrap_or(folder))?;
         let free = space
             .blocks_available()
             .saturating_mul(space.fragment_size());

@@ -3,17 +3,23 @@
 use crate::quickstart::Quickstart;
 use serde_json::Value;
 
+/// `limit MIB INODES` sets a quota, and waits until the mount reports it.
+const PRELUDE: &str = r#"
+    export DFS_TIMEOUT=20s; mkdir -p mnt/d; cd mnt/d
+    limit() {
+        dfs quota set . --bytes $1MiB --inodes $2 > /dev/null
+        until (( $(stat -f -c '%b * %S' .) == $1 << 20 )); do sleep 0.01; done
+    }"#;
+
 #[test]
 fn the_benchmark_fits_the_free_space_and_always_cleans_up() {
     let cluster = Quickstart::start();
     let run = |script: &str| {
-        let output = cluster.run(&format!(
-            "export DFS_TIMEOUT=20s; mkdir -p mnt/d; cd mnt/d\n{script}"
-        ));
+        let output = cluster.run(&format!("{PRELUDE}\n{script}"));
         assert_eq!(cluster.run("ls -A mnt/d"), "", "{script}");
         output
     };
-    run("dfs quota set . --bytes 10MiB --inodes 50");
+    run("limit 10 50");
     let report: Value =
         serde_json::from_str(&run("dfs bench --json --time 1h 2> /dev/null")).expect("JSON");
     let results = report["results"].as_array().expect("a list");
@@ -27,18 +33,15 @@ fn the_benchmark_fits_the_free_space_and_always_cleans_up() {
 
     for (disturbance, ending) in [
         ("kill -INT $!", "the test files are removed\n130"),
-        (
-            "dfs quota set . --bytes 1MiB --inodes 3 > /dev/null",
-            "(os error 122)\n1",
-        ),
+        ("limit 1 3", "(os error 122)\n1"),
     ] {
         let output = run(&format!(
-            "dfs quota set . --bytes 400MiB --inodes none
+            "limit 400 none
             dfs bench --time 1h &
             until [ -e dfs-bench-*/large-0 ]; do kill -0 $!; sleep 0.01; done
             {disturbance}; wait $! || echo $?"
         ));
         assert!(output.trim().ends_with(ending), "{output}");
     }
-    assert!(run("dfs quota set . --inodes none; ! dfs bench").contains("make room"));
+    assert!(run("limit 2 none; ! dfs bench").contains("make room"));
 }
