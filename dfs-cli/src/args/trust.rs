@@ -30,6 +30,10 @@ pub(crate) struct Init {
     #[command(flatten)]
     pub(crate) machine: Machine,
 
+    /// Do not create a minion on this machine
+    #[arg(long, conflicts_with = "data")]
+    pub(crate) no_minion: bool,
+
     /// End unencrypted access now, and cut off the machines that have not joined
     #[arg(long)]
     pub(crate) close: bool,
