@@ -1,7 +1,7 @@
 //! Opens the master's HTTP endpoint: at startup, or when `dfs init` opens the first TCP port.
 
 use super::measure::measure;
-use crate::{config::Settings, engine::leader::Leader, page};
+use crate::{config::Settings, engine::leader::Leader, page::Page};
 use dfs_host::monitor::{Endpoint, EndpointError, Reply, Scrape, Site, note_url};
 use dfs_proto::wire::{Address, Listener};
 use std::{path::PathBuf, sync::Arc};
@@ -10,15 +10,18 @@ use tokio::sync::Notify;
 /// The default port, for a master that listens on TCP.
 const PORT: u16 = 7480;
 
-struct Monitor(Arc<Leader>);
+struct Monitor {
+    leader: Arc<Leader>,
+    page: Page,
+}
 
 impl Site for Monitor {
     fn measure(&self, scrape: &mut Scrape<'_>) {
-        measure(&self.0, scrape);
+        measure(&self.leader, scrape);
     }
 
     fn page(&self, path: &str) -> Option<Reply> {
-        page::serve(&self.0, path)
+        self.page.serve(&self.leader, path)
     }
 }
 
@@ -57,7 +60,8 @@ impl Http {
             self.publish();
         }
         if let Some(endpoint) = self.endpoint {
-            endpoint.serve(Arc::new(Monitor(self.leader))).await;
+            let (leader, page) = (self.leader, Page::default());
+            endpoint.serve(Arc::new(Monitor { leader, page })).await;
         }
     }
 

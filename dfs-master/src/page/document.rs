@@ -9,26 +9,22 @@ use super::{
     tables::{minions, mounts},
     verdict::{alarms, banner, next_step},
 };
-use crate::activity::Activity;
+use crate::engine::leader::Leader;
 use dfs_host::{
     report::{Health, Reach, count, health, moment, span, thousands},
     settings::show_bytes,
 };
 use dfs_proto::{error::FsError, minion::Liveness, service::Status, time::Timestamp};
 use maud::{DOCTYPE, Markup, html};
-use std::time::Duration;
 
-/// The page of a cluster. `now` is the monotonic time, and `taken` the wall-clock time.
-pub(super) fn document(
-    status: &Status,
-    activity: &Activity,
-    now: Duration,
-    taken: Timestamp,
-) -> Markup {
+/// The page of a cluster.
+pub(super) fn document(status: &Status, leader: &Leader) -> Markup {
+    let (activity, now) = (&leader.activity, leader.now());
+    let read_only = leader.space.reserve.lock().read_only();
     // The master opens no connections, so it has no probe results.
     let (health, sentence) = health(status, &Reach::default());
     let content = html! {
-        (banner(health, &sentence, next_step(status)))
+        (banner(health, &sentence, next_step(status, read_only)))
         (figures(status))
         (alarms(status))
         (section("Replication", replication(status)))
@@ -40,7 +36,7 @@ pub(super) fn document(
             " · file system " (status.filesystem)
         }
     };
-    frame(health, taken, content)
+    frame(health, leader.host.clock.wall(), content)
 }
 
 /// The page of a master that cannot read its own state.

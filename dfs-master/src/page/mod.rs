@@ -13,4 +13,4 @@ mod routes;
 mod tables;
 mod verdict;
 
-pub use routes::serve;
+pub use routes::Page;

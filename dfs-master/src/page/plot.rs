@@ -75,11 +75,8 @@ fn interval(peak: f64) -> f64 {
 
 /// Returns the span of the time axis, which grows to an hour with the recorded history.
 fn minutes(oldest: Duration) -> u32 {
-    match oldest.as_secs() {
-        0..240 => 4,
-        240..1200 => 20,
-        _ => 60,
-    }
+    let covers = |minutes: &u32| oldest.as_secs() < u64::from(minutes * 60);
+    [4, 8, 12, 20, 40].into_iter().find(covers).unwrap_or(60)
 }
 
 /// A figure of one or two series. Its legend has their latest values.

@@ -22,11 +22,13 @@ pub(super) fn banner(health: Health, sentence: &str, next_step: &str) -> Markup 
 }
 
 /// Returns the remedy for the most urgent cause.
-pub(super) fn next_step(status: &Status) -> &str {
+pub(super) fn next_step(status: &Status, read_only: bool) -> &str {
     let minions = || status.minions.iter();
     let disks = || minions().flat_map(|minion| &minion.disks);
     let lacking = status.under_replicated.iter().any(|blocks| *blocks > 0);
-    if status.minions.is_empty() {
+    if read_only {
+        "Make space on the master's disk: the file system is read-only until then."
+    } else if status.minions.is_empty() {
         "Start a minion, or add a machine with `dfs invite`."
     } else if minions().any(|one| one.liveness == Liveness::Dead) {
         "Start each dead minion again. If one is lost for good, run `dfs minion remove`."
@@ -75,10 +77,10 @@ pub(super) fn alarms(status: &Status) -> Markup {
             h2 { "Alarms" }
             div.card {
                 ul {
-                    (items(first))
                     @if let Some(notice) = &notice {
                         li { strong { "The cluster is not secured." } p { (notice) } }
                     }
+                    (items(first))
                 }
                 @if !rest.is_empty() {
                     details {

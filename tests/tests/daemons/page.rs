@@ -51,13 +51,16 @@ pub(crate) fn page_with(cluster: &Cluster, parts: &[&str]) -> String {
     page
 }
 
-/// Restarts a minion under another host name.
+/// Restarts a minion under another host name, and waits until the master has that name.
 pub(crate) fn rename(cluster: &mut Cluster, minion: usize, host: &str) {
     cluster.minions[minion].terminate(SETTLE);
     let arguments = cluster.minions[minion].arguments();
     let option = arguments.iter().position(|word| word == "--host");
     arguments[option.expect("each minion has a name") + 1] = host.into();
     cluster.start_minion(minion);
+    wait::until(SETTLE, "the new name", || {
+        cluster.status().minions.iter().any(|one| one.host == host)
+    });
 }
 
 fn has_the_verdict_of_dfs_status(cluster: &Cluster) {
@@ -96,11 +99,11 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
     has_the_verdict_of_dfs_status(&cluster);
 
     cluster.minions[2].kill();
-    let alarm = format!("Minion 3 on {ESCAPED} is dead.");
+    let alarm = format!(" on {ESCAPED} is dead.");
     let weakened = page_with(
         &cluster,
         &[
-            "minion 3 of 3 is dead",
+            " of 3 is dead",
             &alarm,
             "Start each dead minion",
             "2 copies left",

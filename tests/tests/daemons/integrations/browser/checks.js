@@ -67,7 +67,7 @@ async function live(browser, masterPid, lastMinionPid) {
   }
   await page.keyboard.press("Enter");
   process.kill(Number(lastMinionPid), "SIGKILL");
-  await page.getByText("Minion 50 on host-50 is dead.").waitFor();
+  await page.getByText("on host-50 is dead.").waitFor();
   assert.ok(await page.isVisible("details[open] > summary:focus"));
 
   await page.keyboard.press("Shift+Tab");

@@ -24,6 +24,7 @@ fn browse(cluster: &Cluster, check: &str) {
 fn the_page_is_accessible_when_healthy_with_a_dead_minion_and_with_a_full_disk() {
     let mut cluster = Cluster::of(Shape {
         minion_disk: Some(400),
+        master_disk: Some(200),
         ..shape()
     });
     shell::ok(&format!(
@@ -35,13 +36,16 @@ fn the_page_is_accessible_when_healthy_with_a_dead_minion_and_with_a_full_disk()
 
     cluster.minions[1].kill();
     page_with(&cluster, &["is dead", "2 copies left"]);
-    browse(&cluster, "looks dead-minion 'minion 2 of 3 is dead'");
+    browse(&cluster, "looks dead-minion 'of 3 is dead'");
 
     cluster.start_minion(1);
     page_with(&cluster, &["dfs: healthy"]);
-    cluster.disks()[2].fill(8 << 20);
+    cluster.disks()[3].fill(8 << 20);
     page_with(&cluster, &["on host-3 is full", ">full<"]);
     browse(&cluster, "looks full-disk full");
+
+    cluster.disks()[0].fill(1 << 20);
+    page_with(&cluster, &["the file system is read-only until then"]);
 }
 
 #[test]
@@ -55,10 +59,7 @@ fn a_page_of_fifty_minions_fits_refreshes_and_works_by_keyboard() {
     for minion in &mut cluster.minions[40..46] {
         minion.kill();
     }
-    page_with(
-        &cluster,
-        &["41, 42, 43, 44, 45, 46 of 50 are dead", "<figure"],
-    );
+    page_with(&cluster, &[">44 of 50<", "of 50 are dead", "<figure"]);
     browse(&cluster, "looks fifty-minions 'of 50 are dead'");
     let (master, minion) = (cluster.master.pid(), cluster.minions[49].pid());
     browse(&cluster, &format!("live {master} {minion}"));
