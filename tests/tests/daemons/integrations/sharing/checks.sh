@@ -51,6 +51,10 @@ within() {
     done
 }
 
+# soon PATTERN COMMAND...: like `prints`, but allows for a cache of one second on a busy machine.
+soon() { within 5 matches "$@" || prints "$@"; }
+matches() { [[ $("${@:2}" 2>&1) == $1 ]]; }
+
 listens() { [ "$(ss -Hltn "sport = $1")" ]; }
 
 # lock lockf|flock FILE [SECONDS]: tries to lock a file, prints the result and holds the lock.
@@ -82,18 +86,18 @@ check_locks() {
     prints granted "$@" by-flock 0
 }
 
-# check_changes FOLDER: changes files on the other mount, and reads them with the
+# check_changes prints|soon FOLDER: changes files on the other mount, and reads them with the
 # scenario's `get NAME` and `list`.
 check_changes() {
-    echo old > "$1/changed"
-    prints old get changed
-    prints '*changed*' list
-    prints '!(longer)' get added
-    echo longer | tee "$1/changed" > "$1/added"
-    prints longer get changed
-    prints '*added*' list
-    echo replaced > "$1/added"
-    mv "$1/added" "$1/changed"
-    prints replaced get changed
-    prints '!(*added*)' list
+    echo old > "$2/changed"
+    $1 old get changed
+    $1 '*changed*' list
+    $1 '!(longer)' get added
+    echo longer | tee "$2/changed" > "$2/added"
+    $1 longer get changed
+    $1 '*added*' list
+    echo replaced > "$2/added"
+    mv "$2/added" "$2/changed"
+    $1 replaced get changed
+    $1 '!(*added*)' list
 }

@@ -33,7 +33,7 @@ prints "*NFS4ERR_ACCESS*" nfs lock private 0
 nfs symlink report.txt /symbolic
 prints report.txt readlink $other/symbolic
 
-check_changes $other
+check_changes prints $other
 check_locks nfs lock
 
 # Ganesha opens the directory anew for each part of a long listing.

@@ -8,7 +8,7 @@ prints $'600\n600' stat -c %a password gateway.key
 check_served_folder() {
     cmp report.txt "$1/report.txt"
     prints 'team 644' stat -c '%U %a' "$1/report.txt"
-    check_changes "$1"
+    check_changes soon "$1"
     echo 'newer figures' > "$1/report.txt"
 
     put report.txt REPORT.TXT
@@ -26,7 +26,7 @@ check_served_folder() {
     team 'echo outside > target'
     ln -s ~team/target "$1/symbolic"
     install -m 600 report.txt "$1/private"
-    prints '*private*' list
+    soon '*private*' list
     prints '!(*symbolic*)' list
     prints '!(*outside*)' get symbolic
     prints '!(*figures*)' get private

@@ -15,7 +15,7 @@ prints '*SignatureDoesNotMatch*' s3 --access_key team --secret_key wrong ls
 s3 sync tree s3://reports/
 diff -r tree $other/reports/tree
 cp -r tree $other/received
-prints '*received*' s3 ls
+soon '*received*' s3 ls
 mkdir back
 s3 sync s3://received/ back/
 diff -r tree back

@@ -32,7 +32,7 @@ prints figures get inside
 prints 'team 644' stat -c '%U %a' $other/report.txt
 install -m 600 report.txt $other/private
 prints '*ACCESS_DENIED*' get private
-check_changes $other
+check_changes prints $other
 check_locks python3 -u /run/test/smb_lock.py
 # Another mount ignores the share mode of the client that holds this file.
 prints '*SHARING_VIOLATION*' smb 'rm by-client'

@@ -19,7 +19,7 @@ find tree -type d | while read -r folder; do dav "$folder" -X MKCOL; done
 find tree -type f | while read -r file; do put "$file" "$file"; done
 diff -r tree $other/tree
 cp -r tree $other/received
-prints '*received*' list
+soon '*received*' list
 find tree -type f -printf '%P\n' | while read -r file; do
     dav "received/$file" --create-dirs -o "back/$file"
 done
