@@ -73,7 +73,10 @@ impl Detached {
     pub(crate) fn pid(&self) -> Option<Pid> {
         let pid = self.recorded_pid()?;
         let output = fs::read_link(format!("/proc/{pid}/fd/1")).ok()?;
-        let log = output.strip_prefix(self.logs.canonicalize().ok()?).ok()?;
+        let logs = self.logs.canonicalize();
+        let log = output
+            .strip_prefix(logs.as_ref().unwrap_or(&self.logs))
+            .ok()?;
         let ours = log.to_str()?.starts_with(&format!("{}.", self.name));
         ours.then_some(pid)
     }

@@ -37,6 +37,11 @@ pub(super) fn of_mount_point(dir: &Path) -> Result<Cluster, Failure> {
     if let Some(cluster) = mounted.filter(|cluster| cluster.dir().as_deref() == Some(dir)) {
         return Ok(cluster);
     }
+    default_of(dir)
+}
+
+/// The cluster of a mount point in this user's state folder.
+pub(super) fn default_of(dir: &Path) -> Result<Cluster, Failure> {
     let state = clusters::state_folder().ok_or(Obstacle::NoHome)?;
     let unique = in_folder(&state.join(unique_name(dir)))?;
     let Some(name) = plain_name(dir).filter(|_| unique.owner().is_none()) else {
@@ -73,7 +78,8 @@ pub(super) fn fits_address(path: &Path) -> bool {
     path.to_str().is_some_and(fits)
 }
 
-fn of_mount(mount: &Mount) -> Option<Cluster> {
+/// The cluster behind a mount of root or this user.
+pub(super) fn of_mount(mount: &Mount) -> Option<Cluster> {
     let master = mount
         .master
         .as_ref()

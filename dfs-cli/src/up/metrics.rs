@@ -108,7 +108,7 @@ pub(super) async fn urls(cluster: &Cluster, dir: &Path) -> Vec<String> {
     if let Some(mount) = find::mount_at(dir)
         && let State::Serves(report) = mounts::ask(&mount).await
     {
-        lines.extend(report.metrics.map(|url| line(url, "mount")));
+        lines.extend(report.metrics.map(|url| format!("         {url} (mount)")));
     }
     lines
 }

@@ -100,6 +100,9 @@ async fn start_daemons(
         Some(named) => metrics::Plan::new(cluster, named.as_ref())?,
         None => metrics::Plan::default(),
     };
+    if plan.moves_page && cluster.runs() {
+        eprintln!("dfs: running minions and mounts apply --metrics only after `dfs down`");
+    }
     if has_new_settings || plan.moves_page {
         cluster.master().stop().await?;
     }
@@ -122,6 +125,10 @@ async fn start_daemons(
 /// Suggests commands that can be pasted into a shell.
 async fn next_steps(cluster: &Cluster, dir: &Path) -> String {
     let urls = metrics::urls(cluster, dir).await;
+    let named = match find::default_of(dir) {
+        Ok(default) if default == *cluster => shell_word(dir),
+        _ => cluster.as_arguments(),
+    };
     let dfs = shell_word(std::env::args_os().next().unwrap_or_default());
     let (dir, data) = (shell_word(dir), shell_word(&cluster.data));
     let socket = cluster.socket("master");
@@ -136,7 +143,7 @@ async fn next_steps(cluster: &Cluster, dir: &Path) -> String {
         format!("  try    cp -a /usr/include {dir}/"),
         format!("         {dfs} status{master}"),
         format!("         {dfs} locate {dir}/include/stdio.h"),
-        format!("  stop   {dfs} down {dir}        (--wipe removes the data, too)"),
+        format!("  stop   {dfs} down {named}        (--wipe removes the data, too)"),
     ]);
     lines.join("\n")
 }

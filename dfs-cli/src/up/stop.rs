@@ -14,17 +14,20 @@ use futures::future::try_join_all;
 use std::{
     fs::File,
     io::{self, Seek, SeekFrom, Write},
+    path::Path,
     time::Duration,
 };
 
 /// Time for a master or minion to stop before it is killed, which loses no data.
 const GRACE: Duration = Duration::from_secs(20);
+/// Time for programs to leave a further mount of the cluster.
+const BUSY_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs `dfs down`.
 pub(crate) async fn run(args: &args::Down, out: &mut dyn Write) -> Result<(), Failure> {
     let cluster = match (&args.data, &args.dir) {
         (Some(data), _) => find::in_folder(data)?,
-        (None, Some(dir)) => find::of_mount_point(&find::mount_point(Some(dir))?)?,
+        (None, Some(dir)) => cluster_at(&find::mount_point(Some(dir))?, args.wipe)?,
         (None, None) => match only_cluster(args.wipe)? {
             Some(cluster) => cluster,
             None => return print(out, "no running cluster was found; --data names one"),
@@ -36,7 +39,7 @@ pub(crate) async fn run(args: &args::Down, out: &mut dyn Write) -> Result<(), Fa
     }
     let _lock = cluster.lock()?;
     let loss = stop_mount(&cluster.mount()).await?;
-    let detached = detach_if_dead(&cluster).await;
+    let detached = detach_remaining(&cluster).await;
     let minions: Vec<_> = cluster.minions().collect();
     try_join_all(minions.iter().map(|minion| minion.stop_or_kill(GRACE))).await?;
     cluster.master().stop_or_kill(GRACE).await?;
@@ -65,12 +68,25 @@ fn only_cluster(wipe: bool) -> Result<Option<Cluster>, Obstacle> {
     match &found[..] {
         [] => Ok(None),
         [only] if !wipe || only.runs() => Ok(found.pop()),
-        _ => {
-            let flag = if wipe { " --wipe" } else { "" };
-            let line = |one: &Cluster| format!("dfs down {}{flag}", one.as_arguments());
-            Err(Obstacle::UnnamedCluster(found.iter().map(line).collect()))
-        }
+        several => Err(choice(several, wipe)),
     }
+}
+
+/// The cluster of a mount point. A wipe does not choose between the mounted one and the default.
+fn cluster_at(dir: &Path, wipe: bool) -> Result<Cluster, Failure> {
+    let cluster = find::of_mount_point(dir)?;
+    match find::default_of(dir) {
+        Ok(default) if wipe && default != cluster && default.owner().is_some() => {
+            Err(choice(&[cluster, default], wipe).into())
+        }
+        _ => Ok(cluster),
+    }
+}
+
+fn choice(clusters: &[Cluster], wipe: bool) -> Obstacle {
+    let flag = if wipe { " --wipe" } else { "" };
+    let line = |one: &Cluster| format!("dfs down {}{flag}", one.as_arguments());
+    Obstacle::UnnamedCluster(clusters.iter().map(line).collect())
 }
 
 /// Stops the mount's daemon, and returns the reason if it may have lost writes.
@@ -98,13 +114,28 @@ fn is_error(line: &str) -> bool {
         || line.starts_with("error: ")
 }
 
-/// Detaches the mount of a killed daemon. A live mount belongs to another daemon.
-async fn detach_if_dead(cluster: &Cluster) -> Result<(), Failure> {
-    if let Some(mount) = cluster.dir().and_then(|dir| find::mount_at(&dir))
-        && mount.master.is_some()
-        && matches!(mounts::ask(&mount).await, State::Dead)
-    {
-        umount::detach(&mount.point, true).await?;
+/// Detaches the mount of a killed daemon, and flushes and detaches those of `dfs mount`.
+async fn detach_remaining(cluster: &Cluster) -> Result<(), Failure> {
+    for mount in mounts::all().unwrap_or_default().into_iter().rev() {
+        let is_ours = find::of_mount(&mount).as_ref() == Some(cluster);
+        // A mount of release 0.1.0 names a port instead of the cluster's socket.
+        let is_at_dir = mount.master.is_some() && cluster.dir().as_ref() == Some(&mount.point);
+        let is_on_top = || find::mount_at(&mount.point).as_ref() == Some(&mount);
+        if !((is_ours || is_at_dir) && is_on_top()) {
+            continue;
+        }
+        if matches!(mounts::ask(&mount).await, State::Dead) {
+            umount::detach(&mount.point, true).await?;
+        } else if is_ours {
+            let args = args::Umount {
+                dir: mount.point,
+                lazy: false,
+                force: false,
+                timeout: STOP_TIMEOUT,
+                grace: Some(BUSY_GRACE),
+            };
+            umount::run(&args).await?;
+        }
     }
     Ok(())
 }

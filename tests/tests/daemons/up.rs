@@ -70,6 +70,9 @@ fn each_mount_point_has_its_own_cluster_whatever_its_name() {
         refuses 'name the cluster' down --wipe
         dfs umount a-b; crash .local/state/dfs/*a-b/run/{master,minion-1}.pid
         dfs up a/b --minions 1; test ! -e a/b/file; dfs status; dfs down; all_stopped
+        dfs up a/b --data trial --minions 1 | grep 'down .* --data'
+        refuses 'name the cluster' down a/b --wipe
+        dfs mount a-b; rm -r trial/log; dfs down a/b; all_stopped
         refuses 'has a comma' up new --data a,b; refuses 'hide its own data' up new --data new/data
         refuses 'holds no cluster' up new --data a; test ! -e new"#;
     on_a_machine(&binary("dfs"), ROOT, script);
@@ -95,7 +98,8 @@ fn a_running_cluster_gets_a_page_on_request() {
         printf 'GET /metrics HTTP/1.0\r\nHost: %s\r\n\r\n' $at >&3; grep -c ^dfs_ <&3; exec 3<&-
         master=$(pgrep -x dfs-master); dfs up --metrics | grep -F "$page"
         refuses denied up --metrics 127.0.0.1:80; test $(pgrep -x dfs-master) = $master
-        dfs down; dfs up --metrics 127.0.0.1:8000 | grep -F http://127.0.0.1:8000/
+        dfs down; dfs up --metrics 127.0.0.1:8000 > hints; grep -F http://127.0.0.1:8000/ hints
+        test $(grep -c '/metrics (' hints) = 3
         test $(ss -Htln | wc -l) = 3; grep text dfs/file
         dfs down; test -z "$(dfs up | grep http)"; test -z "$(ss -Htln)"
         dfs down --wipe; test ! -e "$DATA""#;
