@@ -150,7 +150,7 @@ fn a_disk_of_another_file_system_is_refused() {
 
 fn listing(data: &Path) -> String {
     shell::ok(&format!(
-        "cd {}; find . -type f ! -name lock ! -name address | sort | xargs sha256sum",
+        "cd {}; find . -type f ! -name lock ! -name address ! -name http | sort | xargs sha256sum",
         data.display()
     ))
 }

@@ -59,7 +59,8 @@ fn documented(command: &str, names: &[(&str, &str)]) -> String {
     let mut line = line
         .unwrap_or_else(|| panic!("{command} is not documented"))
         .trim()
-        .to_owned();
+        // These clusters are open, so they have no authority.
+        .replace(" --authority FILE", "");
     for (name, real) in names {
         assert!(line.contains(name), "{name} in {line}");
         line = line.replace(name, real);
