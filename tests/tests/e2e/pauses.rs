@@ -99,6 +99,9 @@ fn a_minion_killed_under_a_writer_is_a_short_pause() {
         pattern::verify(&path, 3, bytes).expect("every byte is right");
         cluster.start_minion(minion);
         cluster.wait_alive();
+        // A mount avoids a failed minion for 5 s, so the next death would count as a second one.
+        assert_eq!(cluster.mounts[0].leave(), Some(0));
+        cluster.mounts[0].start();
     }
     cluster.end();
 }
