@@ -73,7 +73,10 @@ impl Dfs {
             let name = Bytes::from_static(kind.name());
             client.getxattr(context, session, inode, name).await
         };
-        let asked = self.core.master.ask("an access-control list", getxattr);
+        let asked = self
+            .core
+            .master
+            .ask("an access-control list", inode, getxattr);
         match asked.await {
             Ok(Reply { source, answer, .. }) => Ok(Some(FoundAcl {
                 bytes: answer,

@@ -18,7 +18,7 @@ use dfs_proto::{
 use parking_lot::{Mutex, RwLock};
 use std::{
     collections::{HashSet, VecDeque},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 use tokio::{
@@ -60,6 +60,8 @@ pub(crate) struct Core {
     pub(crate) pressed: Notify,
     /// Limits concurrent lock waits.
     pub(crate) lock_waits: Semaphore,
+    /// Whether changes may be deferred.
+    pub(crate) write_behind: AtomicBool,
     /// Files with dirty bytes, and since when; oldest first.
     aging: Mutex<VecDeque<(Duration, InodeId)>>,
 }
@@ -107,6 +109,7 @@ impl Core {
             dirty: Room::new(settings.dirty_bytes),
             pressed: Notify::new(),
             lock_waits: Semaphore::new(LOCK_WAITS_MAX),
+            write_behind: AtomicBool::new(false),
             aging: Mutex::default(),
             settings,
             clock,

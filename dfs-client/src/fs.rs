@@ -1,6 +1,7 @@
 //! [`Dfs`], the client's entry point: connect, attributes, open, readdir, statfs and shutdown.
 
 use crate::{
+    behind::draft,
     cache::relatime,
     cache_holder::{CacheHolder, NoCache},
     core::Core,
@@ -16,13 +17,12 @@ use bytes::Bytes;
 use dfs_host::clock::Clock;
 use dfs_proto::{
     attr::{Attr, FileKind, SetAttr},
-    change::{Access, Caller, Change, Changed, Make},
+    change::{Access, Change, Changed},
     error::FsError,
     extent::FileRange,
     id::{InodeId, SessionId},
-    name::Name,
     service::MasterClient,
-    view::{Content, Cookie, Layout, Listing, Space, View},
+    view::{Cookie, Listing, Space, View},
     wire::Keyring,
 };
 use parking_lot::Mutex;
@@ -147,6 +147,14 @@ impl Dfs {
         Ok(dfs)
     }
 
+    /// Lets changes below this client's new directories return before the master has applied them.
+    /// Other clients still see them at once, but a crash of this one loses up to 50 ms of work.
+    ///
+    /// End such a client with [`Dfs::shutdown`].
+    pub fn enable_write_behind(&self) {
+        self.core.write_behind.store(true, Ordering::Relaxed);
+    }
+
     /// Returns the client's identity.
     pub fn keyring(&self) -> &Keyring {
         self.core.master.keyring()
@@ -174,11 +182,11 @@ impl Dfs {
     /// Caches attributes, and returns them with uncommitted writes and pending atime updates
     /// applied.
     pub(crate) fn learn(&self, attr: Attr, source: Source) -> Attr {
-        self.core.attrs.learn(&attr, source, self.now());
+        let newer = self.core.attrs.learn(&attr, source, self.now());
         if let Some(file) = self.table.get(attr.inode) {
-            file.heard(&attr, source.index);
+            file.heard(&attr, source);
         }
-        self.overlaid(attr)
+        self.overlaid(newer.unwrap_or(attr))
     }
 
     pub(crate) fn overlaid(&self, mut attr: Attr) -> Attr {
@@ -238,7 +246,7 @@ impl Dfs {
         let getattr = |client: MasterClient, context, session: SessionId| async move {
             client.getattr(context, session, inode).await
         };
-        let asked = self.core.master.ask("attributes", getattr);
+        let asked = self.core.master.ask("attributes", inode, getattr);
         // The root falls back to stale attributes, so that `df` and `ls` of a mount never hang.
         let known = self.core.attrs.old_attr(inode);
         let answer = match known.filter(|_| inode == InodeId::ROOT) {
@@ -267,86 +275,53 @@ impl Dfs {
         if set.atime.is_some() {
             self.core.attrs.accesses.forget(inode);
         }
-        if let Some(file) = self.table.get(inode) {
-            return file.setattr(set).await;
-        }
-        let changed = self.change(Change::SetAttr { inode, set }).await?;
-        match changed.answer {
+        let learn = |changed: Reply<Changed>| match changed.answer {
             Changed::Attr(attr) => Ok(self.learn(attr, changed.source)),
             _ => Err(Error::Unfitting("to SetAttr".to_owned())),
+        };
+        let change = Change::SetAttr {
+            inode,
+            set: set.clone(),
+        };
+        if set.size.is_none()
+            && self.defer_flush(inode).await?
+            && let Some(attr) = self.defer(inode, &change, |_, reply| learn(reply)).await?
+        {
+            return Ok(attr);
         }
+        match self.table.get(inode) {
+            Some(file) => file.setattr(set).await,
+            None => learn(self.change(change).await?),
+        }
+    }
+
+    /// Defers the commit of a file's dirty data if possible. Returns whether none is left.
+    pub(crate) async fn defer_flush(&self, inode: InodeId) -> Result<bool, Error> {
+        let Some(file) = self.table.get(inode).filter(|file| file.is_unsent()) else {
+            return Ok(true);
+        };
+        draft::make_room(&self.core, inode).await?;
+        Ok(file.defer_flush())
+    }
+
+    /// Defers a change of `inode` if possible, and has `learn` cache its predicted reply.
+    pub(crate) async fn defer<T>(
+        &self,
+        inode: InodeId,
+        change: &Change,
+        learn: impl FnOnce(&Arc<Session>, Reply<Changed>) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        draft::make_room(&self.core, inode).await?;
+        let learned = draft::attempt(&self.core, |draft| {
+            draft.defer(change).map(|reply| learn(draft.session, reply))
+        });
+        learned.transpose()
     }
 
     /// Makes a change in the current session.
     pub(crate) async fn change(&self, change: Change) -> Result<Reply<Changed>, Error> {
         let session = self.core.master.session().await?;
         self.core.master.change(&session, change).await
-    }
-
-    /// Creates and opens a file. Fails with `Exists` if the name is taken.
-    pub async fn create(
-        &self,
-        parent: InodeId,
-        name: &Name,
-        mode: u16,
-        caller: Caller,
-    ) -> Result<(Attr, Arc<OpenFile>), Error> {
-        let change = Change::Make {
-            parent,
-            name: name.clone(),
-            what: Make::File { open: true },
-            mode,
-            caller,
-        };
-        let session = self.core.master.session().await?;
-        let made = self.core.master.change(&session, change).await;
-        let writes = made.as_ref().ok().and_then(|reply| reply.writes);
-        let (attr, source) = self.made(parent, name, made)?;
-        self.open_created(&session, attr, source, writes)
-    }
-
-    /// Creates and opens a file without a name (O_TMPFILE). It inherits from `parent` like a named file.
-    /// The master deletes it after the last close, unless [`Dfs::link`] has named it.
-    pub async fn create_unnamed(
-        &self,
-        parent: InodeId,
-        mode: u16,
-        caller: Caller,
-    ) -> Result<(Attr, Arc<OpenFile>), Error> {
-        let change = Change::MakeUnnamed {
-            parent,
-            mode,
-            caller,
-        };
-        let session = self.core.master.session().await?;
-        let made = self.core.master.change(&session, change).await?;
-        let Changed::Attr(attr) = made.answer else {
-            return Err(Error::Unfitting("to MakeUnnamed".to_owned()));
-        };
-        let (attr, handle) = self.open_created(&session, attr, made.source, made.writes)?;
-        handle.file.unnamed.store(true, Ordering::Relaxed);
-        Ok((attr, handle))
-    }
-
-    fn open_created(
-        &self,
-        session: &Arc<Session>,
-        attr: Attr,
-        source: Source,
-        writes: Option<u64>,
-    ) -> Result<(Attr, Arc<OpenFile>), Error> {
-        self.core.attrs.open_anew(&attr, source, self.now());
-        let layout = Layout {
-            until: u64::MAX,
-            ..Layout::default()
-        };
-        let view = View {
-            attr: attr.clone(),
-            content: Content::Extents(layout),
-        };
-        let held = self.table.add(&self.core, session, view, source.index);
-        held.0.note_claim(source, writes);
-        Ok((attr, self.fresh_handle(held)?))
     }
 
     /// Opens a file.
@@ -439,7 +414,7 @@ impl Dfs {
 
     /// Like [`Dfs::handle`], for a newly opened file. Fails like any change if the session has
     /// ended since. The move to the next session may already have missed this file.
-    fn fresh_handle(&self, held: (Arc<File>, u64)) -> Result<Arc<OpenFile>, Error> {
+    pub(crate) fn fresh_handle(&self, held: (Arc<File>, u64)) -> Result<Arc<OpenFile>, Error> {
         let file = held.0.clone();
         let handle = self.handle(held);
         match file.is_between_sessions() {
@@ -480,7 +455,8 @@ impl Dfs {
             let entries = client.readdir(context, session, inode, after, limit, attrs);
             entries.await
         };
-        let Reply { source, answer, .. } = self.core.master.ask("a directory", readdir).await?;
+        let Reply { source, answer, .. } =
+            self.core.master.ask("a directory", inode, readdir).await?;
         let mut listing = answer;
         let now = self.now();
         let same = |(directory, _): &(Attr, Duration)| {
@@ -518,7 +494,10 @@ impl Dfs {
         let readlink = |client: MasterClient, context, session: SessionId| async move {
             client.readlink(context, session, inode).await
         };
-        let target = self.core.master.ask("the target of a link", readlink);
+        let target = self
+            .core
+            .master
+            .ask("the target of a link", inode, readlink);
         Ok(target.await?.answer)
     }
 
@@ -547,7 +526,7 @@ impl Dfs {
     pub async fn sync_names(&self) -> Result<(), Error> {
         let synced = self.change(Change::Sync).await?;
         self.core.master.note_log_synced(synced.source.index);
-        Ok(())
+        self.core.master.lost.report()
     }
 
     /// Flushes all dirty data and ends the session, within `deadline`. Fails if write-back fails
@@ -562,6 +541,7 @@ impl Dfs {
                 file.check(&mut seen)
             });
             let flushed = futures::future::join_all(flushes).await;
+            self.core.master.drain_current().await?;
             // Stop the event loop first, because the session ends on purpose.
             self.stop.0.cancel();
             let goodbye = async {
@@ -583,10 +563,13 @@ impl Dfs {
                 () = unreachable => Ok(()),
             };
             flushed.into_iter().collect::<Result<(), Error>>()?;
-            ended
+            self.core.master.lost.report().and(ended)
         };
         let outcome = tokio::time::timeout(deadline, work).await;
         self.stop.0.cancel();
+        if let Some(session) = self.core.master.live_session() {
+            session.window.abandon(&self.core.master.lost);
+        }
         outcome.unwrap_or_else(|_| {
             Err(Error::TimedOut {
                 waited_for: "the flush of dirty data at shutdown".to_owned(),

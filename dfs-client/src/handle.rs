@@ -1,6 +1,7 @@
 //! [`OpenFile`], the public file handle: read, write, fallocate, flush, fsync and release.
 
 use crate::{
+    behind::draft,
     core::Core,
     error::Error,
     file::{File, Seek, Use, Waiting},
@@ -313,17 +314,18 @@ impl OpenFile {
             .await
     }
 
-    /// [`OpenFile::flush`], if there is nothing to send.
+    /// [`OpenFile::flush`], if there is nothing to send or the commit can be deferred.
     pub fn try_flush(&self) -> Option<Result<(), Error>> {
-        match self.file.is_unsent() {
-            true => None,
-            false => Some(self.check_at_close()),
-        }
+        self.file.defer_flush().then(|| self.check_at_close())
     }
 
     /// close(2): sends and commits all writes, so that other machines see them. Reports an earlier
     /// write-back error once per handle.
     pub async fn flush(&self) -> Result<(), Error> {
+        draft::make_room(&self.core, self.file.inode).await?;
+        if let Some(checked) = self.try_flush() {
+            return checked;
+        }
         let flushed = self.in_time("a flush", self.file.flush()).await;
         // The recorded error is more specific, and is reported only once.
         self.check_at_close()?;
@@ -337,12 +339,13 @@ impl OpenFile {
         let mut seen = self.seen.lock();
         let checked = self.file.check(&mut seen.at_fsync);
         seen.at_all = seen.at_all.max(seen.at_fsync);
-        checked?;
+        checked.and(self.core.master.lost.report())?;
         synced
     }
 
     fn check_at_close(&self) -> Result<(), Error> {
-        self.file.check(&mut self.seen.lock().at_all)
+        let checked = self.file.check(&mut self.seen.lock().at_all);
+        checked.and(self.core.master.lost.report())
     }
 
     /// Releases the handle, as dropping it does. Never waits: write-back continues. The close may

@@ -4,6 +4,7 @@
 //! FUSE types or errno values, so a mount, a gateway or a tool can build on it.
 
 mod activity;
+mod behind;
 mod cache;
 mod cache_grant;
 mod cache_holder;

@@ -199,7 +199,11 @@ impl OpenFile {
         let test = |client: MasterClient, context, session: SessionId| async move {
             client.test_lock(context, session, inode, wish).await
         };
-        let Reply { answer, .. } = self.core.master.ask("a test of a lock", test).await?;
+        let Reply { answer, .. } = self
+            .core
+            .master
+            .ask("a test of a lock", inode, test)
+            .await?;
         Ok(answer)
     }
 

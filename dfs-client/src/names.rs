@@ -1,23 +1,23 @@
-//! Namespace operations: lookup, mkdir, link, unlink, rename and extended attributes.
+//! Namespace operations: lookup, link, unlink and extended attributes.
+
+mod make;
+mod rename;
 
 use crate::{
     error::Error,
-    file::ignore_quota_error,
     fs::Dfs,
     link::{Reply, Source},
-    write::OTHERS_SYNC,
 };
 use bytes::Bytes;
 use dfs_proto::{
     attr::{Attr, FileKind},
-    change::{Caller, Change, Changed, Make, RenameMode, XattrMode},
+    change::{Change, Changed, XattrMode},
     error::FsError,
     id::{InodeId, SessionId},
     name::Name,
     service::MasterClient,
 };
 use std::sync::atomic::Ordering;
-use tokio::time::Instant;
 
 impl Dfs {
     /// [`Dfs::lookup`], if the cache can serve it.
@@ -65,7 +65,7 @@ impl Dfs {
             let name = name.clone();
             async move { client.lookup(context, session, parent, name).await }
         };
-        let asked = self.core.master.ask("a lookup", lookup).await;
+        let asked = self.core.master.ask("a lookup", parent, lookup).await;
         let Reply { source, answer, .. } =
             asked.inspect_err(|_| self.core.attrs.forget_name(parent, name))?;
         let (now, named) = (self.now(), answer.as_ref().map(|attr| attr.inode));
@@ -84,35 +84,8 @@ impl Dfs {
         let parent = |client: MasterClient, context, session: SessionId| async move {
             client.parent(context, session, inode).await
         };
-        let Reply { source, answer, .. } = self.core.master.ask("a parent", parent).await?;
+        let Reply { source, answer, .. } = self.core.master.ask("a parent", inode, parent).await?;
         Ok(self.learn(answer, source).inode)
-    }
-
-    /// Creates an inode without opening it: mkdir, mknod or symlink.
-    pub async fn make(
-        &self,
-        parent: InodeId,
-        name: &Name,
-        what: Make,
-        mode: u16,
-        caller: Caller,
-    ) -> Result<Attr, Error> {
-        let name_here = name.clone();
-        let change = Change::Make {
-            parent,
-            name: name_here,
-            what,
-            mode,
-            caller,
-        };
-        let made = self.change(change).await;
-        let (attr, source) = self.made(parent, name, made)?;
-        if attr.kind == FileKind::Directory {
-            self.core.negative_cache.made(&attr);
-        }
-        let made = self.learn(attr, source);
-        self.core.attrs.learn_parent(made.inode, parent);
-        Ok(made)
     }
 
     /// Another name for an inode, or the first one for a file of [`Dfs::create_unnamed`].
@@ -135,12 +108,24 @@ impl Dfs {
                 name: name.clone(),
             },
         };
-        let made = self.change(change).await;
-        let (attr, source) = self.made(parent, name, made)?;
-        if let Some(file) = unnamed {
-            file.unnamed.store(false, Ordering::Relaxed);
+        let learn = |made| {
+            let (attr, source) = self.made(parent, name, made)?;
+            if let Some(file) = &unnamed {
+                file.unnamed.store(false, Ordering::Relaxed);
+            }
+            Ok(self.learn(attr, source))
+        };
+        match self
+            .defer(parent, &change, |_, reply| learn(Ok(reply)))
+            .await?
+        {
+            Some(attr) => Ok(attr),
+            None => {
+                let session = self.core.master.session().await?;
+                self.core.master.lost.report_file(inode)?;
+                learn(self.core.master.change(&session, change).await)
+            }
         }
-        Ok(self.learn(attr, source))
     }
 
     /// Caches a new directory entry. Returns the inode's attributes and their source.
@@ -180,8 +165,7 @@ impl Dfs {
             parent,
             name: name.clone(),
         };
-        let removed = self.change(change).await;
-        self.removed(parent, name, removed)
+        self.remove(parent, name, change).await
     }
 
     /// Removes an empty directory; returns its attributes afterwards.
@@ -190,8 +174,27 @@ impl Dfs {
             parent,
             name: name.clone(),
         };
-        let removed = self.change(change).await;
-        self.removed(parent, name, removed)
+        self.remove(parent, name, change).await
+    }
+
+    async fn remove(&self, parent: InodeId, name: &Name, change: Change) -> Result<Attr, Error> {
+        let learn = |removed| self.removed(parent, name, removed);
+        if let Some(attr) = self
+            .defer(parent, &change, |_, reply| learn(Ok(reply)))
+            .await?
+        {
+            return Ok(attr);
+        }
+        self.release_entry(parent, name);
+        learn(self.change(change).await)
+    }
+
+    /// Stops deferring changes of the inode under a name, which a synchronous change will remove.
+    fn release_entry(&self, parent: InodeId, name: &Name) {
+        let session = self.core.master.live_session();
+        if let Some((session, inode)) = session.zip(self.last_named(parent, name)) {
+            session.window.update_leases(|leases| leases.release(inode));
+        }
     }
 
     fn removed(
@@ -218,113 +221,16 @@ impl Dfs {
         Ok(self.learn(attr, source))
     }
 
-    /// Renames an entry. Syncs the source first if it would otherwise replace more durable data
-    /// (D3).
-    pub async fn rename(
-        &self,
-        parent: InodeId,
-        name: &Name,
-        new_parent: InodeId,
-        new_name: &Name,
-        mode: RenameMode,
-    ) -> Result<(), Error> {
-        self.flush_source((parent, name), (new_parent, new_name))
-            .await?;
-        let change = Change::Rename {
-            parent,
-            name: name.clone(),
-            new_parent,
-            new_name: new_name.clone(),
-            mode,
-        };
-        let until = Instant::now() + self.core.settings.operation_timeout;
-        let renamed = loop {
-            match self.change(change.clone()).await {
-                Err(Error::Refused(FsError::SyncFirst(blocks))) if Instant::now() < until => {
-                    let session = self.core.master.session().await?;
-                    let own = &self.core.blocks;
-                    own.sync_first(&session, blocks, OTHERS_SYNC).await?;
-                }
-                renamed => break renamed,
-            }
-        };
-        self.core.attrs.forget_name(parent, name);
-        self.core.attrs.forget_name(new_parent, new_name);
-        let both = [parent, new_parent];
-        let Reply { source, answer, .. } = renamed.inspect_err(|e| self.doubt(e, &both))?;
-        let Changed::Renamed {
-            attr,
-            parent: dir,
-            new_parent: new_dir,
-            other,
-        } = answer
-        else {
-            return Err(Error::Unfitting("to Rename".to_owned()));
-        };
-        let (now, named) = (self.now(), Some(attr.inode));
-        let negative_cache = &self.core.negative_cache;
-        if parent != new_parent {
-            // An exchange adds no name to the source directory.
-            negative_cache.changed(&dir, None);
-            let open = |moved: &Attr| self.table.get(moved.inode);
-            let files = other.iter().chain([&attr]).filter_map(open);
-            files.for_each(|file| file.reset_account());
-        }
-        negative_cache.changed(&new_dir, Some(new_name));
-        self.learn(dir, source);
-        self.learn(new_dir, source);
-        let attrs = &self.core.attrs;
-        attrs.learn_name(new_parent, new_name, named, source, now);
-        let left = match (mode, &other) {
-            (RenameMode::Exchange, Some(other)) => Some(other.inode),
-            _ => None,
-        };
-        // Renamed onto another name of itself, a file keeps both.
-        let may_have_both = attr.kind != FileKind::Directory && attr.links > 1 && other.is_none();
-        if (parent, name) != (new_parent, new_name) && !may_have_both {
-            attrs.learn_name(parent, name, left, source, now);
-        }
-        let moved = self.learn(attr, source);
-        attrs.learn_parent(moved.inode, new_parent);
-        if let Some(other) = other {
-            attrs.learn_parent(other.inode, parent);
-            self.core.negative_cache.doubt(other.inode);
-            if other.links == 0 {
-                self.table.let_go(other.inode);
-            }
-            self.learn(other, source);
-        }
-        Ok(())
-    }
-
-    /// Flushes the file that a rename is about to move.
-    async fn flush_source(
-        &self,
-        (parent, name): (InodeId, &Name),
-        (new_parent, new_name): (InodeId, &Name),
-    ) -> Result<(), Error> {
-        // A stale entry is harmless: it only flushes another file early.
-        let moving = self.core.attrs.old_name(parent, name);
-        if let Some(file) = moving.and_then(|inode| self.table.get(inode)) {
-            let sent = file.flush().await;
-            // A file cut short by a quota must not replace another.
-            let replaces = !matches!(self.try_lookup(new_parent, new_name), Some(Err(_)));
-            if replaces {
-                sent
-            } else {
-                ignore_quota_error(sent)
-            }?;
-        }
-        Ok(())
-    }
-
     /// The value of an extended attribute.
     pub async fn getxattr(&self, inode: InodeId, name: Bytes) -> Result<Bytes, Error> {
         let getxattr = |client: MasterClient, context, session: SessionId| {
             let name = name.clone();
             async move { client.getxattr(context, session, inode, name).await }
         };
-        let value = self.core.master.ask("an extended attribute", getxattr);
+        let value = self
+            .core
+            .master
+            .ask("an extended attribute", inode, getxattr);
         Ok(value.await?.answer)
     }
 
@@ -333,7 +239,10 @@ impl Dfs {
         let listxattr = |client: MasterClient, context, session: SessionId| async move {
             client.listxattr(context, session, inode).await
         };
-        let names = self.core.master.ask("extended attributes", listxattr);
+        let names = self
+            .core
+            .master
+            .ask("extended attributes", inode, listxattr);
         Ok(names.await?.answer)
     }
 

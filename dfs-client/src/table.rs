@@ -18,7 +18,13 @@ use std::{
 use tokio::sync::Notify;
 
 /// Maximum inodes closed in one change.
-const CLOSE_MAX: usize = 1024;
+pub(crate) const CLOSE_MAX: usize = 1024;
+
+/// Delay for batching closes.
+pub(crate) const CLOSE_DELAY: Duration = Duration::from_millis(50);
+
+/// Interval between scans of the retained idle files.
+pub(crate) const IDLE_SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum time and count for retaining idle files. The time is short: if this client dies, readers
 /// of those files wait for its session to expire.
@@ -233,7 +239,7 @@ impl Table {
         // The kernel's pages of lost files may hold data that was never sent.
         let lost = gone.iter().filter(|file| file.check_lost().is_err());
         lost.for_each(|file| file.lose());
-        let again = !stay.is_empty();
+        let again = !stay.is_empty() || gone.len() >= CLOSE_MAX;
         self.idle.lock().extend(stay);
         let outcome = close(core, &gone).await;
         if outcome.is_err() {

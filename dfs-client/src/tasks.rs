@@ -4,11 +4,12 @@
 //! All tasks stop with the client.
 
 use crate::{
+    behind,
     core::Core,
     error::Error,
     file::{COMMIT_MAX, File},
     link::{Reply, Session, Tally},
-    table::Table,
+    table::{CLOSE_DELAY, IDLE_SCAN_INTERVAL, Table},
 };
 use dfs_proto::{
     change::{ACCESSES_MAX, Change, Changed},
@@ -31,9 +32,6 @@ use tokio_util::sync::CancellationToken;
 /// Dirty bytes are sent at this age.
 const DIRTY_AGE: Duration = Duration::from_secs(1);
 
-/// Delay for batching closes.
-const CLOSE_DELAY: Duration = Duration::from_millis(50);
-
 /// Delay for batching access-time updates.
 const ACCESS_DELAY: Duration = Duration::from_secs(1);
 
@@ -42,9 +40,6 @@ const RENEWAL: Duration = Duration::from_secs(2);
 
 /// Retry interval for an unreachable master.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Interval between scans of the retained idle files.
-const IDLE_SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval between background syncs of committed data.
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
@@ -79,6 +74,9 @@ pub(crate) fn start(
         close(&c, &t).await;
     });
     runtime.spawn(close);
+    let (c, t) = (core.clone(), table.clone());
+    let send = async move { behind::tasks::run(&c, &t).await };
+    runtime.spawn(stop.clone().run_until_cancelled_owned(send));
     let c = core.clone();
     let sync = stop.clone().run_until_cancelled_owned(async move {
         sync(&c).await;
@@ -194,6 +192,7 @@ async fn renew(
 /// invalidations. Other clients' invalidations may wait for this data, while this client waits for
 /// them.
 async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64), until: Instant) {
+    behind::tasks::release(session, None).await;
     let files = table.all();
     files.iter().for_each(|file| file.claim_is_over());
     join_all(files.iter().map(|file| file.commit_all(until))).await;
@@ -254,6 +253,13 @@ async fn handle_events(
             Event::Share(inode, lease) => shares.push((inode, lease)),
             Event::ReturnSpace => core.grants.recall(),
             Event::LockContended(_) => {}
+            Event::Drain { release } => {
+                if release {
+                    session.window.update_leases(|leases| leases.release_all());
+                }
+                // Later recalls must not wait for a window that cannot be sent.
+                let _ = timeout(RENEWAL, core.master.drain(session, None)).await;
+            }
             Event::ForgetAll => {
                 core.grants.recall();
                 all = true;
@@ -272,6 +278,9 @@ async fn handle_events(
         asked.extend(table.are_closing());
     }
     until_used(core, table, (&recalls, &shares), losses).await;
+    let recalled = recalls.iter().map(|recall| recall.inode);
+    let recalled: Vec<InodeId> = recalled.chain(shares.iter().map(|share| share.0)).collect();
+    behind::tasks::release(session, Some(&recalled)).await;
     let (mut file_recalls, with_bytes) = begin_recalls(table, &recalls, shares);
     if all {
         commit_all(core, table, (session, last), until).await;

@@ -6,13 +6,17 @@
 
 pub(crate) use crate::metrics::Request;
 
-use crate::{errno, metrics::Metrics};
+use crate::{
+    errno,
+    metrics::{Metrics, Verb},
+};
 use dfs_client::Error;
 use dfs_host::{
     board::{Board, Row},
     monitor::Operation,
 };
 use fuser::Errno;
+use futures::FutureExt;
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::{runtime::Handle, time::Instant};
 
@@ -87,7 +91,7 @@ impl Answers {
         self.runtime.spawn(work);
     }
 
-    /// Runs `work` in a task. Replies with `done` on success, and with an errno on failure.
+    /// Runs `work`, in a task if it has to wait. Replies with `done` on success, and with an errno on failure.
     pub(crate) fn later<R, T, W>(
         &self,
         request: Request,
@@ -101,9 +105,20 @@ impl Answers {
     {
         let deadline = self.deadline;
         let (metrics, since) = (self.metrics.clone(), Instant::now());
+        let mut work = Box::pin(work);
+        if is_often_local(request.verb) {
+            // A task would cost two thread wake-ups, which is more than the work itself.
+            let _runtime = self.runtime.enter();
+            if let Some(outcome) = (&mut work).now_or_never() {
+                metrics.record(request, since.elapsed());
+                return match outcome {
+                    Ok(value) => done(reply, value),
+                    Err(error) => refuse(&metrics, request, reply, &error),
+                };
+            }
+        }
         let row = self.unanswered(request);
         self.runtime.spawn(async move {
-            tokio::pin!(work);
             let outcome = tokio::time::timeout(deadline, &mut work).await;
             metrics.record(request, since.elapsed());
             match outcome {
@@ -121,6 +136,15 @@ impl Answers {
             }
         });
     }
+}
+
+/// Whether leases often let the client finish this request without waiting.
+fn is_often_local(verb: Verb) -> bool {
+    use Verb::{Create, Link, Mkdir, Open, Rename, Rmdir, Setattr, Symlink, Unlink};
+    matches!(
+        verb,
+        Create | Link | Mkdir | Open | Rename | Rmdir | Setattr | Symlink | Unlink
+    )
 }
 
 /// Replies with the error's errno, and logs a warning if the error needs attention.

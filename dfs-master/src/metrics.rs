@@ -54,6 +54,8 @@ dfs_host::operations! {
         Locks = "locks",
         Sync = "sync",
         EndSession = "end_session",
+        LeaseIds = "lease_ids",
+        Batch = "batch",
     }
 }
 

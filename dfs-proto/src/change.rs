@@ -16,6 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// The maximum number of cached replies per session.
 pub const OUTSTANDING_MAX: u64 = 1024;
@@ -401,6 +402,9 @@ pub enum Change {
         /// The new name.
         name: Name,
     },
+    /// Lease inode ids for deferred changes, in place of the session's earlier ones. From now on,
+    /// the session's new directories may come with their write lease. Reply: `Ids`.
+    LeaseIds,
 }
 
 /// The reply to a [`Change`].
@@ -469,4 +473,32 @@ pub enum Changed {
         /// to this session, and an fsync of the target must sync them.
         unsynced: Vec<(BlockId, u32)>,
     },
+    /// Reply to `LeaseIds`.
+    Ids(Range<u64>),
+}
+
+impl Changed {
+    /// The attributes in the reply.
+    pub fn attrs(&self) -> Vec<&Attr> {
+        match self {
+            Changed::Made { attr, parent } | Changed::Removed { attr, parent } => {
+                vec![attr, parent]
+            }
+            Changed::Renamed {
+                attr,
+                parent,
+                new_parent,
+                other,
+            } => [attr, parent, new_parent]
+                .into_iter()
+                .chain(other)
+                .collect(),
+            Changed::Attr(attr) | Changed::Ranged { attr, .. } | Changed::Cloned { attr, .. } => {
+                vec![attr]
+            }
+            Changed::Opened(view) => vec![&view.attr],
+            Changed::Committed(attrs) => attrs.iter().collect(),
+            Changed::Placed { .. } | Changed::Done | Changed::Ids(_) => Vec::new(),
+        }
+    }
 }

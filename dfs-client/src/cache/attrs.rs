@@ -3,6 +3,8 @@
 //! An entry is served only while it is leased. Expired attributes are retained, so that the next
 //! open can check whether the kernel's cache is still valid. Replies may be reordered: the larger
 //! log index wins. A reply requested before a recall of its inode never counts as leased.
+//!
+//! The predicted result of a deferred change outranks all replies until its batch is applied.
 
 use super::{accesses::Accesses, recalls::Recalls, wal::WalIndexes};
 use crate::{
@@ -25,6 +27,8 @@ const LEASE_AGE: Duration = Duration::from_secs(270);
 struct Known {
     attr: Attr,
     index: u64,
+    /// The unapplied change that `attr` predicts, or 0.
+    deferred: u64,
     /// See [`Source::stamp`].
     stamp: Option<u64>,
     at: Duration,
@@ -40,6 +44,8 @@ struct Known {
 struct Named {
     inode: Option<InodeId>,
     index: u64,
+    /// The unapplied change that `inode` predicts, or 0.
+    deferred: u64,
     stamp: Option<u64>,
     at: Duration,
 }
@@ -168,32 +174,98 @@ impl Attrs {
         inside.map(|((_, name), _)| name.clone()).collect()
     }
 
-    /// Caches attributes.
-    pub(crate) fn learn(&self, attr: &Attr, source: Source, now: Duration) {
+    /// Whether an entry predicts an unapplied change, which the reply from `source` may lack.
+    fn outranks(&self, deferred: u64, source: Source) -> bool {
+        source.deferred == 0 && deferred > self.lease.abandoned()
+    }
+
+    /// Returns an inode's leased attributes, if they reflect log index `index`.
+    pub(crate) fn attr_from(&self, inode: InodeId, index: u64, now: Duration) -> Option<Attr> {
         let mut inodes = self.inodes.lock();
-        let keeps = |stamp: &u64| self.recalls.keeps(attr.inode, *stamp);
-        let stamp = source.stamp.filter(keeps);
-        if let Some(known) = inodes.get_mut(&attr.inode) {
-            if known.index <= source.index {
-                // Several changes can share a log index, and their order is unknown.
-                let unsure = known.index == source.index && known.attr != *attr;
-                let leased = self.left(known.stamp, known.at, now).is_some();
-                // Under an unbroken lease, only this session can have changed the inode.
-                let only_ours = leased && stamp.is_some() && !unsure;
-                let before = only_ours.then_some(known.attr.ctime);
-                self.accesses.learn(attr, before);
-                known.attr.clone_from(attr);
-                known.index = source.index;
-                known.stamp = stamp.filter(|_| !unsure);
-                if known.stamp.is_some() {
-                    known.at = now;
-                }
-            }
+        let known = inodes.get(&inode).filter(|known| known.index >= index)?;
+        self.left(known.stamp, known.at, now)?;
+        Some(known.attr.clone())
+    }
+
+    /// Replaces a prediction with the master's `attr` after the batch that ends with change `last`.
+    /// Invalidates the cache holder if the prediction was wrong.
+    pub(crate) fn settle(&self, attr: &Attr, last: u64, source: Source, now: Duration) {
+        let mut inodes = self.inodes.lock();
+        let Some(known) = inodes
+            .peek_mut(&attr.inode)
+            .filter(|known| known.deferred <= last)
+        else {
             return;
+        };
+        known.deferred = 0;
+        // Reports of reads advance the access time at the master.
+        let is_right = known.attr
+            == Attr {
+                atime: known.attr.atime,
+                ..attr.clone()
+            };
+        if known.index > source.index {
+            // An outranked reply was newer than the batch.
+            known.stamp = None;
+        } else {
+            self.update(known, attr, source, now);
         }
+        drop(inodes);
+        if !is_right {
+            tracing::debug!(inode = %attr.inode, "predicted attributes differ from the master's");
+            self.cache_holder.forget_attributes(attr.inode);
+        }
+    }
+
+    /// Like [`Attrs::settle`], for a name that a batch changed at log index `index`.
+    pub(crate) fn settle_name(&self, parent: InodeId, name: &Name, last: u64, index: u64) {
+        let mut names = self.names.lock();
+        if let Some(named) = names.peek_mut(&(parent, name.clone()))
+            && named.deferred <= last
+        {
+            (named.deferred, named.index) = (0, named.index.max(index));
+        }
+    }
+
+    fn update(&self, known: &mut Known, attr: &Attr, source: Source, now: Duration) {
+        let stamp = source
+            .stamp
+            .filter(|stamp| self.recalls.keeps(attr.inode, *stamp));
+        // Several changes can share a log index, and their order is unknown.
+        let unsure = source.deferred == 0 && known.index == source.index && known.attr != *attr;
+        let leased = self.left(known.stamp, known.at, now).is_some();
+        // Under an unbroken lease, only this session can have changed the inode.
+        let only_ours = leased && stamp.is_some() && !unsure;
+        self.accesses
+            .learn(attr, only_ours.then_some(known.attr.ctime));
+        known.attr.clone_from(attr);
+        known.index = known.index.max(source.index);
+        known.deferred = source.deferred;
+        known.stamp = stamp.filter(|_| !unsure);
+        if known.stamp.is_some() {
+            known.at = now;
+        }
+    }
+
+    /// Caches attributes. Returns the cached ones instead if they are newer.
+    pub(crate) fn learn(&self, attr: &Attr, source: Source, now: Duration) -> Option<Attr> {
+        let mut inodes = self.inodes.lock();
+        if let Some(known) = inodes.get_mut(&attr.inode) {
+            let is_older = source.deferred == 0 && source.index < known.index;
+            if is_older || self.outranks(known.deferred, source) {
+                known.index = known.index.max(source.index);
+                return Some(known.attr.clone());
+            }
+            self.update(known, attr, source, now);
+            return None;
+        }
+        let stamp = source
+            .stamp
+            .filter(|stamp| self.recalls.keeps(attr.inode, *stamp));
         let known = Known {
             attr: attr.clone(),
             index: source.index,
+            deferred: source.deferred,
             stamp,
             at: now,
             pages: None,
@@ -206,6 +278,7 @@ impl Attrs {
         if let Some((gone, _)) = gone.filter(|(gone, _)| *gone != attr.inode) {
             self.cache_holder.forget_attributes(gone);
         }
+        None
     }
 
     /// Caches the attributes after a local commit based on data version `base`. Valid pages stay
@@ -299,15 +372,19 @@ impl Attrs {
         let key = (parent, name.clone());
         let mut names = self.names.lock();
         let known = names.peek(&key);
-        if known.is_some_and(|known| known.index > source.index) {
+        let is_reply = source.deferred == 0;
+        let is_newer =
+            |known: &Named| known.index > source.index || self.outranks(known.deferred, source);
+        if is_reply && known.is_some_and(is_newer) {
             return;
         }
         let same_place = |known: &Named| known.index == source.index && known.inode != inode;
-        let unsure = known.is_some_and(same_place);
+        let unsure = is_reply && known.is_some_and(same_place);
         let keeps = |stamp: &u64| !unsure && self.recalls.keeps(parent, *stamp);
         let named = Named {
             inode,
             index: source.index,
+            deferred: source.deferred,
             stamp: source.stamp.filter(keeps),
             at: now,
         };
@@ -334,7 +411,7 @@ impl Attrs {
                 Source {
                     index,
                     stamp,
-                    quota: None,
+                    ..Source::default()
                 },
                 at,
             );
@@ -412,135 +489,5 @@ impl Attrs {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use super::*;
-    use dfs_proto::{attr::FileKind, time::Timestamp};
-
-    pub(in crate::cache) fn attr(data_version: u64, size: u64) -> Attr {
-        Attr {
-            inode: FILE,
-            kind: FileKind::File,
-            mode: 0o644,
-            uid: 0,
-            gid: 0,
-            links: 1,
-            size,
-            stored: 0,
-            rdev: 0,
-            atime: Timestamp::EPOCH,
-            mtime: Timestamp::EPOCH,
-            ctime: Timestamp::EPOCH,
-            btime: Timestamp::EPOCH,
-            data_version,
-            truncations: 0,
-            policy: None,
-            xattrs: 0,
-            acls: dfs_proto::attr::Acls::default(),
-        }
-    }
-
-    const FILE: InodeId = InodeId(5);
-    const DIR: InodeId = InodeId(6);
-    const SECOND: Duration = Duration::from_secs(1);
-
-    fn leased() -> (Arc<Lease>, Attrs) {
-        let lease = Arc::new(Lease::default());
-        lease.renew(Duration::ZERO, SECOND * 8, Duration::ZERO);
-        let attrs = Attrs::new(lease.clone(), Arc::new(crate::cache_holder::NoCache));
-        (lease, attrs)
-    }
-
-    fn source(lease: &Lease, index: u64) -> Source {
-        let stamp = Some(lease.stamp());
-        Source {
-            index,
-            stamp,
-            quota: None,
-        }
-    }
-
-    fn recall(inode: InodeId, names: Vec<Name>, whole: bool) -> Recall {
-        Recall {
-            inode,
-            names,
-            whole,
-            content: false,
-            writes: None,
-        }
-    }
-
-    #[test]
-    fn entries_are_served_while_leased_and_the_later_reply_wins() {
-        let (lease, cache) = leased();
-        cache.learn(&attr(2, 10), source(&lease, 7), SECOND);
-        cache.learn(&attr(1, 5), source(&lease, 6), SECOND);
-        let granted = cache.attr(FILE, SECOND).map(|(a, left)| (a.size, left));
-        assert_eq!(granted, Some((10, SECOND * 7)));
-        assert_eq!(cache.attr(FILE, SECOND * 9), None);
-        assert_eq!(cache.old_attr(FILE).map(|a| a.size), Some(10));
-        let (index, stamp) = (8, None);
-        cache.learn(
-            &attr(3, 11),
-            Source {
-                index,
-                stamp,
-                quota: None,
-            },
-            SECOND,
-        );
-        assert_eq!(cache.attr(FILE, SECOND), None, "not leased");
-    }
-
-    #[test]
-    fn a_reply_requested_before_a_recall_is_not_cached() {
-        let (lease, cache) = leased();
-        let before = source(&lease, 7);
-        cache.recall(&recall(FILE, Vec::new(), true));
-        cache.learn(&attr(2, 10), before, SECOND);
-        assert_eq!(cache.attr(FILE, SECOND), None);
-        cache.learn(&attr(2, 10), source(&lease, 8), SECOND);
-        assert!(cache.attr(FILE, SECOND).is_some());
-        cache.forget_all();
-        assert_eq!(cache.attr(FILE, SECOND), None);
-    }
-
-    #[test]
-    fn a_recall_invalidates_only_the_recalled_names() {
-        let (lease, cache) = leased();
-        let name = |text: &str| Name::new(text.as_bytes()).expect("a name");
-        let (one, two) = (name("one"), name("two"));
-        cache.learn_name(DIR, &one, Some(FILE), source(&lease, 1), SECOND);
-        cache.learn_name(DIR, &two, None, source(&lease, 1), SECOND);
-        cache.recall(&recall(DIR, vec![one.clone()], false));
-        assert_eq!(cache.name(DIR, &one, SECOND), None);
-        assert_eq!(
-            cache.name(DIR, &two, SECOND).map(|(named, _)| named),
-            Some(None)
-        );
-        cache.learn_name(DIR, &one, None, source(&lease, 3), SECOND);
-        cache.learn_name(DIR, &one, Some(FILE), source(&lease, 2), SECOND);
-        assert_eq!(
-            cache.name(DIR, &one, SECOND).map(|(named, _)| named),
-            Some(None)
-        );
-        cache.recall(&recall(DIR, Vec::new(), true));
-        assert_eq!(cache.name(DIR, &one, SECOND), None);
-        assert_eq!(cache.name(DIR, &two, SECOND), None);
-    }
-
-    #[test]
-    fn pages_survive_local_writes_but_not_remote_writes() {
-        let (lease, cache) = leased();
-        let open = |version, size, index| {
-            let opened = cache.open(&attr(version, size), source(&lease, index), SECOND);
-            (opened.keep_pages, opened.moved)
-        };
-        assert!(!open(1, 5, 1).0);
-        assert_eq!(open(1, 5, 1), (true, false));
-        cache.learn_own(&attr(2, 9), 1, source(&lease, 2), SECOND);
-        assert_eq!(open(2, 9, 2), (true, false));
-        assert_eq!(open(3, 9, 3), (false, true));
-        cache.learn(&attr(4, 9), source(&lease, 4), SECOND);
-        assert_eq!(open(4, 9, 4), (false, false));
-    }
-}
+#[path = "attrs_tests.rs"]
+pub(super) mod tests;

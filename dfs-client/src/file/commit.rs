@@ -91,6 +91,13 @@ impl File {
         let mut synced_first: Vec<(BlockId, u32)> = Vec::new();
         let mut any = false;
         let mut over_quota = None;
+        // A proposal depends on where the master has the content.
+        let drained = self
+            .core
+            .master
+            .drain(&self.session(), Some(self.inode))
+            .await;
+        self.or_drop_batches(drained, None)?;
         loop {
             let next = self.state.lock().next(moved.as_ref());
             let proposal = match next {

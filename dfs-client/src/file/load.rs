@@ -229,7 +229,8 @@ impl File {
         let locate = |client: MasterClient, context, session: SessionId| async move {
             client.locate(context, session, inode, from).await
         };
-        let Reply { source, answer, .. } = self.core.master.ask("a file layout", locate).await?;
+        let Reply { source, answer, .. } =
+            self.core.master.ask("a file layout", inode, locate).await?;
         let mut state = self.state.lock();
         if source.index < state.committed.index {
             // A local change overtook this reply, which would restore replaced extents. The caller

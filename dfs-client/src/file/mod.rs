@@ -7,6 +7,7 @@
 
 mod commit;
 mod copy;
+mod defer;
 mod flush;
 mod lease;
 mod load;

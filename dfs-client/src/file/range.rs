@@ -80,7 +80,7 @@ impl File {
         let (attrs, now) = (&self.core.attrs, self.core.now());
         match moves {
             true => attrs.learn_own(attr, base, source, now),
-            false => attrs.learn(attr, source, now),
+            false => _ = attrs.learn(attr, source, now),
         }
     }
 }

@@ -70,7 +70,9 @@ impl File {
             let own = batch.bytes >= OWN_BLOCK_BYTES;
             let small = batch.bytes < OWN_BLOCK_BYTES;
             let sync = sync || (overwrites && over && small);
-            (batch.segments.clone(), session, policy, sync, own)
+            let segments = batch.segments.iter();
+            let segments = segments.map(|(at, bytes)| (self.inode, *at, bytes.clone()));
+            (segments.collect(), session, policy, sync, own)
         };
         let owner = Owner {
             inode: self.inode,
@@ -117,7 +119,7 @@ impl File {
         };
         let blocks = &self.core.blocks;
         let share = blocks.shared(owner.policy);
-        let segments = vec![(0, bytes)];
+        let segments = vec![(self.inode, 0, bytes)];
         // Sync, to match the durability that the data had in the master's log.
         blocks.send(&share, &session, owner, segments, true).await
     }

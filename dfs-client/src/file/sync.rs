@@ -16,6 +16,7 @@ const RIDE_BYTES: u64 = 256 << 10;
 impl File {
     /// Makes all earlier writes durable. Concurrent callers share one sync and one commit.
     pub(crate) async fn fsync(self: &Arc<Self>) -> Result<(), Error> {
+        self.core.master.drain_current().await?;
         self.settled().await?;
         let wanted = self.state.lock().buffer.writes();
         let until = Instant::now() + self.core.settings.operation_timeout;
@@ -48,6 +49,8 @@ impl File {
             (buffer.writes(), buffer.dirty_bytes() <= RIDE_BYTES)
         };
         self.replicate(ride).await?;
+        // A concurrent close may have deferred the commit of these writes.
+        self.core.master.drain(&session, Some(self.inode)).await?;
         let unsynced = self.state.lock().unsynced();
         if let Err(error) = self.core.blocks.sync(unsynced.clone()).await {
             self.state.lock().errors.record(error);
@@ -86,7 +89,7 @@ impl File {
             let asked = self
                 .core
                 .master
-                .ask("the list of unsynced blocks", unsynced);
+                .ask("the list of unsynced blocks", inode, unsynced);
             let asked = asked.await?;
             if asked.answer.is_empty() {
                 self.state.lock().durability.note_foreign_synced(fetched_at);
@@ -103,10 +106,13 @@ impl File {
         }
     }
 
-    /// Ensures that the known remote commits to the file are in the synced log.
+    /// Ensures that the known remote commits to the file, and this client's batches, are in the
+    /// synced log.
     async fn sync_log(&self) -> Result<(), Error> {
         let master = &self.core.master;
-        if master.synced_index() < self.state.lock().durability.fetched_at() {
+        let fetched_at = self.state.lock().durability.fetched_at();
+        let batched_at = self.session().window.lock().applied_at;
+        if master.synced_index() < fetched_at.max(batched_at) {
             let synced = master.change(&self.session(), Change::Sync).await?;
             master.note_log_synced(synced.source.index);
         }

@@ -11,7 +11,7 @@ use std::{
 };
 
 /// The origin of a reply, which determines its precedence and whether it may be cached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Source {
     /// The log index at which the reply was valid.
     pub(crate) index: u64,
@@ -19,6 +19,8 @@ pub(crate) struct Source {
     pub(crate) stamp: Option<u64>,
     /// With a write lease: the directory of the nearest quota that counts the file.
     pub(crate) quota: Option<InodeId>,
+    /// For a predicted reply, the number of its deferred change; otherwise 0.
+    pub(crate) deferred: u64,
 }
 
 /// A reply from the master.
@@ -40,6 +42,8 @@ pub(crate) struct Lease {
     recalls: AtomicU64,
     /// Stamps below this are invalid.
     floor: AtomicU64,
+    /// The last deferred change of the sessions that have ended.
+    abandoned: AtomicU64,
 }
 
 fn nanos(time: Duration) -> u64 {
@@ -75,6 +79,16 @@ impl Lease {
     /// Invalidates everything requested so far.
     pub(crate) fn forget_all(&self) {
         self.floor.fetch_max(self.recall(), Ordering::AcqRel);
+    }
+
+    /// Voids the predictions up to deferred change `number`, because their session has ended.
+    pub(crate) fn abandon(&self, number: u64) {
+        self.abandoned.fetch_max(number, Ordering::AcqRel);
+    }
+
+    /// Returns the last deferred change whose prediction is void.
+    pub(crate) fn abandoned(&self) -> u64 {
+        self.abandoned.load(Ordering::Acquire)
     }
 
     /// Counts a recall and returns its number.

@@ -1,19 +1,20 @@
 //! The connection to the master: sessions, and requests that retry across reconnects until the
 //! operation timeout.
-//!
-//! A change reuses its ticket on every retry, so it applies once (N2). A change whose session ended
-//! is never sent in another session.
+
+mod change;
 
 use super::{
     activity::ActivitySource,
     lease::{Lease, Reply, Source},
+    session::Session,
     tickets::Tickets,
     waits::{Wait, Waits},
+    window::{LostChanges, Window},
 };
 use crate::{error::Error, settings::Settings};
 use dfs_host::clock::Clock;
 use dfs_proto::{
-    change::{Change, Changed, Logged},
+    change::Logged,
     error::FsError,
     extent::FileRange,
     id::{FilesystemId, InodeId, SessionId},
@@ -35,7 +36,7 @@ use std::{
 use tarpc::{client::RpcError, context::Context};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -45,36 +46,8 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(15);
 /// Timeout of a best-effort report to the master.
 const REPORT_MAX: Duration = Duration::from_secs(5);
 
-/// Maximum delay with which an abandoned change may still apply.
-const LATE_CHANGE_MAX: Duration = Duration::from_secs(120);
-
 /// The first and the maximum pause between attempts.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
-
-/// A session with the master.
-#[derive(Debug)]
-pub(crate) struct Session {
-    pub(crate) id: SessionId,
-    pub(crate) term: Duration,
-    /// See [`SessionGrant::read_only`].
-    pub(crate) read_only: bool,
-    /// See [`SessionGrant::squash`].
-    pub(crate) squash: bool,
-    /// How long leases last after the sending of a renewal.
-    lease: Duration,
-    /// Cancelled when the master said that the session is over.
-    pub(crate) ended: CancellationToken,
-    tickets: Tickets,
-    /// How far the master's log was known to be synced when the session ended.
-    synced: AtomicU64,
-}
-
-impl Session {
-    /// How far the master's log was known to be synced when the session ended.
-    pub(crate) fn synced(&self) -> u64 {
-        self.synced.load(Ordering::Acquire)
-    }
-}
 
 /// The connection to the current master.
 pub(crate) struct Master {
@@ -100,27 +73,8 @@ pub(crate) struct Master {
     /// Counts calls that found no link, or one that broke.
     losses: watch::Sender<u64>,
     grant: Mutex<Option<SessionGrant>>,
-}
-
-/// Suspends the lease when a change times out or is cancelled. The change may still apply, and the
-/// master sends its author no recall.
-struct Unanswered<'a>(&'a Master);
-
-impl Drop for Unanswered<'_> {
-    fn drop(&mut self) {
-        let Unanswered(master) = self;
-        let until = master.clock.monotonic() + LATE_CHANGE_MAX;
-        master.lease.suspend(until);
-    }
-}
-
-/// Whether a change helps release a lease that other clients may be waiting for.
-fn releases_lease(change: &Change) -> bool {
-    use Change::{Allocate, Close, Commit, Locks};
-    matches!(
-        change,
-        Allocate { .. } | Close { .. } | Commit { .. } | Locks { .. }
-    )
+    /// Deferred changes that were lost with a session.
+    pub(crate) lost: LostChanges,
 }
 
 /// The outcome of one attempt.
@@ -174,6 +128,7 @@ impl Master {
             heard: AtomicU64::new(0),
             losses: watch::Sender::new(0),
             grant: Mutex::new(None),
+            lost: LostChanges::default(),
         })
     }
 
@@ -241,6 +196,7 @@ impl Master {
             term: Duration::from_millis(u64::from(grant.term_ms)),
             lease: Duration::from_millis(u64::from(grant.lease_ms)),
             ended: CancellationToken::new(),
+            window: Window::after(self.lease.abandoned()),
             tickets: Tickets::new(grant.session),
             synced: AtomicU64::new(0),
         });
@@ -310,10 +266,43 @@ impl Master {
         }
     }
 
-    /// Sends a read-only request.
+    /// Waits until the master has applied the deferred changes so far, or only those up to the last
+    /// one of inode `about`.
+    pub(crate) async fn drain(
+        &self,
+        session: &Session,
+        about: Option<InodeId>,
+    ) -> Result<(), Error> {
+        let Some(number) = session.window.unapplied(about) else {
+            return Ok(());
+        };
+        let (what, after) = ("earlier changes", self.settings.operation_timeout);
+        let _row = self.waits.write(Wait::Master { what, why: None });
+        let applied = session
+            .ended
+            .run_until_cancelled(session.window.applied(number));
+        match tokio::time::timeout(after, applied).await {
+            Ok(applied) => applied.ok_or(Error::SessionLost),
+            Err(_) => Err(self.timed_out(what, after, "the master or the minions do not answer")),
+        }
+    }
+
+    /// Like [`Master::drain`], for the current session. Its end is no error here: see `lost`.
+    pub(crate) async fn drain_current(&self) -> Result<(), Error> {
+        let Some(session) = self.live_session() else {
+            return Ok(());
+        };
+        match self.drain(&session, None).await {
+            Err(Error::SessionLost) => Ok(()),
+            drained => drained,
+        }
+    }
+
+    /// Sends a read-only request, after the deferred changes of the inode that it is `about`.
     pub(crate) async fn ask<T, F, Answer>(
         &self,
         what: &'static str,
+        about: impl Into<Option<InodeId>>,
         ask: F,
     ) -> Result<Reply<T>, Error>
     where
@@ -321,11 +310,16 @@ impl Master {
         Answer: Future<Output = Result<Result<Logged<T>, FsError>, RpcError>>,
     {
         let after = self.settings.operation_timeout;
-        let answer = tokio::time::timeout(after, self.ask_on(what, ask)).await;
+        let answer = tokio::time::timeout(after, self.ask_on(what, about.into(), ask)).await;
         answer.unwrap_or_else(|_| Err(self.timed_out(what, after, "sessions keep ending")))
     }
 
-    async fn ask_on<T, F, Answer>(&self, what: &'static str, ask: F) -> Result<Reply<T>, Error>
+    async fn ask_on<T, F, Answer>(
+        &self,
+        what: &'static str,
+        about: Option<InodeId>,
+        ask: F,
+    ) -> Result<Reply<T>, Error>
     where
         F: Fn(MasterClient, Context, SessionId) -> Answer,
         Answer: Future<Output = Result<Result<Logged<T>, FsError>, RpcError>>,
@@ -334,6 +328,12 @@ impl Master {
             // Take the stamp first, so that a change of session invalidates it.
             let stamp = self.lease.stamp();
             let session = self.session().await?;
+            if about.is_some() {
+                match self.drain(&session, about).await {
+                    Err(Error::SessionLost) => continue,
+                    drained => drained?,
+                }
+            }
             let id = session.id;
             let asked = self
                 .until_answered(what, None, |client, context| ask(client, context, id))
@@ -352,7 +352,7 @@ impl Master {
             let heard = self.heard.load(Ordering::Acquire);
             async move { client.view(context, session, inode, part, heard).await }
         };
-        self.ask("a view of a file", view).await
+        self.ask("a view of a file", inode, view).await
     }
 
     fn renew_lease(&self, session: &Session, sent: Duration) {
@@ -374,38 +374,6 @@ impl Master {
         self.losses.subscribe()
     }
 
-    /// Makes a change in `session`, once.
-    pub(crate) async fn change(
-        &self,
-        session: &Session,
-        change: Change,
-    ) -> Result<Reply<Changed>, Error> {
-        let stamp = self.lease.stamp();
-        let wait = Instant::now() + self.settings.operation_timeout;
-        let Ok(taken) = timeout_at(wait, session.tickets.take(releases_lease(&change))).await
-        else {
-            let after = self.settings.operation_timeout;
-            return Err(self.timed_out("a slot for another change", after, "too many unanswered"));
-        };
-        let send = |client: MasterClient, context| {
-            let (ticket, change) = (taken.ticket(), change.clone());
-            async move { client.change(context, ticket, change).await }
-        };
-        let unanswered = Unanswered(self);
-        let answer = self.until_answered("a change", Some(session), send).await;
-        if !matches!(answer, Err(Error::TimedOut { .. })) {
-            std::mem::forget(unanswered);
-        }
-        match answer {
-            Ok(answer) => Ok(self.reply(answer, stamp)),
-            Err(Error::Refused(FsError::SessionEnded(_) | FsError::AnswerDropped(_))) => {
-                self.end(session);
-                Err(Error::SessionLost)
-            }
-            Err(error) => Err(error),
-        }
-    }
-
     fn reply<T>(&self, logged: Logged<T>, stamp: u64) -> Reply<T> {
         let Logged {
             index,
@@ -420,6 +388,7 @@ impl Master {
             index,
             stamp,
             quota,
+            deferred: 0,
         };
         Reply {
             source,
@@ -454,6 +423,7 @@ impl Master {
         timeout: Duration,
     ) -> Option<Result<dfs_proto::view::Space, FsError>> {
         let ask = async {
+            self.drain_current().await.ok()?;
             let client = self.pool.control(&self.addresses).await.ok()?;
             client.statfs(within(timeout), inode).await.ok()
         };
@@ -481,6 +451,7 @@ impl Master {
             let synced = self.synced_index.load(Ordering::Acquire);
             session.synced.store(synced, Ordering::Release);
             self.lease.forget_all();
+            self.lease.abandon(session.window.abandon(&self.lost));
             session.ended.cancel();
         }
     }

@@ -27,13 +27,17 @@ impl Outstanding {
     /// `all_below` dates from a ticket's last sending. Another part is reserved for changes that
     /// other clients `wait_for`, because earlier changes may wait for those clients.
     fn take(&mut self, wait_for: bool) -> Option<u64> {
-        let quarters = if wait_for { 3 } else { 2 };
-        if self.next - self.all_below() >= OUTSTANDING_MAX / 4 * quarters {
+        if !self.has_room(wait_for) {
             return None;
         }
         self.unanswered.insert(self.next);
         self.next += 1;
         Some(self.next - 1)
+    }
+
+    fn has_room(&self, wait_for: bool) -> bool {
+        let quarters = if wait_for { 3 } else { 2 };
+        self.next - self.all_below() < OUTSTANDING_MAX / 4 * quarters
     }
 
     fn answered(&mut self, sequence: u64) {
@@ -60,6 +64,11 @@ impl Tickets {
             outstanding: Mutex::new(outstanding),
             room: Notify::new(),
         }
+    }
+
+    /// Whether an ordinary change would get a ticket without waiting.
+    pub(crate) fn has_room(&self) -> bool {
+        self.outstanding.lock().has_room(false)
     }
 
     /// Waits for a free slot and takes a ticket. Changes that other clients may `wait_for` can use

@@ -156,7 +156,7 @@ impl OpenBlock {
     ) -> Result<Acknowledged, Option<MinionFailure>> {
         let guard = InFlight(self);
         self.progress.lock().inode = Some(inode);
-        let (pieces, extents) = load.cut(inode, self.id(), reserved.offset, sequence);
+        let (pieces, extents) = load.cut(self.id(), reserved.offset, sequence);
         let end = reserved.offset + load.bytes;
         let Some((head, rest)) = self.place.replicas.split_first() else {
             return Err(None);

@@ -6,13 +6,12 @@
 
 use super::{
     block::{Acknowledged, OpenBlock, Reserved, culprit},
-    pieces::{Load, loads},
+    pieces::{Load, Segment, loads},
 };
 use crate::{
     error::Error,
     link::{Failure, Master, MinionFailure, Minions, Session, Transfer, Wait, Waits},
 };
-use bytes::Bytes;
 use dfs_proto::{
     block::{BlockPlace, Copies},
     change::{Change, Changed},
@@ -83,6 +82,33 @@ pub(crate) struct Sent {
     pub(crate) unsynced: BTreeMap<BlockId, u32>,
 }
 
+impl Sent {
+    /// Splits off the extents of the first `bytes`, which must end at a segment's end.
+    pub(crate) fn split_to(&mut self, bytes: u64) -> Sent {
+        let mut left = bytes;
+        let is_inside = |extent: &&Extent| {
+            let before = left;
+            left = left.saturating_sub(u64::from(extent.len));
+            before > 0
+        };
+        let count = self.extents.iter().take_while(is_inside).count();
+        let extents: Vec<Extent> = self.extents.drain(..count).collect();
+        let mut unsynced = BTreeMap::new();
+        for extent in extents
+            .iter()
+            .filter(|e| self.unsynced.contains_key(&e.block))
+        {
+            let end = unsynced.entry(extent.block).or_default();
+            *end = extent.block_end().max(*end);
+        }
+        Sent {
+            extents,
+            places: self.places.clone(),
+            unsynced,
+        }
+    }
+}
+
 /// The open blocks.
 pub(crate) struct Blocks {
     me: Weak<Blocks>,
@@ -128,13 +154,27 @@ impl Blocks {
         self.shared.lock().entry(policy).or_default().clone()
     }
 
-    /// Sends segments of a file, and returns when every replica has them (on disk, if `sync`).
+    /// Whether small flushes under this policy have an open block on healthy minions.
+    pub(crate) fn is_ready(&self, session: &Session, policy: Option<Copies>) -> bool {
+        let block = self.shared(policy).block.lock().clone();
+        block.is_some_and(|block| {
+            let is_doubted = block
+                .place
+                .replicas
+                .iter()
+                .any(|m| self.minions.is_doubted(*m));
+            block.session.id == session.id && block.closed_at().is_none() && !is_doubted
+        })
+    }
+
+    /// Sends segments, and returns when every replica has them (on disk, if `sync`). The extents
+    /// follow the order of the segments.
     pub(crate) async fn send(
         &self,
         share: &Share,
         session: &Arc<Session>,
         owner: Owner,
-        segments: Vec<(u64, Bytes)>,
+        segments: Vec<Segment>,
         sync: bool,
     ) -> Result<Sent, Error> {
         let loads = loads(segments);

@@ -204,6 +204,9 @@ impl Grants {
             };
             async move { client.grant_space(context, session, request).await }
         };
-        Ok(master.ask("a space grant", ask).await?.answer)
+        Ok(master
+            .ask("a space grant", write.map(|(inode, _)| inode), ask)
+            .await?
+            .answer)
     }
 }

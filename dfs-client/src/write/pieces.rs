@@ -14,11 +14,14 @@ pub(crate) const APPEND_BYTES_MAX: usize = 1 << 20;
 /// Maximum pieces per append.
 const APPEND_PIECES_MAX: usize = 512;
 
-/// Bytes of one file that go into one append: segments in write order.
+/// Contiguous bytes of a file: its inode, the offset in it, and the bytes.
+pub(crate) type Segment = (InodeId, u64, Bytes);
+
+/// The bytes that go into one append.
 #[derive(Debug, Clone)]
 pub(crate) struct Load {
-    /// (offset in the file, bytes).
-    pub(crate) segments: Vec<(u64, Bytes)>,
+    /// In write order.
+    pub(crate) segments: Vec<Segment>,
     /// Bytes of all segments.
     pub(crate) bytes: u32,
     /// The checksum of each piece; computed once, however often the load is sent.
@@ -26,11 +29,11 @@ pub(crate) struct Load {
 }
 
 /// Splits segments into loads of at most [`APPEND_BYTES_MAX`] and [`APPEND_PIECES_MAX`].
-pub(crate) fn loads(segments: Vec<(u64, Bytes)>) -> Vec<Load> {
+pub(crate) fn loads(segments: impl IntoIterator<Item = Segment>) -> Vec<Load> {
     let mut loads: Vec<Load> = Vec::new();
     let mut segments = segments.into_iter();
     let mut next = segments.next();
-    while let Some((at, mut bytes)) = next.take() {
+    while let Some((inode, at, mut bytes)) = next.take() {
         let last = loads.last_mut();
         let full = last.as_ref().is_none_or(|l| {
             l.bytes as usize >= APPEND_BYTES_MAX || l.crcs.len() >= APPEND_PIECES_MAX
@@ -49,10 +52,10 @@ pub(crate) fn loads(segments: Vec<(u64, Bytes)>) -> Vec<Load> {
         load.crcs.extend(crcs);
         load.bytes += u32::try_from(here.len()).expect("at most 1 MiB");
         let after = at + here.len() as u64;
-        load.segments.push((at, here));
+        load.segments.push((inode, at, here));
         next = match bytes.is_empty() {
             true => segments.next(),
-            false => Some((after, bytes)),
+            false => Some((inode, after, bytes)),
         };
     }
     loads
@@ -62,7 +65,6 @@ impl Load {
     /// Lays the load out contiguously from `block_offset`, and returns its pieces and extents.
     pub(crate) fn cut(
         &self,
-        inode: InodeId,
         block: BlockId,
         block_offset: u32,
         sequence: u64,
@@ -70,7 +72,7 @@ impl Load {
         let mut at = block_offset;
         let mut pieces = Vec::new();
         let mut extents = Vec::new();
-        for (file_offset, bytes) in &self.segments {
+        for (inode, file_offset, bytes) in &self.segments {
             let len = u32::try_from(bytes.len()).expect("at most 1 MiB");
             extents.push(Extent {
                 file_offset: *file_offset,
@@ -85,7 +87,7 @@ impl Load {
                     block_offset: at,
                     len,
                     crc: self.crcs[pieces.len()],
-                    inode,
+                    inode: *inode,
                     file_offset,
                     sequence: sequence + pieces.len() as u64,
                 });
@@ -98,11 +100,11 @@ impl Load {
 
     /// Concatenates the segments. A single segment is not copied.
     pub(crate) fn payload(&self) -> Bytes {
-        if let [(_, bytes)] = &self.segments[..] {
+        if let [(.., bytes)] = &self.segments[..] {
             return bytes.clone();
         }
         let mut all = BytesMut::with_capacity(self.bytes as usize);
-        for (_, bytes) in &self.segments {
+        for (.., bytes) in &self.segments {
             all.extend_from_slice(bytes);
         }
         all.freeze()
@@ -127,9 +129,9 @@ mod tests {
             let total: usize = lens.iter().sum();
             let mut seen = 0usize;
             let mut file: Vec<(u64, Bytes)> = Vec::new();
-            for load in loads(segments.clone()) {
+            for load in loads(segments.iter().map(|(at, bytes)| (InodeId(3), *at, bytes.clone()))) {
                 prop_assert!(load.bytes as usize <= APPEND_BYTES_MAX);
-                let (pieces, extents) = load.cut(InodeId(3), BlockId(4), base, 10);
+                let (pieces, extents) = load.cut(BlockId(4), base, 10);
                 let payload = load.payload();
                 let mut offset = base;
                 for piece in &pieces {

@@ -135,7 +135,9 @@ impl Blocks {
                 }
             }
         };
-        let asked = self.master.ask("the list of unsynced blocks", unsynced);
+        let asked = self
+            .master
+            .ask("the list of unsynced blocks", None, unsynced);
         let kept = match timeout(SYNC_MAX, asked).await {
             Ok(Ok(pending)) => pending.answer.is_empty(),
             Ok(Err(_)) | Err(_) => false,

@@ -270,6 +270,15 @@ impl Master for Served {
         world.logged(world.in_the_way(inode, LockOwner { session, number }, &wish))
     }
 
+    async fn batch(
+        self,
+        _: Context,
+        _: Ticket,
+        _: Vec<dfs_proto::session::batch::Deferred>,
+    ) -> Result<Logged<Vec<Attr>>, FsError> {
+        Err(FsError::NotPermitted)
+    }
+
     async fn await_lock(
         self,
         _: Context,

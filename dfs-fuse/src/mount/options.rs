@@ -21,6 +21,15 @@ pub(crate) struct MountOptions {
     pub(crate) plain_source: bool,
 }
 
+impl MountOptions {
+    /// Whether changes may return before the master has applied them.
+    pub(crate) fn write_behind(&self) -> bool {
+        !self
+            .flags
+            .intersects(MsFlags::MS_DIRSYNC | MsFlags::MS_SYNCHRONOUS)
+    }
+}
+
 /// An unknown mount option.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the mount option {0:?} is not known; `dfs-fuse --help` lists those that are")]
@@ -113,6 +122,7 @@ fn flag(option: &str) -> Option<(MsFlags, bool)> {
         "nodiratime" => (MsFlags::MS_NODIRATIME, true),
         "diratime" => (MsFlags::MS_NODIRATIME, false),
         "sync" => (MsFlags::MS_SYNCHRONOUS, true),
+        "dirsync" => (MsFlags::MS_DIRSYNC, true),
         "async" => (MsFlags::MS_SYNCHRONOUS, false),
         _ => return None,
     })
@@ -121,14 +131,16 @@ fn flag(option: &str) -> Option<(MsFlags, bool)> {
 /// Converts flags to fusermount3 options.
 pub(crate) fn words(flags: MsFlags) -> Vec<&'static str> {
     let word = |flag, on, off| if flags.contains(flag) { on } else { off };
-    vec![
+    let mut words = vec![
         word(MsFlags::MS_RDONLY, "ro", "rw"),
         word(MsFlags::MS_NOSUID, "nosuid", "suid"),
         word(MsFlags::MS_NODEV, "nodev", "dev"),
         word(MsFlags::MS_NOEXEC, "noexec", "exec"),
         word(MsFlags::MS_NOATIME, "noatime", "atime"),
         word(MsFlags::MS_SYNCHRONOUS, "sync", "async"),
-    ]
+    ];
+    words.extend(flags.contains(MsFlags::MS_DIRSYNC).then_some("dirsync"));
+    words
 }
 
 #[cfg(test)]
@@ -165,7 +177,6 @@ mod tests {
         for bad in [
             "noatme",
             // The master syncs namespace changes for all mounts or for none.
-            "dirsync",
             "strictatime",
             "fsname=x",
             "fd=3",

@@ -131,6 +131,9 @@ pub async fn run(
     let Some(dfs) = connecting.await? else {
         return Ok(());
     };
+    if options.write_behind() {
+        dfs.enable_write_behind();
+    }
     let root = Root::learn(&dfs).await?;
     let board = Board::new(clock.clone());
     let answers = Answers::new(Handle::current(), settings.op_timeout, board);

@@ -13,7 +13,7 @@ use crate::{
     engine::{
         audit::fix,
         command::{Act, Command, CompactionStep, Outcome, Position},
-        operate::operate,
+        operate::{batch, operate},
         reader::Reader,
         replies::{self, Admission},
     },
@@ -109,8 +109,14 @@ impl Machine {
                     change,
                     grant,
                 } => {
-                    return once(txn, *ticket, index, change, |txn| {
+                    let ends = *change == Change::EndSession;
+                    return once(txn, *ticket, index, ends, |txn| {
                         operate(txn, now, ticket.session, change, grant)
+                    });
+                }
+                Act::Batch(ticket, changes) => {
+                    return once(txn, *ticket, index, false, |txn| {
+                        batch::apply(txn, now, ticket.session, changes)
                     });
                 }
                 other => act(txn, now, other),
@@ -172,14 +178,14 @@ fn once(
     txn: &mut Txn<'_>,
     ticket: dfs_proto::change::Ticket,
     index: u64,
-    change: &Change,
+    ends_session: bool,
     carry_out: impl FnOnce(&mut Txn<'_>) -> Result<Changed, FsError>,
 ) -> Result<Outcome, FsError> {
     let progress = match replies::admit(txn, ticket)? {
         Admission::New(progress) => progress,
         Admission::Again((index, answer)) => return Ok(Outcome::Changed { index, answer }),
         // Ending a session drops its reply cache, so a retry finds the session already ended.
-        Admission::Refused(FsError::SessionEnded(_)) if *change == Change::EndSession => {
+        Admission::Refused(FsError::SessionEnded(_)) if ends_session => {
             let answer = Ok(Changed::Done);
             return Ok(Outcome::Changed { index, answer });
         }
@@ -194,7 +200,7 @@ fn once(
         Err(_) => txn.forget(),
         Ok(_) => {}
     }
-    if *change != Change::EndSession {
+    if !ends_session {
         replies::remember(txn, ticket, progress, index, &answer)?;
     }
     Ok(Outcome::Changed { index, answer })
@@ -268,7 +274,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         Act::Overtaken(opens, mark) => each(opens, |one| open::set_overtaken(txn, *one, *mark)),
         Act::Trust(actor, change) => identity::apply(txn, now, actor, change).map(Outcome::Audited),
         Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),
-        Act::Change { .. } => unreachable!("apply_one handles session changes"),
+        Act::Change { .. } | Act::Batch(..) => unreachable!("apply_one handles session changes"),
     }
 }
 

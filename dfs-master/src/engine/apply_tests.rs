@@ -433,3 +433,60 @@ fn the_audit_log_retains_its_latest_entries_and_both_checks_find_a_gap() {
     assert_eq!(check(&view).unwrap()[0].0, gap);
     assert_eq!(audit(&view, &mut |_| true).unwrap().listed[0].what, gap);
 }
+
+#[test]
+fn a_batch_applies_whole_and_only_with_leased_ids_and_inodes() {
+    let mut bench = Bench::new(&Storage::Memory(Arc::default()));
+    let make = |parent, text: &str| Change::Make {
+        parent,
+        name: Name::new(text.as_bytes()).expect("a name"),
+        what: Make::Directory,
+        mode: 0o755,
+        caller: Caller {
+            uid: 0,
+            gid: 0,
+            umask: 0,
+        },
+    };
+    let top = InodeId(50);
+    for (change, grant) in [
+        (Change::LeaseIds, Grant::Ids(100..104)),
+        (make(InodeId::ROOT, "top"), Grant::Deferring(top)),
+    ] {
+        let ticket = bench.next();
+        bench.ask(ticket, change, grant).1.expect("is applied");
+    }
+    let deferred = |inode: Option<u64>, change| dfs_proto::session::batch::Deferred {
+        time: Timestamp::EPOCH,
+        inode: inode.map(InodeId),
+        change,
+    };
+    let mut apply = |second| {
+        let ticket = bench.next();
+        let act = Act::Batch(ticket, vec![deferred(Some(100), make(top, "a")), second]);
+        let outcome = bench.act(act.clone());
+        assert_eq!(bench.act(act), outcome, "a retry gets the same reply");
+        let entries = bench
+            .machine
+            .reader()
+            .getattr(top)
+            .expect("exists")
+            .answer
+            .size;
+        (
+            matches!(outcome, Outcome::Changed { answer: Ok(_), .. }),
+            entries,
+        )
+    };
+    for refused in [
+        deferred(Some(100), make(top, "b")),
+        deferred(Some(104), make(top, "b")),
+        deferred(Some(101), make(top, "a")),
+        deferred(Some(101), make(InodeId::ROOT, "b")),
+        deferred(None, Change::EndSession),
+    ] {
+        assert_eq!(apply(refused.clone()), (false, 0), "{refused:?}");
+    }
+    assert_eq!(apply(deferred(Some(103), make(top, "b"))), (true, 2));
+    assert_eq!(apply(deferred(Some(101), make(top, "c"))), (false, 2));
+}

@@ -17,11 +17,13 @@ use dfs_proto::{
     id::{BlockId, FilesystemId, InodeId, MinionId, SessionId},
     minion::Registration,
     service::{Actor, AuditEntry},
+    session::batch::Deferred,
     time::Timestamp,
     view::Limits,
 };
 use dfs_trust::IdentityId;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// One operation with its timestamp.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -51,8 +53,12 @@ pub enum Grant {
         /// The copies that the block's files want.
         wants: Wants,
     },
-    /// The `Commit` refills a truncated file, and may exceed quota limits.
+    /// The `Commit` refills a truncated file or was deferred, and may exceed quota limits.
     Refill,
+    /// A fresh id for the inode that `Make` creates, whose changes the session may defer.
+    Deferring(InodeId),
+    /// The fresh inode ids for `LeaseIds`.
+    Ids(Range<u64>),
 }
 
 /// An operation on the tables.
@@ -206,6 +212,8 @@ pub enum Act {
     OwnMinion(MinionId, IdentityId),
     /// Changes identities or the protection, with an audit entry. Returns `Audited`.
     Trust(Actor, TrustChange),
+    /// Applies a session's deferred changes, all or none. Returns `Changed` with `Committed`.
+    Batch(Ticket, Vec<Deferred>),
 }
 
 /// A step of a compaction.
@@ -288,7 +296,8 @@ impl Command {
             Act::Change { change, .. } => {
                 matches!(change, Change::Sync | Change::Commit { durable: true, .. })
             }
-            Act::OpenSession { .. }
+            Act::Batch(..)
+            | Act::OpenSession { .. }
             | Act::OwnSession(..)
             | Act::EndSession { .. }
             | Act::Replicas(_)

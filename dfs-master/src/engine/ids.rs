@@ -49,9 +49,18 @@ impl Ids {
         self.epoch
     }
 
-    /// A reserved 32-bit inode id, if one is left.
-    pub fn small_inode(&self) -> Option<InodeId> {
-        self.small.lock().next().map(InodeId)
+    /// Up to `count` consecutive reserved 32-bit inode ids, if any is left.
+    pub fn small_inodes(&self, count: u64) -> Option<Range<u64>> {
+        let mut small = self.small.lock();
+        let taken = small.start..small.end.min(small.start + count);
+        small.start = taken.end;
+        (!taken.is_empty()).then_some(taken)
+    }
+
+    /// `count` consecutive inode ids of this epoch.
+    pub fn large_inodes(&self, count: u64) -> Range<u64> {
+        let first = InodeId::of(self.epoch, self.inodes.fetch_add(count, Ordering::Relaxed));
+        first.0..first.0 + count
     }
 
     /// The end of the next reservation; `None` once all small ids are reserved.
@@ -68,8 +77,8 @@ impl Ids {
 
     /// A new inode id: a small one if any is reserved.
     pub fn inode(&self) -> InodeId {
-        let large = || InodeId::of(self.epoch, self.inodes.fetch_add(1, Ordering::Relaxed));
-        self.small_inode().unwrap_or_else(large)
+        let ids = self.small_inodes(1).unwrap_or_else(|| self.large_inodes(1));
+        InodeId(ids.start)
     }
 
     /// A new block id.
@@ -95,7 +104,7 @@ mod tests {
     #[test]
     fn small_inode_ids_need_a_reservation_and_large_ones_follow_them() {
         let ids = Ids::of(3, Some(SMALL_END - 1));
-        assert_eq!(ids.small_inode(), None);
+        assert_eq!(ids.small_inodes(1), None);
         ids.reserved(ids.next_reservation().unwrap());
         assert_eq!(ids.inode(), InodeId(SMALL_END - 1));
         assert_eq!(ids.next_reservation(), None);

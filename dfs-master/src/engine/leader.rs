@@ -48,6 +48,7 @@ use dfs_trust::IdentityId;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeSet,
+    ops::Range,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -344,14 +345,14 @@ impl Leader {
         Ok(true)
     }
 
-    /// An id for a new inode. Waits for a reservation when the current one is used up.
-    pub async fn new_inode(&self) -> Result<InodeId, FsError> {
+    /// Ids for one to `count` new inodes. Waits for a reservation when the current one is used up.
+    pub async fn new_inodes(&self, count: u64) -> Result<Range<u64>, FsError> {
         loop {
-            if let Some(inode) = self.ids.small_inode() {
-                return Ok(inode);
+            if let Some(ids) = self.ids.small_inodes(count) {
+                return Ok(ids);
             }
             if !self.reserve_inodes().await? {
-                return Ok(self.ids.inode());
+                return Ok(self.ids.large_inodes(count));
             }
         }
     }

@@ -1,5 +1,7 @@
 //! Dispatches each client change to the function that applies it.
 
+pub mod batch;
+
 use crate::{
     blocks::{allocate, commit, range, seal},
     engine::command::Grant,
@@ -80,7 +82,7 @@ pub fn operate(
                 let copies = *copies;
                 Ok(Changed::Placed { place, copies })
             }
-            Grant::Nothing | Grant::Refill | Grant::Inode(_) => Err(no_grant("block")),
+            _ => Err(no_grant("block")),
         },
         Change::Commit { files, synced, .. } => {
             commit::commit(txn, now, session, files, synced, growth(grant)).map(Changed::Committed)
@@ -88,6 +90,7 @@ pub fn operate(
         Change::Seal { block, length } => {
             seal::by_writer(txn, now, session, *block, *length).map(|()| Changed::Done)
         }
+        Change::LeaseIds => lease_ids(txn, session, grant),
         Change::Sync => Ok(Changed::Done),
         Change::EndSession => session::end(txn, now, session).map(|()| Changed::Done),
         Change::Fallocate { .. } | Change::CloneRange { .. } => ranges(txn, now, session, change),
@@ -121,6 +124,7 @@ fn names(
                 what,
                 mode: *mode,
                 caller: *caller,
+                deferring: matches!(grant, Grant::Deferring(_)),
             };
             make::make(txn, now, request, name)
         }
@@ -231,9 +235,17 @@ fn locks(txn: &mut Txn<'_>, session: SessionId, change: &Change) -> Result<Chang
     }
 }
 
+fn lease_ids(txn: &mut Txn<'_>, session: SessionId, grant: &Grant) -> Result<Changed, FsError> {
+    let Grant::Ids(ids) = grant else {
+        return Err(no_grant("ids"));
+    };
+    session::replace_ids(txn, session, Some(ids.clone()))?;
+    Ok(Changed::Ids(ids.clone()))
+}
+
 fn granted_inode(grant: &Grant) -> Result<InodeId, FsError> {
     match grant {
-        Grant::Inode(inode) => Ok(*inode),
+        Grant::Inode(inode) | Grant::Deferring(inode) => Ok(*inode),
         _ => Err(no_grant("inode")),
     }
 }

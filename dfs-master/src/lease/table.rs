@@ -17,7 +17,7 @@
 //! A session may take the **write lease** if its own change leaves it as a file's only holder.
 //! Other sessions get no reply about the file until the writer has *shared*, that is, committed its
 //! writes. The writer also holds a read lease. Neither ages: both last until a recall, the close or
-//! the session's end.
+//! the session's end. A session that uses write-behind also gets it for the inodes that it creates.
 
 use dfs_proto::{
     id::{COUNTER_BITS, InodeId, SessionId},
@@ -485,6 +485,23 @@ impl Leases {
             });
         }
         alone.then_some(claim)
+    }
+
+    /// Grants the write lease on an inode that no session can know yet.
+    pub fn claim_new(&mut self, session: SessionId, inode: InodeId, now: Duration) {
+        let held = self.shard(inode).entry(inode).or_default();
+        // A refused batch leaves its session as a holder, and may be sent again.
+        if held.writer.is_none() && held.holders.iter().all(|(one, _)| *one == session) {
+            held.hold(session, now);
+            self.claim(session, inode);
+        }
+    }
+
+    /// Renews the read lease that accompanies a write lease. Returns whether `session` has one.
+    pub fn renew_writer(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
+        let held = self.shard(inode).get_mut(&inode);
+        let held = held.filter(|held| held.writer.is_some_and(|one| one.session == session));
+        held.map(|held| held.hold(session, now)).is_some()
     }
 
     /// Like [`Leases::claim`], but returns the session's existing write lease if it has one.

@@ -126,6 +126,18 @@ fn replies_to_concurrent_changes_are_not_cached() {
 }
 
 #[test]
+fn a_new_inode_regains_its_write_lease_when_its_batch_is_sent_again() {
+    let mut leases = Leases::of(0);
+    leases.claim_new(A, DIR, at(0));
+    leases.closed(A, &[DIR]);
+    leases.claim_new(A, DIR, at(0));
+    assert_eq!(
+        leases.grant(B, [DIR], None, at(0)),
+        ReadLease::Written(vec![DIR])
+    );
+}
+
+#[test]
 fn names_are_changed_one_at_a_time() {
     let mut leases = Leases::of(0);
     let both = [(DIR, name("a")), (DIR, name("b"))];

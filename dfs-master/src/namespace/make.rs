@@ -3,9 +3,9 @@
 use crate::{
     blocks::{inline, space},
     namespace::{acl, directory, open},
-    quota,
+    quota::{self, account::Growth},
     tables::{
-        rows::InodeRow,
+        rows::{InodeRow, OpenRow},
         txn::{Rows, Txn},
     },
 };
@@ -36,6 +36,8 @@ pub struct Request<'a> {
     pub mode: u16,
     /// The calling user.
     pub caller: Caller,
+    /// Whether the session holds the inode open in order to defer changes of it.
+    pub deferring: bool,
 }
 
 /// Creates an inode under `name`.
@@ -80,6 +82,7 @@ pub fn unnamed(
         what: &Make::File { open: true },
         mode,
         caller,
+        deferring: false,
     };
     insert(txn, now, request, &above, 0)
 }
@@ -127,10 +130,23 @@ fn insert(
         inline::set(txn, inode, &mut row, target.clone());
         row.size = row.stored;
     }
-    if let Make::File { open: true } = request.what {
+    if request.deferring {
+        let open = OpenRow {
+            deferring: true,
+            ..OpenRow::default()
+        };
+        txn.put((request.session, inode), &open);
+        row.opens = 1;
+    } else if let Make::File { open: true } = request.what {
         open::hold(txn, request.session, inode, &mut row)?;
     }
-    quota::made(txn, row.quota, row.stored)?;
+    // A deferred change was acknowledged before the quota was set.
+    let growth = if request.deferring {
+        Growth::Counted
+    } else {
+        Growth::Limited
+    };
+    quota::made(txn, row.quota, row.stored, growth)?;
     txn.insert(inode, &row);
     space::count(txn, |totals| {
         totals.inodes += 1;

@@ -40,8 +40,8 @@ pub fn set_overtaken(
     open: (SessionId, InodeId),
     overtaken: bool,
 ) -> Result<(), FsError> {
-    if txn.has::<OpenRow>(open)? {
-        txn.put(open, &OpenRow { overtaken });
+    if let Some(row) = txn.row::<OpenRow>(open)? {
+        txn.put(open, &OpenRow { overtaken, ..row });
     }
     Ok(())
 }

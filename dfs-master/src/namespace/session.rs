@@ -18,7 +18,7 @@ use dfs_proto::{
     time::Timestamp,
 };
 use dfs_trust::IdentityId;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 /// Maximum rows removed by the command that ends a session.
 const ROWS_AT_ONCE_MAX: u32 = 4096;
@@ -40,6 +40,7 @@ pub fn begin(
         opened: now,
         ended: false,
         owner: None,
+        ids: None,
     };
     txn.insert(session, &row);
     txn.insert(session, &ProgressRow::default());
@@ -54,6 +55,19 @@ pub fn own(txn: &mut Txn<'_>, session: SessionId, owner: IdentityId) -> Result<(
     row.owner = Some(owner);
     txn.put(session, &row);
     Ok(())
+}
+
+/// Replaces a session's unused inode ids, and returns the previous ones.
+pub fn replace_ids(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    ids: Option<Range<u64>>,
+) -> Result<Option<Range<u64>>, FsError> {
+    let row = txn.row::<SessionRow>(session)?;
+    let mut row = row.ok_or(FsError::SessionEnded(session))?;
+    let before = std::mem::replace(&mut row.ids, ids);
+    txn.put(session, &row);
+    Ok(before)
 }
 
 /// Whether a session exists and has not ended.

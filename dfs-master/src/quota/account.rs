@@ -171,13 +171,18 @@ pub fn one(stored: u64) -> Counted {
 }
 
 /// Charges a new inode to `quota`.
-pub fn made(txn: &mut Txn<'_>, quota: Option<InodeId>, stored: u64) -> Result<(), FsError> {
+pub fn made(
+    txn: &mut Txn<'_>,
+    quota: Option<InodeId>,
+    stored: u64,
+    growth: Growth,
+) -> Result<(), FsError> {
     if quota.is_none() {
         return Ok(());
     }
     let mut shift = Shift::default();
     shift.add(txn, quota, one(stored))?;
-    shift.book(txn, Growth::Limited)
+    shift.book(txn, growth)
 }
 
 /// Updates `quota` after an inode's stored bytes changed from `from` to `to`.

@@ -89,6 +89,11 @@ fn stopped(why: impl std::fmt::Display) -> GroupError {
 }
 
 impl Group {
+    /// Whether every entry is synced before it is acknowledged.
+    pub fn syncs_always(&self) -> bool {
+        self.sync == SyncMode::Always
+    }
+
     /// Opens the log, becomes leader and replays the entries that the tables lack.
     pub async fn open(opening: Opening) -> Result<Group, GroupError> {
         let Opening {

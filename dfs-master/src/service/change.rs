@@ -22,6 +22,7 @@ use dfs_proto::{
     error::FsError,
     extent::BLOCK_BYTES_MAX,
     id::{InodeId, MinionId, SessionId},
+    session::batch::LEASED_IDS_MAX,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -42,17 +43,24 @@ impl Leader {
         self.await_transfer(ticket, &change).await?;
         let attempt = self.attempt(session, &change).await?;
         let unlocking = Unlocking::of(session, &change);
-        let new = match footprint.target {
-            Target::New { .. } => Some(self.new_inode().await?),
-            _ => None,
+        let grant = self.complete(ticket, &change, footprint.target).await?;
+        let (new, deferring) = match grant {
+            Grant::Inode(inode) => (Some(inode), None),
+            Grant::Deferring(inode) => (Some(inode), Some(inode)),
+            _ => (None, None),
         };
-        let grant = self.complete(ticket, &change, new)?;
         let opens = match footprint.read_lease {
             Some(inode) => self.lease_opened(session, inode).await?,
             None => false,
         };
         self.follow_inherited_writes(session, &footprint).await?;
         let mut pending = self.begin_change(session, &footprint, new).await?;
+        if let Some(directory) = deferring {
+            self.sessions
+                .leases
+                .lock()
+                .claim_new(session, directory, self.now());
+        }
         let writable = footprint.write_lease_on(new);
         let (closed, ends) = (footprint.closes.to_vec(), footprint.ends_session);
         let act = Act::Change {
@@ -80,12 +88,9 @@ impl Leader {
         // A reply from the reply cache may be stale.
         let fresh = answer.is_ok() && index == entry && !pending.is_disowned;
         let leased = (self.end_change(&pending, fresh) || opens) && fresh;
-        let writes = match (leased, attempt) {
-            (false, _) => None,
-            (true, Some(attempt)) => attempt.keeps_locks()?,
-            (true, None) => {
-                writable.and_then(|inode| self.sessions.leases.lock().claim(session, inode))
-            }
+        let writes = match attempt.filter(|_| leased) {
+            Some(attempt) => attempt.keeps_locks()?,
+            None => self.write_lease(session, writable, deferring, leased),
         };
         if !closed.is_empty() {
             self.sessions.leases.lock().closed(session, &closed);
@@ -95,6 +100,26 @@ impl Leader {
             self.account_after(session, &answer);
         }
         self.reply(index, leased, writes, answer)
+    }
+
+    /// Grants the write lease on a `file` that a change created or emptied, or confirms that on a
+    /// new `directory`. Only a `leased` reply carries one.
+    fn write_lease(
+        &self,
+        session: SessionId,
+        file: Option<InodeId>,
+        directory: Option<InodeId>,
+        leased: bool,
+    ) -> Option<u64> {
+        let mut leases = self.sessions.leases.lock();
+        match (directory, leased) {
+            (Some(directory), true) => leases.claim_or_keep(session, directory),
+            (None, true) => leases.claim(session, file?),
+            (_, false) => {
+                leases.closed(session, directory.as_slice());
+                None
+            }
+        }
     }
 
     /// Builds the reply to an applied change. A write lease comes with its file's quota.
@@ -128,15 +153,27 @@ impl Leader {
         }
     }
 
-    /// Adds the leader's decisions to a change: the id of its `new` inode, the placement of its
-    /// block, or its exemption from a quota.
-    fn complete(
+    /// Adds the leader's decisions to a change: new inode ids, the placement of its block, or its
+    /// exemption from a quota.
+    async fn complete(
         &self,
         ticket: Ticket,
         change: &Change,
-        new: Option<InodeId>,
+        target: Target<'_>,
     ) -> Result<Grant, FsError> {
+        if let Target::New { directory } = target {
+            let inode = InodeId(self.new_inodes(1).await?.start);
+            return Ok(match change {
+                Change::Make { parent, .. }
+                    if directory && self.may_defer_in(ticket.session, *parent)? =>
+                {
+                    Grant::Deferring(inode)
+                }
+                _ => Grant::Inode(inode),
+            });
+        }
         Ok(match change {
+            Change::LeaseIds => Grant::Ids(self.new_inodes(LEASED_IDS_MAX).await?),
             // A retry already has its block, even if placement would now fail.
             Change::Allocate { .. } if self.reader.has_answered(ticket)? => Grant::Nothing,
             Change::Allocate {
@@ -146,7 +183,7 @@ impl Leader {
                 near,
             } => self.place((*inode, *policy), avoid, *near)?,
             Change::Commit { files, .. } if self.is_exempt_refill(files)? => Grant::Refill,
-            _ => new.map_or(Grant::Nothing, Grant::Inode),
+            _ => Grant::Nothing,
         })
     }
 
@@ -186,7 +223,11 @@ impl Leader {
     ) -> Result<Grant, FsError> {
         let block = self.ids.block();
         // The client also fills the block with other files under the policy that it sent.
-        let policy = self.reader.policy(inode)?;
+        let policy = match self.reader.getattr(inode) {
+            // The creation of the file may be deferred.
+            Err(FsError::Stale(_)) => client_policy,
+            found => found?.answer.policy,
+        };
         let (known, asked) = (self.copies(policy), self.copies(client_policy));
         let copies = Copies {
             wanted: known.wanted.max(asked.wanted),

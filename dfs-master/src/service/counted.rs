@@ -9,6 +9,7 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
     Some(match asked {
         Asked::OpenSession { .. } | Asked::Statfs { .. } => return None,
         Asked::Change { ticket, change } => (ticket.session, verb(change)),
+        Asked::Batch { ticket, .. } => (ticket.session, Verb::Batch),
         Asked::Events { session, .. } => (*session, Verb::Events),
         Asked::Committed { session, .. } => (*session, Verb::Committed),
         Asked::Lookup { session, .. } => (*session, Verb::Lookup),
@@ -51,6 +52,7 @@ fn verb(change: &Change) -> Verb {
         Change::Unlock { .. } => Verb::Unlock,
         Change::Access { .. } => Verb::Access,
         Change::Locks { .. } => Verb::Locks,
+        Change::LeaseIds => Verb::LeaseIds,
         Change::Sync => Verb::Sync,
         Change::EndSession => Verb::EndSession,
     }

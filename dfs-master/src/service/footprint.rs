@@ -125,9 +125,11 @@ pub(super) fn footprint(change: &Change) -> Footprint<'_> {
             overtakes: Some(*inode),
             ..none.on_full_disk(Accepted)
         },
-        Change::Unlock { .. } | Change::Locks { .. } | Change::Seal { .. } | Change::Sync => {
-            none.on_full_disk(Accepted)
-        }
+        Change::Unlock { .. }
+        | Change::Locks { .. }
+        | Change::Seal { .. }
+        | Change::Sync
+        | Change::LeaseIds => none.on_full_disk(Accepted),
         // A stale atime may stay cached. Otherwise each read would recall the file's attributes
         // from all other sessions.
         Change::Access { .. } => none,

@@ -20,6 +20,7 @@ use dfs_proto::{
     service::Master,
     session::{
         BadReplica, Events, LockHeld, LockWish, SessionGrant, SessionHello,
+        batch::Deferred,
         space::{SpaceGrant, SpaceRequest},
     },
     view::{Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Listing, Space, View},
@@ -192,6 +193,17 @@ impl Master for MasterService {
         changing.await.map_err(unfinished)?
     }
 
+    async fn batch(
+        self,
+        _: Context,
+        ticket: Ticket,
+        changes: Vec<Deferred>,
+    ) -> Result<Logged<Vec<Attr>>, FsError> {
+        self.check(ticket.session).await?;
+        let applying = tokio::spawn(async move { self.leader.batch(ticket, changes).await });
+        applying.await.map_err(unfinished)?
+    }
+
     async fn lookup(
         self,
         _: Context,
@@ -228,8 +240,15 @@ impl Master for MasterService {
         session: SessionId,
         inode: InodeId,
     ) -> Result<Logged<Attr>, FsError> {
-        self.read(session, |view| lookup::getattr(view, inode), |_| [inode])
-            .await
+        let read = || self.read(session, |view| lookup::getattr(view, inode), |_| [inode]);
+        match read().await {
+            // A file handle can name an inode whose creation is still deferred.
+            Err(FsError::Stale(_)) => {
+                self.leader.drain_creator(inode).await?;
+                read().await
+            }
+            found => found,
+        }
     }
 
     async fn view(
@@ -316,6 +335,10 @@ impl Master for MasterService {
         self.check(session).await?;
         let leader = &self.leader;
         let may_lease = leader.sessions.has_confirmed(session);
+        if !may_lease {
+            // No lease request will reveal the directory's writer, so wait for its commit.
+            leader.read(session, None, |_| Ok(()), |()| [inode]).await?;
+        }
         // The rounds are bounded: if writers continue, the listing is returned without a lease.
         let mut rounds = 0;
         loop {

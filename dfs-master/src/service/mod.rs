@@ -1,6 +1,7 @@
 //! The master's RPC services, for clients, minions and administration.
 
 mod admin;
+mod behind;
 mod capability;
 mod change;
 mod confine;

@@ -215,6 +215,20 @@ impl Leader {
         }
     }
 
+    /// Waits until the session acknowledges an event or its leases expire.
+    pub(super) async fn wait_until_heard(&self, session: SessionId, number: u64) {
+        loop {
+            let now = self.now();
+            let heard = self.sessions.table.lock().heard(session, number, now);
+            // A silent session no longer uses its cache.
+            let Heard::NotYet(mut change, until) = heard else {
+                return;
+            };
+            // Check again after either an acknowledgement or the timeout.
+            let _ = timeout(until.saturating_sub(now), change.changed()).await;
+        }
+    }
+
     /// Waits until a writer has committed and acknowledged an event. Fences a silent or slow
     /// writer.
     pub(super) async fn wait_until_shared(&self, writer: SessionId, number: u64) {

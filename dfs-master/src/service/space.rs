@@ -235,7 +235,8 @@ impl Leader {
         Ok(())
     }
 
-    fn note_commit(&self, inode: InodeId, bytes: &CommitBytes) -> Result<(), FsError> {
+    /// Records bytes that are about to be committed, until the minions report them.
+    pub(super) fn note_commit(&self, inode: InodeId, bytes: &CommitBytes) -> Result<(), FsError> {
         if let CommitBytes::Extents { extents, .. } = bytes {
             let copies = u64::from(self.copies(self.reader.policy(inode)?).wanted);
             let bytes: u64 = extents.iter().map(|extent| u64::from(extent.len)).sum();

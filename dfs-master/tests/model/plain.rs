@@ -462,7 +462,9 @@ impl Plain {
                 let what = (*len, *kill_privileges);
                 self.clone_range(now, session, (*source, *from), (*inode, *at), what)
             }
-            Change::MakeUnnamed { .. } | Change::LinkUnnamed { .. } => unreachable!("not driven"),
+            Change::MakeUnnamed { .. } | Change::LinkUnnamed { .. } | Change::LeaseIds => {
+                unreachable!("not driven")
+            }
             Change::Access { accesses } => self.access(now, accesses),
             Change::Locks { inode, held } => self.replace_locks(session, *inode, held),
         }

@@ -10,6 +10,7 @@ use crate::{
     name::Name,
     session::{
         BadReplica, Events, LockHeld, LockWish, SessionGrant, SessionHello,
+        batch::Deferred,
         space::{SpaceGrant, SpaceRequest},
     },
     view::{Cookie, Layout, Listing, Space, View},
@@ -142,4 +143,8 @@ pub trait Master {
         session: SessionId,
         request: SpaceRequest,
     ) -> Result<Logged<SpaceGrant>, FsError>;
+
+    /// Applies deferred changes in order, exactly once, and all or none. Returns the resulting
+    /// attributes of each modified inode. Never waits for another session.
+    async fn batch(ticket: Ticket, changes: Vec<Deferred>) -> Result<Logged<Vec<Attr>>, FsError>;
 }

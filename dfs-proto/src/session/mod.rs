@@ -1,5 +1,6 @@
 //! Messages of a client's session with the master: setup, events, lease recalls and file locks.
 
+pub mod batch;
 pub mod locks;
 pub mod space;
 
@@ -82,6 +83,11 @@ pub enum Event {
     /// A lock of this session on the file blocks another session. Before it acknowledges the event,
     /// the session releases the locks of handles that are already closed.
     LockContended(InodeId),
+    /// The session sends its deferred changes before it acknowledges the event.
+    Drain {
+        /// The session also stops deferring changes of all existing inodes.
+        release: bool,
+    },
 }
 
 /// Recalls all or part of a lease. The session acknowledges it by polling with this event's number,

@@ -2,6 +2,7 @@
 //! oracles.
 
 mod registers;
+mod trees;
 
 use crate::{
     book::{Expecting, Promise, STRIPE, below},
@@ -98,6 +99,8 @@ impl Client {
             },
         };
         world.names(number).home = Some((home, order));
+        // Only the trees get write leases: the other oracles allow no loss of a window.
+        dfs.enable_write_behind();
         Client {
             world,
             number,
@@ -129,6 +132,8 @@ impl Client {
         let files = self.open.len();
         match below(100) {
             _ if below(5) == 0 => self.use_register().await,
+            _ if below(12) == 0 => self.fill_tree().await,
+            _ if below(8) == 0 => self.read_tree().await,
             _ if files == 0 => self.create().await,
             0..=7 if files < FILES => self.create().await,
             0..=7 => self.remove().await,

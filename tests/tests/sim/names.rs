@@ -29,6 +29,8 @@ pub(crate) struct Names {
     pub(crate) next: u64,
     /// The ordered names.
     pub(crate) order: Order,
+    /// The directories that are filled with write-behind.
+    pub(crate) trees: Vec<Tree>,
 }
 
 impl Names {
@@ -174,5 +176,49 @@ impl Order {
         // Lost numbers are not reused: creation continues with new ones.
         self.loose.extend(lost);
         Ok(())
+    }
+}
+
+/// The model of a directory whose numbered files are saved in order, with write-behind.
+#[derive(Clone, Copy)]
+pub(crate) struct Tree {
+    pub(crate) directory: InodeId,
+    /// The number of power cuts at its creation. A later cut voids the model.
+    pub(crate) cuts: u64,
+    /// The number of files whose rename has returned.
+    pub(crate) acknowledged: u64,
+    /// The number of files that a reader has seen or an fsync has covered.
+    pub(crate) least: u64,
+    /// The number of files that a reader has seen although more were acknowledged. The rest is lost.
+    pub(crate) most: u64,
+}
+
+impl Tree {
+    /// Checks the names that a reader has `seen`, against the model from `before` its request.
+    pub(crate) fn check(&mut self, before: Tree, seen: &BTreeSet<u64>) -> Result<(), String> {
+        let count = seen.len() as u64;
+        if !seen.iter().copied().eq(0..count) || count < before.least || count > self.most {
+            let (least, most) = (before.least, self.most);
+            return Err(format!(
+                "tree {} has {seen:?}, not a prefix of {least} to {most}",
+                self.directory
+            ));
+        }
+        if count < before.acknowledged {
+            self.most = count;
+        }
+        self.cover(count)
+    }
+
+    /// Records that the first `count` files exist.
+    pub(crate) fn cover(&mut self, count: u64) -> Result<(), String> {
+        self.least = self.least.max(count);
+        match self.least <= self.most {
+            true => Ok(()),
+            false => Err(format!(
+                "a reader of tree {} missed acknowledged files",
+                self.directory
+            )),
+        }
     }
 }

@@ -110,7 +110,7 @@ impl File {
         let claim = |client: MasterClient, context, session: SessionId| async move {
             client.claim(context, session, inode).await
         };
-        let asked = self.core.master.ask("the write lease", claim);
+        let asked = self.core.master.ask("the write lease", inode, claim);
         let reply = timeout_at(until, asked).await.map_err(|_| gave_up())?;
         let Reply {
             source,

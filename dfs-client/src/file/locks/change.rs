@@ -80,7 +80,7 @@ impl File {
                             attr
                         }
                         Changed::Attr(attr) => {
-                            self.heard(&attr, source.index);
+                            self.heard(&attr, source);
                             attr
                         }
                         _ => return Err(Error::Unfitting("to Lock".to_owned())),

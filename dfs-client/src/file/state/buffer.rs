@@ -41,7 +41,7 @@ pub(crate) struct Batch {
     /// The file's write count at the end of this batch.
     pub(crate) writes: u64,
     /// Granted space, held until the batch is committed or dropped.
-    charges: Vec<Charge>,
+    pub(crate) charges: Vec<Charge>,
 }
 
 impl Batch {

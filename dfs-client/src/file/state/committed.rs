@@ -13,6 +13,8 @@ pub(crate) struct Committed {
     pub(crate) content: Content,
     /// Another client changed the content: refresh before the next read.
     pub(crate) stale: bool,
+    /// The unapplied change that `attr` and `content` predict, or 0. Replies are ignored meanwhile.
+    pub(crate) deferred: u64,
 }
 
 impl Committed {
@@ -22,13 +24,14 @@ impl Committed {
             index,
             content: Content::of(view.content),
             stale: false,
+            deferred: 0,
         }
     }
 
     /// Whether `attr` predates the cached attributes. Batched changes share a log index and reply
     /// in any order, so the data version breaks ties.
     fn is_older(&self, attr: &Attr, index: u64) -> bool {
-        (index, attr.data_version) < (self.index, self.attr.data_version)
+        self.deferred > 0 || (index, attr.data_version) < (self.index, self.attr.data_version)
     }
 
     /// Whether exactly one change of data separates the cached content from `attr`.
@@ -46,7 +49,7 @@ impl Committed {
 
     /// Applies attributes that arrived without content. `committing` means that a batch is in flight.
     pub(crate) fn observe(&mut self, attr: &Attr, index: u64, committing: bool) {
-        if (index, attr.data_version) <= (self.index, self.attr.data_version) {
+        if self.deferred > 0 || (index, attr.data_version) <= (self.index, self.attr.data_version) {
             return;
         }
         if attr.data_version == self.attr.data_version {
@@ -54,6 +57,15 @@ impl Committed {
         } else {
             // With a batch in flight, the reply to its commit reveals any remote change.
             self.stale |= !committing;
+        }
+    }
+
+    /// Applies the predicted attributes of deferred change `number`, which leaves the content alone.
+    pub(crate) fn predict(&mut self, attr: &Attr, number: u64) {
+        self.deferred = number;
+        match attr.data_version == self.attr.data_version {
+            true => self.attr.clone_from(attr),
+            false => self.stale = true,
         }
     }
 

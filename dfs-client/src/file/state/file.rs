@@ -8,7 +8,7 @@ use crate::{
     core::Core,
     error::Error,
     file::locks::Locks,
-    link::{Session, Wait},
+    link::{Session, Source, Wait},
     write::{Account, Share},
 };
 use dfs_proto::{attr::Attr, id::InodeId, view::View};
@@ -157,10 +157,13 @@ impl File {
     }
 
     /// Applies attributes from the reply to an unrelated request.
-    pub(crate) fn heard(&self, attr: &Attr, index: u64) {
+    pub(crate) fn heard(&self, attr: &Attr, source: Source) {
         let mut state = self.state.lock();
         let committing = !state.buffer.batches().is_empty();
-        state.committed.observe(attr, index, committing);
+        match source.deferred {
+            0 => state.committed.observe(attr, source.index, committing),
+            number => state.committed.predict(attr, number),
+        }
     }
 
     /// Returns the data version of the cached content, unless it is known to be stale.
@@ -284,6 +287,7 @@ impl File {
     pub(crate) fn can_move(&self) -> bool {
         let state = self.state.lock();
         state.buffer.is_empty()
+            && state.committed.deferred == 0
             && !state.errors.is_lost()
             && state.committed.attr.links > 0
             && !self.locks.any()

@@ -4,7 +4,7 @@ use crate::{
     cluster::{LAST_BLOCK_BYTES, Tier, writable},
     engine::{leader::Leader, reader::BlockRow},
 };
-use dfs_proto::error::FsError;
+use dfs_proto::{error::FsError, session::Event};
 use std::time::Duration;
 
 /// Resizes the reserve file, and switches read-only mode on or off.
@@ -14,6 +14,11 @@ pub(super) fn watch_disk(leader: &Leader) -> Result<(), FsError> {
     let watched = reserve.watch(&*leader.host.disk);
     let after = reserve.read_only();
     drop(reserve);
+    if after && !before {
+        // A deferred change could not be refused any more.
+        let release = Event::Drain { release: true };
+        leader.sessions.table.lock().broadcast(&release);
+    }
     match (before, after) {
         (false, true) => tracing::error!(
             "the disk of the master is full: the file system is read-only. Delete files, or make \

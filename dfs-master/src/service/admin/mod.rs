@@ -205,6 +205,7 @@ impl Admin for AdminService {
         if path.first() != Some(&b'/') {
             return Err(FsError::Invalid("the path must begin with /".to_owned()));
         }
+        self.leader.drain_all().await?;
         let reader = &self.leader.reader;
         let mut attr = reader.getattr(InodeId::ROOT)?.answer;
         for part in path
@@ -365,6 +366,9 @@ impl Admin for AdminService {
     }
 
     async fn backup(self, _: Context, at: Option<StreamSpot>) -> Result<BackupPart, FsError> {
+        if at.is_none() {
+            self.leader.drain_all().await?;
+        }
         standby::backup(&self.leader, at).await
     }
 }

@@ -17,7 +17,9 @@ pub(super) async fn set(
     directory: InodeId,
     copies: Option<Copies>,
 ) -> Result<(), FsError> {
-    leader.act(Act::Policy { directory, copies }).await?;
+    leader
+        .change_rule(Act::Policy { directory, copies })
+        .await?;
     tracing::info!(%directory, ?copies, "a policy was changed");
     ticks::count_at_once(leader).await;
     leader.replicas.survey.lock().restart();

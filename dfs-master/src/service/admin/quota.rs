@@ -18,7 +18,7 @@ pub(super) async fn set(
     let limits = Some(limits);
     // Accepted writes are committed under the old limit; later ones need a grant under the new.
     leader.recall_all_space().await;
-    leader.act(Act::Quota { directory, limits }).await?;
+    leader.change_rule(Act::Quota { directory, limits }).await?;
     tracing::info!(%directory, ?limits, "a quota was set");
     ticks::count_at_once(leader).await;
     leader.recall_all_space().await;

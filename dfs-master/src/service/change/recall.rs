@@ -13,7 +13,7 @@ use crate::{
         leader::Leader,
         proposer::{Proposal, Proposed},
     },
-    lease::{AffectedInode, Begun, Heard, NO_SESSION},
+    lease::{AffectedInode, Begun, NO_SESSION},
     service::footprint::{Footprint, Target},
 };
 use dfs_proto::{
@@ -54,6 +54,7 @@ impl Leader {
         let names: Vec<_> = names
             .map(|&(parent, name)| (parent, name.clone()))
             .collect();
+        self.share_directories(session, &names).await;
         let taken = timeout(NAMES_WAIT, self.take_names(&names)).await;
         taken.map_err(|_| {
             FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
@@ -73,6 +74,23 @@ impl Leader {
             begun,
             is_disowned: false,
         })
+    }
+
+    /// Recalls the write leases on the directories of `names`. Until then, deferred changes may
+    /// alter what the names resolve to (W2).
+    async fn share_directories(&self, session: SessionId, names: &[(InodeId, Name)]) {
+        for (directory, _) in names {
+            if self
+                .sessions
+                .leases
+                .lock()
+                .writer(*directory, session)
+                .is_some()
+            {
+                self.all_are_confirmed_beside(session).await;
+                self.share(session, &[*directory]).await;
+            }
+        }
     }
 
     /// Begins an audit's fixes. They belong to no session, so all holders are recalled.
@@ -203,20 +221,6 @@ impl Leader {
     /// the rest of this leader's life. Its names are unlocked, so that waiters get the same error.
     pub(crate) fn abandon(&self, pending: &PendingChange) {
         self.give_back(&pending.names);
-    }
-
-    /// Waits until the session acknowledges an event or its leases expire.
-    async fn wait_until_heard(&self, session: SessionId, number: u64) {
-        loop {
-            let now = self.now();
-            let heard = self.sessions.table.lock().heard(session, number, now);
-            // A silent session no longer uses its cache.
-            let Heard::NotYet(mut change, until) = heard else {
-                return;
-            };
-            // Check again after either an acknowledgement or the timeout.
-            let _ = timeout(until.saturating_sub(now), change.changed()).await;
-        }
     }
 
     async fn take_names(&self, names: &[(InodeId, Name)]) {

@@ -30,7 +30,7 @@ impl Leader {
                 Some(_) => sleep(MARK_POLL).await,
                 None => {
                     let limits = Some(Limits::default());
-                    self.act(Act::Quota { directory, limits }).await?;
+                    self.change_rule(Act::Quota { directory, limits }).await?;
                     ticks::count_at_once(self).await;
                 }
             }

@@ -50,6 +50,7 @@ impl Reply<'_> {
             To::Locate(result) => self.logged(result, |_| {}),
             To::Readlink(result) | To::Getxattr(result) => self.logged(result, |_| {}),
             To::Listxattr(result) => self.logged(result, |_| {}),
+            To::Batch(result) => self.logged(result, |_| {}),
             To::TestLock(result) => self.logged(result, |_| {}),
             To::OpenSession(Err(error))
             | To::Events(Err(error))
@@ -102,6 +103,7 @@ impl Reply<'_> {
             Changed::Placed { .. }
             | Changed::Committed(_)
             | Changed::Done
+            | Changed::Ids(_)
             | Changed::Ranged { .. }
             | Changed::Cloned { .. } => {}
         });
@@ -118,7 +120,11 @@ impl Reply<'_> {
                 self.bounds.outward(&mut recall.inode);
             }
             Event::Share(inode, _) | Event::LockContended(inode) => self.bounds.outward(inode),
-            Event::Roster(_) | Event::SealSoon(_) | Event::ForgetAll | Event::ReturnSpace => {}
+            Event::Roster(_)
+            | Event::SealSoon(_)
+            | Event::ForgetAll
+            | Event::ReturnSpace
+            | Event::Drain { .. } => {}
         }
     }
 

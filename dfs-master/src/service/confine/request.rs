@@ -62,6 +62,7 @@ impl Bounds<'_> {
             Call::Change { ticket, change } => {
                 return self.admit_once(*ticket, change).map(|()| None);
             }
+            Call::Batch { .. } => return Err(FsError::NotPermitted),
             Call::GrantSpace { request, .. } => return self.admit_space(request).map(|()| None),
             Call::ReportBad { bad, .. } => {
                 bad.truncate(BAD_REPLICAS_MAX);

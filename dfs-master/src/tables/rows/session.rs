@@ -10,6 +10,7 @@ use dfs_proto::{
 };
 use dfs_trust::IdentityId;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// A session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -24,11 +25,13 @@ pub struct SessionRow {
     pub ended: bool,
     /// The identity that may use the session (T3).
     pub owner: Option<IdentityId>,
+    /// The unused inode ids for deferred changes, if the session uses write-behind.
+    pub ids: Option<Range<u64>>,
 }
 
 impl Row for SessionRow {
     type Id<'a> = SessionId;
-    const VERSION: u8 = 2;
+    const VERSION: u8 = 3;
     const WHAT: &'static str = "session";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
@@ -36,7 +39,11 @@ impl Row for SessionRow {
     }
 
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        with_end(bytes, &[0]).filter(|_| version == 1)
+        match version {
+            1 => with_end(bytes, &[0, 0]),
+            2 => with_end(bytes, &[0]),
+            _ => None,
+        }
     }
 }
 
@@ -46,11 +53,13 @@ pub struct OpenRow {
     /// Another session wrote to the file while this one was unreachable after a master restart.
     /// Writes that this session still buffers are older, and must not be committed.
     pub overtaken: bool,
+    /// The session created the inode for write-behind, and may hold deferred changes of it.
+    pub deferring: bool,
 }
 
 impl Row for OpenRow {
     type Id<'a> = (SessionId, InodeId);
-    const VERSION: u8 = 2;
+    const VERSION: u8 = 3;
     const WHAT: &'static str = "open inode";
 
     fn key<'a>((session, inode): Self::Id<'a>) -> Key<'a> {
@@ -58,7 +67,11 @@ impl Row for OpenRow {
     }
 
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
-        with_end(bytes, &[0]).filter(|_| version == 1)
+        match version {
+            1 => with_end(bytes, &[0, 0]),
+            2 => with_end(bytes, &[0]),
+            _ => None,
+        }
     }
 }
 
@@ -75,18 +88,30 @@ mod tests {
             opened: Timestamp::EPOCH,
             ended: false,
             owner: Some(IdentityId(9)),
+            ids: Some(4..7),
         };
         golden::check(
             SessionId(5),
             &row,
             "530000000000000005",
-            "020168056d6f756e740000000109",
+            "030168056d6f756e740000000109010407",
         );
         let upgraded = SessionRow::upgrade(1, b"\x01h\x05mount\0\0\0");
-        assert_eq!(upgraded, Some(SessionRow { owner: None, ..row }));
+        assert_eq!(
+            upgraded,
+            Some(SessionRow {
+                owner: None,
+                ids: None,
+                ..row
+            })
+        );
         let id = (SessionId(5), InodeId(3));
-        let row = OpenRow { overtaken: true };
-        golden::check(id, &row, "4f00000000000000050000000000000003", "0201");
+        let row = OpenRow {
+            overtaken: true,
+            deferring: false,
+        };
+        golden::check(id, &row, "4f00000000000000050000000000000003", "030100");
+        assert_eq!(OpenRow::upgrade(2, &[1]), Some(row));
         assert_eq!(OpenRow::upgrade(1, &[]), Some(OpenRow::default()));
     }
 }

@@ -4,7 +4,7 @@ mod names;
 mod power;
 
 use dfs_tests::{
-    cluster::Cluster,
+    cluster::{Cluster, Shape},
     ledger::{Acknowledge, Scribe},
     long, pattern, shell, tree, wait,
 };
@@ -56,7 +56,11 @@ fn verify(scribes: &mut [Scribe]) {
 fn acknowledged_operations_survive_a_crash_of_all_processes() {
     let seed = 11;
     let mut random = StdRng::seed_from_u64(seed);
-    let mut cluster = Cluster::start();
+    // With write-behind, the mount's death may lose the last changes.
+    let mut cluster = Cluster::of(Shape {
+        mount: vec!["-odirsync".to_owned()],
+        ..Shape::default()
+    });
     cluster.announce(&[""]);
     let mut scribes = scribes(cluster.path(), 4, seed);
     for round in 0..if long() { 60 } else { 3 } {

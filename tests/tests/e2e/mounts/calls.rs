@@ -29,8 +29,13 @@ struct Counted {
 
 impl Counted {
     fn new() -> Counted {
+        Counted::with(&[])
+    }
+
+    fn with(options: &[&str]) -> Counted {
         let cluster = Cluster::of(Shape {
             mounts: 2,
+            mount: options.iter().map(|&option| option.to_owned()).collect(),
             ..Shape::default()
         });
         let paths = [0, 1].map(|n: usize| cluster.mounts[n].path().to_owned());
@@ -77,6 +82,13 @@ impl Counted {
     }
 }
 
+/// Removes the closes of earlier files, which reach the master later, in a few batches.
+fn without_closes(mut calls: Calls) -> Calls {
+    let closes = calls.remove("close");
+    assert!(closes <= Some(10), "{closes:?} closes");
+    calls
+}
+
 fn sum(calls: &Calls) -> u64 {
     calls.values().sum()
 }
@@ -114,7 +126,7 @@ fn cached_files_need_no_calls_to_the_master() {
             }
         });
         assert_eq!(
-            stats,
+            without_closes(stats),
             Calls::new(),
             "{} stats on mount {mount}",
             names.len()
@@ -126,7 +138,7 @@ fn cached_files_need_no_calls_to_the_master() {
             }
         });
         assert_eq!(
-            reads,
+            without_closes(reads),
             Calls::new(),
             "{} opens, reads and closes",
             names.len()
@@ -146,18 +158,14 @@ fn a_second_git_status_asks_the_master_nothing() {
     ));
     counted.settle();
     // Avoids git's index lock, a file that is created and removed on every run.
-    let mut quiet = counted.during(0, || {
+    let quiet = counted.during(0, || {
         let said = shell::ok(&format!("git --no-optional-locks -C {at} status -s"));
         assert_eq!(said, "");
     });
-    // Closes of earlier files reach the master later, in batches.
-    let closed = quiet.remove("close");
-    assert!(closed <= Some(10), "{closed:?}");
-    assert_eq!(quiet, Calls::new());
-    let mut locked = counted.during(0, || drop(shell::ok(&format!("git -C {at} status -s"))));
+    assert_eq!(without_closes(quiet), Calls::new());
+    let locked = counted.during(0, || drop(shell::ok(&format!("git -C {at} status -s"))));
     println!("with a lock of the index: {locked:?}");
-    assert!(locked.remove("close") <= Some(10), "{locked:?}");
-    assert!(sum(&locked) <= 4, "{locked:?}");
+    assert!(sum(&without_closes(locked)) <= 4);
     counted.cluster.end();
 }
 
@@ -184,7 +192,7 @@ fn access_times_are_reported_once_and_in_batches() {
 
 #[test]
 fn a_small_file_is_made_with_two_calls() {
-    let counted = Counted::new();
+    let counted = Counted::with(&["-o", "dirsync"]);
     let files = 100;
     let folder = counted.paths[0].join("new");
     fs::create_dir(&folder).expect("made");
@@ -195,7 +203,37 @@ fn a_small_file_is_made_with_two_calls() {
     make("first".to_owned());
     let calls = counted.during(0, || (0..files).for_each(|n| make(format!("f{n}"))));
     println!("{files} files: {calls:?}");
-    assert!(sum(&calls) <= 2 * files, "{files} files: {calls:?}");
+    assert_eq!(
+        calls,
+        Calls::from(["make", "commit"].map(|call| (call.to_owned(), files)))
+    );
+    counted.cluster.end();
+}
+
+#[test]
+fn a_tree_is_unpacked_and_removed_in_batches() {
+    let counted = Counted::new();
+    let (top, archive) = (
+        counted.paths[0].join("top"),
+        counted.cluster.folder().join("tree.tar"),
+    );
+    let (top, archive) = (top.display(), archive.display());
+    let files = shell::ok(&format!("tar cvf {archive} -C /usr/include linux | wc -l"));
+    let files: u64 = files.trim().parse().expect("a number");
+    let mut calls = counted.during(0, || {
+        shell::ok(&format!(
+            "mkdir {top}; tar xf {archive} -C {top}; tar df {archive} -C {top}; rm -r {top}"
+        ));
+    });
+    println!("{files} files: {calls:?}");
+    // Each file takes five changes or more. A slow machine puts few into a batch.
+    assert!(
+        calls
+            .remove("batch")
+            .is_some_and(|batches| batches < 5 * files)
+    );
+    calls.remove("close");
+    assert!(sum(&calls) < files / 4, "{files} files: {calls:?}");
     counted.cluster.end();
 }
 

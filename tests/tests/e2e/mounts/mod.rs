@@ -1,6 +1,7 @@
 //! Tests coherence, locking and quotas across several mounts.
 
 mod atimes;
+mod behind;
 mod bytes;
 mod calls;
 mod coherence;

@@ -71,6 +71,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] ReportBad { session, bad: vec![] }
         [Client] TestLock { session, inode, wish }
         [Client] AwaitLock { session, inode, wish }
+        [Client] Batch { ticket, changes: vec![] }
         [Client] Committed { session, number: 0 }
         [Client] GrantSpace { session, request: SpaceRequest { held: vec![], write: None } }
     }

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may stop where it is")]
 
+mod behind;
+
 use dfs_client::{Dfs, OpenFile, OpenHow, Seek, Settings};
 use dfs_host::clock::SystemClock;
 use dfs_proto::{

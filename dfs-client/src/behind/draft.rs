@@ -1,0 +1,260 @@
+//! Decides whether a change can be deferred, and if so queues it with its predicted reply.
+//!
+//! The caller caches that reply like one from the master, while it still holds the [`Draft`]. The
+//! next prediction starts from the cache.
+
+use super::predict;
+use crate::{
+    core::Core,
+    error::Error,
+    link::{Entry, Reply, Session, Source, WindowState},
+    write::Charge,
+};
+use bytes::Bytes;
+use dfs_proto::{
+    attr::Attr,
+    change::{Change, Changed, FileCommit, RenameMode},
+    extent::INLINE_BYTES_MAX,
+    id::InodeId,
+    name::Name,
+    session::batch::Deferred,
+    time::Timestamp,
+};
+use parking_lot::MutexGuard;
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+/// The locked window of a session that has room for one more change.
+pub(crate) struct Draft<'a> {
+    core: &'a Core,
+    pub(crate) session: &'a Arc<Session>,
+    window: MutexGuard<'a, WindowState>,
+    now: Duration,
+    time: Timestamp,
+    stamp: u64,
+}
+
+/// Runs `attempt`, unless write-behind is off or the window is full.
+pub(crate) fn attempt<T>(
+    core: &Core,
+    attempt: impl FnOnce(&mut Draft<'_>) -> Option<T>,
+) -> Option<T> {
+    let session = current(core)?;
+    let (stamp, mut window) = (core.master.lease.stamp(), session.window.lock());
+    let now = core.now();
+    // Tickets run short behind a change that waits for another session, and a batch must get one.
+    if window.queue.is_full(now) || !session.tickets.has_room() {
+        return None;
+    }
+    let time = window.time(core.master.now());
+    attempt(&mut Draft {
+        core,
+        session: &session,
+        window,
+        now,
+        time,
+        stamp,
+    })
+}
+
+fn current(core: &Core) -> Option<Arc<Session>> {
+    let is_on = core.write_behind.load(Ordering::Relaxed);
+    is_on.then(|| core.master.live_session())?
+}
+
+/// Waits for room in the window, if changes of `inode` can be deferred at all.
+pub(crate) async fn make_room(core: &Core, inode: InodeId) -> Result<(), Error> {
+    let is_full = current(core).is_some_and(|session| {
+        let window = session.window.lock();
+        window.queue.is_full(core.now()) && window.leases.holds(inode)
+    });
+    match is_full {
+        true => core.master.drain_current().await,
+        false => Ok(()),
+    }
+}
+
+/// Leases inode ids if they have run out. Only a new directory or a leased `parent` needs any.
+pub(crate) async fn lease_ids(
+    core: &Core,
+    parent: InodeId,
+    is_directory: bool,
+) -> Result<(), Error> {
+    let is_needed = |session: &Arc<Session>| {
+        let window = session.window.lock();
+        let is_out = window.ids.as_ref().is_some_and(|ids| ids.is_empty());
+        is_out && (is_directory || window.leases.holds(parent))
+    };
+    let Some(session) = current(core).filter(is_needed) else {
+        return Ok(());
+    };
+    let _only_request = session.window.leasing_ids.lock().await;
+    if is_needed(&session) {
+        let ids = match core.master.change(&session, Change::LeaseIds).await {
+            Ok(Reply {
+                answer: Changed::Ids(ids),
+                ..
+            }) => Some(ids),
+            Err(error @ Error::TimedOut { .. }) => return Err(error),
+            // A limited client is refused, and continues without write-behind.
+            Ok(_) | Err(_) => None,
+        };
+        session.window.lock().ids = ids;
+    }
+    Ok(())
+}
+
+impl Draft<'_> {
+    /// Returns an inode's current attributes, if its changes can be deferred (W1).
+    pub(crate) fn leased(&self, inode: InodeId) -> Option<Attr> {
+        let index = self.window.leases.usable_from(inode)?;
+        self.core.attrs.attr_from(inode, index, self.now)
+    }
+
+    /// Returns the leased inode under a name. The inner `None` means that the name is free.
+    fn entry(&self, parent: &Attr, name: &Name) -> Option<Option<Attr>> {
+        match self.core.attrs.name(parent.inode, name, self.now) {
+            Some((Some(inode), _)) => self.leased(inode).map(Some),
+            Some((None, _)) => Some(None),
+            None => self
+                .core
+                .negative_cache
+                .is_absent(parent, name)
+                .then_some(None),
+        }
+    }
+
+    /// Returns a leased directory in which `name` is free.
+    fn with_free_name(&self, parent: InodeId, name: &Name) -> Option<Attr> {
+        let parent = self.leased(parent)?;
+        self.entry(&parent, name)?.is_none().then_some(parent)
+    }
+
+    fn predict(&self, change: &Change) -> Option<Changed> {
+        let time = self.time;
+        match change {
+            Change::Make {
+                parent,
+                name,
+                what,
+                mode,
+                caller,
+            } => {
+                let inode = InodeId(self.window.ids.clone()?.next()?);
+                predict::make(
+                    self.with_free_name(*parent, name)?,
+                    inode,
+                    (what, *mode, *caller),
+                    time,
+                )
+            }
+            Change::Link {
+                inode,
+                parent,
+                name,
+            } => predict::link(
+                self.leased(*inode)?,
+                self.with_free_name(*parent, name)?,
+                time,
+            ),
+            Change::Unlink { parent, name } | Change::Rmdir { parent, name } => {
+                let (parent, is_rmdir) = (
+                    self.leased(*parent)?,
+                    matches!(change, Change::Rmdir { .. }),
+                );
+                predict::remove(self.entry(&parent, name)??, parent, is_rmdir, time)
+            }
+            Change::Rename {
+                parent,
+                name,
+                new_parent,
+                new_name,
+                mode,
+            } => {
+                let (from, to) = (self.leased(*parent)?, self.leased(*new_parent)?);
+                let (moved, other) = (self.entry(&from, name)??, self.entry(&to, new_name)?);
+                let may_move = match (mode, &other) {
+                    (RenameMode::Exchange, _) | (RenameMode::NoReplace, Some(_)) => false,
+                    (_, None) => true,
+                    (_, Some(other)) => other.stored == 0 || is_inline(&moved),
+                };
+                may_move.then(|| predict::rename((moved, from), (other, to), time))?
+            }
+            Change::SetAttr { inode, set } => predict::setattr(self.leased(*inode)?, set, time),
+            _ => None,
+        }
+    }
+
+    /// Defers a change of names or attributes, if that is possible and the change would succeed.
+    pub(crate) fn defer(&mut self, change: &Change) -> Option<Reply<Changed>> {
+        let answer = self.predict(change)?;
+        let mut inode = None;
+        if let (Change::Make { .. }, Changed::Made { attr, .. }) = (change, &answer) {
+            inode = self.window.ids.as_mut()?.next().map(InodeId);
+            self.window.leases.add(attr, 0, self.now);
+        }
+        let entry = Entry {
+            deferred: Deferred {
+                time: self.time,
+                inode,
+                change: change.clone(),
+            },
+            content: None,
+            _space: None,
+        };
+        Some(Reply {
+            source: self.push(entry, &answer.attrs()),
+            // The master numbers the lease later. This number precedes all that it can choose.
+            writes: inode.map(|_| 1),
+            answer,
+        })
+    }
+
+    /// Defers the commit of bytes that end at offset `end` of `file`, which has no extended
+    /// attributes. A `content` becomes the commit's extents. Returns the new attributes.
+    pub(crate) fn defer_commit(
+        &mut self,
+        (file, end): (Attr, u64),
+        mut commit: FileCommit,
+        content: Option<Bytes>,
+        space: Vec<Charge>,
+    ) -> (Attr, Source) {
+        commit.mtime = commit.mtime.min(self.time);
+        let attr = predict::commit(file, end, commit.kill_privileges, commit.mtime);
+        let change = Change::Commit {
+            files: vec![commit],
+            synced: Vec::new(),
+            durable: false,
+        };
+        let entry = Entry {
+            deferred: Deferred {
+                time: self.time,
+                inode: None,
+                change,
+            },
+            content: content.map(|bytes| (bytes, attr.policy)),
+            _space: Some(Arc::new(space)),
+        };
+        let source = self.push(entry, &[&attr]);
+        (attr, source)
+    }
+
+    fn push(&mut self, entry: Entry, attrs: &[&Attr]) -> Source {
+        Source {
+            stamp: Some(self.stamp),
+            deferred: self
+                .session
+                .window
+                .push(&mut self.window, entry, attrs, self.now),
+            ..Source::default()
+        }
+    }
+}
+
+/// Whether a file is certain to have no bytes in blocks, which could be unsynced (D3). Its only
+/// change of content is then one small commit, which always goes inline.
+fn is_inline(file: &Attr) -> bool {
+    file.stored == 0 || file.data_version == 1 && file.size <= u64::from(INLINE_BYTES_MAX)
+}

@@ -1,0 +1,124 @@
+//! Defers the commit of a small new file to the write-behind window.
+//!
+//! The cached state shows the bytes as committed at once. Content that is too large to be inline
+//! stays in memory until its batch has put it into a block.
+
+use super::state::{Content, File, Stage, State};
+use crate::{
+    behind::draft::{self, Draft},
+    cache::Extents,
+    write::Sent,
+};
+use bytes::Bytes;
+use dfs_proto::{
+    attr::Attr,
+    change::{CommitBytes, FileCommit},
+    extent::INLINE_BYTES_MAX,
+};
+
+/// The largest file whose commit is deferred. The transfer of a larger one outweighs a round trip.
+const DEFERRED_BYTES_MAX: u64 = 256 << 10;
+
+impl File {
+    /// Defers the commit of all dirty data if possible. Returns whether nothing is left to flush.
+    pub(crate) fn defer_flush(&self) -> bool {
+        !self.is_unsent() || draft::attempt(&self.core, |draft| self.defer_commit(draft)).is_some()
+    }
+
+    fn defer_commit(&self, draft: &mut Draft<'_>) -> Option<()> {
+        let _lane = self.lane.try_lock().ok()?;
+        let file = draft.leased(self.inode).filter(|file| file.xattrs == 0)?;
+        let is_ready = self.core.blocks.is_ready(draft.session, file.policy);
+        let mut state = self.state.lock();
+        if !state.can_defer(&file, is_ready) {
+            return None;
+        }
+        let (end, base) = (state.buffer.end(), file.data_version);
+        let number = state.take().pop()?;
+        let mut batch = state.buffer.remove(number)?;
+        let content = &mut state.committed.content;
+        let (bytes, whole) = match (&batch.stage, content.inlined(file.size, &batch.segments)) {
+            (Stage::Inline, Some((offset, bytes))) => {
+                content.write_inline(offset, &bytes);
+                (
+                    CommitBytes::Inline {
+                        offset,
+                        bytes,
+                        data_version: base,
+                    },
+                    None,
+                )
+            }
+            _ => {
+                // Copying frees the large write buffer.
+                let parts: Vec<&[u8]> =
+                    batch.segments.iter().map(|(_, bytes)| &bytes[..]).collect();
+                let whole = Bytes::from(parts.concat());
+                *content = Content::Inline(whole.clone());
+                (
+                    CommitBytes::Extents {
+                        extents: Vec::new(),
+                        from_inline: None,
+                    },
+                    Some(whole),
+                )
+            }
+        };
+        let commit = FileCommit {
+            inode: self.inode,
+            truncations: file.truncations,
+            mtime: batch.mtime,
+            kill_privileges: batch.kill_privileges,
+            bytes,
+        };
+        let (mode, space) = (file.mode, std::mem::take(&mut batch.charges));
+        let (attr, source) = draft.defer_commit((file, end), commit, whole, space);
+        state.committed.attr.clone_from(&attr);
+        state.committed.deferred = source.deferred;
+        self.core
+            .attrs
+            .learn_own(&attr, base, source, self.core.now());
+        drop(state);
+        if attr.mode != mode {
+            self.core.cache_holder.forget_attributes(self.inode);
+        }
+        self.core.give_back(batch.bytes);
+        Some(())
+    }
+
+    /// Records that a batch has committed the file's deferred content to a block.
+    pub(crate) fn note_stored(&self, sent: &Sent) {
+        let mut extents = Extents::none();
+        for extent in &sent.extents {
+            let place = sent.places.iter().find(|place| place.block == extent.block);
+            extents.put(*extent, place.expect("each extent comes with its place"));
+        }
+        let mut state = self.state.lock();
+        state.committed.content = Content::Extents(extents);
+        state.durability.add_unsynced(sent.unsynced.clone());
+    }
+
+    /// Applies the attributes after the batch at log index `index`, which ends with change `last`.
+    pub(crate) fn settle(&self, attr: &Attr, last: u64, index: u64) {
+        let mut state = self.state.lock();
+        if state.committed.deferred <= last {
+            state.committed.deferred = 0;
+            let committing = !state.buffer.batches().is_empty();
+            state.committed.observe(attr, index, committing);
+        }
+    }
+}
+
+impl State {
+    /// Whether the dirty data is the only uncommitted data, and either stays inline or is the whole
+    /// content of a small file. The latter needs a block that `is_ready`.
+    fn can_defer(&self, file: &Attr, is_ready: bool) -> bool {
+        let (buffer, committed) = (&self.buffer, &self.committed);
+        let is_current = !committed.stale && committed.attr.data_version == file.data_version;
+        let is_alone = buffer.batches().is_empty() && !buffer.is_empty();
+        let stays_inline = self.size() <= u64::from(INLINE_BYTES_MAX);
+        let is_whole = file.size == 0 && buffer.dirty_bytes() == buffer.end();
+        let fits = stays_inline || is_whole && is_ready && buffer.end() <= DEFERRED_BYTES_MAX;
+        is_current && is_alone && fits && committed.content.is_in_log() && !self.errors.is_lost()
+    }
+}

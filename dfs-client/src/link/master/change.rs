@@ -1,0 +1,120 @@
+//! Sends changes and batches to the master, in program order and exactly once.
+//!
+//! A change reuses its ticket on every retry, so it applies once (N2). A change whose session ended
+//! is never sent in another session. A synchronous change follows all deferred ones (W3).
+
+use super::Master;
+use crate::{
+    error::Error,
+    link::{lease::Reply, session::Session},
+};
+use dfs_proto::{
+    attr::Attr,
+    change::{Change, Changed, Logged},
+    error::FsError,
+    service::MasterClient,
+    session::batch::Deferred,
+};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Maximum delay with which an abandoned change may still apply.
+const LATE_CHANGE_MAX: Duration = Duration::from_secs(120);
+
+/// Suspends the lease when a change times out or is cancelled. The change may still apply, and the
+/// master sends its author no recall.
+struct Unanswered<'a>(&'a Master);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        let Unanswered(master) = self;
+        let until = master.clock.monotonic() + LATE_CHANGE_MAX;
+        master.lease.suspend(until);
+    }
+}
+
+/// Whether a change helps release a lease that other clients may be waiting for.
+fn releases_lease(change: &Change) -> bool {
+    use Change::{Allocate, Close, Commit, Locks};
+    matches!(
+        change,
+        Allocate { .. } | Close { .. } | Commit { .. } | Locks { .. }
+    )
+}
+
+/// Whether a change must follow the deferred ones. A batch itself may need changes of blocks.
+fn is_ordered(change: &Change) -> bool {
+    match change {
+        Change::Allocate { .. } | Change::Seal { .. } => false,
+        Change::Commit { files, durable, .. } => *durable || !files.is_empty(),
+        _ => true,
+    }
+}
+
+impl Master {
+    /// Makes a change in `session`, once.
+    pub(crate) async fn change(
+        &self,
+        session: &Session,
+        change: Change,
+    ) -> Result<Reply<Changed>, Error> {
+        let exclusion = session.window.exclude(&change);
+        if is_ordered(&change) {
+            self.drain(session, None).await?;
+        }
+        let (stamp, after) = (self.lease.stamp(), self.settings.operation_timeout);
+        let Ok(taken) = timeout(after, session.tickets.take(releases_lease(&change))).await else {
+            return Err(self.timed_out("a slot for another change", after, "too many unanswered"));
+        };
+        let send = |client: MasterClient, context| {
+            let (ticket, change) = (taken.ticket(), change.clone());
+            async move { client.change(context, ticket, change).await }
+        };
+        let unanswered = Unanswered(self);
+        let answer = self.until_answered("a change", Some(session), send).await;
+        if !matches!(answer, Err(Error::TimedOut { .. })) {
+            std::mem::forget(unanswered);
+        }
+        let reply = self.outcome(session, answer, stamp)?;
+        exclusion.end(&reply.answer, reply.source.index);
+        Ok(reply)
+    }
+
+    /// Applies deferred changes. They are acknowledged, so this retries until the session ends.
+    pub(crate) async fn batch(
+        &self,
+        session: &Session,
+        changes: Vec<Deferred>,
+    ) -> Result<Reply<Vec<Attr>>, Error> {
+        let stamp = self.lease.stamp();
+        let taken = session.tickets.take(true).await;
+        let send = |client: MasterClient, context| {
+            let (ticket, changes) = (taken.ticket(), changes.clone());
+            async move { client.batch(context, ticket, changes).await }
+        };
+        loop {
+            match self.until_answered("a batch", Some(session), &send).await {
+                Err(error @ Error::TimedOut { .. }) => {
+                    tracing::warn!("deferred changes cannot be sent; retrying: {error}");
+                }
+                answer => return self.outcome(session, answer, stamp),
+            }
+        }
+    }
+
+    fn outcome<T>(
+        &self,
+        session: &Session,
+        answer: Result<Logged<T>, Error>,
+        stamp: u64,
+    ) -> Result<Reply<T>, Error> {
+        match answer {
+            Ok(answer) => Ok(self.reply(answer, stamp)),
+            Err(Error::Refused(FsError::SessionEnded(_) | FsError::AnswerDropped(_))) => {
+                self.end(session);
+                Err(Error::SessionLost)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! The client's record of one session with the master.
+
+use super::{tickets::Tickets, window::Window};
+use dfs_proto::id::SessionId;
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+use tokio_util::sync::CancellationToken;
+
+/// A session with the master.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) id: SessionId,
+    pub(crate) term: Duration,
+    /// See [`SessionGrant::read_only`].
+    pub(crate) read_only: bool,
+    /// See [`SessionGrant::squash`].
+    pub(crate) squash: bool,
+    /// How long leases last after the sending of a renewal.
+    pub(super) lease: Duration,
+    /// Cancelled when the master said that the session is over.
+    pub(crate) ended: CancellationToken,
+    /// The deferred changes, and the write leases that allow them.
+    pub(crate) window: Window,
+    pub(crate) tickets: Tickets,
+    /// How far the master's log was known to be synced when the session ended.
+    pub(super) synced: AtomicU64,
+}
+
+impl Session {
+    /// How far the master's log was known to be synced when the session ended.
+    pub(crate) fn synced(&self) -> u64 {
+        self.synced.load(Ordering::Acquire)
+    }
+}

@@ -1,0 +1,232 @@
+//! The deferred changes of a session in order, with the bounds of the window and of a batch. Pure.
+
+use bytes::Bytes;
+use dfs_proto::{
+    block::Copies,
+    change::{Change, CommitBytes},
+    id::InodeId,
+    session::batch::{BATCH_CHANGES_MAX, Deferred},
+};
+use std::{
+    collections::{HashMap, VecDeque},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
+
+/// The bounds of the window. They limit both the loss in a crash and the wait of a recall.
+const AGE_MAX: Duration = Duration::from_millis(50);
+const CHANGES_MAX: usize = 1024;
+const BYTES_MAX: usize = 8 << 20;
+
+/// A batch leaves once it has this age or this many changes. Without a delay, batches stay tiny.
+const BATCH_AGE: Duration = Duration::from_millis(2);
+const BATCH_CHANGES: usize = 64;
+
+/// The number of lost changes that the log names.
+const NAMED_MAX: usize = 8;
+
+/// A deferred change.
+#[derive(Debug, Clone)]
+pub(crate) struct Entry {
+    pub(crate) deferred: Deferred,
+    /// For a commit: the file's whole content, if it goes to a block, and the file's policy.
+    pub(crate) content: Option<(Bytes, Option<Copies>)>,
+    /// For a commit: the granted space, which stays held until the entry is dropped.
+    pub(crate) _space: Option<Arc<dyn fmt::Debug + Send + Sync>>,
+}
+
+impl Entry {
+    fn bytes(&self) -> usize {
+        let inline = match &self.deferred.change {
+            Change::Commit { files, .. } => files.first().map(|file| &file.bytes),
+            _ => None,
+        };
+        match (&self.content, inline) {
+            (Some((bytes, _)), _) | (None, Some(CommitBytes::Inline { bytes, .. })) => bytes.len(),
+            _ => 0,
+        }
+    }
+}
+
+/// The unapplied changes, oldest first. They have consecutive numbers.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    entries: VecDeque<(Duration, Entry)>,
+    bytes: usize,
+    /// The number of the newest change.
+    last: u64,
+    /// The newest unapplied change of each inode.
+    by_inode: HashMap<InodeId, u64>,
+}
+
+impl Queue {
+    /// Creates a queue whose first change follows number `last`.
+    pub(super) fn after(last: u64) -> Queue {
+        Queue {
+            last,
+            ..Queue::default()
+        }
+    }
+
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    pub(crate) fn is_full(&self, now: Duration) -> bool {
+        let is_old = self
+            .entries
+            .front()
+            .is_some_and(|(since, _)| *since + AGE_MAX <= now);
+        is_old || self.entries.len() >= CHANGES_MAX || self.bytes >= BYTES_MAX
+    }
+
+    /// Appends a change of `inodes`. Returns its number, and whether the next batch is now due earlier.
+    pub(super) fn push(
+        &mut self,
+        entry: Entry,
+        inodes: impl IntoIterator<Item = InodeId>,
+        now: Duration,
+    ) -> (u64, bool) {
+        self.last += 1;
+        self.bytes += entry.bytes();
+        self.entries.push_back((now, entry));
+        self.by_inode
+            .extend(inodes.into_iter().map(|inode| (inode, self.last)));
+        (self.last, [1, BATCH_CHANGES].contains(&self.entries.len()))
+    }
+
+    /// Returns the newest unapplied change, of all inodes or of the one that a request is `about`.
+    pub(super) fn unapplied(&self, about: Option<InodeId>) -> Option<u64> {
+        match about {
+            Some(inode) => self.by_inode.get(&inode).copied(),
+            None => (!self.entries.is_empty()).then_some(self.last),
+        }
+    }
+
+    /// Returns the time at which the next batch is due, if there are changes.
+    pub(super) fn due(&self, awaited: u64) -> Option<Duration> {
+        let (since, _) = self.entries.front()?;
+        let is_urgent = self.entries.len() >= BATCH_CHANGES || awaited > self.applied();
+        Some(if is_urgent {
+            *since
+        } else {
+            *since + BATCH_AGE
+        })
+    }
+
+    fn applied(&self) -> u64 {
+        self.last - self.entries.len() as u64
+    }
+
+    /// Returns the next batch and the number of its last change. Its content has a single policy.
+    pub(super) fn batch(&self) -> (Vec<Entry>, u64) {
+        let mut first_policy = None;
+        let entries = self.entries.iter().map(|(_, entry)| entry);
+        let fitting = entries
+            .take(BATCH_CHANGES_MAX)
+            .take_while(|entry| match &entry.content {
+                Some((_, policy)) => first_policy.get_or_insert(*policy) == policy,
+                None => true,
+            });
+        let batch: Vec<Entry> = fitting.cloned().collect();
+        let last = self.applied() + batch.len() as u64;
+        (batch, last)
+    }
+
+    /// Removes the changes up to number `last`.
+    pub(super) fn remove(&mut self, last: u64) {
+        while self.applied() < last
+            && let Some((_, entry)) = self.entries.pop_front()
+        {
+            self.bytes -= entry.bytes();
+        }
+        self.by_inode.retain(|_, number| *number > last);
+    }
+
+    /// Returns the files whose commit is unapplied.
+    pub(super) fn files(&self) -> Vec<InodeId> {
+        let commits = self
+            .entries
+            .iter()
+            .filter_map(|(_, entry)| match &entry.deferred.change {
+                Change::Commit { files, .. } => files.first(),
+                _ => None,
+            });
+        commits.map(|commit| commit.inode).collect()
+    }
+
+    /// Describes the unapplied changes for the log, if there are any.
+    pub(super) fn describe(&self) -> Option<String> {
+        let named = self.entries.iter().filter_map(|(_, entry)| {
+            Some(match &entry.deferred.change {
+                Change::Make { parent, name, .. }
+                | Change::Link { parent, name, .. }
+                | Change::Unlink { parent, name }
+                | Change::Rmdir { parent, name }
+                | Change::Rename { parent, name, .. } => format!("{name} in directory {parent}"),
+                Change::SetAttr { inode, .. } => format!("attributes of inode {inode}"),
+                Change::Commit { files, .. } => {
+                    format!("content of inode {}", files.first()?.inode)
+                }
+                _ => return None,
+            })
+        });
+        let named: Vec<String> = named.take(NAMED_MAX).collect();
+        let count = self.entries.len();
+        (count > 0).then(|| format!("{count} in all, beginning with {}", named.join(", ")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::time::Timestamp;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn entry(content: Option<(usize, u32)>) -> Entry {
+        let policy = |wanted| Some(Copies { wanted, least: 1 });
+        Entry {
+            deferred: Deferred {
+                time: Timestamp::EPOCH,
+                inode: None,
+                change: Change::Sync,
+            },
+            content: content.map(|(len, wanted)| (vec![0; len].into(), policy(wanted))),
+            _space: None,
+        }
+    }
+
+    #[test]
+    fn the_window_is_full_by_age_count_or_bytes() {
+        let mut queue = Queue::after(10);
+        queue.push(entry(None), [], MS);
+        assert!(!queue.is_full(AGE_MAX) && queue.is_full(AGE_MAX + MS));
+        let (last, _) = queue.push(entry(Some((BYTES_MAX, 1))), [], MS);
+        assert!(queue.is_full(MS));
+        queue.remove(last);
+        for _ in 0..CHANGES_MAX {
+            assert!(!queue.is_full(MS));
+            queue.push(entry(None), [], MS);
+        }
+        assert!(queue.is_full(MS));
+    }
+
+    #[test]
+    fn a_batch_has_one_policy_and_is_due_at_once_if_awaited() {
+        let (mut queue, file) = (Queue::after(10), InodeId(7));
+        for content in [None, Some((1, 2)), Some((1, 2)), Some((1, 3))] {
+            queue.push(entry(content), [file], MS);
+        }
+        assert_eq!(
+            (queue.due(10), queue.due(11)),
+            (Some(MS + BATCH_AGE), Some(MS))
+        );
+        assert_eq!(queue.batch().1, 13);
+        queue.remove(13);
+        assert_eq!(queue.unapplied(Some(file)), Some(14));
+        queue.remove(queue.batch().1);
+        assert_eq!((queue.unapplied(Some(file)), queue.due(14)), (None, None));
+    }
+}

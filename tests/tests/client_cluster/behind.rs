@@ -1,0 +1,245 @@
+//! Tests write-behind in the library: predictions, recalls and master restarts.
+//!
+//! The daemons share the test's thread, so a change that returns without yielding was deferred.
+
+use super::{CALLER, Cluster, bytes, name};
+use dfs_client::{Dfs, Error, OpenHow};
+use dfs_proto::{
+    attr::{Attr, FileKind, SetAttr, SetTime},
+    change::{Caller, Make, RenameMode},
+    error::FsError,
+    id::InodeId,
+    time::Timestamp,
+};
+use futures::FutureExt;
+use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
+use std::collections::BTreeMap;
+
+async fn writer(cluster: &Cluster) -> Dfs {
+    let dfs = cluster.client().await;
+    dfs.enable_write_behind();
+    dfs
+}
+
+async fn mkdir(dfs: &Dfs, parent: InodeId, text: &str) -> Result<InodeId, Error> {
+    let made = dfs
+        .make(parent, &name(text), Make::Directory, 0o2755, CALLER)
+        .await;
+    made.map(|attr| attr.inode)
+}
+
+async fn put(dfs: &Dfs, parent: InodeId, text: &str, content: &[u8]) -> Result<InodeId, Error> {
+    let caller = Caller {
+        uid: 7,
+        gid: 8,
+        umask: 0o027,
+    };
+    let (attr, file) = dfs.create(parent, &name(text), 0o6776, caller).await?;
+    file.write(Some(0), content, content.len() % 2 == 1).await?;
+    file.flush().await.map(|()| attr.inode)
+}
+
+async fn content(dfs: &Dfs, inode: InodeId) -> Vec<u8> {
+    let file = dfs.open(inode, OpenHow::default()).await.unwrap().file;
+    file.read(0, 1 << 20).await.unwrap().to_vec()
+}
+
+/// Makes a random change among a few names, so that many changes collide and fail.
+async fn change(
+    dfs: &Dfs,
+    rng: &mut SmallRng,
+    directories: &mut Vec<InodeId>,
+) -> Result<(), Error> {
+    let mut place = || {
+        (
+            *directories.choose(rng).unwrap(),
+            rng.random_range(0..5).to_string(),
+        )
+    };
+    let ((parent, text), (new_parent, new_text)) = (place(), place());
+    let (old, new) = (name(&text), name(&new_text));
+    match rng.random_range(0..12) {
+        0 => directories.push(mkdir(dfs, parent, &text).await?),
+        1..=3 => {
+            let len = *[0, 1, 4096, 4097, 70_000].choose(rng).unwrap();
+            put(dfs, parent, &text, &bytes(len as u64, len)).await?;
+        }
+        4 => {
+            _ = dfs
+                .make(parent, &old, Make::Symlink("a/b".into()), 0, CALLER)
+                .await?
+        }
+        5 => {
+            _ = dfs
+                .link(dfs.lookup(parent, &old).await?.inode, new_parent, &new)
+                .await?
+        }
+        6 => _ = dfs.unlink(parent, &old).await?,
+        7 => _ = dfs.rmdir(parent, &old).await?,
+        8 | 9 => {
+            dfs.rename(parent, &old, new_parent, &new, RenameMode::Replace)
+                .await?
+        }
+        _ => {
+            let times = [
+                None,
+                Some(SetTime::Now),
+                Some(SetTime::At(Timestamp::EPOCH)),
+            ];
+            let set = SetAttr {
+                mode: rng.random::<bool>().then(|| rng.random_range(0..0o10000)),
+                gid: rng.random::<bool>().then_some(3),
+                atime: *times.choose(rng).unwrap(),
+                mtime: *times.choose(rng).unwrap(),
+                ..SetAttr::default()
+            };
+            dfs.setattr(dfs.lookup(parent, &old).await?.inode, set)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the attributes under each possible name below `top`.
+async fn tree(dfs: &Dfs, top: InodeId) -> BTreeMap<(InodeId, u8), Attr> {
+    let (mut found, mut directories) = (BTreeMap::new(), vec![top]);
+    while let Some(parent) = directories.pop() {
+        for number in 0..5 {
+            if let Ok(attr) = dfs.lookup(parent, &name(&number.to_string())).await {
+                directories.extend((attr.kind == FileKind::Directory).then_some(attr.inode));
+                found.insert((parent, number), attr);
+            }
+        }
+    }
+    found.insert((top, u8::MAX), dfs.getattr(top).await.unwrap());
+    found
+}
+
+#[tokio::test]
+async fn predicted_attributes_equal_those_of_the_master() {
+    let cluster = Cluster::start().await;
+    let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
+    let mut rng = SmallRng::seed_from_u64(1);
+    for round in 0..if dfs_tests::long() { 3000 } else { 150 } {
+        let top = mkdir(&ours, InodeId::ROOT, &round.to_string())
+            .await
+            .unwrap();
+        let mut directories = vec![top];
+        for _ in 0..rng.random_range(1..30) {
+            let changed = change(&ours, &mut rng, &mut directories).await;
+            assert!(
+                matches!(changed, Ok(()) | Err(Error::Refused(_))),
+                "{changed:?}"
+            );
+        }
+        let predicted = tree(&ours, top).await;
+        assert_eq!(tree(&theirs, top).await, predicted, "round {round}");
+        for file in predicted
+            .values()
+            .filter(|attr| attr.kind == FileKind::File)
+        {
+            let expected = bytes(file.size, usize::try_from(file.size).unwrap());
+            assert!(content(&ours, file.inode).await == expected);
+            assert!(content(&theirs, file.inode).await == expected);
+        }
+    }
+}
+
+/// Makes a directory and a file in it, so that later changes there need no request.
+async fn warm(dfs: &Dfs, text: &str) -> InodeId {
+    let top = mkdir(dfs, InodeId::ROOT, text).await.unwrap();
+    put(dfs, top, "first", &[1; 5000]).await.unwrap();
+    dfs.sync_names().await.unwrap();
+    top
+}
+
+#[track_caller]
+fn deferred<T>(change: impl Future<Output = Result<T, Error>>) -> T {
+    change
+        .now_or_never()
+        .expect("the change is deferred")
+        .unwrap()
+}
+
+#[tokio::test]
+async fn another_client_meets_the_deferred_changes() {
+    let cluster = Cluster::start().await;
+    let (ours, theirs) = (writer(&cluster).await, writer(&cluster).await);
+    // A directory gets no write lease once its parent is contended.
+    let taken = warm(&ours, "taken").await;
+    let filled = mkdir(&ours, InodeId::ROOT, "filled").await.unwrap();
+    let by_handle = warm(&ours, "by-handle").await;
+
+    deferred(put(&ours, taken, "lock", b"ours"));
+    assert_eq!(
+        put(&theirs, taken, "lock", b"theirs").await,
+        Err(FsError::Exists.into())
+    );
+
+    deferred(mkdir(&ours, filled, "inside"));
+    let removed = theirs.rmdir(InodeId::ROOT, &name("filled")).await;
+    assert_eq!(removed, Err(FsError::NotEmpty.into()));
+
+    let file = deferred(put(&ours, by_handle, "file", &[2; 9000]));
+    assert_eq!(theirs.getattr(file).await.unwrap().size, 9000);
+}
+
+#[tokio::test]
+async fn clients_that_recall_each_other_both_proceed() {
+    let cluster = Cluster::start().await;
+    let clients = [writer(&cluster).await, writer(&cluster).await];
+    let tops = [warm(&clients[0], "a").await, warm(&clients[1], "b").await];
+    let cross = async |one: usize| {
+        for number in 0..100 {
+            mkdir(&clients[one], tops[one], &number.to_string())
+                .await
+                .unwrap();
+        }
+        clients[one].rmdir(tops[1 - one], &name("0")).await.unwrap();
+    };
+    tokio::join!(cross(0), cross(1));
+    for top in tops {
+        assert_eq!(clients[0].getattr(top).await.unwrap().size, 100);
+    }
+}
+
+#[tokio::test]
+async fn deferred_changes_survive_a_master_restart() {
+    let mut cluster = Cluster::start().await;
+    let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
+    let top = warm(&ours, "top").await;
+    cluster.stop_master().await;
+    let file = deferred(put(&ours, top, "file", &[3; 20_000]));
+    cluster.start_master().await;
+    assert_eq!(
+        theirs
+            .readdir(top, 0, 10, false)
+            .await
+            .unwrap()
+            .entries
+            .len(),
+        2
+    );
+    assert!(content(&theirs, file).await == [3; 20_000]);
+    ours.sync_names().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_small_clone_of_unsynced_bytes_replaces_a_file() {
+    let cluster = Cluster::start().await;
+    let ours = writer(&cluster).await;
+    let top = warm(&ours, "top").await;
+    let source = put(&ours, top, "source", &[4; 100_000]).await.unwrap();
+    let source = ours.open(source, OpenHow::default()).await.unwrap().file;
+    let (new, old) = (name("new"), name("first"));
+    let (attr, clone) = ours.create(top, &new, 0o644, CALLER).await.unwrap();
+    assert_eq!(
+        clone.copy_from(&source, (0, 0, 1000), false).await,
+        Ok(1000)
+    );
+    ours.rename(top, &new, top, &old, RenameMode::Replace)
+        .await
+        .unwrap();
+    ours.sync_names().await.unwrap();
+    assert_eq!(content(&ours, attr.inode).await, [4; 1000]);
+}
