@@ -40,9 +40,12 @@ const ALL_INODES_MAX: usize = 4 * INODES_MAX;
 /// Leases per session that are exempt from the soft limit, so that a full scan cannot starve other
 /// sessions.
 const FEW: usize = INODES_MAX / 16;
-/// Recalls of one inode, each within [`HEAT_GAP`] of the one before, that make it hot.
-const HEAT_RECALLS: u32 = 4;
-const HEAT_GAP: Duration = Duration::from_secs(1);
+/// Recalls of one inode, each within [`HEAT_GAP`] of the previous change, that make it hot. Slower
+/// changes lose less to their recalls than readers would lose without a lease.
+const HEAT_RECALLS: u8 = 4;
+const HEAT_GAP: Duration = Duration::from_millis(25);
+/// Every so many recalls end a directory's leases entirely, so that idle holders drop out.
+const WHOLE_EVERY: u8 = 64;
 /// How long a directory stays hot.
 const HEAT_TIME: Duration = Duration::from_secs(2);
 /// The number of shards; each sweep covers one.
@@ -114,7 +117,9 @@ struct Held {
     last_changer: Option<SessionId>,
     /// Incremented when a change begins from a different session than the previous one.
     generation: u64,
-    recalls: u32,
+    /// The changes that needed recalls: all, with wrapping, and those in quick succession.
+    recalls: u8,
+    quick_recalls: u8,
     recalled: Duration,
     hot_until: Duration,
 }
@@ -362,17 +367,23 @@ impl Leases {
             let others: Vec<SessionId> = others.map(|(one, _)| *one).collect();
             if !others.is_empty() {
                 let gone_on = now.saturating_sub(held.recalled) < HEAT_GAP;
-                held.recalls = if gone_on { held.recalls + 1 } else { 1 };
+                held.quick_recalls = if gone_on {
+                    held.quick_recalls.saturating_add(1)
+                } else {
+                    1
+                };
+                held.recalls = held.recalls.wrapping_add(1);
                 held.recalled = now;
-                if directory && held.recalls >= HEAT_RECALLS {
+                if directory && held.quick_recalls >= HEAT_RECALLS {
                     held.hot_until = now + HEAT_TIME;
                 }
             }
-            let hot = now < held.hot_until;
+            let is_due = !others.is_empty() && held.recalls.is_multiple_of(WHOLE_EVERY);
+            let whole = directory && (is_due || now < held.hot_until);
             let recall = Recall {
                 inode,
                 names,
-                whole: directory && hot,
+                whole,
                 content,
                 writes: None,
             };
@@ -385,7 +396,7 @@ impl Leases {
                 .extend(others.iter().map(|other| (*other, None)));
             recalls.extend(others.into_iter().map(|other| (other, recall_of(other))));
             let generation = (!foreign).then_some(held.generation);
-            marks.push((inode, generation, hot || (!directory && content)));
+            marks.push((inode, generation, whole || (!directory && content)));
         }
         Begun {
             session,
@@ -451,6 +462,13 @@ impl Leases {
                 let mut all = begun.recalls.iter();
                 all.any(|(other, recall)| *other == one && recall.inode == *inode)
             };
+            if begun
+                .recalls
+                .iter()
+                .any(|(_, recall)| recall.inode == *inode)
+            {
+                held.recalled = now;
+            }
             if *whole {
                 held.release(recalled);
             } else {

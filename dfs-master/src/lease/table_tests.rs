@@ -114,6 +114,21 @@ fn a_contended_directory_is_not_leased_for_a_while() {
 }
 
 #[test]
+fn a_slowly_changing_directory_stays_leased_and_drops_idle_holders() {
+    let mut leases = Leases::of(0);
+    let (idle, mut idle_recalls) = (SessionId(99), 0);
+    assert!(lent(&mut leases, idle, [DIR], at(0)));
+    for round in 1..200 {
+        let now = Duration::from_millis(round * 50);
+        assert!(lent(&mut leases, B, [DIR], now), "round {round}");
+        let begun = leases.begin(A, entry("x"), now);
+        idle_recalls += begun.recalls.iter().filter(|(one, _)| *one == idle).count();
+        leases.end(&begun, true, now);
+    }
+    assert_eq!(idle_recalls, usize::from(WHOLE_EVERY));
+}
+
+#[test]
 fn replies_to_concurrent_changes_are_not_cached() {
     let mut leases = Leases::of(0);
     let ours = leases.begin(A, file(), at(0));
