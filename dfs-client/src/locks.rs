@@ -83,6 +83,9 @@ impl OpenFile {
         }
         self.send_dirty().await;
         let (attr, source) = self.file.lock(self.number(), wish).await?;
+        if wish.kind == LockKind::Exclusive && self.file.locks.count_granted() {
+            self.file.claim_soon();
+        }
         if wish.kind == LockKind::Shared && self.marks_wal_use(&wish) {
             // Another mount may have opened the database since SQLite's own F_GETLK.
             let kind = LockKind::Exclusive;

@@ -92,6 +92,18 @@ impl File {
         }
     }
 
+    /// Requests the write lease in the background. The read leases of other clients then no longer
+    /// prevent a delegation of the file's locks.
+    pub(crate) fn claim_soon(self: &Arc<Self>) {
+        let file = self.clone();
+        let until = Instant::now() + self.core.settings.operation_timeout;
+        self.core.runtime.spawn(async move {
+            if let Err(error) = file.claim(until).await {
+                tracing::debug!(inode = %file.inode, "no write lease for locks: {error}");
+            }
+        });
+    }
+
     /// Requests the write lease. It may already be recalled when this returns.
     async fn claim(&self, until: Instant) -> Result<PendingWrite<'_>, Error> {
         let gave_up = || self.gave_up("the write lease");

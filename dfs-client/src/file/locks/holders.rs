@@ -7,8 +7,12 @@
 use super::book::{Begun, Book};
 use dfs_proto::session::LockWish;
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use tokio::{sync::Notify, time::Instant};
+
+/// The first and the longest interval between requests for a delegation, in locks. The interval
+/// doubles, because each request costs the other users of a shared file their caches.
+const DELEGATION_EVERY: (u32, u32) = (8, 1024);
 
 /// The lock owners of a file.
 #[derive(Debug, Default)]
@@ -18,6 +22,8 @@ pub(crate) struct Locks {
     /// Lock order: after the file's state, or alone.
     pub(super) book: Mutex<Book>,
     left: Notify,
+    /// The exclusive locks that the master has granted.
+    granted: AtomicU32,
     /// Held during a handover to the master.
     pub(super) handing_over: tokio::sync::Mutex<()>,
 }
@@ -29,6 +35,13 @@ impl Locks {
         let mut book = self.book.lock();
         book.last_handle += 1;
         book.last_handle
+    }
+
+    /// Counts an exclusive lock that the master has granted. Returns whether to seek a delegation.
+    pub(crate) fn count_granted(&self) -> bool {
+        let (first, longest) = DELEGATION_EVERY;
+        let count = self.granted.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
+        count >= first && (count.is_power_of_two() || count.is_multiple_of(longest))
     }
 
     /// Whether a lock was ever requested.

@@ -285,3 +285,20 @@ fn locks_of_a_file_that_one_mount_uses_ask_the_master_nothing() {
     assert_eq!(shell::ok(&rows).trim(), "20");
     counted.cluster.end();
 }
+
+#[test]
+fn locks_are_delegated_again_after_another_mount_has_read_the_file() {
+    let counted = Counted::new();
+    let [ours, theirs] = counted.paths.each_ref().map(|path| path.join("lock"));
+    fs::write(&ours, "x").expect("is written");
+    let file = fs::File::open(ours).expect("opens");
+    assert_eq!(fs::read(theirs).expect("reads"), b"x");
+    wait::until(SOON, "local locks", || {
+        let lock = |_| file.lock().and_then(|()| file.unlock()).expect("locks");
+        !counted
+            .during(0, || (0..20).for_each(lock))
+            .contains_key("lock")
+    });
+    drop(file);
+    counted.cluster.end();
+}
