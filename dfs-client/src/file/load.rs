@@ -20,6 +20,10 @@ use tokio::time::{Instant, sleep};
 /// Maximum attempts of a read that is repeatedly overtaken by lease recalls.
 const OVERTAKEN_MAX: u32 = 3;
 
+/// The most overwritten bytes that a fetch includes to join two extents. The master punches only
+/// ranges of 32 KiB or more, so such a gap is always readable.
+const GAP_BYTES_MAX: u32 = 4096;
+
 /// Why a plan cannot be made now.
 pub(super) enum Unplanned {
     /// Another client changed the file: refresh it.
@@ -320,7 +324,7 @@ impl State {
                 }
             }
         }
-        plan.join(UNIT_BYTES);
+        plan.join(UNIT_BYTES, GAP_BYTES_MAX);
         self.buffer.paint(&mut plan, range);
         Ok(plan)
     }

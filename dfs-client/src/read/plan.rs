@@ -3,7 +3,10 @@
 //! Later layers are painted over earlier ones.
 
 use bytes::{Bytes, BytesMut};
-use dfs_proto::{block::BlockPlace, extent::FileRange};
+use dfs_proto::{
+    block::{BlockPlace, Capability},
+    extent::FileRange,
+};
 use std::sync::Arc;
 
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
@@ -21,7 +24,7 @@ pub(crate) enum Source {
         place: Arc<BlockPlace>,
         /// Offset in the block of the span's first byte.
         offset: u32,
-        /// The surrounding block range that also belongs to the file and may be prefetched.
+        /// The surrounding block range that may be prefetched. It belongs to the file, except for small gaps.
         around: (u32, u32),
         /// The part of `around` that the plan needs, to be fetched in one request.
         along: (u32, u32),
@@ -52,9 +55,9 @@ impl Plan {
         }
     }
 
-    /// Coalesces the fetches of spans that are adjacent in their block and within one `unit`,
-    /// regardless of file order. One fetch presents one capability, so the spans must share it.
-    pub(crate) fn join(&mut self, unit: u32) {
+    /// Coalesces the fetches of spans that lie within one `unit` and at most `gap` bytes apart in their
+    /// block, regardless of file order. One fetch presents one capability, so the spans must share it.
+    pub(crate) fn join(&mut self, unit: u32, gap: u32) {
         let mut stored: Vec<Together<'_>> = Vec::new();
         for span in &mut self.spans {
             if let Source::Stored {
@@ -68,8 +71,14 @@ impl Plan {
             }
         }
         stored.sort_by_key(|(place, around, along)| (place.block, **around, **along));
+        let mut checked: Option<(Capability, bool)> = None;
         let adjacent = |(one, a, _): &Together<'_>, (other, b, _): &Together<'_>| {
-            one.block == other.block && b.0 <= a.1 && one.capability == other.capability
+            if one.block != other.block || b.0 > a.1 + gap || one.capability != other.capability {
+                return false;
+            }
+            checked.take_if(|(capability, _)| *capability != one.capability);
+            let check = || (one.capability.clone(), covers_gaps(&one.capability));
+            b.0 <= a.1 || checked.get_or_insert_with(check).1
         };
         for side_by_side in stored.chunk_by_mut(adjacent) {
             let start = side_by_side.iter().map(|(_, around, _)| around.0).min();
@@ -148,6 +157,12 @@ impl Span {
     }
 }
 
+/// Whether a capability covers the bytes between a file's extents. A limited client's does not.
+fn covers_gaps(capability: &Capability) -> bool {
+    let parsed = dfs_trust::Capability::from_bytes(&capability.0);
+    !parsed.is_ok_and(|parsed| parsed.terms().ranges.is_some())
+}
+
 /// Concatenates parts. A single part is not copied.
 pub(crate) fn gather(mut parts: Vec<Bytes>) -> Bytes {
     if parts.len() == 1 {
@@ -173,7 +188,7 @@ pub(crate) fn zeros(len: u64) -> Bytes {
 #[expect(clippy::cast_possible_truncation, reason = "small numbers of a test")]
 mod tests {
     use super::*;
-    use dfs_proto::{block::Capability, id::BlockId};
+    use dfs_proto::id::BlockId;
     use proptest::prelude::*;
 
     /// Extents of one block in any order of the file, as a plan.
@@ -204,6 +219,17 @@ mod tests {
         plan
     }
 
+    #[test]
+    fn a_fetch_spans_small_gaps_only() {
+        let mut plan = stored(&[(0, 10), (14, 20), (25, 30)], 64);
+        plan.join(64, 4);
+        let fetches = plan.spans.iter().filter_map(|span| match span.source {
+            Source::Stored { along, .. } => Some(along),
+            _ => None,
+        });
+        assert_eq!(fetches.collect::<Vec<_>>(), [(0, 20), (0, 20), (25, 30)]);
+    }
+
     proptest! {
         /// A coalesced fetch lies within one unit and holds only the file's data. Adjacent spans in
         /// a unit share one fetch.
@@ -226,7 +252,7 @@ mod tests {
                 extents.reverse();
             }
             let mut plan = stored(&extents, 64);
-            plan.join(64);
+            plan.join(64, 0);
             let mut fetched = std::collections::BTreeSet::new();
             for span in &plan.spans {
                 let Source::Stored { offset, around, along, .. } = &span.source else {
