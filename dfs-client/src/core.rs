@@ -1,7 +1,7 @@
 //! State shared by all files of a client: connections, caches and the dirty-byte budget.
 
 use crate::{
-    cache::{Attrs, Listings, NegativeCache},
+    cache::{Attrs, Listings, NegativeCache, Scans},
     cache_holder::CacheHolder,
     error::Error,
     link::{Master, Minions, Wait, Waits},
@@ -45,6 +45,7 @@ pub(crate) struct Core {
     pub(crate) attrs: Attrs,
     pub(crate) negative_cache: NegativeCache,
     pub(crate) listings: Listings,
+    pub(crate) scans: Mutex<Scans>,
     /// Held shared by cache grants and exclusively by recalls. Granted data thus reaches the cache
     /// holder before its invalidation.
     pub(crate) gate: RwLock<()>,
@@ -100,6 +101,7 @@ impl Core {
             attrs: Attrs::new(master.lease.clone(), cache_holder.clone()),
             negative_cache: NegativeCache::default(),
             listings: Listings::default(),
+            scans: Mutex::default(),
             gate: RwLock::default(),
             cache_holder,
             fetcher: Arc::new(fetcher),

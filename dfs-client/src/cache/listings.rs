@@ -4,8 +4,9 @@
 //! directory's attributes are leased, so that the version is current.
 
 use dfs_proto::{
-    attr::Attr,
+    attr::{Attr, FileKind},
     id::InodeId,
+    name::Name,
     view::{Cookie, Entry, Listing},
 };
 use lru::LruCache;
@@ -17,8 +18,8 @@ const ENTRIES_MAX: usize = 262_144;
 #[derive(Debug, Default)]
 struct Listed {
     version: u64,
-    /// In the order of their cookies, without attributes.
-    entries: Vec<Entry>,
+    /// In the order of their cookies. An [`Entry`] would be four times as large.
+    entries: Vec<(Cookie, Name, InodeId, FileKind)>,
     complete: bool,
     next: Cookie,
 }
@@ -51,12 +52,21 @@ impl Listings {
         if listed.version != directory.data_version {
             return None;
         }
-        let from = listed.entries.partition_point(|e| e.cookie <= after);
+        let from = listed
+            .entries
+            .partition_point(|(cookie, ..)| *cookie <= after);
         let rest = &listed.entries[from..];
         let some = &rest[..rest.len().min(limit)];
         let complete = listed.complete && some.len() == rest.len();
+        let entry = |(cookie, name, inode, kind)| Entry {
+            cookie,
+            name,
+            inode,
+            kind,
+            attr: None,
+        };
         (complete || !some.is_empty()).then(|| Listing {
-            entries: some.to_vec(),
+            entries: some.iter().cloned().map(entry).collect(),
             complete,
             next: listed.next,
         })
@@ -75,7 +85,7 @@ impl Listings {
         let inode = directory.inode;
         let known = state.directories.get(&inode);
         let goes_on = known.is_some_and(|listed| {
-            let last = listed.entries.last().map_or(0, |last| last.cookie);
+            let last = listed.entries.last().map_or(0, |(cookie, ..)| *cookie);
             listed.version == directory.data_version && last == after
         });
         if !goes_on {
@@ -92,10 +102,10 @@ impl Listings {
         }
         state.entries += reply.entries.len();
         if let Some(listed) = state.directories.get_mut(&inode) {
-            let bare = reply.entries.iter().map(|entry| Entry {
-                attr: None,
-                ..entry.clone()
-            });
+            let bare = reply
+                .entries
+                .iter()
+                .map(|one| (one.cookie, one.name.clone(), one.inode, one.kind));
             listed.entries.extend(bare);
             listed.complete = reply.complete;
         }

@@ -7,6 +7,7 @@ mod listings;
 mod negative_cache;
 mod recalls;
 mod runs;
+mod scans;
 mod wal;
 
 pub(crate) use accesses::relatime;
@@ -15,3 +16,4 @@ pub(crate) use layout::{Extents, Part};
 pub(crate) use listings::Listings;
 pub(crate) use negative_cache::NegativeCache;
 pub(crate) use runs::{Run, Runs};
+pub(crate) use scans::Scans;

@@ -1,6 +1,12 @@
 //! rename: flushes the moved file, and updates the cached names of both directories.
 
-use crate::{error::Error, file::ignore_quota_error, fs::Dfs, link::Reply, write::OTHERS_SYNC};
+use crate::{
+    error::Error,
+    file::ignore_quota_error,
+    fs::Dfs,
+    link::{Reply, Source},
+    write::OTHERS_SYNC,
+};
 use dfs_proto::{
     attr::{Attr, FileKind},
     change::{Change, Changed, RenameMode},
@@ -102,7 +108,10 @@ impl Dfs {
             && attr.kind != FileKind::Directory
             && attr.links > 1
             && other.is_none();
-        if (parent, name) != (new_parent, new_name) && !may_have_both {
+        if (parent, name) != (new_parent, new_name) {
+            // Even an entry without a lease keeps an older reply from restoring the name.
+            let stamp = source.stamp.filter(|_| !may_have_both);
+            let source = Source { stamp, ..source };
             attrs.learn_name(parent, name, left, source, now);
         }
         let moved = self.learn(attr, source);

@@ -302,3 +302,17 @@ fn locks_are_delegated_again_after_another_mount_has_read_the_file() {
     drop(file);
     counted.cluster.end();
 }
+
+#[test]
+fn stats_of_a_whole_directory_take_few_lookups() {
+    let counted = Counted::new();
+    let [ours, theirs] = counted.paths.each_ref().map(|path| path.join("many"));
+    let names = || (0..5000).map(|number: u32| number.to_string());
+    fs::create_dir(&ours).expect("is made");
+    names().for_each(|name| fs::write(ours.join(name), "").expect("is made"));
+    let calls = counted.during(1, || {
+        names().for_each(|name| assert!(theirs.join(name).exists()))
+    });
+    assert!(sum(&calls) < 2500, "{calls:?}");
+    counted.cluster.end();
+}
