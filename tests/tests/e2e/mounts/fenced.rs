@@ -180,8 +180,8 @@ fn a_mount_dying_with_the_master_blocks_only_reads_of_its_dirty_files() {
     fs::write(others.join("theirs"), version(1)).expect("writes");
     assert!(mine.join("theirs").exists());
     // Uses a subdirectory: listing the file's parent returns its size, and would wait for the
-    // writer.
-    fs::create_dir(mine.join("away")).expect("is made");
+    // writer. The survivor creates it, because the creator gets its write lease.
+    fs::create_dir(others.join("away")).expect("is made");
     let held = File::create(mine.join("away/held")).expect("is made");
     held.write_all_at(&version(2), 0).expect("writes");
     cluster.mounts[0].kill();
