@@ -29,13 +29,15 @@ struct Counted {
 
 impl Counted {
     fn new() -> Counted {
-        Counted::with(&[])
+        Counted::with(&[], &[])
     }
 
-    fn with(options: &[&str]) -> Counted {
+    fn with(master: &[&str], mount: &[&str]) -> Counted {
+        let owned = |options: &[&str]| options.iter().map(|&one| one.to_owned()).collect();
         let cluster = Cluster::of(Shape {
             mounts: 2,
-            mount: options.iter().map(|&option| option.to_owned()).collect(),
+            master: owned(master),
+            mount: owned(mount),
             ..Shape::default()
         });
         let paths = [0, 1].map(|n: usize| cluster.mounts[n].path().to_owned());
@@ -192,7 +194,7 @@ fn access_times_are_reported_once_and_in_batches() {
 
 #[test]
 fn a_small_file_is_made_with_two_calls() {
-    let counted = Counted::with(&["-o", "dirsync"]);
+    let counted = Counted::with(&[], &["-o", "dirsync"]);
     let files = 100;
     let folder = counted.paths[0].join("new");
     fs::create_dir(&folder).expect("made");
@@ -208,6 +210,22 @@ fn a_small_file_is_made_with_two_calls() {
         Calls::from(["make", "commit"].map(|call| (call.to_owned(), files)))
     );
     counted.cluster.end();
+}
+
+#[test]
+fn the_sync_options_turn_write_behind_off() {
+    let cases: [(&[&str], &[&str]); 2] = [(&["--sync", "always"], &[]), (&[], &["-o", "sync"])];
+    for (master, mount) in cases {
+        let counted = Counted::with(master, mount);
+        let nested = counted.paths[0].join("a/b/c/d");
+        let calls = counted.during(0, || fs::create_dir_all(nested).expect("made"));
+        assert_eq!(
+            calls.get("make"),
+            Some(&4),
+            "{master:?} {mount:?}: {calls:?}"
+        );
+        counted.cluster.end();
+    }
 }
 
 #[test]
