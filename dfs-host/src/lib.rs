@@ -8,6 +8,7 @@ pub mod clock;
 pub mod disk;
 pub mod folder;
 pub mod limits;
+pub mod loan;
 pub mod logs;
 pub mod monitor;
 pub mod notify;

@@ -1,5 +1,6 @@
 //! Minion startup and shutdown: opens the disks, binds the listeners and runs the background tasks.
 
+mod lender;
 mod monitor;
 
 use crate::{
@@ -217,6 +218,13 @@ async fn start_on(
     let mut serving = JoinSet::new();
     let url = monitor::start(&settings, &parts.store, &mut serving, &stop).await?;
     for listener in listeners {
+        if let Address::Unix(socket) = listener.address() {
+            serving.spawn(lender::serve(
+                Arc::clone(&parts.store),
+                socket,
+                stop.clone(),
+            ));
+        }
         let listener = listener
             .offering(&[ServiceKind::Minion])
             .secured(&parts.pools.keyring);

@@ -7,6 +7,7 @@
 pub mod activity;
 pub mod attr;
 pub mod block;
+pub mod block_file;
 pub mod change;
 pub mod checksum;
 pub mod error;

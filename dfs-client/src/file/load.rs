@@ -5,7 +5,7 @@ use crate::{
     cache::{Extents, Part},
     error::Error,
     link::Reply,
-    read::{Fetcher, Plan, Source, Span, UNIT_BYTES, Unread, gather, zeros},
+    read::{Fetcher, LOAN_READ_BYTES_MAX, Plan, Source, Span, UNIT_BYTES, Unread, gather, zeros},
 };
 use bytes::Bytes;
 use dfs_proto::{
@@ -23,6 +23,9 @@ const OVERTAKEN_MAX: u32 = 3;
 /// The most overwritten bytes that a fetch includes to join two extents. The master punches only
 /// ranges of 32 KiB or more, so such a gap is always readable.
 const GAP_BYTES_MAX: u32 = 4096;
+
+/// The most spans of a read that uses borrowed replicas. Each may poll the disk in turn.
+const BORROWED_SPANS_MAX: usize = 4;
 
 /// Why a plan cannot be made now.
 pub(super) enum Unplanned {
@@ -47,22 +50,31 @@ impl File {
         self.state.lock().size()
     }
 
-    /// The bytes of `range`, if they are all in memory; shorter at the end of the file.
+    /// The bytes of `range`, if they are all in memory or borrowed; shorter at the end of the file.
     pub(crate) fn try_read(&self, range: FileRange, how: Use) -> Option<Bytes> {
         if self.admission(range, how) != Admission::Answer {
             return None;
         }
-        let plan = self.state.lock().plan(range).ok()?;
+        let (plan, recalls) = {
+            let state = self.state.lock();
+            (state.plan(range).ok()?, state.pages.recalls())
+        };
+        let is_small = range.len() <= u64::from(LOAN_READ_BYTES_MAX);
+        let may_borrow = is_small && plan.spans.len() <= BORROWED_SPANS_MAX;
         let at_hand = |span: &Span| match &span.source {
             Source::Zeros => Some(zeros(span.range.len())),
             Source::Bytes(bytes) => Some(bytes.clone()),
             Source::Stored { place, offset, .. } => {
                 let (start, end) = stored(*offset, span);
-                self.core.fetcher.cached(place.block, start, end)
+                let fetcher = &self.core.fetcher;
+                let borrowed = || may_borrow.then(|| fetcher.borrowed(place.block, start, end))?;
+                fetcher.cached(place.block, start, end).or_else(borrowed)
             }
         };
         let parts: Option<Vec<Bytes>> = plan.spans.iter().map(at_hand).collect();
-        parts.map(gather)
+        parts
+            .filter(|_| self.state.lock().pages.recalls() == recalls)
+            .map(gather)
     }
 
     /// Reads `range`, short at the end of the file. If `sequential`, a fetch includes the

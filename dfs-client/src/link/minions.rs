@@ -130,6 +130,7 @@ pub(crate) struct Minions {
     /// Current waits, for diagnostics.
     waits: Waits,
     host: String,
+    filesystem: Arc<OnceLock<FilesystemId>>,
     peers: RwLock<Peers>,
     budget: Mutex<Budget>,
     pub(crate) counts: Counts,
@@ -145,10 +146,11 @@ impl Minions {
         waits: Waits,
         keyring: Keyring,
     ) -> Minions {
+        let known = filesystem.clone();
         let pool = Pool::new(PoolSettings {
             bulk_links: 2,
             backoff_max: Duration::from_secs(1),
-            filesystem: Arc::new(move || filesystem.get().copied()),
+            filesystem: Arc::new(move || known.get().copied()),
             keyring,
             ..PoolSettings::default()
         });
@@ -157,6 +159,7 @@ impl Minions {
             clock,
             waits,
             host: settings.host.clone(),
+            filesystem,
             peers: RwLock::default(),
             budget: Mutex::default(),
             counts: Counts::default(),

@@ -3,7 +3,10 @@
 //! Each fetch is a hedged read (see `hedge`). A replica that refuses, is late or returns corrupt
 //! data is bypassed. Corrupt, short and missing replicas are reported to the master.
 
-use super::hedge::{Range, hedge};
+use super::{
+    hedge::{Range, hedge},
+    loans::{LOAN_READ_BYTES_MAX, Loans},
+};
 use crate::{
     cache::{Run, Runs},
     link::{Failure, MinionFailure, Minions},
@@ -52,6 +55,7 @@ struct Flight {
 pub(crate) struct Fetcher {
     minions: Arc<Minions>,
     runs: Runs,
+    loans: Arc<Loans>,
     flights: Mutex<HashMap<BlockId, Vec<Flight>>>,
     ahead: Arc<Semaphore>,
     bad: mpsc::Sender<BadReplica>,
@@ -71,6 +75,7 @@ impl Fetcher {
         Fetcher {
             minions,
             runs: Runs::new(cache_bytes.saturating_sub(ahead).max(cache_bytes / 2)),
+            loans: Arc::default(),
             flights: Mutex::default(),
             ahead: Arc::new(Semaphore::new(AHEAD_BYTES_MAX)),
             bad,
@@ -84,6 +89,11 @@ impl Fetcher {
         Some(run.slice(start, end))
     }
 
+    /// `[start, end)` of a block, if a borrowed replica delivers it at once.
+    pub(crate) fn borrowed(&self, block: BlockId, start: u32, end: u32) -> Option<Bytes> {
+        self.loans.read(block, start, end)
+    }
+
     /// Returns `[start, end)` of a block. A miss fetches the enclosing `unit`.
     pub(crate) async fn get(
         self: &Arc<Self>,
@@ -93,6 +103,9 @@ impl Fetcher {
     ) -> Result<Bytes, Unread> {
         if let Some(bytes) = self.cached(place.block, start, end) {
             return Ok(bytes);
+        }
+        if unit.1 - unit.0 <= LOAN_READ_BYTES_MAX {
+            self.loans.note_fetch(&self.minions, place, &self.runtime);
         }
         let run = self.flight(place, (start, end), unit, false).await?;
         Ok(run.slice(start, end))

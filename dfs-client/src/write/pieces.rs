@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use dfs_proto::{
     block::Piece,
     checksum::Crc32c,
-    extent::{Extent, PIECE_BYTES_MAX},
+    extent::{Extent, PIECE_BYTES},
     id::{BlockId, InodeId},
 };
 
@@ -48,7 +48,7 @@ pub(crate) fn loads(segments: impl IntoIterator<Item = Segment>) -> Vec<Load> {
         let load = loads.last_mut().expect("there is one");
         let room = APPEND_BYTES_MAX - load.bytes as usize;
         let here = bytes.split_to(bytes.len().min(room));
-        let crcs = here.chunks(PIECE_BYTES_MAX as usize).map(Crc32c::of);
+        let crcs = here.chunks(PIECE_BYTES as usize).map(Crc32c::of);
         load.crcs.extend(crcs);
         load.bytes += u32::try_from(here.len()).expect("at most 1 MiB");
         let after = at + here.len() as u64;
@@ -81,8 +81,8 @@ impl Load {
                 block_offset: at,
             });
             let mut file_offset = *file_offset;
-            for part in bytes.chunks(PIECE_BYTES_MAX as usize) {
-                let len = u32::try_from(part.len()).expect("at most 64 KiB");
+            for part in bytes.chunks(PIECE_BYTES as usize) {
+                let len = u32::try_from(part.len()).expect("at most a piece");
                 pieces.push(Piece {
                     block_offset: at,
                     len,
@@ -135,7 +135,7 @@ mod tests {
                 let payload = load.payload();
                 let mut offset = base;
                 for piece in &pieces {
-                    prop_assert!(piece.len > 0 && piece.len <= PIECE_BYTES_MAX);
+                    prop_assert!(piece.len > 0 && piece.len <= PIECE_BYTES);
                     prop_assert_eq!(piece.block_offset, offset);
                     let from = (offset - base) as usize;
                     prop_assert_eq!(Crc32c::of(&payload[from..from + piece.len as usize]), piece.crc);

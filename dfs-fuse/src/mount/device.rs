@@ -5,16 +5,16 @@
 //! hit another mount. This module passes fuser a mounted descriptor, and detaches exactly once.
 
 use super::options::{self, MountOptions};
+use dfs_host::disk::receive_file;
 use nix::{
     errno::Errno,
     mount::{MntFlags, MsFlags},
-    sys::socket::{ControlMessageOwned, MsgFlags, recvmsg},
 };
 use std::{
     fs::OpenOptions,
-    io::{self, IoSliceMut},
+    io,
     os::{
-        fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
+        fd::{AsRawFd, OwnedFd, RawFd},
         unix::net::UnixStream,
     },
     path::Path,
@@ -146,36 +146,12 @@ fn attach_by_fusermount(
         .spawn()
         .map_err(|_| AttachError::NoFusermount)?;
     drop(fusermount);
-    let received = receive(&ours);
+    let received = receive_file(&ours);
     let output = child.wait_with_output()?;
     match received? {
-        Some(device) => Ok(device),
+        Some(device) => Ok(device.into()),
         None => Err(refusal(&output.stderr)),
     }
-}
-
-/// The descriptor that fusermount3 sends; `None` if it hung up without one.
-fn receive(socket: &UnixStream) -> Result<Option<OwnedFd>, Errno> {
-    let mut byte = [0u8];
-    let mut bytes = [IoSliceMut::new(&mut byte)];
-    let mut space = nix::cmsg_space!(RawFd);
-    let message = recvmsg::<()>(
-        socket.as_raw_fd(),
-        &mut bytes,
-        Some(&mut space),
-        MsgFlags::MSG_CMSG_CLOEXEC,
-    )?;
-    for control in message.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(descriptors) = control
-            && let Some(&descriptor) = descriptors.first()
-        {
-            // SAFETY: recvmsg has just created this descriptor. No other code knows its number, so
-            // it has a single owner.
-            #[expect(unsafe_code, reason = "a received descriptor comes as a bare number")]
-            return Ok(Some(unsafe { OwnedFd::from_raw_fd(descriptor) }));
-        }
-    }
-    Ok(None)
 }
 
 fn refusal(stderr: &[u8]) -> AttachError {

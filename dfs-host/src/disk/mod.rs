@@ -18,8 +18,11 @@ mod syscalls;
 pub use broken::{is_broken, is_scarce};
 pub use real::RealDisk;
 pub use simulated::{Crash, Fault, SimulatedDisk};
+pub use syscalls::{receive_file, send_file};
 
-use std::{io, sync::Arc};
+pub(crate) use real::read_cached_at;
+
+use std::{fs::File, io, sync::Arc};
 
 /// Space of a disk's underlying file system, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,6 +41,11 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
+
+    /// Opens a file read-only and without read-ahead, for another process. Only a real disk can.
+    fn open_to_lend(&self, _name: &str) -> io::Result<File> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Atomically renames a file within its folder, replacing the target. Durable only after
     /// [`Disk::sync_folder`].

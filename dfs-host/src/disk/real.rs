@@ -4,6 +4,7 @@
 //! never retries a failed sync: the kernel reports the failure once and may have dropped the bytes.
 
 use super::{Disk, DiskFile, DiskSpace, syscalls};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use parking_lot::Mutex;
 use std::{
     fs::{self, File, OpenOptions},
@@ -57,6 +58,12 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         options.read(true).write(true);
         Ok(Arc::new(self.file(name, &options, "open")?))
+    }
+
+    fn open_to_lend(&self, name: &str) -> io::Result<File> {
+        let file = File::open(self.path(name))?;
+        posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM)?;
+        Ok(file)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -114,6 +121,13 @@ fn volume_of(path: &Path) -> Option<u64> {
     Some(boot ^ fs::metadata(path).ok()?.dev())
 }
 
+/// Reads from the page cache only. A miss starts the disk read, and fails with `WouldBlock`.
+pub(crate) fn read_cached_at(file: &File, into: &mut [u8], offset: u64) -> io::Result<usize> {
+    fill(into, offset, |rest, at| {
+        syscalls::read_nowait(file, rest, at)
+    })
+}
+
 struct RealFile {
     file: File,
     path: PathBuf,
@@ -129,10 +143,7 @@ impl DiskFile for RealFile {
     }
 
     fn read_cached_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
-        fill(into, offset, |rest, at| {
-            syscalls::read_nowait(&self.file, rest, at)
-        })
-        .map_err(|error| match error.raw_os_error() {
+        read_cached_at(&self.file, into, offset).map_err(|error| match error.raw_os_error() {
             // The file system has no non-blocking reads, so the caller must use a blocking one.
             Some(libc::EOPNOTSUPP) => io::ErrorKind::WouldBlock.into(),
             _ if error.kind() == io::ErrorKind::WouldBlock => error,

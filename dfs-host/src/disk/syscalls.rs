@@ -1,4 +1,4 @@
-//! Safe wrappers for system calls that std lacks: vectored positional I/O, space and cache advice.
+//! Safe wrappers for system calls that std lacks: vectored I/O, space, cache advice, passing files.
 //!
 //! This is the crate's only file with `unsafe`. Each function wraps one call, holds no state, and
 //! returns an `io::Result`. Callers continue short transfers and interpret errors.
@@ -8,12 +8,16 @@
 )]
 
 use super::DiskSpace;
+use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use std::{
     ffi::CString,
     fs::File,
-    io,
+    io::{self, IoSlice, IoSliceMut},
     mem::MaybeUninit,
-    os::{fd::AsRawFd, unix::ffi::OsStrExt},
+    os::{
+        fd::{AsRawFd, FromRawFd, RawFd},
+        unix::ffi::OsStrExt,
+    },
     path::Path,
 };
 
@@ -110,6 +114,39 @@ pub(super) fn space(path: &Path) -> io::Result<DiskSpace> {
         total: stat.f_blocks.saturating_mul(stat.f_frsize),
         free: stat.f_bavail.saturating_mul(stat.f_frsize),
     })
+}
+
+/// Sends an open file over a Unix socket, with one byte.
+pub fn send_file(socket: &impl AsRawFd, file: &File) -> io::Result<()> {
+    let (byte, descriptors) = ([IoSlice::new(&[0])], [file.as_raw_fd()]);
+    let rights = [ControlMessage::ScmRights(&descriptors)];
+    sendmsg::<()>(
+        socket.as_raw_fd(),
+        &byte,
+        &rights,
+        MsgFlags::MSG_NOSIGNAL,
+        None,
+    )?;
+    Ok(())
+}
+
+/// Receives one byte from a Unix socket, and the open file that came with it, if any.
+pub fn receive_file(socket: &impl AsRawFd) -> io::Result<Option<File>> {
+    let mut byte = [0];
+    let mut bytes = [IoSliceMut::new(&mut byte)];
+    let mut space = nix::cmsg_space!(RawFd);
+    let flags = MsgFlags::MSG_CMSG_CLOEXEC;
+    let message = recvmsg::<()>(socket.as_raw_fd(), &mut bytes, Some(&mut space), flags)?;
+    let mut files = Vec::new();
+    for control in message.cmsgs()? {
+        if let ControlMessageOwned::ScmRights(descriptors) = control {
+            // SAFETY: recvmsg has just created these descriptors. No other code knows their numbers,
+            // so each has a single owner.
+            let own = |descriptor| unsafe { File::from_raw_fd(descriptor) };
+            files.extend(descriptors.into_iter().map(own));
+        }
+    }
+    Ok(files.into_iter().next())
 }
 
 fn signed(offset: u64) -> io::Result<libc::off_t> {

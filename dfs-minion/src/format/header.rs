@@ -3,13 +3,11 @@
 use super::FORMAT_VERSION;
 use bytes::{Buf, BufMut};
 use dfs_proto::{
+    block_file::HEADER_BYTES,
     checksum::Crc32c,
     id::{BlockId, FilesystemId, SessionId},
     time::Timestamp,
 };
-
-/// Bytes of an encoded header.
-pub(crate) const HEADER_BYTES: usize = 64;
 
 const MAGIC: &[u8; 8] = b"dfsblock";
 

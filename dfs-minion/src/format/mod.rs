@@ -11,17 +11,15 @@
 mod footer;
 mod header;
 mod holes;
-mod piece;
 
+pub(crate) use dfs_proto::block_file::{
+    HEADER_BYTES, PIECE_HEADER_BYTES, PIECE_MAGIC, PIECES_MAX, PieceHeader,
+};
 pub(crate) use footer::{TRAILER_BYTES, Trailer, decode_index, encode_index};
-pub(crate) use header::{BlockHeader, HEADER_BYTES};
+pub(crate) use header::BlockHeader;
 pub(crate) use holes::{HOLES_BYTES_MAX, Holes};
-pub(crate) use piece::{PIECE_HEADER_BYTES, PIECE_MAGIC, PieceHeader};
 
 use dfs_proto::extent::{BLOCK_BYTES_MAX, PIECE_BYTES_MAX};
-
-/// Maximum pieces per block. Bounds a block's index to 1 MiB.
-pub(crate) const PIECES_MAX: usize = 1 << 18;
 
 /// Whether a block can have this length and piece count. Decoders check this before either value
 /// sizes an allocation or a loop.

@@ -14,7 +14,7 @@ use dfs_proto::{
     block::{Capability, Piece},
     checksum::Crc32c,
     error::BlockError,
-    extent::PIECE_BYTES_MAX,
+    extent::PIECE_BYTES,
     id::{BlockId, MinionId, SessionId},
     minion::BlockRange,
     payload::Payload,
@@ -93,7 +93,7 @@ impl Batch {
             && last.inode == of.inode
             && last.file_offset.checked_add(bytes.len() as u64) == Some(file_offset)
         {
-            let room = (PIECE_BYTES_MAX as usize).saturating_sub(bytes.len());
+            let room = (PIECE_BYTES as usize).saturating_sub(bytes.len());
             let joined = part.split_to(room.min(part.len()));
             bytes.extend_from_slice(&joined);
             file_offset = file_offset.saturating_add(joined.len() as u64);

@@ -13,12 +13,13 @@
 //! `accepted` includes queued bytes, `length` counts written bytes and `synced` counts durable
 //! bytes: `synced <= length <= accepted`.
 
-use super::{drive::Drive, index::Index};
+use super::drive::Drive;
 use crate::format::Holes;
 use bytes::Bytes;
 use dfs_host::disk::DiskFile;
 use dfs_proto::{
     block::{Piece, ReplicaState},
+    block_file::Index,
     error::BlockError,
     id::{BlockId, SessionId},
 };

@@ -40,7 +40,7 @@ pub(crate) struct Store {
     pub(super) incoming: Mutex<HashMap<BlockId, Arc<Block>>>,
     blocks: RwLock<HashMap<BlockId, Arc<Block>>>,
     refused: Mutex<LruCache<BlockId, ()>>,
-    filesystem: OnceLock<FilesystemId>,
+    pub(super) filesystem: OnceLock<FilesystemId>,
     clock: Arc<dyn Clock>,
 }
 

@@ -7,7 +7,6 @@ mod catalog;
 mod drive;
 mod holes;
 mod incoming;
-mod index;
 mod look;
 mod open;
 mod opened;

@@ -1,8 +1,7 @@
 //! A bounded LRU cache of the open files and indexes of sealed blocks.
 
-use super::index::Index;
 use dfs_host::disk::DiskFile;
-use dfs_proto::id::BlockId;
+use dfs_proto::{block_file::Index, id::BlockId};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::sync::Arc;

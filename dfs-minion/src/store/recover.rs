@@ -8,13 +8,18 @@
 //! After a damaged header the scan searches for the next intact one, whose offset identifies its
 //! piece. This module writes nothing; the caller truncates and syncs.
 
-use super::index::{Index, pieces_before, position};
 use crate::format::{
     BlockHeader, HEADER_BYTES, PIECE_HEADER_BYTES, PIECE_MAGIC, PIECES_MAX, PieceHeader,
     TRAILER_BYTES, Trailer, decode_index,
 };
 use dfs_host::disk::DiskFile;
-use dfs_proto::{block::Piece, checksum::Crc32c, extent::PIECE_BYTES_MAX, id::BlockId};
+use dfs_proto::{
+    block::Piece,
+    block_file::{Index, pieces_before, position},
+    checksum::Crc32c,
+    extent::PIECE_BYTES_MAX,
+    id::BlockId,
+};
 use std::io;
 
 /// The result of scanning a block file.

@@ -5,13 +5,14 @@ use super::{
     catalog::{Store, on_drive},
     drive::{BLOCKS, Drive, is_full},
     holes,
-    index::Index,
     opened::Opened,
     write::answer_with,
 };
 use crate::format::{Trailer, encode_index};
 use dfs_host::disk::{DiskFile, is_scarce};
-use dfs_proto::{block::ReplicaState, checksum::Crc32c, error::BlockError, id::BlockId};
+use dfs_proto::{
+    block::ReplicaState, block_file::Index, checksum::Crc32c, error::BlockError, id::BlockId,
+};
 use std::{
     io,
     sync::{Arc, atomic::Ordering},

@@ -39,5 +39,5 @@ pub use peers::{ExpectedMinion, Pool, PoolSettings, Renewer, probe};
 pub use serve::{answer, channel, serve};
 pub use transport::{
     Address, ByteStream, Dialing, Link, LinkWatch, ListenError, Listener, Network, NotAnAddress,
-    simulate,
+    SocketFile, connect_stream, simulate,
 };

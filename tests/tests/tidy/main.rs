@@ -33,7 +33,6 @@ const FULL_FOLDERS: &[(&str, usize)] = &[
 /// The files that may use `unsafe`, for kernel or C library calls without a safe form. Each use
 /// needs a `SAFETY:` comment.
 const UNSAFE_FILES: &[&str] = &[
-    "dfs-fuse/src/mount/device.rs",
     "dfs-host/src/disk/syscalls.rs",
     "dfs-master/src/tables/txn/lmdb.rs",
     "tests/hostile/src/allocator.rs",

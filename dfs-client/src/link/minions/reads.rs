@@ -6,12 +6,14 @@ use crate::link::{
     health::{Signal, State, patience, silence},
     order::{Order, Standing, order},
 };
+use dfs_host::loan;
 use dfs_proto::{
     block::BlockPlace,
-    id::{BlockId, MinionId},
+    id::{BlockId, FilesystemId, MinionId},
     minion::Liveness,
+    wire::Address,
 };
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 /// The hedge delays for one replica.
 #[derive(Debug, Clone, Copy)]
@@ -23,6 +25,19 @@ pub(crate) struct Patience {
 }
 
 impl Minions {
+    /// The socket for loans of a healthy replica on this machine, and the file system to name there.
+    pub(crate) fn lender(&self, place: &BlockPlace) -> Option<(PathBuf, FilesystemId)> {
+        let (now, peers) = (self.clock.monotonic(), self.peers.read());
+        let replicas = place.replicas.iter().filter_map(|minion| peers.get(minion));
+        let socket = replicas.filter(|peer| peer.is_sound(now)).find_map(|peer| {
+            match peer.addresses.first() {
+                Some(Address::Unix(socket)) => Some(loan::socket_beside(socket)),
+                _ => None,
+            }
+        });
+        socket.zip(self.filesystem.get().copied())
+    }
+
     /// Ranks a block's replicas for a read of `bytes`.
     pub(crate) fn order(&self, place: &BlockPlace, bytes: u32) -> Order {
         let (now, read) = (self.clock.monotonic(), Signal::read(bytes));

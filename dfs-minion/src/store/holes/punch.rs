@@ -7,12 +7,11 @@ use crate::{
         block::{Block, FileGuard},
         catalog::{Store, on_drive},
         drive::{Drive, is_full},
-        index::Index,
         read::ReadFailure,
     },
 };
 use dfs_host::disk::{DiskFile, is_scarce};
-use dfs_proto::{block::ReplicaState, error::BlockError, id::BlockId};
+use dfs_proto::{block::ReplicaState, block_file::Index, error::BlockError, id::BlockId};
 use std::{io, sync::Arc};
 
 /// The largest allocation unit assumed. File systems free only whole units.

@@ -5,11 +5,10 @@ use crate::{
     store::{
         block::{block_of, file_name},
         drive::BLOCKS,
-        index::position,
     },
 };
 use dfs_host::disk::{Disk, DiskFile};
-use dfs_proto::id::BlockId;
+use dfs_proto::{block_file::position, id::BlockId};
 use std::{collections::BTreeSet, io};
 
 /// The state of a block's hole list on disk.

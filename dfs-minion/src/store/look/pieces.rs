@@ -1,8 +1,8 @@
 //! Verifies a block's pieces sequentially and combines their checksums.
 
-use crate::store::{index::Index, recover::Walk};
+use crate::store::recover::Walk;
 use dfs_host::disk::DiskFile;
-use dfs_proto::{checksum::Crc32c, id::BlockId};
+use dfs_proto::{block_file::Index, checksum::Crc32c, id::BlockId};
 use std::io;
 
 /// The result of verifying a block's pieces.

@@ -7,13 +7,14 @@ use crate::{
     store::{
         block::{Block, Phase, State},
         catalog::{Store, on_drive},
-        index::Index,
         opened::Opened,
         recover,
     },
 };
 use dfs_host::disk::{DiskFile, is_scarce};
-use dfs_proto::{checksum::Crc32c, error::BlockError, id::BlockId, service::Looked};
+use dfs_proto::{
+    block_file::Index, checksum::Crc32c, error::BlockError, id::BlockId, service::Looked,
+};
 use std::{io, sync::Arc};
 
 /// Maximum attempts to verify a replica that keeps changing.

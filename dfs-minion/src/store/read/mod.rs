@@ -1,6 +1,7 @@
 //! The block read path and its buffer pool.
 
 mod buffers;
+mod lend;
 mod pieces;
 
 pub(super) use buffers::Buffers;

@@ -4,19 +4,17 @@
 //! headers, and the reply shares that buffer. A piece that fails its checksum is never returned.
 
 use super::buffers::MemoryPermit;
-use crate::format::{PIECE_HEADER_BYTES, PieceHeader};
 use crate::store::{
     block::{Block, Phase},
     catalog::Store,
-    index::Span,
     opened::Opened,
     recover,
 };
 use bytes::Bytes;
 use dfs_host::disk::{DiskFile, is_broken, is_scarce};
 use dfs_proto::{
-    block::Piece, checksum::Crc32c, error::BlockError, extent::PIECE_BYTES_MAX, id::BlockId,
-    payload::Gathered, service::BlockBytes,
+    block_file::Span, error::BlockError, extent::PIECE_BYTES_MAX, id::BlockId, payload::Gathered,
+    service::BlockBytes,
 };
 use std::{
     io,
@@ -127,7 +125,10 @@ impl Store {
         span: Span,
     ) -> Result<BlockBytes, ReadFailure> {
         let got = got.map_err(|error| self.unread(block, &error, span.start))?;
-        unpack(block.id, span, &bytes.slice(..got))
+        let unpacked = span.unpack(block.id, &bytes.slice(..got));
+        let (pieces, payloads) = unpacked.map_err(ReadFailure::Damaged)?;
+        let bytes = Gathered(payloads);
+        Ok(BlockBytes { pieces, bytes })
     }
 
     /// Records and classifies a read error.
@@ -239,38 +240,4 @@ impl Block {
         }
         Ok(state.length)
     }
-}
-
-/// Splits a span's bytes into pieces and verifies them.
-pub(crate) fn unpack(block: BlockId, span: Span, bytes: &Bytes) -> Result<BlockBytes, ReadFailure> {
-    let (mut pieces, mut payloads): (Vec<Piece>, Vec<Bytes>) = (Vec::new(), Vec::new());
-    let (mut at, mut next) = (0, span.start);
-    while next < span.end {
-        let damaged = ReadFailure::Damaged(next);
-        let Some(header) = bytes
-            .get(at..)
-            .and_then(|rest| PieceHeader::decode(block, rest))
-        else {
-            return Err(damaged);
-        };
-        let from = at + PIECE_HEADER_BYTES;
-        at = from + header.piece.len as usize;
-        if header.piece.block_offset != next || at > bytes.len() {
-            return Err(damaged);
-        }
-        let payload = bytes.slice(from..at);
-        if Crc32c::of(&payload) != header.piece.crc {
-            return Err(damaged);
-        }
-        next = header.piece.block_end();
-        pieces.push(header.piece);
-        payloads.push(payload);
-    }
-    if next != span.end {
-        return Err(ReadFailure::Damaged(span.start));
-    }
-    Ok(BlockBytes {
-        pieces,
-        bytes: Gathered(payloads),
-    })
 }

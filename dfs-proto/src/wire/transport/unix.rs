@@ -28,7 +28,7 @@ fn shorten(path: &Path) -> io::Result<(PathBuf, Option<fs::File>)> {
 }
 
 /// A listening socket; its file is removed with it.
-pub(super) struct SocketFile {
+pub struct SocketFile {
     listener: UnixListener,
     path: PathBuf,
     inode: u64,
@@ -39,7 +39,7 @@ pub(super) struct SocketFile {
 impl SocketFile {
     /// Listens at `path` for processes of the same user and root. Replaces a stale socket left by a
     /// killed process. Fails with `AddrInUse` if the socket is live, or the file is not a socket.
-    pub(super) async fn bind(path: &Path) -> io::Result<SocketFile> {
+    pub async fn bind(path: &Path) -> io::Result<SocketFile> {
         let (short, _folder) = shorten(path)?;
         let owner = UnixStream::pair()?.0.peer_cred()?.uid();
         if let Ok(there) = fs::symlink_metadata(path) {
@@ -64,14 +64,19 @@ impl SocketFile {
         })
     }
 
+    /// The next connection of the same user or root, as a link.
+    pub(super) async fn accept(&self) -> io::Result<Link> {
+        Ok(Link::unix(self.accept_stream().await?, &self.label()))
+    }
+
     /// The next connection of the same user or root. The file's mode is not enough: the socket
     /// accepts connections before the mode is set.
-    pub(super) async fn accept(&self) -> io::Result<Link> {
+    pub async fn accept_stream(&self) -> io::Result<UnixStream> {
         loop {
             let (stream, _) = self.listener.accept().await?;
             let uid = stream.peer_cred()?.uid();
             if uid == self.owner || uid == 0 {
-                return Ok(Link::unix(stream, &self.label()));
+                return Ok(stream);
             }
             tracing::debug!(uid, "rejected another user at {}", self.label());
         }
@@ -93,7 +98,12 @@ impl Drop for SocketFile {
 
 /// Connects to the socket at `path`.
 pub(crate) async fn connect(path: &Path) -> io::Result<Link> {
-    let (short, _folder) = shorten(path)?;
-    let stream = UnixStream::connect(short).await?;
+    let stream = connect_stream(path).await?;
     Ok(Link::unix(stream, &format!("unix:{}", path.display())))
+}
+
+/// Connects to the socket at `path`, which may be longer than a socket address.
+pub async fn connect_stream(path: &Path) -> io::Result<UnixStream> {
+    let (short, _folder) = shorten(path)?;
+    UnixStream::connect(short).await
 }

@@ -1,5 +1,6 @@
-//! Tests minions and networks that are slow but alive.
+//! Tests minions and networks that are slow but alive, and reads that bypass the minion.
 
+mod loans;
 mod network;
 mod reads;
 mod writes;

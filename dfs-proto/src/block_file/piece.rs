@@ -1,34 +1,34 @@
 //! Encodes the 64-byte piece header, which holds the payload's offset, origin and checksum.
 
-use bytes::{Buf, BufMut};
-use dfs_proto::{
+use crate::{
     block::Piece,
     checksum::Crc32c,
     extent::{BLOCK_BYTES_MAX, PIECE_BYTES_MAX},
     id::{BlockId, InodeId},
 };
+use bytes::{Buf, BufMut};
 
 /// Bytes of an encoded piece header.
-pub(crate) const PIECE_HEADER_BYTES: usize = 64;
+pub const PIECE_HEADER_BYTES: usize = 64;
 
 /// The first bytes of every piece header. Recovery searches for them after a damaged region.
-pub(crate) const PIECE_MAGIC: &[u8; 4] = b"dfsp";
+pub const PIECE_MAGIC: &[u8; 4] = b"dfsp";
 
 /// A decoded piece header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct PieceHeader {
+pub struct PieceHeader {
     /// The piece as its writer described it.
-    pub(crate) piece: Piece,
+    pub piece: Piece,
     /// The block's synced length when this piece was written. Damage below it is corruption, never
     /// a torn tail.
-    pub(crate) synced: u32,
+    pub synced: u32,
     /// None defined yet: 0.
-    pub(crate) flags: u32,
+    pub flags: u32,
 }
 
 impl PieceHeader {
     /// Encodes the header for the file of `block`.
-    pub(crate) fn encode(&self, block: BlockId) -> [u8; PIECE_HEADER_BYTES] {
+    pub fn encode(&self, block: BlockId) -> [u8; PIECE_HEADER_BYTES] {
         let mut bytes = [0; PIECE_HEADER_BYTES];
         let mut to = &mut bytes[..];
         to.put_slice(PIECE_MAGIC);
@@ -46,7 +46,7 @@ impl PieceHeader {
     }
 
     /// Decodes a header; returns `None` unless it is intact and belongs to `block`.
-    pub(crate) fn decode(block: BlockId, bytes: &[u8]) -> Option<PieceHeader> {
+    pub fn decode(block: BlockId, bytes: &[u8]) -> Option<PieceHeader> {
         let bytes = bytes.get(..PIECE_HEADER_BYTES)?;
         let (body, mut crc) = bytes.split_at(PIECE_HEADER_BYTES - 4);
         let mut from = body.strip_prefix(PIECE_MAGIC)?;

@@ -3,34 +3,72 @@
 //! One `u32` per piece suffices. All headers have the same size, so a piece's file offset follows
 //! from its number and payload offset.
 
-use crate::format::{HEADER_BYTES, PIECE_HEADER_BYTES, PIECES_MAX};
-use dfs_proto::extent::PIECE_BYTES_MAX;
+use super::piece::{PIECE_HEADER_BYTES, PieceHeader};
+use crate::{block::Piece, checksum::Crc32c, extent::PIECE_BYTES_MAX, id::BlockId};
+use bytes::Bytes;
 use std::ops::Range;
+
+/// Bytes of the header that precedes a block file's first piece.
+pub const HEADER_BYTES: usize = 64;
+
+/// Maximum pieces per block. Bounds a block's index to 1 MiB.
+pub const PIECES_MAX: usize = 1 << 18;
 
 /// Offsets of the pieces of a block, in order and without gaps.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Index {
+pub struct Index {
     starts: Vec<u32>,
     length: u32,
 }
 
 /// Consecutive whole pieces and their location in the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Span {
+pub struct Span {
     /// Offset in the file of the first piece's header.
-    pub(crate) position: u64,
+    pub position: u64,
     /// Bytes in the file, headers included.
-    pub(crate) file_bytes: usize,
+    pub file_bytes: usize,
     /// Payload offset of the first piece.
-    pub(crate) start: u32,
+    pub start: u32,
     /// Payload offset after the last piece.
-    pub(crate) end: u32,
+    pub end: u32,
+}
+
+impl Span {
+    /// Splits the span's `bytes` into verified pieces and their payloads. The error is the payload
+    /// offset of the damage.
+    pub fn unpack(self, block: BlockId, bytes: &Bytes) -> Result<(Vec<Piece>, Vec<Bytes>), u32> {
+        let (mut pieces, mut payloads) = (Vec::new(), Vec::new());
+        let (mut at, mut next) = (0, self.start);
+        while next < self.end {
+            let header = bytes
+                .get(at..)
+                .and_then(|rest| PieceHeader::decode(block, rest));
+            let piece = header.ok_or(next)?.piece;
+            let from = at + PIECE_HEADER_BYTES;
+            at = from + piece.len as usize;
+            if piece.block_offset != next || at > bytes.len() {
+                return Err(next);
+            }
+            let payload = bytes.slice(from..at);
+            if Crc32c::of(&payload) != piece.crc {
+                return Err(next);
+            }
+            next = piece.block_end();
+            pieces.push(piece);
+            payloads.push(payload);
+        }
+        match next == self.end {
+            true => Ok((pieces, payloads)),
+            false => Err(self.start),
+        }
+    }
 }
 
 impl Index {
     /// Builds an index of pieces that begin at `starts` and end at `length`. Returns `None` if
     /// these are invalid.
-    pub(crate) fn of(starts: Vec<u32>, length: u32) -> Option<Index> {
+    pub fn of(starts: Vec<u32>, length: u32) -> Option<Index> {
         let piece = |from: u32, to: u32| from < to && to - from <= PIECE_BYTES_MAX;
         let ascending = starts.windows(2).all(|two| piece(two[0], two[1]));
         let bounded = match (starts.first(), starts.last()) {
@@ -41,39 +79,39 @@ impl Index {
     }
 
     /// Payload bytes.
-    pub(crate) fn length(&self) -> u32 {
+    pub fn length(&self) -> u32 {
         self.length
     }
 
     /// The number of pieces.
-    pub(crate) fn pieces(&self) -> usize {
+    pub fn pieces(&self) -> usize {
         self.starts.len()
     }
 
     /// Payload offsets of the pieces.
-    pub(crate) fn starts(&self) -> &[u32] {
+    pub fn starts(&self) -> &[u32] {
         &self.starts
     }
 
     /// Adds a piece at the end.
-    pub(crate) fn push(&mut self, len: u32) {
+    pub fn push(&mut self, len: u32) {
         self.starts.push(self.length);
         self.length += len;
     }
 
     /// The file offset of the next piece or the footer.
-    pub(crate) fn position_end(&self) -> u64 {
+    pub fn position_end(&self) -> u64 {
         position(self.length, self.starts.len())
     }
 
     /// Memory usage in bytes.
-    pub(crate) fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         self.starts.capacity() * 4 + 64
     }
 
     /// Returns the whole pieces that cover payload `[start, end)`; `None` if the range is empty or
     /// out of bounds.
-    pub(crate) fn cover(&self, start: u32, end: u32) -> Option<Span> {
+    pub fn cover(&self, start: u32, end: u32) -> Option<Span> {
         if start >= end || end > self.length {
             return None;
         }
@@ -83,7 +121,7 @@ impl Index {
     }
 
     /// Returns the payload range of the whole pieces within `[start, end)`, if any.
-    pub(crate) fn within(&self, start: u32, end: u32) -> Option<(u32, u32)> {
+    pub fn within(&self, start: u32, end: u32) -> Option<(u32, u32)> {
         let first = self.starts.partition_point(|at| *at < start);
         let from = *self.starts.get(first)?;
         let upto = match end >= self.length {
@@ -95,7 +133,7 @@ impl Index {
     }
 
     /// The index of the first pieces, up to payload offset `length`; `None` if no piece ends there.
-    pub(crate) fn cut(&self, length: u32) -> Option<Index> {
+    pub fn cut(&self, length: u32) -> Option<Index> {
         let keep = self.starts.partition_point(|at| *at < length);
         let next = self.starts.get(keep).copied().unwrap_or(self.length);
         (next == length).then(|| Index {
@@ -118,13 +156,13 @@ impl Index {
 }
 
 /// Returns the file offset of the header of piece number `before`, whose payload offset is `start`.
-pub(crate) fn position(start: u32, before: usize) -> u64 {
+pub fn position(start: u32, before: usize) -> u64 {
     HEADER_BYTES as u64 + u64::from(start) + (before * PIECE_HEADER_BYTES) as u64
 }
 
 /// Returns the number of the piece with payload offset `start` whose header is at `position`.
 /// Returns `None` if the two are inconsistent.
-pub(crate) fn pieces_before(position: u64, start: u32) -> Option<usize> {
+pub fn pieces_before(position: u64, start: u32) -> Option<usize> {
     let headers = position.checked_sub(HEADER_BYTES as u64 + u64::from(start))?;
     let whole = headers.is_multiple_of(PIECE_HEADER_BYTES as u64);
     whole
