@@ -154,7 +154,12 @@ impl Held {
     fn hold(&mut self, session: SessionId, now: Duration) {
         match self.holders.iter_mut().find(|(one, _)| *one == session) {
             Some((_, since)) => *since = now,
-            None => self.holders.push((session, now)),
+            None => {
+                // Most inodes have one holder, and a first push would allocate for four.
+                self.holders
+                    .reserve_exact(usize::from(self.holders.is_empty()));
+                self.holders.push((session, now));
+            }
         }
     }
 
