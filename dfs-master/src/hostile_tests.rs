@@ -7,7 +7,7 @@ use crate::{
     },
     hostile::{self, Bench, Verdict},
     raft,
-    tables::txn::SnapshotRows,
+    tables::txn::ImageRows,
 };
 use bytes::Bytes;
 use dfs_hostile::{Counting, Trial};
@@ -226,7 +226,7 @@ fn stream() -> Vec<u8> {
 
 fn written(machine: &Machine) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let snapshot = machine.reader().snapshot().expect("readable");
+    let snapshot = machine.reader().image().expect("readable");
     snapshot
         .write_to(&mut bytes)
         .expect("writes to memory succeed");
@@ -249,7 +249,7 @@ fn hostile_commands() {
 fn hostile_rows() {
     let stream = stream();
     let mut from = &stream[..];
-    let rows = SnapshotRows::new(&mut from).expect("whole");
+    let rows = ImageRows::new(&mut from).expect("whole");
     let seeds = rows.map(|row| {
         let (key, value) = row.expect("whole");
         let len = u8::try_from(key.len()).expect("short");

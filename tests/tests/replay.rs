@@ -195,7 +195,7 @@ fn state(machine: &Machine) -> Vec<u8> {
     let mut rows = Vec::new();
     let snapshot = machine
         .reader()
-        .snapshot()
+        .image()
         .expect("healthy tables can be copied");
     assert_eq!(snapshot.position(), machine.position());
     snapshot.write_to(&mut rows).expect("memory takes all rows");

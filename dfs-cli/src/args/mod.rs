@@ -116,7 +116,7 @@ pub(crate) enum Command {
     /// List minions, or decommission one: drain it, stop it, remove it
     #[command(subcommand)]
     Minion(Minion),
-    /// Write a snapshot of the master's metadata to a file; block data is not included
+    /// Write an image of the master's metadata to a file; block data is not included
     Backup(Backup),
     /// Create a master's data folder from a backup
     Restore(Restore),

@@ -146,7 +146,7 @@ impl Machine {
         self.tables.checkpoint_now()
     }
 
-    /// Replaces all rows with a snapshot ([`Reader::snapshot`]) and syncs. An error changes
+    /// Replaces all rows with an image ([`Reader::image`]) and syncs. An error changes
     /// nothing.
     pub fn install(&mut self, rows: &mut dyn std::io::Read) -> Result<Position, Damage> {
         let installed = self.tables.install(rows)?;

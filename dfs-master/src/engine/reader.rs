@@ -12,7 +12,7 @@ pub use crate::{
         collect_garbage::is_due,
         fragmentation::{Cut, Holes, moves},
     },
-    tables::txn::{Snapshot, Stored},
+    tables::txn::{Image, Stored},
 };
 use crate::{
     blocks::{
@@ -117,8 +117,8 @@ impl Reader {
     }
 
     /// Everything as of the last checkpoint, as an engine-neutral stream of rows.
-    pub fn snapshot(&self) -> Result<Snapshot, FsError> {
-        Ok(self.tables.snapshot()?)
+    pub fn image(&self) -> Result<Image, FsError> {
+        Ok(self.tables.image()?)
     }
 
     /// Whether the overlay has grown so large that changes must wait for the running checkpoint.

@@ -130,7 +130,7 @@ fn machine() -> Machine {
 
 fn written(machine: &Machine) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let snapshot = machine.reader().snapshot().expect("readable");
+    let snapshot = machine.reader().image().expect("readable");
     snapshot
         .write_to(&mut bytes)
         .expect("writing to memory succeeds");

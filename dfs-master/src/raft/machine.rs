@@ -11,7 +11,7 @@ use super::{
 use crate::engine::{
     apply::{Damage, Machine},
     command::Position,
-    reader::{Reader, Snapshot as Rows},
+    reader::{Image as Rows, Reader},
 };
 use dfs_host::threads;
 use dfs_proto::log::record::Place;
@@ -81,7 +81,7 @@ impl Tables {
 }
 
 fn snapshot(reader: &Reader) -> io::Result<TakenSnapshot> {
-    let rows = reader.snapshot().map_err(io::Error::other)?;
+    let rows = reader.image().map_err(io::Error::other)?;
     let meta = meta_of(&rows.position())?;
     Ok(Snapshot {
         meta,

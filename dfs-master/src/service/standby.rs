@@ -212,7 +212,7 @@ async fn snapshot(
     if !wants_snapshot(have) || leader.reader.checkpointed().index == 0 {
         return Ok(None);
     }
-    let rows = leader.reader.snapshot()?;
+    let rows = leader.reader.image()?;
     let index = rows.position().index;
     let oldest = leader.host.group.segment_after(index).map_err(stopped)?;
     let (recipient, at) = leader
@@ -258,7 +258,7 @@ async fn begin_backup(leader: &Leader) -> Result<(Recipient, StreamSpot), FsErro
         leader.host.group.checkpoint().await.map_err(stopped)?;
         sleep(POLL_INTERVAL).await;
     }
-    let rows = leader.reader.snapshot()?;
+    let rows = leader.reader.image()?;
     let oldest = leader.host.group.segment_after(rows.position().index);
     let oldest = oldest.map_err(stopped)?;
     leader

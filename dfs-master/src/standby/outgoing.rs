@@ -4,7 +4,7 @@
 //! requests the parts in order, and may repeat the last request after a lost reply. An idle stream
 //! expires after a minute.
 
-use crate::engine::reader::Snapshot;
+use crate::engine::reader::Image;
 use bytes::{Bytes, BytesMut};
 use dfs_host::threads;
 use dfs_proto::{
@@ -77,7 +77,7 @@ impl Outgoing {
     pub fn begin(
         &self,
         standby_minion: Option<MinionId>,
-        rows: Snapshot,
+        rows: Image,
         oldest: u32,
         now: Duration,
     ) -> Result<(Recipient, StreamSpot), FsError> {
@@ -180,7 +180,7 @@ impl Stream {
 }
 
 /// Serialises the rows into parts, until the end or until the receiver is dropped.
-fn read(rows: &Snapshot, sender: mpsc::Sender<Read>) {
+fn read(rows: &Image, sender: mpsc::Sender<Read>) {
     let mut parts = Parts {
         part: BytesMut::new(),
         sender,

@@ -12,18 +12,18 @@
 
 mod base;
 mod cut;
+mod image;
 mod lmdb;
 mod memory;
 mod merge;
 mod overlay;
 mod pairs;
 mod read;
-mod snapshot;
 mod store;
 mod transaction;
 
+pub use image::{Image, ImageRows};
 pub use memory::MemoryTables;
 pub use read::{Direction, Each, Read, Rows};
-pub use snapshot::{Snapshot, SnapshotRows};
 pub use store::{Settings, Storage, Stored, Tables, View};
 pub use transaction::Txn;

@@ -12,12 +12,12 @@ use crate::tables::{
     rows::PositionRow,
     txn::{
         base::{Base, BaseView},
+        image::{Image, ImageRows},
         lmdb::LmdbBase,
         memory::MemoryTables,
         merge,
         overlay::Overlay,
         read::{Direction, Each, Read},
-        snapshot::{Snapshot, SnapshotRows},
         transaction::Txn,
     },
 };
@@ -251,11 +251,11 @@ impl Tables {
         }
     }
 
-    /// Returns a snapshot of the last checkpoint.
-    pub fn snapshot(&self) -> Result<Snapshot, Damage> {
+    /// Returns an image of the last checkpoint.
+    pub fn image(&self) -> Result<Image, Damage> {
         let view = self.0.base.view()?;
         let position = position_of(&view)?;
-        Ok(Snapshot::new(view, position))
+        Ok(Image::new(view, position))
     }
 
     /// Returns a view of the last checkpoint for long scans. It blocks neither changes nor
@@ -264,14 +264,14 @@ impl Tables {
         self.0.base.view().map(Stored)
     }
 
-    /// Replaces all rows with those of a snapshot, and returns its position. An error changes
+    /// Replaces all rows with those of an image, and returns its position. An error changes
     /// nothing.
     pub fn install(&self, from: &mut dyn io::Read) -> Result<PositionRow, Damage> {
         self.settle();
         let mut layers = self.0.layers.write();
         let key = PositionRow::key(()).bytes();
         // Decode the position before committing, so that an invalid one rejects the whole stream.
-        let mut rows = SnapshotRows::new(from)?.map(|row| {
+        let mut rows = ImageRows::new(from)?.map(|row| {
             let (name, value) = row?;
             if *name == *key {
                 row::decode::<PositionRow>(&name, &value)?;

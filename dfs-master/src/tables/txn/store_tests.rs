@@ -174,7 +174,7 @@ fn a_snapshot_installs_atomically_into_another_engine() {
     let tables = Tables::open(&storage, Settings::default()).expect("opens");
     fill(&tables, 0..300, 7);
     tables.checkpoint_now().expect("writes");
-    let snapshot = tables.snapshot().expect("a snapshot");
+    let snapshot = tables.image().expect("a snapshot");
     fill(&tables, 300..400, 8);
     tables.checkpoint_now().expect("writes");
     let mut stream = Vec::new();

@@ -1,4 +1,4 @@
-//! Streams a checkpoint's rows as a snapshot, for a follower, a backup or another engine.
+//! Streams a checkpoint's rows as an image, for a follower, a backup or another engine.
 //!
 //! ```text
 //! "dfs tables 1\n"   then rows: key length u16 LE, value length u32 LE, key, value
@@ -21,24 +21,24 @@ const MAGIC: &[u8] = b"dfs tables 1\n";
 const VALUE_BYTES_MAX: usize = 1 << 24;
 
 /// All rows as of one checkpoint, unaffected by later changes.
-pub struct Snapshot {
+pub struct Image {
     base: BaseView,
     position: PositionRow,
 }
 
-impl Snapshot {
-    pub(super) fn new(base: BaseView, position: PositionRow) -> Snapshot {
-        Snapshot { base, position }
+impl Image {
+    pub(super) fn new(base: BaseView, position: PositionRow) -> Image {
+        Image { base, position }
     }
 
-    /// The last log entry that the snapshot includes.
+    /// The last log entry that the image includes.
     pub fn position(&self) -> PositionRow {
         self.position.clone()
     }
 
     /// Writes the stream and returns the number of rows.
     pub fn write_to(&self, into: &mut dyn Write) -> Result<u64, Damage> {
-        let failed = |error: io::Error| Damage::Disk(format!("writing a snapshot: {error}"));
+        let failed = |error: io::Error| Damage::Disk(format!("writing an image: {error}"));
         let mut sum = Summed::new(into);
         sum.write_all(MAGIC).map_err(failed)?;
         let mut rows = 0_u64;
@@ -100,7 +100,7 @@ impl Read for Summed<&mut dyn Read> {
 }
 
 /// Iterates over a stream's rows. The last item is an error unless the stream is intact.
-pub struct SnapshotRows<'a> {
+pub struct ImageRows<'a> {
     from: Summed<&'a mut dyn Read>,
     rows: u64,
     ended: bool,
@@ -108,19 +108,19 @@ pub struct SnapshotRows<'a> {
 
 fn not_whole(why: impl std::fmt::Display) -> Damage {
     Damage::Content(format!(
-        "the snapshot is damaged or incomplete ({why}); nothing was changed: fetch it again"
+        "the image is damaged or incomplete ({why}); nothing was changed: fetch it again"
     ))
 }
 
-impl<'a> SnapshotRows<'a> {
+impl<'a> ImageRows<'a> {
     /// Checks the stream's header.
-    pub fn new(from: &'a mut dyn Read) -> Result<SnapshotRows<'a>, Damage> {
+    pub fn new(from: &'a mut dyn Read) -> Result<ImageRows<'a>, Damage> {
         let mut from = Summed::new(from);
         let magic: [u8; MAGIC.len()] = array(&mut from)?;
         if magic != *MAGIC {
             return Err(not_whole("it has no version 1 header"));
         }
-        Ok(SnapshotRows {
+        Ok(ImageRows {
             from,
             rows: 0,
             ended: false,
@@ -150,7 +150,7 @@ impl<'a> SnapshotRows<'a> {
     }
 }
 
-impl SnapshotRows<'_> {
+impl ImageRows<'_> {
     /// Reads `len` bytes. Allocates as data arrives, because the length is untrusted.
     fn bytes(&mut self, len: usize) -> Result<Vec<u8>, Damage> {
         let mut bytes = Vec::new();
@@ -169,7 +169,7 @@ fn array<const N: usize>(from: &mut dyn Read) -> Result<[u8; N], Damage> {
     Ok(bytes)
 }
 
-impl Iterator for SnapshotRows<'_> {
+impl Iterator for ImageRows<'_> {
     type Item = Result<OwnedPair, Damage>;
 
     fn next(&mut self) -> Option<Self::Item> {
