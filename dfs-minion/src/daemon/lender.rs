@@ -5,12 +5,18 @@
 use crate::store::Store;
 use dfs_host::loan;
 use dfs_proto::wire::SocketFile;
-use std::{io, path::PathBuf, sync::Arc};
-use tokio::{net::UnixStream, task::JoinSet, time::timeout};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use tokio::{
+    net::UnixStream,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum requests in progress. The minion hangs up on further ones.
 const REQUESTS_MAX: usize = 16;
+/// The pause after a failed accept, for example for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Lends block files beside the socket of the RPC service, until `stop`.
 pub(super) async fn serve(store: Arc<Store>, rpc_socket: PathBuf, stop: CancellationToken) {
@@ -19,7 +25,10 @@ pub(super) async fn serve(store: Arc<Store>, rpc_socket: PathBuf, stop: Cancella
         let socket = SocketFile::bind(&path).await?;
         let mut requests = JoinSet::new();
         loop {
-            let stream = socket.accept_stream().await?;
+            let Ok(stream) = socket.accept_stream().await else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
             while requests.try_join_next().is_some() {}
             if requests.len() < REQUESTS_MAX {
                 requests.spawn(timeout(

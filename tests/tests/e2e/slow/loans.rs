@@ -25,7 +25,7 @@ fn borrowed(pid: u32) -> Vec<PathBuf> {
 #[test]
 fn a_borrowed_replica_is_verified_and_returned() {
     let mut cluster = Cluster::of(Shape {
-        mount: vec!["--cache-bytes=0".to_owned()],
+        mount: vec!["--cache-bytes=0".to_owned(), "--host=host-1".to_owned()],
         ..Shape::default()
     });
     cluster.announce(&["a replica cannot be read", "damaged"]);
