@@ -32,7 +32,7 @@ use tarpc::client::RpcError;
 use tokio::time::Instant;
 
 /// Timeout for one page of a listing, once the master has responded.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for a path search, which scans the whole namespace.
 const PATHS_TIMEOUT: Duration = Duration::from_secs(90);
@@ -45,7 +45,7 @@ const LINKS_MAX: u32 = 40;
 
 /// A connection to a master.
 pub(crate) struct Admin {
-    client: AdminClient,
+    pub(crate) client: AdminClient,
     pub(crate) masters: Masters,
     /// Address of the connected master.
     pub(crate) address: Address,

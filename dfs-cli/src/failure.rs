@@ -75,6 +75,17 @@ pub(crate) enum Failure {
         /// The master's error.
         source: FsError,
     },
+    /// An undo restored nothing, or not everything.
+    #[error("{path}: {why}")]
+    NotUndone {
+        /// The path.
+        path: String,
+        /// The reason and the remedy.
+        why: String,
+    },
+    /// A time on the command line cannot be read.
+    #[error("{0:?} is not a local time: write 13:20, \"2026-12-24 18:00\", or an age like 2h")]
+    NotATime(String),
     /// Another command cancelled the drain during the wait.
     #[error("minion {0} is no longer draining: it was undrained or removed")]
     NotDrained(MinionId),
@@ -200,6 +211,7 @@ impl Failure {
             Failure::OutputClosed => 0,
             Failure::Address(_)
             | Failure::Token(_)
+            | Failure::NotATime(_)
             | Failure::NotAbsolute(_)
             | Failure::NoDirectory(_) => 2,
             Failure::Unreachable { .. }
@@ -222,6 +234,7 @@ impl Failure {
             | Failure::Daemon { .. }
             | Failure::Folder(_)
             | Failure::NotFlushed { .. }
+            | Failure::NotUndone { .. }
             | Failure::NotDrained(_)
             | Failure::NotMounted(_)
             | Failure::LeadsOut { .. }

@@ -8,6 +8,7 @@ mod check;
 mod complete;
 mod failure;
 mod files;
+mod history;
 mod keyring;
 mod launch;
 mod local;
@@ -80,6 +81,10 @@ fn run(line: &Line) -> Result<(), Failure> {
             Command::Stat(args) => files::stat::run(args, &mut out).await,
             Command::Locate(args) => files::locate::run(args, &mut out).await,
             Command::Why(args) => why::run(args, &mut out).await,
+            Command::Undo(args) => history::undo::run(args, &mut out).await,
+            Command::History(args) => history::list::run(args, &mut out).await,
+            Command::Snapshot(args) => history::snapshot::run(args, &mut out).await,
+            Command::Forget(args) => history::forget::run(args, &mut out).await,
             Command::Check(args) => check::run(args, &mut out).await,
             Command::Quota(args) => files::quota::run(args, &mut out).await,
             Command::Policy(args) => files::policy::run(args, &mut out).await,

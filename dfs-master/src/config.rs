@@ -87,6 +87,10 @@ pub struct Settings {
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_period)]
     pub spare_unknown_for: Duration,
 
+    /// Interval between snapshots while files change; `dfs snapshot keep` sets their retention
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_period)]
+    pub snapshot_every: Duration,
+
     /// When the log is synced.
     #[arg(long, value_enum, default_value = "group")]
     pub sync: SyncMode,

@@ -179,6 +179,8 @@ fn serve_all(
     let addresses = listeners.iter().map(|l| l.address().to_string()).collect();
     let filesystem = leader.host.filesystem;
     tokio::spawn(ticks::run(Arc::clone(&leader), shutdown.clone()));
+    let undo = crate::service::resume_undo(Arc::clone(&leader));
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(undo));
     let page = leader.host.metrics.page.get().cloned();
     let port_opened = Arc::default();
     let accepting = listen(&leader, listeners, Arc::clone(&port_opened), &shutdown);
@@ -313,6 +315,7 @@ pub async fn lead(
         timeouts: liveness_timeouts(settings),
         reserve_bytes: settings.reserve,
         spare_unknown_for: settings.spare_unknown_for,
+        snapshot_every: settings.snapshot_every,
         trust: TrustSettings::of(settings),
     };
     let leader = Arc::new(Leader::new(host, proposer, epoch, since)?);

@@ -1,7 +1,7 @@
 //! The master: the metadata daemon for the namespace, block locations, sessions and leases.
 //!
 //! Layers, lowest first: `config`, `folder`, `metrics` · `tables`, `cluster`, `activity` · `namespace`,
-//! `blocks`, `locks`, `quota`, `policy`, `identity` · `engine` · `raft`, `repair`, `lease`,
+//! `blocks`, `locks`, `quota`, `policy`, `identity`, `history` · `engine` · `raft`, `repair`, `lease`,
 //! `standby`, `trust` · `engine/leader`, `engine/proposer`, `engine/ticks` · `service` · `daemon` ·
 //! `recover`.
 
@@ -12,6 +12,7 @@ pub mod config;
 pub mod daemon;
 pub mod engine;
 pub mod folder;
+pub mod history;
 #[cfg(any(test, fuzzing))]
 pub mod hostile;
 #[cfg(test)]

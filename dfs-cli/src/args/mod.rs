@@ -3,6 +3,7 @@
 mod authority;
 mod cluster;
 mod files;
+mod history;
 mod local;
 mod master;
 mod tools;
@@ -16,6 +17,7 @@ pub(crate) use cluster::{
 pub(crate) use files::{
     Limit, Ls, Named, Policy, PolicyList, PolicySet, Quota, QuotaList, QuotaSet,
 };
+pub(crate) use history::{History, Snapshot, Undo};
 pub(crate) use local::{Mount, Mounts, Umount};
 pub(crate) use master::Master;
 pub(crate) use tools::{Bench, Candidates, Completions, Manual, Shell};
@@ -104,6 +106,18 @@ pub(crate) enum Command {
     Locate(Named),
     /// Explain why access to a file is blocked, and suggest a remedy
     Why(Named),
+    /// Bring back removed files, or an earlier state of a file or directory
+    ///
+    /// By default, the latest removals at or below the path return, back to a pause of ten minutes.
+    /// Nothing is overwritten, and no data is copied. Times are local.
+    Undo(Undo),
+    /// List the removed names of a directory, or the versions of a file
+    History(History),
+    /// List or take snapshots, or set how many are kept
+    #[command(subcommand)]
+    Snapshot(Snapshot),
+    /// Delete a path's removed files and old contents from all snapshots, to free their space
+    Forget(Named),
     /// Verify metadata and replicas, and optionally repair faults
     #[command(after_help = CHECK_EXIT_CODES)]
     Check(Check),

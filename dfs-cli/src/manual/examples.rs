@@ -54,6 +54,23 @@ pub(super) const EXAMPLES: &[Example] = &[
         "dfs locate /mnt/dfs/report.pdf",
         "Show the minions that store a file.",
     ),
+    ("dfs undo thesis", "Bring back a removed file or directory."),
+    (
+        "dfs undo report.odt --at 13:20",
+        "Put an earlier state of a file beside it.",
+    ),
+    (
+        "dfs history /mnt/dfs/home",
+        "List the names that were removed from a directory.",
+    ),
+    (
+        "dfs snapshot keep 60m,24h,14d",
+        "Keep an hour of minutes, a day of hours and two weeks of days.",
+    ),
+    (
+        "dfs forget /mnt/dfs/data/old",
+        "Free the space of a removed directory.",
+    ),
     (
         "dfs check --quick",
         "Find missing replicas without reading data.",

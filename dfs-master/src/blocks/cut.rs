@@ -7,11 +7,11 @@ use crate::{
     blocks::{
         extents::{self, Map},
         truncate,
+        uses::{Use, replace_old, uses},
     },
     tables::{
-        key::{Key, all},
-        rows::{BlockRow, Body, InodeRow, UseRow},
-        txn::{Direction, Rows, Txn},
+        rows::{BlockRow, Body, InodeRow},
+        txn::{Rows, Txn},
     },
 };
 use dfs_proto::{
@@ -30,36 +30,21 @@ pub fn above(
     length: u32,
 ) -> Result<(), FsError> {
     let mut lost: BTreeMap<(InodeId, u32), Vec<Extent>> = BTreeMap::new();
-    txn.each(
-        all::uses(block).prefix(),
-        Direction::Up,
-        |key, row: UseRow| {
-            if let Key::Use {
-                block_offset,
-                inode,
-                generation,
-                file_offset,
-                ..
-            } = key
-            {
-                let extent = Extent {
-                    file_offset,
-                    len: row.len,
-                    block,
-                    block_offset,
-                };
-                let kept = u64::from(length.saturating_sub(block_offset));
-                let rest = FileRange {
-                    start: file_offset + kept,
-                    end: u64::MAX,
-                };
-                if let Some(part) = extent.clip(rest) {
-                    lost.entry((inode, generation)).or_default().push(part);
-                }
-            }
-            ControlFlow::Continue(())
-        },
-    )?;
+    let split = |extent: &Extent| {
+        let end = extent.file_offset + u64::from(length.saturating_sub(extent.block_offset));
+        let rest = FileRange {
+            start: end,
+            end: u64::MAX,
+        };
+        (extent.clip(FileRange::of(0, end)), extent.clip(rest))
+    };
+    for Use { map, extent, until } in uses(txn, block)? {
+        if let (None, (_, Some(part))) = (until, split(&extent)) {
+            lost.entry((map.inode, map.generation))
+                .or_default()
+                .push(part);
+        }
+    }
     for ((inode, generation), parts) in lost {
         match txn.row::<InodeRow>(inode)? {
             Some(row) if row.generation == generation => {
@@ -67,6 +52,13 @@ pub fn above(
             }
             // An old generation is garbage, so its extents are removed whole.
             Some(_) | None => erase_old(txn, Map { inode, generation }, block, length)?,
+        }
+    }
+    // This includes the versions just saved. Their inodes still count the lost bytes, so that an
+    // undo notices the loss.
+    for old in uses(txn, block)?.iter().filter(|one| one.until.is_some()) {
+        if let (kept, Some(_)) = split(&old.extent) {
+            replace_old(txn, old, kept.as_slice())?;
         }
     }
     Ok(())

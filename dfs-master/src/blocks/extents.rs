@@ -51,7 +51,8 @@ impl Map {
         }
     }
 
-    fn key(self, offset: u64) -> Key<'static> {
+    /// The key of the extent that starts at `offset`.
+    pub fn key(self, offset: u64) -> Key<'static> {
         Key::Extent {
             inode: self.inode,
             generation: self.generation,
@@ -105,22 +106,14 @@ fn offset_of(key: Key<'_>) -> u64 {
     }
 }
 
-fn use_of(map: Map, extent: &Extent) -> UseId {
-    UseId {
-        block: extent.block,
-        block_offset: extent.block_offset,
-        extent: map.at(extent.file_offset),
-    }
+/// The key of a present extent's reverse row.
+pub fn use_of(map: Map, extent: &Extent) -> UseId {
+    map.at(extent.file_offset).reverse(extent.into(), None)
 }
 
 /// Writes an extent and its reverse row.
 fn write(txn: &mut Txn<'_>, map: Map, extent: &Extent) {
-    let row = ExtentRow {
-        len: extent.len,
-        block: extent.block,
-        block_offset: extent.block_offset,
-    };
-    txn.put(map.at(extent.file_offset), &row);
+    txn.put(map.at(extent.file_offset), &ExtentRow::from(extent));
     txn.put(use_of(map, extent), &UseRow { len: extent.len });
 }
 

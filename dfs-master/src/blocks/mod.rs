@@ -15,3 +15,4 @@ pub mod replicas;
 pub mod seal;
 pub mod space;
 pub mod truncate;
+pub mod uses;

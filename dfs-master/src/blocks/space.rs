@@ -107,6 +107,7 @@ mod tests {
             let put = tables.transact(|txn| {
                 for (i, (start, len)) in (0_u64..).zip(&ranges) {
                     let id = UseId {
+                        until: None,
                         block,
                         block_offset: *start,
                         extent: ExtentId {

@@ -8,7 +8,7 @@ use crate::{
     blocks::{collect_garbage, extents, inline},
     tables::{
         damage::Damage,
-        rows::{Body, ExtentRow, InodeRow, TrimRow, UseId, UseRow, XattrRow},
+        rows::{Body, ExtentRow, InodeRow, TrimRow, UseRow, XattrRow},
         txn::{Rows, Txn},
     },
 };
@@ -117,19 +117,8 @@ fn keep_in_new_generation(
     row.stored = 0;
     let map = extents::Map::of(inode, row);
     for extent in kept {
-        let id = map.at(extent.file_offset);
-        let extent_row = ExtentRow {
-            len: extent.len,
-            block: extent.block,
-            block_offset: extent.block_offset,
-        };
-        let use_id = UseId {
-            block: extent.block,
-            block_offset: extent.block_offset,
-            extent: id,
-        };
-        txn.insert(id, &extent_row);
-        txn.insert(use_id, &UseRow { len: extent.len });
+        txn.insert(map.at(extent.file_offset), &ExtentRow::from(&extent));
+        txn.insert(extents::use_of(map, &extent), &UseRow { len: extent.len });
         row.extents += 1;
         row.stored += u64::from(extent.len);
     }

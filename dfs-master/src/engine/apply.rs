@@ -17,7 +17,7 @@ use crate::{
         reader::Reader,
         replies::{self, Admission},
     },
-    identity,
+    history, identity,
     namespace::{open, session},
     policy, quota,
     tables::{
@@ -103,6 +103,7 @@ impl Machine {
     fn apply_one(&self, index: u64, command: &Command) -> Result<Outcome, FsError> {
         let now = command.now;
         self.tables.transact(|txn| {
+            txn.set_time(now);
             let outcome = match &command.act {
                 Act::Change {
                     ticket,
@@ -259,12 +260,10 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             Ok(Outcome::Counted { more })
         }
         Act::Punch { blocks } => {
-            fragmentation::decide(txn, now, blocks)?;
-            Ok(Outcome::Done)
+            Ok(fragmentation::decide(txn, now, blocks).map(|()| Outcome::Done)?)
         }
         Act::Punched(done) => {
-            fragmentation::carried_out(txn, now, done)?;
-            Ok(Outcome::Done)
+            Ok(fragmentation::carried_out(txn, now, done).map(|()| Outcome::Done)?)
         }
         Act::Compaction {
             block,
@@ -273,6 +272,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         } => compaction(txn, now, (*session, *block), step),
         Act::Overtaken(opens, mark) => each(opens, |one| open::set_overtaken(txn, *one, *mark)),
         Act::Trust(actor, change) => identity::apply(txn, now, actor, change).map(Outcome::Audited),
+        Act::History(change) => history::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),
         Act::Change { .. } | Act::Batch(..) => unreachable!("apply_one handles session changes"),
     }

@@ -14,7 +14,7 @@ use crate::tables::{
     },
     txn::{Direction, Rows},
 };
-use crate::{identity, policy, quota};
+use crate::{blocks::uses::Use, history, identity, policy, quota};
 use dfs_proto::{
     attr::{AclKind, FileKind},
     extent::Extent,
@@ -52,6 +52,7 @@ struct World {
     acls: BTreeMap<(InodeId, AclKind), Option<List>>,
     extents: BTreeMap<(InodeId, u32, u64), Extent>,
     uses: BTreeSet<(BlockId, u32, InodeId, u32, u64, u32)>,
+    used: BTreeSet<BlockId>,
     blocks: BTreeMap<BlockId, BlockRow>,
     writing: BTreeSet<(SessionId, BlockId)>,
     unused: BTreeMap<BlockId, UnusedRow>,
@@ -123,15 +124,11 @@ fn load_bytes(read: &impl Rows, world: &mut World) -> Result<(), Damage> {
         }
     })?;
     each(read, all::every_use(), |key, row: UseRow| {
-        if let Key::Use {
-            block,
-            block_offset,
-            inode,
-            generation,
-            file_offset,
-        } = key
-        {
-            let id = (block, block_offset, inode, generation, file_offset, row.len);
+        let Use { map, extent, until } = Use::of(key, row);
+        let (block, at, offset) = (extent.block, extent.block_offset, extent.file_offset);
+        world.used.insert(block);
+        if until.is_none() {
+            let id = (block, at, map.inode, map.generation, offset, row.len);
             world.uses.insert(id);
         }
     })?;
@@ -227,6 +224,8 @@ pub fn check(read: &impl Rows) -> Result<Vec<Violation>, Damage> {
     found.extend(quota::audit::audit(read)?.into_iter().map(Violation));
     found.extend(identity::violations(read)?.into_iter().map(Violation));
     found.extend(policy::audit::audit(read)?.into_iter().map(Violation));
+    let old = history::audit(read, &mut || true)?;
+    found.extend(old.into_iter().flatten().map(Violation));
     Ok(found)
 }
 
@@ -458,11 +457,7 @@ fn maps(world: &World, found: &mut Vec<Violation>) {
 /// Unsettled and unused blocks have their markers.
 fn blocks(world: &World, found: &mut Vec<Violation>) {
     for (id, row) in &world.blocks {
-        let used = world
-            .uses
-            .range((*id, 0, InodeId(0), 0, 0, 0)..)
-            .next()
-            .is_some_and(|(block, ..)| block == id);
+        let used = world.used.contains(id);
         let unsettled = row.state != BlockState::Collecting && !row.is_settled();
         require(
             found,

@@ -7,6 +7,7 @@
 pub use crate::{
     blocks::{fragmentation::Move, replicas::ReplicaNews, seal::Measured},
     engine::audit::Fix,
+    history::HistoryChange,
     identity::TrustChange,
     tables::rows::{PositionRow as Position, Wants},
 };
@@ -214,6 +215,8 @@ pub enum Act {
     Trust(Actor, TrustChange),
     /// Applies a session's deferred changes, all or none. Returns `Changed` with `Committed`.
     Batch(Ticket, Vec<Deferred>),
+    /// Changes snapshots or old versions, or advances an undo. Returns `Done`.
+    History(HistoryChange),
 }
 
 /// A step of a compaction.
@@ -295,6 +298,9 @@ impl Command {
             | Act::Fix(_) => true,
             Act::Change { change, .. } => {
                 matches!(change, Change::Sync | Change::Commit { durable: true, .. })
+            }
+            Act::History(change) => {
+                matches!(change, HistoryChange::Snapshot | HistoryChange::Retain(_))
             }
             Act::Batch(..)
             | Act::OpenSession { .. }

@@ -7,6 +7,7 @@
 //! Locks are held briefly and never across an await. They nest only where documented, and when a
 //! lease is granted inside a view of the tables.
 
+mod history;
 mod host;
 mod owners;
 mod replicas;
@@ -14,6 +15,7 @@ mod sessions;
 mod space;
 mod standby;
 
+pub use history::HistoryState;
 pub use host::Host;
 pub use owners::Owners;
 pub use replicas::{Replicas, Unsettled};
@@ -56,7 +58,7 @@ use std::{
 /// For this long after startup, the master drops no unknown block.
 const YOUNG: Duration = Duration::from_secs(10);
 /// Bytes of the master's disk per inode and its name, for statfs.
-const INODE_BYTES: u64 = 300;
+pub const INODE_BYTES: u64 = 300;
 
 /// One leadership: the state that services and ticks share for one epoch.
 pub struct Leader {
@@ -94,6 +96,8 @@ pub struct Leader {
     pub activity: Activity,
     /// Audit runs.
     pub checks: Runs,
+    /// The undo in progress.
+    pub history: HistoryState,
     /// Open blocks marked for early sealing since the last tick.
     pub ending: Mutex<BTreeSet<BlockId>>,
     key_number: AtomicU64,
@@ -145,6 +149,7 @@ impl Leader {
             key_number: reader.key_number()?.into(),
             activity: Activity::new(now),
             checks: Runs::default(),
+            history: HistoryState::default(),
             host,
             proposer,
             reader,

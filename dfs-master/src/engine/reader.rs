@@ -142,6 +142,11 @@ impl Reader {
         self.tables.stored()
     }
 
+    /// The bytes of the tables' file that new rows can use.
+    pub fn reusable_bytes(&self) -> Result<u64, Damage> {
+        self.tables.reusable_bytes()
+    }
+
     /// The file system; `None` before `Format`.
     pub fn filesystem(&self) -> Result<Option<FilesystemId>, FsError> {
         let row = self.tables.view().row::<FilesystemRow>(())?;

@@ -1,6 +1,6 @@
 //! The leader's periodic housekeeping, run in bounded steps once per tick.
 //!
-//! It covers minion liveness, session expiry, block sealing, garbage collection, compaction,
+//! It covers minion liveness, session expiry, block sealing, snapshots, garbage collection, compaction,
 //! re-replication, checkpoints and the master's disk space.
 
 mod awaited;
@@ -8,8 +8,10 @@ mod awake;
 mod compaction;
 mod count;
 mod fragmentation;
+mod history;
 mod keys;
 mod replicate;
+mod snapshots;
 mod space;
 
 pub use self::count::count_at_once;
@@ -71,6 +73,7 @@ pub struct Ticks {
     /// Open blocks that could have more copies, and since when.
     under_replicated: BTreeMap<BlockId, Duration>,
     fragmentation: fragmentation::Round,
+    history: history::Round,
     rotation: keys::Rotation,
 }
 
@@ -140,6 +143,7 @@ impl Ticks {
         leader.sessions.wait_queues.lock().lapse(now);
         note("ending plain TCP", leader.close_when_joined().await);
         note("block sealing", self.settle(leader).await);
+        note("snapshots", self.history.step(leader).await);
         note("garbage collection", collect_garbage(leader).await);
         note("key rotation", self.rotation.step(leader, now).await);
         note("counting", count(leader).await);

@@ -14,12 +14,14 @@ use crate::{
         key::{Counter, Key},
         row::{self, Row},
         rows::{
-            AmpleRow, AuditRow, BlockRow, DirentRow, EpochsRow, ExtentRow, FilesystemRow,
-            FragmentedRow, HolesRow, IdentityRow, InlineRow, InodeRow, KeyNumberRow, ListingRow,
-            LockRow, LockedRow, MinionRow, NumbersRow, OpenRow, PolicyRow, PositionRow,
+            AmpleRow, AuditRow, BlockRow, DirentRow, EpochsRow, EraRow, ExtentRow, FilesystemRow,
+            FragmentedRow, HistoryRow, HolesRow, IdentityRow, InlineRow, InodeRow, KeyNumberRow,
+            ListingRow, LockRow, LockedRow, MinionRow, NumbersRow, OpenRow, PolicyRow, PositionRow,
             ProgressRow, QuotaRow, RecoveredRow, ReplyRow, ReservedInodesRow, SecurityRow,
-            SessionRow, TotalsRow, TrimRow, UncountedRow, UnusedRow, UseRow, WritingRow, XattrRow,
+            SessionRow, TotalsRow, TrimRow, UncountedRow, UndoRow, UnusedRow, UseRow, WritingRow,
+            XattrRow,
         },
+        version::Version,
     },
 };
 use dfs_host::{
@@ -64,6 +66,12 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Ample(_) => row::<AmpleRow>(key, value),
         Key::Identity(_) => row::<IdentityRow>(key, value),
         Key::Audit(_) => row::<AuditRow>(key, value),
+        Key::Version { .. } => Version::decode(key, value)
+            .map(drop)
+            .map_err(|damage| damage.to_string()),
+        Key::Counter(Counter::Era) => row::<EraRow>(key, value),
+        Key::Counter(Counter::History) => row::<HistoryRow>(key, value),
+        Key::Counter(Counter::Undo) => row::<UndoRow>(key, value),
         Key::Counter(Counter::Security) => row::<SecurityRow>(key, value),
         Key::Counter(Counter::Filesystem) => row::<FilesystemRow>(key, value),
         Key::Counter(Counter::Numbers) => row::<NumbersRow>(key, value),

@@ -71,6 +71,7 @@ fn blocks(read: &impl Rows, found: &mut Vec<String>) -> Result<(), Damage> {
             block,
             inode,
             generation,
+            until: None,
             ..
         } = key
         {

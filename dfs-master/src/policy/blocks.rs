@@ -99,12 +99,20 @@ fn wanted(read: &impl Rows, block: BlockId, known: Wants) -> Result<(Wants, u32)
     let uses = all::uses(block).prefix();
     read.each(uses, Direction::Up, |key, _: UseRow| {
         let Key::Use {
-            inode, generation, ..
+            inode,
+            generation,
+            until,
+            ..
         } = key
         else {
             unreachable!("the range is of uses")
         };
         scanned += 1;
+        // The policy of a file in a snapshot is unknown, so its blocks keep their copies.
+        if until.is_some() {
+            wants = wants.and(known);
+            return ControlFlow::Break(());
+        }
         if last.as_ref().is_none_or(|(of, _)| *of != inode) {
             match read.row::<InodeRow>(inode) {
                 Ok(row) => last = Some((inode, row)),

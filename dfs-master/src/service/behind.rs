@@ -26,6 +26,8 @@ use tokio::time::timeout;
 const DRAIN_WAIT: Duration = Duration::from_millis(250);
 /// Maximum wait for deferred changes before a quota or policy changes.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
+/// Maximum wait for deferred changes before a requested snapshot.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(10);
 
 impl Leader {
     /// Whether a new directory in `parent` comes with its write lease.
@@ -128,6 +130,11 @@ impl Leader {
     /// Waits briefly for the deferred changes of all sessions, for a reader that takes no leases.
     pub(super) async fn drain_all(&self) -> Result<(), FsError> {
         self.drain(|_| true, false, DRAIN_WAIT).await
+    }
+
+    /// Like [`Leader::drain_all`], but also waits for a session that has much to send.
+    pub(super) async fn drain_patiently(&self) -> Result<(), FsError> {
+        self.drain(|_| true, false, SNAPSHOT_WAIT).await
     }
 
     /// Waits briefly for the session that may be creating `inode`.

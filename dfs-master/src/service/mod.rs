@@ -17,7 +17,7 @@ mod space;
 mod standby;
 pub mod trust;
 
-pub use admin::AdminService;
+pub use admin::{AdminService, resume_undo};
 pub use control::ControlService;
 pub use guard::{Guard, Guarded, Guards};
 pub use master::MasterService;

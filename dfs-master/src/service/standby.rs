@@ -219,7 +219,7 @@ async fn snapshot(
         .standby
         .outgoing
         .begin(Some(minion), rows, oldest, now)?;
-    tracing::info!(%minion, index, "sending a snapshot to a standby minion");
+    tracing::info!(%minion, index, "sending an image of the tables to a standby minion");
     leader.standby.outgoing.part(recipient, at, now).await
 }
 

@@ -10,10 +10,13 @@ pub mod all;
 use crate::tables::damage::Damage;
 use dfs_proto::id::{BlockId, InodeId, MinionId, SessionId};
 use dfs_trust::IdentityId;
-use std::ops::{Bound, Deref};
+use std::{
+    fmt,
+    ops::{Bound, Deref},
+};
 
-/// The longest key: a directory entry or attribute with a name of 255 bytes.
-pub const KEY_BYTES_MAX: usize = 1 + 8 + 255;
+/// The longest key: a version of a directory entry or attribute with a name of 255 bytes.
+pub const KEY_BYTES_MAX: usize = 1 + (1 + 8 + 255) + 5;
 
 /// A decoded key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,7 +59,7 @@ pub enum Key<'a> {
     },
     /// `B block`: a block's writer, replicas and state.
     Block(BlockId),
-    /// `U block block-offset inode generation file-offset`: the reverse of an extent.
+    /// `U block block-offset inode generation file-offset [until]`: the reverse of an extent.
     Use {
         /// The block.
         block: BlockId,
@@ -68,6 +71,8 @@ pub enum Key<'a> {
         generation: u32,
         /// Offset in the file.
         file_offset: u64,
+        /// As in the key of an extent's old version; `None` for a present extent.
+        until: Option<u32>,
     },
     /// `W session block`: an unsettled block. It is still open, or some replica has not confirmed
     /// its seal.
@@ -133,6 +138,14 @@ pub enum Key<'a> {
     Identity(IdentityId),
     /// `A number`: an entry of the audit log.
     Audit(u64),
+    /// `v key 00 until`: an old version of a row. No name contains a zero byte, so versions sort
+    /// like their rows.
+    Version {
+        /// The row's encoded key.
+        of: &'a [u8],
+        /// The first snapshot that lacks the version.
+        until: u32,
+    },
     /// `C counter`: a singleton row.
     Counter(Counter),
 }
@@ -158,6 +171,12 @@ pub enum Counter {
     Security,
     /// The number of the current block keys.
     KeyNumber,
+    /// `C e`: the number of the next snapshot.
+    Era,
+    /// `C h`: the retained snapshots.
+    History,
+    /// `C u`: the latest undo.
+    Undo,
 }
 
 /// The bytes of a key, without an allocation.
@@ -172,6 +191,12 @@ impl Deref for KeyBytes {
 
     fn deref(&self) -> &[u8] {
         &self.bytes[..self.len]
+    }
+}
+
+impl fmt::Debug for KeyBytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.escape_ascii())
     }
 }
 
@@ -194,6 +219,16 @@ impl KeyBytes {
 
     fn u32(self, part: u32) -> KeyBytes {
         self.then(&part.to_be_bytes())
+    }
+
+    /// The prefix of the versions of all rows whose keys begin with these bytes.
+    pub fn versions(&self) -> KeyBytes {
+        KeyBytes::of(b'v').then(self)
+    }
+
+    /// The prefix of the versions of the one row with this key.
+    pub fn own_versions(&self) -> KeyBytes {
+        self.versions().then(&[0])
     }
 
     /// The bounds of the keys that begin with these bytes.
@@ -273,6 +308,18 @@ impl KeyRange {
 }
 
 impl Key<'_> {
+    /// The inode that the row belongs to, if snapshots contain rows of this kind.
+    pub fn versioned_inode(&self) -> Option<InodeId> {
+        match *self {
+            Key::Inode(inode)
+            | Key::Inline(inode)
+            | Key::Dirent { parent: inode, .. }
+            | Key::Xattr { inode, .. }
+            | Key::Extent { inode, .. } => Some(inode),
+            _ => None,
+        }
+    }
+
     /// Encodes the key.
     pub fn bytes(&self) -> KeyBytes {
         let of = KeyBytes::of;
@@ -294,12 +341,19 @@ impl Key<'_> {
                 inode,
                 generation,
                 file_offset,
+                until,
             } => of(b'U')
                 .u64(block.0)
                 .u32(block_offset)
                 .u64(inode.0)
                 .u32(generation)
-                .u64(file_offset),
+                .u64(file_offset)
+                .then(
+                    until
+                        .map(u32::to_be_bytes)
+                        .as_ref()
+                        .map_or(&[], |until| until),
+                ),
             Key::Writing { session, block } => of(b'W').u64(session.0).u64(block.0),
             Key::Unused(block) => of(b'G').u64(block.0),
             Key::Fragmented(block) => of(b'Y').u64(block.0),
@@ -321,6 +375,7 @@ impl Key<'_> {
             Key::Ample(block) => of(b'J').u64(block.0),
             Key::Identity(identity) => of(b'V').u64(identity.0),
             Key::Audit(number) => of(b'A').u64(number),
+            Key::Version { of: row, until } => of(b'v').then(row).then(&[0]).u32(until),
             Key::Counter(counter) => of(b'C').then(&[match counter {
                 Counter::Filesystem => b'f',
                 Counter::Numbers => b'n',
@@ -331,6 +386,9 @@ impl Key<'_> {
                 Counter::ReservedInodes => b'i',
                 Counter::Security => b's',
                 Counter::KeyNumber => b'k',
+                Counter::Era => b'e',
+                Counter::History => b'h',
+                Counter::Undo => b'u',
             }]),
         }
     }
@@ -392,6 +450,7 @@ impl Key<'_> {
             b'J' => parts.u64().map(|block| Key::Ample(BlockId(block))),
             b'V' => parts.u64().map(|id| Key::Identity(IdentityId(id))),
             b'A' => parts.u64().map(Key::Audit),
+            b'v' => parts.version(),
             b'C' => parts.counter(),
             _ => None,
         };
@@ -446,7 +505,18 @@ impl<'a> Parts<'a> {
             inode: InodeId(self.u64()?),
             generation: self.u32()?,
             file_offset: self.u64()?,
+            until: self.u32(),
         })
+    }
+
+    fn version(&mut self) -> Option<Key<'a>> {
+        let (rest, until) = std::mem::take(&mut self.0).split_last_chunk()?;
+        let of = rest
+            .strip_suffix(&[0])
+            .filter(|of| of.first() != Some(&b'v'))?;
+        let until = u32::from_be_bytes(*until);
+        Key::parse(of).ok()?.versioned_inode()?;
+        Some(Key::Version { of, until })
     }
 
     fn lock(&mut self) -> Option<Key<'a>> {
@@ -468,6 +538,9 @@ impl<'a> Parts<'a> {
             b'i' => Counter::ReservedInodes,
             b's' => Counter::Security,
             b'k' => Counter::KeyNumber,
+            b'e' => Counter::Era,
+            b'h' => Counter::History,
+            b'u' => Counter::Undo,
             _ => return None,
         }))
     }

@@ -6,6 +6,8 @@
 pub mod ancestors;
 pub mod damage;
 pub mod key;
+pub mod past;
 pub mod row;
 pub mod rows;
 pub mod txn;
+pub mod version;

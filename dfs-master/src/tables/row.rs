@@ -3,7 +3,7 @@
 //! Each row type has its own version. [`Row::upgrade`] decodes older versions. A newer version is
 //! rejected with an error that names the row.
 
-use crate::tables::{damage::Damage, key::Key};
+use crate::tables::{damage::Damage, key::Key, version::unstamped};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// A type of row.
@@ -44,9 +44,9 @@ fn whole<R: Row>(bytes: &[u8]) -> Option<R> {
     rest.is_empty().then_some(row)
 }
 
-/// Decodes a row. `key` is used only in error messages.
+/// Decodes a row, with or without a stamp. `key` is used only in error messages.
 pub fn decode<R: Row>(key: &[u8], bytes: &[u8]) -> Result<R, Damage> {
-    let row = match bytes.split_first() {
+    let row = match unstamped(bytes).1.split_first() {
         Some((version, rest)) if *version == R::VERSION => whole(rest),
         Some((version, rest)) if *version < R::VERSION => R::upgrade(*version, rest),
         Some((version, _)) => {

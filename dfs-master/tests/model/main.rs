@@ -7,6 +7,7 @@ mod accesses;
 mod acls;
 mod bytes;
 mod driver;
+mod history;
 mod locks;
 mod names;
 mod plain;

@@ -9,7 +9,9 @@ use crate::{
     id::{BlockId, DiskId, FilesystemId, InodeId, MinionId, SessionId},
     log::{BackupPart, StandbyStatus, StreamSpot},
     minion::{DiskState, Liveness},
+    name::Name,
     service::check::{BlockRecord, TablesCheck, TablesCheckRequest},
+    service::history::{PastEntries, Retention, Snapshots, Subject, UndoRequest, UndoState},
     service::identity::Security,
     session::BadReplica,
     view::{Cookie, Layout, Limits, Listing, Space},
@@ -278,4 +280,24 @@ pub trait Admin {
 
     /// The current activity by mount, minion and directory.
     async fn activity() -> Result<Overview, FsError>;
+
+    /// The retained snapshots.
+    async fn snapshots() -> Result<Snapshots, FsError>;
+
+    /// Takes a snapshot that includes every closed file.
+    async fn take_snapshot() -> Result<(), FsError>;
+
+    /// Sets the retention, and expires the snapshots beyond it.
+    async fn set_retention(retention: Retention) -> Result<(), FsError>;
+
+    /// The versions of a name, or a page of a directory's removed names after `after`.
+    async fn history(subject: Subject, after: Option<Name>) -> Result<PastEntries, FsError>;
+
+    /// Starts an undo unless its token is known, and returns its progress within a second. The
+    /// undo continues without the caller, also under a new leader.
+    async fn undo(request: UndoRequest) -> Result<UndoState, FsError>;
+
+    /// Deletes a subject's removed files and old contents from all snapshots. Returns the number
+    /// of files and their old bytes.
+    async fn forget(subject: Subject) -> Result<(u64, u64), FsError>;
 }

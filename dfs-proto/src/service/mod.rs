@@ -3,6 +3,7 @@
 mod admin;
 mod check;
 mod control;
+mod history;
 mod identity;
 mod join;
 mod master;
@@ -19,6 +20,10 @@ pub use check::{
     TablesCheckRequest,
 };
 pub use control::{Control, ControlClient, ControlRequest, ControlResponse};
+pub use history::{
+    NotARetention, PastEntries, PastEntry, RETAINED_MAX, Retention, Snapshots, Subject,
+    UNDO_NAMES_MAX, UndoRefusal, UndoReport, UndoRequest, UndoScope, UndoState,
+};
 pub use identity::{
     Actor, AuditEntry, IdentityState, IdentityStatus, Protection, Rights, Security,
 };

@@ -406,12 +406,11 @@ fn record(data: &Path) -> Recording {
 fn master(folder: &Folder, shape: &Shape, host: Option<&Host>) -> Daemon {
     let mut arguments = daemon_arguments(&folder.path().join("master"), shape, host);
     arguments.extend(["--copies".into(), shape.copies.to_string().into()]);
-    if !shape
-        .master
-        .iter()
-        .any(|argument| argument.starts_with("--reserve"))
-    {
-        arguments.push("--reserve=16MiB".into());
+    // Snapshots would hold the space of removed files at unpredictable moments.
+    for (option, usual) in [("--reserve", "16MiB"), ("--snapshot-every", "1d")] {
+        if !shape.master.iter().any(|one| one.starts_with(option)) {
+            arguments.push(format!("{option}={usual}").into());
+        }
     }
     arguments.extend(shape.master.iter().map(OsString::from));
     let log = folder.path().join("master.log");

@@ -3,6 +3,7 @@
 mod crash;
 mod down;
 mod fragmented;
+mod history;
 mod holes;
 mod load;
 mod misconfigured;

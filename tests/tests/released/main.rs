@@ -96,10 +96,12 @@ fn a_released_cluster_opens_whole_and_accepts_changes() {
         assert!(policies.contains("/tree/a"), "{policies}");
         saved.ok("(cd mnt; dfs check)
              cp mnt/clone expected; seq 50000 | tee -a expected mnt/clone > mnt/new
+             cp mnt/big big; (cd mnt; dfs snapshot create)
              rm mnt/big; mv mnt/tree mnt/moved
              quickstart --stop; quickstart
              cmp expected mnt/clone; seq 50000 | cmp - mnt/new
              test ! -e mnt/big; test -d mnt/moved/a
+             dfs undo mnt/big; cmp big mnt/big
              (cd mnt; dfs check)");
     }
 }

@@ -4,7 +4,7 @@
 use crate::{
     client::Client,
     faults::Faults,
-    invariants::{copies, leftovers, promises, sessions::Ended, tables},
+    invariants::{copies, leftovers, promises, sessions::Ended, snapshots, tables},
     machine,
     network::Simulated,
     world::{Place, World},
@@ -240,6 +240,9 @@ async fn look(world: &Rc<World>) {
     promises::check(world, &dfs).await;
     if let Err(wrong) = copies::check(MINIONS).await {
         world.book().violated(wrong);
+    }
+    if let Err(wrong) = snapshots::check(world, MINIONS).await {
+        world.book().violated(format!("the snapshots: {wrong}"));
     }
     tables::check(world).await;
 }

@@ -14,11 +14,11 @@ use dfs_host::{
 };
 use dfs_master::{
     daemon::Stores,
-    engine::{apply::Storage, leader::Leader},
+    engine::{apply::Storage, command::HistoryChange, leader::Leader},
     tables::txn::MemoryTables,
 };
 use dfs_minion::daemon::DataDisk;
-use dfs_proto::time::Timestamp;
+use dfs_proto::{service::Retention, time::Timestamp};
 use std::{
     cell::{Cell, RefCell, RefMut},
     collections::BTreeMap,
@@ -33,6 +33,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The capacity of each disk.
 const DISK_BYTES: u64 = 8 << 30;
+/// The interval between snapshots. Shorter than most lives of the master.
+const SNAPSHOT_EVERY: Duration = Duration::from_secs(3);
 /// The restart delay of an exited daemon, modelling its systemd unit.
 const RESTART: Duration = Duration::from_secs(1);
 
@@ -259,7 +261,8 @@ impl World {
     async fn run_master(&self) -> Result<(), String> {
         let machine = self.machine(Place::Master);
         let listen = vec!["memory:master".to_owned()];
-        let settings = dfs_master::config::Settings::local("/".into(), listen);
+        let mut settings = dfs_master::config::Settings::local("/".into(), listen);
+        settings.snapshot_every = SNAPSHOT_EVERY;
         let stores = Stores {
             disk: Arc::clone(&machine.disk) as _,
             tables: Storage::Memory(Arc::clone(&self.tables)),
@@ -268,7 +271,11 @@ impl World {
         let life = CancellationToken::new();
         let started = dfs_master::daemon::start_on(settings, stores, clock, life);
         let (running, leader) = started.await.map_err(|error| error.to_string())?;
-        self.leader.replace(Some(leader));
+        self.leader.replace(Some(Arc::clone(&leader)));
+        // A short retention makes snapshots expire during the storm. A failure ends the master too.
+        let retain = HistoryChange::Retain(Retention::of(6, 1, 1));
+        let _ = leader.change_history(retain).await;
+        drop(leader);
         let ended = running.ended.await.map_err(|error| error.to_string())?;
         ended.map_err(|error| error.to_string())
     }

@@ -131,6 +131,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "quota",
                     "policy",
                     "identity",
+                    "history",
                 ],
             ),
             (3, &["engine"]),
@@ -182,7 +183,7 @@ const LAYERS: &[(&str, Layers)] = &[
             (1, &["keyring", "mounts"]),
             (2, &["place", "launch"]),
             (3, &["admin"]),
-            (4, &["status", "top", "files", "local", "trust"]),
+            (4, &["status", "top", "files", "history", "local", "trust"]),
             (
                 5,
                 &[

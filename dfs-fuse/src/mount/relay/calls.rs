@@ -2,14 +2,16 @@
 //!
 //! Inode ids are easy to guess, so a request may name only inodes that its link has found by path.
 
-use super::user::{READ, SEARCH, User};
+use super::user::{READ, SEARCH, User, WRITE};
 use bytes::Bytes;
 use dfs_client::Dfs;
 use dfs_proto::{
     attr::{AclKind, Attr, FileKind},
     error::FsError,
     id::InodeId,
-    service::{AdminClient, AdminRequest, AdminResponse, Status},
+    service::{
+        AdminClient, AdminRequest, AdminResponse, Snapshots, Status, UndoRequest, UndoState,
+    },
     view::{Cookie, Listing},
 };
 use parking_lot::Mutex;
@@ -69,6 +71,14 @@ impl Calls {
                 self.read(inode, |master| master.quotas_of(context, inode))
                     .await,
             ),
+            Call::Snapshots {} => To::Snapshots(self.snapshots(context).await),
+            Call::History { subject, after } => To::History(
+                self.read(subject.directory, |master| {
+                    master.history(context, subject, after)
+                })
+                .await,
+            ),
+            Call::Undo { request } => To::Undo(self.undo(context, request).await),
             _ => {
                 let why = "a mount does not relay this request".to_owned();
                 return Err(ServerError::new(ErrorKind::PermissionDenied, why));
@@ -84,6 +94,28 @@ impl Calls {
         let mut status = relayed(self.master()?.status(context).await)?;
         status.reduce_to_health();
         Ok(status)
+    }
+
+    async fn snapshots(&self, context: Context) -> Result<Snapshots, FsError> {
+        relayed(self.master()?.snapshots(context).await)
+    }
+
+    /// Starts or polls an undo in a directory that the user may write. The master checks the rest.
+    async fn undo(&self, context: Context, mut request: UndoRequest) -> Result<UndoState, FsError> {
+        let directory = request.subject.directory;
+        if !self.readable.lock().contains(&directory) {
+            return Err(denied());
+        }
+        let attr = self.dfs.getattr(directory).await;
+        let attr = attr.map_err(|error| FsError::Unavailable(error.to_string()))?;
+        if self.user.is_read_only() || !self.may(WRITE | SEARCH, &attr).await? {
+            let why = "an undo needs permission to write the directory through this mount";
+            return Err(FsError::Denied(why.to_owned()));
+        }
+        request.user = Some(self.user.uid()).filter(|uid| *uid != 0);
+        // The user's id in the token keeps the reports of other users apart.
+        request.token = request.token << 32 | u64::from(self.user.uid());
+        relayed(self.master()?.undo(context, request).await)
     }
 
     /// Resolves a path whose directories the user may search.

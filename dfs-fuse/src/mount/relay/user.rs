@@ -5,6 +5,8 @@ use tokio::net::unix::UCred;
 
 /// The permission to read.
 pub(super) const READ: u16 = 0o4;
+/// The permission to write.
+pub(super) const WRITE: u16 = 0o2;
 /// The permission to search a directory.
 pub(super) const SEARCH: u16 = 0o1;
 
@@ -18,6 +20,8 @@ const ACL_GROUP: u16 = 0x08;
 pub(super) struct User {
     uid: u32,
     groups: Vec<u32>,
+    /// Whether the user sees only read-only mounts of the device.
+    is_read_only: bool,
 }
 
 impl User {
@@ -33,11 +37,16 @@ impl User {
         let mut user = User {
             uid: peer.uid(),
             groups: numbers(&status, "Groups:"),
+            is_read_only: true,
         };
         user.groups.push(peer.gid());
         // A container may share the network namespace, and with it the socket, but not the mount.
         let mounts = fs::read(format!("/proc/{pid}/mountinfo"))?;
-        let mut reaches = user.is_served(&String::from_utf8_lossy(&mounts), device);
+        let mounts = String::from_utf8_lossy(&mounts);
+        let mut reaches = user.is_served(&mounts, device);
+        let is_writable = |line: &&str| !line.split([' ', ',']).any(|option| option == "ro");
+        let mut writable = mounts.lines().filter(is_writable);
+        user.is_read_only = !writable.any(|line| user.is_served(line, device));
         for directory in point.ancestors().skip(1) {
             let found = fs::metadata(directory)?;
             let mode = (found.mode() & 0o777) as u16;
@@ -57,6 +66,11 @@ impl User {
             line.split(' ').skip(2).take(2).eq([device, "/"])
                 && options.any(|option| option == "allow_other" || option == own)
         })
+    }
+
+    /// Whether the user cannot write through the mount.
+    pub(super) fn is_read_only(&self) -> bool {
+        self.is_read_only
     }
 
     /// The user's id.
@@ -104,6 +118,7 @@ mod tests {
 
     fn user() -> User {
         User {
+            is_read_only: false,
             uid: 7,
             groups: vec![70, 71],
         }

@@ -6,13 +6,13 @@ use crate::{
         allocate, collect_garbage,
         extents::{self, Map},
         seal, space,
+        uses::{Use, replace_old, replace_present, uses},
     },
     policy::blocks::want,
     tables::{
         damage::Damage,
-        key::{Key, all},
-        rows::{BlockRow, InodeRow, UseRow, Wants},
-        txn::{Direction, Rows, Txn},
+        rows::{BlockRow, HistoryRow, InodeRow, UndoRow, Wants},
+        txn::{Rows, Txn},
     },
 };
 use dfs_proto::{
@@ -23,10 +23,7 @@ use dfs_proto::{
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::ControlFlow,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A range that was copied into a new block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -48,43 +45,12 @@ pub fn moves(sources: &[BlockRange]) -> Vec<Move> {
     sources.iter().map(place).collect()
 }
 
-/// A reference to a block, from its reverse row: file, generation, extent.
-pub(super) type Use = (InodeId, u32, Extent);
-
-/// All references to a block, ordered by block offset.
-pub(super) fn uses(read: &impl Rows, block: BlockId) -> Result<Vec<Use>, Damage> {
-    let mut found = Vec::new();
-    read.each(
-        all::uses(block).prefix(),
-        Direction::Up,
-        |key, row: UseRow| {
-            if let Key::Use {
-                block_offset,
-                inode,
-                generation,
-                file_offset,
-                ..
-            } = key
-            {
-                let extent = Extent {
-                    file_offset,
-                    len: row.len,
-                    block,
-                    block_offset,
-                };
-                found.push((inode, generation, extent));
-            }
-            ControlFlow::Continue(())
-        },
-    )?;
-    Ok(found)
-}
-
 /// Returns the live ranges of a block, each byte once. They are in file order, so that scattered
-/// writes become contiguous. If extents share bytes, the ranges are in block order instead.
+/// writes become contiguous. Bytes that only snapshots use come last, in the order of their expiry.
+/// If extents share bytes, the ranges are in block order instead.
 pub fn alive(read: &impl Rows, block: BlockId) -> Result<Vec<BlockRange>, Damage> {
     let mut uses = uses(read, block)?;
-    let shared = |two: &[Use]| two[0].2.block_end() > two[1].2.block_offset;
+    let shared = |two: &[Use]| two[0].extent.block_end() > two[1].extent.block_offset;
     let part = |(start, end): &Range| BlockRange {
         block,
         start: *start,
@@ -94,11 +60,11 @@ pub fn alive(read: &impl Rows, block: BlockId) -> Result<Vec<BlockRange>, Damage
         let live = space::live_ranges(read, block, &mut 0)?;
         return Ok(live.iter().map(part).collect());
     }
-    uses.sort_unstable_by_key(|(inode, generation, extent)| {
-        (*inode, *generation, extent.file_offset)
+    uses.sort_unstable_by_key(|Use { map, extent, until }| {
+        (*until, map.inode, map.generation, extent.file_offset)
     });
     let mut alive: Vec<BlockRange> = Vec::with_capacity(uses.len());
-    for (_, _, extent) in uses {
+    for Use { extent, .. } in uses {
         match alive.last_mut() {
             Some(last) if last.end == extent.block_offset => last.end = extent.block_end(),
             _ => alive.push(part(&(extent.block_offset, extent.block_end()))),
@@ -154,12 +120,23 @@ pub fn swap(
         let of_block = by_block.entry(moved.from.block).or_default();
         of_block.insert(moved.from.start, *moved);
     }
+    let history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+    // An undo resumes a large file after an extent's offset, which a join could pass over.
+    let is_undoing = txn
+        .row::<UndoRow>(())?
+        .is_some_and(|undo| undo.is_running());
+    let history = (!is_undoing).then_some(&history);
     let mut changed = BTreeSet::new();
     for (block, moves) in &by_block {
-        for (inode, generation, extent) in uses(txn, *block)? {
-            let parts = moved_parts(to, &extent, moves);
-            if !parts.is_empty() && point(txn, inode, generation, &parts)? {
-                changed.insert(inode);
+        for one in uses(txn, *block)? {
+            let parts = moved_parts(to, &one.extent, moves);
+            if parts.is_empty() {
+                continue;
+            }
+            if one.until.is_some() {
+                replace_old(txn, &one, &with_copies(one.extent, &parts))?;
+            } else if point(txn, history, one.map, &parts)? {
+                changed.insert(one.map.inode);
             }
         }
     }
@@ -195,12 +172,24 @@ fn moved_parts(to: BlockId, extent: &Extent, moves: &BTreeMap<u32, Move>) -> Vec
     overlapping.filter_map(|(_, moved)| part(moved)).collect()
 }
 
+/// Splits an extent into the copies of its moved parts, which are in order, and the parts that stay.
+fn with_copies(extent: Extent, parts: &[(Extent, Extent)]) -> Vec<Extent> {
+    let (mut all, mut rest) = (Vec::new(), Some(extent));
+    for (was, is) in parts {
+        let [before, after] = rest.map_or([None; 2], |rest| rest.without(was.range()));
+        all.extend(before.into_iter().chain([*is]));
+        rest = after;
+    }
+    all.extend(rest);
+    all
+}
+
 /// Replaces extents by their copies where the file still has the originals. Skips old generations,
 /// which are collected whole.
 fn point(
     txn: &mut Txn<'_>,
-    inode: InodeId,
-    generation: u32,
+    history: Option<&HistoryRow>,
+    map @ Map { inode, generation }: Map,
     parts: &[(Extent, Extent)],
 ) -> Result<bool, Damage> {
     let row = txn.row::<InodeRow>(inode)?;
@@ -210,17 +199,16 @@ fn point(
     };
     let mut changed = false;
     for (was, is) in parts {
-        if extents::in_place(txn, Map::of(inode, &row), was)? != [*was] {
+        if extents::in_place(txn, map, was)? != [*was] {
             continue;
         }
         want(txn, is.block, row.policy)?;
-        extents::remove(txn, inode, &mut row, is.range())?;
-        extents::insert(txn, inode, &mut row, *is)?;
+        replace_present(txn, history, (map, &mut row), *is)?;
         changed = true;
     }
     if changed {
         row.data_version += 1;
-        txn.put(inode, &row);
+        txn.rewrite(inode, &row, txn.since::<InodeRow>(inode)?);
     }
     Ok(changed)
 }

@@ -1,8 +1,7 @@
 //! Finds file ranges that are split into many short extents, and plans their defragmentation.
 
-use super::compaction::uses;
 use crate::{
-    blocks::extents::Map,
+    blocks::{extents::Map, uses::uses},
     tables::{damage::Damage, rows::InodeRow, txn::Rows},
 };
 use dfs_proto::{
@@ -30,8 +29,12 @@ pub struct Cut {
 pub fn cut(read: &impl Rows, block: BlockId) -> Result<Option<Cut>, Damage> {
     let stretch = u64::from(BLOCK_BYTES_MAX);
     let mut counts: BTreeMap<(InodeId, u32, u64), usize> = BTreeMap::new();
-    for (inode, generation, extent) in uses(read, block)? {
-        let of = (inode, generation, extent.file_offset / stretch);
+    for one in uses(read, block)?.iter().filter(|one| one.until.is_none()) {
+        let of = (
+            one.map.inode,
+            one.map.generation,
+            one.extent.file_offset / stretch,
+        );
         *counts.entry(of).or_default() += 1;
     }
     let most = counts.into_iter().max_by_key(|(_, count)| *count);
@@ -44,9 +47,13 @@ pub fn cut(read: &impl Rows, block: BlockId) -> Result<Option<Cut>, Damage> {
         return Ok(None);
     };
     let range = FileRange::of(number * stretch, stretch);
-    let mut extents = Vec::new();
+    let mut extents: Vec<Extent> = Vec::new();
     Map::of(inode, &row).overlapping(read, range, |extent| {
-        extents.extend(extent.clip(range));
+        // Snapshots can keep contiguous extents apart, and another copy would not join them.
+        match (extents.last_mut(), extent.clip(range)) {
+            (Some(last), Some(part)) if last.continues_with(&part) => last.len += part.len,
+            (_, part) => extents.extend(part),
+        }
         ControlFlow::Continue(())
     })?;
     let bytes: usize = extents.iter().map(|extent| extent.len as usize).sum();

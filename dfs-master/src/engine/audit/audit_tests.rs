@@ -75,6 +75,7 @@ fn extent_id() -> ExtentId {
 
 fn use_id() -> UseId {
     UseId {
+        until: None,
         block: BLOCK,
         block_offset: 100,
         extent: extent_id(),
@@ -261,7 +262,7 @@ impl Bench {
     fn damage(&self, damage: impl FnOnce(&mut Txn<'_>)) {
         let done = self.machine.tables().transact(|txn| {
             damage(txn);
-            Ok::<(), ()>(())
+            Ok::<_, crate::tables::damage::Damage>(())
         });
         done.expect("it is done");
     }

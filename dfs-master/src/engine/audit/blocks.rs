@@ -131,8 +131,10 @@ fn one_use<R: Rows>(
         inode,
         generation,
         file_offset,
+        until: None,
     } = key
     else {
+        // `history::audit` checks old extents.
         return Ok(Wants::default());
     };
     let file = pass.read.row::<InodeRow>(inode)?;

@@ -10,13 +10,13 @@ use super::{
     pass::{Ended, Pass},
 };
 use crate::{
+    blocks::extents::{Map, use_of},
     namespace::acl::List,
     tables::{
         damage::Damage,
         key::{Key, KeyBytes, all},
         rows::{
-            BlockRow, BlockState, Body, ExtentId, ExtentRow, InlineRow, InodeRow, TrimRow, UseId,
-            UseRow, XattrRow,
+            BlockRow, BlockState, Body, ExtentRow, InlineRow, InodeRow, TrimRow, UseRow, XattrRow,
         },
         txn::{Direction, Rows},
     },
@@ -247,15 +247,9 @@ fn one_extent<R: Rows>(
         )
     });
     let offset = extent.file_offset;
-    let reverse = pass.read.row::<UseRow>(UseId {
-        block: extent.block,
-        block_offset: extent.block_offset,
-        extent: ExtentId {
-            inode,
-            generation,
-            offset,
-        },
-    })?;
+    let reverse = pass
+        .read
+        .row::<UseRow>(use_of(Map { inode, generation }, extent))?;
     if reverse != Some(UseRow { len: extent.len }) {
         let what = format!(
             "inode {inode}: block {} lacks the reverse extent at {offset}",

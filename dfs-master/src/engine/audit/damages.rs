@@ -24,6 +24,7 @@ pub(super) fn claim(txn: &mut Txn<'_>, inode: InodeId, offset: u64, block_offset
         offset,
     };
     let id = UseId {
+        until: None,
         block: BLOCK,
         block_offset,
         extent,

@@ -14,7 +14,7 @@ use crate::{
     tables::{
         rows::{
             BlockRow, Counted, DirentRow, ExtentId, ExtentRow, InodeRow, ListingRow, OpenRow,
-            QuotaRow, SessionRow, TotalsRow, UncountedRow, UseId, UseRow, Wants, WritingRow,
+            QuotaRow, SessionRow, TotalsRow, UncountedRow, UseRow, Wants, WritingRow,
         },
         txn::{Rows, Txn},
     },
@@ -354,11 +354,7 @@ fn drop_stray_handle(txn: &mut Txn<'_>, session: SessionId, inode: InodeId) -> R
 fn reverse(txn: &mut Txn<'_>, id: ExtentId, extent: &Extent) -> Result<(), FsError> {
     let there = txn.row::<ExtentRow>(id)?;
     let there = there.map(|row| row.at(extent.file_offset)) == Some(*extent);
-    let reverse = UseId {
-        block: extent.block,
-        block_offset: extent.block_offset,
-        extent: id,
-    };
+    let reverse = id.reverse(extent.into(), None);
     match there {
         true => txn.put(reverse, &UseRow { len: extent.len }),
         false => txn.delete::<UseRow>(reverse),

@@ -6,7 +6,7 @@ use super::{
     holders, names,
     pass::{Ended, Pass},
 };
-use crate::{identity, tables::txn::Rows};
+use crate::{history, identity, tables::txn::Rows};
 
 /// Returns the inconsistencies in the tables. `proceed` is called periodically with the number of
 /// rows scanned. It may block, and returns whether to continue.
@@ -17,6 +17,10 @@ pub fn audit<R: Rows>(read: &R, proceed: &mut dyn FnMut(u64) -> bool) -> Result<
     bytes::check(&mut pass, &mut seen, &named)?;
     blocks::check(&mut pass, &mut seen)?;
     holders::check(&mut pass, &seen)?;
+    let faults = history::audit(read, &mut || pass.pulse())?;
+    for what in faults.ok_or(Ended::Stopped)? {
+        pass.faults.add(what, None);
+    }
     for what in identity::violations(read)? {
         pass.faults.add(what, None);
     }

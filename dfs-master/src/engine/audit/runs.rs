@@ -216,7 +216,7 @@ mod tests {
             let row = InodeRow::new(FileKind::File, 0, (0, 0), Timestamp::EPOCH);
             let done = tables.transact(|txn| {
                 txn.put(InodeId(inode), &row);
-                Ok::<(), ()>(())
+                Ok::<_, crate::tables::damage::Damage>(())
             });
             done.expect("it is done");
         }

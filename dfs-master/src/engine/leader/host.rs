@@ -28,6 +28,8 @@ pub struct Host {
     pub reserve_bytes: u64,
     /// How long unknown blocks are spared after a recovery from a copy.
     pub spare_unknown_for: Duration,
+    /// The interval between automatic snapshots.
+    pub snapshot_every: Duration,
     /// The settings that concern trust.
     pub trust: TrustSettings,
 }

@@ -3,7 +3,7 @@
 use crate::{
     engine::{
         audit::{Fix, Run, with_place},
-        command::{Act, Outcome},
+        command::Act,
         leader::Leader,
         reader::{BlockRow, BlockState, ReplicaHealth},
     },
@@ -191,11 +191,8 @@ async fn carry_out(leader: Arc<Leader>, run: Arc<Run>, wish: TablesCheckRequest)
     run.end(fixed.map_err(|error| error.to_string()));
 }
 
-async fn check_and_fix(
-    leader: &Arc<Leader>,
-    run: &Arc<Run>,
-    wish: TablesCheckRequest,
-) -> Result<u64, FsError> {
+/// Waits until a checkpoint has all applied changes.
+pub(super) async fn checkpoint(leader: &Leader) -> Result<(), FsError> {
     // Checkpoint twice: the first one may have started before this request.
     for _ in 0..2 {
         let begun = leader.host.group.checkpoint().await;
@@ -204,6 +201,15 @@ async fn check_and_fix(
         let written = threads::blocking(move || reader.await_checkpoint()).await;
         written.map_err(|error| FsError::Unavailable(error.to_string()))?;
     }
+    Ok(())
+}
+
+async fn check_and_fix(
+    leader: &Arc<Leader>,
+    run: &Arc<Run>,
+    wish: TablesCheckRequest,
+) -> Result<u64, FsError> {
+    checkpoint(leader).await?;
     let (reader, carried) = (leader.reader.clone(), Arc::clone(run));
     let looking = threads::blocking(move || carried.carry_out(&reader, wish.hurry));
     let fixes: Vec<Fix> = looking
@@ -223,16 +229,14 @@ async fn check_and_fix(
 
 /// Recalls the affected leases, then applies the fixes that are still valid.
 async fn fix(leader: &Leader, part: &[Fix]) -> Result<(), FsError> {
-    let recalled = leader.recall_for_fixes(part).await?;
-    let submitted = leader.proposer.submit(Act::Fix(part.to_vec())).await;
-    let pending = submitted.inspect_err(|_| {
-        leader.end_change(&recalled, false);
-    })?;
-    let known = pending.outcome().await;
-    let (_, outcome) = known.inspect_err(|_| leader.abandon(&recalled))?;
-    leader.end_change(&recalled, false);
-    match outcome {
-        Outcome::Refused(error) => Err(error),
-        _ => Ok(()),
-    }
+    let touched = || {
+        let (view, mut touched) = (leader.reader.view_tables(), Vec::new());
+        for fix in part {
+            touched.extend(fix.touches(&view)?);
+        }
+        Ok(touched)
+    };
+    leader
+        .act_under_recall(Act::Fix(part.to_vec()), touched)
+        .await
 }

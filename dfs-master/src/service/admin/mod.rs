@@ -3,10 +3,14 @@
 mod activity;
 mod check;
 mod health;
+mod history;
 pub(super) mod minions;
 pub(super) mod paths;
 mod policy;
 mod quota;
+mod undo;
+
+pub use undo::resume_undo;
 
 use crate::{engine::leader::Leader, repair::Replicated, service::standby};
 use bytes::Bytes;
@@ -19,8 +23,9 @@ use dfs_proto::{
     log::{BackupPart, StreamSpot},
     name::Name,
     service::{
-        Admin, BlockRecord, MinionStatus, PolicyStatus, QuotaStatus, RepairProgress, SessionStatus,
-        Status, TablesCheck, TablesCheckRequest,
+        Admin, BlockRecord, MinionStatus, PastEntries, PolicyStatus, QuotaStatus, RepairProgress,
+        Retention, SessionStatus, Snapshots, Status, Subject, TablesCheck, TablesCheckRequest,
+        UndoRequest, UndoState,
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
@@ -168,7 +173,8 @@ impl AdminService {
                 .checkpoint_failure()
                 .map(|why| why.to_string()),
         };
-        let alarms = [leader.trust.alarms(now), alarms(&health)].concat();
+        let of_snapshots = Vec::from_iter(history::alarm(leader)?);
+        let alarms = [leader.trust.alarms(now), alarms(&health), of_snapshots].concat();
         Ok(Status {
             filesystem: leader.host.filesystem,
             build: leader.host.build.clone(),
@@ -301,6 +307,35 @@ impl Admin for AdminService {
         limit: u32,
     ) -> Result<Vec<PolicyStatus>, FsError> {
         policy::page(&self.leader, after, limit).await
+    }
+
+    async fn snapshots(self, _: Context) -> Result<Snapshots, FsError> {
+        self.leader.snapshots()
+    }
+
+    async fn take_snapshot(self, _: Context) -> Result<(), FsError> {
+        history::take_snapshot(&self.leader).await
+    }
+
+    async fn set_retention(self, _: Context, retention: Retention) -> Result<(), FsError> {
+        history::set_retention(&self.leader, retention).await
+    }
+
+    async fn history(
+        self,
+        _: Context,
+        subject: Subject,
+        after: Option<Name>,
+    ) -> Result<PastEntries, FsError> {
+        history::list(&self.leader, &subject, after.as_ref())
+    }
+
+    async fn undo(self, _: Context, request: UndoRequest) -> Result<UndoState, FsError> {
+        undo::request(&self.leader, request).await
+    }
+
+    async fn forget(self, _: Context, subject: Subject) -> Result<(u64, u64), FsError> {
+        history::forget(self.leader, subject).await
     }
 
     async fn drain(self, _: Context, minion: MinionId, drains: bool) -> Result<(), FsError> {

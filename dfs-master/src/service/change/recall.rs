@@ -9,7 +9,7 @@
 
 use crate::{
     engine::{
-        audit::Fix,
+        command::{Act, Outcome},
         leader::Leader,
         proposer::{Proposal, Proposed},
     },
@@ -93,34 +93,52 @@ impl Leader {
         }
     }
 
-    /// Begins an audit's fixes. They belong to no session, so all holders are recalled.
-    pub(crate) async fn recall_for_fixes(&self, fixes: &[Fix]) -> Result<PendingChange, FsError> {
-        let changed = || -> Result<Vec<_>, FsError> {
-            let view = self.reader.view_tables();
-            let mut changed = Vec::new();
-            for fix in fixes {
-                changed.extend(fix.touches(&view)?);
-            }
-            Ok(changed)
-        };
+    /// Applies an act of no session, after all holders have invalidated the inodes and names that
+    /// `changed` returns. Not cancellation-safe.
+    pub(crate) async fn act_under_recall(
+        &self,
+        act: Act,
+        changed: impl Fn() -> Result<Vec<(InodeId, Option<Name>)>, FsError>,
+    ) -> Result<(), FsError> {
+        let recalled = self.recall_all(changed).await?;
+        let submitted = self.proposer.submit(act).await;
+        let pending = submitted.inspect_err(|_| {
+            self.end_change(&recalled, false);
+        })?;
+        let known = pending.outcome().await;
+        let (_, outcome) = known.inspect_err(|_| self.abandon(&recalled))?;
+        self.end_change(&recalled, false);
+        match outcome {
+            Outcome::Refused(error) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    async fn recall_all(
+        &self,
+        changed: impl Fn() -> Result<Vec<(InodeId, Option<Name>)>, FsError>,
+    ) -> Result<PendingChange, FsError> {
         let names = changed()?.into_iter();
         let names = names.filter_map(|(inode, name)| Some((inode, name?)));
         let mut names: Vec<(InodeId, Name)> = names.collect();
         names.sort_unstable();
         names.dedup();
+        self.share_directories(NO_SESSION, &names).await;
         let taken = timeout(NAMES_WAIT, self.take_names(&names)).await;
         taken.map_err(|_| {
             FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
         })?;
         let mut affected: BTreeMap<InodeId, AffectedInode> = BTreeMap::new();
         for (inode, name) in changed().inspect_err(|_| self.give_back(&names))? {
-            let kind = self.reader.getattr(inode).map(|found| found.answer.kind);
-            let directory = kind == Ok(FileKind::Directory);
-            let one = affected.entry(inode).or_insert_with(|| AffectedInode {
-                inode,
-                directory,
-                names: Vec::new(),
-                content: !directory,
+            let one = affected.entry(inode).or_insert_with(|| {
+                let kind = self.reader.getattr(inode).map(|found| found.answer.kind);
+                let directory = name.is_some() || kind == Ok(FileKind::Directory);
+                AffectedInode {
+                    inode,
+                    directory,
+                    names: Vec::new(),
+                    content: !directory,
+                }
             });
             one.names.extend(name);
         }

@@ -31,7 +31,7 @@ pub(in crate::service) fn admit<'a>(
     }
     let (bounds, mut found) = (Bounds { leader, rights }, None);
     let admitted = match request {
-        Call::Status {} => Ok(()),
+        Call::Status {} | Call::Snapshots {} => Ok(()),
         // The service still checks that the path is absolute.
         Call::Find { path } => {
             let resolved = find(bounds, path);
@@ -55,6 +55,11 @@ pub(in crate::service) fn admit<'a>(
         | Call::CheckTables { .. }
         | Call::Inspect { .. }
         | Call::Activity {}
+        | Call::TakeSnapshot {}
+        | Call::SetRetention { .. }
+        | Call::History { .. }
+        | Call::Undo { .. }
+        | Call::Forget { .. }
         | Call::Backup { .. } => Err(FsError::Denied(
             "a limited client may not administer the file system".to_owned(),
         )),

@@ -88,10 +88,10 @@ permit! { ControlRequest, ControlResponse,
 }
 
 permit! { AdminRequest, AdminResponse,
-    [OPEN, ADMIN, CLIENT] => [Status, Find, List, Layout, Target, QuotasOf],
+    [OPEN, ADMIN, CLIENT] => [Status, Find, List, Layout, Target, QuotasOf, Snapshots, History, Undo],
     [OPEN, ADMIN] => [
         SetQuota, RemoveQuota, Quotas, SetPolicy, Policies, Drain, RemoveMinion, Blocks, BlocksOf,
-        PathsOf, Heal, Compare, CheckTables, Backup, Inspect, Activity,
+        PathsOf, Heal, Compare, CheckTables, Backup, Inspect, Activity, TakeSnapshot, SetRetention, Forget,
     ],
 }
 

@@ -35,6 +35,12 @@ pub(in crate::service) fn audited(call: &Call) -> Option<(&'static str, String)>
             ("drain", format!("minion {minion}: {state}"))
         }
         Call::RemoveMinion { minion, .. } => ("remove", format!("minion {minion}")),
+        Call::SetRetention { retention } => ("snapshots", format!("keep {retention}")),
+        Call::Forget { subject } => {
+            let name = subject.name.as_ref().map(ToString::to_string);
+            let name = name.as_deref().unwrap_or("all names");
+            ("forget", format!("inode {}: {name}", subject.directory))
+        }
         Call::Backup { at: None } => ("backup", "started".to_owned()),
         _ => return None,
     })
@@ -49,6 +55,8 @@ pub(in crate::service) fn took_effect(reply: &Reply) -> bool {
             | Reply::SetPolicy(Ok(()))
             | Reply::Drain(Ok(()))
             | Reply::RemoveMinion(Ok(()))
+            | Reply::SetRetention(Ok(()))
+            | Reply::Forget(Ok(_))
             | Reply::Backup(Ok(_))
     )
 }

@@ -151,3 +151,7 @@ pub fn policies() -> KeyBytes {
 pub fn ample() -> KeyBytes {
     KeyBytes::of(b'J')
 }
+/// The old versions of all rows.
+pub fn versions() -> KeyBytes {
+    KeyBytes::of(b'v')
+}

@@ -104,6 +104,8 @@ macro_rules! counter {
     };
 }
 
+pub(super) use counter;
+
 counter!(FilesystemRow, Filesystem, "file system");
 counter!(NumbersRow, Numbers, "numbers");
 counter!(EpochsRow, Epochs, "epochs");

@@ -1,7 +1,7 @@
 //! Extent rows, their reverse index by block, and the trim queue.
 //!
 //! - `E inode generation offset`: an extent, by file.
-//! - `U block block-offset inode generation file-offset`: the same extent, by block.
+//! - `U block block-offset inode generation file-offset [until]`: the same extent, by block.
 //! - `T inode`: the inode has extents to remove.
 
 use crate::tables::{key::Key, row::Row};
@@ -45,6 +45,16 @@ impl ExtentRow {
     }
 }
 
+impl From<&Extent> for ExtentRow {
+    fn from(extent: &Extent) -> ExtentRow {
+        ExtentRow {
+            len: extent.len,
+            block: extent.block,
+            block_offset: extent.block_offset,
+        }
+    }
+}
+
 impl Row for ExtentRow {
     type Id<'a> = ExtentId;
     const WHAT: &'static str = "extent";
@@ -67,6 +77,20 @@ pub struct UseId {
     pub block_offset: u32,
     /// The extent.
     pub extent: ExtentId,
+    /// The `until` of an old extent; `None` for a present one.
+    pub until: Option<u32>,
+}
+
+impl ExtentId {
+    /// The key of the reverse row of this extent, or of its version that ends at `until`.
+    pub fn reverse(self, row: ExtentRow, until: Option<u32>) -> UseId {
+        UseId {
+            block: row.block,
+            block_offset: row.block_offset,
+            extent: self,
+            until,
+        }
+    }
 }
 
 /// An extent's reverse row: one reference to a block.
@@ -87,6 +111,7 @@ impl Row for UseRow {
             inode: id.extent.inode,
             generation: id.extent.generation,
             file_offset: id.extent.offset,
+            until: id.until,
         }
     }
 }
@@ -128,6 +153,7 @@ mod tests {
             "01802007808004",
         );
         let of = UseId {
+            until: None,
             block: BlockId(7),
             block_offset: 65536,
             extent: id,

@@ -140,6 +140,19 @@ impl InodeRow {
         self.links == 0 && self.opens == 0
     }
 
+    /// Whether a snapshot shows both rows alike. Opening or reading a file thus leaves no version.
+    pub fn looks_like(&self, other: &InodeRow) -> bool {
+        *other
+            == InodeRow {
+                atime: other.atime,
+                opens: other.opens,
+                unsynced: other.unsynced.clone(),
+                quota: other.quota,
+                policy: other.policy,
+                ..self.clone()
+            }
+    }
+
     /// Whether it is a directory.
     pub fn is_directory(&self) -> bool {
         self.kind == FileKind::Directory

@@ -4,6 +4,7 @@ mod block;
 mod counter;
 mod dirent;
 mod extent;
+mod history;
 mod inline;
 mod inode;
 mod lock;
@@ -24,6 +25,7 @@ pub use counter::{
 };
 pub use dirent::{DirentRow, ListingRow};
 pub use extent::{ExtentId, ExtentRow, TrimRow, UseId, UseRow};
+pub use history::{EraRow, HistoryRow, Snapshot, UndoRow};
 pub use inline::InlineRow;
 pub use inode::{Body, InodeRow};
 pub use lock::{LockRow, LockedRow};

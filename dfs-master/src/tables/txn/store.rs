@@ -123,14 +123,14 @@ impl Tables {
     }
 
     /// Runs `change` in a transaction, and applies it on success.
-    pub fn transact<T, E>(
+    pub fn transact<T, E: From<Damage>>(
         &self,
         change: impl FnOnce(&mut Txn<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
         let view = self.view();
         let mut txn = Txn::above(&view);
         let result = change(&mut txn)?;
-        let changes = txn.into_changes();
+        let changes = txn.into_changes()?;
         drop(view);
         self.0.layers.write().active.absorb(changes);
         Ok(result)
@@ -262,6 +262,14 @@ impl Tables {
     /// checkpoints, but the file grows while it is held.
     pub fn stored(&self) -> Result<Stored, Damage> {
         self.0.base.view().map(Stored)
+    }
+
+    /// The bytes of the tables' file that hold no rows. The file reuses them, but never shrinks.
+    pub fn reusable_bytes(&self) -> Result<u64, Damage> {
+        match &self.0.base {
+            Base::Lmdb(base) => base.reusable_bytes(),
+            Base::Memory(_) => Ok(0),
+        }
     }
 
     /// Replaces all rows with those of an image, and returns its position. An error changes

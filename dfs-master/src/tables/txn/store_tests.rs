@@ -159,16 +159,16 @@ fn reopening_restores_the_rows_and_position_of_the_last_checkpoint() {
 fn a_failed_change_leaves_nothing() {
     let tables = Tables::open(&Storage::Memory(Arc::default()), Settings::default());
     let tables = tables.expect("opens");
-    let failed: Result<(), &str> = tables.transact(|txn| {
+    let failed: Result<(), Damage> = tables.transact(|txn| {
         txn.insert(InodeId(1), &inline(1));
-        Err("no")
+        Err(Damage::Content("no".to_owned()))
     });
-    assert_eq!(failed, Err("no"));
+    assert_eq!(failed, Err(Damage::Content("no".to_owned())));
     assert_eq!(tables.view().has::<InlineRow>(InodeId(1)), Ok(false));
 }
 
 #[test]
-fn a_snapshot_installs_atomically_into_another_engine() {
+fn an_image_installs_atomically_into_another_engine() {
     let folder = tempfile::tempdir().expect("a folder");
     let storage = Storage::Folder(folder.path().to_owned());
     let tables = Tables::open(&storage, Settings::default()).expect("opens");

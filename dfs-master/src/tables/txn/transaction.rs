@@ -1,22 +1,35 @@
 //! A transaction: buffers one command's changes so that they apply atomically.
+//!
+//! It stamps each row that snapshots contain. Before it changes a row of a retained snapshot, it saves
+//! an old version (H1).
 
+mod retire;
+
+use self::retire::{Fate, fate};
 use crate::tables::{
     damage::Damage,
-    key::KeyRange,
+    key::{Key, KeyRange},
     row::{self, Row},
+    rows::{EraRow, ExtentId, ExtentRow, UseRow},
     txn::{
         merge,
         overlay::{Overlay, Slot},
-        read::{Direction, Each, Read},
+        read::{Direction, Each, Read, Rows},
         store::View,
     },
+    version::{Version, stamped, unstamped},
 };
+use dfs_proto::time::Timestamp;
 
 /// A transaction.
 pub struct Txn<'v> {
     below: &'v View<'v>,
     changes: Overlay,
     scratch: Vec<u8>,
+    now: Timestamp,
+    era: Option<EraRow>,
+    /// The first failed read of a write. It fails the whole transaction.
+    failure: Option<Damage>,
 }
 
 impl<'v> Txn<'v> {
@@ -26,49 +39,181 @@ impl<'v> Txn<'v> {
             below,
             changes: Overlay::default(),
             scratch: Vec::new(),
+            now: Timestamp::EPOCH,
+            era: None,
+            failure: None,
         }
+    }
+
+    /// Sets the time that old versions record as their end.
+    pub fn set_time(&mut self, now: Timestamp) {
+        self.now = now;
     }
 
     /// Inserts or overwrites a row.
     pub fn put<R: Row>(&mut self, id: R::Id<'_>, row: &R) {
-        let value = self.encoded(row);
-        self.changes
-            .apply(Box::from(&*R::key(id).bytes()), Slot::Put(value));
+        self.write(R::key(id), Some(row), false);
     }
 
     /// Inserts a row that must not exist. Cheaper than `put` for short-lived rows, which then never
     /// reach the disk.
     pub fn insert<R: Row>(&mut self, id: R::Id<'_>, row: &R) {
-        let key = R::key(id).bytes();
         debug_assert!(
-            matches!(self.value(&key), Ok(None)),
-            "{} is there already",
-            key.escape_ascii()
+            matches!(self.has::<R>(id), Ok(false)),
+            "{:?} is there already",
+            R::key(id)
         );
-        let value = self.encoded(row);
-        self.changes.apply(Box::from(&*key), Slot::New(value));
+        self.write(R::key(id), Some(row), true);
     }
 
     /// Removes a row, if there is one.
     pub fn delete<R: Row>(&mut self, id: R::Id<'_>) {
-        self.changes
-            .apply(Box::from(&*R::key(id).bytes()), Slot::Gone);
+        self.write::<R>(R::key(id), None, false);
+    }
+
+    /// The first snapshot that contains a present row.
+    pub fn since<R: Row>(&self, id: R::Id<'_>) -> Result<u32, Damage> {
+        let value = self.value(&R::key(id).bytes())?;
+        Ok(value.map_or(0, |value| unstamped(value).0))
+    }
+
+    /// Writes a row into the present and into all snapshots from `since` on, and saves no version.
+    /// Only changes that leave every file's content as it is may use this (H4).
+    pub fn rewrite<R: Row>(&mut self, id: R::Id<'_>, row: &R, since: u32) {
+        let value = stamped(since, &row::encode(row, Vec::new()));
+        self.apply(R::key(id), Slot::Put(value));
+    }
+
+    /// Like [`Txn::rewrite`], for removing a row.
+    pub fn erase<R: Row>(&mut self, id: R::Id<'_>) {
+        self.apply(R::key(id), Slot::Gone);
+    }
+
+    /// Stores an old version of the row with the key `of`, and an extent's reverse row (H3).
+    pub fn put_version(
+        &mut self,
+        of: Key<'_>,
+        until: u32,
+        version: Version<'_>,
+    ) -> Result<(), Damage> {
+        let key = of.bytes();
+        if let Some(id) = extent_id(of) {
+            let row: ExtentRow = row::decode(&key, version.row)?;
+            self.put(id.reverse(row, Some(until)), &UseRow { len: row.len });
+        }
+        self.apply(
+            Key::Version { of: &key, until },
+            Slot::Put(version.encode()),
+        );
+        Ok(())
+    }
+
+    /// Deletes an old version, and an extent's reverse row (H3). Returns the row of an extent.
+    pub fn delete_version(&mut self, of: Key<'_>, until: u32) -> Result<Option<ExtentRow>, Damage> {
+        let row_key = of.bytes();
+        let key = Key::Version {
+            of: &row_key,
+            until,
+        };
+        let mut extent = None;
+        if let Some((id, value)) = extent_id(of).zip(self.value(&key.bytes())?) {
+            let row = row::decode(&row_key, Version::decode(&row_key, value)?.row)?;
+            self.delete::<UseRow>(id.reverse(row, Some(until)));
+            extent = Some(row);
+        }
+        self.apply(key, Slot::Gone);
+        Ok(extent)
+    }
+
+    /// The time since the last snapshot.
+    pub fn era(&mut self) -> Result<EraRow, Damage> {
+        let era = match self.era {
+            Some(era) => era,
+            None => self.row(())?.unwrap_or_default(),
+        };
+        Ok(*self.era.insert(era))
+    }
+
+    /// Replaces the era.
+    pub fn set_era(&mut self, era: EraRow) {
+        self.era = Some(era);
+        self.put((), &era);
     }
 
     /// Rolls back every change.
     pub fn forget(&mut self) {
         self.changes = Overlay::default();
+        self.era = None;
     }
 
-    fn encoded<R: Row>(&mut self, row: &R) -> Box<[u8]> {
-        self.scratch.clear();
-        self.scratch = row::encode(row, std::mem::take(&mut self.scratch));
-        Box::from(&self.scratch[..])
+    fn write<R: Row>(&mut self, key: Key<'_>, row: Option<&R>, is_new: bool) {
+        let mut encoded = std::mem::take(&mut self.scratch);
+        encoded.clear();
+        if let Some(row) = row {
+            encoded = row::encode(row, encoded);
+        }
+        let new = row.map(|_| &encoded[..]);
+        let since = self.retire(key, new, is_new).unwrap_or_else(|damage| {
+            self.failure.get_or_insert(damage);
+            0
+        });
+        let slot = match new {
+            Some(new) if is_new => Slot::New(stamped(since, new)),
+            Some(new) => Slot::Put(stamped(since, new)),
+            None => Slot::Gone,
+        };
+        self.apply(key, slot);
+        self.scratch = encoded;
+    }
+
+    /// Saves the present row if a snapshot needs it. Returns the stamp of the `new` one.
+    fn retire(&mut self, key: Key<'_>, new: Option<&[u8]>, is_new: bool) -> Result<u32, Damage> {
+        if key.versioned_inode().is_none() {
+            return Ok(0);
+        }
+        let era = self.era()?;
+        if let Some(newest) = era.newest.filter(|_| !is_new) {
+            match fate(self, key, new, (newest, era.next))? {
+                Fate::Stays { since } => return Ok(since),
+                Fate::Dropped => {}
+                Fate::Saved { since, until, row } => {
+                    let (ended, row) = (self.now, &row[..]);
+                    self.put_version(key, until, Version { since, ended, row })?;
+                }
+            }
+        }
+        if era.is_unchanged {
+            let is_unchanged = false;
+            self.set_era(EraRow {
+                is_unchanged,
+                ..era
+            });
+        }
+        Ok(era.next)
+    }
+
+    fn apply(&mut self, key: Key<'_>, slot: Slot) {
+        self.changes.apply(Box::from(&*key.bytes()), slot);
     }
 
     /// The changes, to be applied.
-    pub(super) fn into_changes(self) -> Overlay {
-        self.changes
+    pub(super) fn into_changes(self) -> Result<Overlay, Damage> {
+        self.failure.map_or(Ok(self.changes), Err)
+    }
+}
+
+fn extent_id(key: Key<'_>) -> Option<ExtentId> {
+    match key {
+        Key::Extent {
+            inode,
+            generation,
+            offset,
+        } => Some(ExtentId {
+            inode,
+            generation,
+            offset,
+        }),
+        _ => None,
     }
 }
 

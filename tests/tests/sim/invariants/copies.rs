@@ -12,7 +12,7 @@ use dfs_proto::{
 use std::{collections::BTreeMap, time::Duration};
 
 /// Timeout for one request.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
 async fn link(to: Place, service: ServiceKind) -> Result<dfs_proto::wire::Link, String> {
     let address = format!("memory:{}", to.name());
@@ -86,9 +86,10 @@ pub(crate) async fn short() -> Result<Vec<BlockRecord>, String> {
         .collect())
 }
 
-type Minions = BTreeMap<MinionId, MinionClient>;
+pub(crate) type Minions = BTreeMap<MinionId, MinionClient>;
 
-async fn minions(minions: usize) -> Result<Minions, String> {
+/// Connects to every minion.
+pub(crate) async fn minions(minions: usize) -> Result<Minions, String> {
     let mut clients = BTreeMap::new();
     for number in 1..=minions {
         let link = link(Place::Minion(number), ServiceKind::Minion).await?;

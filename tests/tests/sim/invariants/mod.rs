@@ -6,4 +6,5 @@ pub(crate) mod leftovers;
 pub(crate) mod promises;
 pub(crate) mod registers;
 pub(crate) mod sessions;
+pub(crate) mod snapshots;
 pub(crate) mod tables;

@@ -17,7 +17,8 @@ use dfs_proto::{
     payload::Payload,
     service::{
         AdminRequest, Append, Application, ControlRequest, Invite, JoinRequest, Look,
-        MasterRequest, MinionRequest, RenewalStep, Rights, TablesCheckRequest, TrustRequest,
+        MasterRequest, MinionRequest, RenewalStep, Retention, Rights, Subject, TablesCheckRequest,
+        TrustRequest, UndoRequest, UndoScope,
     },
     session::{LockKind, LockWish, space::SpaceRequest},
     view::Limits,
@@ -89,6 +90,10 @@ pub(super) fn control(minion: MinionId) -> Calls<ControlRequest> {
 
 pub(super) fn admin() -> Calls<AdminRequest> {
     let (inode, directory, minion) = (InodeId::ROOT, InodeId(99), MinionId(99));
+    let subject = || Subject {
+        directory,
+        name: None,
+    };
     calls! { AdminRequest;
         [Client, Admin] Status {}
         [Client, Admin] Find { path: "/".into() }
@@ -112,6 +117,12 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] Backup { at: Some(StreamSpot { stream: 0, offset: 0 }) }
         [Admin] Inspect { minion }
         [Admin] Activity {}
+        [Client, Admin] Snapshots {}
+        [Client, Admin] History { subject: subject(), after: None }
+        [Client, Admin] Undo { request: UndoRequest { token: 1, subject: subject(), new_name: None, scope: UndoScope::Latest, user: None } }
+        [Admin] TakeSnapshot {}
+        [Admin] SetRetention { retention: Retention::default() }
+        [Admin] Forget { subject: subject() }
     }
 }
 

@@ -138,3 +138,26 @@ async fn a_user_without_a_key_asks_the_mount_about_files_that_it_may_open() {
         ),
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_without_a_key_undoes_only_its_own_removals() {
+    let (site, folder) = (Site::start().await, public_folder());
+    let member = site.world.member(Role::Client).await;
+    let _mount = mount(&site, &member, &folder, "mnt/dfs");
+    fs::copy(binary("dfs"), folder.path().join("dfs")).unwrap();
+    let admin = site.world.member(Role::Admin).await;
+    let script = r#"chmod 755 mnt; cd mnt/dfs
+        dfs() { DFS_ROOT=$top setpriv --reuid 1000 --regid 1000 --clear-groups "$top/dfs" "$@"; }
+        mkdir -p own/work own/roots closed; mkdir -m 1777 shared
+        touch own/work/text own/roots/file closed/file shared/{mine,other}; seq 9000 > own/tool
+        chown 1000 own own/work own/work/text shared/mine; chmod 4755 own/tool
+        "$top/dfs" --identity "$admin" snapshot create
+        rm -r own/work own/tool own/roots/file closed/file shared/*
+        says work/ dfs history own; says 'restored 2 files' dfs undo own
+        says 1000 stat -c %u own/work/text; [ "$(stat -c %a own/tool)" = 755 ]; [ ! -e own/roots/file ]
+        fails 'permission to write' dfs undo closed/file; fails 'permission to write' dfs undo closed
+        fails 'another user' dfs undo shared/other; dfs undo shared; [ "$(ls shared)" = mine ]
+        fails identity dfs forget own; fails identity dfs snapshot keep none"#;
+    let admin = admin.folder.display();
+    run(&folder, &format!("top=$PWD; admin={admin}; {script}"));
+}

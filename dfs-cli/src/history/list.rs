@@ -1,0 +1,71 @@
+//! `dfs history`: lists the removed names of a directory, or the versions of one name.
+
+use super::{target::Target, times::local};
+use crate::{
+    admin::PAGE_TIMEOUT,
+    args,
+    failure::Failure,
+    text::{Table, count, print, printable},
+};
+use dfs_host::settings::show_bytes;
+use dfs_proto::{
+    attr::FileKind,
+    service::{PastEntry, Subject},
+    wire::within,
+};
+use std::io::Write;
+
+/// Runs `dfs history`.
+pub(crate) async fn run(args: &args::History, out: &mut dyn Write) -> Result<(), Failure> {
+    let target = Target::of(&args.master, &args.path).await?;
+    let Some(subject) = target.contents().or(target.entry.clone()) else {
+        return Ok(());
+    };
+    let mut entries = all(&target, &subject).await?;
+    entries.sort_by_key(|entry| entry.removed);
+    let (mut table, none) = match subject.name {
+        None => (
+            Table::new(&["REMOVED", "SIZE", "NAME"]),
+            "a removed name in it",
+        ),
+        Some(_) => (Table::new(&["SNAPSHOT", "SIZE", "MODIFIED"]), "this name"),
+    };
+    if entries.is_empty() {
+        return print(out, format!("{}: no snapshot has {none}", target.shown));
+    }
+    for PastEntry {
+        name,
+        attr,
+        snapshot,
+        removed,
+    } in entries
+    {
+        let (size, slash) = match attr.kind {
+            FileKind::Directory => (count(attr.size, "name"), "/"),
+            _ => (show_bytes(attr.size), ""),
+        };
+        table.line(match removed {
+            Some(time) => vec![local(time), size, printable(name.as_bytes()) + slash],
+            None => vec![local(snapshot), size, local(attr.mtime)],
+        });
+    }
+    print(out, table.render().trim_end())
+}
+
+async fn all(
+    Target { admin, shown, .. }: &Target,
+    subject: &Subject,
+) -> Result<Vec<PastEntry>, Failure> {
+    let (mut entries, mut after) = (Vec::new(), None);
+    loop {
+        let page = admin
+            .client
+            .history(within(PAGE_TIMEOUT), subject.clone(), after);
+        let page = admin.answer(shown, page.await)?;
+        entries.extend(page.entries);
+        after = page.next;
+        if after.is_none() {
+            return Ok(entries);
+        }
+    }
+}

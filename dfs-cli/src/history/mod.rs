@@ -1,0 +1,8 @@
+//! The commands about snapshots and undo, one in each file.
+
+pub(crate) mod forget;
+pub(crate) mod list;
+pub(crate) mod snapshot;
+mod target;
+mod times;
+pub(crate) mod undo;

@@ -1,0 +1,136 @@
+//! Lists a block's references, and replaces their extents without changing any snapshot (H4).
+
+use crate::{
+    blocks::extents::{Map, use_of},
+    tables::{
+        damage::Damage,
+        key::{Key, all},
+        row,
+        rows::{ExtentRow, HistoryRow, InodeRow, UseRow},
+        txn::{Read, Rows, Txn},
+        version::Version,
+    },
+};
+use dfs_proto::{extent::Extent, id::BlockId};
+
+/// A reference to a block, as its reverse row describes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Use {
+    /// The file and generation.
+    pub map: Map,
+    /// The extent.
+    pub extent: Extent,
+    /// The `until` of an old extent, which only snapshots contain.
+    pub until: Option<u32>,
+}
+
+impl Use {
+    /// Decodes a reverse row.
+    pub fn of(key: Key<'_>, row: UseRow) -> Use {
+        let Key::Use {
+            block,
+            block_offset,
+            inode,
+            generation,
+            file_offset,
+            until,
+        } = key
+        else {
+            unreachable!("the range is of uses")
+        };
+        let len = row.len;
+        Use {
+            map: Map { inode, generation },
+            extent: Extent {
+                file_offset,
+                len,
+                block,
+                block_offset,
+            },
+            until,
+        }
+    }
+
+    /// The version that an old reference belongs to, if it has the same extent.
+    pub fn version<'a>(&self, read: &'a impl Read) -> Result<Option<Version<'a>>, Damage> {
+        let Some(until) = self.until else {
+            return Ok(None);
+        };
+        let of = &self.map.key(self.extent.file_offset).bytes();
+        let Some(value) = read.value(&Key::Version { of, until }.bytes())? else {
+            return Ok(None);
+        };
+        let version = Version::decode(of, value)?;
+        let row: ExtentRow = row::decode(of, version.row)?;
+        Ok((row == (&self.extent).into()).then_some(version))
+    }
+}
+
+/// All references to a block, ordered by block offset.
+pub fn uses(read: &impl Rows, block: BlockId) -> Result<Vec<Use>, Damage> {
+    read.page(all::uses(block).prefix(), usize::MAX, Use::of)
+}
+
+/// Replaces an old extent with `parts`, which lie within its range.
+pub fn replace_old(txn: &mut Txn<'_>, old: &Use, parts: &[Extent]) -> Result<(), Damage> {
+    let Some((Version { since, ended, .. }, until)) = old.version(txn)?.zip(old.until) else {
+        return Ok(());
+    };
+    txn.delete_version(old.map.key(old.extent.file_offset), until)?;
+    for part in parts {
+        let row = &row::encode(&ExtentRow::from(part), Vec::new());
+        let version = Version { since, ended, row };
+        txn.put_version(old.map.key(part.file_offset), until, version)?;
+    }
+    Ok(())
+}
+
+/// Points a part of one present extent at `copy`, which has the same bytes. Joins it with contiguous
+/// neighbours that the same snapshots contain, unless `history` is `None`.
+/// The caller writes the inode's row.
+pub fn replace_present(
+    txn: &mut Txn<'_>,
+    history: Option<&HistoryRow>,
+    (map, row): (Map, &mut InodeRow),
+    mut copy: Extent,
+) -> Result<(), Damage> {
+    let Some(whole) = map.last_before(txn, copy.file_offset + 1)? else {
+        return Ok(());
+    };
+    let mut since = txn.since::<ExtentRow>(map.at(whole.file_offset))?;
+    erase(txn, map, row, &whole);
+    for rest in whole.without(copy.range()).iter().flatten() {
+        write(txn, map, row, rest, since);
+    }
+    let left = map.last_before(txn, copy.file_offset)?;
+    let left = left.filter(|left| left.continues_with(&copy));
+    let end = copy.range().end;
+    let right = txn
+        .row::<ExtentRow>(map.at(end))?
+        .map(|right| right.at(end));
+    let right = right.filter(|right| copy.continues_with(right));
+    for neighbour in left.into_iter().chain(right) {
+        let other = txn.since::<ExtentRow>(map.at(neighbour.file_offset))?;
+        let between = since.min(other)..since.max(other);
+        if history.is_some_and(|history| history.newest_in(between).is_none()) {
+            erase(txn, map, row, &neighbour);
+            let first = std::cmp::min_by_key(neighbour, copy, |one| one.file_offset);
+            let len = neighbour.len + copy.len;
+            (copy, since) = (Extent { len, ..first }, since.max(other));
+        }
+    }
+    write(txn, map, row, &copy, since);
+    Ok(())
+}
+
+fn erase(txn: &mut Txn<'_>, map: Map, row: &mut InodeRow, extent: &Extent) {
+    txn.erase::<ExtentRow>(map.at(extent.file_offset));
+    txn.delete::<UseRow>(use_of(map, extent));
+    row.extents = row.extents.saturating_sub(1);
+}
+
+fn write(txn: &mut Txn<'_>, map: Map, row: &mut InodeRow, extent: &Extent, since: u32) {
+    txn.rewrite(map.at(extent.file_offset), &ExtentRow::from(extent), since);
+    txn.put(use_of(map, extent), &UseRow { len: extent.len });
+    row.extents += 1;
+}

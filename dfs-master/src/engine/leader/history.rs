@@ -1,0 +1,14 @@
+//! The leader's state about undo and forget.
+
+use dfs_proto::{error::FsError, service::UndoState};
+use parking_lot::Mutex;
+use std::{collections::VecDeque, sync::Arc};
+
+/// The undo in progress.
+#[derive(Debug, Default)]
+pub struct HistoryState {
+    /// Held by an undo from before its plan, by a forget, and by expiry (H5).
+    pub lock: Arc<tokio::sync::Mutex<()>>,
+    /// The tokens and results of the latest requests, newest first.
+    pub results: Mutex<VecDeque<(u64, Result<UndoState, FsError>)>>,
+}

@@ -1,0 +1,119 @@
+//! Takes and expires snapshots, and collects the versions that none contains.
+
+use super::{PAGE, STEPS_MAX};
+use crate::{
+    engine::{command::HistoryChange, leader::Leader},
+    history::{
+        query,
+        retention::{LOW_PERCENT, retained, squeezed},
+    },
+    tables::{key::KeyBytes, rows::HistoryRow},
+};
+use dfs_proto::{error::FsError, id::BlockId, service::Retention};
+use std::{ops::RangeInclusive, time::Duration};
+
+/// The wait for the space of an early expiry. Blocks take about 25 s to be dropped or punched.
+const SQUEEZE_WAIT: RangeInclusive<Duration> = Duration::from_secs(30)..=Duration::from_secs(600);
+
+/// The timers of snapshots, and the cursor of the scan over versions.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    taken: Option<Duration>,
+    squeezed: Option<Duration>,
+    /// The number of expired snapshots when the last complete scan began.
+    collected: Option<usize>,
+    /// That number for the scan in progress, and its last key.
+    scan: Option<(usize, KeyBytes)>,
+}
+
+impl Round {
+    /// Runs one tick's share.
+    pub(super) async fn step(&mut self, leader: &Leader) -> Result<(), FsError> {
+        let (now, (history, era)) = (leader.now(), leader.history_rows()?);
+        let is_due = now >= self.taken.unwrap_or(leader.since) + leader.host.snapshot_every;
+        let is_wanted = !era.is_unchanged && history.retention != Retention::NONE;
+        if is_due && is_wanted && !leader.are_snapshots_paused()? {
+            leader.change_history(HistoryChange::Snapshot).await?;
+            self.taken = Some(now);
+        }
+        let Ok(_lock) = leader.history.lock.try_lock() else {
+            return Ok(());
+        };
+        if leader.undo_row()?.is_some_and(|undo| undo.is_running()) {
+            return Ok(());
+        }
+        let (history, era) = leader.history_rows()?;
+        let expired = (era.next as usize).saturating_sub(history.snapshots.len());
+        if retained(&history.snapshots, history.retention) != history.snapshots {
+            leader
+                .change_history(HistoryChange::Expire(history.retention))
+                .await
+        } else if self.collected != Some(expired) && !self.is_overdue(now) {
+            self.collect(leader, expired).await?;
+            // With millions of versions, the next snapshot expires before each scan ends.
+            match self.scan {
+                None => self.squeeze(leader, &history, now).await,
+                Some(_) => Ok(()),
+            }
+        } else {
+            self.squeeze(leader, &history, now).await
+        }
+    }
+
+    /// Whether the last early expiry has had all its time.
+    fn is_overdue(&mut self, now: Duration) -> bool {
+        self.squeezed
+            .take_if(|at| now >= *at + *SQUEEZE_WAIT.end())
+            .is_some()
+    }
+
+    async fn collect(&mut self, leader: &Leader, expired: usize) -> Result<(), FsError> {
+        for _ in 0..STEPS_MAX * 2 {
+            let (began, after) = self
+                .scan
+                .map_or((expired, None), |(began, key)| (began, Some(key)));
+            let (keys, next) = query::expired(&leader.reader.view_tables(), after, PAGE)?;
+            match keys.is_empty() {
+                true => tokio::task::yield_now().await,
+                false => leader.change_history(HistoryChange::Collect(keys)).await?,
+            }
+            self.scan = next.map(|key| (began, key));
+            if next.is_none() {
+                self.collected = Some(began);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Expires snapshots early while space is low, once the space of the last ones is back.
+    async fn squeeze(
+        &mut self,
+        leader: &Leader,
+        history: &HistoryRow,
+        now: Duration,
+    ) -> Result<(), FsError> {
+        let Some(step) = squeezed(&history.snapshots, history.retention) else {
+            return Ok(());
+        };
+        let waited = self
+            .squeezed
+            .map_or(Duration::MAX, |at| now.saturating_sub(at));
+        let is_pending = !leader.reader.unused(BlockId(0), 1)?.is_empty();
+        let wait = if is_pending {
+            SQUEEZE_WAIT.end()
+        } else {
+            SQUEEZE_WAIT.start()
+        };
+        // A new leader first needs the minions' heartbeats.
+        let is_informed = now >= leader.since + leader.host.timeouts.suspect;
+        if waited >= *wait && is_informed && leader.free_percent()? < LOW_PERCENT {
+            tracing::info!(
+                "less than {LOW_PERCENT} % of the space is free: keeping only the snapshots {step}"
+            );
+            leader.change_history(HistoryChange::Expire(step)).await?;
+            self.squeezed = Some(now);
+        }
+        Ok(())
+    }
+}

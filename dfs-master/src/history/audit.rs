@@ -1,0 +1,112 @@
+//! Checks the old versions against the present rows, the snapshots and the blocks (H2, H3).
+
+use crate::{
+    blocks::uses::Use,
+    tables::{
+        damage::Damage,
+        key::{Key, all},
+        past::versions,
+        row,
+        rows::{BlockRow, BlockState, EraRow, ExtentId, ExtentRow, HistoryRow, HolesRow, UseRow},
+        txn::{Direction, Rows},
+        version::{Version, unstamped},
+    },
+};
+use std::ops::ControlFlow;
+
+/// The audit ends after this many faults.
+const FAULTS_MAX: usize = 1000;
+
+/// Returns the faults, or `None` once `proceed` has returned `false`. It is called for each row.
+pub fn audit(
+    read: &impl Rows,
+    proceed: &mut dyn FnMut() -> bool,
+) -> Result<Option<Vec<String>>, Damage> {
+    let era = read.row::<EraRow>(())?.unwrap_or_default();
+    let snapshots = read.row::<HistoryRow>(())?.unwrap_or_default().snapshots;
+    let mut faults = Vec::new();
+    let is_ordered = snapshots.is_sorted_by(|a, b| a.number < b.number && a.time <= b.time);
+    if !is_ordered
+        || era.newest != snapshots.last().map(|one| one.number)
+        || era.newest >= Some(era.next)
+    {
+        faults.push(format!(
+            "the list of snapshots is out of order, or does not end as {era:?} says"
+        ));
+    }
+    let mut is_wanted = true;
+    let mut flow = |faults: &Vec<String>| {
+        is_wanted = is_wanted && proceed();
+        match is_wanted && faults.len() < FAULTS_MAX {
+            true => ControlFlow::Continue(()),
+            false => ControlFlow::Break(()),
+        }
+    };
+    let mut last = (Vec::new(), 0);
+    versions(read, &all::versions().prefix(), |of, until, version| {
+        let start = if last.0 == of { last.1 } else { 0 };
+        let end = read.value(of)?.map_or(era.next, |value| unstamped(value).0);
+        if version.since < start || version.since >= until || until > end {
+            let key = of.escape_ascii();
+            faults.push(format!(
+                "the old version of {key} until snapshot {until} overlaps another"
+            ));
+        }
+        last = (of.to_vec(), until);
+        faults.extend(old_extent(read, of, until, version)?);
+        Ok(flow(&faults))
+    })?;
+    if era.next > 0 {
+        read.visit(
+            &all::every_use().prefix(),
+            Direction::Up,
+            &mut |key, value| {
+                let one = Use::of(Key::parse(key)?, row::decode(key, value)?);
+                if one.until.is_some() && one.version(read)?.is_none() {
+                    let (block, inode) = (one.extent.block, one.map.inode);
+                    faults.push(format!(
+                        "block {block} records an old extent of inode {inode} that does not exist"
+                    ));
+                }
+                Ok(flow(&faults))
+            },
+        )?;
+    }
+    Ok(is_wanted.then_some(faults))
+}
+
+/// The fault of a version, if it is an extent whose bytes are gone or unprotected.
+fn old_extent(
+    read: &impl Rows,
+    of: &[u8],
+    until: u32,
+    version: Version<'_>,
+) -> Result<Option<String>, Damage> {
+    let Key::Extent {
+        inode,
+        generation,
+        offset,
+    } = Key::parse(of)?
+    else {
+        return Ok(None);
+    };
+    let row: ExtentRow = row::decode(of, version.row)?;
+    let (block, start, end) = (row.block, row.block_offset, row.at(offset).block_end());
+    let reverse = ExtentId {
+        inode,
+        generation,
+        offset,
+    }
+    .reverse(row, Some(until));
+    let holes = read.row::<HolesRow>(block)?.unwrap_or_default().ranges;
+    let fault = match read.row::<BlockRow>(block)?.map(|row| row.state) {
+        None | Some(BlockState::Collecting) => "is gone",
+        Some(BlockState::Sealed(length)) if end > length => "is too short",
+        _ if holes.iter().any(|(from, to)| start < *to && *from < end) => "is punched there",
+        _ if read.row(reverse)? != Some(UseRow { len: row.len }) => "lacks the reverse extent",
+        _ => return Ok(None),
+    };
+    Ok(Some(format!(
+        "inode {inode} has old bytes at {offset} in block {block}, which {fault}"
+    )))
+}

@@ -1,0 +1,144 @@
+//! Applies the logged changes of snapshots, old versions and the undo.
+
+use super::{
+    restore::{self, Restore},
+    retention::retained,
+};
+use crate::{
+    blocks::collect_garbage::note_unused,
+    tables::{
+        key::Key,
+        rows::{EraRow, HistoryRow, Snapshot, UndoRow},
+        txn::{Read, Rows, Txn},
+        version::Version,
+    },
+};
+use bytes::Bytes;
+use dfs_proto::{error::FsError, service::Retention, time::Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// A change of the history. Add new variants at the end: the log stores the variant index.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum HistoryChange {
+    /// Takes a snapshot, unless nothing has changed or the retention is `none`.
+    Snapshot,
+    /// Expires the snapshots beyond this retention, which may be below the configured one.
+    Expire(Retention),
+    /// Sets the retention.
+    Retain(Retention),
+    /// Deletes the versions with these keys, if no retained snapshot contains them.
+    Collect(Vec<Bytes>),
+    /// Deletes the versions with these keys.
+    Forget(Vec<Bytes>),
+    /// Starts an undo.
+    BeginUndo(Box<UndoRow>),
+    /// Restores names of the running undo, if its plan has reached this position.
+    Restore(u64, Vec<Restore>),
+    /// Ends the running undo with an error.
+    FailUndo(String),
+    /// Takes the snapshot that stands for the present during the next undo.
+    Base,
+}
+
+/// Applies a change.
+pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Result<(), FsError> {
+    let mut history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+    let running = txn.row::<UndoRow>(())?.filter(UndoRow::is_running);
+    match (change, running) {
+        (HistoryChange::Snapshot, _) => snapshot(txn, now, history, false)?,
+        (HistoryChange::Retain(retention), _) => {
+            history.retention = *retention;
+            txn.put((), &history);
+        }
+        (HistoryChange::Restore(from, names), Some(mut undo)) if undo.report.done == *from => {
+            restore::step(txn, now, &mut undo, names)?;
+            txn.put((), &undo);
+        }
+        (HistoryChange::FailUndo(why), Some(mut undo)) => {
+            undo.report.failure = Some(why.clone());
+            txn.put((), &undo);
+        }
+        (HistoryChange::Restore(..) | HistoryChange::FailUndo(_), _) => {}
+        // The plan of an undo depends on the retained snapshots and their versions (H5).
+        (_, Some(_)) => {
+            let why = "an undo is running; try again when it has ended";
+            return Err(FsError::Unavailable(why.to_owned()));
+        }
+        (HistoryChange::Expire(retention), None) => {
+            history.snapshots = retained(&history.snapshots, *retention);
+            let era = txn.era()?;
+            let newest = history.snapshots.last().map(|one| one.number);
+            let is_unchanged = era.is_unchanged && newest == era.newest;
+            txn.set_era(EraRow {
+                newest,
+                is_unchanged,
+                ..era
+            });
+            txn.put((), &history);
+        }
+        (HistoryChange::Base, None) => snapshot(txn, now, history, true)?,
+        (HistoryChange::Collect(keys), None) => delete(txn, now, keys, &history)?,
+        (HistoryChange::Forget(keys), None) => delete(txn, now, keys, &HistoryRow::default())?,
+        (HistoryChange::BeginUndo(undo), None) => txn.put((), &**undo),
+    }
+    Ok(())
+}
+
+fn snapshot(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    mut history: HistoryRow,
+    is_base: bool,
+) -> Result<(), FsError> {
+    let era = txn.era()?;
+    if history.retention == Retention::NONE {
+        return Ok(());
+    }
+    if era.is_unchanged {
+        if let Some(last) = history.snapshots.last_mut().filter(|last| last.is_base) {
+            last.is_base = is_base;
+            txn.put((), &history);
+        }
+        return Ok(());
+    }
+    // A series of undos can keep the periodic expiry waiting.
+    history.snapshots.retain(|one| !(is_base && one.is_base));
+    let time = history
+        .snapshots
+        .last()
+        .map_or(now, |last| last.time.max(now));
+    let number = era.next;
+    history.snapshots.push(Snapshot {
+        number,
+        time,
+        is_base,
+    });
+    txn.put((), &history);
+    txn.set_era(EraRow {
+        next: number + 1,
+        newest: Some(number),
+        is_unchanged: true,
+    });
+    Ok(())
+}
+
+/// Deletes the versions that no snapshot of `history` contains.
+fn delete(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    keys: &[Bytes],
+    history: &HistoryRow,
+) -> Result<(), FsError> {
+    let mut blocks = Vec::new();
+    for key in keys {
+        let (Key::Version { of, until }, Some(value)) = (Key::parse(key)?, txn.value(key)?) else {
+            continue;
+        };
+        let since = Version::decode(key, value)?.since;
+        if history.newest_in(since..until).is_none() {
+            let extent = txn.delete_version(Key::parse(of)?, until)?;
+            blocks.extend(extent.map(|extent| extent.block));
+        }
+    }
+    Ok(note_unused(txn, now, blocks)?)
+}

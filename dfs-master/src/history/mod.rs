@@ -1,0 +1,17 @@
+//! Snapshots and undo: takes and expires snapshots, collects old versions, and restores files.
+//!
+//! The transaction saves the versions (`tables/txn/transaction.rs`), and `tables/past.rs` reads them.
+//! The invariants are H1 to H5.
+
+mod audit;
+mod change;
+pub mod forget;
+pub mod plan;
+pub mod query;
+mod restore;
+pub mod retention;
+mod tree;
+
+pub use audit::audit;
+pub use change::{HistoryChange, apply};
+pub use restore::{Restore, Source};

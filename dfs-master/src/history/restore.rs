@@ -1,0 +1,291 @@
+//! Restores names from snapshots in bounded steps. New inodes share the old extents, so no data moves.
+
+use crate::{
+    blocks::{
+        extents::{self, Map},
+        inline, space,
+    },
+    namespace::{directory, unlink},
+    policy::blocks::want,
+    quota::{self, account::Growth},
+    tables::{
+        key::{Key, all},
+        past::Past,
+        rows::{Body, ExtentRow, InlineRow, InodeRow, UndoRow, XattrRow},
+        txn::{Rows, Txn},
+    },
+};
+use dfs_proto::{
+    attr::FileKind,
+    error::FsError,
+    extent::FileRange,
+    id::InodeId,
+    name::Name,
+    service::{UndoRequest, UndoScope},
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+
+/// A step ends after about this many extents and attributes.
+const ROWS_MAX: usize = extents::AT_ONCE_MAX as usize;
+
+/// One name to restore.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Restore {
+    /// The directory.
+    pub parent: InodeId,
+    /// The directory's mtime afterwards; `None` means the present time.
+    pub parent_mtime: Option<Timestamp>,
+    /// The name.
+    pub name: Name,
+    /// The inode to name.
+    pub inode: InodeId,
+    /// The original of a new inode; `None` for a hard link to an existing one.
+    pub source: Option<Source>,
+}
+
+/// An inode in a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Source {
+    /// The inode.
+    pub inode: InodeId,
+    /// The snapshot.
+    pub snapshot: u32,
+}
+
+/// Restores a prefix of `names`, and records the progress in `undo`.
+pub(super) fn step(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    undo: &mut UndoRow,
+    names: &[Restore],
+) -> Result<(), FsError> {
+    let mut rows = 0;
+    for one in names {
+        if undo.resume.is_some() || name(txn, now, undo, one, &mut rows)? {
+            finish(txn, now, undo, one, &mut rows)?;
+        } else {
+            undo.report.skipped += 1;
+        }
+        if undo.resume.is_none() {
+            undo.report.done += 1;
+        }
+        if undo.resume.is_some() || rows >= ROWS_MAX {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Only an administrator's undo of removals may exceed a quota. Copies could multiply without end.
+fn growth(request: &UndoRequest) -> Growth {
+    match (request.scope, request.user) {
+        (UndoScope::Latest | UndoScope::Since(_), None) => Growth::Counted,
+        (UndoScope::At(_), _) | (_, Some(_)) => Growth::Limited,
+    }
+}
+
+fn original(txn: &Txn<'_>, Source { inode, snapshot }: Source) -> Result<InodeRow, FsError> {
+    let row = Past {
+        read: txn,
+        snapshot,
+    }
+    .row(inode)?;
+    row.ok_or_else(|| FsError::Contradictory(format!("snapshot {snapshot} lacks inode {inode}")))
+}
+
+/// Adds the name, and a new inode without extents. Returns `false` if a concurrent change prevents it.
+fn name(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    undo: &UndoRow,
+    one: &Restore,
+    rows: &mut usize,
+) -> Result<bool, FsError> {
+    let linked = |inode| Ok::<_, FsError>(txn.row::<InodeRow>(inode)?.filter(|row| row.links > 0));
+    let Some(mut above) = linked(one.parent)? else {
+        return Ok(false);
+    };
+    if directory::entry(txn, one.parent, &one.name)?.is_some() {
+        return Ok(false);
+    }
+    let row = match (one.source, linked(one.inode)?) {
+        (Some(source), None) => copy(txn, (one, source), &above, &undo.request, rows)?,
+        // A hard link cannot cross a quota's border.
+        (None, Some(mut row)) if row.quota == above.quota => {
+            directory::link_one(&mut row)?;
+            row
+        }
+        _ => return Ok(false),
+    };
+    if row.is_directory() {
+        directory::link_one(&mut above)?;
+    }
+    directory::add(txn, one.parent, &mut above, &one.name, one.inode, row.kind)?;
+    above.modify(now);
+    above.mtime = one.parent_mtime.unwrap_or(above.mtime);
+    txn.put(one.parent, &above);
+    txn.put(
+        one.inode,
+        &InodeRow {
+            ctime: row.moment(now),
+            ..row
+        },
+    );
+    Ok(true)
+}
+
+/// Copies an inode's attributes and inline bytes, and counts it. The caller writes the row.
+fn copy(
+    txn: &mut Txn<'_>,
+    (one, source): (&Restore, Source),
+    above: &InodeRow,
+    request: &UndoRequest,
+    rows: &mut usize,
+) -> Result<InodeRow, FsError> {
+    let old = original(txn, source)?;
+    let mut row = InodeRow {
+        links: 1 + u32::from(old.is_directory()),
+        parent: if old.is_directory() {
+            one.parent
+        } else {
+            InodeId(0)
+        },
+        size: if old.is_directory() || old.body == Body::Extents {
+            0
+        } else {
+            old.size
+        },
+        rdev: old.rdev,
+        atime: old.atime,
+        mtime: old.mtime,
+        btime: old.btime,
+        acls: old.acls,
+        quota: above.quota,
+        policy: above.policy,
+        ..InodeRow::new(old.kind, old.mode, (old.uid, old.gid), old.ctime)
+    };
+    let past = Past {
+        read: &*txn,
+        snapshot: source.snapshot,
+    };
+    let bytes = match old.body {
+        Body::Inline => past.row::<InlineRow>(source.inode)?,
+        Body::Empty | Body::Extents => None,
+    };
+    let xattrs = match old.xattrs {
+        0 => Vec::new(),
+        _ => past.all::<XattrRow>(all::xattrs(source.inode))?,
+    };
+    for xattr in &xattrs {
+        if let Key::Xattr { name, .. } = xattr.key() {
+            txn.put((one.inode, name), &xattr.row);
+            row.xattrs += 1;
+        }
+    }
+    *rows += xattrs.len();
+    if let Some(InlineRow(bytes)) = bytes {
+        inline::set(txn, one.inode, &mut row, bytes);
+    }
+    // Otherwise a user could bring back a privileged program that an administrator has replaced.
+    if request.user.is_some() && row.kind == FileKind::File {
+        crate::blocks::truncate::drop_privileges(txn, one.inode, &mut row, true)?;
+    }
+    quota::made(txn, row.quota, row.stored, growth(request))?;
+    space::count(txn, |totals| {
+        totals.inodes += 1;
+        totals.stored += row.stored;
+    })?;
+    Ok(row)
+}
+
+/// Adds the next extents of a restored name, and counts it once it is complete. The file grows as
+/// under `cp`, so a reader never sees zeros in place of data.
+fn finish(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    undo: &mut UndoRow,
+    one: &Restore,
+    rows: &mut usize,
+) -> Result<(), FsError> {
+    let (after, report) = (undo.resume.take(), &mut undo.report);
+    let Some(source) = one.source else {
+        report.files += 1;
+        return Ok(());
+    };
+    let old = original(txn, source)?;
+    if old.body == Body::Extents {
+        let is_named = directory::entry(txn, one.parent, &one.name)?
+            .is_some_and(|entry| entry.inode == one.inode);
+        let row = txn.row::<InodeRow>(one.inode)?;
+        // A program may have written, moved or removed the file between two steps.
+        let Some(mut row) =
+            row.filter(|row| is_named && row.mtime == old.mtime && row.truncations == 0)
+        else {
+            report.skipped += 1;
+            return Ok(());
+        };
+        let stored = row.stored;
+        undo.resume = share(txn, (source, &old), (one.inode, &mut row), after, rows)?;
+        extents::recount_as(txn, stored, &row, growth(&undo.request))?;
+        let is_whole = undo.resume.is_none() && row.stored == old.stored;
+        row.size = if is_whole { old.size } else { row.size };
+        txn.put(one.inode, &row);
+        if undo.resume.is_some() {
+            return Ok(());
+        }
+        if !is_whole {
+            report.lost += 1;
+            return unlink::unlink(txn, now, one.parent, &one.name).map(drop);
+        }
+    }
+    match old.is_directory() {
+        true => report.directories += 1,
+        false => {
+            (report.files, report.bytes) =
+                (report.files + 1, report.bytes.saturating_add(old.stored))
+        }
+    }
+    Ok(())
+}
+
+/// Appends one page of the source's extents, without counting them. Returns the offset after which more may follow.
+fn share(
+    txn: &mut Txn<'_>,
+    (source, old): (Source, &InodeRow),
+    (inode, row): (InodeId, &mut InodeRow),
+    after: Option<u64>,
+    rows: &mut usize,
+) -> Result<Option<u64>, FsError> {
+    let offset_of = |key| match key {
+        Key::Extent { offset, .. } => offset,
+        _ => unreachable!("the range is of extents"),
+    };
+    let past = Past {
+        read: &*txn,
+        snapshot: source.snapshot,
+    };
+    let after = after.map(|offset| Map::of(source.inode, old).key(offset).bytes());
+    let prefix = all::extents(source.inode, old.generation);
+    let (page, next) = past.page::<ExtentRow>(prefix, after, ROWS_MAX)?;
+    *rows += page.len();
+    // Compaction may have split an extent that an earlier step has added.
+    let missing = FileRange {
+        start: row.size,
+        end: u64::MAX,
+    };
+    let shared = page
+        .iter()
+        .filter_map(|one| one.row.at(offset_of(one.key())).clip(missing));
+    let shared: Vec<_> = shared.collect();
+    for extent in &shared {
+        extents::insert(txn, inode, row, *extent)?;
+        (row.body, row.size) = (Body::Extents, extent.range().end);
+    }
+    for block in extents::blocks_of(&shared) {
+        want(txn, block, row.policy)?;
+    }
+    row.unsynced = extents::unsynced(txn, &crate::blocks::commit::ends_of(&shared, &row.unsynced))?;
+    row.data_version += 1;
+    Ok(next.as_deref().map(Key::parse).transpose()?.map(offset_of))
+}

@@ -1,0 +1,120 @@
+//! The singleton rows of snapshots: `C e` the era, `C h` the retained snapshots, `C u` the undo.
+
+use crate::tables::{
+    key::{Counter, Key},
+    row::Row,
+};
+use dfs_proto::{
+    id::InodeId,
+    service::{Retention, UndoReport, UndoRequest},
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// The time since the last snapshot. Every change reads this row, so it is small.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct EraRow {
+    /// The number of the next snapshot, which stamps the rows that change.
+    pub next: u32,
+    /// The newest retained snapshot.
+    pub newest: Option<u32>,
+    /// Whether no file has changed since that snapshot.
+    pub is_unchanged: bool,
+}
+
+/// A retained snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// The number.
+    pub number: u32,
+    /// The time, which never precedes that of an earlier snapshot.
+    pub time: Timestamp,
+    /// Whether only an undo asked for it. It expires after the undo, and displaces no other snapshot.
+    pub is_base: bool,
+}
+
+/// The retained snapshots.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct HistoryRow {
+    /// The retention.
+    pub retention: Retention,
+    /// The snapshots, oldest first.
+    pub snapshots: Vec<Snapshot>,
+}
+
+impl HistoryRow {
+    /// The newest retained snapshot among these numbers.
+    pub fn newest_in(&self, numbers: Range<u32>) -> Option<Snapshot> {
+        let below = self
+            .snapshots
+            .partition_point(|one| one.number < numbers.end);
+        let newest = self.snapshots[..below].last();
+        newest.copied().filter(|one| one.number >= numbers.start)
+    }
+}
+
+/// The latest undo. While it runs, no snapshot expires.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UndoRow {
+    /// The request.
+    pub request: UndoRequest,
+    /// The snapshot that stands for the present, so that every leader makes the same plan.
+    pub base: u32,
+    /// The ids of the new inodes.
+    pub ids: Vec<Range<u64>>,
+    /// The offset of the last extent examined, while a large file is half restored.
+    pub resume: Option<u64>,
+    /// The progress.
+    pub report: UndoReport,
+}
+
+impl UndoRow {
+    /// Whether names remain to be restored.
+    pub fn is_running(&self) -> bool {
+        self.report.done < self.report.names && self.report.failure.is_none()
+    }
+
+    /// The id of the new inode with this position in the plan.
+    pub fn inode(&self, mut position: u64) -> Option<InodeId> {
+        for ids in &self.ids {
+            match position.checked_sub(ids.end - ids.start) {
+                Some(rest) => position = rest,
+                None => return Some(InodeId(ids.start + position)),
+            }
+        }
+        None
+    }
+}
+
+super::counter::counter!(EraRow, Era, "era");
+super::counter::counter!(HistoryRow, History, "history");
+super::counter::counter!(UndoRow, Undo, "undo");
+
+#[cfg(test)]
+mod tests {
+    use super::{super::golden, *};
+
+    #[test]
+    fn golden() {
+        let era = EraRow {
+            next: 5,
+            newest: Some(4),
+            is_unchanged: true,
+        };
+        golden::check((), &era, "4365", "0105010401");
+        let time = Timestamp {
+            seconds: 3,
+            nanos: 0,
+        };
+        let history = HistoryRow {
+            retention: Retention::default(),
+            snapshots: vec![Snapshot {
+                number: 4,
+                time,
+                is_base: false,
+            }],
+        };
+        golden::check((), &history, "4368", "013c180e0104060000");
+    }
+}

@@ -1,0 +1,84 @@
+//! Decides whether a change of a row must save an old version.
+//!
+//! An inode without links keeps the stamp of the change that removed its last name. That stamp is the
+//! first snapshot that omits the inode, so its further writes cost no space in later snapshots.
+
+use crate::tables::{
+    damage::Damage,
+    key::Key,
+    row,
+    rows::InodeRow,
+    txn::read::{Read, Rows},
+    version::unstamped,
+};
+
+/// The effect of a change on the present row.
+pub(super) enum Fate {
+    /// No snapshot shows a difference, so the row keeps its stamp.
+    Stays { since: u32 },
+    /// No retained snapshot contains the row.
+    Dropped,
+    /// The row becomes an old version.
+    Saved {
+        since: u32,
+        until: u32,
+        row: Vec<u8>,
+    },
+}
+
+/// Decides the fate of the row at `key`, which becomes `new` or is removed.
+pub(super) fn fate(
+    read: &impl Read,
+    key: Key<'_>,
+    new: Option<&[u8]>,
+    (newest, next): (u32, u32),
+) -> Result<Fate, Damage> {
+    let bytes = key.bytes();
+    let Some((since, old)) = read.value(&bytes)?.map(unstamped) else {
+        return Ok(Fate::Dropped);
+    };
+    if since > newest {
+        return Ok(Fate::Dropped);
+    }
+    if new == Some(old) {
+        return Ok(Fate::Stays { since });
+    }
+    let until = match key {
+        Key::Inode(_) => {
+            let old: InodeRow = row::decode(&bytes, old)?;
+            let new = new.map(|new| row::decode::<InodeRow>(&bytes, new));
+            match new.transpose()? {
+                Some(new) if old.looks_like(&new) || (old.links, new.links) == (0, 0) => {
+                    return Ok(Fate::Stays { since });
+                }
+                _ if old.links == 0 => return Ok(Fate::Dropped),
+                _ => next,
+            }
+        }
+        _ => hidden_from(read, key)?.unwrap_or(next),
+    };
+    Ok(match since < until {
+        true => Fate::Saved {
+            since,
+            until,
+            row: old.to_vec(),
+        },
+        false => Fate::Dropped,
+    })
+}
+
+/// The first snapshot that omits the inode of a row, if the inode has no links.
+fn hidden_from(read: &impl Read, key: Key<'_>) -> Result<Option<u32>, Damage> {
+    let Some(inode) = key.versioned_inode().map(|inode| Key::Inode(inode).bytes()) else {
+        return Ok(None);
+    };
+    let Some(value) = read.value(&inode)? else {
+        return Ok(None);
+    };
+    if row::decode::<InodeRow>(&inode, value)?.links > 0 {
+        return Ok(None);
+    }
+    // Without a version of its own, the inode has expired from every snapshot or is forgotten.
+    let is_retained = read.any(inode.own_versions().prefix())?;
+    Ok(Some(if is_retained { unstamped(value).0 } else { 0 }))
+}

@@ -1,0 +1,247 @@
+//! Requests and replies about snapshots, removed names and undo.
+
+use crate::{attr::Attr, id::InodeId, name::Name, time::Timestamp};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::{fmt, str::FromStr};
+
+/// The most snapshots of each kind in a [`Retention`].
+pub const RETAINED_MAX: u16 = 1000;
+
+/// The most names that one undo examines. The master holds them in memory.
+pub const UNDO_NAMES_MAX: usize = 4_000_000;
+
+/// How many snapshots the master retains. It counts only periods that have a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Retention {
+    /// The newest snapshots.
+    pub minutes: u16,
+    /// The last snapshot of each of the newest hours.
+    pub hours: u16,
+    /// The last snapshot of each of the newest days, in UTC.
+    pub days: u16,
+}
+
+impl Retention {
+    /// No snapshots at all.
+    pub const NONE: Retention = Retention::of(0, 0, 0);
+
+    /// A retention of these counts.
+    pub const fn of(minutes: u16, hours: u16, days: u16) -> Retention {
+        Retention {
+            minutes,
+            hours,
+            days,
+        }
+    }
+}
+
+impl Default for Retention {
+    fn default() -> Retention {
+        Retention::of(60, 24, 14)
+    }
+}
+
+impl fmt::Display for Retention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Retention::NONE => f.write_str("none"),
+            _ => write!(f, "{}m,{}h,{}d", self.minutes, self.hours, self.days),
+        }
+    }
+}
+
+/// The text is not a [`Retention`].
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("write minutes, hours and days, each up to {RETAINED_MAX}, like 60m,24h,14d, or `none`")]
+pub struct NotARetention;
+
+impl FromStr for Retention {
+    type Err = NotARetention;
+
+    fn from_str(text: &str) -> Result<Retention, NotARetention> {
+        let text = text.to_lowercase().replace(char::is_whitespace, "");
+        if matches!(&*text, "none" | "off") {
+            return Ok(Retention::NONE);
+        }
+        let mut counts = [None; 3];
+        for part in text.split(',') {
+            let (count, unit) =
+                part.split_at(part.find(|c: char| !c.is_ascii_digit()).unwrap_or(0));
+            let slot = match unit {
+                "m" | "min" | "minute" | "minutes" => &mut counts[0],
+                "h" | "hour" | "hours" => &mut counts[1],
+                "d" | "day" | "days" => &mut counts[2],
+                _ => return Err(NotARetention),
+            };
+            let count = count.parse().ok().filter(|count| *count <= RETAINED_MAX);
+            if slot.replace(count.ok_or(NotARetention)?).is_some() {
+                return Err(NotARetention);
+            }
+        }
+        // Reading an omitted kind as 0 would delete its snapshots.
+        match counts {
+            [Some(minutes), Some(hours), Some(days)] => Ok(Retention::of(minutes, hours, days)),
+            _ => Err(NotARetention),
+        }
+    }
+}
+
+/// The snapshots of a file system.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Snapshots {
+    /// The retention.
+    pub retention: Retention,
+    /// The time of each snapshot, oldest first.
+    pub times: Vec<Timestamp>,
+    /// Whether a file has changed since the newest snapshot.
+    pub has_changed: bool,
+}
+
+/// A directory's contents, or one name in it, present or removed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Subject {
+    /// A present directory.
+    pub directory: InodeId,
+    /// The name; `None` means all names.
+    pub name: Option<Name>,
+}
+
+/// A name as a snapshot has it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PastEntry {
+    /// The name.
+    pub name: Name,
+    /// The attributes in the snapshot.
+    pub attr: Attr,
+    /// The time of the snapshot.
+    pub snapshot: Timestamp,
+    /// When the name was removed, in a list of removed names.
+    pub removed: Option<Timestamp>,
+}
+
+/// A page of a directory's removed names, or all versions of one name.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct PastEntries {
+    /// Removed names in byte order, or versions from the oldest. A page may be empty.
+    pub entries: Vec<PastEntry>,
+    /// The name after which the next page begins; `None` on the last page.
+    pub next: Option<Name>,
+}
+
+/// The past state that an undo restores.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum UndoScope {
+    /// The latest removals, back to a pause of ten minutes.
+    Latest,
+    /// All removals from this time on.
+    Since(Timestamp),
+    /// A copy from the last snapshot at or before this time.
+    At(Timestamp),
+}
+
+/// A request to restore files.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UndoRequest {
+    /// Identifies the undo, so that a repeated request only returns its progress.
+    pub token: u64,
+    /// The source.
+    pub subject: Subject,
+    /// The name under which the subject's name returns, if it is another.
+    pub new_name: Option<Name>,
+    /// The past state.
+    pub scope: UndoScope,
+    /// A user other than root, who restores only its own files or those in its own directories.
+    pub user: Option<u32>,
+}
+
+/// The work of an undo.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct UndoReport {
+    /// The names to restore.
+    pub names: u64,
+    /// The names processed so far.
+    pub done: u64,
+    /// Restored names other than directories.
+    pub files: u64,
+    /// Restored directories.
+    pub directories: u64,
+    /// The bytes in restored files.
+    pub bytes: u64,
+    /// The first and last removal; `None` for a copy.
+    pub removed: Option<(Timestamp, Timestamp)>,
+    /// The time of the newest snapshot used.
+    pub snapshot: Timestamp,
+    /// Names skipped because they are in use again, or because their directory changed meanwhile.
+    pub skipped: u64,
+    /// Some of their paths, from the subject's directory.
+    pub skipped_paths: Vec<Bytes>,
+    /// Removed names and present directories of other users, which a user's undo passes over.
+    pub foreign: u64,
+    /// Files omitted because a crash lost some of their bytes before they were synced.
+    pub lost: u64,
+    /// The error that ended the undo early.
+    pub failure: Option<String>,
+}
+
+/// Why an undo restores nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum UndoRefusal {
+    /// The retention is `none`.
+    Off,
+    /// No snapshot has a matching removed name.
+    NothingRemoved,
+    /// The name to create exists.
+    NameInUse,
+    /// The oldest snapshot, which has this time, is too new.
+    NoSnapshot(Timestamp),
+    /// The snapshot of this time lacks the name.
+    NotInSnapshot(Timestamp),
+    /// The master's disk cannot hold this many names.
+    NoRoom(u64),
+    /// The tree has more than [`UNDO_NAMES_MAX`] names.
+    TooLarge,
+    /// The user owns neither the file nor its directory.
+    NotOwner,
+}
+
+/// The progress of an undo.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum UndoState {
+    /// The master is searching the snapshots, or finishing another undo.
+    Waiting,
+    /// Files are returning.
+    Running(UndoReport),
+    /// The undo has ended, and its result is synced.
+    Ended(UndoReport),
+    /// Nothing was restored.
+    Refused(UndoRefusal),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retention_is_read_as_people_type_it() {
+        for text in ["60m,24h,14d", " 14 Days, 60 min,24H\r\n"] {
+            assert_eq!(text.parse(), Ok(Retention::default()), "{text}");
+        }
+        assert_eq!("0m,0h,7d".parse(), Ok(Retention::of(0, 0, 7)));
+        assert_eq!("None".parse(), Ok(Retention::NONE));
+        for text in [
+            "",
+            "60",
+            "m",
+            "7d",
+            "1m,2m",
+            "1m,1h,1001d",
+            "-1h",
+            "3w",
+            "1.5h",
+            "é",
+        ] {
+            assert_eq!(text.parse::<Retention>(), Err(NotARetention), "{text}");
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Tests snapshots, `dfs undo` and `dfs forget` on real daemons.
+
+mod mishaps;
+mod space;
+mod undo;
+
+use dfs_tests::{cluster::Cluster, process::binary, shell};
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// Makes a script that runs in the first mount. `fails TEXT COMMAND` and `says TEXT COMMAND` check a
+/// command's output, and `$top` is a local folder.
+fn script(cluster: &Cluster, commands: &str) -> String {
+    format!(
+        r#"top={}; cd {}; export LC_ALL=C; dfs() {{ {} "$@"; }}; export DFS_TIMEOUT=20s
+        fails() {{ if out=$(set +x; "${{@:2}}" 2>&1); then false; else [[ $out == *"$1"* ]]; fi; }}
+        says() {{ out=$("${{@:2}}"); [[ $out == *"$1"* ]]; }}
+        set -x; {commands}"#,
+        cluster.folder().display(),
+        cluster.path().display(),
+        binary("dfs").display(),
+    )
+}
+
+fn run(cluster: &Cluster, commands: &str) -> String {
+    shell::ok(&script(cluster, commands))
+}
+
+fn holds(cluster: &Cluster, commands: &str) -> bool {
+    shell::run(&script(cluster, commands)).status.success()
+}
