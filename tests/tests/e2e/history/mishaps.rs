@@ -67,7 +67,8 @@ fn the_history_of_a_moved_directory_splits_at_the_move() {
 
 #[test]
 fn copies_stop_at_a_quota() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::start();
+    cluster.announce(&["a step of an undo failed"]);
     run(
         &cluster,
         "mkdir q; dfs quota set q --inodes 10; mkdir q/a; touch q/a/{1..6}
