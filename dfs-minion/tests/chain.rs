@@ -16,6 +16,7 @@ use dfs_minion::{
 use dfs_proto::{
     block::Capability,
     error::BlockError,
+    extent::PIECE_BYTES,
     id::{BlockId, FilesystemId, MinionId},
     minion::{BlockRange, Task},
     service::MinionClient,
@@ -229,7 +230,7 @@ async fn compaction_replicates_live_ranges_and_merges_adjacent_pieces() {
             at = read.pieces.last().expect("not none").block_end();
         }
         assert!(expected.next().is_none() && rest.bytes() == 0);
-        assert!(pieces < length / (64 << 10) + 8, "{pieces} pieces");
+        assert!(pieces < length / PIECE_BYTES + 8, "{pieces} pieces");
     }
 
     let task = compaction(&[part(2_999_999, 3_000_001)]);

@@ -13,6 +13,7 @@ use dfs_master::{
 use dfs_proto::{
     attr::FileKind,
     change::{Change, Ticket},
+    error::FsError,
     id::{InodeId, SessionId},
     name::Name,
     service::{Subject, UndoReport, UndoRequest, UndoScope},
@@ -50,6 +51,9 @@ impl Historian {
         };
         let expected = subtree(&self.copies[&from.number], top);
         let report = self.undo(driver, (top, Some(COPY)), UndoScope::At(from.time));
+        if report.failure.is_some() {
+            return self.remove_copy(|_| {});
+        }
         assert_eq!(report.lost > 0, expected.values().any(Seen::is_damaged));
         if report.lost == 0 {
             assert_eq!(subtree(&self.present(), COPY), expected);
@@ -105,7 +109,18 @@ impl Historian {
             }
             assert_eq!(planned(self), first);
             let names = first.next(&undo, 1 + driver.up_to(20) as usize);
-            self.change(HistoryChange::Restore(undo.report.done, names));
+            match self.act(Act::History(HistoryChange::Restore(
+                undo.report.done,
+                names,
+            ))) {
+                // The main model sets quotas on the root, and a copy stops at them.
+                Outcome::Refused(
+                    error @ (FsError::QuotaOfBytes { .. } | FsError::QuotaOfInodes { .. }),
+                ) if new.is_some() => {
+                    self.change(HistoryChange::FailUndo(error.to_string()));
+                }
+                outcome => assert_eq!(outcome, Outcome::Done),
+            }
             self.compact(driver);
         }
     }

@@ -92,6 +92,9 @@ pub(super) fn work(root: &Path, seed: u64, stop: &AtomicBool) -> u64 {
 }
 
 /// Returns the length of the workload prefix that matches the namespace. Panics if none does.
+///
+/// The last acknowledged operation may have waited through the power cut. It then ran in the mount's
+/// next session, on top of the prefix.
 pub(super) fn moment(root: &Path, seed: u64, answered: u64) -> u64 {
     let mut found = BTreeSet::new();
     for (folder, name) in FOLDERS.iter().enumerate() {
@@ -101,13 +104,24 @@ pub(super) fn moment(root: &Path, seed: u64, answered: u64) -> u64 {
             found.insert((folder, number.expect("ours")));
         }
     }
+    let mut whole = Model::first(seed);
+    let late = match (0..answered).map(|_| whole.next()).reduce(|_, later| later) {
+        Some(Operation::Make(place) | Operation::Remove(place)) => vec![place],
+        Some(Operation::Move(old, new)) => vec![old, new],
+        None => Vec::new(),
+    };
+    let differences = |moment: &Model| -> Vec<Place> {
+        let all = moment.there.symmetric_difference(&found);
+        all.filter(|place| !late.contains(place)).copied().collect()
+    };
     let mut moment = Model::first(seed);
     // One more operation may have been applied but not acknowledged.
-    while moment.there != found && moment.done <= answered {
+    while !differences(&moment).is_empty() && moment.done <= answered {
         moment.next();
     }
     assert_eq!(
-        moment.there, found,
+        differences(&moment),
+        [],
         "no prefix of {answered} operations matches"
     );
     moment.done

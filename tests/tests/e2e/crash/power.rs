@@ -34,7 +34,7 @@ fn work_until(
     cluster: &mut Cluster,
     seed: u64,
     scribes: &mut [Scribe],
-    cut: impl FnOnce(&mut Cluster),
+    cut: impl FnOnce(&mut Cluster, &AtomicBool),
 ) -> (u64, Vec<String>) {
     let root = cluster.path().to_owned();
     names::begin(&root);
@@ -42,7 +42,7 @@ fn work_until(
     let errors = work_while(scribes, || {
         std::thread::scope(|scope| {
             let changing = scope.spawn(|| names::work(&root, seed, &stop));
-            cut(cluster);
+            cut(cluster, &stop);
             stop.store(true, Ordering::SeqCst);
             changed = changing.join().expect("does not panic");
         });
@@ -70,7 +70,7 @@ fn synced_data_survives_a_power_cut_of_everything() {
         let mut random = StdRng::seed_from_u64(round);
         let mut cluster = cluster();
         let mut scribes = scribes(&cluster, round);
-        let (changed, _) = work_until(&mut cluster, round, &mut scribes, |cluster| {
+        let (changed, _) = work_until(&mut cluster, round, &mut scribes, |cluster, _| {
             wait::last(Duration::from_millis(random.random_range(100..1500)));
             cluster.cut_power(&mut random);
         });
@@ -101,12 +101,14 @@ fn synced_data_survives_a_power_cut_of_the_master() {
         let mut scribes = scribes(&cluster, round);
         // A mount that has seen lost changes starts a new session. Unsynced operations in flight
         // fail, and their outcome is unknown.
-        let (changed, errors) = work_until(&mut cluster, round, &mut scribes, |cluster| {
-            wait::last(Duration::from_millis(random.random_range(100..1500)));
-            cluster.cut_power_of_master(&mut random);
-            cluster.start_master();
-            wait::last(Duration::from_millis(300));
-        });
+        let (changed, errors) =
+            work_until(&mut cluster, round, &mut scribes, |cluster, stop_names| {
+                wait::last(Duration::from_millis(random.random_range(100..1500)));
+                cluster.cut_power_of_master(&mut random);
+                stop_names.store(true, Ordering::SeqCst);
+                cluster.start_master();
+                wait::last(Duration::from_millis(300));
+            });
         let found = names::moment(cluster.path(), round, changed);
         verify(&mut scribes);
         for scribe in &mut scribes {

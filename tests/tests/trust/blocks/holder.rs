@@ -17,7 +17,7 @@ use dfs_trust::Role;
 use std::{ops::Range, sync::Arc};
 
 /// Too large for an inline file, and smaller than a piece.
-pub(super) const SMALL: usize = 20_000;
+pub(super) const SMALL: usize = 10_000;
 
 pub(super) fn pattern(seed: u64, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
