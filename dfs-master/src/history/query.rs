@@ -1,6 +1,6 @@
 //! Short queries of the history: removed names, the versions of a name, and expired versions.
 
-use super::tree;
+use super::tree::{self, Prefer};
 use crate::{
     namespace::directory,
     tables::{
@@ -37,7 +37,13 @@ pub fn removed(
         range.from = Bound::Excluded(Key::Version { of, until }.bytes());
     }
     let at = |snapshot| Past { read, snapshot };
-    let (removals, next) = tree::removals(&at(u32::MAX), (&history, u32::MAX), &range, NAMES_MAX)?;
+    let (removals, next) = tree::removals(
+        &at(u32::MAX),
+        (&history, u32::MAX),
+        &range,
+        NAMES_MAX,
+        Prefer::Content,
+    )?;
     let mut entries = Vec::new();
     for one in removals {
         let inode = one.row.inode;

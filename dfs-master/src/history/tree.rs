@@ -71,13 +71,28 @@ pub(super) fn is_moved(
     Ok(linked(present, inode)?.is_some_and(|row| row.is_directory() || row.links >= old.links))
 }
 
-/// Whether a removal lost anything. A rename does not, nor does a directory that was always empty.
-fn is_loss(present: &Past<'_, impl Rows>, removal: &Removal) -> Result<bool, Damage> {
+/// The choice between a directory that was always empty and an earlier removal of its name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Prefer {
+    /// The empty directory, because a tree must return as it was.
+    Latest,
+    /// The earlier removal, because nobody asks for an empty directory by name.
+    Content,
+}
+
+/// Whether a removal lost anything. A rename does not.
+fn is_loss(
+    present: &Past<'_, impl Rows>,
+    removal: &Removal,
+    prefer: Prefer,
+) -> Result<bool, Damage> {
     let (read, snapshot, inode) = (present.read, removal.snapshot.number, removal.row.inode);
     let Some(old) = linked(&Past { read, snapshot }, inode)? else {
         return Ok(false);
     };
-    let is_empty = old.is_directory() && !read.any(entry_versions(inode, None))?;
+    let is_empty = prefer == Prefer::Content
+        && old.is_directory()
+        && !read.any(entry_versions(inode, None))?;
     Ok(!is_empty && !is_moved(present, inode, &old)?)
 }
 
@@ -88,6 +103,7 @@ pub(super) fn removals(
     (history, last): (&HistoryRow, u32),
     range: &KeyRange,
     limit: usize,
+    prefer: Prefer,
 ) -> Result<(Vec<Removal>, Option<Name>), Damage> {
     let mut found: Vec<Removal> = Vec::new();
     let (mut visited, mut names, mut has_more) = (None, 0, false);
@@ -112,7 +128,9 @@ pub(super) fn removals(
                 time,
             };
             match found.last_mut().filter(|older| older.name == removal.name) {
-                Some(older) if is_loss(present, &removal)? || !is_loss(present, older)? => {
+                Some(older)
+                    if is_loss(present, &removal, prefer)? || !is_loss(present, older, prefer)? =>
+                {
                     *older = removal
                 }
                 Some(_) => {}

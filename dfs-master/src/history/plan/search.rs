@@ -1,7 +1,7 @@
 //! Finds the candidates of an undo: removed names below a path, or all names in one snapshot.
 
 use crate::{
-    history::tree::{self, Entry, Removal},
+    history::tree::{self, Entry, Prefer, Removal},
     tables::{
         damage::Damage,
         past::Past,
@@ -12,7 +12,7 @@ use crate::{
 use dfs_proto::{
     id::InodeId,
     name::Name,
-    service::{UNDO_NAMES_MAX, UndoRefusal, UndoRequest},
+    service::{UNDO_NAMES_MAX, UndoRefusal, UndoRequest, UndoScope},
     time::Timestamp,
 };
 use std::{
@@ -130,8 +130,14 @@ impl<'a, R: Rows> Search<'a, R> {
                     }
                 }
             }
+            let prefer = match (only, self.request.scope) {
+                (Some(_), UndoScope::Latest) => Prefer::Content,
+                _ => Prefer::Latest,
+            };
             let range = tree::entry_versions(directory, only);
-            for removal in tree::removals(&self.base, (self.history, last), &range, usize::MAX)?.0 {
+            for removal in
+                tree::removals(&self.base, (self.history, last), &range, usize::MAX, prefer)?.0
+            {
                 let inode = removal.row.inode;
                 // `dfs forget` may have deleted the inode.
                 let Some(old) = tree::linked(&self.at(removal.snapshot.number), inode)? else {

@@ -63,7 +63,12 @@ impl Historian {
                     historian.snapshot();
                 }
             });
-            self.undo(driver, (COPY, None), UndoScope::Latest);
+            // Without a time, an earlier copy would return in place of an empty directory.
+            let scope = match expected.len() {
+                1 => UndoScope::Since(self.now),
+                _ => UndoScope::Latest,
+            };
+            self.undo(driver, (COPY, None), scope);
             assert_eq!(subtree(&self.present(), COPY), expected);
             self.pair.note("Undo", None);
         }

@@ -52,6 +52,17 @@ fn a_directory_that_took_the_name_for_a_while_hides_nothing() {
 }
 
 #[test]
+fn an_emptied_directory_in_a_removed_tree_returns_empty() {
+    let cluster = Cluster::start();
+    run(
+        &cluster,
+        "mkdir -p tree/build; touch tree/build/old; dfs snapshot create; rm -r tree/build; mkdir tree/build
+        dfs snapshot create; rm -r tree; dfs undo tree; rmdir tree/build",
+    );
+    cluster.end();
+}
+
+#[test]
 fn the_history_of_a_moved_directory_splits_at_the_move() {
     let cluster = Cluster::start();
     run(
