@@ -252,11 +252,12 @@ fn conclude(
     }
     match (&report.failure, report.lost) {
         (Some(why), _) => Err(target.not_undone(format!(
-            "the undo is incomplete: {why}. Then remove the restored part, and repeat with --at and a time before the loss"
+            "the undo is incomplete: {why}. Once that is solved, --at with a time before the \
+             loss makes a whole copy"
         ))),
         (None, 0) => Ok(()),
         (None, lost) => Err(target.not_undone(format!(
-            "{} lost unsynced bytes in a crash and stayed out; --at TIME may find an older state",
+            "{} lost unsynced bytes in a crash and did not return; --at TIME may find an older state",
             count(lost, "file")
         ))),
     }

@@ -76,7 +76,7 @@ pub(super) fn is_moved(
 pub(super) enum Prefer {
     /// The empty directory, because a tree must return as it was.
     Latest,
-    /// The earlier removal, because nobody asks for an empty directory by name.
+    /// The earlier removal. Used for a named path, where an empty directory would hide the lost files.
     Content,
 }
 

@@ -1,4 +1,4 @@
-//! Encodes a row's place in time: the stamp of a present row, and an old version.
+//! Encodes the snapshot number that prefixes a present row, and the header of an old version.
 //!
 //! ```text
 //! present row   [since | 2^31 (4)]  row

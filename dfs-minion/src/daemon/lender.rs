@@ -25,9 +25,13 @@ pub(super) async fn serve(store: Arc<Store>, rpc_socket: PathBuf, stop: Cancella
         let socket = SocketFile::bind(&path).await?;
         let mut requests = JoinSet::new();
         loop {
-            let Ok(stream) = socket.accept_stream().await else {
-                sleep(ACCEPT_PAUSE).await;
-                continue;
+            let stream = match socket.accept_stream().await {
+                Ok(stream) => stream,
+                Err(error) => {
+                    tracing::warn!("{}: accept failed: {error}; retrying", path.display());
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
             };
             while requests.try_join_next().is_some() {}
             if requests.len() < REQUESTS_MAX {

@@ -151,7 +151,7 @@ pub struct UndoRequest {
     pub new_name: Option<Name>,
     /// The past state.
     pub scope: UndoScope,
-    /// A user other than root, who restores only its own files or those in its own directories.
+    /// The uid of a caller other than root. Limits the undo to that user's files and directories.
     pub user: Option<u32>,
 }
 

@@ -1,4 +1,4 @@
-//! The leader's state about undo and forget.
+//! The lock that serializes undo, forget and expiry, and the results of recent undos.
 
 use dfs_proto::{error::FsError, service::UndoState};
 use parking_lot::Mutex;

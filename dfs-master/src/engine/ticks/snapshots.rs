@@ -1,4 +1,4 @@
-//! The leader's access to snapshots, and to the free space that decides their fate.
+//! Leader methods that read and change the snapshot rows, and measure free space for early expiry.
 
 use crate::{
     cluster::total_and_free,
