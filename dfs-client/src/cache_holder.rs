@@ -41,6 +41,11 @@ pub trait CacheHolder: Send + Sync + fmt::Debug {
     /// Invalidates a name that the client has evicted. Never waits.
     fn forget_name(&self, parent: InodeId, name: &Name);
 
+    /// Like [`CacheHolder::forget_name`], for many names of one directory.
+    fn forget_names(&self, parent: InodeId, names: Vec<Name>) {
+        names.iter().for_each(|name| self.forget_name(parent, name));
+    }
+
     /// Waits, for a bounded time, until every handle that an application has closed is released.
     fn deliver_releases(&self) -> BoxFuture<'static, ()> {
         Box::pin(async {})

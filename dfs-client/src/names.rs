@@ -1,6 +1,7 @@
 //! Namespace operations: lookup, link, unlink and extended attributes.
 
 mod make;
+mod prefetch;
 mod rename;
 
 use crate::{
@@ -77,25 +78,6 @@ impl Dfs {
             self.prefetch_after_miss(parent, found.inode);
         }
         Ok(found)
-    }
-
-    /// Lists a directory with attributes in the background, once enough lookups have missed there.
-    fn prefetch_after_miss(&self, directory: InodeId, missed: InodeId) {
-        let Some(after) = self.core.scans.lock().missed(directory) else {
-            return;
-        };
-        let dfs = self.clone();
-        self.core.runtime.spawn(async move {
-            let listing = dfs.readdir(directory, after, u32::MAX, true).await.ok();
-            let entries = listing.as_ref().map_or(&[][..], |listing| &listing.entries);
-            let last = entries.last();
-            let is_cached =
-                last.is_some_and(|last| dfs.try_lookup(directory, &last.name).is_some());
-            let has_helped = is_cached && entries.iter().any(|entry| entry.inode == missed);
-            let goes_on = listing.as_ref().is_some_and(|listing| !listing.complete);
-            let next = last.filter(|_| goes_on).map_or(0, |last| last.cookie);
-            dfs.core.scans.lock().listed(directory, next, has_helped);
-        });
     }
 
     /// Returns the parent of directory `inode`.

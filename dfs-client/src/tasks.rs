@@ -397,10 +397,10 @@ async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>
         core.minions.learn(grant.roster);
     }
     core.grants.recall();
-    core.forget_names().await;
-    // After a power loss, other clients may have reused lost data versions.
-    core.attrs.doubt_all_pages();
+    // After a power loss or lost changes, other clients may have reused data versions.
     core.listings.forget_all();
+    core.forget_names().await;
+    core.attrs.doubt_all_pages();
     core.blocks.forget_all_but(session);
     for file in table.all() {
         if file.session().id == session.id {

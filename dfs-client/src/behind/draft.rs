@@ -190,6 +190,7 @@ impl Draft<'_> {
     /// Defers a change of names or attributes, if that is possible and the change would succeed.
     pub(crate) fn defer(&mut self, change: &Change) -> Option<Reply<Changed>> {
         let answer = self.predict(change)?;
+        self.core.listings.deferred(change, &answer);
         let mut inode = None;
         if let (Change::Make { .. }, Changed::Made { attr, .. }) = (change, &answer) {
             inode = self.window.ids.as_mut()?.next().map(InodeId);

@@ -150,6 +150,8 @@ async fn store(
         .zip(segments)
         .map(|(commit, (inode, _, bytes))| {
             let sent = all.split_to(bytes.len() as u64);
+            // Programs such as git and compilers soon read what was just unpacked.
+            core.fetcher.keep(&bytes, &sent.extents);
             commit.bytes = CommitBytes::Extents {
                 extents: sent.extents.clone(),
                 from_inline: None,

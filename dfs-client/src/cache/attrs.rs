@@ -6,7 +6,7 @@
 //!
 //! The predicted result of a deferred change outranks all replies until its batch is applied.
 
-use super::{accesses::Accesses, recalls::Recalls, wal::WalIndexes};
+use super::{accesses::Accesses, evicted::Evicted, recalls::Recalls, wal::WalIndexes};
 use crate::{
     cache_holder::CacheHolder,
     link::{Lease, Source},
@@ -76,6 +76,8 @@ pub(crate) struct Attrs {
     pub(crate) wal_indexes: WalIndexes,
     inodes: Mutex<LruCache<InodeId, Known>>,
     names: Mutex<LruCache<(InodeId, Name), Named>>,
+    /// Locked after `names`.
+    evicted: Mutex<Evicted>,
 }
 
 impl Attrs {
@@ -91,6 +93,7 @@ impl Attrs {
             wal_indexes: WalIndexes::new(),
             inodes: Mutex::new(LruCache::new(INODES_MAX)),
             names: Mutex::new(LruCache::new(NAMES_MAX)),
+            evicted: Mutex::default(),
         }
     }
 
@@ -158,20 +161,27 @@ impl Attrs {
         self.inodes.lock().iter().map(|(inode, _)| *inode).collect()
     }
 
+    /// Calls `visit` for each name that the cache holder may have.
+    fn each_name(&self, mut visit: impl FnMut(InodeId, &Name)) {
+        let (names, evicted) = (self.names.lock(), self.evicted.lock());
+        let cached = names.iter().map(|((parent, name), _)| (*parent, name));
+        for (parent, name) in cached.chain(evicted.iter()) {
+            visit(parent, name);
+        }
+    }
+
     /// Returns all cached names, grouped by directory.
     pub(crate) fn names(&self) -> Vec<(InodeId, Vec<Name>)> {
         let mut by_directory: HashMap<InodeId, Vec<Name>> = HashMap::new();
-        for ((parent, name), _) in self.names.lock().iter() {
-            by_directory.entry(*parent).or_default().push(name.clone());
-        }
+        self.each_name(|parent, name| by_directory.entry(parent).or_default().push(name.clone()));
         by_directory.into_iter().collect()
     }
 
     /// Returns the cached names of one directory.
     pub(crate) fn names_in(&self, directory: InodeId) -> Vec<Name> {
-        let names = self.names.lock();
-        let inside = names.iter().filter(|((parent, _), _)| *parent == directory);
-        inside.map(|((_, name), _)| name.clone()).collect()
+        let mut inside = Vec::new();
+        self.each_name(|parent, name| inside.extend((parent == directory).then(|| name.clone())));
+        inside
     }
 
     /// Whether an entry predicts an unapplied change, which the reply from `source` may lack.
@@ -389,10 +399,11 @@ impl Attrs {
             at: now,
         };
         let gone = names.push(key, named);
-        drop(names);
         let gone = gone.filter(|((directory, gone), _)| (*directory, gone) != (parent, name));
-        if let Some(((directory, gone), _)) = gone {
-            self.cache_holder.forget_name(directory, &gone);
+        let due = gone.map(|((directory, gone), _)| self.evicted.lock().add(directory, gone));
+        drop(names);
+        for (directory, gone) in due.into_iter().flatten() {
+            self.cache_holder.forget_names(directory, gone);
         }
     }
 

@@ -1,10 +1,12 @@
 //! Cache of directory listings, each complete or a prefix.
 //!
 //! A listing belongs to one data version of its directory. Callers use it only while the
-//! directory's attributes are leased, so that the version is current.
+//! directory's attributes are leased, so that the version is current. A deferred change edits a
+//! small listing as the master will, so that `rm -r` and `git` need no round trip for it.
 
 use dfs_proto::{
     attr::{Attr, FileKind},
+    change::{Change, Changed},
     id::InodeId,
     name::Name,
     view::{Cookie, Entry, Listing},
@@ -15,6 +17,15 @@ use parking_lot::Mutex;
 /// Maximum entries over all directories; beyond it, the least recently used listing is evicted.
 const ENTRIES_MAX: usize = 262_144;
 
+/// The memory of an empty listing, in entries.
+const LISTING_WEIGHT: usize = 4;
+
+/// The longest listing that deferred changes edit. Each edit searches all entries.
+const EDITED_ENTRIES_MAX: usize = 1024;
+
+/// The cookie of a new directory's first entry.
+const FIRST_COOKIE: Cookie = 1;
+
 #[derive(Debug, Default)]
 struct Listed {
     version: u64,
@@ -24,10 +35,68 @@ struct Listed {
     next: Cookie,
 }
 
+impl Listed {
+    /// Points `name` at an inode. A new name goes to the end.
+    fn put(&mut self, name: &Name, attr: &Attr, replaces: bool) {
+        let mut entries = self.entries.iter_mut().take_while(|_| replaces);
+        match entries.find(|entry| entry.1 == *name) {
+            Some(entry) => (entry.2, entry.3) = (attr.inode, attr.kind),
+            None => {
+                let entry = (self.next, name.clone(), attr.inode, attr.kind);
+                self.entries.push(entry);
+                self.next += 1;
+            }
+        }
+    }
+
+    fn remove(&mut self, name: &Name) {
+        if let Some(at) = self.entries.iter().position(|entry| entry.1 == *name) {
+            self.entries.remove(at);
+        }
+    }
+}
+
 #[derive(Debug)]
 struct State {
     directories: LruCache<InodeId, Listed>,
     entries: usize,
+}
+
+impl State {
+    /// Edits the listing that precedes this version of `directory`.
+    fn edit(&mut self, directory: &Attr, edit: impl FnOnce(&mut Listed)) {
+        let Some(listed) = self.directories.get_mut(&directory.inode) else {
+            return;
+        };
+        let before = listed.entries.len();
+        let is_previous = listed.complete && listed.version + 1 == directory.data_version;
+        if is_previous && before < EDITED_ENTRIES_MAX {
+            edit(listed);
+            listed.version += 1;
+            self.entries = self.entries + listed.entries.len() - before;
+            self.evict();
+        } else {
+            self.put(directory.inode, None);
+        }
+    }
+
+    /// Replaces a listing with an empty one, or drops it.
+    fn put(&mut self, directory: InodeId, empty: Option<Listed>) {
+        let gone = self.directories.pop(&directory);
+        self.entries -= gone.map_or(0, |listed| listed.entries.len() + LISTING_WEIGHT);
+        if let Some(empty) = empty {
+            self.directories.put(directory, empty);
+            self.entries += LISTING_WEIGHT;
+        }
+    }
+
+    fn evict(&mut self) {
+        while self.entries > ENTRIES_MAX
+            && let Some((&oldest, _)) = self.directories.peek_lru()
+        {
+            self.put(oldest, None);
+        }
+    }
 }
 
 /// The listings.
@@ -97,8 +166,7 @@ impl Listings {
                 next: reply.next,
                 ..Listed::default()
             };
-            let gone = state.directories.put(inode, fresh);
-            state.entries -= gone.map_or(0, |listed| listed.entries.len());
+            state.put(inode, Some(fresh));
         }
         state.entries += reply.entries.len();
         if let Some(listed) = state.directories.get_mut(&inode) {
@@ -109,9 +177,58 @@ impl Listings {
             listed.entries.extend(bare);
             listed.complete = reply.complete;
         }
-        while state.entries > ENTRIES_MAX {
-            let gone = state.directories.pop_lru();
-            state.entries -= gone.map_or(0, |(_, listed)| listed.entries.len());
+        state.evict();
+    }
+
+    /// Caches the empty listing of a directory that this client has just made.
+    pub(crate) fn made(&self, directory: &Attr) {
+        let empty = Listed {
+            version: directory.data_version,
+            complete: true,
+            next: FIRST_COOKIE,
+            entries: Vec::new(),
+        };
+        let mut state = self.0.lock();
+        state.put(directory.inode, Some(empty));
+        state.evict();
+    }
+
+    /// Applies a deferred change with its predicted reply.
+    pub(crate) fn deferred(&self, change: &Change, predicted: &Changed) {
+        let mut state = self.0.lock();
+        match (change, predicted) {
+            (
+                Change::Make { name, .. } | Change::Link { name, .. },
+                Changed::Made { attr, parent },
+            ) => state.edit(parent, |listed| listed.put(name, attr, false)),
+            (
+                Change::Unlink { name, .. } | Change::Rmdir { name, .. },
+                Changed::Removed { attr, parent },
+            ) => {
+                state.edit(parent, |listed| listed.remove(name));
+                state.put(attr.inode, None);
+            }
+            (
+                Change::Rename { name, new_name, .. },
+                Changed::Renamed {
+                    attr,
+                    parent,
+                    new_parent,
+                    other,
+                },
+            ) => {
+                let stays = parent.inode == new_parent.inode;
+                if !stays {
+                    state.edit(parent, |listed| listed.remove(name));
+                }
+                state.edit(new_parent, |listed| {
+                    if stays {
+                        listed.remove(name);
+                    }
+                    listed.put(new_name, attr, other.is_some());
+                });
+            }
+            _ => {}
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod accesses;
 mod attrs;
+mod evicted;
 mod layout;
 mod listings;
 mod negative_cache;

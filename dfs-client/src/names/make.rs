@@ -114,6 +114,7 @@ impl Dfs {
             let (attr, source) = self.made(parent, name, made)?;
             if attr.kind == FileKind::Directory {
                 self.core.negative_cache.made(&attr);
+                self.core.listings.made(&attr);
             }
             let made = self.learn(attr, source);
             self.core.attrs.learn_parent(made.inode, parent);

@@ -12,7 +12,9 @@ use crate::{
     link::{Failure, MinionFailure, Minions},
 };
 use bytes::{Bytes, BytesMut};
-use dfs_proto::{block::BlockPlace, error::BlockError, id::BlockId, session::BadReplica};
+use dfs_proto::{
+    block::BlockPlace, error::BlockError, extent::Extent, id::BlockId, session::BadReplica,
+};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -87,6 +89,17 @@ impl Fetcher {
     pub(crate) fn cached(&self, block: BlockId, start: u32, end: u32) -> Option<Bytes> {
         let run = self.runs.get(block, start, end)?;
         Some(run.slice(start, end))
+    }
+
+    /// Caches the `content` of a whole file, which this client has just stored in `extents`.
+    pub(crate) fn keep(&self, content: &Bytes, extents: &[Extent]) {
+        for extent in extents {
+            let from = usize::try_from(extent.file_offset).expect("within the content");
+            let bytes = content.slice(from..from + extent.len as usize);
+            if let Some(run) = Run::of(extent.block_offset, bytes) {
+                self.runs.put(extent.block, Arc::new(run));
+            }
+        }
     }
 
     /// `[start, end)` of a block, if a borrowed replica delivers it at once.

@@ -10,6 +10,7 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
     time::Timestamp,
+    view::Listing,
 };
 use futures::FutureExt;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
@@ -115,6 +116,11 @@ async fn tree(dfs: &Dfs, top: InodeId) -> BTreeMap<(InodeId, u8), Attr> {
     found
 }
 
+async fn listings(dfs: &Dfs, directories: &[InodeId]) -> Vec<Result<Listing, Error>> {
+    let list = |directory: &InodeId| dfs.readdir(*directory, 0, 10, true);
+    futures::future::join_all(directories.iter().map(list)).await
+}
+
 #[tokio::test]
 async fn predicted_attributes_equal_those_of_the_master() {
     let cluster = Cluster::start().await;
@@ -133,7 +139,10 @@ async fn predicted_attributes_equal_those_of_the_master() {
             );
         }
         let predicted = tree(&ours, top).await;
+        directories.retain(|inode| predicted.values().any(|attr| attr.inode == *inode));
+        let listed = listings(&ours, &directories).await;
         assert_eq!(tree(&theirs, top).await, predicted, "round {round}");
+        assert_eq!(listings(&theirs, &directories).await, listed);
         for file in predicted
             .values()
             .filter(|attr| attr.kind == FileKind::File)
@@ -159,6 +168,18 @@ fn deferred<T>(change: impl Future<Output = Result<T, Error>>) -> T {
         .now_or_never()
         .expect("the change is deferred")
         .unwrap()
+}
+
+#[tokio::test]
+async fn a_new_tree_is_listed_and_read_without_a_request() {
+    let cluster = Cluster::start().await;
+    let ours = writer(&cluster).await;
+    let top = deferred(mkdir(&ours, warm(&ours, "top").await, "inside"));
+    let file = deferred(put(&ours, top, "file", &[5; 40_000]));
+    let listing = deferred(ours.readdir(top, 0, 10, true));
+    assert_eq!((listing.entries.len(), listing.entries[0].inode), (1, file));
+    ours.sync_names().await.unwrap();
+    assert_eq!(content(&ours, file).now_or_never(), Some(vec![5; 40_000]));
 }
 
 #[tokio::test]

@@ -1,0 +1,42 @@
+//! Lists a directory with attributes in the background, ahead of a program that stats its entries.
+
+use crate::fs::Dfs;
+use dfs_proto::{id::InodeId, view::Cookie};
+
+/// Listings in a row once one has helped. Together they fill a sixteenth of the cache.
+const LISTINGS_AHEAD: u32 = 8;
+
+impl Dfs {
+    /// Starts the listings, once enough lookups have missed in `directory`.
+    pub(super) fn prefetch_after_miss(&self, directory: InodeId, missed: InodeId) {
+        let Some(after) = self.core.scans.lock().missed(directory) else {
+            return;
+        };
+        let dfs = self.clone();
+        self.core.runtime.spawn(async move {
+            let (inodes, mut next) = dfs.prefetch(directory, after).await;
+            let has_helped = inodes.contains(&missed);
+            for _ in 1..LISTINGS_AHEAD {
+                if has_helped && next != 0 {
+                    (_, next) = dfs.prefetch(directory, next).await;
+                }
+            }
+            dfs.core.scans.lock().listed(directory, next, has_helped);
+        });
+    }
+
+    /// Returns the inodes that one listing has cached, and its last cookie, or 0 at the end.
+    async fn prefetch(&self, directory: InodeId, after: Cookie) -> (Vec<InodeId>, Cookie) {
+        let Ok(listing) = self.readdir(directory, after, u32::MAX, true).await else {
+            return (Vec::new(), 0);
+        };
+        let last = listing.entries.last();
+        let is_cached = last.is_some_and(|last| self.try_lookup(directory, &last.name).is_some());
+        let cached = listing.entries.iter().filter(|_| is_cached);
+        let next = last.filter(|_| !listing.complete);
+        (
+            cached.map(|entry| entry.inode).collect(),
+            next.map_or(0, |last| last.cookie),
+        )
+    }
+}
