@@ -10,6 +10,7 @@ mod attr;
 mod errno;
 mod forget;
 mod handles;
+mod handoff;
 #[cfg(any(test, fuzzing))]
 pub mod hostile;
 #[cfg(test)]

@@ -1,5 +1,9 @@
 //! Builds a daemon's tokio runtime.
 
+use nix::{
+    sched::{sched_getaffinity, sched_setaffinity},
+    unistd::Pid,
+};
 use std::{io, thread};
 use tokio::runtime::{Builder, Runtime};
 
@@ -17,5 +21,12 @@ pub fn runtime(threads: Option<u16>) -> io::Result<Runtime> {
     if threads > 1 {
         builder.worker_threads(threads);
     }
-    builder.enable_all().build()
+    builder.on_thread_start(unpin).enable_all().build()
+}
+
+/// Gives a new thread the processors of the process. It would inherit those of a pinned creator.
+fn unpin() {
+    let this_thread = Pid::from_raw(0);
+    // The thread also works with the inherited set.
+    let _ = sched_getaffinity(Pid::this()).and_then(|all| sched_setaffinity(this_thread, &all));
 }

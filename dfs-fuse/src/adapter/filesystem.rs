@@ -6,24 +6,19 @@ use super::{
     locks::Wanted,
     names,
     shared::{
-        ACL_CAPABILITIES, Adapter, BACKGROUND, CAPABILITIES, REQUEST_BYTES, asked, caller, done,
-        named,
+        ACL_CAPABILITIES, Adapter, BACKGROUND, CAPABILITIES, REQUEST_BYTES, SHORT_READ_BYTES_MAX,
+        asked, caller, done, named,
     },
 };
-use crate::{
-    attr,
-    listing::{Names, OpenDirectory},
-    metrics::Verb,
-};
+use crate::{attr, metrics::Verb};
 use bytes::Bytes;
 use dfs_proto::{attr::AclKind, change::Make, extent::FileRange, id::InodeId};
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo,
-    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags,
-    PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask,
-    TimeOrNow, WriteFlags,
+    BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo, InitFlags,
+    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier,
+    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx,
+    ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags,
 };
 use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::Path, time::SystemTime};
 
@@ -55,7 +50,8 @@ impl Filesystem for Adapter {
         Ok(())
     }
 
-    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let _turn = self.turn(request);
         self.look_up(parent, name, reply);
     }
 
@@ -63,19 +59,21 @@ impl Filesystem for Adapter {
         self.replier.references.forget(InodeId(inode.0), lookups);
     }
 
-    fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, request: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        let _turn = self.turn(request);
         self.get_attributes(inode, reply);
     }
 
     fn statx(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         _: Option<FileHandle>,
         _flags: u32,
         _: StatxMask,
         reply: ReplyStatx,
     ) {
+        let _turn = self.turn(request);
         self.get_attributes(inode, reply);
     }
 
@@ -98,6 +96,7 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let _turn = self.turn(request);
         let set = attr::to_set((mode, uid, gid, size), atime, mtime, kill_suid_gid);
         self.set_attributes(request, inode, handle, set, reply);
     }
@@ -135,7 +134,7 @@ impl Filesystem for Adapter {
 
     fn mkdir(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -143,6 +142,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
+        let _turn = self.turn(request);
         if let Some((name, reply)) = named(name, reply) {
             let asked = asked(Verb::Mkdir, parent);
             self.make(
@@ -158,13 +158,14 @@ impl Filesystem for Adapter {
 
     fn symlink(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
         owner: Owner,
         reply: ReplyEntry,
     ) {
+        let _turn = self.turn(request);
         if let Some((name, reply)) = named(name, reply) {
             let what = Make::Symlink(Bytes::copy_from_slice(target.as_os_str().as_bytes()));
             self.make(
@@ -178,17 +179,19 @@ impl Filesystem for Adapter {
         }
     }
 
-    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let _turn = self.turn(request);
         self.unlink_name(parent, name, reply);
     }
 
-    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let _turn = self.turn(request);
         self.rmdir_name(parent, name, reply);
     }
 
     fn rename(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         new_parent: INodeNo,
@@ -197,17 +200,19 @@ impl Filesystem for Adapter {
         _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
+        let _turn = self.turn(request);
         self.rename_name((parent, name), (new_parent, new_name), flags, reply);
     }
 
     fn link(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         new_parent: INodeNo,
         new_name: &OsStr,
         reply: ReplyEntry,
     ) {
+        let _turn = self.turn(request);
         self.link_name(inode, new_parent, new_name, reply);
     }
 
@@ -219,13 +224,14 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
+        let _turn = self.turn(request);
         let kill = kill_suid_gid || !self.reports_kills && request.uid() != Some(0);
         self.open_file(inode, flags, kill, reply);
     }
 
     fn create(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -235,6 +241,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
+        let _turn = self.turn(request);
         if let Some((name, reply)) = named(name, reply) {
             let how = (mode, caller(owner, umask));
             self.create_file(parent, Some(name), how, flags, reply);
@@ -257,7 +264,7 @@ impl Filesystem for Adapter {
 
     fn read(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         handle: FileHandle,
         offset: u64,
@@ -266,6 +273,10 @@ impl Filesystem for Adapter {
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        if size > SHORT_READ_BYTES_MAX {
+            self.handoff.use_all_threads();
+        }
+        let _turn = self.turn(request);
         // Reads that fill the page cache carry no lock owner.
         let fills_pages = owner.is_none();
         self.read_file(inode, (handle, flags, fills_pages), offset, size, reply);
@@ -273,7 +284,7 @@ impl Filesystem for Adapter {
 
     fn write(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         handle: FileHandle,
         offset: u64,
@@ -283,6 +294,7 @@ impl Filesystem for Adapter {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let _turn = self.turn(request);
         let write = Write {
             inode,
             handle,
@@ -297,18 +309,19 @@ impl Filesystem for Adapter {
 
     fn flush(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         handle: FileHandle,
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
+        let _turn = self.turn(request);
         self.flush_file(inode, handle, owner, reply);
     }
 
     fn release(
         &self,
-        _: &Request,
+        request: &Request,
         _inode: INodeNo,
         handle: FileHandle,
         _flags: OpenFlags,
@@ -316,6 +329,7 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        let _turn = self.turn(request);
         // The file tracks the lock owners of this handle, including flock owners.
         if let Some(held) = self.files.remove(handle) {
             held.file.release();
@@ -339,26 +353,20 @@ impl Filesystem for Adapter {
         self.answers.later(asked, reply, work, done);
     }
 
-    fn opendir(&self, _: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let counted = self.counted.directory(flags.0);
-        let inode = InodeId(inode.0);
-        let flags = match self.reader.opens(inode) {
-            Names::Asked => FopenFlags::empty(),
-            Names::Kept => FopenFlags::FOPEN_CACHE_DIR,
-            Names::Known => FopenFlags::FOPEN_CACHE_DIR | FopenFlags::FOPEN_KEEP_CACHE,
-        };
-        let directory = OpenDirectory::new(inode, !flags.is_empty(), counted);
-        reply.opened(self.directories.insert(directory), flags);
+    fn opendir(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        let _turn = self.turn(request);
+        self.open_directory(inode, flags, reply);
     }
 
     fn readdir(
         &self,
-        _: &Request,
+        request: &Request,
         _: INodeNo,
         handle: FileHandle,
         offset: u64,
         reply: ReplyDirectory,
     ) {
+        let _turn = self.turn(request);
         match self.directories.get(handle) {
             Some(directory) => self.reader.read(&self.answers, directory, offset, reply),
             None => reply.error(Errno::EBADF),
@@ -367,12 +375,13 @@ impl Filesystem for Adapter {
 
     fn readdirplus(
         &self,
-        _: &Request,
+        request: &Request,
         _: INodeNo,
         handle: FileHandle,
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
+        let _turn = self.turn(request);
         match self.directories.get(handle) {
             Some(directory) => self.reader.read(&self.answers, directory, offset, reply),
             None => reply.error(Errno::EBADF),
@@ -381,12 +390,13 @@ impl Filesystem for Adapter {
 
     fn releasedir(
         &self,
-        _: &Request,
+        request: &Request,
         _: INodeNo,
         handle: FileHandle,
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
+        let _turn = self.turn(request);
         self.directories.remove(handle);
         reply.ok();
     }
@@ -425,7 +435,15 @@ impl Filesystem for Adapter {
         }
     }
 
-    fn getxattr(&self, _: &Request, inode: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+    fn getxattr(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        name: &OsStr,
+        size: u32,
+        reply: ReplyXattr,
+    ) {
+        let _turn = self.turn(request);
         match AclKind::of(name.as_bytes()) {
             Some(kind) => self.get_acl(inode, kind, size, reply),
             None => self.get_xattr(inode, name, size, reply),

@@ -7,6 +7,7 @@ use crate::{
     attr, errno,
     forget::Invalidator,
     handles::Handles,
+    handoff::{Handoff, Turn},
     listing::OpenDirectory,
     metrics::Verb,
     reading::Reader,
@@ -16,7 +17,7 @@ use crate::{
 use dfs_client::{Dfs, OpenFile};
 use dfs_host::clock::Clock;
 use dfs_proto::{change::Caller, id::InodeId, name::Name};
-use fuser::{INodeNo, InitFlags, Owner, ReplyEmpty};
+use fuser::{INodeNo, InitFlags, Owner, ReplyEmpty, Request};
 use std::{
     ffi::OsStr,
     fs,
@@ -26,6 +27,9 @@ use std::{
 
 /// Maximum request size in bytes, which is the kernel's default limit.
 pub(super) const REQUEST_BYTES: u32 = 1 << 20;
+
+/// Reads above this many bytes are read-ahead, which runs best beside the reading program.
+pub(super) const SHORT_READ_BYTES_MAX: u32 = 128 << 10;
 
 /// Maximum number of background requests (read-ahead, writeback) in flight.
 pub(super) const BACKGROUND: u16 = 64;
@@ -56,6 +60,7 @@ pub(super) const ACL_CAPABILITIES: InitFlags =
 pub(crate) struct Adapter {
     pub(super) dfs: Dfs,
     pub(super) answers: Answers,
+    pub(super) handoff: Arc<Handoff>,
     pub(super) reader: Reader,
     pub(super) root: Arc<Root>,
     pub(super) files: Arc<Handles<HeldFile>>,
@@ -100,6 +105,7 @@ impl Adapter {
     pub(crate) fn new(
         dfs: Dfs,
         answers: Answers,
+        handoff: Arc<Handoff>,
         root: Root,
         clock: Arc<dyn Clock>,
         invalidator: Invalidator,
@@ -122,6 +128,7 @@ impl Adapter {
         Adapter {
             dfs,
             answers,
+            handoff,
             reader,
             root,
             files: Arc::new(Handles::new()),
@@ -135,6 +142,11 @@ impl Adapter {
             acls: false,
             labels: has_labels(),
         }
+    }
+
+    /// Begins a request that is usually short.
+    pub(super) fn turn(&self, request: &Request) -> Turn<'_> {
+        self.handoff.turn(request.pid())
     }
 
     /// Returns the table of open files.

@@ -4,9 +4,11 @@
 //! can overtake it on another thread. FUSE has no barrier, so the request threads are observed in /proc:
 //! a thread that sleeps on the device has found the queue empty and holds no request.
 
+use crate::handoff::Handoff;
 use std::{
     fs,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
@@ -17,7 +19,8 @@ const DRAIN_MAX: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Returns when the requests queued before the call are dispatched, or after [`DRAIN_MAX`].
-pub(super) async fn drain() {
+pub(super) async fn drain(handoff: Option<Arc<Handoff>>) {
+    let _no_streaks = handoff.map(|handoff| handoff.pause());
     let until = Instant::now() + DRAIN_MAX;
     let threads = request_threads();
     // The first pass shows that the requests have left the queue, the second that they are dispatched.

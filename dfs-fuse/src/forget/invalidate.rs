@@ -14,6 +14,7 @@ use super::{
     kernel::Kernel,
     looks::{Asks, BufferedWrite, RequestTracker, TrackedRequest},
 };
+use crate::handoff::Handoff;
 use dfs_client::CacheHolder;
 use dfs_proto::{extent::FileRange, id::InodeId, name::Name, session::Recall};
 use fuser::{INodeNo, Notifier};
@@ -80,6 +81,7 @@ pub(crate) struct Invalidator {
 #[derive(Debug, Default)]
 struct Shared {
     kernel: OnceLock<Kernel>,
+    handoff: OnceLock<Arc<Handoff>>,
     work: Mutex<Work>,
     wake_pages: Condvar,
     wake_names: Condvar,
@@ -144,7 +146,8 @@ pub(crate) struct Holds {
 impl Invalidator {
     /// Attaches the notifier and starts the threads. The kernel has cached nothing before this
     /// call.
-    pub(crate) fn start(&self, notifier: Notifier) -> io::Result<()> {
+    pub(crate) fn start(&self, notifier: Notifier, handoff: Arc<Handoff>) -> io::Result<()> {
+        self.shared.handoff.get_or_init(|| handoff);
         let kernel = Kernel { notifier };
         if self.shared.kernel.set(kernel).is_err() {
             return Ok(());
@@ -360,7 +363,7 @@ impl CacheHolder for Invalidator {
     }
 
     fn deliver_releases(&self) -> BoxFuture<'static, ()> {
-        Box::pin(drain())
+        Box::pin(drain(self.shared.handoff.get().cloned()))
     }
 
     fn begins_anew(&self, inode: InodeId) {
@@ -369,6 +372,10 @@ impl CacheHolder for Invalidator {
 
     fn forget_name(&self, parent: InodeId, name: &Name) {
         self.name(parent, name);
+    }
+
+    fn forget_names(&self, parent: InodeId, names: Vec<Name>) {
+        drop(self.shared.name_soon(parent, names));
     }
 }
 

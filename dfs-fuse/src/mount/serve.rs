@@ -19,6 +19,7 @@ use crate::{
     answer::Answers,
     forget::Invalidator,
     handles::Handles,
+    handoff::Handoff,
     root::Root,
     settings::Settings,
 };
@@ -136,16 +137,26 @@ pub async fn run(
     }
     let root = Root::learn(&dfs).await?;
     let board = Board::new(clock.clone());
+    let handoff = Handoff::new(settings.threads, clock.clone(), board.clone());
     let answers = Answers::new(Handle::current(), settings.op_timeout, board);
     let _monitor = endpoint.map(|endpoint| monitor::serve(endpoint, &dfs, &answers));
     let _activity = activity::start(&dfs, &answers, clock.clone());
     let counted = Counted::of(options.flags);
     let shared = invalidator.clone();
-    let adapter = Adapter::new(dfs.clone(), answers.clone(), root, clock, shared, counted);
+    let adapter = Adapter::new(
+        dfs.clone(),
+        answers.clone(),
+        handoff.clone(),
+        root,
+        clock,
+        shared,
+        counted,
+    );
     let files = adapter.files();
 
     let session = attach(&settings, dir.clone(), options, adapter).await?;
-    invalidator.start(session.notifier())?;
+    invalidator.start(session.notifier(), handoff.clone())?;
+    handoff.start(&session)?;
     let mut ended = serve(session)?;
     let device = announce(&settings, &dir).await;
     let connection = device.as_deref().and_then(Connection::of);
@@ -176,6 +187,7 @@ pub async fn run(
         }
     };
     invalidator.stop();
+    handoff.stop();
     // The mount is gone, and its device number may soon be reused.
     drop((reports, guard));
     dfs.shutdown(left).await.map_err(MountError::Unsent)?;

@@ -168,7 +168,9 @@ const LAYERS: &[(&str, Layers)] = &[
             (0, &["settings", "errno", "attr", "accesses"]),
             (
                 1,
-                &["answer", "handles", "listing", "forget", "metrics", "root"],
+                &[
+                    "answer", "handles", "handoff", "listing", "forget", "metrics", "root",
+                ],
             ),
             (2, &["reading", "replier"]),
             (3, &["adapter"]),
