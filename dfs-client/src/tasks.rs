@@ -397,7 +397,7 @@ async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>
         core.minions.learn(grant.roster);
     }
     core.grants.recall();
-    // After a power loss or lost changes, other clients may have reused data versions.
+    // After a power loss, other clients may have reused data versions.
     core.listings.forget_all();
     core.forget_names().await;
     core.attrs.doubt_all_pages();
@@ -487,6 +487,7 @@ async fn close(core: &Arc<Core>, table: &Arc<Table>) {
             // Rate-limited, because it scans all files.
             if core.now() > renewed + IDLE_SCAN_INTERVAL {
                 table.renew(core);
+                dfs_proto::wire::trim_buffers();
                 renewed = core.now();
             }
             match table.close_idle(core).await {

@@ -22,7 +22,7 @@ use dfs_proto::{
         DiskState, Heartbeat, HeartbeatAnswer, REPORT_PAGE_MAX, Registered, Registration, Report,
     },
     service::ControlClient,
-    wire::{Address, DialError, Pool, within},
+    wire::{Address, DialError, Pool, trim_buffers, within},
 };
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 use tarpc::client::RpcError;
@@ -225,6 +225,7 @@ impl HeartbeatLoop {
                 // `dfs revoke` waits for the confirmation.
                 ticks.reset_immediately();
             }
+            trim_buffers();
             self.fenced.set(&answer.fenced);
             self.orders.carry_out(answer.orders);
             if answer.report {

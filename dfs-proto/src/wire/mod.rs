@@ -29,7 +29,7 @@ pub use client::Client;
 pub use codec::{
     FRAME_BYTES_MAX, FrameError, MESSAGE_BYTES_MAX, PAYLOADS_BYTES_MAX, PAYLOADS_MAX, WireError,
 };
-pub use codec::{Framed, Incoming, Outgoing, transport};
+pub use codec::{Framed, Incoming, Outgoing, transport, trim_buffers};
 pub use deadline::within;
 pub use dial::{Dialed, dial, dial_as, dial_to_join};
 pub use dial_error::DialError;

@@ -2,7 +2,7 @@
 //!
 //! Each buffer exposes exactly the payload's length. A fresh mebibyte costs 256 page faults, which
 //! is more than copying into it. Released buffers are therefore pooled in power-of-two classes, up
-//! to a process-wide limit.
+//! to a process-wide limit, for as long as they are reused.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -20,25 +20,53 @@ const POOLED_BYTES_MAX: usize = 64 << 20;
 
 /// The buffers of one size class. Reuse is LIFO, because the latest buffer is likely still in the
 /// CPU cache.
-type Class = Mutex<Vec<Vec<u8>>>;
+#[derive(Default)]
+struct Class {
+    free: Vec<Vec<u8>>,
+    /// The number of buffers at the bottom that were not taken since the last trim.
+    idle: usize,
+}
+
+impl Class {
+    fn take(&mut self) -> Option<Vec<u8>> {
+        let taken = self.free.pop();
+        self.idle = self.idle.min(self.free.len());
+        taken
+    }
+
+    fn trim(&mut self) -> Vec<Vec<u8>> {
+        let idle = self.free.drain(..self.idle).collect();
+        self.idle = self.free.len();
+        idle
+    }
+}
 
 struct BufferPool {
-    classes: Vec<Class>,
+    classes: Vec<Mutex<Class>>,
     bytes: AtomicUsize,
 }
 
 static POOL: LazyLock<BufferPool> = LazyLock::new(|| BufferPool {
-    classes: (SMALLEST..=LARGEST).map(|_| Class::default()).collect(),
+    classes: (SMALLEST..=LARGEST).map(|_| Mutex::default()).collect(),
     bytes: AtomicUsize::new(0),
 });
 
 /// Returns the size class for `len` bytes, and its buffer size.
-fn class_of(len: usize) -> (Option<&'static Class>, usize) {
+fn class_of(len: usize) -> (Option<&'static Mutex<Class>>, usize) {
     let size = len.next_power_of_two().max(1 << SMALLEST);
     let class = (size.trailing_zeros() - SMALLEST) as usize;
     match POOL.classes.get(class) {
         Some(queue) => (Some(queue), size),
         None => (None, len),
+    }
+}
+
+/// Frees the pooled buffers that were not needed since the last call. Call it periodically.
+pub fn trim_buffers() {
+    for class in &POOL.classes {
+        let idle = class.lock().trim();
+        let bytes = idle.iter().map(Vec::len).sum();
+        POOL.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 
@@ -53,7 +81,7 @@ impl Buffer {
     /// Returns a buffer of `len` bytes with arbitrary content.
     pub(crate) fn take(len: usize) -> Buffer {
         let (class, size) = class_of(len);
-        let pooled = class.and_then(|class| class.lock().pop());
+        let pooled = class.and_then(|class| class.lock().take());
         let memory = match pooled {
             Some(memory) => {
                 POOL.bytes.fetch_sub(memory.len(), Ordering::Relaxed);
@@ -93,7 +121,7 @@ impl Drop for Buffer {
         if before + bytes > POOLED_BYTES_MAX {
             POOL.bytes.fetch_sub(bytes, Ordering::Relaxed);
         } else {
-            class.lock().push(memory);
+            class.lock().free.push(memory);
         }
     }
 }
@@ -112,6 +140,17 @@ mod tests {
             assert_eq!(bytes.as_ptr().align_offset(ALIGNMENT), 0);
             assert!(bytes.iter().all(|b| *b == 3));
         }
+    }
+
+    #[test]
+    fn a_trim_frees_only_the_buffers_that_were_not_reused() {
+        let mut class = Class::default();
+        class.free.extend([vec![1], vec![2], vec![3]]);
+        assert!(class.trim().is_empty());
+        let reused = class.take();
+        class.free.extend(reused);
+        assert_eq!(class.trim(), [[1], [2]]);
+        assert_eq!(class.trim(), [[3]]);
     }
 
     #[test]
