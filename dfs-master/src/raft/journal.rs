@@ -21,8 +21,9 @@ use std::{
 };
 use tokio::{sync::watch, time::Instant};
 
-/// The longest that an acknowledged entry waits until its sync begins.
-const GROUP_WAIT: Duration = Duration::from_millis(40);
+/// The longest that an acknowledged entry waits until its sync begins. With the delay of a batch, a
+/// change is synced within 50 ms.
+const GROUP_WAIT: Duration = Duration::from_millis(30);
 /// Idle time before a mark is written, and between attempts to prepare a spare segment.
 const REST: Duration = Duration::from_secs(1);
 

@@ -19,9 +19,9 @@ const AGE_MAX: Duration = Duration::from_millis(50);
 const CHANGES_MAX: usize = 1024;
 const BYTES_MAX: usize = 8 << 20;
 
-/// A batch leaves once it has this age or this many changes. Without a delay, batches stay tiny.
-const BATCH_AGE: Duration = Duration::from_millis(2);
-const BATCH_CHANGES: usize = 64;
+/// A batch leaves once it has this age, is full or has these bytes. Each one wakes every daemon.
+const BATCH_AGE: Duration = Duration::from_millis(10);
+const BATCH_BYTES: usize = BYTES_MAX / 4;
 
 /// The number of lost changes that the log names.
 const NAMED_MAX: usize = 8;
@@ -88,12 +88,18 @@ impl Queue {
         inodes: impl IntoIterator<Item = InodeId>,
         now: Duration,
     ) -> (u64, bool) {
+        let had_batch = self.has_batch();
         self.last += 1;
         self.bytes += entry.bytes();
         self.entries.push_back((now, entry));
         self.by_inode
             .extend(inodes.into_iter().map(|inode| (inode, self.last)));
-        (self.last, [1, BATCH_CHANGES].contains(&self.entries.len()))
+        let is_first = self.entries.len() == 1;
+        (self.last, is_first || self.has_batch() && !had_batch)
+    }
+
+    fn has_batch(&self) -> bool {
+        self.entries.len() >= BATCH_CHANGES_MAX || self.bytes >= BATCH_BYTES
     }
 
     /// Returns the newest unapplied change, of all inodes or of the one that a request is `about`.
@@ -107,7 +113,7 @@ impl Queue {
     /// Returns the time at which the next batch is due, if there are changes.
     pub(super) fn due(&self, awaited: u64) -> Option<Duration> {
         let (since, _) = self.entries.front()?;
-        let is_urgent = self.entries.len() >= BATCH_CHANGES || awaited > self.applied();
+        let is_urgent = self.has_batch() || awaited > self.applied();
         Some(if is_urgent {
             *since
         } else {
@@ -203,8 +209,8 @@ mod tests {
         let mut queue = Queue::after(10);
         queue.push(entry(None), [], MS);
         assert!(!queue.is_full(AGE_MAX) && queue.is_full(AGE_MAX + MS));
-        let (last, _) = queue.push(entry(Some((BYTES_MAX, 1))), [], MS);
-        assert!(queue.is_full(MS));
+        let (last, is_due) = queue.push(entry(Some((BYTES_MAX, 1))), [], MS);
+        assert!(queue.is_full(MS) && is_due && queue.due(0) == Some(MS));
         queue.remove(last);
         for _ in 0..CHANGES_MAX {
             assert!(!queue.is_full(MS));
