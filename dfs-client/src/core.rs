@@ -99,8 +99,8 @@ impl Core {
         );
         let core = Core {
             attrs: Attrs::new(master.lease.clone(), cache_holder.clone()),
-            negative_cache: NegativeCache::default(),
-            listings: Listings::default(),
+            negative_cache: NegativeCache::new(master.lease.clone()),
+            listings: Listings::new(master.lease.clone()),
             scans: Mutex::default(),
             gate: RwLock::default(),
             cache_holder,

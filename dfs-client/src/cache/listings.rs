@@ -4,6 +4,7 @@
 //! directory's attributes are leased, so that the version is current. A deferred change edits a
 //! small listing as the master will, so that `rm -r` and `git` need no round trip for it.
 
+use crate::link::Lease;
 use dfs_proto::{
     attr::{Attr, FileKind},
     change::{Change, Changed},
@@ -12,7 +13,8 @@ use dfs_proto::{
     view::{Cookie, Entry, Listing},
 };
 use lru::LruCache;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 
 /// Maximum entries over all directories; beyond it, the least recently used listing is evicted.
 const ENTRIES_MAX: usize = 262_144;
@@ -60,6 +62,8 @@ impl Listed {
 struct State {
     directories: LruCache<InodeId, Listed>,
     entries: usize,
+    /// See [`Lease::abandoned`].
+    abandoned: u64,
 }
 
 impl State {
@@ -101,22 +105,35 @@ impl State {
 
 /// The listings.
 #[derive(Debug)]
-pub(crate) struct Listings(Mutex<State>);
-
-impl Default for Listings {
-    fn default() -> Listings {
-        Listings(Mutex::new(State {
-            directories: LruCache::unbounded(),
-            entries: 0,
-        }))
-    }
+pub(crate) struct Listings {
+    lease: Arc<Lease>,
+    state: Mutex<State>,
 }
 
 impl Listings {
+    pub(crate) fn new(lease: Arc<Lease>) -> Listings {
+        let state = Mutex::new(State {
+            directories: LruCache::unbounded(),
+            entries: 0,
+            abandoned: 0,
+        });
+        Listings { lease, state }
+    }
+
+    /// Locks the state, and drops it if a session has ended with the changes that it predicts.
+    fn lock(&self) -> MutexGuard<'_, State> {
+        let (mut state, abandoned) = (self.state.lock(), self.lease.abandoned());
+        if std::mem::replace(&mut state.abandoned, abandoned) != abandoned {
+            state.directories.clear();
+            state.entries = 0;
+        }
+        state
+    }
+
     /// Returns up to `limit` entries after a cookie, for this version of the directory. Returns
     /// `None` on a miss.
     pub(crate) fn part(&self, directory: &Attr, after: Cookie, limit: usize) -> Option<Listing> {
-        let mut state = self.0.lock();
+        let mut state = self.lock();
         let listed = state.directories.get(&directory.inode)?;
         if listed.version != directory.data_version {
             return None;
@@ -143,14 +160,14 @@ impl Listings {
 
     /// Invalidates all listings.
     pub(crate) fn forget_all(&self) {
-        let mut state = self.0.lock();
+        let mut state = self.lock();
         state.directories.clear();
         state.entries = 0;
     }
 
     /// Caches the entries after a cookie, for this version of the directory.
     pub(crate) fn learn(&self, directory: &Attr, after: Cookie, reply: &Listing) {
-        let mut state = self.0.lock();
+        let mut state = self.lock();
         let inode = directory.inode;
         let known = state.directories.get(&inode);
         let goes_on = known.is_some_and(|listed| {
@@ -188,14 +205,14 @@ impl Listings {
             next: FIRST_COOKIE,
             entries: Vec::new(),
         };
-        let mut state = self.0.lock();
+        let mut state = self.lock();
         state.put(directory.inode, Some(empty));
         state.evict();
     }
 
     /// Applies a deferred change with its predicted reply.
     pub(crate) fn deferred(&self, change: &Change, predicted: &Changed) {
-        let mut state = self.0.lock();
+        let mut state = self.lock();
         match (change, predicted) {
             (
                 Change::Make { name, .. } | Change::Link { name, .. },
@@ -268,7 +285,7 @@ mod tests {
             asked in prop::collection::vec((0_u64..200, 1_usize..20), 1..40),
         ) {
             let all: Vec<Entry> = cookies.into_iter().map(entry).collect();
-            let listings = Listings::default();
+            let listings = Listings::new(Arc::default());
             let directory = attr(7, 0);
             let mut next = 0;
             for (after, limit) in asked {
@@ -286,8 +303,18 @@ mod tests {
     }
 
     #[test]
+    fn lost_changes_leave_no_listing() {
+        let lease = Arc::new(Lease::default());
+        let (listings, directory) = (Listings::new(lease.clone()), attr(1, 0));
+        listings.made(&directory);
+        assert!(listings.part(&directory, 0, 10).is_some());
+        lease.abandon(1);
+        assert!(listings.part(&directory, 0, 10).is_none());
+    }
+
+    #[test]
     fn the_least_recently_used_listing_is_evicted() {
-        let listings = Listings::default();
+        let listings = Listings::new(Arc::default());
         let of = |inode| Attr {
             inode: InodeId(inode),
             ..attr(1, 0)

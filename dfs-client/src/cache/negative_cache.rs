@@ -9,13 +9,15 @@
 //! Existing names are stored as hashes and never removed. A matching name goes to the master; any
 //! other name is absent.
 
+use crate::link::Lease;
 use dfs_proto::{attr::Attr, id::InodeId, name::Name};
 use lru::LruCache;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::{BTreeSet, HashSet},
     hash::{BuildHasher, RandomState},
     num::NonZeroUsize,
+    sync::Arc,
 };
 
 /// Maximum tracked directories. Git alone spreads a repository's objects over 256.
@@ -43,32 +45,45 @@ struct Directory {
 struct State {
     directories: LruCache<InodeId, Directory>,
     names: usize,
+    /// See [`Lease::abandoned`].
+    abandoned: u64,
 }
 
 /// The directories for which all names are known.
 #[derive(Debug)]
 pub(crate) struct NegativeCache {
+    lease: Arc<Lease>,
     hasher: RandomState,
     state: Mutex<State>,
 }
 
-impl Default for NegativeCache {
-    fn default() -> NegativeCache {
+impl NegativeCache {
+    pub(crate) fn new(lease: Arc<Lease>) -> NegativeCache {
         NegativeCache {
+            lease,
             hasher: RandomState::new(),
             state: Mutex::new(State {
                 directories: LruCache::new(DIRECTORIES_MAX),
                 names: 0,
+                abandoned: 0,
             }),
         }
     }
-}
 
-impl NegativeCache {
+    /// Locks the state, and drops it if a session has ended with the changes that it predicts.
+    fn lock(&self) -> MutexGuard<'_, State> {
+        let (mut state, abandoned) = (self.state.lock(), self.lease.abandoned());
+        if std::mem::replace(&mut state.abandoned, abandoned) != abandoned {
+            state.directories.clear();
+            state.names = 0;
+        }
+        state
+    }
+
     /// Whether `name` is known to be absent from this version of `directory`.
     pub(crate) fn is_absent(&self, directory: &Attr, name: &Name) -> bool {
         let hash = self.hasher.hash_one(name);
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let Some(known) = state.directories.get(&directory.inode) else {
             return false;
         };
@@ -82,7 +97,7 @@ impl NegativeCache {
             version: directory.data_version,
             ..Directory::default()
         };
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let gone = state.directories.push(directory.inode, fresh);
         state.names -= gone.map_or(0, |(_, d)| d.names.len());
     }
@@ -91,7 +106,7 @@ impl NegativeCache {
     /// any.
     pub(crate) fn changed(&self, directory: &Attr, name: Option<&Name>) {
         let hash = name.map(|name| self.hasher.hash_one(name));
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         let Some(known) = state.directories.peek_mut(&directory.inode) else {
             return;
         };
@@ -113,12 +128,12 @@ impl NegativeCache {
 
     /// Stops tracking a directory that may have changed unnoticed.
     pub(crate) fn doubt(&self, directory: InodeId) {
-        self.state.lock().forget(directory);
+        self.lock().forget(directory);
     }
 
     /// Invalidates everything.
     pub(crate) fn doubt_all(&self) {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         state.directories.clear();
         state.names = 0;
     }
@@ -142,7 +157,7 @@ mod tests {
     }
 
     fn known() -> NegativeCache {
-        let known = NegativeCache::default();
+        let known = NegativeCache::new(Arc::default());
         known.made(&attr(1, 0));
         known
     }

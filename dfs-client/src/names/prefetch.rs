@@ -3,7 +3,7 @@
 use crate::fs::Dfs;
 use dfs_proto::{id::InodeId, view::Cookie};
 
-/// Listings in a row once one has helped. Together they fill a sixteenth of the cache.
+/// Listings in a row once two have helped. Together they fill a sixteenth of the cache.
 const LISTINGS_AHEAD: u32 = 8;
 
 impl Dfs {
@@ -14,11 +14,11 @@ impl Dfs {
         };
         let dfs = self.clone();
         self.core.runtime.spawn(async move {
-            let (inodes, mut next) = dfs.prefetch(directory, after).await;
-            let has_helped = inodes.contains(&missed);
+            let (mut cached, mut next) = dfs.prefetch(directory, after).await;
+            let has_helped = cached.contains(&missed);
             for _ in 1..LISTINGS_AHEAD {
-                if has_helped && next != 0 {
-                    (_, next) = dfs.prefetch(directory, next).await;
+                if has_helped && after != 0 && next != 0 && !cached.is_empty() {
+                    (cached, next) = dfs.prefetch(directory, next).await;
                 }
             }
             dfs.core.scans.lock().listed(directory, next, has_helped);
