@@ -9,7 +9,9 @@ use crate::{
     answer::{Answers, Refuse, Request},
     attr,
     forget::{Invalidator, References},
-    listing::{self, AFTER_DOT, AFTER_DOTS, Listed, Names, OpenDirectory, Window},
+    listing::{
+        self, AFTER_DOT, AFTER_DOTS, BareReply, Callers, Listed, Names, OpenDirectory, Window,
+    },
     metrics::Verb,
     root::Root,
 };
@@ -55,6 +57,18 @@ impl Page for ReplyDirectoryPlus {
     }
 }
 
+impl Page for BareReply {
+    const ATTRS: bool = false;
+
+    fn try_add(&mut self, next: u64, name: &OsStr, attr: &FileAttr, _ttl: Duration) -> bool {
+        self.try_add(attr.ino, next, attr.kind, name.as_bytes())
+    }
+
+    fn finish(self) {
+        self.send();
+    }
+}
+
 /// Reads directories.
 #[derive(Clone)]
 pub(crate) struct Reader {
@@ -64,6 +78,7 @@ pub(crate) struct Reader {
     pub(crate) invalidator: Invalidator,
     pub(crate) references: Arc<References>,
     pub(crate) listed: Arc<Listed>,
+    pub(crate) callers: Arc<Callers>,
 }
 
 impl Reader {

@@ -65,6 +65,11 @@ impl<T> Board<T> {
         rows.map(aged).collect()
     }
 
+    /// Returns the number of rows that were ever written.
+    pub fn written(&self) -> u64 {
+        self.rows.lock().next
+    }
+
     /// Returns the number of rows.
     pub fn len(&self) -> usize {
         self.rows.lock().all.len()

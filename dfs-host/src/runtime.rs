@@ -27,6 +27,11 @@ pub fn runtime(threads: Option<u16>) -> io::Result<Runtime> {
 /// Gives a new thread the processors of the process. It would inherit those of a pinned creator.
 fn unpin() {
     let this_thread = Pid::from_raw(0);
-    // The thread also works with the inherited set.
-    let _ = sched_getaffinity(Pid::this()).and_then(|all| sched_setaffinity(this_thread, &all));
+    // Setting an equal set would keep the thread from processors that are added later.
+    if let Ok(all) = sched_getaffinity(Pid::this())
+        && sched_getaffinity(this_thread) != Ok(all)
+    {
+        // The thread also works with the inherited set.
+        let _ = sched_setaffinity(this_thread, &all);
+    }
 }

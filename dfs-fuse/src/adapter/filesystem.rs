@@ -6,8 +6,8 @@ use super::{
     locks::Wanted,
     names,
     shared::{
-        ACL_CAPABILITIES, Adapter, BACKGROUND, CAPABILITIES, REQUEST_BYTES, SHORT_READ_BYTES_MAX,
-        asked, caller, done, named,
+        ACL_CAPABILITIES, Adapter, BACKGROUND, CAPABILITIES, REQUEST_BYTES, asked, caller, done,
+        named,
     },
 };
 use crate::{attr, metrics::Verb};
@@ -24,7 +24,12 @@ use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::Path, time::SystemTime}
 
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        for capability in CAPABILITIES {
+        // Without the descriptor, only the kernel can choose listings without attributes.
+        let guesses = self
+            .device
+            .is_none()
+            .then_some(InitFlags::FUSE_READDIRPLUS_AUTO);
+        for capability in CAPABILITIES.into_iter().chain(guesses) {
             if config.add_capabilities(capability).is_err() {
                 tracing::debug!("the kernel does not offer {capability:?}");
             }
@@ -52,6 +57,9 @@ impl Filesystem for Adapter {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let _turn = self.turn(request);
+        self.reader
+            .callers
+            .note_lookup(request.pid(), InodeId(parent.0));
         self.look_up(parent, name, reply);
     }
 
@@ -273,10 +281,7 @@ impl Filesystem for Adapter {
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        if size > SHORT_READ_BYTES_MAX {
-            self.handoff.use_all_threads();
-        }
-        let _turn = self.turn(request);
+        let _turn = self.data_turn(request, flags, size as usize);
         // Reads that fill the page cache carry no lock owner.
         let fills_pages = owner.is_none();
         self.read_file(inode, (handle, flags, fills_pages), offset, size, reply);
@@ -294,7 +299,7 @@ impl Filesystem for Adapter {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let _turn = self.turn(request);
+        let _turn = self.data_turn(request, flags, 0);
         let write = Write {
             inode,
             handle,
@@ -339,12 +344,13 @@ impl Filesystem for Adapter {
 
     fn fsync(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         handle: FileHandle,
         _data_only: bool,
         reply: ReplyEmpty,
     ) {
+        let _turn = self.turn(request);
         let asked = asked(Verb::Fsync, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
@@ -367,25 +373,19 @@ impl Filesystem for Adapter {
         reply: ReplyDirectory,
     ) {
         let _turn = self.turn(request);
-        match self.directories.get(handle) {
-            Some(directory) => self.reader.read(&self.answers, directory, offset, reply),
-            None => reply.error(Errno::EBADF),
-        }
+        self.list(handle, offset, reply);
     }
 
     fn readdirplus(
         &self,
         request: &Request,
-        _: INodeNo,
+        inode: INodeNo,
         handle: FileHandle,
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
         let _turn = self.turn(request);
-        match self.directories.get(handle) {
-            Some(directory) => self.reader.read(&self.answers, directory, offset, reply),
-            None => reply.error(Errno::EBADF),
-        }
+        self.list_with_attributes(request, (inode, handle), offset, reply);
     }
 
     fn releasedir(

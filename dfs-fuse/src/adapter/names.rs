@@ -1,12 +1,9 @@
-//! Namespace requests: lookup, opendir, mknod, mkdir, symlink, link, rename, unlink and rmdir.
+//! Namespace requests: lookup, mknod, mkdir, symlink, link, rename, unlink and rmdir.
+
+mod directories;
 
 use super::shared::{Adapter, asked, done, named};
-use crate::{
-    answer::Request as Asked,
-    attr,
-    listing::{Names, OpenDirectory},
-    metrics::Verb,
-};
+use crate::{answer::Request as Asked, attr, metrics::Verb};
 use dfs_client::{Dfs, Error, OpenFile, absence};
 use dfs_proto::{
     attr::Attr,
@@ -14,10 +11,7 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
 };
-use fuser::{
-    Errno, FopenFlags, INodeNo, OpenFlags, RenameFlags, ReplyAttr, ReplyEmpty, ReplyEntry,
-    ReplyOpen,
-};
+use fuser::{Errno, INodeNo, RenameFlags, ReplyAttr, ReplyEmpty, ReplyEntry};
 use std::{ffi::OsStr, future::Future, os::unix::ffi::OsStrExt, sync::Arc};
 
 impl Adapter {
@@ -67,19 +61,6 @@ impl Adapter {
         let replier = self.replier.clone();
         let respond = move |reply, attr| replier.attributes(reply, attr);
         self.answers.later(asked, reply, work, respond);
-    }
-
-    /// Opens a directory, and chooses whether the kernel caches its listing.
-    pub(super) fn open_directory(&self, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let counted = self.counted.directory(flags.0);
-        let inode = InodeId(inode.0);
-        let flags = match self.reader.opens(inode) {
-            Names::Asked => FopenFlags::empty(),
-            Names::Kept => FopenFlags::FOPEN_CACHE_DIR,
-            Names::Known => FopenFlags::FOPEN_CACHE_DIR | FopenFlags::FOPEN_KEEP_CACHE,
-        };
-        let directory = OpenDirectory::new(inode, !flags.is_empty(), counted);
-        reply.opened(self.directories.insert(directory), flags);
     }
 
     /// Returns a callback that hides a removed name from the directory's open listings.

@@ -17,7 +17,7 @@ use crate::{
 use dfs_client::{Dfs, OpenFile};
 use dfs_host::clock::Clock;
 use dfs_proto::{change::Caller, id::InodeId, name::Name};
-use fuser::{INodeNo, InitFlags, Owner, ReplyEmpty, Request};
+use fuser::{INodeNo, InitFlags, OpenFlags, Owner, ReplyEmpty, Request};
 use std::{
     ffi::OsStr,
     fs,
@@ -28,8 +28,8 @@ use std::{
 /// Maximum request size in bytes, which is the kernel's default limit.
 pub(super) const REQUEST_BYTES: u32 = 1 << 20;
 
-/// Reads above this many bytes are read-ahead, which runs best beside the reading program.
-pub(super) const SHORT_READ_BYTES_MAX: u32 = 128 << 10;
+/// The size of the kernel's default read-ahead.
+const READ_AHEAD_BYTES: usize = 128 << 10;
 
 /// Maximum number of background requests (read-ahead, writeback) in flight.
 pub(super) const BACKGROUND: u16 = 64;
@@ -37,10 +37,9 @@ pub(super) const BACKGROUND: u16 = 64;
 /// The block size that statfs reports.
 pub(super) const STATFS_BLOCK_BYTES: u32 = 4096;
 
-pub(super) const CAPABILITIES: [InitFlags; 11] = [
+pub(super) const CAPABILITIES: [InitFlags; 10] = [
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_DO_READDIRPLUS,
-    InitFlags::FUSE_READDIRPLUS_AUTO,
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     InitFlags::FUSE_ASYNC_DIO,
     InitFlags::FUSE_CACHE_SYMLINKS,
@@ -68,6 +67,8 @@ pub(crate) struct Adapter {
     pub(super) replier: Replier,
     pub(super) interrupts: Interrupts,
     pub(super) invalidator: Invalidator,
+    /// The descriptor of all requests, unless each thread has its own.
+    pub(crate) device: Option<Arc<fs::File>>,
     /// Which reads set access times.
     pub(super) counted: Counted,
     /// Whether direct writes invalidate the page cache (since Linux 6.6).
@@ -118,6 +119,7 @@ impl Adapter {
             clock,
             invalidator: invalidator.clone(),
             listed: Arc::default(),
+            callers: Arc::default(),
             references: answers.metrics.directories.references.clone(),
         };
         let replier = Replier {
@@ -136,6 +138,7 @@ impl Adapter {
             replier,
             interrupts: Interrupts::default(),
             invalidator,
+            device: None,
             counted,
             drops_pages: false,
             reports_kills: false,
@@ -147,6 +150,15 @@ impl Adapter {
     /// Begins a request that is usually short.
     pub(super) fn turn(&self, request: &Request) -> Turn<'_> {
         self.handoff.turn(request.pid())
+    }
+
+    /// Begins a read or write. Read-ahead and direct I/O may run beside their caller, and several at
+    /// once. They end its streak.
+    pub(super) fn data_turn(&self, request: &Request, flags: OpenFlags, ahead: usize) -> Turn<'_> {
+        if ahead >= READ_AHEAD_BYTES || flags.0 & libc::O_DIRECT != 0 {
+            self.handoff.use_all_threads();
+        }
+        self.turn(request)
     }
 
     /// Returns the table of open files.

@@ -64,11 +64,17 @@ impl fmt::Debug for Handoff {
 
 /// A request in progress. Drop it after the reply, with no lock held, because the thread may wait.
 #[must_use]
-pub(crate) struct Turn<'a>(&'a Handoff, u32);
+pub(crate) struct Turn<'a> {
+    handoff: &'a Handoff,
+    caller: u32,
+    /// The number of waits for the cluster before this request.
+    waits: u64,
+}
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.0.finish(self.1);
+        let has_waited = self.handoff.pending.written() != self.waits;
+        self.handoff.finish(self.caller, has_waited);
     }
 }
 
@@ -108,7 +114,11 @@ impl Handoff {
 
     /// Begins a request of thread `caller`.
     pub(crate) fn turn(&self, caller: u32) -> Turn<'_> {
-        Turn(self, caller)
+        Turn {
+            handoff: self,
+            caller,
+            waits: self.pending.written(),
+        }
     }
 
     /// Ends a streak before work that gains from running beside its caller, such as read-ahead.
@@ -128,12 +138,12 @@ impl Handoff {
         self.streak_ended.notify_all();
     }
 
-    fn finish(&self, caller: u32) {
+    fn finish(&self, caller: u32, has_waited: bool) {
         let mut state = self.state.lock();
         let had_streak = state.streak.caller().is_some();
         state.finished += 1;
         if Arc::strong_count(&self.pauses) == 1 {
-            state.streak.note(caller);
+            state.streak.note(caller, has_waited);
         }
         if state.streak.caller().is_none() {
             if had_streak {
@@ -142,7 +152,7 @@ impl Handoff {
         } else if state.parked + 1 < self.threads {
             self.park(state);
         } else {
-            self.lead(state);
+            self.lead(state, has_waited);
         }
     }
 
@@ -158,16 +168,15 @@ impl Handoff {
         state.parked -= 1;
     }
 
-    fn lead(&self, mut state: MutexGuard<'_, State>) {
+    fn lead(&self, mut state: MutexGuard<'_, State>, has_waited: bool) {
         if state.lead.replace(THREAD.with(|id| *id)).is_none() {
             self.lead_chosen.notify_one();
         }
         let now = self.clock.monotonic();
-        let may_spin = state.budget.allows(now);
-        drop(state);
         // A caller that waits for the cluster sends no request soon.
-        let is_worth_it = may_spin && self.pending.is_empty();
-        if let Some(device) = self.device.get().filter(|_| is_worth_it) {
+        let may_spin = !has_waited && state.budget.allows(now);
+        drop(state);
+        if let Some(device) = self.device.get().filter(|_| may_spin) {
             let wasted = spin::until_request(device.as_fd(), &*self.clock);
             if !wasted.is_zero() {
                 self.state.lock().budget.spend(wasted, now);

@@ -199,11 +199,13 @@ async fn attach(
     settings: &Settings,
     to: PathBuf,
     options: MountOptions,
-    adapter: Adapter,
+    mut adapter: Adapter,
 ) -> Result<Session<Adapter>, MountError> {
     let (master, config) = (settings.master.join(","), config(settings));
     blocking(move || {
         let device = device::attach(&to, &master, &options)?;
+        let shared = device.try_clone().ok().filter(|_| !config.clone_fd);
+        adapter.device = shared.map(|shared| Arc::new(shared.into()));
         let session = Session::from_fd(adapter, device, SessionACL::All, config);
         session.map_err(|error| {
             let _ = device::detach(&to);

@@ -270,8 +270,10 @@ fn a_long_listing_takes_few_calls() {
         assert_eq!(said.trim(), (files + 1).to_string());
     };
     let seen = counted.paths[1].join("many");
-    let first = counted.during(1, || list(&seen));
+    let mut first = counted.during(1, || list(&seen));
     println!("first: {first:?}");
+    // The first lookups show that the program needs attributes.
+    assert!(first.remove("lookup") < Some(100));
     assert!(sum(&first) <= files / LISTED_AT_ONCE, "{first:?}");
     let second = counted.during(1, || list(&seen));
     println!("second: {second:?}");

@@ -7,6 +7,7 @@ mod calls;
 mod coherence;
 mod contention;
 mod fenced;
+mod handoff;
 mod killed;
 mod locks;
 mod quotas;

@@ -1,0 +1,58 @@
+//! Requests that list a directory: opendir, readdir and readdirplus.
+
+use crate::{
+    adapter::shared::Adapter,
+    listing::{BareReply, Names, OpenDirectory},
+    reading::Page,
+};
+use dfs_proto::id::InodeId;
+use fuser::{
+    Errno, FileHandle, FopenFlags, INodeNo, OpenFlags, ReplyDirectoryPlus, ReplyOpen, Request,
+};
+
+impl Adapter {
+    /// Opens a directory, and chooses whether the kernel caches its listing.
+    pub(in crate::adapter) fn open_directory(
+        &self,
+        inode: INodeNo,
+        flags: OpenFlags,
+        reply: ReplyOpen,
+    ) {
+        let counted = self.counted.directory(flags.0);
+        let inode = InodeId(inode.0);
+        let flags = match self.reader.opens(inode) {
+            Names::Asked => FopenFlags::empty(),
+            Names::Kept => FopenFlags::FOPEN_CACHE_DIR,
+            Names::Known => FopenFlags::FOPEN_CACHE_DIR | FopenFlags::FOPEN_KEEP_CACHE,
+        };
+        let directory = OpenDirectory::new(inode, !flags.is_empty(), counted);
+        reply.opened(self.directories.insert(directory), flags);
+    }
+
+    /// Replies with the entries from `offset`.
+    pub(in crate::adapter) fn list(&self, handle: FileHandle, offset: u64, page: impl Page) {
+        match self.directories.get(handle) {
+            Some(directory) => self.reader.read(&self.answers, directory, offset, page),
+            None => page.refuse(Errno::EBADF),
+        }
+    }
+
+    /// Like [`Adapter::list`]. The first page has attributes, and the others if the caller uses them.
+    pub(in crate::adapter) fn list_with_attributes(
+        &self,
+        request: &Request,
+        (inode, handle): (INodeNo, FileHandle),
+        offset: u64,
+        reply: ReplyDirectoryPlus,
+    ) {
+        let (callers, now) = (&self.reader.callers, self.reader.clock.monotonic());
+        let wants_attrs = || callers.wants_attrs(request.pid(), InodeId(inode.0), now);
+        match &self.device {
+            Some(device) if offset > 0 && !wants_attrs() => {
+                let bare = BareReply::new(device.clone(), request.request_id(), reply);
+                self.list(handle, offset, bare);
+            }
+            _ => self.list(handle, offset, reply),
+        }
+    }
+}
