@@ -359,6 +359,9 @@ impl Dfs {
                 let reopened = self.core.attrs.open(&view.attr, source, self.now());
                 let held = self.table.add(&self.core, &session, view, source.index);
                 held.0.note_claim(source, writes);
+                if how.truncate {
+                    held.0.note_truncated(source.index);
+                }
                 (self.fresh_handle(held)?, reopened)
             }
         };

@@ -463,6 +463,25 @@ async fn a_lost_session_fails_only_dirty_files() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unsynced_truncation_of_a_lost_session_fails_one_fsync() {
+    let cluster = Cluster::start().await;
+    let dfs = cluster.client().await;
+    let file = create(&dfs, "file").await;
+    write(&file, 0, b"synced").await;
+    file.fsync().await.unwrap();
+    let set = SetAttr {
+        size: Some(0),
+        ..SetAttr::default()
+    };
+    dfs.setattr(file.inode(), set).await.unwrap();
+    cluster.world.lock().end_all_sessions();
+    assert_eq!(dfs.sync_names().await, Err(Error::SessionLost));
+    let unsynced = Err(Error::PerhapsUnsynced(file.inode()));
+    assert_eq!(file.fsync().await, unsynced);
+    file.fsync().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsynced_commits_of_a_lost_session_fail_one_fsync() {
     let cluster = Cluster::start().await;
     let dfs = cluster.client().await;

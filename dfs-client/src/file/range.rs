@@ -58,6 +58,11 @@ impl File {
         }
     }
 
+    /// Records that an open has truncated the file at log index `index`.
+    pub(crate) fn note_truncated(&self, index: u64) {
+        self.state.lock().durability.changed_at = index;
+    }
+
     /// Applies the reply to a local change other than a commit. `moves` says whether it advances
     /// the data version. `follow` updates the cached content, unless another client also changed
     /// the file. The caller holds the lane.
@@ -76,6 +81,7 @@ impl File {
             state.committed.doubt();
         }
         state.committed.update(attr, source.index);
+        state.durability.changed_at = source.index;
         drop(state);
         let (attrs, now) = (&self.core.attrs, self.core.now());
         match moves {

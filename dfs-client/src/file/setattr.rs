@@ -91,6 +91,7 @@ impl File {
             return Err(Error::Unfitting("to Open".to_owned()));
         };
         self.learn(view.clone(), reply.source.index);
+        self.note_truncated(reply.source.index);
         self.note_claim(reply.source, reply.writes);
         Ok((view, reply.source))
     }

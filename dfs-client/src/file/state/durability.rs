@@ -15,6 +15,8 @@ pub(crate) struct Durability {
     unsynced: BTreeMap<BlockId, u32>,
     fetched_at: u64,
     foreign_synced: bool,
+    /// The log index of this client's last change other than a commit, such as a truncation.
+    pub(crate) changed_at: u64,
     /// The master refused a commit because it would have replaced synced bytes: sync before.
     pub(crate) overwrites: bool,
 }

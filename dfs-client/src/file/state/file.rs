@@ -214,7 +214,8 @@ impl File {
         let unsure = state.durability.abandon_unsynced();
         let in_log = state.durability.covers(state.buffer.writes())
             || state.committed.index <= state.session.synced();
-        if unsure || !in_log {
+        let is_changed = std::mem::take(&mut state.durability.changed_at) > state.session.synced();
+        if unsure || !in_log || is_changed {
             // The data is committed, but no session is left to sync it, so fsync must fail.
             state.errors.record(Error::PerhapsUnsynced(self.inode));
         }
