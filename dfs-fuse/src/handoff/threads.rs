@@ -1,7 +1,7 @@
 //! Gives each request thread its role after a reply: read the next request, poll for it, or park.
 //!
-//! A parked thread returns as soon as the lead stops finishing requests. A slow request therefore
-//! delays others by at most twice [`STALL`].
+//! The *lead* is the one thread that is not parked. The others return once it stops finishing
+//! requests. A slow request therefore delays other programs by at most twice [`STALL`].
 
 use super::{
     follow::Follower,

@@ -1,7 +1,7 @@
 //! A reply to READDIRPLUS whose entries have no attributes.
 //!
-//! The kernel lists an entry with inode id 0 in its lookup part, and caches nothing for it. fuser
-//! always copies that id from the listed inode number, so this module encodes the reply itself.
+//! The kernel lists an entry whose `fuse_entry_out` is zero, but caches no inode for it. fuser
+//! cannot zero that part and keep the inode number, so this module encodes the reply itself.
 
 use crate::answer::Refuse;
 use fuser::{Errno, FileType, INodeNo, ReplyDirectoryPlus, RequestId};
@@ -65,7 +65,13 @@ impl BareReply {
         match (&*self.device).write_all(&self.bytes) {
             // fuser insists on its own reply. The kernel rejects that one, which fuser would log.
             Ok(()) => dispatcher::with_default(&Dispatch::none(), || self.refuse(Errno::EIO)),
-            Err(_) => self.refuse(Errno::EIO),
+            Err(error) => {
+                // ENOENT and ENODEV: the request or the mount has ended.
+                if !matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) {
+                    tracing::warn!("the kernel rejected a listing; readdir fails: {error}");
+                }
+                self.refuse(Errno::EIO);
+            }
         }
     }
 }
