@@ -6,7 +6,8 @@
 use crate::{kernel, process::Daemon, wait};
 use std::{
     ffi::OsString,
-    fs,
+    fs::{self, File},
+    io::Write,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -98,7 +99,8 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        let connection = connection(&self.point);
+        // Opened first: after the unmount, the number may belong to another test's mount.
+        let mut abort = abort_file(&self.point);
         if self.daemon.runs() {
             self.daemon.thaw();
             let _ = kernel::signal(self.daemon.pid(), libc::SIGTERM);
@@ -106,11 +108,11 @@ impl Drop for Mount {
                 (!self.daemon.runs()).then_some(())
             });
         }
-        if let Some(connection) = connection {
-            let _ = fs::write(control(connection, "abort"), "1");
+        if let Some(abort) = &mut abort {
+            let _ = abort.write_all(b"1");
         }
         self.daemon.kill();
-        while connection_now(&self.point).is_some() {
+        while connection(&self.point).is_some() {
             if kernel::detach(&self.point).is_err() {
                 break;
             }
@@ -120,14 +122,17 @@ impl Drop for Mount {
 
 /// Disconnects and detaches the mount at `point`, if there is one.
 pub(crate) fn abandon(point: &Path) {
-    if let Some(connection) = connection(point) {
-        let _ = fs::write(control(connection, "abort"), "1");
+    if let Some(mut abort) = abort_file(point) {
+        let _ = abort.write_all(b"1");
         let _ = kernel::detach(point);
     }
 }
 
-fn connection_now(point: &Path) -> Option<u32> {
-    connection(point)
+/// Opens the file that aborts the connection at `point`. It stays bound to that connection.
+fn abort_file(point: &Path) -> Option<File> {
+    let number = connection(point)?;
+    let file = File::options().write(true).open(control(number, "abort"));
+    file.ok().filter(|_| connection(point) == Some(number))
 }
 
 /// Returns the FUSE connection number of a mount point, without accessing the mount.
