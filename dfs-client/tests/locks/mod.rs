@@ -32,8 +32,12 @@ async fn open(dfs: &Dfs, inode: InodeId) -> Arc<OpenFile> {
 
 /// Waits until nothing is locked.
 async fn unlocked(cluster: &Cluster) {
+    until_unlocked(|| cluster.world.lock().locks.is_empty()).await;
+}
+
+async fn until_unlocked(is_unlocked: impl Fn() -> bool) {
     let unlocked = async {
-        while !cluster.world.lock().locks.is_empty() {
+        while !is_unlocked() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -83,7 +87,8 @@ async fn locks_are_released_with_their_handle() {
     });
     file.release();
     let theirs = waits.await.unwrap();
-    assert!(!kept.may_hold(1));
+    // The other client can have the lock before this one has the reply to its unlock.
+    until_unlocked(|| !kept.may_hold(1)).await;
     theirs.release();
     unlocked(&cluster).await;
     // If the kernel reuses the owner number at once, the old release must not remove the new lock.
