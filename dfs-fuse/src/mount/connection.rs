@@ -4,6 +4,7 @@ use nix::mount::{MsFlags, mount};
 use std::{
     fs::{self, File},
     io::{self, Write},
+    path::{Path, PathBuf},
 };
 
 /// Mount point and type of the FUSE control file system.
@@ -24,28 +25,19 @@ pub(super) fn warn_of_request_timeouts() {
 }
 
 /// A kernel FUSE connection.
-pub(super) struct Connection<'a> {
-    number: &'a str,
+pub(super) struct Connection {
+    folder: PathBuf,
+    /// Bound to this connection. After an unmount, its number can name another program's mount.
+    abort: File,
 }
 
-impl Connection<'_> {
-    /// Returns the connection of the mount with this device, `major:minor`.
-    pub(super) fn of(device: &str) -> Option<Connection<'_>> {
-        let (_, number) = device.split_once(':')?;
-        Some(Connection { number })
-    }
-
-    /// Returns the number of pending requests, or 0 if it is unavailable.
-    pub(super) fn waiting(&self) -> u64 {
-        let shown = fs::read_to_string(self.file("waiting")).unwrap_or_default();
-        shown.trim().parse().unwrap_or(0)
-    }
-
-    /// Opens the abort file. The descriptor stays bound to this connection even if its number is
-    /// reused.
-    pub(super) fn abort_file(&self) -> io::Result<File> {
-        let open = || File::options().write(true).open(self.file("abort"));
-        open().or_else(|error| {
+impl Connection {
+    /// Opens the connection of the mount with this device, `major:minor`, which must be mounted.
+    pub(super) fn open(device: &str) -> io::Result<Connection> {
+        let (_, number) = device.split_once(':').ok_or(io::ErrorKind::InvalidInput)?;
+        let folder = Path::new(CONNECTIONS).join(number);
+        let open = || File::options().write(true).open(folder.join("abort"));
+        let abort = open().or_else(|error| {
             if fs::read_dir(CONNECTIONS)?.next().is_some() {
                 return Err(error);
             }
@@ -54,15 +46,23 @@ impl Connection<'_> {
             let flags = MsFlags::empty();
             mount(Some(CONTROLS), CONNECTIONS, Some(CONTROLS), flags, nothing)?;
             open()
-        })
+        })?;
+        Ok(Connection { folder, abort })
+    }
+
+    /// Returns the number of pending requests, or 0 if it is unavailable.
+    pub(super) fn waiting(&self) -> u64 {
+        let shown = fs::read_to_string(self.folder.join("waiting")).unwrap_or_default();
+        shown.trim().parse().unwrap_or(0)
+    }
+
+    /// Returns a descriptor that aborts this connection when it is written to.
+    pub(super) fn abort_file(&self) -> io::Result<File> {
+        self.abort.try_clone()
     }
 
     /// Aborts the connection, which fails all pending and future requests.
     pub(super) fn cut_off(&self) -> io::Result<()> {
-        self.abort_file()?.write_all(b"1")
-    }
-
-    fn file(&self, name: &str) -> String {
-        format!("{CONNECTIONS}/{}/{name}", self.number)
+        (&self.abort).write_all(b"1")
     }
 }

@@ -38,7 +38,7 @@ pub(super) struct Guard(Child);
 impl Guard {
     /// Starts a guard for the connection. Must be called on the main thread, because the
     /// parent-death signal follows the spawning thread.
-    pub(super) fn start(connection: &Connection<'_>) -> io::Result<Guard> {
+    pub(super) fn start(connection: &Connection) -> io::Result<Guard> {
         let mut guard = Command::new("/proc/self/exe");
         guard.arg0(OsStr::from_bytes(NAME.to_bytes()));
         guard.arg(process::id().to_string());

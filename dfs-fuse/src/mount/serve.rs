@@ -159,7 +159,11 @@ pub async fn run(
     handoff.start(&session)?;
     let mut ended = serve(session)?;
     let device = announce(&settings, &dir).await;
-    let connection = device.as_deref().and_then(Connection::of);
+    let connection = device.as_deref().map(Connection::open).transpose();
+    let connection = connection.unwrap_or_else(|error| {
+        tracing::info!("cannot start the mount guard without the connection's controls: {error}");
+        None
+    });
     let guard = connection.as_ref().map(Guard::start).transpose();
     let guard = guard.inspect_err(|error| tracing::info!("cannot start the mount guard: {error}"));
     let reports = device.clone().map(|device| {
@@ -178,10 +182,10 @@ pub async fn run(
         () = shutdown.cancelled() => {
             notify::stopping();
             let since = Instant::now();
-            write_back(&dir, device.as_deref()).await;
+            write_back(&dir, connection.as_ref()).await;
             flush_all(&files, left.saturating_sub(since.elapsed())).await;
             leave(&dir, device.as_deref()).await;
-            end_session(&mut ended, device.as_deref()).await;
+            end_session(&mut ended, connection.as_ref()).await;
             left = left.saturating_sub(since.elapsed()).max(GOODBYE);
             Ok(())
         }
@@ -347,7 +351,7 @@ async fn announce(settings: &Settings, dir: &Path) -> Option<String> {
 }
 
 /// Makes the kernel write back dirty mmap pages.
-async fn write_back(dir: &Path, device: Option<&str>) {
+async fn write_back(dir: &Path, connection: Option<&Connection>) {
     let until = Instant::now() + WRITE_BACK;
     let dir = dir.to_owned();
     let begun = tokio::task::spawn_blocking(move || {
@@ -359,7 +363,7 @@ async fn write_back(dir: &Path, device: Option<&str>) {
         return tracing::warn!("writeback of mmap pages failed; changes may be lost: {begun:?}");
     }
     // syncfs starts the writeback but does not wait for it.
-    let Some(connection) = device.and_then(Connection::of) else {
+    let Some(connection) = connection else {
         return;
     };
     while Instant::now() < until {
@@ -404,11 +408,14 @@ async fn leave(dir: &Path, device: Option<&str>) {
 
 /// Waits briefly for the kernel to end the session, which open files prevent. Then aborts the
 /// connection, so that remaining users get an error instead of hanging.
-async fn end_session(ended: &mut oneshot::Receiver<io::Result<()>>, device: Option<&str>) {
+async fn end_session(
+    ended: &mut oneshot::Receiver<io::Result<()>>,
+    connection: Option<&Connection>,
+) {
     if timeout(SESSION_END, ended).await.is_ok() {
         return;
     }
-    if let Some(connection) = device.and_then(Connection::of) {
+    if let Some(connection) = connection {
         tracing::info!("the mount is still in use; aborting its connection");
         if let Err(error) = connection.cut_off() {
             tracing::debug!("abort failed: {error}; exiting closes the connection");
