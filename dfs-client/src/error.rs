@@ -24,8 +24,8 @@ pub enum Error {
     /// an unlinked file. The handle is unusable until closed.
     #[error("the session ended; unflushed writes to inode {0} are lost")]
     HandleLost(InodeId),
-    /// A change was in flight when its session ended: it may have happened or not.
-    #[error("the session ended while a change was in flight")]
+    /// A change was in flight or unsynced when its session ended: it may have happened or not.
+    #[error("the session ended while a change was in flight or unsynced")]
     SessionLost,
     /// The session ended before committed writes were synced on all replicas.
     #[error("the session ended before writes to inode {0} were synced on all replicas")]

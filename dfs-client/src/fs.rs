@@ -526,10 +526,9 @@ impl Dfs {
     }
 
     /// fsync(2) of any directory: puts all acknowledged namespace changes into the synced log.
+    /// Fails once if a session has ended before its changes were known to be synced.
     pub async fn sync_names(&self) -> Result<(), Error> {
-        let synced = self.change(Change::Sync).await?;
-        self.core.master.note_log_synced(synced.source.index);
-        self.core.master.lost.report()
+        self.core.master.sync_names().await
     }
 
     /// Flushes all dirty data and ends the session, within `deadline`. Fails if write-back fails

@@ -8,6 +8,7 @@
 
 mod cluster;
 mod locks;
+mod names;
 
 use cluster::{CALLER, Cluster};
 use dfs_client::{Dfs, Error, OpenFile, OpenHow};

@@ -73,7 +73,7 @@ pub(crate) struct Master {
     /// Counts calls that found no link, or one that broke.
     losses: watch::Sender<u64>,
     grant: Mutex<Option<SessionGrant>>,
-    /// Deferred changes that were lost with a session.
+    /// Acknowledged changes that may be lost with a session.
     pub(crate) lost: LostChanges,
 }
 
@@ -199,6 +199,7 @@ impl Master {
             window: Window::after(self.lease.abandoned()),
             tickets: Tickets::new(grant.session),
             synced: AtomicU64::new(0),
+            names_at: AtomicU64::new(0),
         });
         tracing::info!(session = %session.id, "opened a session");
         // Leases do not carry over from an earlier session.
@@ -453,6 +454,7 @@ impl Master {
             self.lease.forget_all();
             self.lease.abandon(session.window.abandon(&self.lost));
             session.ended.cancel();
+            self.check_names(session);
         }
     }
 

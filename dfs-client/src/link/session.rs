@@ -26,11 +26,18 @@ pub(crate) struct Session {
     pub(crate) tickets: Tickets,
     /// How far the master's log was known to be synced when the session ended.
     pub(super) synced: AtomicU64,
+    /// The log index of the last acknowledged change of names or attributes.
+    pub(super) names_at: AtomicU64,
 }
 
 impl Session {
     /// How far the master's log was known to be synced when the session ended.
     pub(crate) fn synced(&self) -> u64 {
         self.synced.load(Ordering::Acquire)
+    }
+
+    /// Whether the session ended with names or attributes that a power loss may have undone.
+    pub(super) fn left_unsynced_names(&self) -> bool {
+        self.ended.is_cancelled() && self.names_at.load(Ordering::Acquire) > self.synced()
     }
 }

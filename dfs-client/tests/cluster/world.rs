@@ -38,7 +38,7 @@ pub(super) struct Block {
 pub(crate) struct World {
     pub(super) files: HashMap<InodeId, File>,
     pub(super) blocks: HashMap<BlockId, Block>,
-    pub(super) sessions: HashSet<SessionId>,
+    pub(crate) sessions: HashSet<SessionId>,
     pub(super) replies: HashMap<(SessionId, u64), Result<Logged<Changed>, FsError>>,
     pub(super) next: u64,
     pub(super) index: u64,

@@ -15,7 +15,7 @@ use dfs_proto::{
     service::MasterClient,
     session::batch::Deferred,
 };
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 use tokio::time::timeout;
 
 /// Maximum delay with which an abandoned change may still apply.
@@ -51,6 +51,22 @@ fn is_ordered(change: &Change) -> bool {
     }
 }
 
+/// Whether the fsync of a directory must cover a change.
+fn changes_names(change: &Change) -> bool {
+    matches!(
+        change,
+        Change::Make { .. }
+            | Change::Link { .. }
+            | Change::LinkUnnamed { .. }
+            | Change::Unlink { .. }
+            | Change::Rmdir { .. }
+            | Change::Rename { .. }
+            | Change::SetAttr { .. }
+            | Change::SetXattr { .. }
+            | Change::RemoveXattr { .. }
+    )
+}
+
 impl Master {
     /// Makes a change in `session`, once.
     pub(crate) async fn change(
@@ -76,6 +92,9 @@ impl Master {
             std::mem::forget(unanswered);
         }
         let reply = self.outcome(session, answer, stamp)?;
+        if changes_names(&change) {
+            self.note_names(session, reply.source.index);
+        }
         exclusion.end(&reply.answer, reply.source.index);
         Ok(reply)
     }
@@ -97,8 +116,34 @@ impl Master {
                 Err(error @ Error::TimedOut { .. }) => {
                     tracing::warn!("deferred changes cannot be sent; retrying: {error}");
                 }
-                answer => return self.outcome(session, answer, stamp),
+                answer => {
+                    let reply = self.outcome(session, answer, stamp)?;
+                    self.note_names(session, reply.source.index);
+                    return Ok(reply);
+                }
             }
+        }
+    }
+
+    /// Makes all acknowledged changes durable. Fails once if an ended session left some in doubt.
+    pub(crate) async fn sync_names(&self) -> Result<(), Error> {
+        let session = self.session().await?;
+        let synced = self.change(&session, Change::Sync).await;
+        let earlier = self.lost.report_names();
+        self.note_log_synced(synced?.source.index);
+        self.lost.report().and(earlier)
+    }
+
+    fn note_names(&self, session: &Session, index: u64) {
+        session.names_at.fetch_max(index, Ordering::AcqRel);
+        // The reply may arrive after the end of its session.
+        self.check_names(session);
+    }
+
+    /// Records a possible loss if the session has ended before its names were known to be synced.
+    pub(super) fn check_names(&self, session: &Session) {
+        if session.left_unsynced_names() {
+            self.lost.record_names();
         }
     }
 

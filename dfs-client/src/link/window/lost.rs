@@ -1,4 +1,4 @@
-//! Reports deferred changes that were lost with their session, so that no program builds on them.
+//! Reports changes that may be lost with their session, so that no program builds on them.
 
 use crate::error::Error;
 use dfs_proto::id::InodeId;
@@ -12,6 +12,8 @@ const FILES_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(crate) struct LostChanges {
     is_unreported: AtomicBool,
+    /// The master applied changes of names, but is not known to have synced them.
+    has_unsynced_names: AtomicBool,
     /// The files that may lack the content that their close acknowledged, oldest first.
     files: Mutex<Vec<InodeId>>,
 }
@@ -25,12 +27,18 @@ impl LostChanges {
         self.is_unreported.store(true, Ordering::Release);
     }
 
-    /// Fails once after a loss.
+    /// Fails once after a loss of deferred changes.
     pub(crate) fn report(&self) -> Result<(), Error> {
-        match self.is_unreported.swap(false, Ordering::AcqRel) {
-            true => Err(Error::SessionLost),
-            false => Ok(()),
-        }
+        fail_once(&self.is_unreported)
+    }
+
+    pub(crate) fn record_names(&self) {
+        self.has_unsynced_names.store(true, Ordering::Release);
+    }
+
+    /// Fails once after a session has ended with unsynced names.
+    pub(crate) fn report_names(&self) -> Result<(), Error> {
+        fail_once(&self.has_unsynced_names)
     }
 
     pub(crate) fn has_files(&self) -> bool {
@@ -48,5 +56,12 @@ impl LostChanges {
             0 => Ok(()),
             _ => Err(Error::HandleLost(inode)),
         }
+    }
+}
+
+fn fail_once(is_due: &AtomicBool) -> Result<(), Error> {
+    match is_due.swap(false, Ordering::AcqRel) {
+        true => Err(Error::SessionLost),
+        false => Ok(()),
     }
 }
