@@ -1,7 +1,7 @@
 //! Detects that one thread of a program sends all requests, and that most are answered at once. Pure.
 
 /// Requests in a row that start a streak. Starting and ending one costs about four wake-ups.
-const REQUESTS_MIN: u32 = 16;
+pub(super) const REQUESTS_MIN: u32 = 16;
 
 /// The requests that one wait for the cluster cancels. A streak does not shorten such a wait.
 const WAIT_COST: u32 = 4;

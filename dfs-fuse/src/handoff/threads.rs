@@ -207,3 +207,41 @@ impl Handoff {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{super::streak::REQUESTS_MIN, *};
+    use dfs_host::clock::SystemClock;
+    use std::sync::mpsc;
+
+    const CALLER: u32 = 7;
+
+    fn handoff(threads: u16) -> Arc<Handoff> {
+        let clock = Arc::new(SystemClock);
+        Handoff::new(threads, clock.clone(), Board::new(clock))
+    }
+
+    /// Serves enough requests to start a streak, and returns whether one is on afterwards.
+    fn has_streak_after_requests(handoff: &Handoff) -> bool {
+        (0..REQUESTS_MIN).for_each(|_| drop(handoff.turn(CALLER)));
+        handoff.state.lock().streak.caller().is_some()
+    }
+
+    #[test]
+    fn a_parked_thread_returns_when_the_lead_finishes_nothing() {
+        let (handoff, (sender, returned)) = (handoff(2), mpsc::sync_channel(1));
+        thread::spawn(move || sender.send(has_streak_after_requests(&handoff)));
+        assert_eq!(returned.recv_timeout(Duration::from_secs(20)), Ok(false));
+    }
+
+    #[test]
+    fn a_pause_ends_the_streak_and_prevents_the_next() {
+        let handoff = handoff(1);
+        assert!(has_streak_after_requests(&handoff));
+        let pause = handoff.pause();
+        assert_eq!(handoff.state.lock().lead, None);
+        assert!(!has_streak_after_requests(&handoff));
+        drop(pause);
+        assert!(has_streak_after_requests(&handoff));
+    }
+}
