@@ -31,13 +31,14 @@ fn the_benchmark_fits_the_free_space_and_always_cleans_up() {
     assert_eq!(report["dfs"], true);
     assert!(run("dfs bench ../.. --time 1ms").contains("is not in a dfs mount"));
 
+    // A lowered quota may fail nothing before the first small file, so the time limits the overwrites.
     for (disturbance, ending) in [
         ("kill -INT $!", "the test files are removed\n130"),
         ("limit 1 3", "(os error 122)\n1"),
     ] {
         let output = run(&format!(
             "limit 400 none
-            dfs bench --time 1h &
+            dfs bench --time 40s &
             until [ -e dfs-bench-*/large-0 ]; do kill -0 $!; sleep 0.01; done
             {disturbance}; wait $! || echo $?"
         ));
