@@ -7,10 +7,11 @@
 //! current.
 //!
 //! Existing names are stored as hashes and never removed. A matching name goes to the master; any
-//! other name is absent.
+//! other name is absent. A large directory moves its hashes into a Bloom filter of fixed size.
 
 use crate::link::Lease;
 use dfs_proto::{attr::Attr, id::InodeId, name::Name};
+use fastbloom::BloomFilter;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 use std::{
@@ -23,8 +24,12 @@ use std::{
 /// Maximum tracked directories. Git alone spreads a repository's objects over 256.
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
-/// Maximum names in a tracked directory.
+/// Maximum names in a directory's exact set.
 const NAMES_MAX: usize = 65_536;
+
+/// The filter takes as much memory as a full set. With a million names, 2 % of new names match.
+const FILTER_BITS: usize = 8 << 20;
+const FILTER_HASHES: u32 = 4;
 
 /// Maximum names overall; beyond it, the least recently used directory is evicted.
 const ALL_NAMES_MAX: usize = 4 * NAMES_MAX;
@@ -32,9 +37,53 @@ const ALL_NAMES_MAX: usize = 4 * NAMES_MAX;
 /// Maximum out-of-order replies before a directory is dropped.
 const EARLY_MAX: usize = 128;
 
+/// The hashes of the names that a directory may hold.
+#[derive(Debug)]
+enum Names {
+    Exact(HashSet<u64>),
+    Filter(Box<BloomFilter>),
+}
+
+impl Default for Names {
+    fn default() -> Names {
+        Names::Exact(HashSet::new())
+    }
+}
+
+impl Names {
+    fn may_contain(&self, hash: u64) -> bool {
+        match self {
+            Names::Exact(hashes) => hashes.contains(&hash),
+            Names::Filter(filter) => filter.contains_hash(hash),
+        }
+    }
+
+    fn insert(&mut self, hash: u64) {
+        match self {
+            Names::Exact(hashes) if hashes.len() < NAMES_MAX => _ = hashes.insert(hash),
+            Names::Exact(hashes) => {
+                let mut filter = BloomFilter::with_num_bits(FILTER_BITS).hashes(FILTER_HASHES);
+                for hash in hashes.drain().chain([hash]) {
+                    filter.insert_hash(hash);
+                }
+                *self = Names::Filter(Box::new(filter));
+            }
+            Names::Filter(filter) => _ = filter.insert_hash(hash),
+        }
+    }
+
+    /// The share of [`ALL_NAMES_MAX`]. It never shrinks.
+    fn weight(&self) -> usize {
+        match self {
+            Names::Exact(hashes) => hashes.len(),
+            Names::Filter(_) => NAMES_MAX,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Directory {
-    names: HashSet<u64>,
+    names: Names,
     /// This client made every change up to this version.
     version: u64,
     /// Later versions that this client also made.
@@ -88,7 +137,7 @@ impl NegativeCache {
             return false;
         };
         let whole = known.early.is_empty() && known.version == directory.data_version;
-        whole && !known.names.contains(&hash)
+        whole && !known.names.may_contain(hash)
     }
 
     /// Starts tracking an empty directory that this client created.
@@ -99,7 +148,7 @@ impl NegativeCache {
         };
         let mut state = self.lock();
         let gone = state.directories.push(directory.inode, fresh);
-        state.names -= gone.map_or(0, |(_, d)| d.names.len());
+        state.names -= gone.map_or(0, |(_, d)| d.names.weight());
     }
 
     /// Records a local change. `directory` holds the new attributes, and `name` the added entry, if
@@ -114,15 +163,18 @@ impl NegativeCache {
         while known.early.remove(&(known.version + 1)) {
             known.version += 1;
         }
-        let added = hash.is_some_and(|hash| known.names.insert(hash));
-        let too_much = known.names.len() > NAMES_MAX || known.early.len() > EARLY_MAX;
-        state.names += usize::from(added);
-        if too_much {
+        let before = known.names.weight();
+        if let Some(hash) = hash {
+            known.names.insert(hash);
+        }
+        let has_gap = known.early.len() > EARLY_MAX;
+        state.names += known.names.weight() - before;
+        if has_gap {
             state.forget(directory.inode);
         }
         while state.names > ALL_NAMES_MAX {
             let gone = state.directories.pop_lru();
-            state.names -= gone.map_or(0, |(_, d)| d.names.len());
+            state.names -= gone.map_or(0, |(_, d)| d.names.weight());
         }
     }
 
@@ -142,7 +194,7 @@ impl NegativeCache {
 impl State {
     fn forget(&mut self, directory: InodeId) {
         let gone = self.directories.pop(&directory);
-        self.names -= gone.map_or(0, |d| d.names.len());
+        self.names -= gone.map_or(0, |d| d.names.weight());
     }
 }
 
@@ -152,7 +204,7 @@ mod tests {
     use crate::cache::attrs::tests::attr;
     use proptest::prelude::*;
 
-    fn name(number: u8) -> Name {
+    fn name(number: impl std::fmt::Display) -> Name {
         Name::new(format!("n{number}").as_bytes()).expect("a name")
     }
 
@@ -183,6 +235,19 @@ mod tests {
             });
         }
         assert!(known.is_absent(&attr(1, 0), &name(1)));
+    }
+
+    #[test]
+    fn a_huge_directory_stays_known_in_bounded_memory() {
+        let (known, count) = (known(), ALL_NAMES_MAX as u64 + 1);
+        for number in 1..=count {
+            known.changed(&attr(1 + number, number), Some(&name(number)));
+        }
+        let now = attr(1 + count, count);
+        let is_absent = |number: &u64| known.is_absent(&now, &name(number));
+        assert_eq!((1..=count).find(is_absent), None);
+        assert!((count + 1..=count + 1000).filter(is_absent).count() > 980);
+        assert_eq!(known.lock().names, NAMES_MAX);
     }
 
     #[test]
