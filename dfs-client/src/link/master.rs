@@ -453,7 +453,10 @@ impl Master {
             session.synced.store(synced, Ordering::Release);
             self.lease.forget_all();
             self.lease.abandon(session.window.abandon(&self.lost));
+            // Record the loss before an fsync can open the next session.
+            self.check_names(session);
             session.ended.cancel();
+            // A reply may have arrived in between.
             self.check_names(session);
         }
     }

@@ -36,8 +36,9 @@ impl Session {
         self.synced.load(Ordering::Acquire)
     }
 
-    /// Whether the session ended with names or attributes that a power loss may have undone.
-    pub(super) fn left_unsynced_names(&self) -> bool {
-        self.ended.is_cancelled() && self.names_at.load(Ordering::Acquire) > self.synced()
+    /// Whether an ending session has names or attributes that a power loss may have undone. Each
+    /// change counts once.
+    pub(super) fn take_unsynced_names(&self) -> bool {
+        self.names_at.swap(0, Ordering::AcqRel) > self.synced()
     }
 }

@@ -137,12 +137,14 @@ impl Master {
     fn note_names(&self, session: &Session, index: u64) {
         session.names_at.fetch_max(index, Ordering::AcqRel);
         // The reply may arrive after the end of its session.
-        self.check_names(session);
+        if session.ended.is_cancelled() {
+            self.check_names(session);
+        }
     }
 
-    /// Records a possible loss if the session has ended before its names were known to be synced.
+    /// Records a possible loss if an ending session's names are not known to be synced.
     pub(super) fn check_names(&self, session: &Session) {
-        if session.left_unsynced_names() {
+        if session.take_unsynced_names() {
             self.lost.record_names();
         }
     }
