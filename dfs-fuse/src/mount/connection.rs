@@ -28,13 +28,14 @@ pub(super) fn warn_of_request_timeouts() {
 pub(super) struct Connection {
     folder: PathBuf,
     /// Bound to this connection. After an unmount, its number can name another program's mount.
-    abort: File,
+    /// With a read-only /sys this is an error, but the requests can still be counted.
+    abort: io::Result<File>,
 }
 
 impl Connection {
     /// Opens the connection of the mount with this device, `major:minor`, which must be mounted.
-    pub(super) fn open(device: &str) -> io::Result<Connection> {
-        let (_, number) = device.split_once(':').ok_or(io::ErrorKind::InvalidInput)?;
+    pub(super) fn open(device: &str) -> Option<Connection> {
+        let (_, number) = device.split_once(':')?;
         let folder = Path::new(CONNECTIONS).join(number);
         let open = || File::options().write(true).open(folder.join("abort"));
         let abort = open().or_else(|error| {
@@ -46,8 +47,8 @@ impl Connection {
             let flags = MsFlags::empty();
             mount(Some(CONTROLS), CONNECTIONS, Some(CONTROLS), flags, nothing)?;
             open()
-        })?;
-        Ok(Connection { folder, abort })
+        });
+        Some(Connection { folder, abort })
     }
 
     /// Returns the number of pending requests, or 0 if it is unavailable.
@@ -58,11 +59,14 @@ impl Connection {
 
     /// Returns a descriptor that aborts this connection when it is written to.
     pub(super) fn abort_file(&self) -> io::Result<File> {
-        self.abort.try_clone()
+        match &self.abort {
+            Ok(file) => file.try_clone(),
+            Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+        }
     }
 
     /// Aborts the connection, which fails all pending and future requests.
     pub(super) fn cut_off(&self) -> io::Result<()> {
-        (&self.abort).write_all(b"1")
+        self.abort_file()?.write_all(b"1")
     }
 }

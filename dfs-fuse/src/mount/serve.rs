@@ -159,7 +159,9 @@ pub async fn run(
     handoff.start(&session)?;
     let mut ended = serve(session)?;
     let device = announce(&settings, &dir).await;
-    let (connection, guard) = guard_connection(device.as_deref());
+    let connection = device.as_deref().and_then(Connection::open);
+    let guard = connection.as_ref().map(Guard::start).transpose();
+    let guard = guard.inspect_err(|error| tracing::info!("cannot start the mount guard: {error}"));
     let reports = device.clone().map(|device| {
         let relay = relay::serve(device.clone(), dir.clone(), dfs.clone());
         let reports = report::serve(device, dfs.clone(), answers);
@@ -342,15 +344,6 @@ async fn announce(settings: &Settings, dir: &Path) -> Option<String> {
     );
     notify::ready();
     device
-}
-
-/// Opens the connection's controls and starts its guard. The mount works without either.
-fn guard_connection(device: Option<&str>) -> (Option<Connection>, Option<Guard>) {
-    let log = |error: &io::Error| tracing::info!("cannot start the mount guard: {error}");
-    let connection = device.and_then(|device| Connection::open(device).inspect_err(log).ok());
-    let start = |connection| Guard::start(connection).inspect_err(log).ok();
-    let guard = connection.as_ref().and_then(start);
-    (connection, guard)
 }
 
 /// Makes the kernel write back dirty mmap pages.
