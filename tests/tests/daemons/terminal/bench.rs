@@ -31,7 +31,7 @@ fn the_benchmark_fits_the_free_space_and_always_cleans_up() {
     assert_eq!(report["dfs"], true);
     assert!(run("dfs bench ../.. --time 1ms").contains("is not in a dfs mount"));
 
-    // A lowered quota may fail nothing before the first small file, so the time limits the overwrites.
+    // Overwrites succeed above a quota. `--time` ends them, so that the first create fails soon.
     for (disturbance, ending) in [
         ("kill -INT $!", "the test files are removed\n130"),
         ("limit 1 3", "(os error 122)\n1"),
