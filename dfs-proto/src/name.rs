@@ -42,6 +42,11 @@ impl Name {
         Ok(Name(bytes.into()))
     }
 
+    /// The directory in the root that receives the changes which a mount could not apply in place.
+    pub fn conflicts() -> Name {
+        Name(b"dfs-conflicts"[..].into())
+    }
+
     /// The bytes of the name.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0

@@ -236,6 +236,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             purpose,
         } => session::begin(txn, now, *session, host, purpose).map(|()| Outcome::Done),
         Act::EndSession { session } => session::end(txn, now, *session).map(|()| Outcome::Done),
+        Act::Dormant(id, is) => session::set_dormant(txn, *id, *is).map(|()| Outcome::Done),
         Act::RegisterMinion(registration) => register(txn, registration),
         Act::OwnSession(id, owner) => session::own(txn, *id, *owner).map(|()| Outcome::Done),
         Act::OwnMinion(minion, owner) => own_minion(txn, *minion, *owner),

@@ -217,6 +217,8 @@ pub enum Act {
     Batch(Ticket, Vec<Deferred>),
     /// Changes snapshots or old versions, or advances an undo. Returns `Done`.
     History(HistoryChange),
+    /// Marks a silent session as dormant (`true`), or as awake again. Returns `Done`.
+    Dormant(SessionId, bool),
 }
 
 /// A step of a compaction.
@@ -302,6 +304,8 @@ impl Command {
             Act::History(change) => {
                 matches!(change, HistoryChange::Snapshot | HistoryChange::Retain(_))
             }
+            // The next leader must wait for the leases that the session is about to get.
+            Act::Dormant(_, dormant) => !dormant,
             Act::Batch(..)
             | Act::OpenSession { .. }
             | Act::OwnSession(..)

@@ -236,7 +236,9 @@ impl Leader {
     /// is then idle: a pool replaces a link only at its next use.
     fn all_use_identities(&self) -> Result<bool, FsError> {
         let sessions = self.reader.sessions(SessionId(0), usize::MAX)?;
-        let live = sessions.iter().filter(|(_, row)| !row.ended);
+        let live = sessions
+            .iter()
+            .filter(|(_, row)| !row.ended && !row.dormant);
         let minions = self.reader.minions()?;
         let mut owners = live
             .map(|(_, row)| row.owner)
@@ -250,6 +252,21 @@ impl Leader {
         let ended = self.act(Act::EndSession { session }).await.map(drop);
         self.sessions.wait_queues.lock().end(session);
         ended
+    }
+
+    /// Ends the dormancy of a session that has renewed.
+    pub async fn resume_session(&self, session: SessionId) -> Result<(), FsError> {
+        let is_suspended = || self.sessions.table.lock().is_suspended(session);
+        if !is_suspended() {
+            return Ok(());
+        }
+        let _in_order = self.sessions.dormancy.lock().await;
+        if is_suspended() {
+            self.act(Act::Dormant(session, false)).await?;
+            self.sessions.table.lock().resume(session);
+            tracing::info!(%session, "dormant session resumed");
+        }
+        Ok(())
     }
 
     /// Gives a session to an identity.

@@ -11,6 +11,7 @@ mod fragmentation;
 mod history;
 mod keys;
 mod replicate;
+mod sessions;
 mod snapshots;
 mod space;
 
@@ -136,7 +137,7 @@ impl Ticks {
         judge(leader, now);
         note("standby selection", standbys(leader, now));
         self.grace_ends(leader);
-        note("session expiry", expire(leader, now).await);
+        note("session expiry", sessions::expire(leader, now).await);
         let unwatched = self.end_unwatched(leader, now).await;
         note("orphaned session cleanup", unwatched);
         sweep_leases(leader, now);
@@ -179,6 +180,7 @@ impl Ticks {
         }
         let mut steps = Vec::new();
         let mut is_over = false;
+        let dormant = leader.sessions.table.lock().dormant(leader.now());
         for _ in 0..STEPS_MAX {
             let after = round.after.unwrap_or((SessionId(0), BlockId(0)));
             let page = leader.reader.unsettled(after, PAGE)?;
@@ -192,11 +194,13 @@ impl Ticks {
                 let Some(row) = row.filter(|row| row.session == session) else {
                     continue;
                 };
-                let gone = !leader.sessions.table.lock().is_open(session)
+                // A dormant writer continues in new blocks when it resumes.
+                let is_open = leader.sessions.table.lock().is_open(session);
+                let gone = (!is_open || dormant.contains(&session))
                     && !leader.jobs.lock().is_compaction_target(block);
                 if gone && row.state == BlockState::Open {
                     round.found.waiting.push(block);
-                    round.found.fenced.push(session);
+                    round.found.fenced.extend((!is_open).then_some(session));
                 } else if row.state == BlockState::Open
                     && (self.is_under_replicated(leader, block, &row, &mut round.under_replicated)
                         || round.ending.contains(&block)
@@ -443,15 +447,6 @@ fn sweep_leases(leader: &Leader, now: Duration) {
         .leases
         .lock()
         .sweep(now, |session| !gone.contains(&session));
-}
-
-async fn expire(leader: &Leader, now: Duration) -> Result<(), FsError> {
-    let expired = leader.sessions.table.lock().expired(now);
-    for session in expired {
-        tracing::info!(%session, "session did not renew: fenced");
-        leader.end_session(session).await?;
-    }
-    Ok(())
 }
 
 /// Returns the grace period's cutoff and the current time. Every reader knows of changes before the

@@ -9,5 +9,7 @@ mod table;
 
 pub use claim_queues::{ClaimGuard, ClaimQueues};
 pub use positions::LogPositions;
-pub use session_table::{EventBatch, Heard, LEASE_TERM, PendingSessions, SessionTable, TERM};
+pub use session_table::{
+    EventBatch, Heard, LEASE_TERM, PendingSessions, SHARE_MAX, SessionTable, TERM,
+};
 pub use table::{AffectedInode, Begun, LEASE_AGE, Leases, NO_SESSION, ReadLease, Writer};

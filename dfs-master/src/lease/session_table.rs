@@ -2,7 +2,8 @@
 //!
 //! A session acknowledges events by polling for later ones. Event numbers begin with the leader's
 //! epoch, so a number from an earlier epoch acknowledges nothing. An *inherited* session is one
-//! that was opened under an earlier leader.
+//! that was opened under an earlier leader. A *dormant* session has been silent for a term. It
+//! retains its leases and locks, but no other session waits for it.
 
 use dfs_proto::{
     id::{COUNTER_BITS, InodeId, SessionId},
@@ -14,8 +15,10 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// Time without a renewal after which a session is fenced.
+/// Time without a renewal after which a session becomes dormant.
 pub const TERM: Duration = Duration::from_secs(30);
+/// Maximum time for a writer to answer a recall while it still renews its session.
+pub const SHARE_MAX: Duration = Duration::from_secs(60);
 /// How long a session may use its leases after a renewal.
 pub const LEASE_TERM: Duration = Duration::from_secs(8);
 /// The clock drift allowed between two machines over one lease term.
@@ -25,6 +28,10 @@ const EVENTS_MAX: usize = 10_000;
 
 struct SessionEntry {
     renewed: Duration,
+    /// Whether the log may have the session as dormant.
+    dormant: bool,
+    /// The oldest recall of a write lease that a request waits for, and since when.
+    awaited: Option<(u64, Duration)>,
     /// Whether the session is new, or has reported its log position to this leader.
     known: watch::Sender<bool>,
     /// Whether the session has committed its writes from earlier epochs.
@@ -180,6 +187,8 @@ impl SessionTable {
             session,
             SessionEntry {
                 renewed: now,
+                dormant: false,
+                awaited: None,
                 known: watch::Sender::new(confirmed),
                 committed: confirmed,
                 overtaken: BTreeSet::new(),
@@ -254,22 +263,75 @@ impl SessionTable {
             .map(|session_entry| now.saturating_sub(session_entry.renewed))
     }
 
-    /// Gives every session a full term, after this leader has started or stalled.
+    /// Gives every session that is awake a full term, after this leader has started or stalled.
     pub fn renew_all(&mut self, now: Duration) {
-        for session_entry in self.session_table.values_mut() {
+        for session_entry in self.session_table.values_mut().filter(|s| !s.dormant) {
             session_entry.renewed = session_entry.renewed.max(now);
+            session_entry.awaited = session_entry.awaited.map(|(number, _)| (number, now));
         }
     }
 
-    /// The sessions that did not renew within their term.
+    fn select(&self, is: impl Fn(&SessionEntry) -> bool) -> Vec<SessionId> {
+        let found = self.session_table.iter().filter(|(_, entry)| is(entry));
+        let mut found: Vec<SessionId> = found.map(|(session, _)| *session).collect();
+        found.sort_unstable();
+        found
+    }
+
+    /// The sessions that did not renew within their term, and are not yet dormant.
     pub fn expired(&self, now: Duration) -> Vec<SessionId> {
-        let late = self
-            .session_table
-            .iter()
-            .filter(|(_, s)| now.saturating_sub(s.renewed) > TERM);
-        let mut late: Vec<SessionId> = late.map(|(session, _)| *session).collect();
-        late.sort_unstable();
-        late
+        self.select(|entry| !entry.dormant && now.saturating_sub(entry.renewed) > TERM)
+    }
+
+    /// Marks a session as dormant. It has been silent for at least a term before `now`.
+    pub fn suspend(&mut self, session: SessionId, now: Duration) {
+        if let Some(entry) = self.session_table.get_mut(&session) {
+            (entry.dormant, entry.renewed) = (true, entry.renewed.min(now.saturating_sub(TERM)));
+        }
+    }
+
+    /// Ends a session's dormancy. Its read leases may have aged out, and its space grants are void.
+    pub fn resume(&mut self, session: SessionId) {
+        if let Some(entry) = self.session_table.get_mut(&session) {
+            entry.dormant = false;
+            entry.push(Event::ForgetAll);
+        }
+    }
+
+    /// Whether a session is marked as dormant, even if its renewal has just arrived.
+    pub fn is_suspended(&self, session: SessionId) -> bool {
+        self.session_table.get(&session).is_some_and(|s| s.dormant)
+    }
+
+    /// Whether a session is dormant and still silent.
+    pub fn is_dormant(&self, session: SessionId, now: Duration) -> bool {
+        let entry = self.session_table.get(&session);
+        entry.is_some_and(|entry| entry.is_dormant(now))
+    }
+
+    /// The sessions that are dormant and still silent.
+    pub fn dormant(&self, now: Duration) -> Vec<SessionId> {
+        self.select(|entry| entry.is_dormant(now))
+    }
+
+    /// Records that a request waits for a writer to acknowledge event `number`. Returns the writer's
+    /// deadline, which a retry of the request does not extend.
+    pub fn await_writer(&mut self, session: SessionId, number: u64, now: Duration) -> Duration {
+        let Some(entry) = self.session_table.get_mut(&session) else {
+            return now;
+        };
+        let earlier = entry.awaited_since().and(entry.awaited);
+        let (_, since) = *entry.awaited.insert(earlier.unwrap_or((number, now)));
+        since + SHARE_MAX
+    }
+
+    /// The writers that have missed the deadline of [`SessionTable::await_writer`].
+    pub fn overdue(&self, now: Duration) -> Vec<SessionId> {
+        self.select(|entry| {
+            entry
+                .awaited_since()
+                .is_some_and(|at| at + SHARE_MAX <= now)
+        })
     }
 
     /// Queues an event and returns its number, or `None` if the session is not open.
@@ -346,6 +408,15 @@ impl SessionTable {
 }
 
 impl SessionEntry {
+    fn is_dormant(&self, now: Duration) -> bool {
+        self.dormant && now.saturating_sub(self.renewed) >= TERM
+    }
+
+    fn awaited_since(&self) -> Option<Duration> {
+        let (number, since) = self.awaited?;
+        (*self.heard.borrow() < number).then_some(since)
+    }
+
     fn push(&mut self, event: Event) -> u64 {
         let number = *self.last.borrow() + 1;
         if self.events.len() >= EVENTS_MAX {

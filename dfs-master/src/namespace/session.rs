@@ -41,6 +41,7 @@ pub fn begin(
         ended: false,
         owner: None,
         ids: None,
+        dormant: false,
     };
     txn.insert(session, &row);
     txn.insert(session, &ProgressRow::default());
@@ -54,6 +55,14 @@ pub fn own(txn: &mut Txn<'_>, session: SessionId, owner: IdentityId) -> Result<(
     let mut row = row.ok_or(FsError::SessionEnded(session))?;
     row.owner = Some(owner);
     txn.put(session, &row);
+    Ok(())
+}
+
+/// Sets or clears [`SessionRow::dormant`].
+pub fn set_dormant(txn: &mut Txn<'_>, session: SessionId, dormant: bool) -> Result<(), FsError> {
+    let row = txn.row::<SessionRow>(session)?;
+    let row = row.ok_or(FsError::SessionEnded(session))?;
+    txn.put(session, &SessionRow { dormant, ..row });
     Ok(())
 }
 

@@ -240,10 +240,12 @@ impl Leader {
         let waits = session_table.yet();
         let count = *waits.borrow();
         let left = (self.since + LEASE_TERM + SLACK).saturating_sub(self.now());
-        let sessions = match left.is_zero() || count.confirm == 0 {
+        let mut sessions = match left.is_zero() || count.confirm == 0 {
             true => Vec::new(),
             false => session_table.are_unconfirmed(),
         };
+        // The leases of a dormant session expired under the earlier leader.
+        sessions.retain(|session| !session_table.is_suspended(*session));
         Unconfirmed {
             count,
             sessions,

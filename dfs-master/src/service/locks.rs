@@ -82,6 +82,7 @@ pub(super) async fn wait(
         if !leader.sessions.table.lock().is_open(session) {
             return Err(FsError::SessionEnded(session));
         }
+        leader.fence_dormant_holders(inode, owner, &wish).await?;
         news.borrow_and_update();
         match leader.judge_lock((inode, owner), &wish, Some(place))? {
             Verdict::Free => {
@@ -149,6 +150,7 @@ pub(super) async fn test(
         number: wish.owner,
     };
     leader.collect_locks(session, inode).await?;
+    leader.fence_dormant_holders(inode, owner, wish).await?;
     let mut found = leader.reader.lock_in_the_way(inode, owner, wish)?;
     // close(2) returns before the holder's mount learns of it, so the lock may be obsolete.
     let until = Instant::now() + RELEASE_WAIT;
@@ -224,7 +226,12 @@ impl Leader {
             inode,
         };
         self.collect_locks(session, inode).await?;
-        self.check_grantable(session, inode, &wish)?;
+        let owner = LockOwner {
+            session,
+            number: wish.owner,
+        };
+        self.fence_dormant_holders(inode, owner, &wish).await?;
+        self.check_grantable(inode, owner, &wish)?;
         Ok(Some(attempt))
     }
 
@@ -254,6 +261,26 @@ impl Leader {
         Ok(())
     }
 
+    /// Ends the dormant sessions whose locks conflict with a request.
+    async fn fence_dormant_holders(
+        &self,
+        inode: InodeId,
+        owner: LockOwner,
+        wish: &LockWish,
+    ) -> Result<(), FsError> {
+        for lock in self.reader.locks(inode)? {
+            let session = lock.owner.session;
+            if session != owner.session
+                && held::in_the_way(&[lock], owner, wish).is_some()
+                && self.sessions.table.lock().is_dormant(session, self.now())
+            {
+                tracing::info!(%session, "another session needs a dormant session's lock: fenced");
+                self.end_session(session).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns those of `sessions`, except `session`, that hold a lock on the inode.
     fn lock_holders(
         &self,
@@ -279,14 +306,10 @@ impl Leader {
 
     fn check_grantable(
         &self,
-        session: SessionId,
         inode: InodeId,
+        owner: LockOwner,
         wish: &LockWish,
     ) -> Result<(), FsError> {
-        let owner = LockOwner {
-            session,
-            number: wish.owner,
-        };
         let place = self
             .sessions
             .wait_queues

@@ -142,6 +142,7 @@ impl Master for MasterService {
             leader.end_session(session).await?;
             return Err(ended());
         }
+        leader.resume_session(session).await?;
         let (confirms, mut news) = {
             let mut session_table = leader.sessions.table.lock();
             session_table.note_known(session);

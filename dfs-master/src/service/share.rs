@@ -1,8 +1,7 @@
 //! Grants write leases, and recalls them when another session reads the file.
 //!
 //! The holder of a write lease alone knows the file's current state. It must commit before any
-//! other session gets a reply about the file. An unresponsive writer is fenced, and its uncommitted
-//! writes are lost with its session.
+//! other session gets a reply about the file. An unresponsive writer is fenced.
 
 use crate::{
     engine::leader::Leader,
@@ -34,8 +33,6 @@ const CHANGES_WAIT: Duration = Duration::from_secs(10);
 /// Maximum wait of an unconfirmed session for the commits of other sessions, which it may be
 /// blocking.
 const COMMITS_WAIT: Duration = Duration::from_secs(3);
-/// Maximum time for a writer to commit while it still renews its session.
-const SHARE_MAX: Duration = Duration::from_secs(60);
 /// The response time given to a writer that was already silent. The master itself may have stalled,
 /// with renewals still unread.
 const NOTICE: Duration = Duration::from_secs(1);
@@ -232,17 +229,25 @@ impl Leader {
     /// Waits until a writer has committed and acknowledged an event. Fences a silent or slow
     /// writer.
     pub(super) async fn wait_until_shared(&self, writer: SessionId, number: u64) {
-        let (soon, late) = (self.now() + NOTICE, self.now() + SHARE_MAX);
+        let soon = self.now() + NOTICE;
         loop {
             let now = self.now();
-            let heard = self.sessions.table.lock().heard(writer, number, now);
+            let (heard, late, is_dormant) = {
+                let mut table = self.sessions.table.lock();
+                let late = table.await_writer(writer, number, now);
+                (
+                    table.heard(writer, number, now),
+                    late,
+                    table.is_dormant(writer, now),
+                )
+            };
             match heard {
                 Heard::Yes => return,
                 Heard::NotYet(mut change, until) if now < late => {
                     let wait = until.min(late).saturating_sub(now);
                     let _ = timeout(wait, change.changed()).await;
                 }
-                Heard::Silent if now < soon => sleep(NOTICE / 10).await,
+                Heard::Silent if now < soon && !is_dormant => sleep(NOTICE / 10).await,
                 Heard::Silent | Heard::NotYet(..) => {
                     tracing::info!(
                         session = %writer,

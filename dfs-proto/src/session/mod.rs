@@ -29,7 +29,7 @@ pub struct SessionGrant {
     pub session: SessionId,
     /// The file system.
     pub filesystem: FilesystemId,
-    /// Milliseconds without a renewal after which the session is fenced. Every reply to `events`
+    /// Milliseconds without a renewal after which the session is dormant. Every reply to `events`
     /// renews it.
     pub term_ms: u32,
     /// The lease duration in milliseconds, counted from when the last answered `events` call was

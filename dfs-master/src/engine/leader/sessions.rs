@@ -33,6 +33,8 @@ pub struct Sessions {
     /// Each quota or policy change in progress holds a clone. No directory gets a write lease
     /// meanwhile.
     pub rule_changes: Arc<()>,
+    /// Held while a session's dormancy is logged, so that the log and the table agree on the order.
+    pub dormancy: tokio::sync::Mutex<()>,
 }
 
 impl Sessions {
@@ -53,6 +55,9 @@ impl Sessions {
             for (session, row) in page.iter().filter(|(_, row)| !row.ended) {
                 table.keep(*session, now);
                 table.send_event(*session, roster.clone());
+                if row.dormant {
+                    table.suspend(*session, now);
+                }
                 if row.ids.is_some() {
                     restore_write_leases(reader, &mut leases, *session, now)?;
                 }
@@ -65,6 +70,7 @@ impl Sessions {
             claim_queues: ClaimQueues::default(),
             wait_queues: Mutex::default(),
             rule_changes: Arc::default(),
+            dormancy: tokio::sync::Mutex::default(),
         })
     }
 

@@ -30,10 +30,13 @@ pub(super) fn watch_disk(leader: &Leader) -> Result<(), FsError> {
     watched.map_err(|error| FsError::Unavailable(format!("the master's disk: {error}")))
 }
 
-/// Drops the grants of ended sessions, and recalls grants that the disks no longer cover.
+/// Drops the grants of ended and dormant sessions, and recalls grants that the disks no longer cover.
 pub(super) fn review_grants(leader: &Leader, now: Duration) {
     let mut ended = leader.space.grants.lock().sessions();
-    ended.retain(|session| !leader.sessions.table.lock().is_open(*session));
+    ended.retain(|session| {
+        let table = leader.sessions.table.lock();
+        !table.is_open(*session) || table.is_dormant(*session, now)
+    });
     let copies = leader.copies(None);
     let read_only = leader.space.reserve.lock().read_only();
     let free = match read_only {

@@ -174,7 +174,9 @@ impl AdminService {
                 .map(|why| why.to_string()),
         };
         let of_snapshots = Vec::from_iter(history::alarm(leader)?);
-        let alarms = [leader.trust.alarms(now), alarms(&health), of_snapshots].concat();
+        let of_conflicts = Vec::from_iter(paths::conflicts_alarm(leader));
+        let of_trust = leader.trust.alarms(now);
+        let alarms = [of_trust, alarms(&health), of_conflicts, of_snapshots].concat();
         Ok(Status {
             filesystem: leader.host.filesystem,
             build: leader.host.build.clone(),

@@ -8,9 +8,11 @@ use crate::engine::{leader::Leader, reader::Reader};
 use bytes::Bytes;
 use dfs_host::threads;
 use dfs_proto::{
+    attr::FileKind,
     error::FsError,
     id::InodeId,
-    service::INODES_PER_QUESTION_MAX,
+    name::Name,
+    service::{Alarm, INODES_PER_QUESTION_MAX},
     view::{Cookie, ENTRIES_PER_ANSWER_MAX},
 };
 use std::{
@@ -144,4 +146,18 @@ fn find_names(
         }
     }
     Ok(())
+}
+
+/// Names the directory in which mounts have stored conflicting changes, unless it is empty.
+pub(super) fn conflicts_alarm(leader: &Leader) -> Option<Alarm> {
+    let found = leader.reader.lookup(InodeId::ROOT, &Name::conflicts());
+    let directory = found.ok()?.answer;
+    (directory.kind == FileKind::Directory && directory.size > 0).then(|| Alarm {
+        what: format!(
+            "Changes of a mount that was cut off met newer work, and are stored in /{}.",
+            Name::conflicts()
+        ),
+        remedy: "Move the files that you need to their places, and remove that directory."
+            .to_owned(),
+    })
 }

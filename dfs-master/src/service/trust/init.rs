@@ -102,7 +102,9 @@ fn check_settings(leader: &Leader) -> Result<(), FsError> {
 /// The hosts of all minions and live sessions.
 fn known_machines(leader: &Leader) -> Result<Vec<String>, FsError> {
     let sessions = leader.reader.sessions(SessionId(0), usize::MAX)?;
-    let live = sessions.into_iter().filter(|(_, row)| !row.ended);
+    let live = sessions
+        .into_iter()
+        .filter(|(_, row)| !row.ended && !row.dormant);
     let mut hosts: BTreeSet<_> = live.map(|(_, row)| row.host).collect();
     let minions = leader.reader.minions()?.into_iter();
     hosts.extend(minions.map(|(_, row)| row.registration.host));

@@ -27,11 +27,13 @@ pub struct SessionRow {
     pub owner: Option<IdentityId>,
     /// The unused inode ids for deferred changes, if the session uses write-behind.
     pub ids: Option<Range<u64>>,
+    /// The session has been silent for a term, so no leader waits for it.
+    pub dormant: bool,
 }
 
 impl Row for SessionRow {
     type Id<'a> = SessionId;
-    const VERSION: u8 = 3;
+    const VERSION: u8 = 4;
     const WHAT: &'static str = "session";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
@@ -40,8 +42,9 @@ impl Row for SessionRow {
 
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
         match version {
-            1 => with_end(bytes, &[0, 0]),
-            2 => with_end(bytes, &[0]),
+            1 => with_end(bytes, &[0, 0, 0]),
+            2 => with_end(bytes, &[0, 0]),
+            3 => with_end(bytes, &[0]),
             _ => None,
         }
     }
@@ -89,13 +92,16 @@ mod tests {
             ended: false,
             owner: Some(IdentityId(9)),
             ids: Some(4..7),
+            dormant: false,
         };
         golden::check(
             SessionId(5),
             &row,
             "530000000000000005",
-            "030168056d6f756e740000000109010407",
+            "040168056d6f756e74000000010901040700",
         );
+        let released = SessionRow::upgrade(3, b"\x01h\x05mount\0\0\0\x01\x09\x01\x04\x07");
+        assert_eq!(released.as_ref(), Some(&row));
         let upgraded = SessionRow::upgrade(1, b"\x01h\x05mount\0\0\0");
         assert_eq!(
             upgraded,

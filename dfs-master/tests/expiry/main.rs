@@ -2,6 +2,8 @@
 //!
 //! The leader runs on a simulated disk and a manual clock.
 
+mod dormant;
+
 use dfs_host::{
     clock::ManualClock,
     disk::{Crash, Disk, Fault, SimulatedDisk},
@@ -56,6 +58,12 @@ impl World {
         self.lead_syncing(SyncMode::Group).await
     }
 
+    async fn restart(&self, service: MasterService) -> MasterService {
+        service.leader.host.group.stop().await.expect("stopped");
+        drop(service);
+        service_of(&self.lead().await)
+    }
+
     async fn lead_syncing(&self, sync: SyncMode) -> Arc<Leader> {
         let mut settings = Settings::local("/nowhere".into(), Vec::new());
         settings.sync = sync;
@@ -96,7 +104,7 @@ fn make(what: &str) -> Change {
 
 async fn open(service: &MasterService) -> SessionId {
     let hello = SessionHello {
-        host: "h".to_owned(),
+        host: String::new(),
         purpose: "p".to_owned(),
     };
     service
@@ -123,31 +131,6 @@ async fn change(
 
 async fn poll(service: &MasterService, session: SessionId, after: u64) -> Result<Events, FsError> {
     Master::events(service.clone(), within(SOON), session, after, 0, None).await
-}
-
-#[tokio::test]
-async fn a_session_expires_without_renewal_but_not_by_a_master_stall() {
-    let world = World::new();
-    let leader = world.lead().await;
-    let service = service_of(&leader);
-    let (silent, lively) = (open(&service).await, open(&service).await);
-    let mut ticks = Ticks::default();
-    assert_eq!(ticks.tick(&leader).await, Failed::new());
-    world.clock.advance(Duration::from_secs(120));
-    assert_eq!(ticks.tick(&leader).await, Failed::new());
-    change(&service, silent, 1, make("a"))
-        .await
-        .expect("a master stall expires no session");
-    for _ in 0..31 {
-        world.clock.advance(Duration::from_secs(1));
-        assert!(leader.sessions.table.lock().renew(lively, leader.now()));
-        assert_eq!(ticks.tick(&leader).await, Failed::new());
-    }
-    let fenced = change(&service, silent, 2, make("b")).await;
-    assert_eq!(fenced, Err(FsError::SessionEnded(silent)));
-    let events = poll(&service, silent, 0).await;
-    assert_eq!(events, Err(FsError::SessionEnded(silent)));
-    change(&service, lively, 1, make("b")).await.expect("made");
 }
 
 #[tokio::test]
@@ -422,11 +405,7 @@ async fn under_a_new_leader(open_file: bool) -> (World, MasterService, SessionId
         };
         change(&service, silent, 2, open).await.expect("opened");
     }
-    let stopped = service.leader.host.group.stop().await;
-    stopped.expect("stopped");
-    drop(service);
-    let leader = world.lead().await;
-    let service = MasterService { leader };
+    let service = world.restart(service).await;
     let reply = poll(&service, other, 0).await;
     let heard = reply.expect("known").last;
     let reply = poll(&service, other, heard).await;
