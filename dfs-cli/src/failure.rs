@@ -163,6 +163,14 @@ pub(crate) enum Failure {
         /// The time waited.
         waited: Duration,
     },
+    /// The daemon of a detached mount ended with changes that the cluster lacks.
+    #[error("{} is detached, but {why}", .dir.display())]
+    Unsent {
+        /// The mount.
+        dir: PathBuf,
+        /// The daemon's message, which names the files.
+        why: String,
+    },
     /// The daemon of a forcibly detached mount could not be killed.
     #[error("{} is detached, but its daemon (process {pid}) could not be killed", .dir.display())]
     NotEnded {
@@ -245,6 +253,7 @@ impl Failure {
             | Failure::Busy { .. }
             | Failure::CannotUmount { .. }
             | Failure::StillFlushing { .. }
+            | Failure::Unsent { .. }
             | Failure::NotEnded { .. }
             | Failure::Exists(_)
             | Failure::NotRestored => 1,

@@ -4,14 +4,15 @@ use crate::{
     cache::{Attrs, Listings, NegativeCache, Scans},
     cache_holder::CacheHolder,
     error::Error,
-    link::{Master, Minions, Wait, Waits},
+    link::{Master, Minions, Observer, Wait, Waits},
     read::Fetcher,
     settings::Settings,
     write::{Blocks, Buffers, Grants, Room, SENT_WITHIN},
 };
 use dfs_host::{board::Board, clock::Clock};
 use dfs_proto::{
-    id::InodeId,
+    id::{InodeId, SessionId},
+    service::MasterClient,
     session::{BadReplica, Recall},
     wire::Keyring,
 };
@@ -156,6 +157,23 @@ impl Core {
         }
         recalls.retain(|recall| !with_bytes.contains(&recall.inode));
         self.cache_holder.forget(recalls, places)
+    }
+
+    /// Reports the lost changes of `inode` to a handle, after a sync.
+    pub(crate) async fn report_losses(
+        &self,
+        inode: InodeId,
+        observer: &Mutex<Observer>,
+    ) -> Result<(), Error> {
+        let lost = &self.master.lost;
+        if lost.is_in_doubt(inode) {
+            let getattr = |client: MasterClient, context, session: SessionId| async move {
+                client.getattr(context, session, inode).await
+            };
+            let current = self.master.ask("attributes", inode, getattr).await?;
+            lost.refute(&current.answer, current.source.index);
+        }
+        lost.report(inode, &mut observer.lock(), self.now())
     }
 
     /// Monotonic time.

@@ -1,14 +1,18 @@
-//! [`Dfs`], the client's entry point: connect, attributes, open, readdir, statfs and shutdown.
+//! [`Dfs`], the client's entry point: attributes, open, readdir and statfs.
+
+pub(crate) mod directory;
+mod lifecycle;
 
 use crate::{
     behind::draft,
     cache::relatime,
-    cache_holder::{CacheHolder, NoCache},
+    cache_holder::CacheHolder,
     core::Core,
     error::Error,
     file::File,
     handle::OpenFile,
     link::{Reply, Session, Source, Wait},
+    replay::saved::Store,
     settings::Settings,
     table::{Opening, Table},
     tasks,
@@ -32,7 +36,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum entries per readdir request.
@@ -79,6 +83,8 @@ pub struct Dfs {
     pub(crate) core: Arc<Core>,
     pub(crate) table: Arc<Table>,
     space: Arc<Mutex<BTreeMap<InodeId, Space>>>,
+    /// The copy of unsent changes on this machine.
+    store: Arc<Store>,
     stop: Arc<StopOnDrop>,
 }
 
@@ -97,31 +103,8 @@ impl fmt::Debug for Dfs {
 }
 
 impl Dfs {
-    /// Opens a session with the master, waiting for it up to the operation timeout.
-    pub async fn connect(settings: Settings, clock: Arc<dyn Clock>) -> Result<Dfs, Error> {
-        Dfs::connect_for(settings, clock, Arc::new(NoCache)).await
-    }
-
-    /// Like [`Dfs::connect`], for a caller that caches results (see [`Dfs::cache_grant`]).
-    pub async fn connect_for(
-        settings: Settings,
-        clock: Arc<dyn Clock>,
-        cache_holder: Arc<dyn CacheHolder>,
-    ) -> Result<Dfs, Error> {
-        Dfs::connect_for_as(settings, clock, cache_holder, Keyring::default()).await
-    }
-
-    /// Like [`Dfs::connect`], with an identity, which a secured file system demands over TCP.
-    pub async fn connect_as(
-        settings: Settings,
-        clock: Arc<dyn Clock>,
-        keyring: Keyring,
-    ) -> Result<Dfs, Error> {
-        Dfs::connect_for_as(settings, clock, Arc::new(NoCache), keyring).await
-    }
-
-    /// Like [`Dfs::connect_for`], with an identity.
-    pub async fn connect_for_as(
+    /// Starts a client that does not replay its backlog.
+    pub(crate) async fn start(
         settings: Settings,
         clock: Arc<dyn Clock>,
         cache_holder: Arc<dyn CacheHolder>,
@@ -139,6 +122,7 @@ impl Dfs {
             core,
             table,
             space: Arc::default(),
+            store: Arc::default(),
             stop: Arc::new(StopOnDrop(stop)),
         };
         // Cache both, so that they work while the master is down.
@@ -183,6 +167,9 @@ impl Dfs {
     /// applied.
     pub(crate) fn learn(&self, attr: Attr, source: Source) -> Attr {
         let newer = self.core.attrs.learn(&attr, source, self.now());
+        if source.deferred == 0 {
+            self.core.master.lost.refute(&attr, source.index);
+        }
         if let Some(file) = self.table.get(attr.inode) {
             file.heard(&attr, source);
         }
@@ -251,7 +238,7 @@ impl Dfs {
         let known = self.core.attrs.old_attr(inode);
         let answer = match known.filter(|_| inode == InodeId::ROOT) {
             None => asked.await?,
-            Some(attr) => match tokio::time::timeout(STATFS_WAIT, asked).await {
+            Some(attr) => match timeout(STATFS_WAIT, asked).await {
                 Ok(answer) => answer?,
                 Err(_) => return Ok(attr),
             },
@@ -365,6 +352,9 @@ impl Dfs {
                 (self.fresh_handle(held)?, reopened)
             }
         };
+        if how.truncate {
+            self.core.master.lost.forget(inode);
+        }
         let attr = held.attr();
         // Without a lease, another client's write would not invalidate the pages.
         let keep_cache = reopened.keep_pages && held.file.is_leased();
@@ -403,6 +393,7 @@ impl Dfs {
 
     /// [`Table::hold`] with a deadline.
     async fn hold(&self, inode: InodeId) -> Result<Result<(Arc<File>, u64), Opening>, Error> {
+        self.core.master.follow_backlog(&[inode]).await?;
         let until = Instant::now() + self.core.settings.operation_timeout;
         let held = timeout_at(until, self.table.hold(inode)).await;
         held.map_err(|_| Error::TimedOut {
@@ -525,58 +516,26 @@ impl Dfs {
         }
     }
 
-    /// fsync(2) of any directory: puts all acknowledged namespace changes into the synced log.
-    /// Fails once if a session has ended before its changes were known to be synced.
-    pub async fn sync_names(&self) -> Result<(), Error> {
-        self.core.master.sync_names().await
-    }
-
-    /// Flushes all dirty data and ends the session, within `deadline`. Fails if write-back fails
-    /// during that flush.
-    pub async fn shutdown(&self, deadline: Duration) -> Result<(), Error> {
-        let work = async {
-            let files = self.table.all();
-            let flushes = files.iter().map(|file| async move {
-                // A flush only records the error of a batch that it drops.
-                let mut seen = file.error_count();
-                file.flush().await?;
-                file.check(&mut seen)
-            });
-            let flushed = futures::future::join_all(flushes).await;
-            self.core.master.drain_current().await?;
-            // Stop the event loop first, because the session ends on purpose.
-            self.stop.0.cancel();
-            let goodbye = async {
-                tasks::report_accesses(&self.core).await;
-                self.change(Change::EndSession).await
-            };
-            let mut losses = self.core.master.losses();
-            let unreachable = async {
-                if tokio::time::timeout(GOODBYE_WAIT, losses.changed())
-                    .await
-                    .is_ok()
-                {
-                    tokio::time::sleep(GOODBYE_RECONNECT).await;
-                }
-            };
-            let ended = tokio::select! {
-                biased;
-                ended = goodbye => ended.map(drop),
-                () = unreachable => Ok(()),
-            };
-            flushed.into_iter().collect::<Result<(), Error>>()?;
-            self.core.master.lost.report().and(ended)
-        };
-        let outcome = tokio::time::timeout(deadline, work).await;
+    /// Stops the background tasks and ends the session at the master. Otherwise it expires.
+    pub(crate) async fn end(&self) -> Result<(), Error> {
         self.stop.0.cancel();
-        if let Some(session) = self.core.master.live_session() {
-            session.window.abandon(&self.core.master.lost);
+        let Some(session) = self.core.master.live_session() else {
+            return Ok(());
+        };
+        let goodbye = async {
+            tasks::report_accesses(&self.core).await;
+            self.core.master.change(&session, Change::EndSession).await
+        };
+        let mut losses = self.core.master.losses();
+        let unreachable = async {
+            if timeout(GOODBYE_WAIT, losses.changed()).await.is_ok() {
+                tokio::time::sleep(GOODBYE_RECONNECT).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = goodbye => ended.map(drop),
+            () = unreachable => Ok(()),
         }
-        outcome.unwrap_or_else(|_| {
-            Err(Error::TimedOut {
-                waited_for: "the flush of dirty data at shutdown".to_owned(),
-                after: deadline,
-            })
-        })
     }
 }

@@ -5,6 +5,7 @@ use crate::{
     core::Core,
     error::Error,
     file::{File, Seek, Use, Waiting},
+    link::Observer,
     read::Window,
     table::Table,
 };
@@ -41,6 +42,7 @@ pub struct OpenFile {
     pub(crate) file: Arc<File>,
     window: Mutex<Window>,
     seen: Mutex<Seen>,
+    losses: Mutex<Observer>,
     released: AtomicBool,
     /// The handle's number in the lock table, assigned at its first lock.
     pub(crate) locks_as: OnceLock<u64>,
@@ -68,6 +70,7 @@ impl OpenFile {
     ) -> Arc<OpenFile> {
         let window = Window::new(core.settings.read_ahead_bytes);
         Arc::new(OpenFile {
+            losses: Mutex::new(Observer::opened_at(core.now())),
             core,
             table,
             file,
@@ -335,17 +338,20 @@ impl OpenFile {
     /// fsync(2) and fdatasync(2): makes all writes durable on every live replica and in the
     /// master's log. The two are equal, because a commit carries size and times.
     pub async fn fsync(&self) -> Result<(), Error> {
-        let synced = self.in_time("an fsync", self.file.fsync()).await;
+        let sync = async {
+            let synced = self.file.fsync().await;
+            let complete = self.core.report_losses(self.file.inode, &self.losses).await;
+            synced.and(complete)
+        };
+        let synced = self.in_time("an fsync", sync).await;
         let mut seen = self.seen.lock();
         let checked = self.file.check(&mut seen.at_fsync);
         seen.at_all = seen.at_all.max(seen.at_fsync);
-        checked.and(self.core.master.lost.report())?;
-        synced
+        checked.and(synced)
     }
 
     fn check_at_close(&self) -> Result<(), Error> {
-        let checked = self.file.check(&mut self.seen.lock().at_all);
-        checked.and(self.core.master.lost.report())
+        self.file.check(&mut self.seen.lock().at_all)
     }
 
     /// Releases the handle, as dropping it does. Never waits: write-back continues. The close may

@@ -66,7 +66,14 @@ impl Dfs {
             let name = name.clone();
             async move { client.lookup(context, session, parent, name).await }
         };
-        let asked = self.core.master.ask("a lookup", parent, lookup).await;
+        let master = &self.core.master;
+        let mut asked = master.ask("a lookup", parent, &lookup).await;
+        if let Some(found) = asked.as_ref().ok().and_then(|reply| reply.answer.as_ref())
+            && master.backlog.affects(found.inode)
+        {
+            master.follow_backlog(&[found.inode]).await?;
+            asked = master.ask("a lookup", parent, &lookup).await;
+        }
         let Reply { source, answer, .. } =
             asked.inspect_err(|_| self.core.attrs.forget_name(parent, name))?;
         let (now, named) = (self.now(), answer.as_ref().map(|attr| attr.inode));
@@ -126,9 +133,20 @@ impl Dfs {
             Some(attr) => Ok(attr),
             None => {
                 let session = self.core.master.session().await?;
-                self.core.master.lost.report_file(inode)?;
+                if !self.core.master.lost.is_empty() {
+                    self.check_complete(&self.getattr(inode).await?)?;
+                }
                 learn(self.core.master.change(&session, change).await)
             }
+        }
+    }
+
+    /// Fails for a file whose content may be incomplete, once. Such a file must not replace a good
+    /// one, or appear under its final name.
+    fn check_complete(&self, attr: &Attr) -> Result<(), Error> {
+        match attr.kind == FileKind::File && self.core.master.lost.refuses_name(attr) {
+            true => Err(Error::HandleLost(attr.inode)),
+            false => Ok(()),
         }
     }
 

@@ -272,6 +272,21 @@ impl Table {
         }
     }
 
+    /// Moves the dirty data of all stranded files to the backlog, and records the paths of its
+    /// inodes while the cache has them.
+    pub(crate) fn lose_stranded(&self, core: &Core) {
+        for file in self.all().into_iter().filter(|file| file.is_stranded()) {
+            file.lose();
+            self.let_go(file.inode);
+        }
+        if core.master.backlog.is_pending() {
+            let places = core.attrs.places();
+            core.master
+                .backlog
+                .with(|steps| steps.learn_places(&places));
+        }
+    }
+
     /// Removes a lost file. Its handles fail, and a new open gets the current state.
     pub(crate) fn forget(&self, lost: &Arc<File>) {
         let mut files = self.files.lock();

@@ -3,17 +3,19 @@
 //!
 //! All tasks stop with the client.
 
+mod resume;
+
+use self::resume::{move_files, next_session};
 use crate::{
     behind,
     core::Core,
     error::Error,
     file::{COMMIT_MAX, File},
-    link::{Reply, Session, Tally},
+    link::{Session, Tally},
     table::{CLOSE_DELAY, IDLE_SCAN_INTERVAL, Table},
 };
 use dfs_proto::{
-    change::{ACCESSES_MAX, Change, Changed},
-    error::FsError,
+    change::{ACCESSES_MAX, Change},
     id::InodeId,
     session::{BadReplica, Event, Events, Recall},
 };
@@ -121,6 +123,7 @@ async fn watch(core: &Arc<Core>, table: &Arc<Table>, first: Arc<Session>) {
                 tokio::select! {
                     () = handle_events(core, table, (&session, last), events, losses.clone()) => {}
                     () = renew(core, table, &session, after, losses.clone()) => {}
+                    () = behind::tasks::limit_recall(core, &session) => {}
                 }
                 core.master.note_heard(&session, last);
                 after = last;
@@ -197,29 +200,6 @@ async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64)
     files.iter().for_each(|file| file.claim_is_over());
     join_all(files.iter().map(|file| file.commit_all(until))).await;
     core.master.committed(session, last).await;
-}
-
-async fn next_session(core: &Core, table: &Table) -> Arc<Session> {
-    let mut logged = None;
-    loop {
-        match core.master.session().await {
-            Ok(session) => return session,
-            Err(error) => {
-                if logged.as_ref() != Some(&error) {
-                    tracing::warn!("cannot open a session; retrying: {error}");
-                }
-                if let Error::Refused(FsError::Denied(_)) = error {
-                    // A revoked client gets no session, so its open files must not wait for one.
-                    for file in table.all() {
-                        table.forget(&file);
-                        file.lose();
-                    }
-                }
-                logged = Some(error);
-                sleep(Duration::from_secs(1)).await;
-            }
-        }
-    }
 }
 
 fn everything_of(inode: InodeId) -> Recall {
@@ -386,65 +366,6 @@ impl FileRecall {
             file,
             changes: false,
             lease: None,
-        }
-    }
-}
-
-/// Reopens files by inode in a new session. Files with uncommitted data, with locks or without a
-/// name are lost.
-async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>) {
-    if let Some(grant) = core.master.take_grant() {
-        core.minions.learn(grant.roster);
-    }
-    core.grants.recall();
-    // After a power loss, other clients may have reused data versions.
-    core.listings.forget_all();
-    core.forget_names().await;
-    core.attrs.doubt_all_pages();
-    core.blocks.forget_all_but(session);
-    for file in table.all() {
-        if file.session().id == session.id {
-            continue;
-        }
-        if file.is_idle() {
-            table.forget(&file);
-            if file.check_lost().is_err() {
-                file.lose();
-            }
-            continue;
-        }
-        if !file.can_move() {
-            tracing::warn!(inode = %file.inode, "its session ended: the open file is lost");
-            // Remove the file first, so that a new open does not get the lost one.
-            table.forget(&file);
-            file.lose();
-            continue;
-        }
-        let open = Change::Open {
-            inode: file.inode,
-            truncate: false,
-            kill_privileges: false,
-        };
-        let opened = loop {
-            match core.master.change(session, open.clone()).await {
-                // The master may be down for longer than the operation timeout.
-                Err(Error::TimedOut { .. }) => {}
-                opened => break opened,
-            }
-        };
-        match opened {
-            Ok(Reply { source, answer, .. }) => {
-                if let Changed::Opened(view) = answer {
-                    file.move_to(session.clone(), view, source.index);
-                }
-            }
-            // The move continues in the next session.
-            Err(Error::SessionLost) => return,
-            Err(error) => {
-                tracing::warn!(inode = %file.inode, "open file lost: reopening failed: {error}");
-                table.forget(&file);
-                file.lose();
-            }
         }
     }
 }

@@ -45,6 +45,11 @@ pub struct Settings {
     #[arg(long, default_value = "60s", value_parser = parse_timeout)]
     pub stop_timeout: Duration,
 
+    /// Folder on this machine for changes that cannot be sent; the next mount on the same directory
+    /// applies them [default: /var/lib/dfs/unsent for root, else ~/.local/state/dfs/unsent]
+    #[arg(long, value_name = "DIR", value_parser = parse_path)]
+    pub unsent: Option<PathBuf>,
+
     /// Memory for blocks that were read or read ahead
     #[arg(long, default_value = "128MiB", value_parser = parse_bytes)]
     pub cache_bytes: u64,

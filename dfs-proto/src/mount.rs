@@ -43,6 +43,12 @@ pub fn socket_name(device: &str, pid: u32) -> String {
     format!("{}{pid}", socket_names(device))
 }
 
+/// Returns the abstract socket name on which a mount's process says why it ended with an error. It
+/// accepts connections only as it exits, and sends nothing after a clean end.
+pub fn outcome_name(device: &str, pid: u32) -> String {
+    format!("dfs/outcome/{device}/{pid}")
+}
+
 /// Returns the prefix of the abstract socket names on which a mount relays admin requests; the
 /// process id follows. These links have no handshake, so the name has the protocol version.
 pub fn relay_names(device: &str, protocol: u32) -> String {

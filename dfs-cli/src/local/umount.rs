@@ -1,7 +1,8 @@
 //! `dfs umount`: detaches a mount, whatever state its daemon is in.
 //!
 //! The command accesses nothing below the mount point, so a dead or frozen daemon cannot block it.
-//! It waits for a live daemon to flush, and detaches a dead daemon's mount lazily. `--force` aborts
+//! It waits for a live daemon to flush, fails if changes remain unsent, and detaches a dead daemon's
+//! mount lazily. `--force` aborts
 //! the FUSE connection and makes sure that the daemon exits.
 
 use crate::{
@@ -11,7 +12,9 @@ use crate::{
         self, Mount,
         daemon::{frozen, lives, processes},
     },
+    text::printable,
 };
+use dfs_proto::mount::outcome_name;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -22,7 +25,7 @@ use std::{
     process::{Command, Stdio},
     time::Duration,
 };
-use tokio::time::timeout;
+use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 
 /// Timeout before falling back to a lazy detach, so that a frozen daemon cannot block.
 const DETACH_TIMEOUT: Duration = Duration::from_millis(600);
@@ -36,13 +39,53 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Time for a daemon to exit by itself after its connection is aborted.
 const FORCED_END: Duration = Duration::from_secs(2);
 
+/// Maximum size of a daemon's last message.
+const OUTCOME_BYTES_MAX: u64 = 1 << 20;
+
 /// Runs `dfs umount`.
 pub(crate) async fn run(args: &args::Umount) -> Result<(), Failure> {
     let (mount, first) = mount(&args.dir)?;
-    let dir = &mount.point;
     let daemon = mounts::ask(&mount).await.pid();
+    let outcome = match daemon {
+        Some(pid) => listen_to(&mount, pid).await,
+        None => None,
+    };
+    take_down(args, &mount, first.as_deref(), daemon).await?;
+    let mut why = Vec::new();
+    if let Some(outcome) = outcome.filter(|_| !daemon.is_some_and(lives)) {
+        // A clean end resets the connection.
+        let _ = timeout(
+            DETACH_TIMEOUT,
+            outcome.take(OUTCOME_BYTES_MAX).read_to_end(&mut why),
+        )
+        .await;
+    }
+    match why.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::Unsent {
+            dir: mount.point,
+            why: printable(&why),
+        }),
+    }
+}
+
+/// Connects to the socket on which a daemon reports a failed end.
+async fn listen_to(mount: &Mount, pid: u32) -> Option<UnixStream> {
+    let name = format!("\0{}", outcome_name(&mount.device, pid));
+    let stream = UnixStream::connect(name).await.ok()?;
+    (stream.peer_cred().ok()?.pid() == Some(pid.cast_signed())).then_some(stream)
+}
+
+/// Detaches a mount, and waits for its daemon to end.
+async fn take_down(
+    args: &args::Umount,
+    mount: &Mount,
+    first: Option<&Path>,
+    daemon: Option<u32>,
+) -> Result<(), Failure> {
+    let dir = &mount.point;
     if args.force {
-        abort_connection(&mount, first.as_deref())?;
+        abort_connection(mount, first)?;
         detach(dir, true).await?;
         return match daemon {
             Some(pid) => end(pid, dir).await,
@@ -50,7 +93,7 @@ pub(crate) async fn run(args: &args::Umount) -> Result<(), Failure> {
         };
     }
     if let (Some(grace), Some(pid)) = (args.grace, daemon.filter(|pid| !frozen(*pid))) {
-        detach_within(grace, &mount, pid).await?;
+        detach_within(grace, mount, pid).await?;
     } else if args.lazy {
         detach(dir, true).await?;
     } else {
@@ -63,12 +106,12 @@ pub(crate) async fn run(args: &args::Umount) -> Result<(), Failure> {
         }
     }
     let Some(pid) = daemon else { return Ok(()) };
-    if frozen(pid) || is_bound_elsewhere(&mount) {
+    if frozen(pid) || is_bound_elsewhere(mount) {
         return Ok(());
     }
     match timeout(args.timeout, gone(pid)).await {
         // A stopped daemon detaches its original mount point only, and leaves a bind mount behind.
-        Ok(()) if args.grace.is_some() && mounts::all().is_ok_and(|all| all.contains(&mount)) => {
+        Ok(()) if args.grace.is_some() && mounts::all().is_ok_and(|all| all.contains(mount)) => {
             detach(dir, true).await
         }
         Ok(()) => Ok(()),

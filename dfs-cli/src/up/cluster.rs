@@ -116,6 +116,7 @@ impl Cluster {
             ("--master", self.socket("master").into()),
             ("--config", self.path("mount.toml")),
             ("--identity", self.path("identity/client")),
+            ("--unsent", self.path("unsent")),
         ];
         let mut mount = self.daemon("mount", "dfs-fuse", options);
         mount.arguments.splice(..0, self.dir().map(OsString::from));
@@ -127,7 +128,9 @@ impl Cluster {
         let daemons = self.minions().chain([self.master()]);
         let names = daemons.flat_map(|daemon| [format!("{}.toml", daemon.name), daemon.name]);
         // `run` marks the folder as a cluster, so an interrupted wipe can be repeated.
-        for name in names.chain(["mount.toml", "identity", "log", "run"].map(String::from)) {
+        for name in
+            names.chain(["mount.toml", "identity", "unsent", "log", "run"].map(String::from))
+        {
             let path = self.data.join(name);
             let removed = match path.symlink_metadata() {
                 Ok(entry) if entry.is_dir() => fs::remove_dir_all(&path),

@@ -7,7 +7,7 @@ use super::predict;
 use crate::{
     core::Core,
     error::Error,
-    link::{Entry, Reply, Session, Source, WindowState},
+    link::{Entry, Reply, Seen, Session, Source, WindowState},
     write::Charge,
 };
 use bytes::Bytes;
@@ -36,7 +36,7 @@ pub(crate) struct Draft<'a> {
     stamp: u64,
 }
 
-/// Runs `attempt`, unless write-behind is off or the window is full.
+/// Runs `attempt`, unless write-behind is off, the window is full or its delivery is in doubt.
 pub(crate) fn attempt<T>(
     core: &Core,
     attempt: impl FnOnce(&mut Draft<'_>) -> Option<T>,
@@ -45,7 +45,8 @@ pub(crate) fn attempt<T>(
     let (stamp, mut window) = (core.master.lease.stamp(), session.window.lock());
     let now = core.now();
     // Tickets run short behind a change that waits for another session, and a batch must get one.
-    if window.queue.is_full(now) || !session.tickets.has_room() {
+    let has_room = !window.queue.is_full(now) && session.tickets.has_room();
+    if !has_room || !core.master.expects_delivery(&session, now) {
         return None;
     }
     let time = window.time(core.master.now());
@@ -190,6 +191,12 @@ impl Draft<'_> {
     /// Defers a change of names or attributes, if that is possible and the change would succeed.
     pub(crate) fn defer(&mut self, change: &Change) -> Option<Reply<Changed>> {
         let answer = self.predict(change)?;
+        let (subject, replaced) = match &answer {
+            Changed::Renamed { attr, other, .. } => (Seen::of(attr), other.as_ref().map(Seen::of)),
+            Changed::Made { attr, .. } | Changed::Removed { attr, .. } => (Seen::of(attr), None),
+            Changed::Attr(attr) => (Seen::of(&self.leased(attr.inode)?), None),
+            _ => return None,
+        };
         self.core.listings.deferred(change, &answer);
         let mut inode = None;
         if let (Change::Make { .. }, Changed::Made { attr, .. }) = (change, &answer) {
@@ -202,6 +209,8 @@ impl Draft<'_> {
                 inode,
                 change: change.clone(),
             },
+            subject,
+            replaced,
             content: None,
             _space: None,
         };
@@ -223,6 +232,7 @@ impl Draft<'_> {
         space: Vec<Charge>,
     ) -> (Attr, Source) {
         commit.mtime = commit.mtime.min(self.time);
+        let subject = Seen::of(&file);
         let attr = predict::commit(file, end, commit.kill_privileges, commit.mtime);
         let change = Change::Commit {
             files: vec![commit],
@@ -235,6 +245,8 @@ impl Draft<'_> {
                 inode: None,
                 change,
             },
+            subject,
+            replaced: None,
             content: content.map(|bytes| (bytes, attr.policy)),
             _space: Some(Arc::new(space)),
         };

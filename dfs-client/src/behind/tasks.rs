@@ -1,7 +1,7 @@
 //! Background work of write-behind: sends the batches, answers recalls and returns idle leases.
 //!
-//! One batch is in flight at a time. A refused batch ends the session, so that the master keeps a
-//! prefix of the acknowledged changes (W3).
+//! One batch is in flight at a time. If it is refused, or blocks other clients, the whole window
+//! moves to the backlog. The master thus keeps a prefix of the acknowledged changes (W3).
 
 use crate::{
     core::Core,
@@ -10,6 +10,7 @@ use crate::{
     table::{CLOSE_DELAY, CLOSE_MAX, IDLE_SCAN_INTERVAL, Table},
     write::{Owner, Sent},
 };
+use bytes::Bytes;
 use dfs_proto::{
     attr::Attr,
     change::{Change, CommitBytes, FileCommit},
@@ -18,13 +19,21 @@ use dfs_proto::{
     session::batch::Deferred,
 };
 use std::{sync::Arc, time::Duration};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The pause after a failure to open a session or to reach the minions.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum sends of a batch's content, while the master keeps refusing its blocks.
 const SENDS_MAX: u32 = 16;
+
+/// How long a batch tries to store its content before it may be set aside. This covers a failover
+/// to other minions, and disks that are full for a moment.
+const STORE_WAIT: Duration = Duration::from_secs(5);
+
+/// How long other clients wait for the window: if the master finds no minions for it, and otherwise.
+/// The master fences a client that takes a minute.
+const RECALL_WAIT: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(30));
 
 /// Serves the window of each session in turn.
 pub(crate) async fn run(core: &Core, table: &Table) {
@@ -33,21 +42,39 @@ pub(crate) async fn run(core: &Core, table: &Table) {
             sleep(RETRY_INTERVAL).await;
             continue;
         };
-        let error = tokio::select! {
+        tokio::select! {
             biased;
-            () = session.ended.cancelled() => continue,
-            error = send_all(core, table, &session) => error,
-            () = close_released(core, &session) => continue,
-        };
-        if !session.ended.is_cancelled() {
-            tracing::error!("deferred changes were refused; ending the session: {error}");
-            core.master.end(&session);
+            () = session.ended.cancelled() => {}
+            () = send_all(core, table, &session) => {}
+            () = close_released(core, &session) => {}
         }
     }
 }
 
+/// Runs beside the answer to a recall, and has a window set aside that delays it. Never returns.
+pub(crate) async fn limit_recall(core: &Core, session: &Session) {
+    let since = Instant::now();
+    sleep(RECALL_WAIT.0).await;
+    loop {
+        if core.blocks.is_starved() || since.elapsed() >= RECALL_WAIT.1 {
+            session.window.overdue.notify_waiters();
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Moves a live session's window to the backlog, with the dirty data that builds on it.
+pub(crate) fn set_aside(core: &Core, table: &Table, session: &Session) {
+    let last = session.window.set_aside(&core.master.backlog, |last| {
+        core.master.lease.forget_all();
+        core.master.lease.abandon(last);
+        table.lose_stranded(core);
+    });
+    session.window.note_set_aside(last);
+}
+
 /// Stops deferring changes of `inodes`, or of all for `None`, and waits until the master has them.
-/// The master fences a session that takes too long.
+/// See [`limit_recall`].
 pub(crate) async fn release(session: &Session, inodes: Option<&[InodeId]>) {
     let window = &session.window;
     window.update_leases(|leases| match inodes {
@@ -69,8 +96,8 @@ pub(crate) async fn release(session: &Session, inodes: Option<&[InodeId]>) {
     }
 }
 
-/// Sends batches until one fails.
-async fn send_all(core: &Core, table: &Table, session: &Arc<Session>) -> Error {
+/// Sends batches until the session ends.
+async fn send_all(core: &Core, table: &Table, session: &Arc<Session>) {
     loop {
         let (batch, last) = session.window.next_batch(&*core.clock).await;
         match send(core, session, &batch).await {
@@ -79,7 +106,13 @@ async fn send_all(core: &Core, table: &Table, session: &Arc<Session>) -> Error {
                 settle(core, table, (&batch, last), reply, stored);
                 session.window.note_applied(last, index);
             }
-            Err(error) => return error,
+            Err(_) if session.ended.is_cancelled() => return,
+            Err(error) => {
+                tracing::warn!("deferred changes are set aside for a replay: {error}");
+                set_aside(core, table, session);
+                core.listings.forget_all();
+                core.forget_names().await;
+            }
         }
     }
 }
@@ -96,14 +129,7 @@ async fn send(
     let mut sends = 0;
     loop {
         let mut changes: Vec<Deferred> = batch.iter().map(|entry| entry.deferred.clone()).collect();
-        let stored = match store(core, session, batch, &mut changes).await {
-            Err(error @ Error::TimedOut { .. }) => {
-                tracing::warn!("closed files cannot be flushed; retrying: {error}");
-                sleep(RETRY_INTERVAL).await;
-                continue;
-            }
-            stored => stored?,
-        };
+        let stored = store(core, session, batch, &mut changes).await?;
         sends += 1;
         match core.master.batch(session, changes).await {
             Err(Error::Refused(
@@ -140,11 +166,18 @@ async fn store(
     let Some(owner) = owner else {
         return Ok(Vec::new());
     };
-    let share = core.blocks.shared(owner.policy);
-    let mut all = core
-        .blocks
-        .send(&share, session, owner, segments.clone(), false)
-        .await?;
+    let overdue = async {
+        sleep(STORE_WAIT).await;
+        session.window.overdue.notified().await;
+    };
+    let mut all = tokio::select! {
+        biased;
+        all = append(core, session, owner, &segments) => all?,
+        () = overdue => return Err(Error::TimedOut {
+            waited_for: "minions for closed files, while other clients wait".to_owned(),
+            after: RECALL_WAIT.0,
+        }),
+    };
     let files = commits
         .into_iter()
         .zip(segments)
@@ -159,6 +192,33 @@ async fn store(
             (inode, sent)
         });
     Ok(files.collect())
+}
+
+/// Appends `segments`, and retries for as long as minions are missing. Cancel-safe.
+async fn append(
+    core: &Core,
+    session: &Arc<Session>,
+    owner: Owner,
+    segments: &[(InodeId, u64, Bytes)],
+) -> Result<Sent, Error> {
+    let since = Instant::now();
+    loop {
+        let (blocks, session, segments) = (core.blocks.clone(), session.clone(), segments.to_vec());
+        // A cancelled allocation would suspend the session's lease.
+        let sent = core.runtime.spawn(async move {
+            let share = blocks.shared(owner.policy);
+            blocks.send(&share, &session, owner, segments, false).await
+        });
+        match sent.await.unwrap_or(Err(Error::ShutDown)) {
+            Err(error @ Error::TimedOut { .. }) => {
+                tracing::warn!("closed files cannot be flushed; retrying: {error}");
+            }
+            Err(Error::Refused(FsError::NoSpace(_) | FsError::ReadOnly(_)))
+                if since.elapsed() < STORE_WAIT => {}
+            sent => return sent,
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
 }
 
 /// Replaces the predictions of an applied batch, which ends with change `last`.

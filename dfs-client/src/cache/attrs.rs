@@ -177,6 +177,14 @@ impl Attrs {
         by_directory.into_iter().collect()
     }
 
+    /// Returns a directory and a name for each inode that has a cached one, even if stale.
+    pub(crate) fn places(&self) -> HashMap<InodeId, (InodeId, Name)> {
+        let names = self.names.lock();
+        let oldest_first = names.iter().rev();
+        let places = oldest_first.filter_map(|(place, named)| Some((named.inode?, place.clone())));
+        places.collect()
+    }
+
     /// Returns the cached names of one directory.
     pub(crate) fn names_in(&self, directory: InodeId) -> Vec<Name> {
         let mut inside = Vec::new();

@@ -277,19 +277,25 @@ impl File {
         }
     }
 
-    /// Records an error. Unless it is a timeout, drops the batches up to `upto`, or the first one
-    /// for `None`.
+    /// After a refusal, drops the batches up to `upto`, or the first one for `None`. A timeout and
+    /// the end of the session retain them.
     fn or_drop_batches<T>(&self, outcome: Result<T, Error>, upto: Option<u64>) -> Result<T, Error> {
         let Err(error) = &outcome else {
             return outcome;
         };
         let mut state = self.state.lock();
-        state.errors.record(error.clone());
-        if matches!(error, Error::TimedOut { .. }) {
+        if state.session.ended.is_cancelled() {
+            let is_unsent = !state.buffer.is_empty();
+            drop(state);
+            if is_unsent {
+                self.lose();
+            }
+        } else if matches!(error, Error::TimedOut { .. }) {
             state.buffer.start_aging();
             drop(state);
             self.core.note_dirty(self.inode);
         } else {
+            self.record_dropped(&mut state.errors, error);
             let upto = upto.or(state.buffer.batches().front().map(|b| b.number));
             let all: Vec<u64> = state.buffer.batches().iter().map(|b| b.number).collect();
             drop(state);

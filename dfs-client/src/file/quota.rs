@@ -29,7 +29,7 @@ impl File {
     /// Handles a quota rejection of the batches up to `upto`. Each handle reports the error once.
     pub(super) fn met_quota(&self, error: &Error, upto: u64) {
         let mut state = self.state.lock();
-        state.errors.record(error.clone());
+        self.record_dropped(&mut state.errors, error);
         self.core.grants.recall();
         let size = state.committed.attr.size;
         let bytes = state.buffer.drop_growth(size, upto);

@@ -1,5 +1,5 @@
-//! Replicates a file's batches to minions. Retries after a timeout, and drops the batch after any
-//! other error. Never commits.
+//! Replicates a file's batches to minions. Retries after a timeout, and drops the batch after a
+//! refusal. Never commits.
 
 use super::state::{File, Stage};
 use crate::{
@@ -39,9 +39,12 @@ impl File {
                     Ok(()) => break,
                     Err(error) => error,
                 };
-                let lasting = matches!(error, Error::TimedOut { .. });
-                file.state.lock().errors.record(error);
-                if !lasting {
+                if file.session().ended.is_cancelled() {
+                    file.lose();
+                    break;
+                }
+                if !matches!(error, Error::TimedOut { .. }) {
+                    file.record_dropped(&mut file.state.lock().errors, &error);
                     file.drop_batch(number);
                     break;
                 }

@@ -17,6 +17,7 @@ impl File {
     /// Makes all earlier writes durable. Concurrent callers share one sync and one commit.
     pub(crate) async fn fsync(self: &Arc<Self>) -> Result<(), Error> {
         self.core.master.drain_current().await?;
+        self.core.master.follow_backlog(&[self.inode]).await?;
         self.settled().await?;
         let wanted = self.state.lock().buffer.writes();
         let until = Instant::now() + self.core.settings.operation_timeout;

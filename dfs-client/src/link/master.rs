@@ -2,6 +2,7 @@
 //! operation timeout.
 
 mod change;
+mod drain;
 
 use super::{
     activity::ActivitySource,
@@ -9,7 +10,7 @@ use super::{
     session::Session,
     tickets::Tickets,
     waits::{Wait, Waits},
-    window::{LostChanges, Window},
+    window::{Backlog, Losses, Window},
 };
 use crate::{error::Error, settings::Settings};
 use dfs_host::clock::Clock;
@@ -29,7 +30,7 @@ use std::{
     future::Future,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicI64, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -73,8 +74,12 @@ pub(crate) struct Master {
     /// Counts calls that found no link, or one that broke.
     losses: watch::Sender<u64>,
     grant: Mutex<Option<SessionGrant>>,
-    /// Acknowledged changes that may be lost with a session.
-    pub(crate) lost: LostChanges,
+    /// Whether the last call reached the master.
+    is_linked: AtomicBool,
+    /// Acknowledged changes that another session must apply.
+    pub(crate) backlog: Backlog,
+    /// Acknowledged changes that are or may be lost.
+    pub(crate) lost: Losses,
 }
 
 /// The outcome of one attempt.
@@ -128,7 +133,9 @@ impl Master {
             heard: AtomicU64::new(0),
             losses: watch::Sender::new(0),
             grant: Mutex::new(None),
-            lost: LostChanges::default(),
+            is_linked: AtomicBool::new(true),
+            backlog: Backlog::default(),
+            lost: Losses::default(),
         })
     }
 
@@ -199,7 +206,6 @@ impl Master {
             window: Window::after(self.lease.abandoned()),
             tickets: Tickets::new(grant.session),
             synced: AtomicU64::new(0),
-            names_at: AtomicU64::new(0),
         });
         tracing::info!(session = %session.id, "opened a session");
         // Leases do not carry over from an earlier session.
@@ -208,7 +214,8 @@ impl Master {
         self.lease.renew(sent, session.lease, now);
         self.heard.store(0, Ordering::Release);
         *self.withheld.lock() = None;
-        self.seen_index.store(0, Ordering::Release);
+        let unsynced = self.lost.begin(session.id, now);
+        self.seen_index.store(unsynced, Ordering::Release);
         *self.grant.lock() = Some(grant);
         *self.session.write() = Some(session.clone());
         Ok(session)
@@ -225,12 +232,15 @@ impl Master {
         // The master replies within a third of the term; the rest allows for the network.
         let wait = session.term / 3 + Duration::from_secs(3);
         let Ok(client) = self.pool.bulk(&self.addresses, 0).await else {
+            self.is_linked.store(false, Ordering::Relaxed);
             return Err(self.timed_out("events", wait, "no link to the master"));
         };
         let source = self.activity.lock().as_ref().and_then(Weak::upgrade);
         let report = source.and_then(|source| source.report());
         let sent = self.clock.monotonic();
-        match client.events(within(wait), id, after, seen, report).await {
+        let reply = client.events(within(wait), id, after, seen, report).await;
+        self.is_linked.store(reply.is_ok(), Ordering::Relaxed);
+        match reply {
             Ok(Ok(events)) => {
                 match events.events.contains(&Event::ForgetAll) {
                     // The master does not wait for this invalidation, so the renewal must not
@@ -239,8 +249,7 @@ impl Master {
                     false => self.renew_lease(session, sent),
                 }
                 self.set_clock(events.now);
-                let synced = events.synced_index;
-                self.synced_index.fetch_max(synced, Ordering::AcqRel);
+                self.note_log_synced(events.synced_index);
                 Ok(events)
             }
             Ok(Err(FsError::SessionEnded(_))) => {
@@ -264,38 +273,6 @@ impl Master {
         let reply = client.committed(within(REPORT_MAX), session.id, number);
         if let Err(error) = reply.await {
             tracing::debug!("could not report the completed flush to the master: {error}");
-        }
-    }
-
-    /// Waits until the master has applied the deferred changes so far, or only those up to the last
-    /// one of inode `about`.
-    pub(crate) async fn drain(
-        &self,
-        session: &Session,
-        about: Option<InodeId>,
-    ) -> Result<(), Error> {
-        let Some(number) = session.window.unapplied(about) else {
-            return Ok(());
-        };
-        let (what, after) = ("earlier changes", self.settings.operation_timeout);
-        let _row = self.waits.write(Wait::Master { what, why: None });
-        let applied = session
-            .ended
-            .run_until_cancelled(session.window.applied(number));
-        match tokio::time::timeout(after, applied).await {
-            Ok(applied) => applied.ok_or(Error::SessionLost),
-            Err(_) => Err(self.timed_out(what, after, "the master or the minions do not answer")),
-        }
-    }
-
-    /// Like [`Master::drain`], for the current session. Its end is no error here: see `lost`.
-    pub(crate) async fn drain_current(&self) -> Result<(), Error> {
-        let Some(session) = self.live_session() else {
-            return Ok(());
-        };
-        match self.drain(&session, None).await {
-            Err(Error::SessionLost) => Ok(()),
-            drained => drained,
         }
     }
 
@@ -334,6 +311,7 @@ impl Master {
                     Err(Error::SessionLost) => continue,
                     drained => drained?,
                 }
+                self.follow_backlog(about.as_slice()).await?;
             }
             let id = session.id;
             let asked = self
@@ -445,19 +423,16 @@ impl Master {
         }
     }
 
-    /// Marks the session as ended.
+    /// Marks the session as ended, and moves its deferred changes to the backlog.
     pub(crate) fn end(&self, session: &Session) {
         if !session.ended.is_cancelled() {
             tracing::warn!(session = %session.id, "the session ended");
             let synced = self.synced_index.load(Ordering::Acquire);
             session.synced.store(synced, Ordering::Release);
             self.lease.forget_all();
-            self.lease.abandon(session.window.abandon(&self.lost));
-            // Record the loss before an fsync can open the next session.
-            self.check_names(session);
+            let void = |last| self.lease.abandon(last);
+            session.window.set_aside(&self.backlog, void);
             session.ended.cancel();
-            // A reply may have arrived in between.
-            self.check_names(session);
         }
     }
 
@@ -469,6 +444,7 @@ impl Master {
     /// Notes that everything up to this index is in the synced log.
     pub(crate) fn note_log_synced(&self, index: u64) {
         self.synced_index.fetch_max(index, Ordering::AcqRel);
+        self.lost.note_synced(index);
     }
 
     /// The master's clock, as it is estimated here.
@@ -529,11 +505,14 @@ impl Master {
         let client = match self.pool.control(&self.addresses).await {
             Ok(client) => client,
             Err(error) => {
+                self.is_linked.store(false, Ordering::Relaxed);
                 self.losses.send_modify(|losses| *losses += 1);
                 return self.unreachable(&error);
             }
         };
-        match send(client, within(left)).await {
+        let reply = send(client, within(left)).await;
+        self.is_linked.store(reply.is_ok(), Ordering::Relaxed);
+        match reply {
             Ok(Ok(answer)) => Verdict::Answer(answer),
             Ok(Err(FsError::Unavailable(why))) => Verdict::Again(why),
             Ok(Err(error @ FsError::NotLeader { .. })) => Verdict::Again(error.to_string()),

@@ -247,6 +247,13 @@ impl Minions {
         }
     }
 
+    /// Whether all these minions are healthy, and no link to them has closed.
+    pub(crate) fn are_ready(&self, minions: &[MinionId]) -> bool {
+        let (now, peers) = (self.clock.monotonic(), self.peers.read());
+        let is_ready = |peer: &Peer| peer.is_sound(now) && !self.pool.drop_link(&peer.addresses);
+        minions.iter().all(|m| peers.get(m).is_some_and(is_ready))
+    }
+
     /// Whether writers should avoid a minion.
     pub(crate) fn is_doubted(&self, minion: MinionId) -> bool {
         let now = self.clock.monotonic();

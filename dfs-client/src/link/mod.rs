@@ -22,4 +22,4 @@ pub(crate) use order::Order;
 pub(crate) use session::Session;
 pub use waits::Wait;
 pub(crate) use waits::Waits;
-pub(crate) use window::{Entry, WindowState};
+pub(crate) use window::{Action, Entry, Observer, Replayed, Seen, Step, Steps, WindowState};

@@ -26,19 +26,11 @@ pub(crate) struct Session {
     pub(crate) tickets: Tickets,
     /// How far the master's log was known to be synced when the session ended.
     pub(super) synced: AtomicU64,
-    /// The log index of the last acknowledged change of names or attributes.
-    pub(super) names_at: AtomicU64,
 }
 
 impl Session {
     /// How far the master's log was known to be synced when the session ended.
     pub(crate) fn synced(&self) -> u64 {
         self.synced.load(Ordering::Acquire)
-    }
-
-    /// Whether an ending session has names or attributes that a power loss may have undone. Each
-    /// change counts once.
-    pub(super) fn take_unsynced_names(&self) -> bool {
-        self.names_at.swap(0, Ordering::AcqRel) > self.synced()
     }
 }

@@ -49,9 +49,10 @@ impl Dfs {
         let until = Instant::now() + self.core.settings.operation_timeout;
         let renamed = loop {
             let session = self.core.master.session().await?;
-            if self.core.master.lost.has_files() {
-                let moved = self.lookup(parent, name).await?;
-                self.core.master.lost.report_file(moved.inode)?;
+            self.core.master.drain(&session, None).await?;
+            // The lookup waits for content that is still in the backlog.
+            if self.core.master.backlog.is_pending() || !self.core.master.lost.is_empty() {
+                self.check_complete(&self.lookup(parent, name).await?)?;
             }
             match self.core.master.change(&session, change.clone()).await {
                 Err(Error::Refused(FsError::SyncFirst(blocks))) if Instant::now() < until => {

@@ -25,7 +25,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     sync::{
         Arc, Weak,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -124,6 +124,8 @@ pub(crate) struct Blocks {
     pub(super) all: Mutex<HashMap<BlockId, Arc<OpenBlock>>>,
     pieces: AtomicU64,
     turn: AtomicU64,
+    /// The master refused the last allocation for lack of minions or space.
+    is_starved: AtomicBool,
 }
 
 impl Blocks {
@@ -146,6 +148,7 @@ impl Blocks {
             all: Mutex::default(),
             pieces: AtomicU64::new(1),
             turn: AtomicU64::new(0),
+            is_starved: AtomicBool::new(false),
         })
     }
 
@@ -158,13 +161,14 @@ impl Blocks {
     pub(crate) fn is_ready(&self, session: &Session, policy: Option<Copies>) -> bool {
         let block = self.shared(policy).block.lock().clone();
         block.is_some_and(|block| {
-            let is_doubted = block
-                .place
-                .replicas
-                .iter()
-                .any(|m| self.minions.is_doubted(*m));
-            block.session.id == session.id && block.closed_at().is_none() && !is_doubted
+            let is_open = block.session.id == session.id && block.closed_at().is_none();
+            is_open && self.minions.are_ready(&block.place.replicas)
         })
+    }
+
+    /// Whether the master has no minions for a new block.
+    pub(crate) fn is_starved(&self) -> bool {
+        self.is_starved.load(Ordering::Relaxed)
     }
 
     /// Sends segments, and returns when every replica has them (on disk, if `sync`). The extents
@@ -376,7 +380,10 @@ impl Blocks {
                 avoid,
                 near,
             };
-            match self.master.change(session, change).await {
+            let placed = self.master.change(session, change).await;
+            let is_starved = matches!(placed, Err(Error::Refused(_)));
+            self.is_starved.store(is_starved, Ordering::Relaxed);
+            match placed {
                 Ok(logged) => {
                     let Changed::Placed { place, copies } = logged.answer else {
                         return Err(Error::Unfitting("to Allocate".to_owned()));
@@ -474,6 +481,13 @@ impl Blocks {
     /// Whether a block of this session still needs a sync, a seal or a report.
     pub(crate) fn has(&self, block: BlockId) -> bool {
         self.all.lock().contains_key(&block)
+    }
+
+    /// Whether any of these ends lies beyond the synced length of its block.
+    pub(crate) fn lack_sync(&self, ends: &BTreeMap<BlockId, u32>) -> bool {
+        let all = self.all.lock();
+        let mut ends = ends.iter();
+        ends.any(|(block, end)| all.get(block).is_some_and(|block| block.synced() < *end))
     }
 
     /// Returns the unreported synced lengths of these blocks.

@@ -157,6 +157,8 @@ impl Blocks {
         };
         match self.master.change(&block.session, seal).await {
             Ok(_) | Err(Error::Refused(FsError::NotYourBlock(_))) => true,
+            // The master measured the block while the session was dormant.
+            Err(Error::Refused(FsError::BlockSealed { length: at, .. })) => at >= length,
             Err(_) => false,
         }
     }

@@ -8,7 +8,7 @@ use dfs_proto::{
     change::{Change, Changed, Logged, Ticket},
     error::FsError,
     extent::FileRange,
-    id::{BlockId, InodeId, SessionId},
+    id::{BlockId, COUNTER_BITS, InodeId, SessionId},
     minion::MinionEntry,
     name::Name,
     service::Master,
@@ -34,7 +34,7 @@ impl Master for Served {
     async fn open_session(self, _: Context, _: SessionHello) -> Result<SessionGrant, FsError> {
         let mut world = self.world.lock();
         world.next += 1;
-        let session = SessionId(world.next);
+        let session = SessionId::of(world.index >> COUNTER_BITS, world.next);
         world.sessions.insert(session);
         Ok(SessionGrant {
             read_only: false,

@@ -8,7 +8,7 @@ use dfs_proto::{
     change::{Change, Changed, CommitBytes, FileCommit, Logged, Make},
     error::FsError,
     extent::{Extent, FileRange, INLINE_BYTES_MAX},
-    id::{BlockId, FilesystemId, InodeId, MinionId, SessionId},
+    id::{BlockId, COUNTER_BITS, FilesystemId, InodeId, MinionId, SessionId},
     minion::MinionEntry,
     name::Name,
     session::{BadReplica, LockHeld, LockKind, LockOwner, LockWish},
@@ -81,7 +81,7 @@ impl World {
     pub(super) fn now(&self) -> Timestamp {
         Timestamp {
             seconds: 4_000_000_000,
-            nanos: u32::try_from(self.index % 1_000_000_000).unwrap(),
+            nanos: u32::try_from(self.index % (1 << 29)).unwrap(),
         }
     }
 
@@ -136,7 +136,15 @@ impl World {
         }
     }
 
+    /// Restores earlier attributes of an inode.
+    pub(crate) fn roll_back(&mut self, earlier: Attr) {
+        let inode = earlier.inode;
+        self.of(inode).unwrap().attr = earlier;
+    }
+
+    /// Ends the sessions in a new epoch, like a master after a power loss.
     pub(crate) fn end_all_sessions(&mut self) {
+        self.index += 1 << COUNTER_BITS;
         self.sessions.clear();
         self.locks.clear();
         for file in self.files.values_mut() {
@@ -245,6 +253,7 @@ impl World {
         }
         self.of(parent)?.entries.remove(&name);
         self.of(new_parent)?.entries.insert(new_name, inode);
+        self.of(new_parent)?.attr.data_version += 1;
         let other = match over {
             Some(over) => {
                 let file = self.of(over)?;

@@ -1,8 +1,11 @@
 //! Tests what the fsync of a directory reports after the end of a session.
 
-use super::{Cluster, create, name};
+use super::{CALLER, Cluster, create, name};
 use dfs_client::{Dfs, Error};
-use dfs_proto::{change::RenameMode, id::InodeId};
+use dfs_proto::{
+    change::{Make, RenameMode},
+    id::InodeId,
+};
 
 const ROOT: InodeId = InodeId::ROOT;
 
@@ -22,18 +25,40 @@ async fn change_session(cluster: &Cluster, dfs: &Dfs) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unsynced_rename_of_a_lost_session_fails_one_directory_fsync() {
+async fn a_lost_rename_fails_one_fsync_of_each_handle_of_its_directory() {
     let cluster = Cluster::start().await;
     let dfs = cluster.client().await;
-    let file = create(&dfs, "old").await;
-    file.fsync().await.unwrap();
+    let other = name("other");
+    let other = dfs.make(ROOT, &other, Make::Directory, 0o755, CALLER).await;
+    let (other, file) = (other.unwrap().inode, create(&dfs, "old").await);
+    dfs.sync_names().await.unwrap();
+    let before = dfs.open_directory(ROOT);
+    let root = dfs.getattr(ROOT).await.unwrap();
     rename(&dfs, "old", "new").await;
+    cluster.world.lock().roll_back(root);
     change_session(&cluster, &dfs).await;
-    // A close or the fsync of a file leaves the error for the directory.
+    // Other files and directories neither report nor consume the error.
     file.flush().await.unwrap();
-    file.fsync().await.unwrap();
+    dfs.sync_directory(&dfs.open_directory(other))
+        .await
+        .unwrap();
+    for handle in [before, dfs.open_directory(ROOT)] {
+        let unsynced = Err(Error::PerhapsUnsynced(ROOT));
+        assert_eq!(dfs.sync_directory(&handle).await, unsynced);
+        dfs.sync_directory(&handle).await.unwrap();
+    }
     assert_eq!(dfs.sync_names().await, Err(Error::SessionLost));
     dfs.sync_names().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unsynced_rename_that_has_survived_fails_no_fsync() {
+    let cluster = Cluster::start().await;
+    let dfs = cluster.client().await;
+    create(&dfs, "old").await.release();
+    rename(&dfs, "old", "new").await;
+    change_session(&cluster, &dfs).await;
+    dfs.sync_directory(&dfs.open_directory(ROOT)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -405,13 +405,16 @@ impl Filesystem for Adapter {
         &self,
         _: &Request,
         inode: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         _data_only: bool,
         reply: ReplyEmpty,
     ) {
         let asked = asked(Verb::Fsyncdir, inode);
+        let Some(directory) = self.directories.get(handle) else {
+            return reply.error(Errno::EBADF);
+        };
         let dfs = self.dfs.clone();
-        let work = async move { dfs.sync_names().await };
+        let work = async move { directory.sync(&dfs).await };
         self.answers.later(asked, reply, work, done);
     }
 

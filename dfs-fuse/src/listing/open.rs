@@ -7,6 +7,7 @@
 //! A name removed through this mount is never returned again, even if a window still holds it. The
 //! kernel would cache it as a live entry.
 
+use dfs_client::{Dfs, DirectoryHandle, Error};
 use dfs_proto::{
     id::InodeId,
     name::Name,
@@ -46,6 +47,8 @@ pub(crate) struct OpenDirectory {
     pub(crate) kept: bool,
     /// Whether reading it sets its access time.
     pub(crate) counted: bool,
+    /// The handle for fsync; absent only in tests.
+    pub(crate) handle: Option<DirectoryHandle>,
     window: Mutex<Window>,
 }
 
@@ -68,12 +71,21 @@ pub(crate) struct Window {
 }
 
 impl OpenDirectory {
+    /// fsync(2) of the directory.
+    pub(crate) async fn sync(&self, dfs: &Dfs) -> Result<(), Error> {
+        match &self.handle {
+            Some(handle) => dfs.sync_directory(handle).await,
+            None => dfs.sync_names().await,
+        }
+    }
+
     /// Opens directory `inode` with an empty window.
     pub(crate) fn new(inode: InodeId, kept: bool, counted: bool) -> OpenDirectory {
         OpenDirectory {
             inode,
             kept,
             counted,
+            handle: None,
             window: Mutex::new(Window {
                 after: 0,
                 entries: Vec::new(),

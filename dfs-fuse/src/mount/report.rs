@@ -1,10 +1,10 @@
-//! Reports the mount's pending requests and waits to `dfs mounts` over a local socket. The socket
-//! avoids the mount point, which may hang.
+//! Reports the mount's pending requests and waits to `dfs mounts`, and its end to `dfs umount`. Both
+//! use local sockets, because the mount point may hang.
 
 use crate::answer::Answers;
 use dfs_client::{Dfs, Wait};
 use dfs_host::monitor::Operation;
-use dfs_proto::mount::{MountReport, Pending, socket_name};
+use dfs_proto::mount::{MountReport, Pending, outcome_name, socket_name};
 use std::{
     io,
     os::{
@@ -57,10 +57,36 @@ pub(super) fn listen(name: &str) -> io::Result<UnixListener> {
     UnixListener::from_std(listener)
 }
 
-async fn send_report(mut stream: UnixStream, dfs: &Dfs, answers: &Answers) -> io::Result<()> {
+/// Opens the socket on which callers wait for [`send_outcome`].
+pub(super) fn listen_for_outcome(device: &str) -> Option<UnixListener> {
+    let listener = listen(&outcome_name(device, std::process::id()));
+    let logged =
+        |error: &io::Error| tracing::warn!("cannot open the socket for `dfs umount`: {error}");
+    listener.inspect_err(logged).ok()
+}
+
+/// Sends the error with which the mount ends to the callers that are waiting.
+pub(super) async fn send_outcome(listener: UnixListener, error: &str) -> io::Result<()> {
+    let listener = listener.into_std()?;
+    while let Ok((stream, _)) = listener.accept() {
+        stream.set_nonblocking(true)?;
+        let mut stream = UnixStream::from_std(stream)?;
+        if is_trusted(&stream)? {
+            // The caller may have timed out.
+            let _ = timeout(READ_MAX, stream.write_all(error.as_bytes())).await;
+        }
+    }
+    Ok(())
+}
+
+/// Reports reveal file activity, so only root and the mounting user get them.
+fn is_trusted(stream: &UnixStream) -> io::Result<bool> {
     let peer = stream.peer_cred()?.uid();
-    // Reports reveal file activity, so only root and the mounting user get them.
-    if peer != 0 && peer != nix::unistd::geteuid().as_raw() {
+    Ok(peer == 0 || peer == nix::unistd::geteuid().as_raw())
+}
+
+async fn send_report(mut stream: UnixStream, dfs: &Dfs, answers: &Answers) -> io::Result<()> {
+    if !is_trusted(&stream)? {
         return Ok(());
     }
     let report = serde_json::to_vec(&report(dfs, answers))?;

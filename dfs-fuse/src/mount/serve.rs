@@ -24,7 +24,9 @@ use crate::{
     settings::Settings,
 };
 use dfs_client::{Dfs, Error};
-use dfs_host::{board::Board, clock::Clock, identity, monitor::EndpointError, notify};
+use dfs_host::{
+    board::Board, clock::Clock, identity, monitor::EndpointError, notify, settings::paths,
+};
 use dfs_proto::error::FsError;
 use dfs_proto::wire::{Greeting, Keyring, ServiceKind, dial_as};
 use dfs_trust::Role;
@@ -38,6 +40,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
+    net::UnixListener,
     runtime::Handle,
     sync::oneshot,
     time::{Instant, sleep, timeout, timeout_at},
@@ -132,9 +135,7 @@ pub async fn run(
     let Some(dfs) = connecting.await? else {
         return Ok(());
     };
-    if options.write_behind() {
-        dfs.enable_write_behind();
-    }
+    configure(&dfs, &settings, &options, &dir).await;
     let root = Root::learn(&dfs).await?;
     let board = Board::new(clock.clone());
     let handoff = Handoff::new(settings.threads, clock.clone(), board.clone());
@@ -159,6 +160,7 @@ pub async fn run(
     handoff.start(&session)?;
     let mut ended = serve(session)?;
     let device = announce(&settings, &dir).await;
+    let waiting = device.as_deref().and_then(report::listen_for_outcome);
     let connection = device.as_deref().and_then(Connection::open);
     let guard = connection.as_ref().map(Guard::start).transpose();
     let guard = guard.inspect_err(|error| tracing::info!("cannot start the mount guard: {error}"));
@@ -190,8 +192,38 @@ pub async fn run(
     handoff.stop();
     // The mount is gone, and its device number may soon be reused.
     drop((reports, guard));
-    dfs.shutdown(left).await.map_err(MountError::Unsent)?;
-    outcome
+    finish(&dfs, left, waiting).await.and(outcome)
+}
+
+/// Turns write-behind on, and loads the changes that an earlier mount has saved.
+async fn configure(dfs: &Dfs, settings: &Settings, options: &MountOptions, dir: &Path) {
+    if options.write_behind() {
+        dfs.enable_write_behind();
+    }
+    let folder = settings.unsent.clone().or_else(paths::unsent);
+    match folder.filter(|folder| !folder.starts_with(dir)) {
+        Some(folder) => dfs.save_unsent_in(folder).await,
+        None => tracing::warn!(
+            "unsent changes cannot be saved: set `unsent` to a folder outside the mount point"
+        ),
+    }
+}
+
+/// Flushes and ends the session. The callers that are `waiting` learn of a failure.
+async fn finish(
+    dfs: &Dfs,
+    within: Duration,
+    waiting: Option<UnixListener>,
+) -> Result<(), MountError> {
+    let Err(error) = dfs.shutdown(within).await.map_err(MountError::Unsent) else {
+        return Ok(());
+    };
+    if let Some(waiting) = waiting
+        && let Err(failed) = report::send_outcome(waiting, &error.to_string()).await
+    {
+        tracing::debug!("cannot send the outcome to `dfs umount`: {failed}");
+    }
+    Err(error)
 }
 
 /// Mounts on `to` and completes the kernel's handshake.

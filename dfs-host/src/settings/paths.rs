@@ -69,6 +69,16 @@ pub fn run() -> PathBuf {
     rooted("/run/dfs")
 }
 
+/// The folder in which this user's mounts save unsent changes; `None` without a home directory.
+pub fn unsent() -> Option<PathBuf> {
+    if nix::unistd::geteuid().is_root() {
+        return Some(state().join("unsent"));
+    }
+    let in_home = || Some(from_variable("HOME")?.join(".local/state"));
+    let state = from_variable("XDG_STATE_HOME").or_else(in_home)?;
+    Some(rooted(state.join("dfs/unsent")))
+}
+
 /// The folder of this user's own identity; `None` without a home directory.
 pub fn personal_identity() -> Option<PathBuf> {
     let in_home = || Some(from_variable("HOME")?.join(".config"));

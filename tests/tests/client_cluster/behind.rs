@@ -14,7 +14,7 @@ use dfs_proto::{
 };
 use futures::FutureExt;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 async fn writer(cluster: &Cluster) -> Dfs {
     let dfs = cluster.client().await;
@@ -22,14 +22,19 @@ async fn writer(cluster: &Cluster) -> Dfs {
     dfs
 }
 
-async fn mkdir(dfs: &Dfs, parent: InodeId, text: &str) -> Result<InodeId, Error> {
+pub(super) async fn mkdir(dfs: &Dfs, parent: InodeId, text: &str) -> Result<InodeId, Error> {
     let made = dfs
         .make(parent, &name(text), Make::Directory, 0o2755, CALLER)
         .await;
     made.map(|attr| attr.inode)
 }
 
-async fn put(dfs: &Dfs, parent: InodeId, text: &str, content: &[u8]) -> Result<InodeId, Error> {
+pub(super) async fn put(
+    dfs: &Dfs,
+    parent: InodeId,
+    text: &str,
+    content: &[u8],
+) -> Result<InodeId, Error> {
     let caller = Caller {
         uid: 7,
         gid: 8,
@@ -40,13 +45,13 @@ async fn put(dfs: &Dfs, parent: InodeId, text: &str, content: &[u8]) -> Result<I
     file.flush().await.map(|()| attr.inode)
 }
 
-async fn content(dfs: &Dfs, inode: InodeId) -> Vec<u8> {
+pub(super) async fn content(dfs: &Dfs, inode: InodeId) -> Vec<u8> {
     let file = dfs.open(inode, OpenHow::default()).await.unwrap().file;
     file.read(0, 1 << 20).await.unwrap().to_vec()
 }
 
 /// Makes a random change among a few names, so that many changes collide and fail.
-async fn change(
+pub(super) async fn change(
     dfs: &Dfs,
     rng: &mut SmallRng,
     directories: &mut Vec<InodeId>,
@@ -155,7 +160,7 @@ async fn predicted_attributes_equal_those_of_the_master() {
 }
 
 /// Makes a directory and a file in it, so that later changes there need no request.
-async fn warm(dfs: &Dfs, text: &str) -> InodeId {
+pub(super) async fn warm(dfs: &Dfs, text: &str) -> InodeId {
     let top = mkdir(dfs, InodeId::ROOT, text).await.unwrap();
     put(dfs, top, "first", &[1; 5000]).await.unwrap();
     dfs.sync_names().await.unwrap();
@@ -163,7 +168,7 @@ async fn warm(dfs: &Dfs, text: &str) -> InodeId {
 }
 
 #[track_caller]
-fn deferred<T>(change: impl Future<Output = Result<T, Error>>) -> T {
+pub(super) fn deferred<T>(change: impl Future<Output = Result<T, Error>>) -> T {
     change
         .now_or_never()
         .expect("the change is deferred")
@@ -229,8 +234,8 @@ async fn deferred_changes_survive_a_master_restart() {
     let mut cluster = Cluster::start().await;
     let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
     let top = warm(&ours, "top").await;
-    cluster.stop_master().await;
     let file = deferred(put(&ours, top, "file", &[3; 20_000]));
+    cluster.stop_master().await;
     cluster.start_master().await;
     assert_eq!(
         theirs
@@ -243,6 +248,19 @@ async fn deferred_changes_survive_a_master_restart() {
     );
     assert!(content(&theirs, file).await == [3; 20_000]);
     ours.sync_names().await.unwrap();
+}
+
+#[tokio::test]
+async fn nothing_is_deferred_on_a_closed_link() {
+    let mut cluster = Cluster::start().await;
+    let ours = writer(&cluster).await;
+    let top = warm(&ours, "top").await;
+    cluster.stop_master().await;
+    assert!(!ours.is_heard(Duration::from_millis(200)).await);
+    let mut made = Box::pin(mkdir(&ours, top, "inside"));
+    assert!((&mut made).now_or_never().is_none(), "the change waits");
+    cluster.start_master().await;
+    made.await.unwrap();
 }
 
 #[tokio::test]

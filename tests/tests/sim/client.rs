@@ -2,7 +2,7 @@
 //! oracles.
 
 mod registers;
-mod trees;
+pub(crate) mod trees;
 
 use crate::{
     book::{Expecting, Promise, STRIPE, below},
@@ -65,6 +65,7 @@ impl Client {
     pub(crate) async fn live(world: Rc<World>, number: usize) -> turmoil::Result {
         // A restart has lost all in-memory state.
         world.names(number).doubt();
+        world.names(number).life += 1;
         let files = world.names(number).files();
         for (_, inode) in files {
             world.book().failed(inode);
@@ -78,7 +79,9 @@ impl Client {
                 client = client.start_over().await;
                 client.verify_names(cuts).await;
             }
-            let pause = Duration::from_millis(below(60) as u64);
+            // A run with outages lasts longer, and should cost no more.
+            let pause_ms = if client.world.has_outages { 400 } else { 60 };
+            let pause = Duration::from_millis(below(pause_ms) as u64);
             tokio::time::sleep(pause).await;
         }
         client.rest().await;
@@ -99,7 +102,7 @@ impl Client {
             },
         };
         world.names(number).home = Some((home, order));
-        // Only the trees get write leases: the other oracles allow no loss of a window.
+        // Only the trees get write leases: the other oracles allow no loss with a killed client.
         dfs.enable_write_behind();
         Client {
             world,
@@ -123,7 +126,9 @@ impl Client {
             world, number, dfs, ..
         } = self;
         // The shutdown is optional, and fails while the master is down.
-        let _ = dfs.shutdown(Duration::from_secs(3)).await;
+        if dfs.shutdown(Duration::from_secs(3)).await.is_err() {
+            world.names(number).life += 1;
+        }
         drop(dfs);
         Client::settle(world, number).await
     }
@@ -131,6 +136,8 @@ impl Client {
     async fn act(&mut self) {
         let files = self.open.len();
         match below(100) {
+            _ if self.world.has_outages && below(3) == 0 => self.read_tree().await,
+            _ if self.world.has_outages && below(6) == 0 => self.fill_tree().await,
             _ if below(5) == 0 => self.use_register().await,
             _ if below(12) == 0 => self.fill_tree().await,
             _ if below(8) == 0 => self.read_tree().await,
@@ -493,7 +500,7 @@ impl Client {
         }
         let Client { world, dfs, .. } = self;
         // A session that cannot be closed is no longer renewed, and expires.
-        let _ = dfs.shutdown(Duration::from_secs(10)).await;
+        let _ = dfs.shutdown(Duration::from_secs(100)).await;
         drop(dfs);
         world.client_is_done();
         std::future::pending::<()>().await;

@@ -3,11 +3,14 @@
 //! One minion per run is the victim: only its disk rots, fails or loses synced data. All
 //! acknowledged data has another replica, so none may be lost. No cluster could survive more than
 //! that without loss.
+//!
+//! One run in four has only outages: long partitions, dead minions and full disks. These strike just
+//! after a client has deferred a change. No machine loses power, so every such change must arrive.
 
 use crate::{
     book::below,
     machine, network,
-    world::{Place, World},
+    world::{DISK_BYTES, Place, World},
 };
 use dfs_host::disk::{Crash, Disk, Fault};
 use std::{
@@ -17,6 +20,8 @@ use std::{
 };
 use turmoil::Sim;
 
+/// The duration of the fault phase, in a run with crashes and in one with outages.
+const STORM: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(140));
 /// The maximum time between faults.
 const PAUSE_MS: usize = 3500;
 /// The maximum message delay on a healthy link.
@@ -35,6 +40,7 @@ enum Undo {
     Cut(Place, Place),
     RestoreLatency(Place, Place),
     RepairDisk(Place),
+    EmptyDisk(Place),
     SpeedDisks,
     SetClock(Place),
 }
@@ -73,6 +79,15 @@ impl Faults {
         }
     }
 
+    /// The duration of the fault phase.
+    pub(crate) fn duration(&self) -> Duration {
+        if self.world.has_outages {
+            STORM.1
+        } else {
+            STORM.0
+        }
+    }
+
     /// Starts and ends the faults that are due.
     pub(crate) fn step(&mut self, sim: &mut Sim<'_>) {
         let now = self.world.elapsed();
@@ -84,7 +99,16 @@ impl Faults {
         if self.world.was_promised() {
             self.cut_all(sim, Crash::PowerAtWorst);
         }
-        if now >= self.next {
+        let closed = self.world.take_closed();
+        if self.world.has_outages {
+            if let Some(client) = closed.filter(|_| now >= self.next && below(2) == 0) {
+                let length = [ms(5_000), ms(20_000), ms(45_000), ms(120_000)][below(4)];
+                // Half of the outages overlap with the next.
+                self.next = now + [length / 2, length][below(2)] + ms(PAUSE_MS);
+                self.struck += 1;
+                self.begin_outage(sim, client, length);
+            }
+        } else if now >= self.next {
             self.next = now + ms(PAUSE_MS);
             self.struck += 1;
             self.strike(sim);
@@ -127,6 +151,42 @@ impl Faults {
             94..=96 => self.break_disk_of_master(),
             _ => self.step_clock(place),
         }
+    }
+
+    fn begin_outage(&mut self, sim: &mut Sim<'_>, client: Place, length: Duration) {
+        let all: Vec<Place> = self.world.machines.iter().map(|m| m.place).collect();
+        let is_minion = |place: &&Place| matches!(place, Place::Minion(_));
+        let minions: Vec<Place> = all.iter().filter(is_minion).copied().collect();
+        all.iter().for_each(|place| self.world.trouble(*place));
+        match below(8) {
+            0 | 1 => self.separate(sim, client, all, length),
+            2 => self.separate(sim, client, vec![Place::Master], length),
+            3 => self.separate(sim, client, minions, length),
+            4 => self.separate(sim, Place::Master, all, length),
+            5 => {
+                let stopped = [&minions[below(2)..], &[Place::Master]][below(2)].to_vec();
+                for place in stopped {
+                    if !self.down.contains(&place) {
+                        self.kill(sim, place, Crash::Kill);
+                        self.later(length, Undo::Start(place));
+                    }
+                }
+            }
+            6 => minions
+                .into_iter()
+                .for_each(|minion| self.fill(minion, 0, length)),
+            _ => self.fill(Place::Master, 1 << 20, length),
+        }
+    }
+
+    /// Lets another program take all of a disk but `left` bytes.
+    fn fill(&mut self, place: Place, left: u64, length: Duration) {
+        let disk = &self.world.machine(place).disk;
+        if let Ok(space) = disk.space() {
+            disk.set_capacity(space.total - space.free.saturating_sub(left));
+        }
+        tracing::info!(target: "sim", ?place, ?length, "disk filled");
+        self.later(length, Undo::EmptyDisk(place));
     }
 
     fn kill(&mut self, sim: &mut Sim<'_>, place: Place, how: Crash) {
@@ -193,6 +253,10 @@ impl Faults {
             _ => vec![self.other(place)],
         };
         let length = [ms(2_000), ms(6_000), ms(20_000), ms(45_000)][below(4)];
+        self.separate(sim, place, others, length);
+    }
+
+    fn separate(&mut self, sim: &mut Sim<'_>, place: Place, others: Vec<Place>, length: Duration) {
         for other in others.into_iter().filter(|other| *other != place) {
             if other == Place::Client(self.world.clients() + 1) {
                 continue;
@@ -336,6 +400,10 @@ impl Faults {
                     self.kill(sim, place, Crash::Kill);
                     self.end(sim, Undo::Start(place));
                 }
+            }
+            Undo::EmptyDisk(place) => {
+                self.world.trouble(place);
+                self.world.machine(place).disk.set_capacity(DISK_BYTES);
             }
             Undo::SpeedDisks => machine::set_disks(Duration::ZERO),
             Undo::SetClock(place) => self.world.machine(place).clock.step(0),

@@ -4,7 +4,13 @@
 //! shows whether a prefix survives a power cut of the master.
 
 use dfs_proto::id::InodeId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// No reader overtakes a deferred change sooner: a client defers only with this much of its lease.
+const SET_ASIDE_AFTER: Duration = Duration::from_secs(2);
 
 /// The inode that a name refers to, if any.
 pub(crate) type Target = Option<InodeId>;
@@ -31,6 +37,8 @@ pub(crate) struct Names {
     pub(crate) order: Order,
     /// The directories that are filled with write-behind.
     pub(crate) trees: Vec<Tree>,
+    /// The number of starts of the client.
+    pub(crate) life: u64,
 }
 
 impl Names {
@@ -185,38 +193,41 @@ pub(crate) struct Tree {
     pub(crate) directory: InodeId,
     /// The number of power cuts at its creation. A later cut voids the model.
     pub(crate) cuts: u64,
+    /// The number of starts of its client at its creation. A client that dies loses its window.
+    pub(crate) life: u64,
+    /// The time of its creation.
+    pub(crate) since: Duration,
+    /// Its name in the client's home.
+    pub(crate) number: u64,
+    /// The number of files whose close has returned.
+    pub(crate) closed: u64,
     /// The number of files whose rename has returned.
     pub(crate) acknowledged: u64,
     /// The number of files that a reader has seen or an fsync has covered.
     pub(crate) least: u64,
-    /// The number of files that a reader has seen although more were acknowledged. The rest is lost.
-    pub(crate) most: u64,
+    /// Another client has tried to take this file's temporary name, and has stored its own bytes
+    /// there if the flag is set.
+    pub(crate) taken: Option<(u64, bool)>,
 }
 
 impl Tree {
     /// Checks the names that a reader has `seen`, against the model from `before` its request.
-    pub(crate) fn check(&mut self, before: Tree, seen: &BTreeSet<u64>) -> Result<(), String> {
+    pub(crate) fn check(
+        &mut self,
+        before: Tree,
+        seen: &BTreeSet<u64>,
+        now: Duration,
+    ) -> Result<(), String> {
         let count = seen.len() as u64;
-        if !seen.iter().copied().eq(0..count) || count < before.least || count > self.most {
-            let (least, most) = (before.least, self.most);
-            return Err(format!(
-                "tree {} has {seen:?}, not a prefix of {least} to {most}",
-                self.directory
-            ));
-        }
-        if count < before.acknowledged {
-            self.most = count;
-        }
-        self.cover(count)
-    }
-
-    /// Records that the first `count` files exist.
-    pub(crate) fn cover(&mut self, count: u64) -> Result<(), String> {
+        let least = match now < self.since + SET_ASIDE_AFTER {
+            true => before.acknowledged,
+            false => before.least,
+        };
         self.least = self.least.max(count);
-        match self.least <= self.most {
+        match self.taken.is_some() || seen.iter().copied().eq(0..count) && count >= least {
             true => Ok(()),
             false => Err(format!(
-                "a reader of tree {} missed acknowledged files",
+                "tree {} has {seen:?}, not a prefix of at least {least}",
                 self.directory
             )),
         }

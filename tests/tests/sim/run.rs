@@ -4,7 +4,7 @@
 use crate::{
     client::Client,
     faults::Faults,
-    invariants::{copies, leftovers, promises, sessions::Ended, snapshots, tables},
+    invariants::{copies, delivery, leftovers, promises, sessions::Ended, snapshots, tables},
     machine,
     network::Simulated,
     world::{Place, World},
@@ -16,10 +16,8 @@ use std::{
     time::Duration,
 };
 
-/// The duration of the fault phase.
-pub(crate) const STORM: Duration = Duration::from_secs(60);
 /// Timeout for the clients to finish after the fault phase.
-const CLIENTS_END: Duration = Duration::from_secs(150);
+const CLIENTS_END: Duration = Duration::from_secs(240);
 /// Timeout for full recovery after the clients finish.
 const RECOVERY: Duration = Duration::from_secs(400);
 /// The simulation's time step.
@@ -158,7 +156,7 @@ impl Run {
     fn finish(mut self) -> Report {
         let mut faults = Faults::new(Rc::clone(&self.world), MINIONS);
         let mut well = true;
-        while well && self.sim.elapsed() < STORM {
+        while well && self.sim.elapsed() < faults.duration() {
             faults.step(&mut self.sim);
             well = self.step();
         }
@@ -238,6 +236,7 @@ async fn look(world: &Rc<World>) {
     }
     let dfs = world.connect(CLIENTS + 1).await;
     promises::check(world, &dfs).await;
+    delivery::check(world, &dfs).await;
     if let Err(wrong) = copies::check(MINIONS).await {
         world.book().violated(wrong);
     }

@@ -2,7 +2,7 @@
 //! oracles.
 
 use crate::{
-    book::Book,
+    book::{Book, below},
     invariants::registers::Registers,
     machine::{self, EPOCH},
     names::Names,
@@ -32,7 +32,7 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 /// The capacity of each disk.
-const DISK_BYTES: u64 = 8 << 30;
+pub(crate) const DISK_BYTES: u64 = 8 << 30;
 /// The interval between snapshots. Shorter than most lives of the master.
 const SNAPSHOT_EVERY: Duration = Duration::from_secs(3);
 /// The restart delay of an exited daemon, modelling its systemd unit.
@@ -98,6 +98,8 @@ pub(crate) struct Machine {
 pub(crate) struct World {
     /// The machines, in order: master, minions, clients.
     pub(crate) machines: Vec<Machine>,
+    /// Whether the run has long outages instead of crashes.
+    pub(crate) has_outages: bool,
     tables: Arc<MemoryTables>,
     /// The running leader, for the invariant checks.
     pub(crate) leader: RefCell<Option<Arc<Leader>>>,
@@ -108,6 +110,7 @@ pub(crate) struct World {
     elapsed: Cell<Duration>,
     awaited: Cell<bool>,
     promised: Cell<bool>,
+    closed: Cell<Option<Place>>,
     over: Cell<bool>,
     done: Cell<usize>,
 }
@@ -126,6 +129,7 @@ impl World {
         };
         Rc::new(World {
             machines: places.map(machine).collect(),
+            has_outages: below(4) == 0,
             tables: Arc::default(),
             leader: RefCell::default(),
             book: RefCell::default(),
@@ -135,6 +139,7 @@ impl World {
             elapsed: Cell::default(),
             awaited: Cell::default(),
             promised: Cell::default(),
+            closed: Cell::default(),
             over: Cell::default(),
             done: Cell::default(),
         })
@@ -208,6 +213,16 @@ impl World {
     /// Whether the awaited sync has just been acknowledged.
     pub(crate) fn was_promised(&self) -> bool {
         self.promised.take()
+    }
+
+    /// Records that a client has closed a file in a tree.
+    pub(crate) fn note_closed(&self, client: Place) {
+        self.closed.set(Some(client));
+    }
+
+    /// The client that has just closed a file in a tree, and probably has deferred changes.
+    pub(crate) fn take_closed(&self) -> Option<Place> {
+        self.closed.take()
     }
 
     /// Asks the clients to stop.

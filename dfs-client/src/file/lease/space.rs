@@ -65,7 +65,7 @@ impl File {
         match timeout(MAPPED_WAIT, self.ask_space(Some(offset), len)).await {
             Ok(Ok(Ok((charge, _)))) => Ok(Some(charge)),
             Ok(Err(refused @ Error::Refused(_))) => {
-                self.state.lock().errors.record(refused.clone());
+                self.record_dropped(&mut self.state.lock().errors, &refused);
                 self.core.attrs.doubt_pages(self.inode);
                 self.core.cache_holder.forget_content(self.inode);
                 Err(refused)

@@ -26,7 +26,6 @@ impl Errors {
     }
 
     pub(crate) fn record(&mut self, error: Error) {
-        self.lost |= error == Error::SessionLost;
         self.count += 1;
         self.last = Some(error);
     }
@@ -55,7 +54,7 @@ mod tests {
         errors.record(unsynced.clone());
         assert_eq!(errors.check(inode, &mut seen), Err(unsynced));
         assert_eq!(errors.check(inode, &mut seen), Ok(()));
-        errors.record(Error::SessionLost);
+        errors.lose();
         for _ in 0..2 {
             assert_eq!(
                 errors.check(inode, &mut seen),

@@ -8,7 +8,7 @@ use crate::{
     core::Core,
     error::Error,
     file::locks::Locks,
-    link::{Session, Source, Wait},
+    link::{Action, Seen, Session, Source, Step, Steps, Wait},
     write::{Account, Share},
 };
 use dfs_proto::{attr::Attr, id::InodeId, view::View};
@@ -194,11 +194,61 @@ impl File {
         self.state.lock().errors.check(self.inode, seen)
     }
 
-    /// Discards uncommitted data after its session has ended.
+    /// Whether the file cannot continue: its session ended with more than an open handle, or its
+    /// deferred changes were set aside.
+    pub(crate) fn is_stranded(&self) -> bool {
+        let (deferred, is_done) = {
+            let state = self.state.lock();
+            let is_done = state.errors.is_lost() && state.buffer.is_empty();
+            (state.committed.deferred, is_done)
+        };
+        let is_void = (1..=self.core.master.lease.abandoned()).contains(&deferred);
+        !is_done && (is_void || self.session().ended.is_cancelled() && !self.can_move())
+    }
+
+    /// Records a possible loss if committed bytes of an ended session are not known to be synced.
+    pub(crate) fn doubt_unsynced(&self) {
+        let state = self.state.lock();
+        if self.core.blocks.lack_sync(state.durability.unsynced()) {
+            self.core
+                .master
+                .lost
+                .doubt(&state.committed.attr, self.core.now());
+        }
+    }
+
+    /// Records an error after which written bytes are dropped. The next fsync reports it even if all
+    /// handles are closed first.
+    pub(in crate::file) fn record_dropped(&self, errors: &mut Errors, error: &Error) {
+        errors.record(error.clone());
+        let lost = &self.core.master.lost;
+        lost.record_dropped(self.inode, error.clone(), self.core.now());
+    }
+
+    /// Makes the handles fail, and moves the uncommitted data to the backlog.
     pub(crate) fn lose(&self) {
         let mut state = self.state.lock();
+        let mut steps = Steps::default();
+        if !state.errors.is_lost() && state.session.ended.is_cancelled() && self.locks.any() {
+            steps.unlocked.insert(self.inode);
+        }
         state.errors.lose();
         state.lease.end();
+        state.take();
+        let batches = state.buffer.batches();
+        // No program can reach the bytes of a removed file again.
+        if let Some(last) = batches.back().filter(|_| state.committed.attr.links > 0) {
+            steps.push(Step {
+                action: Action::Write {
+                    segments: batches.iter().flat_map(|b| b.segments.clone()).collect(),
+                    mtime: last.mtime,
+                    kill_privileges: batches.iter().any(|batch| batch.kill_privileges),
+                },
+                subject: Seen::of(&state.committed.attr),
+                replaced: None,
+            });
+        }
+        self.core.master.backlog.append(steps);
         let bytes = state.buffer.clear();
         drop(state);
         // The kernel's pages hold data that will never be committed.

@@ -6,17 +6,18 @@
 use super::Master;
 use crate::{
     error::Error,
-    link::{lease::Reply, session::Session},
+    link::{lease::Reply, session::Session, window::modified_by},
 };
 use dfs_proto::{
     attr::Attr,
     change::{Change, Changed, Logged},
     error::FsError,
+    id::InodeId,
     service::MasterClient,
     session::batch::Deferred,
 };
-use std::{sync::atomic::Ordering, time::Duration};
-use tokio::time::timeout;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
 
 /// Maximum delay with which an abandoned change may still apply.
 const LATE_CHANGE_MAX: Duration = Duration::from_secs(120);
@@ -51,7 +52,7 @@ fn is_ordered(change: &Change) -> bool {
     }
 }
 
-/// Whether the fsync of a directory must cover a change.
+/// Whether a change of names or attributes must follow those in the backlog.
 fn changes_names(change: &Change) -> bool {
     matches!(
         change,
@@ -67,6 +68,16 @@ fn changes_names(change: &Change) -> bool {
     )
 }
 
+/// Whether an fsync of the inodes in a change's reply must cover it.
+fn modifies(change: &Change) -> bool {
+    use Change::{CloneRange, Commit, Fallocate, Open};
+    changes_names(change)
+        || matches!(
+            change,
+            Commit { .. } | Fallocate { .. } | CloneRange { .. } | Open { truncate: true, .. }
+        )
+}
+
 impl Master {
     /// Makes a change in `session`, once.
     pub(crate) async fn change(
@@ -77,6 +88,9 @@ impl Master {
         let exclusion = session.window.exclude(&change);
         if is_ordered(&change) {
             self.drain(session, None).await?;
+        }
+        if self.backlog.is_pending() && changes_names(&change) {
+            self.follow_backlog(&modified_by(&change)).await?;
         }
         let (stamp, after) = (self.lease.stamp(), self.settings.operation_timeout);
         let Ok(taken) = timeout(after, session.tickets.take(releases_lease(&change))).await else {
@@ -92,8 +106,9 @@ impl Master {
             std::mem::forget(unanswered);
         }
         let reply = self.outcome(session, answer, stamp)?;
-        if changes_names(&change) {
-            self.note_names(session, reply.source.index);
+        if modifies(&change) {
+            let (index, now) = (reply.source.index, self.clock.monotonic());
+            self.lost.note_applied(index, reply.answer.attrs(), now);
         }
         exclusion.end(&reply.answer, reply.source.index);
         Ok(reply)
@@ -118,34 +133,26 @@ impl Master {
                 }
                 answer => {
                     let reply = self.outcome(session, answer, stamp)?;
-                    self.note_names(session, reply.source.index);
+                    let (index, now) = (reply.source.index, self.clock.monotonic());
+                    self.lost.note_applied(index, &reply.answer, now);
                     return Ok(reply);
                 }
             }
         }
     }
 
-    /// Makes all acknowledged changes durable. Fails once if an ended session left some in doubt.
-    pub(crate) async fn sync_names(&self) -> Result<(), Error> {
-        let session = self.session().await?;
-        let synced = self.change(&session, Change::Sync).await;
-        let earlier = self.lost.report_names();
-        self.note_log_synced(synced?.source.index);
-        self.lost.report().and(earlier)
-    }
-
-    fn note_names(&self, session: &Session, index: u64) {
-        session.names_at.fetch_max(index, Ordering::AcqRel);
-        // The reply may arrive after the end of its session.
-        if session.ended.is_cancelled() {
-            self.check_names(session);
-        }
-    }
-
-    /// Records a possible loss if an ending session's names are not known to be synced.
-    pub(super) fn check_names(&self, session: &Session) {
-        if session.take_unsynced_names() {
-            self.lost.record_names();
+    /// Makes the acknowledged changes durable, after the backlog's changes of `inodes`.
+    pub(crate) async fn sync_names(&self, inodes: &[InodeId]) -> Result<(), Error> {
+        let until = Instant::now() + self.settings.operation_timeout;
+        loop {
+            self.drain_current().await?;
+            self.follow_backlog(inodes).await?;
+            let session = self.session().await?;
+            match self.change(&session, Change::Sync).await {
+                // The end of a session records its losses, and may have filled the backlog.
+                Err(Error::SessionLost) if Instant::now() < until => {}
+                synced => return synced.map(|reply| self.note_log_synced(reply.source.index)),
+            }
         }
     }
 

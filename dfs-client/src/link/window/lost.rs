@@ -1,67 +1,319 @@
-//! Reports changes that may be lost with their session, so that no program builds on them.
+//! Records lost changes by inode, so that no fsync of a concerned file or directory succeeds.
+//!
+//! Each handle that is open at a loss reports it once. So does each later handle, until one of them
+//! has reported it. A loss outlives the handles, because programs often reopen a file to sync it.
 
 use crate::error::Error;
-use dfs_proto::id::InodeId;
+use dfs_proto::{
+    attr::Attr,
+    id::{COUNTER_BITS, InodeId, SessionId},
+    time::Timestamp,
+};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::{
+    collections::{HashMap, VecDeque},
+    time::Duration,
+};
 
-/// Maximum remembered files. One window holds fewer.
-const FILES_MAX: usize = 4096;
+/// Maximum inodes with a loss of their own. Beyond it, one loss concerns all inodes.
+const INODES_MAX: usize = 262_144;
 
-/// The unreported losses of a client.
-#[derive(Debug, Default)]
-pub(crate) struct LostChanges {
-    is_unreported: AtomicBool,
-    /// The master applied changes of names, but is not known to have synced them.
-    has_unsynced_names: AtomicBool,
-    /// The files that may lack the content that their close acknowledged, oldest first.
-    files: Mutex<Vec<InodeId>>,
+/// Handles that are opened this soon after the end of a session also report its losses. Several
+/// programs resume at that moment, and each may be about to open and sync the same directory.
+const RESUME_TIME: Duration = Duration::from_secs(5);
+
+/// Identifies the state of an inode after a change.
+#[derive(Debug, Clone, Copy)]
+struct Fingerprint {
+    version: u64,
+    /// The change time, link count and mode, unless only bytes are in doubt.
+    attributes: Option<(Timestamp, u32, u16)>,
 }
 
-impl LostChanges {
-    pub(super) fn record(&self, lost: Vec<InodeId>) {
-        let mut files = self.files.lock();
-        files.extend(lost);
-        let excess = files.len().saturating_sub(FILES_MAX);
-        files.drain(..excess);
-        self.is_unreported.store(true, Ordering::Release);
+impl Fingerprint {
+    fn of(attr: &Attr) -> Fingerprint {
+        Fingerprint {
+            version: attr.data_version,
+            attributes: Some((attr.ctime, attr.links, attr.mode)),
+        }
     }
 
-    /// Fails once after a loss of deferred changes.
-    pub(crate) fn report(&self) -> Result<(), Error> {
-        fail_once(&self.is_unreported)
+    fn matches(&self, attr: &Attr) -> bool {
+        let other = Fingerprint::of(attr);
+        self.version == other.version
+            && (self.attributes.is_none() || self.attributes == other.attributes)
+    }
+}
+
+#[derive(Debug)]
+struct Loss {
+    number: u64,
+    error: Error,
+    /// Once the loss is reported, only handles that were opened until this time report it again.
+    opened_until: Duration,
+    is_reported: bool,
+    /// No close has reported the loss, and no rename or link yet.
+    refuses_name: bool,
+    /// The change has survived if the inode is in this state.
+    unless: Option<Fingerprint>,
+}
+
+/// One handle's position among the losses.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Observer {
+    opened: Duration,
+    seen: u64,
+}
+
+impl Observer {
+    pub(crate) fn opened_at(opened: Duration) -> Observer {
+        Observer { opened, seen: 0 }
+    }
+}
+
+impl Loss {
+    fn concerns(&self, observer: &Observer) -> bool {
+        self.number > observer.seen && (!self.is_reported || observer.opened <= self.opened_until)
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The applied changes that the master is not known to have synced, by log position.
+    unsynced: VecDeque<(u64, InodeId, Fingerprint)>,
+    /// The first log position of the current session's epoch.
+    epoch_start: u64,
+    /// The losses by inode; `None` stands for all inodes.
+    losses: HashMap<Option<InodeId>, Loss>,
+    last: u64,
+    /// A loss has occurred since the last [`Losses::report_any`].
+    is_any: bool,
+}
+
+impl State {
+    fn record(
+        &mut self,
+        inode: InodeId,
+        error: Error,
+        until: Duration,
+        unless: Option<Fingerprint>,
+    ) {
+        let (mut key, mut unless) = (Some(inode), unless);
+        if self.losses.len() >= INODES_MAX {
+            self.losses.clear();
+            (key, unless) = (None, None);
+        }
+        // The refutation of this doubt must not hide the loss of an earlier session.
+        let is_certain = |loss: &Loss| {
+            !loss.is_reported && (loss.unless.is_none() || loss.opened_until != until)
+        };
+        let unless = unless.filter(|_| !self.losses.get(&key).is_some_and(is_certain));
+        self.last += 1;
+        let loss = Loss {
+            number: self.last,
+            refuses_name: !matches!(error, Error::Refused(_)),
+            error,
+            opened_until: until,
+            is_reported: false,
+            unless,
+        };
+        self.losses.insert(key, loss);
     }
 
-    pub(crate) fn record_names(&self) {
-        self.has_unsynced_names.store(true, Ordering::Release);
+    fn doubt(&mut self, inode: InodeId, state: Fingerprint, now: Duration) {
+        self.record(
+            inode,
+            Error::PerhapsUnsynced(inode),
+            now + RESUME_TIME,
+            Some(state),
+        );
     }
 
-    /// Fails once after a session has ended with unsynced names.
-    pub(crate) fn report_names(&self) -> Result<(), Error> {
-        fail_once(&self.has_unsynced_names)
-    }
-
-    pub(crate) fn has_files(&self) -> bool {
-        !self.files.lock().is_empty()
-    }
-
-    /// Fails once for a file that may have lost its content. It must not replace a good one.
-    pub(crate) fn report_file(&self, inode: InodeId) -> Result<(), Error> {
-        match self
-            .files
-            .lock()
-            .extract_if(.., |lost| *lost == inode)
-            .count()
+    fn refute(&mut self, attr: &Attr) {
+        let loss = self.losses.get(&Some(attr.inode));
+        if loss
+            .and_then(|loss| loss.unless)
+            .is_some_and(|unless| unless.matches(attr))
         {
-            0 => Ok(()),
-            _ => Err(Error::HandleLost(inode)),
+            self.losses.remove(&Some(attr.inode));
         }
     }
 }
 
-fn fail_once(is_due: &AtomicBool) -> Result<(), Error> {
-    match is_due.swap(false, Ordering::AcqRel) {
-        true => Err(Error::SessionLost),
-        false => Ok(()),
+/// The losses of a client. Pure.
+#[derive(Debug, Default)]
+pub(crate) struct Losses(Mutex<State>);
+
+impl Losses {
+    /// Notes a change at log position `index` that left these attributes.
+    pub(crate) fn note_applied<'a>(
+        &self,
+        index: u64,
+        attrs: impl IntoIterator<Item = &'a Attr>,
+        now: Duration,
+    ) {
+        let mut state = self.0.lock();
+        for attr in attrs {
+            state
+                .unsynced
+                .push_back((index, attr.inode, Fingerprint::of(attr)));
+        }
+        // The reply may arrive after the end of its session.
+        if index < state.epoch_start {
+            let start = state.epoch_start;
+            Losses::doubt_before(&mut state, start, now);
+        }
+    }
+
+    /// Notes that the master's log is synced up to this position.
+    pub(crate) fn note_synced(&self, index: u64) {
+        let mut state = self.0.lock();
+        state.unsynced.retain(|(at, ..)| *at > index);
+    }
+
+    /// Begins a new session. The master may have lost the unsynced changes of earlier epochs. Returns
+    /// the last position of the others, which the new session must have the master confirm.
+    pub(crate) fn begin(&self, session: SessionId, now: Duration) -> u64 {
+        let mut state = self.0.lock();
+        Losses::doubt_before(&mut state, session.0 >> COUNTER_BITS << COUNTER_BITS, now);
+        state.unsynced.iter().map(|(at, ..)| *at).max().unwrap_or(0)
+    }
+
+    fn doubt_before(state: &mut State, start: u64, now: Duration) {
+        state.epoch_start = start;
+        for (at, inode, after) in std::mem::take(&mut state.unsynced) {
+            match at < start {
+                true => {
+                    state.is_any = true;
+                    state.doubt(inode, after, now);
+                }
+                false => state.unsynced.push_back((at, inode, after)),
+            }
+        }
+    }
+
+    /// Records that a file's bytes are lost unless it still has this data version.
+    pub(crate) fn doubt(&self, attr: &Attr, now: Duration) {
+        let mut state = self.0.lock();
+        let bytes = Fingerprint {
+            version: attr.data_version,
+            attributes: None,
+        };
+        if state
+            .losses
+            .get(&Some(attr.inode))
+            .is_none_or(|loss| loss.is_reported)
+        {
+            state.doubt(attr.inode, bytes, now);
+        }
+    }
+
+    /// Drops the doubt about an inode if its attributes at log position `index` show the change.
+    pub(crate) fn refute(&self, attr: &Attr, index: u64) {
+        let mut state = self.0.lock();
+        if !state.losses.is_empty() && index >= state.epoch_start {
+            state.refute(attr);
+        }
+    }
+
+    /// Records that a replay could not apply changes of these inodes in place.
+    pub(crate) fn record_unapplied(
+        &self,
+        inodes: impl IntoIterator<Item = InodeId>,
+        now: Duration,
+    ) {
+        let mut state = self.0.lock();
+        state.is_any = true;
+        for inode in inodes {
+            state.record(inode, Error::HandleLost(inode), now + RESUME_TIME, None);
+        }
+    }
+
+    /// Records that written bytes of a file were refused and dropped.
+    pub(crate) fn record_dropped(&self, inode: InodeId, error: Error, now: Duration) {
+        self.0.lock().record(inode, error, now, None);
+    }
+
+    /// Drops the loss of a file whose content is replaced as a whole.
+    pub(crate) fn forget(&self, inode: InodeId) {
+        self.0.lock().losses.remove(&Some(inode));
+    }
+
+    /// Whether [`Losses::refute`] needs the inode's current attributes.
+    pub(crate) fn is_in_doubt(&self, inode: InodeId) -> bool {
+        let state = self.0.lock();
+        let loss = state.losses.get(&Some(inode));
+        loss.is_some_and(|loss| loss.unless.is_some())
+    }
+
+    /// Whether the first rename or link of a file after the end of a session must fail, given its
+    /// current attributes.
+    pub(crate) fn refuses_name(&self, attr: &Attr) -> bool {
+        let mut state = self.0.lock();
+        state.refute(attr);
+        let loss = state.losses.get_mut(&Some(attr.inode));
+        loss.is_some_and(|loss| std::mem::take(&mut loss.refuses_name) && !loss.is_reported)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().losses.is_empty()
+    }
+
+    /// Reports a loss of `inode` to a handle.
+    pub(crate) fn report(
+        &self,
+        inode: InodeId,
+        observer: &mut Observer,
+        now: Duration,
+    ) -> Result<(), Error> {
+        let mut state = self.0.lock();
+        let mut outcome = Ok(());
+        for key in [None, Some(inode)] {
+            if let Some(loss) = state.losses.get_mut(&key).filter(|l| l.concerns(observer)) {
+                if !std::mem::replace(&mut loss.is_reported, true) {
+                    loss.opened_until = loss.opened_until.max(now);
+                }
+                outcome = Err(loss.error.clone());
+            }
+        }
+        observer.seen = state.last;
+        outcome
+    }
+
+    /// Fails once after the end of a session has caused any loss.
+    pub(crate) fn report_any(&self) -> Result<(), Error> {
+        match std::mem::take(&mut self.0.lock().is_any) {
+            true => Err(Error::SessionLost),
+            false => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AT: fn(u64) -> Duration = Duration::from_secs;
+
+    #[test]
+    fn each_handle_of_the_inode_reports_a_loss_once() {
+        let (losses, lost, other) = (Losses::default(), InodeId(7), InodeId(8));
+        losses.record_unapplied([lost], AT(100));
+        let fails =
+            |inode, observer: &mut Observer, now| losses.report(inode, observer, AT(now)).is_err();
+        let mut handles = [50, 150, 190].map(|opened| Observer::opened_at(AT(opened)));
+        assert!(!fails(other, &mut Observer::opened_at(AT(50)), 101));
+        for handle in &mut handles {
+            assert!(fails(lost, handle, 200) && !fails(lost, handle, 200));
+        }
+        assert!(!fails(lost, &mut Observer::opened_at(AT(201)), 202));
+    }
+
+    #[test]
+    fn too_many_losses_concern_every_inode() {
+        let losses = Losses::default();
+        losses.record_unapplied((0..=INODES_MAX as u64).map(InodeId), AT(1));
+        let mut observer = Observer::opened_at(AT(99));
+        assert!(losses.report(InodeId(5), &mut observer, AT(99)).is_err());
     }
 }

@@ -1,5 +1,6 @@
 //! The deferred changes of a session in order, with the bounds of the window and of a batch. Pure.
 
+use super::steps::{Action, Seen, Step, Steps};
 use bytes::Bytes;
 use dfs_proto::{
     block::Copies,
@@ -23,13 +24,14 @@ const BYTES_MAX: usize = 8 << 20;
 const BATCH_AGE: Duration = Duration::from_millis(10);
 const BATCH_BYTES: usize = BYTES_MAX / 4;
 
-/// The number of lost changes that the log names.
-const NAMED_MAX: usize = 8;
-
 /// A deferred change.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
     pub(crate) deferred: Deferred,
+    /// See [`Step::subject`].
+    pub(crate) subject: Seen,
+    /// See [`Step::replaced`].
+    pub(crate) replaced: Option<Seen>,
     /// For a commit: the file's whole content, if it goes to a block, and the file's policy.
     pub(crate) content: Option<(Bytes, Option<Copies>)>,
     /// For a commit: the granted space, which stays held until the entry is dropped.
@@ -37,6 +39,30 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    fn step(&self) -> Step {
+        let action = match &self.deferred.change {
+            Change::Commit { files, .. } if let [commit] = &files[..] => Action::Write {
+                segments: match &commit.bytes {
+                    CommitBytes::Inline { offset, bytes, .. } => {
+                        vec![(u64::from(*offset), bytes.clone())]
+                    }
+                    CommitBytes::Extents { .. } => {
+                        let whole = self.content.iter();
+                        whole.map(|(bytes, _)| (0, bytes.clone())).collect()
+                    }
+                },
+                mtime: commit.mtime,
+                kill_privileges: commit.kill_privileges,
+            },
+            change => Action::Change(change.clone()),
+        };
+        Step {
+            action,
+            subject: self.subject,
+            replaced: self.replaced,
+        }
+    }
+
     fn bytes(&self) -> usize {
         let inline = match &self.deferred.change {
             Change::Commit { files, .. } => files.first().map(|file| &file.bytes),
@@ -69,7 +95,7 @@ impl Queue {
         }
     }
 
-    pub(super) fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.last
     }
 
@@ -150,37 +176,18 @@ impl Queue {
         self.by_inode.retain(|_, number| *number > last);
     }
 
-    /// Returns the files whose commit is unapplied.
-    pub(super) fn files(&self) -> Vec<InodeId> {
-        let commits = self
-            .entries
-            .iter()
-            .filter_map(|(_, entry)| match &entry.deferred.change {
-                Change::Commit { files, .. } => files.first(),
-                _ => None,
-            });
-        commits.map(|commit| commit.inode).collect()
+    /// Returns the time at which the oldest change was queued.
+    pub(crate) fn since(&self) -> Option<Duration> {
+        self.entries.front().map(|(since, _)| *since)
     }
 
-    /// Describes the unapplied changes for the log, if there are any.
-    pub(super) fn describe(&self) -> Option<String> {
-        let named = self.entries.iter().filter_map(|(_, entry)| {
-            Some(match &entry.deferred.change {
-                Change::Make { parent, name, .. }
-                | Change::Link { parent, name, .. }
-                | Change::Unlink { parent, name }
-                | Change::Rmdir { parent, name }
-                | Change::Rename { parent, name, .. } => format!("{name} in directory {parent}"),
-                Change::SetAttr { inode, .. } => format!("attributes of inode {inode}"),
-                Change::Commit { files, .. } => {
-                    format!("content of inode {}", files.first()?.inode)
-                }
-                _ => return None,
-            })
-        });
-        let named: Vec<String> = named.take(NAMED_MAX).collect();
-        let count = self.entries.len();
-        (count > 0).then(|| format!("{count} in all, beginning with {}", named.join(", ")))
+    /// Returns the unapplied changes in the form that another session can apply.
+    pub(crate) fn steps(&self) -> Steps {
+        let mut steps = Steps::default();
+        for (_, entry) in &self.entries {
+            steps.push(entry.step());
+        }
+        steps
     }
 }
 
@@ -199,6 +206,16 @@ mod tests {
                 inode: None,
                 change: Change::Sync,
             },
+            subject: Seen {
+                inode: InodeId(7),
+                version: 0,
+                truncations: 0,
+                mode: 0,
+                uid: 0,
+                gid: 0,
+                is_removed: false,
+            },
+            replaced: None,
             content: content.map(|(len, wanted)| (vec![0; len].into(), policy(wanted))),
             _space: None,
         }

@@ -1,8 +1,8 @@
 //! [`Window`]: the queue and the leases under one lock, and the waits on them.
 
 use super::{
+    backlog::Backlog,
     leases::WriteLeases,
-    lost::LostChanges,
     queue::{Entry, Queue},
 };
 use dfs_host::clock::Clock;
@@ -57,6 +57,8 @@ pub(crate) struct Window {
     due: Notify,
     /// Signals that there are inodes to close.
     pub(crate) closable: Notify,
+    /// Signals that other clients have waited too long for content that cannot be stored.
+    pub(crate) overdue: Notify,
     /// Serialises requests for ids, because each replaces the earlier ids.
     pub(crate) leasing_ids: tokio::sync::Mutex<()>,
 }
@@ -76,6 +78,7 @@ impl Window {
             applied: watch::Sender::new(last),
             due: Notify::new(),
             closable: Notify::new(),
+            overdue: Notify::new(),
             leasing_ids: tokio::sync::Mutex::default(),
         }
     }
@@ -165,19 +168,22 @@ impl Window {
         self.applied.send_replace(last);
     }
 
-    /// Drops everything at the end of the session, and records unapplied changes as `lost`. Returns
-    /// the number of the last change.
-    pub(crate) fn abandon(&self, lost: &LostChanges) -> u64 {
+    /// Moves the unapplied changes to the backlog, and stops deferring changes of all inodes. `void`
+    /// gets the number of the last change, and runs before any caller finds the window empty.
+    pub(crate) fn set_aside(&self, backlog: &Backlog, void: impl FnOnce(u64)) -> u64 {
         let mut state = self.lock();
-        if let Some(changes) = state.queue.describe() {
-            tracing::error!("acknowledged changes may be lost with the session: {changes}");
-            lost.record(state.queue.files());
-        }
+        backlog.append(state.queue.steps());
         let last = state.queue.last();
         state.queue.remove(last);
         state.leases.release_all();
-        state.ids = None;
+        void(last);
+        self.signal_closable(&state.leases);
         last
+    }
+
+    /// Ends the waits for the changes up to number `last`, which have been set aside.
+    pub(crate) fn note_set_aside(&self, last: u64) {
+        self.applied.send_replace(last);
     }
 
     /// Prevents deferred changes of the inodes that a synchronous change names. Their prediction
@@ -226,7 +232,7 @@ impl Drop for Exclusion<'_> {
 }
 
 /// The inodes that a change names and whose attributes its reply may carry.
-fn modified_by(change: &Change) -> Vec<InodeId> {
+pub(crate) fn modified_by(change: &Change) -> Vec<InodeId> {
     match change {
         Change::Make { parent, .. }
         | Change::Unlink { parent, .. }

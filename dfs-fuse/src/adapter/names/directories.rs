@@ -25,7 +25,8 @@ impl Adapter {
             Names::Kept => FopenFlags::FOPEN_CACHE_DIR,
             Names::Known => FopenFlags::FOPEN_CACHE_DIR | FopenFlags::FOPEN_KEEP_CACHE,
         };
-        let directory = OpenDirectory::new(inode, !flags.is_empty(), counted);
+        let mut directory = OpenDirectory::new(inode, !flags.is_empty(), counted);
+        directory.handle = Some(self.dfs.open_directory(inode));
         reply.opened(self.directories.insert(directory), flags);
     }
 

@@ -159,18 +159,14 @@ impl<C: Client> Peer<C> {
         dialing.await
     }
 
-    /// Drops the clients of closed links.
-    pub(super) fn drop_ended(&self) {
+    /// Drops the clients of closed links. Returns whether there were any.
+    pub(super) fn drop_ended(&self) -> bool {
+        let mut any = false;
         for slot in &self.slots {
-            let mut slot = slot.lock();
-            if slot
-                .client
-                .as_ref()
-                .is_some_and(|(_, standing)| !standing.watch.is_open())
-            {
-                slot.client = None;
-            }
+            let client = &mut slot.lock().client;
+            any |= client.take_if(|(_, link)| !link.watch.is_open()).is_some();
         }
+        any
     }
 
     /// Opens a link and stores it in slot `at`.

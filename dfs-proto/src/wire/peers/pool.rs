@@ -104,12 +104,13 @@ impl<C: Client> Pool<C> {
         &self.settings
     }
 
-    /// Drops a peer's closed links. This is optional: it only frees their memory before the next
-    /// call would.
-    pub fn drop_link(&self, peer: &[Address]) {
+    /// Drops a peer's closed links before the next call would. Returns whether there were any.
+    pub fn drop_link(&self, peer: &[Address]) -> bool {
+        let mut any = false;
         for entry in self.peers.lock().get(peer).into_iter().flatten() {
-            entry.peer.drop_ended();
+            any |= entry.peer.drop_ended();
         }
+        any
     }
 
     /// Returns the bulk slot for `key`; slot 0 is the control link.

@@ -1,7 +1,7 @@
 //! The simulated workload for write-behind: fills new directories, and reads those of all clients.
 
 use super::{CALLER, Client, name, numbers, read};
-use crate::{book::below, names::Tree};
+use crate::{book::below, names::Tree, world::Place};
 use dfs_client::{Error, OpenHow};
 use dfs_proto::{
     change::{Make, RenameMode},
@@ -10,7 +10,7 @@ use dfs_proto::{
 use std::time::Duration;
 
 /// Two of three files are inline.
-fn content(directory: InodeId, number: u64) -> Vec<u8> {
+pub(crate) fn content(directory: InodeId, number: u64) -> Vec<u8> {
     let words = match number % 3 {
         0 => 2000,
         _ => 10,
@@ -18,14 +18,18 @@ fn content(directory: InodeId, number: u64) -> Vec<u8> {
     (directory.0 ^ number << 32).to_le_bytes().repeat(words)
 }
 
+/// The bytes that a client writes under a name that it takes from another.
+pub(crate) const INTRUSION: &[u8] = b"newer work";
+
 impl Client {
     /// Saves files in a new directory until the first error, and sometimes syncs them.
     pub(super) async fn fill_tree(&mut self) {
-        let (cuts, text) = (self.world.book().cuts, {
+        let (cuts, (number, life)) = (self.world.book().cuts, {
             let mut names = self.world.names(self.number);
             names.next += 1;
-            name(&format!("tree{}", names.next))
+            (names.next, names.life)
         });
+        let text = name(&format!("tree{number}"));
         let made = self
             .dfs
             .make(self.home, &text, Make::Directory, 0o755, CALLER);
@@ -40,14 +44,18 @@ impl Client {
         let tree = Tree {
             directory,
             cuts,
+            life,
+            since: self.world.elapsed(),
+            number,
+            closed: 0,
             acknowledged: 0,
             least: 0,
-            most: u64::MAX,
+            taken: None,
         };
         self.world.names(self.number).trees.push(tree);
         let count = 1 + below(20) as u64;
         for number in 0..count {
-            if self.save(directory, number).await.is_err() {
+            if self.save(at, number).await.is_err() {
                 return;
             }
             self.world.names(self.number).trees[at].acknowledged = number + 1;
@@ -59,18 +67,20 @@ impl Client {
                 .await
                 .is_ok()
         {
-            let covered = self.world.names(self.number).trees[at].cover(count);
-            self.judge(cuts, covered);
+            self.world.names(self.number).trees[at].least = count;
         }
     }
 
-    async fn save(&self, directory: InodeId, number: u64) -> Result<(), Error> {
+    async fn save(&self, at: usize, number: u64) -> Result<(), Error> {
+        let directory = self.world.names(self.number).trees[at].directory;
         let (new, bytes) = (name(&format!("new{number}")), content(directory, number));
         let created = self.dfs.create(directory, &new, 0o644, CALLER);
         let (_, file) = self.finish("create in a tree", created).await?;
         self.finish("write in a tree", file.write(Some(0), &bytes, false))
             .await?;
         self.finish("close in a tree", file.flush()).await?;
+        self.world.names(self.number).trees[at].closed = number + 1;
+        self.world.note_closed(Place::Client(self.number));
         file.release();
         let saved = name(&number.to_string());
         let renamed = self
@@ -94,8 +104,12 @@ impl Client {
         let Ok(seen) = self.finish("readdir of a tree", listed).await else {
             return;
         };
-        let checked = self.world.names(owner).trees[at].check(before, &seen);
+        let checked = self.world.names(owner).trees[at].check(before, &seen, self.world.elapsed());
         self.judge(before.cuts, checked);
+        let next = seen.len() as u64;
+        if next + 1 < before.closed && before.taken.is_none() && below(2) == 0 {
+            return self.intrude((owner, at), next + 1).await;
+        }
         let Some(&last) = seen.last() else {
             return;
         };
@@ -116,6 +130,21 @@ impl Client {
         {
             let wrong = format!("file {last} of tree {} is incomplete", before.directory);
             self.judge(before.cuts, Err(wrong));
+        }
+    }
+
+    /// Takes the name of a file that a fenced client has yet to replay.
+    async fn intrude(&self, (owner, at): (usize, usize), number: u64) {
+        let directory = self.world.names(owner).trees[at].directory;
+        self.world.names(owner).trees[at].taken = Some((number, false));
+        let intrusion = async {
+            let new = name(&format!("new{number}"));
+            let (_, file) = self.dfs.create(directory, &new, 0o644, CALLER).await?;
+            file.write(Some(0), INTRUSION, false).await?;
+            file.fsync().await
+        };
+        if self.finish("an intrusion", intrusion).await.is_ok() {
+            self.world.names(owner).trees[at].taken = Some((number, true));
         }
     }
 

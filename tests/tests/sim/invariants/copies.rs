@@ -1,6 +1,7 @@
 //! Checks replication: every sealed block regains all its replicas, and their on-disk bytes agree.
 
 use crate::world::Place;
+use dfs_master::lease::TERM;
 use dfs_proto::{
     block::Capability,
     error::BlockError,
@@ -41,8 +42,10 @@ pub(crate) fn wants(status: &Status, minions: usize) -> String {
         .count();
     let under_replicated: u64 = status.under_replicated.iter().sum();
     let repaired = status.surveyed && under_replicated == 0 && status.damaged_replicas == 0;
-    // The writes of dead clients are settled only when their sessions end.
-    match alive == minions && repaired && status.sessions.is_empty() {
+    // The writes of dead clients are settled only when their sessions are dormant.
+    let mut silences = status.sessions.iter().map(|session| session.renewed_age_ms);
+    let are_dormant = silences.all(|ms| u128::from(ms) > TERM.as_millis());
+    match alive == minions && repaired && are_dormant {
         true => String::new(),
         false => format!(
             "{alive} of {minions} minions alive, surveyed {}, under-replicated {:?}, damaged \

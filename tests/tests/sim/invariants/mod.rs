@@ -2,6 +2,7 @@
 //! recovery.
 
 pub(crate) mod copies;
+pub(crate) mod delivery;
 pub(crate) mod leftovers;
 pub(crate) mod promises;
 pub(crate) mod registers;

@@ -1,0 +1,38 @@
+//! fsync of directories.
+
+use super::Dfs;
+use crate::{error::Error, link::Observer};
+use dfs_proto::id::InodeId;
+use parking_lot::Mutex;
+
+/// A handle of an open directory, for [`Dfs::sync_directory`].
+#[derive(Debug)]
+pub struct DirectoryHandle {
+    inode: InodeId,
+    losses: Mutex<Observer>,
+}
+
+impl Dfs {
+    /// Opens a directory. Makes no request.
+    pub fn open_directory(&self, inode: InodeId) -> DirectoryHandle {
+        let losses = Mutex::new(Observer::opened_at(self.now()));
+        DirectoryHandle { inode, losses }
+    }
+
+    /// fsync(2) of a directory: puts all acknowledged namespace changes into the synced log. Each
+    /// handle fails once if a change of this directory was lost.
+    pub async fn sync_directory(&self, directory: &DirectoryHandle) -> Result<(), Error> {
+        let DirectoryHandle { inode, losses } = directory;
+        self.core.master.sync_names(&[*inode]).await?;
+        self.core.report_losses(*inode, losses).await
+    }
+
+    /// Like [`Dfs::sync_directory`], for all directories. Fails once if the end of a session may
+    /// have lost any change.
+    pub async fn sync_names(&self) -> Result<(), Error> {
+        let master = &self.core.master;
+        master.sync_names(&[]).await?;
+        master.await_backlog().await?;
+        master.lost.report_any()
+    }
+}

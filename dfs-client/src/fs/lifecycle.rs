@@ -1,0 +1,107 @@
+//! The start and the end of a client, with the changes that outlive either.
+
+use super::Dfs;
+use crate::{
+    behind,
+    cache_holder::{CacheHolder, NoCache},
+    error::Error,
+    replay,
+    settings::Settings,
+};
+use dfs_host::clock::Clock;
+use dfs_proto::wire::Keyring;
+use futures::future::join_all;
+use std::{path::PathBuf, sync::Arc, time::Duration};
+use tokio::time::timeout;
+
+impl Dfs {
+    /// Opens a session with the master, waiting for it up to the operation timeout.
+    pub async fn connect(settings: Settings, clock: Arc<dyn Clock>) -> Result<Dfs, Error> {
+        Dfs::connect_for(settings, clock, Arc::new(NoCache)).await
+    }
+
+    /// Like [`Dfs::connect`], for a caller that caches results (see [`Dfs::cache_grant`]).
+    pub async fn connect_for(
+        settings: Settings,
+        clock: Arc<dyn Clock>,
+        cache_holder: Arc<dyn CacheHolder>,
+    ) -> Result<Dfs, Error> {
+        Dfs::connect_for_as(settings, clock, cache_holder, Keyring::default()).await
+    }
+
+    /// Like [`Dfs::connect`], with an identity, which a secured file system demands over TCP.
+    pub async fn connect_as(
+        settings: Settings,
+        clock: Arc<dyn Clock>,
+        keyring: Keyring,
+    ) -> Result<Dfs, Error> {
+        Dfs::connect_for_as(settings, clock, Arc::new(NoCache), keyring).await
+    }
+
+    /// Like [`Dfs::connect_for`], with an identity.
+    pub async fn connect_for_as(
+        settings: Settings,
+        clock: Arc<dyn Clock>,
+        cache_holder: Arc<dyn CacheHolder>,
+        keyring: Keyring,
+    ) -> Result<Dfs, Error> {
+        let dfs = Dfs::start(settings, clock, cache_holder, keyring).await?;
+        let replay = replay::run(dfs.core.clone(), dfs.table.clone(), dfs.store.clone());
+        dfs.spawn(replay);
+        Ok(dfs)
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.stop.0.clone().run_until_cancelled_owned(task);
+        self.core.runtime.spawn(task);
+    }
+
+    /// Saves changes in `folder` while they cannot be sent, and applies those that an earlier client
+    /// with the same [`Settings::purpose`] has left there. Call it once, before any other method.
+    pub async fn save_unsent_in(&self, folder: PathBuf) {
+        if self.store.open(&self.core, folder).await {
+            self.spawn(self.store.clone().run(self.core.clone()));
+        }
+    }
+
+    /// Flushes all dirty data within `deadline`, and ends the session. Fails if write-back fails
+    /// during that flush, or if changes remain: the error names their files, and says whether
+    /// [`Dfs::save_unsent_in`] has saved them.
+    pub async fn shutdown(&self, deadline: Duration) -> Result<(), Error> {
+        let (core, master) = (&self.core, &self.core.master);
+        let flushed = timeout(deadline, self.flush_all()).await;
+        self.stop.0.cancel();
+        if let Some(session) = master.live_session() {
+            behind::tasks::set_aside(core, &self.table, &session);
+        }
+        let files = self.table.all().into_iter();
+        files.filter(|f| f.is_unsent()).for_each(|file| file.lose());
+        self.table.lose_stranded(core);
+        let unsent = self.store.close(core).await;
+        let ended = self.end().await;
+        match unsent {
+            Some(waited_for) => Err(Error::TimedOut {
+                waited_for,
+                after: deadline,
+            }),
+            None => flushed.unwrap_or(Ok(())).and(ended),
+        }
+    }
+
+    /// Waits until all changes are applied. Fails only if bytes are refused and dropped.
+    async fn flush_all(&self) -> Result<(), Error> {
+        let files = self.table.all();
+        let flushes = files.iter().map(|file| async move {
+            // A flush only records the error of a batch that it drops.
+            let mut seen = file.error_count();
+            while let Err(Error::TimedOut { .. }) = file.flush().await {}
+            // The data of a lost file is in the backlog.
+            let dropped = file.check(&mut seen);
+            dropped.or_else(|error| file.check_lost().map_or(Ok(()), |()| Err(error)))
+        });
+        let flushed: Result<(), Error> = join_all(flushes).await.into_iter().collect();
+        while self.core.master.drain_current().await.is_err() {}
+        self.core.master.backlog.until_pending(false).await;
+        flushed
+    }
+}

@@ -1,0 +1,439 @@
+//! Applies one step, unless another client has changed its inodes since.
+//!
+//! A step may run twice, because the outcome of a change is unknown if its session ends. Each one
+//! therefore recognizes its own result. A step leaves the backlog only when it is on disk.
+
+use super::rescue::Rescue;
+use crate::{
+    cache_grant::absence,
+    core::Core,
+    error::Error,
+    fs::{Dfs, OpenHow},
+    handle::OpenFile,
+    link::{Action, Replayed, Seen, Step, Steps},
+    write::Owner,
+};
+use bytes::Bytes;
+use dfs_proto::{
+    attr::{Attr, FileKind, SetAttr, SetTime},
+    change::{Caller, Change, Make, RenameMode},
+    error::FsError,
+    extent::INLINE_BYTES_MAX,
+    id::InodeId,
+    name::Name,
+};
+
+/// The result of a step: the new state of its subject, if that has changed.
+type Outcome = Result<Option<Replayed>, Error>;
+
+/// The refusal that stands for newer work of another client.
+const CONFLICT: Error = Error::Refused(FsError::Exists);
+
+/// The replay of the backlog of `owner`, through the client `dfs`.
+pub(super) struct Replay<'a> {
+    pub(super) owner: &'a Core,
+    pub(super) dfs: &'a Dfs,
+}
+
+/// Whether an error says that a step cannot be applied in place, however often it is retried.
+fn is_conflict(error: &Error) -> bool {
+    use FsError::{Damaged, NoSpace, ReadOnly, SyncFirst, TooManyOutstanding};
+    match error {
+        Error::Refused(refusal) => !matches!(
+            refusal,
+            NoSpace(_) | ReadOnly(_) | SyncFirst(_) | TooManyOutstanding | Damaged(_)
+        ),
+        _ => false,
+    }
+}
+
+fn replayed(attr: &Attr, is_rescued: bool) -> Option<Replayed> {
+    Some(Replayed {
+        inode: Some(attr.inode),
+        version: attr.data_version,
+        is_rescued,
+    })
+}
+
+impl Replay<'_> {
+    /// Applies all steps.
+    pub(super) async fn run(&self) -> Result<(), Error> {
+        let backlog = &self.owner.master.backlog;
+        let applied = self.count_applied().await?;
+        self.dfs.sync_names().await?;
+        backlog.advance(applied, None);
+        while let Some(step) = self.steps(|steps| steps.queue.front().cloned()) {
+            let is_repeat = backlog.with(|steps| std::mem::replace(&mut steps.is_begun, true));
+            let result = match self.apply(&step, is_repeat).await {
+                Err(error) if is_conflict(&error) => self.rescue(&step).await?,
+                result => result?,
+            };
+            self.dfs.sync_names().await?;
+            backlog.advance(1, result);
+        }
+        Ok(())
+    }
+
+    fn steps<T>(&self, read: impl FnOnce(&Steps) -> T) -> T {
+        self.owner.master.backlog.with(|steps| read(steps))
+    }
+
+    /// Counts the steps that a batch has applied without a reply. An inode with its original id
+    /// proves that for all steps up to its creation.
+    async fn count_applied(&self) -> Result<usize, Error> {
+        let made = |(at, step): (usize, &Step)| match &step.action {
+            Action::Change(Change::Make { parent, .. }) => Some((at, *parent, step.subject.inode)),
+            _ => None,
+        };
+        let made: Vec<_> = self.steps(|s| s.queue.iter().enumerate().filter_map(made).collect());
+        if let Some((_, parent, _)) = made.first() {
+            // This fences an earlier session whose batch may still be on its way.
+            self.find(*parent).await?;
+        }
+        for (at, _, inode) in made.into_iter().rev() {
+            if self.find(inode).await?.is_some() {
+                return Ok(at + 1);
+            }
+        }
+        Ok(0)
+    }
+
+    async fn find(&self, inode: InodeId) -> Result<Option<Attr>, Error> {
+        match self.dfs.getattr(inode).await {
+            Err(Error::Refused(FsError::Stale(_) | FsError::NotFound)) => Ok(None),
+            found => Ok(Some(found?).filter(|attr| attr.links > 0)),
+        }
+    }
+
+    /// The state in which the replay expects an inode.
+    fn expected(&self, seen: &Seen) -> Replayed {
+        let known = self.steps(|steps| steps.replayed.get(&seen.inode).copied());
+        known.unwrap_or(Replayed {
+            inode: Some(seen.inode),
+            version: seen.version,
+            is_rescued: false,
+        })
+    }
+
+    /// The inode that stands for an original one.
+    fn current(&self, inode: InodeId) -> Result<InodeId, Error> {
+        let known = self.steps(|steps| steps.replayed.get(&inode).map(|known| known.inode));
+        known.unwrap_or(Some(inode)).ok_or(CONFLICT)
+    }
+
+    async fn entry(&self, parent: InodeId, name: &Name) -> Result<Option<Attr>, Error> {
+        absence(self.dfs.lookup(self.current(parent)?, name).await)
+    }
+
+    /// Whether `attr` is the expected inode, without content of another client. A directory is
+    /// removed only while it is empty.
+    fn is_unchanged(&self, attr: &Attr, seen: &Seen) -> bool {
+        let expected = self.expected(seen);
+        let has_content = attr.kind != FileKind::File || attr.data_version == expected.version;
+        Some(attr.inode) == expected.inode && has_content
+    }
+
+    async fn apply(&self, step: &Step, is_repeat: bool) -> Outcome {
+        let expected = self.expected(&step.subject);
+        let Some(inode) = expected.inode else {
+            return Ok(None);
+        };
+        let change = match &step.action {
+            Action::Write { .. } => return self.write(step, inode, expected).await,
+            Action::Change(change) => change,
+        };
+        match change {
+            Change::Make { .. } => return self.make(step, is_repeat).await,
+            Change::SetAttr { set, .. } => self.setattr(step, inode, set.clone()).await?,
+            // A rescued inode already has its last name there.
+            _ if expected.is_rescued => {}
+            Change::Link { parent, name, .. } => {
+                if self.entry(*parent, name).await?.map(|a| a.inode) != Some(inode) {
+                    self.dfs.link(inode, self.current(*parent)?, name).await?;
+                }
+            }
+            Change::Unlink { parent, name } | Change::Rmdir { parent, name } => {
+                self.remove((*parent, name), &step.subject).await?;
+            }
+            Change::Rename {
+                parent,
+                name,
+                new_parent,
+                new_name,
+                ..
+            } => {
+                self.rename(step, (*parent, name), (*new_parent, new_name))
+                    .await?
+            }
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    /// Removes a name, if it has the inode that the client saw there.
+    async fn remove(&self, (parent, name): (InodeId, &Name), seen: &Seen) -> Result<(), Error> {
+        let found = self.entry(parent, name).await?;
+        let removed = match found.filter(|attr| self.is_unchanged(attr, seen)) {
+            Some(attr) if attr.kind == FileKind::Directory => {
+                self.dfs.rmdir(self.current(parent)?, name).await
+            }
+            Some(_) => self.dfs.unlink(self.current(parent)?, name).await,
+            None => return Ok(()),
+        };
+        removed.map(drop)
+    }
+
+    async fn make(&self, step: &Step, is_repeat: bool) -> Outcome {
+        let Action::Change(Change::Make {
+            parent,
+            name,
+            what,
+            mode,
+            caller,
+        }) = &step.action
+        else {
+            return Ok(None);
+        };
+        let is_file = matches!(what, Make::File { .. });
+        if is_file && self.steps(|steps| steps.was_locked(step.subject.inode)) {
+            return Err(CONFLICT);
+        }
+        let attr = match self.entry(*parent, name).await? {
+            None => {
+                let (parent, what) = (self.current(*parent)?, closed(what));
+                self.dfs.make(parent, name, what, *mode, *caller).await?
+            }
+            Some(found) if is_repeat && self.is_just_made(&found, what, &step.subject).await? => {
+                found
+            }
+            Some(_) => return Err(CONFLICT),
+        };
+        Ok(replayed(&attr, false))
+    }
+
+    /// Whether an inode is indistinguishable from the result of a `Make`.
+    async fn is_just_made(&self, found: &Attr, what: &Make, seen: &Seen) -> Result<bool, Error> {
+        let is_alike = match (what, found.kind) {
+            (Make::Symlink(target), FileKind::Symlink) => {
+                self.dfs.readlink(found.inode).await? == target
+            }
+            (Make::File { .. }, FileKind::File) | (Make::Directory, FileKind::Directory) => true,
+            _ => false,
+        };
+        Ok(is_alike && found.data_version == 0 && (found.uid, found.mode) == (seen.uid, seen.mode))
+    }
+
+    /// Sets the attributes that no other client has set since.
+    async fn setattr(&self, step: &Step, inode: InodeId, mut set: SetAttr) -> Result<(), Error> {
+        let (attr, seen) = (self.dfs.getattr(inode).await?, &step.subject);
+        let is_ours = self.steps(|steps| steps.replayed.contains_key(&seen.inode));
+        if !is_ours && (attr.mode, attr.uid, attr.gid) != (seen.mode, seen.uid, seen.gid) {
+            (set.mode, set.uid, set.gid) = (None, None, None);
+        }
+        if !self.is_unchanged(&attr, seen) {
+            // An old time would hide the newer content from make and rsync.
+            (set.atime, set.mtime) = (None, None);
+        }
+        self.dfs.setattr(inode, set).await.map(drop)
+    }
+
+    async fn rename(
+        &self,
+        step: &Step,
+        (parent, name): (InodeId, &Name),
+        (new_parent, new_name): (InodeId, &Name),
+    ) -> Result<(), Error> {
+        let expected = self.expected(&step.subject);
+        let moved = self.entry(parent, name).await?;
+        let Some(moved) = moved.filter(|attr| Some(attr.inode) == expected.inode) else {
+            return Ok(());
+        };
+        // A power loss on the master may have taken the content.
+        if moved.kind == FileKind::File && moved.data_version < expected.version {
+            return Err(CONFLICT);
+        }
+        let mode = match (self.entry(new_parent, new_name).await?, &step.replaced) {
+            // A repeated link has restored the old name.
+            (Some(found), _) if found.inode == moved.inode => {
+                return self.remove((parent, name), &step.subject).await;
+            }
+            (Some(found), Some(replaced)) if self.is_unchanged(&found, replaced) => {
+                RenameMode::Replace
+            }
+            _ => RenameMode::NoReplace,
+        };
+        let (parent, new_parent) = (self.current(parent)?, self.current(new_parent)?);
+        self.dfs
+            .rename(parent, name, new_parent, new_name, mode)
+            .await
+    }
+
+    async fn write(&self, step: &Step, inode: InodeId, expected: Replayed) -> Outcome {
+        let Action::Write { segments, .. } = &step.action else {
+            return Ok(None);
+        };
+        if !expected.is_rescued && self.steps(|steps| steps.was_locked(step.subject.inode)) {
+            return Err(CONFLICT);
+        }
+        self.await_minions(&self.dfs.getattr(inode).await?, segments)
+            .await?;
+        let opened = self.dfs.open(inode, OpenHow::default()).await?;
+        let is_free = self.is_unchanged(&opened.attr, &step.subject)
+            || opened.attr.truncations == step.subject.truncations
+                && only_extends(&opened.file, opened.attr.size, segments).await?;
+        if !is_free || opened.attr.links == 0 {
+            return Err(CONFLICT);
+        }
+        let attr = write_all(&opened.file, &step.action).await?;
+        Ok(replayed(&attr, expected.is_rescued))
+    }
+
+    /// Waits for minions before the replay takes a write lease, for which other clients would wait.
+    async fn await_minions(&self, file: &Attr, segments: &[(u64, Bytes)]) -> Result<(), Error> {
+        let (blocks, session) = (&self.dfs.core.blocks, self.dfs.core.master.session().await?);
+        let ends = segments.iter().map(|(at, bytes)| at + bytes.len() as u64);
+        let is_inline = ends.fold(file.size, u64::max) <= u64::from(INLINE_BYTES_MAX);
+        if is_inline || blocks.is_ready(&session, file.policy) {
+            return Ok(());
+        }
+        let (inode, policy) = (file.inode, file.policy);
+        let (share, probe) = (
+            blocks.shared(policy),
+            vec![(inode, 0, Bytes::from_static(&[0]))],
+        );
+        let sent = blocks.send(&share, &session, Owner { inode, policy }, probe, false);
+        sent.await.map(drop)
+    }
+
+    /// Stores the content of a step that cannot be applied in place.
+    async fn rescue(&self, step: &Step) -> Outcome {
+        let seen = &step.subject;
+        let (path, is_removed) = self.steps(|s| (s.path(seen.inode), s.removes(seen.inode)));
+        let rescue = Rescue::new(self.dfs, self.owner, seen, path);
+        let expected = self.expected(seen).inode;
+        let (attr, place) = match &step.action {
+            Action::Write { .. } | Action::Change(Change::Make { .. }) if is_removed => {
+                return Ok(Some(Replayed {
+                    inode: None,
+                    version: 0,
+                    is_rescued: true,
+                }));
+            }
+            Action::Change(Change::Make {
+                what, mode, caller, ..
+            }) => rescue.make(closed(what), *mode, *caller).await?,
+            Action::Write { .. } => {
+                let (uid, gid, umask) = (seen.uid, seen.gid, 0);
+                let (what, caller) = (Make::File { open: false }, Caller { uid, gid, umask });
+                let (attr, place) = rescue.make(what, seen.mode & 0o777, caller).await?;
+                let file = self.dfs.open(attr.inode, OpenHow::default()).await?.file;
+                (write_all(&file, &step.action).await?, place)
+            }
+            Action::Change(Change::Rename { parent, name, .. }) if is_removed => {
+                return match self.remove((*parent, name), seen).await {
+                    Err(error) if !is_conflict(&error) => Err(error),
+                    _ => Ok(None),
+                };
+            }
+            Action::Change(Change::Rename { parent, name, .. }) => {
+                let moved = async { rescue.take(self.current(*parent)?, name).await };
+                return self.rescue_name(step, moved.await);
+            }
+            Action::Change(Change::Link { .. })
+                if let Some(inode) = expected
+                    && !is_removed =>
+            {
+                // The inode retains its other names, so later steps still apply to it.
+                return self
+                    .rescue_name(step, rescue.link(inode).await)
+                    .map(|_| None);
+            }
+            // The other client's removal, entry or attributes prevail.
+            Action::Change(_) => return Ok(None),
+        };
+        self.report(step, &place);
+        Ok(replayed(&attr, true))
+    }
+
+    /// Finishes the rescue of a rename or link. If even that is refused, the inode is gone or retains
+    /// its old name.
+    fn rescue_name(&self, step: &Step, rescued: Result<(Attr, String), Error>) -> Outcome {
+        match rescued {
+            Ok((attr, place)) => {
+                self.report(step, &place);
+                Ok(replayed(&attr, true))
+            }
+            Err(error) if is_conflict(&error) => {
+                self.report(step, "its old place");
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn report(&self, step: &Step, place: &str) {
+        let path = self.steps(|steps| steps.display(step.subject.inode));
+        tracing::warn!("a change of {path} conflicts with newer work; its content is in {place}");
+        let mut inodes = step.inodes();
+        // A program that syncs the path finds the other client's inode there, or a replayed one.
+        inodes.extend(self.steps(|s| s.places.get(&step.subject.inode).map(|place| place.0)));
+        let current = inodes.iter().filter_map(|inode| self.current(*inode).ok());
+        let inodes: Vec<InodeId> = current.chain(inodes.iter().copied()).collect();
+        self.owner
+            .master
+            .lost
+            .record_unapplied(inodes, self.owner.now());
+    }
+}
+
+/// The same kind of inode, without a handle.
+fn closed(what: &Make) -> Make {
+    match what {
+        Make::File { .. } => Make::File { open: false },
+        other => other.clone(),
+    }
+}
+
+/// Whether segments repeat the bytes that a file of `size` has, and otherwise append to it.
+async fn only_extends(
+    file: &OpenFile,
+    mut size: u64,
+    segments: &[(u64, Bytes)],
+) -> Result<bool, Error> {
+    for (at, bytes) in segments {
+        let len = u32::try_from(bytes.len()).expect("a segment fits into the dirty budget");
+        if *at > size || !bytes.starts_with(&file.read(*at, len).await?) {
+            return Ok(false);
+        }
+        size = size.max(at + u64::from(len));
+    }
+    Ok(true)
+}
+
+/// Writes and syncs the bytes of a step, with their original time.
+async fn write_all(file: &OpenFile, action: &Action) -> Result<Attr, Error> {
+    if let Action::Write {
+        segments,
+        mtime,
+        kill_privileges,
+    } = action
+    {
+        let before = file.attr();
+        for (at, bytes) in segments {
+            file.write(Some(*at), bytes, *kill_privileges).await?;
+        }
+        file.fsync().await?;
+        // A file that had content must not look older than before.
+        let mtime = if before.size > 0 {
+            before.mtime.max(*mtime)
+        } else {
+            *mtime
+        };
+        let set = SetAttr {
+            mtime: Some(SetTime::At(mtime)),
+            ..SetAttr::default()
+        };
+        file.setattr(set).await?;
+    }
+    Ok(file.attr())
+}

@@ -1,0 +1,255 @@
+//! Tests the replay of changes whose session has ended, and their conflicts with newer work.
+//!
+//! The writing client has a runtime of its own, and is frozen whenever the test does not drive that.
+
+use super::{
+    Cluster,
+    behind::{change, content, deferred, mkdir, put, warm},
+    name,
+};
+use dfs_client::{Dfs, Error, OpenHow};
+use dfs_host::clock::ManualClock;
+use dfs_proto::{
+    attr::FileKind,
+    change::RenameMode,
+    id::InodeId,
+    service::MasterClient,
+    session::{FLOCK_RANGE, LockKind, LockWish},
+    wire::{Pool, PoolSettings, within},
+};
+use dfs_tests::admin;
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::runtime::{Builder, Runtime};
+
+const ROOT: InodeId = InodeId::ROOT;
+
+struct World {
+    ours: Dfs,
+    theirs: Dfs,
+    cluster: Cluster,
+    here: Runtime,
+    there: Runtime,
+}
+
+/// The kind, mode, owner, group, link count and content of an inode.
+type Facts = (FileKind, u16, u32, u32, u32, Vec<u8>);
+
+impl World {
+    fn new() -> World {
+        let here = Builder::new_current_thread().enable_all().build().unwrap();
+        let there = Runtime::new().unwrap();
+        let cluster = there.block_on(Cluster::start());
+        let theirs = there.block_on(cluster.client());
+        let settings = theirs.settings().clone();
+        // A stopped clock keeps the window open on a busy machine.
+        let ours = here
+            .block_on(Dfs::connect(settings, Arc::new(ManualClock::new())))
+            .unwrap();
+        ours.enable_write_behind();
+        World {
+            theirs,
+            ours,
+            cluster,
+            here,
+            there,
+        }
+    }
+
+    /// Runs `work` while the writing client is awake.
+    fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        self.here.block_on(work)
+    }
+
+    /// Ends all sessions but the first, by reporting a log position that the master lacks.
+    fn fence(&self) {
+        let sessions = admin::status(&self.cluster.address).unwrap().sessions;
+        self.there.block_on(async {
+            let pool = Pool::<MasterClient>::new(PoolSettings::default());
+            let address = [self.cluster.address.parse().unwrap()];
+            let master = pool.control(&address).await.unwrap();
+            for status in &sessions[1..] {
+                let deadline = within(Duration::from_secs(30));
+                let ended = master.events(deadline, status.session, 0, u64::MAX, None);
+                ended.await.unwrap().unwrap_err();
+            }
+        });
+    }
+
+    /// Returns the files below a path, as the other client reads them.
+    fn files(&self, path: &[&str]) -> BTreeMap<String, Vec<u8>> {
+        let mut top = ROOT;
+        for text in path {
+            match self.there.block_on(self.theirs.lookup(top, &name(text))) {
+                Ok(attr) => top = attr.inode,
+                Err(_) => return BTreeMap::new(),
+            }
+        }
+        let all = self.run(tree(&self.theirs, top)).into_iter();
+        let files = all.filter(|(_, (_, facts))| facts.0 == FileKind::File);
+        files.map(|(path, (_, facts))| (path, facts.5)).collect()
+    }
+
+    fn has_alarm(&self) -> bool {
+        let alarms = admin::status(&self.cluster.address).unwrap().alarms;
+        alarms
+            .iter()
+            .any(|alarm| alarm.what.contains("/dfs-conflicts"))
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        self.there.block_on(self.cluster.stop_master());
+    }
+}
+
+async fn tree(dfs: &Dfs, top: InodeId) -> BTreeMap<String, (InodeId, Facts)> {
+    let (mut found, mut directories) = (BTreeMap::new(), vec![(String::new(), top)]);
+    while let Some((path, directory)) = directories.pop() {
+        for entry in dfs.readdir(directory, 0, 1000, true).await.unwrap().entries {
+            let (path, attr) = (format!("{path}/{}", entry.name), entry.attr.unwrap());
+            let mut bytes = Vec::new();
+            match attr.kind {
+                FileKind::Directory => directories.push((path.clone(), attr.inode)),
+                FileKind::File => bytes = content(dfs, attr.inode).await,
+                _ => {}
+            }
+            let facts = (attr.kind, attr.mode, attr.uid, attr.gid, attr.links, bytes);
+            found.insert(path, (attr.inode, facts));
+        }
+    }
+    found
+}
+
+fn files<const N: usize>(files: [(&str, &[u8]); N]) -> BTreeMap<String, Vec<u8>> {
+    files
+        .map(|(path, bytes)| (path.to_owned(), bytes.to_vec()))
+        .into()
+}
+
+#[test]
+fn a_replay_builds_the_tree_that_the_client_has_acknowledged() {
+    let (world, mut rng, mut replayed) = (World::new(), SmallRng::seed_from_u64(1), 0);
+    for round in 0..if dfs_tests::long() { 1000 } else { 40 } {
+        let (top, expected) = world.run(async {
+            let top = warm(&world.ours, &round.to_string()).await;
+            let mut directories = vec![top];
+            for _ in 0..rng.random_range(1..60) {
+                let changed = change(&world.ours, &mut rng, &mut directories).await;
+                assert!(
+                    matches!(changed, Ok(()) | Err(Error::Refused(_))),
+                    "{changed:?}"
+                );
+            }
+            (top, tree(&world.ours, top).await)
+        });
+        world.fence();
+        world.run(world.ours.sync_names()).unwrap();
+        let found = world.run(tree(&world.theirs, top));
+        replayed += usize::from(found != expected);
+        let facts = |tree: BTreeMap<_, (InodeId, Facts)>| {
+            Vec::from_iter(tree.into_iter().map(|(path, (_, facts))| (path, facts)))
+        };
+        assert!(facts(found) == facts(expected), "round {round}");
+    }
+    assert!(replayed > 0, "no inode was created again");
+    assert!(!world.has_alarm());
+}
+
+#[test]
+fn a_replay_overwrites_no_newer_work_and_names_the_place_of_its_own() {
+    let world = World::new();
+    let (ours, theirs) = (&world.ours, &world.theirs);
+    let (top, handle) = world.run(async {
+        let top = warm(ours, "top").await;
+        for text in ["replaced", "removed", "written"] {
+            put(ours, top, text, b"old").await.unwrap();
+        }
+        let written = ours.lookup(top, &name("written")).await.unwrap().inode;
+        let written = ours.open(written, OpenHow::default()).await.unwrap().file;
+        ours.sync_names().await.unwrap();
+        deferred(put(ours, top, "created", &[1; 9000]));
+        deferred(put(ours, top, "free", b"ours"));
+        deferred(put(ours, top, "new", b"saved"));
+        deferred(ours.rename(
+            top,
+            &name("new"),
+            top,
+            &name("replaced"),
+            RenameMode::Replace,
+        ));
+        deferred(ours.unlink(top, &name("removed")));
+        deferred(put(
+            ours,
+            deferred(mkdir(ours, top, "folder")),
+            "inside",
+            b"ours",
+        ));
+        deferred(written.write(Some(0), b"ours", false));
+        (top, ours.open_directory(top))
+    });
+    world.fence();
+    world.there.block_on(async {
+        put(theirs, top, "created", b"theirs").await.unwrap();
+        put(theirs, top, "folder", b"theirs").await.unwrap();
+        for text in ["replaced", "removed", "written"] {
+            let inode = theirs.lookup(top, &name(text)).await.unwrap().inode;
+            let file = theirs.open(inode, OpenHow::default()).await.unwrap().file;
+            file.write(Some(0), b"theirs", false).await.unwrap();
+            file.fsync().await.unwrap();
+        }
+    });
+    assert!(!world.has_alarm());
+    world.run(ours.sync_directory(&handle)).unwrap_err();
+    world.run(ours.sync_directory(&handle)).unwrap();
+    world.run(ours.sync_names()).unwrap_err();
+    let theirs = ["/created", "/folder", "/removed", "/replaced", "/written"];
+    let mut expected = files(theirs.map(|path| (path, &b"theirs"[..])));
+    expected.extend(files([("/first", &[1; 5000]), ("/free", b"ours")]));
+    assert!(world.files(&["top"]) == expected);
+    let rescued = files([
+        ("/created", &[1; 9000]),
+        ("/replaced", b"saved"),
+        ("/written", b"ours"),
+    ]);
+    assert!(world.files(&["dfs-conflicts", "client-7", "top"]) == rescued);
+    // A file in a rescued directory follows that directory's owner.
+    let inside = files([("/folder/inside", b"ours")]);
+    assert!(world.files(&["dfs-conflicts", "client-0", "top"]) == inside);
+    assert!(world.has_alarm());
+}
+
+#[test]
+fn dirty_data_is_replayed_in_place_unless_its_lock_was_lost() {
+    let world = World::new();
+    let ours = &world.ours;
+    let handles = world.run(async {
+        let mut handles = Vec::new();
+        for (folder, text) in [("plain", "log"), ("base", "data"), ("base", "journal")] {
+            let _ = mkdir(ours, ROOT, folder).await;
+            let folder = ours.lookup(ROOT, &name(folder)).await.unwrap().inode;
+            let inode = put(ours, folder, text, b"old").await.unwrap();
+            handles.push(ours.open(inode, OpenHow::default()).await.unwrap().file);
+        }
+        let wish = LockWish {
+            owner: 1,
+            range: FLOCK_RANGE,
+            kind: LockKind::Exclusive,
+            pid: 1,
+        };
+        handles[1].lock(wish).await.unwrap();
+        ours.sync_names().await.unwrap();
+        for handle in &handles {
+            handle.write(Some(0), b"newer", false).await.unwrap();
+        }
+        handles
+    });
+    world.fence();
+    world.run(handles[0].fsync()).unwrap_err();
+    world.run(ours.sync_names()).unwrap_err();
+    assert!(world.files(&["plain"]) == files([("/log", b"newer")]));
+    assert!(world.files(&["base"]) == files([("/data", b"old"), ("/journal", b"old")]));
+    let rescued = files([("/base/data", b"newer"), ("/base/journal", b"newer")]);
+    assert!(world.files(&["dfs-conflicts", "client-7"]) == rescued);
+}
