@@ -61,7 +61,11 @@ pub(crate) fn joined(identity: Option<&Path>) -> Option<(String, String)> {
 
 fn installed_master() -> Option<(String, String)> {
     let folders = [Role::Admin, Role::Client, Role::Minion].map(paths::identity);
-    folders.iter().find(|folder| folder.exists())?;
+    if !folders.iter().any(|folder| folder.exists()) {
+        // The machine of a recovered master has only the authority.
+        fs::read_dir(paths::authority()).ok()?.next()?.ok()?;
+        return socket_in(&paths::master_data());
+    }
     // The master's socket works even if the administrator's key is lost.
     socket_in(&paths::master_data()).or_else(|| {
         let file = paths::settings().join("mount.toml");
