@@ -18,10 +18,13 @@ use crate::{
         proposer::Proposer,
         ticks,
     },
-    folder::{self, FolderError},
+    folder::{self, FolderError, Outdated},
     metrics::Metrics,
     raft::{Group, GroupError, Opening},
-    service::trust::{HEARTBEAT_MAX, resume},
+    service::{
+        inquire_at_start, inquire_of_silent,
+        trust::{HEARTBEAT_MAX, resume},
+    },
     trust::TrustSettings,
 };
 use dfs_host::{
@@ -136,13 +139,26 @@ pub async fn start(
 ) -> Result<Running, DaemonError> {
     settings.check()?;
     let lock = dfs_host::folder::lock(&settings.data)?;
-    let entries = ["log", "tables", "reserve", "replaced", "forgetful"];
+    let entries = [
+        "log",
+        "tables",
+        "reserve",
+        "replaced",
+        "forgetful",
+        "discarded",
+    ];
     dfs_host::folder::restrict(&settings.data, "dfs-master", &entries);
     let listeners = bind(&settings).await?;
     let disk = RealDisk::open(&settings.data)?;
     let tables = Storage::Folder(settings.data.join("tables"));
     let stores = Stores { disk, tables };
     let leader = lead(&settings, stores, clock, shutdown.clone()).await?;
+    if let Some(how) = inquire_at_start(&leader).await {
+        shutdown.cancel();
+        return retire(&leader, how).await;
+    }
+    let inquiring = inquire_of_silent(Arc::clone(&leader));
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(inquiring));
     let listeners = with_chosen_ports(&leader, listeners).await?;
     let http = Http::open(&leader, &settings, &listeners, Some(settings.data.clone())).await?;
     let running = serve_all(leader, listeners, http, Some(lock), shutdown);
@@ -306,6 +322,7 @@ pub async fn lead(
     }
     let host = Host {
         filesystem: home.filesystem,
+        name: host_name(),
         build: format!("dfs {}", dfs_host::version::get()),
         clock,
         disk,
@@ -395,6 +412,18 @@ fn owner() -> (u32, u32) {
         .unwrap_or((0, 0))
 }
 
+fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
+    name.unwrap_or_default().trim().to_owned()
+}
+
+/// Marks the data folder as outdated, stops the log, and returns the reason as an error.
+async fn retire<T>(leader: &Leader, how: Outdated) -> Result<T, DaemonError> {
+    folder::end(&*leader.host.disk, how)?;
+    leader.host.group.stop().await?;
+    Err(FolderError::from(how).into())
+}
+
 /// Stops the master on shutdown, on a log failure, or when its data folder proves outdated.
 async fn wait_and_stop(leader: &Leader, shutdown: &CancellationToken) -> Result<(), DaemonError> {
     let mut failure = leader.host.group.failure();
@@ -414,9 +443,7 @@ async fn wait_and_stop(leader: &Leader, shutdown: &CancellationToken) -> Result<
     shutdown.cancel();
     leader.checks.stop();
     if let Some(how) = ends {
-        folder::end(&*leader.host.disk, how)?;
-        leader.host.group.stop().await?;
-        return Err(FolderError::from(how).into());
+        return retire(leader, how).await;
     }
     if let Some(why) = why {
         return Err(DaemonError::Stopped(why));

@@ -16,6 +16,9 @@ const MARKER_NEW: &str = "dfs-master.new";
 const REPLACED: &str = "replaced";
 /// This file records that the minions' standby copies are ahead of this folder's log.
 const FORGETFUL: &str = "forgetful";
+/// This file has the last entry of the standby copies that a recovery has given up.
+const DISCARDED: &str = "discarded";
+const DISCARDED_NEW: &str = "discarded.new";
 /// The format version of log and tables together.
 const FORMAT: u32 = 1;
 /// Files that an uninitialised folder may contain.
@@ -60,11 +63,11 @@ pub enum FolderError {
     /// The folder was rolled back to an earlier state.
     #[error(
         "the log in this data folder lacks synced entries that the minions' standby copies \
-         have: the folder, its disk or the machine was set back to an earlier state, or lost \
-         acknowledged writes. Do not use this folder: move it away, and rebuild it from a \
-         standby copy with `dfs-master recover --from`. Only if you want to roll back the whole \
-         file system, remove the file `forgetful` in this folder and the folder keepsake/ of \
-         each minion, including stopped ones"
+         have: the folder, its disk or the machine was set back to an earlier state, lost \
+         acknowledged writes, or was rebuilt from an older backup or copy. Do not use this folder: \
+         move it away, and rebuild it with `dfs-master recover --from` and all minions. Only if \
+         you want to roll back the whole file system, remove the file `forgetful` in this folder \
+         and the folder keepsake/ of each minion, including stopped ones"
     )]
     RolledBack,
     /// The folder contains this entry but no marker.
@@ -158,6 +161,22 @@ pub fn end(disk: &dyn Disk, how: Outdated) -> Result<(), FolderError> {
     file.write_at(&[text.as_bytes()], 0)?;
     file.sync()?;
     Ok(disk.sync_folder("")?)
+}
+
+/// Durably allows the master to replace standby copies that end at entry `index` or before.
+pub fn discard(disk: &dyn Disk, index: u64) -> io::Result<()> {
+    let text = format!("{index}\n");
+    disk::replace(disk, DISCARDED, DISCARDED_NEW, &[text.as_bytes()])
+}
+
+/// Reads the entry of [`discard`]. An absent or unreadable file gives up no copy.
+pub fn discarded(disk: &dyn Disk) -> u64 {
+    let mut bytes = [0; 32];
+    let read = disk
+        .open(DISCARDED)
+        .and_then(|file| file.read_at(&mut bytes, 0));
+    let text = String::from_utf8_lossy(&bytes[..read.unwrap_or(0)]);
+    text.trim().parse().unwrap_or(0)
 }
 
 /// Reads the outdated mark. The file's existence counts, regardless of its contents.

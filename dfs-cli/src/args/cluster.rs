@@ -131,6 +131,10 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "ID")]
     pub(crate) filesystem: Option<FilesystemId>,
 
+    /// Let the master replace standby copies with later changes, which are then lost
+    #[arg(long)]
+    pub(crate) discard_newer: bool,
+
     /// File written by `dfs authority export`; without an authority, all machines must join again
     #[arg(long, value_name = "FILE")]
     pub(crate) authority: Option<PathBuf>,

@@ -15,6 +15,7 @@ pub(crate) fn run(args: &args::Restore) -> Result<(), Failure> {
     if let Some(filesystem) = args.filesystem {
         command.args(["--filesystem", &filesystem.to_string()]);
     }
+    command.args(args.discard_newer.then_some("--discard-newer"));
     if let Some(file) = &args.authority {
         command.arg("--authority").arg(file);
     }

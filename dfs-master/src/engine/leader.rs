@@ -33,6 +33,7 @@ use crate::{
         proposer::Proposer,
         reader::{BlockRow, Reader, Recovered, ReplicaHealth},
     },
+    folder,
     lease::{LogPositions, ReadLease},
     repair::Jobs,
     trust::TrustState,
@@ -143,7 +144,7 @@ impl Leader {
             trust: TrustState::new(host.trust.clone(), host.clock.clone(), &reader, epoch)?,
             space: SpaceState::open(&host)?,
             replicas: Replicas::default(),
-            standby: StandbyState::new(epoch, now),
+            standby: StandbyState::new(epoch, folder::discarded(&*host.disk), now),
             jobs: Mutex::new(Jobs::of(epoch)),
             ending: Mutex::default(),
             key_number: reader.key_number()?.into(),
@@ -355,6 +356,14 @@ impl Leader {
         candidate.collect()
     }
 
+    /// Stops preserving the standby copies of removed minions.
+    pub fn forget_removed_copies(&self) {
+        // The set is locked after the roster, and no other lock is taken under it.
+        let roster = self.roster.lock();
+        let stays = |minion: &MinionId| roster.get(*minion).is_some();
+        self.standby.preserved.lock().retain(stays);
+    }
+
     /// Reserves the next batch of 32-bit inode ids; `false` if none are left.
     pub async fn reserve_inodes(&self) -> Result<bool, FsError> {
         let Some(until) = self.ids.next_reservation() else {
@@ -383,7 +392,7 @@ impl Leader {
     ///
     /// - This master has just started, and may yet learn that a later one replaced it.
     /// - The block's id is from a later epoch.
-    /// - The block may belong to the log tail that a recent recovery lost.
+    /// - The block may belong to the log tail that a recent recovery lost, or to a preserved copy.
     pub fn may_be_lost(&self, block: BlockId) -> bool {
         let young = self.now() < self.since + YOUNG;
         // An id's upper bits are the epoch that allocated it.
@@ -394,7 +403,8 @@ impl Leader {
                 let spared = self.host.spare_unknown_for;
                 let since = self.host.clock.wall().as_nanos() - recovered.at.as_nanos();
                 let is_of_before = block.0 >> COUNTER_BITS < recovered.epoch;
-                is_of_before && since < i128::try_from(spared.as_nanos()).unwrap_or(i128::MAX)
+                let is_recent = since < i128::try_from(spared.as_nanos()).unwrap_or(i128::MAX);
+                is_of_before && (is_recent || !self.standby.preserved.lock().is_empty())
             })
     }
 

@@ -394,6 +394,7 @@ async fn take(leader: &Leader, block: BlockId, step: Settling) -> Result<(), FsE
 /// Chooses the standby minions and retains the log segments that they need.
 fn standbys(leader: &Leader, now: Duration) -> Result<(), FsError> {
     let all = leader.standby_candidates();
+    leader.forget_removed_copies();
     let synced = leader.host.group.progress().2;
     let hold = {
         let mut standbys = leader.standby.minions.lock();

@@ -45,12 +45,33 @@ impl LogPositions {
         let end = known.next().map_or(last, |(_, end)| *end);
         base + count <= end
     }
+
+    /// Whether this log contains all of a log that reached `index` in an earlier `epoch`. An epoch
+    /// before all recorded ones counts as an ancestor.
+    pub fn continues(&self, epoch: u64, index: u64) -> bool {
+        let mut known = self.epochs.iter();
+        match known.find(|(one, _)| *one == epoch) {
+            Some(_) => known.next().is_some_and(|(_, end)| index <= *end),
+            None => self.epochs.first().is_some_and(|(first, _)| epoch < *first),
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn a_recovered_log_continues_only_the_copies_up_to_its_source() {
+        let recovered = LogPositions::of(vec![(2, 10), (3, 50), (5000, 80), (5001, 83)]);
+        for (epoch, index) in [(1, 9), (2, 50), (3, 50), (3, 80)] {
+            assert!(recovered.continues(epoch, index), "{epoch} {index}");
+        }
+        for (epoch, index) in [(3, 81), (4, 90), (4500, 60)] {
+            assert!(!recovered.continues(epoch, index), "{epoch} {index}");
+        }
+    }
 
     #[test]
     fn a_lost_log_tail_is_detected_several_epochs_later() {

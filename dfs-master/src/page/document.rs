@@ -21,7 +21,7 @@ use maud::{DOCTYPE, Markup, html};
 pub(super) fn document(status: &Status, leader: &Leader) -> Markup {
     let (activity, now) = (&leader.activity, leader.now());
     let read_only = leader.space.reserve.lock().read_only();
-    // The master opens no connections, so it has no probe results.
+    // Only `dfs status` probes the minions.
     let (health, sentence) = health(status, &Reach::default());
     let content = html! {
         (banner(health, &sentence, next_step(status, read_only)))

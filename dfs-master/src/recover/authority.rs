@@ -3,11 +3,12 @@
 use super::fault::RecoverError;
 use crate::{
     engine::command::{Act, TrustChange},
+    standby::keyring_of,
     trust::{Folders, KeyError},
 };
 use dfs_host::settings::parse_path;
 use dfs_proto::{id::FilesystemId, service::Actor, wire::Keyring};
-use dfs_trust::{Authority, IdentityId, Principal, Role};
+use dfs_trust::{Authority, IdentityId};
 use std::path::{Path, PathBuf};
 
 /// Block keys to skip, so that no capability of the lost master becomes valid again: a century's.
@@ -112,16 +113,7 @@ impl Inheritance {
 
     /// Credentials with which minions hand out their standby copies; they are never saved.
     pub(super) fn keyring(&self) -> Keyring {
-        // No leader has epoch 0, so this number belongs to no identity.
-        let master = Principal {
-            id: IdentityId::of(0, 1),
-            role: Role::Master,
-        };
-        let credentials = self
-            .found
-            .as_ref()
-            .map(|(authority, _)| authority.credentials(master));
-        credentials.map(Keyring::of).unwrap_or_default()
+        keyring_of(self.found.as_ref().map(|(authority, _)| authority))
     }
 
     /// Rejects the authority of another file system.

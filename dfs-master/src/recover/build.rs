@@ -4,6 +4,7 @@ use super::{
     authority::{Inheritance, Membership},
     fault::RecoverError,
     fetch::Offer,
+    newer::{Copies, Newer},
 };
 use crate::{
     config::SyncMode,
@@ -55,7 +56,7 @@ impl Source<'_> {
 }
 
 /// A summary of the rebuilt folder.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Made {
     /// The file system.
     pub filesystem: FilesystemId,
@@ -67,6 +68,8 @@ pub struct Made {
     pub epoch: u64,
     /// The fate of the identities.
     pub membership: Membership,
+    /// The longest standby copy that reaches beyond `last`, among the minions that answered.
+    pub newer: Option<Newer>,
 }
 
 /// Rebuilds a master's data in empty stores.
@@ -113,7 +116,7 @@ pub async fn build(
     inheritance.check(filesystem)?;
     let _progress = Progress::begin("replaying the log", Unit::Time, None);
     let last = log_of(&disk, filesystem, &position, copied, &at)?;
-    let (epoch, membership) = begin(
+    let (epoch, membership, newer) = begin(
         &disk,
         machine,
         filesystem,
@@ -139,6 +142,7 @@ pub async fn build(
         last,
         epoch,
         membership,
+        newer: newer.filter(|newer| newer.index > last),
     })
 }
 
@@ -203,7 +207,7 @@ async fn begin(
     clock: Arc<dyn Clock>,
     inheritance: &Inheritance,
     is_backup: bool,
-) -> Result<(u64, Membership), RecoverError> {
+) -> Result<(u64, Membership, Option<Newer>), RecoverError> {
     let metrics = Arc::new(Metrics::default());
     let group = Group::open(Opening {
         disk: Arc::clone(disk),
@@ -217,17 +221,16 @@ async fn begin(
     let group = Arc::new(group.await?);
     let ended = CancellationToken::new();
     let proposer = Proposer::start(Arc::clone(&group), clock, metrics, ended.clone());
-    let first = Act::Recover {
-        log_end: group.recovered(),
-        epochs: EPOCHS_SKIPPED + random % EPOCHS_SKIPPED,
-        minions: MINIONS_SKIPPED,
-    };
+    let epochs = EPOCHS_SKIPPED + random % EPOCHS_SKIPPED;
     let begun = async {
-        let epoch = match proposer.propose(first).await?.1 {
-            Outcome::EpochBegun(epoch) => epoch,
-            other => return Err(unexpected(&other)),
-        };
-        let is_secured = group.reader().view_tables().has::<SecurityRow>(())?;
+        let reader = group.reader();
+        let mut epoch = skip(&proposer, group.recovered(), epochs).await?;
+        let copies = Copies::ask(&reader, filesystem, &inheritance.keyring()).await?;
+        if let Some(lead) = copies.lead_over(epoch) {
+            epoch = skip(&proposer, reader.applied(), lead + epochs).await?;
+        }
+        let newer = copies.newest(&reader)?;
+        let is_secured = reader.view_tables().has::<SecurityRow>(())?;
         let membership = inheritance.membership(is_secured, is_backup);
         for act in membership
             .acts()
@@ -238,12 +241,25 @@ async fn begin(
                 return Err(error);
             }
         }
-        Ok((epoch, membership))
+        Ok((epoch, membership, newer))
     };
     let begun: Result<_, FsError> = begun.await;
     ended.cancel();
     group.stop().await?;
     Ok(begun?)
+}
+
+/// Skips `epochs` and some minion ids, and returns the new epoch.
+async fn skip(proposer: &Proposer, log_end: u64, epochs: u64) -> Result<u64, FsError> {
+    let act = Act::Recover {
+        log_end,
+        epochs,
+        minions: MINIONS_SKIPPED,
+    };
+    match proposer.propose(act).await?.1 {
+        Outcome::EpochBegun(epoch) => Ok(epoch),
+        other => Err(unexpected(&other)),
+    }
 }
 
 /// Adapts a disk file to sequential `Read`.

@@ -54,6 +54,17 @@ pub enum RecoverError {
         /// The copy's file system.
         theirs: FilesystemId,
     },
+    /// Two copies belong to different histories, and neither contains the other.
+    #[error(
+        "the copy at {later} follows a master that was rebuilt without the last changes in the \
+         copy at {longer}: nothing was changed. To choose, name only one of them in --from"
+    )]
+    Forked {
+        /// The address of the copy with the later epoch.
+        later: String,
+        /// The address of the copy with more entries.
+        longer: String,
+    },
     /// The copy is damaged.
     #[error(
         "the copy at {at} is damaged: {what}. It was not used: try another minion's copy, or a \

@@ -5,8 +5,13 @@ use super::{
     build::{Made, Source, build},
     fault::RecoverError,
     fetch::Offer,
+    newer::Newer,
 };
-use crate::{daemon::Stores, engine::apply::Storage};
+use crate::{
+    daemon::Stores,
+    engine::apply::Storage,
+    folder::{self, Outdated},
+};
 use clap::Parser;
 use dfs_host::{
     clock::SystemClock,
@@ -43,6 +48,10 @@ pub enum Line {
         #[arg(long, value_name = "ID")]
         filesystem: Option<FilesystemId>,
 
+        /// Let the master replace standby copies with later changes, which are then lost
+        #[arg(long)]
+        discard_newer: bool,
+
         /// The options for a secured file system.
         #[command(flatten)]
         secured: AuthorityOptions,
@@ -63,6 +72,10 @@ pub enum Line {
         /// Expected file system id, as shown by `dfs status`; any other is rejected
         #[arg(long, value_name = "ID")]
         filesystem: Option<FilesystemId>,
+
+        /// Let the master replace standby copies with later changes, which are then lost
+        #[arg(long)]
+        discard_newer: bool,
 
         /// The options for a secured file system.
         #[command(flatten)]
@@ -112,24 +125,39 @@ pub async fn run(line: Line) -> Result<String, RecoverError> {
             from,
             data,
             filesystem,
+            discard_newer,
             secured,
             ..
         } => {
             let inheritance = Inheritance::find(&secured, &data)?;
-            recover(&from, &data, filesystem, &inheritance).await
+            recover(
+                &from,
+                &data,
+                filesystem,
+                &inheritance,
+                discarded(discard_newer),
+            )
+            .await
         }
         Line::Restore {
             file,
             data,
             filesystem,
+            discard_newer,
             secured,
             ..
         } => {
             let inheritance = Inheritance::find(&secured, &data)?;
-            let made = make(&data, Source::Backup(&file), filesystem, &inheritance).await?;
+            let (source, discarded) = (Source::Backup(&file), discarded(discard_newer));
+            let made = make(&data, source, filesystem, &inheritance, discarded).await?;
             Ok(summary(&made, &data, &file.display().to_string(), ""))
         }
     }
+}
+
+/// The last entry of the standby copies that the administrator gives up.
+fn discarded(discard_newer: bool) -> u64 {
+    if discard_newer { u64::MAX } else { 0 }
 }
 
 async fn recover(
@@ -137,6 +165,7 @@ async fn recover(
     data: &Path,
     filesystem: Option<FilesystemId>,
     inheritance: &Inheritance,
+    mut discarded: u64,
 ) -> Result<String, RecoverError> {
     let mut offers = Vec::new();
     let mut refused = Vec::new();
@@ -156,9 +185,12 @@ async fn recover(
         )?;
     }
     offers.sort_by_key(|offer| std::cmp::Reverse(offer.reach()));
+    if discarded == 0 {
+        same_history(&offers)?;
+    }
     for offer in &offers {
-        let made = make(data, Source::StandbyCopy(offer), filesystem, inheritance).await;
-        match made {
+        let source = Source::StandbyCopy(offer);
+        match make(data, source, filesystem, inheritance, discarded).await {
             Ok(made) => {
                 for error in refused {
                     eprintln!("skipped: {error}");
@@ -171,11 +203,14 @@ async fn recover(
                 );
                 return Ok(summary(&made, data, &offer.at, &heard));
             }
-            Err(
-                error @ (RecoverError::Damaged { .. }
-                | RecoverError::Silent { .. }
-                | RecoverError::Foreign { .. }),
-            ) => refused.push(error),
+            Err(error @ RecoverError::Damaged { .. }) => {
+                // The minion still offers this copy, which must not stop the new master.
+                discarded = discarded.max(offer.standby.kept.index);
+                refused.push(error);
+            }
+            Err(error @ (RecoverError::Silent { .. } | RecoverError::Foreign { .. })) => {
+                refused.push(error);
+            }
             Err(other) => return Err(other),
         }
     }
@@ -186,6 +221,21 @@ async fn recover(
             Err(RecoverError::None(all.collect::<Vec<_>>().join("\n")))
         }
     }
+}
+
+/// Rejects ranked offers if an earlier epoch has a longer log than a later one.
+fn same_history(offers: &[Offer]) -> Result<(), RecoverError> {
+    for (rank, later) in offers.iter().enumerate() {
+        let is_longer = |other: &&Offer| {
+            other.standby.filesystem == later.standby.filesystem
+                && other.standby.kept.index > later.standby.kept.index
+        };
+        if let Some(longer) = offers[rank..].iter().find(is_longer) {
+            let (later, longer) = (later.at.clone(), longer.at.clone());
+            return Err(RecoverError::Forked { later, longer });
+        }
+    }
+    Ok(())
 }
 
 /// Rejects the first minion whose file system differs from the first minion's.
@@ -202,25 +252,37 @@ fn same_filesystem<'a>(
 }
 
 fn summary(made: &Made, data: &Path, at: &str, more: &str) -> String {
+    let next = match &made.newer {
+        None => format!(
+            "Start dfs-master with its settings and --data {}{}",
+            data.display(),
+            made.membership.advice()
+        ),
+        Some(Newer { at, index }) => format!(
+            "No master will start from this folder: the minion at {at} has a newer standby copy, \
+             up to entry {index}.\nRemove the folder and run `dfs-master recover --from {at}`. To \
+             lose the newer changes, repeat this command with --discard-newer instead."
+        ),
+    };
     format!(
         "{} is the data folder of a master of file system {}: rebuilt from {at}, with a \
-         snapshot as of entry {} and the log up to entry {}.{more}\nStart dfs-master with its \
-         settings and --data {}{}",
+         snapshot as of entry {} and the log up to entry {}.{more}\n{next}",
         data.display(),
         made.filesystem,
         made.snapshot,
         made.last,
-        data.display(),
-        made.membership.advice(),
     )
 }
 
 /// Builds the data in an empty folder. On failure, empties the folder again.
+///
+/// A standby copy that reaches beyond both the new log and entry `discarded` bars the folder's start.
 async fn make(
     data: &Path,
     source: Source<'_>,
     filesystem: Option<FilesystemId>,
     inheritance: &Inheritance,
+    discarded: u64,
 ) -> Result<Made, RecoverError> {
     let lock = dfs_host::folder::lock(data)?;
     let disk = RealDisk::open(data)?;
@@ -238,7 +300,7 @@ async fn make(
     dfs_host::folder::restrict(data, "dfs-master", &[]);
     dfs_host::folder::create(&data.join("tables"))?;
     let stores = Stores {
-        disk: disk as Arc<dyn Disk>,
+        disk: Arc::clone(&disk) as Arc<dyn Disk>,
         tables: Storage::Folder(data.join("tables")),
     };
     let random = SysRng.try_next_u64().map_err(io::Error::other)?;
@@ -258,8 +320,16 @@ async fn make(
         }
         let _ = fs::remove_file(data.join("snapshot.new"));
     }
+    let mut made = made?;
+    made.newer = made.newer.filter(|newer| newer.index > discarded);
+    if discarded > 0 {
+        folder::discard(&*disk, discarded)?;
+    }
+    if made.newer.is_some() {
+        folder::end(&*disk, Outdated::RolledBack)?;
+    }
     drop(lock);
-    made
+    Ok(made)
 }
 
 #[cfg(test)]

@@ -9,9 +9,11 @@ mod build;
 mod fault;
 mod fetch;
 mod line;
+mod newer;
 
 pub use authority::{AuthorityOptions, Inheritance, Membership};
 pub use build::{Made, Source, build};
 pub use fault::RecoverError;
 pub use fetch::Offer;
 pub use line::{Line, is_subcommand, main, run};
+pub use newer::Newer;

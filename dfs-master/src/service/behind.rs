@@ -104,6 +104,9 @@ impl Leader {
             let why = format!("a batch has at most {BATCH_CHANGES_MAX} changes");
             return Err(FsError::Invalid(why));
         }
+        changes
+            .iter()
+            .try_for_each(|deferred| self.check_confirmed(&deferred.change))?;
         // A full master still accepts batches from its reserve, but leaves half of that for deletes.
         let reserve = self.space.reserve.lock();
         if reserve.read_only() && reserve.held().0 < reserve.held().1 / 2 {

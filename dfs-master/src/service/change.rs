@@ -37,6 +37,7 @@ impl Leader {
     ) -> Result<Logged<Changed>, FsError> {
         let session = ticket.session;
         let footprint = footprint(&change);
+        self.check_confirmed(&change)?;
         self.check_space(ticket, footprint.on_full_disk)?;
         self.check_border(ticket, &change)?;
         self.account_before(&footprint)?;

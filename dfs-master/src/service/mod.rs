@@ -21,4 +21,5 @@ pub use admin::{AdminService, resume_undo};
 pub use control::ControlService;
 pub use guard::{Guard, Guarded, Guards};
 pub use master::MasterService;
+pub use standby::{inquire_at_start, inquire_of_silent};
 pub use trust::{JoinService, TrustService};

@@ -1,9 +1,13 @@
 //! Streams the master's log and snapshots to standby minions, and snapshots to backups.
 
+mod outdated;
+
+pub(super) use outdated::Proof;
+pub use outdated::{inquire_at_start, inquire_of_silent};
+
 use crate::{
     cluster::wants_snapshot,
     engine::leader::Leader,
-    folder::Outdated,
     raft::{GroupError, Kinship},
     standby::Recipient,
 };
@@ -11,8 +15,8 @@ use dfs_proto::{
     error::FsError,
     id::MinionId,
     log::{
-        BackupPart, Kept, LogEnd, LogReceipt, STANDBY_PART_MAX, SnapshotPart, StandbyReply,
-        StandbyRequest, StreamSpot, record::Spot,
+        BackupPart, Kept, LogReceipt, STANDBY_PART_MAX, SnapshotPart, StandbyReply, StandbyRequest,
+        StreamSpot, record::Spot,
     },
     payload::Payload,
 };
@@ -24,15 +28,6 @@ const HANG: Duration = Duration::from_millis(2500);
 /// Maximum wait of a backup for its checkpoint.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The evidence with which a standby minion can stop this master.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Proof {
-    /// The claim suffices: the caller is local, or the file system is open.
-    Claim,
-    /// A receipt must confirm the claim (T11).
-    Receipt,
-}
 
 fn stopped(error: GroupError) -> FsError {
     FsError::Unavailable(error.to_string())
@@ -54,14 +49,14 @@ pub(super) async fn keep(
     if leader.roster.lock().current(minion, incarnation).is_none() {
         return Err(FsError::UnknownMinion(minion));
     }
-    if let Some(have) = have
-        && let Some(claimed) = outdated_by(leader, &have.log_end())?
-    {
-        let how = match proof {
-            Proof::Claim => claimed,
-            Proof::Receipt => proven(leader, receipt)?.ok_or_else(|| unproven(minion))?,
-        };
-        return Err(stop(leader, minion, how));
+    if let Some(have) = &have {
+        outdated::check(leader, minion, have, (proof, receipt))?;
+    }
+    let is_preserved = have.is_some_and(|have| outdated::is_preserved(leader, &have));
+    leader.standby.note_preserved(minion, is_preserved);
+    if is_preserved {
+        sleep_until(until).await;
+        return Ok(StandbyReply::Nothing);
     }
     let (chosen, suffice) = {
         let mut standbys = leader.standby.minions.lock();
@@ -89,17 +84,6 @@ pub(super) async fn keep(
     }
 }
 
-/// How this master is outdated, if a log once reached this synced position.
-fn outdated_by(leader: &Leader, reached: &LogEnd) -> Result<Option<Outdated>, FsError> {
-    if reached.epoch > leader.ids.epoch() {
-        return Ok(Some(Outdated::Replaced(reached.epoch)));
-    }
-    // Positions from before a recovery do not count: the recovery may have used a shorter copy.
-    let since = leader.recovered.map_or(0, |recovered| recovered.epoch);
-    let kinship = leader.host.group.kinship(reached).map_err(stopped)?;
-    Ok((kinship == Kinship::Stranger && reached.epoch >= since).then_some(Outdated::RolledBack))
-}
-
 /// Signs the synced end of the log, if the file system is secured.
 fn sign(leader: &Leader) -> Result<Option<LogReceipt>, FsError> {
     let Some(authority) = leader.trust.authority() else {
@@ -110,39 +94,6 @@ fn sign(leader: &Leader) -> Result<Option<LogReceipt>, FsError> {
         reached,
         proof: authority.receipt(&reached.encode()),
     }))
-}
-
-/// How a genuine receipt shows this master to be outdated, if it does.
-fn proven(leader: &Leader, receipt: Option<LogReceipt>) -> Result<Option<Outdated>, FsError> {
-    match (leader.trust.authority(), receipt) {
-        (Some(authority), Some(LogReceipt { reached, proof }))
-            if authority.accepts(&proof, &reached.encode()) =>
-        {
-            outdated_by(leader, &reached)
-        }
-        _ => Ok(None),
-    }
-}
-
-/// The refusal leaves the minion's copy as it is, in case the claim is true.
-fn unproven(minion: MinionId) -> FsError {
-    FsError::Denied(format!(
-        "minion {minion} claims a later log than this master's, without a receipt. If the master \
-         was set back or replaced, stop it; otherwise revoke the minion"
-    ))
-}
-
-/// Stops this master for good, and returns the error for the minion.
-fn stop(leader: &Leader, minion: MinionId, how: Outdated) -> FsError {
-    let why = match how {
-        Outdated::Replaced(_) => "a later master has replaced this one",
-        Outdated::RolledBack => {
-            tracing::error!(%minion, "a standby copy is ahead of this master's log: the log was rolled back");
-            "this master has lost a part of its log"
-        }
-    };
-    leader.standby.outdated.send_replace(Some(how));
-    FsError::Unavailable(why.to_owned())
 }
 
 async fn next(

@@ -468,6 +468,10 @@ impl Copy {
     /// Reads part of a file from `offset`. Returns no bytes at its end.
     pub(crate) fn read(&self, file: StandbyFile, offset: u64) -> io::Result<Vec<u8>> {
         let (file, end) = match file {
+            StandbyFile::Receipt => {
+                let receipt = self.receipt.latest.filter(|_| offset == 0);
+                return Ok(receipt.map(|one| one.encode()).unwrap_or_default());
+            }
             StandbyFile::Snapshot => {
                 let file = self.disk.open(&snapshot_name(self.manifest.snapshot))?;
                 (file, self.manifest.snapshot_bytes)

@@ -1,7 +1,7 @@
 //! Messages that replicate the master's log and snapshot to standby minions for disaster recovery.
 //!
 //! The minion pulls: it reports its position and receives the next part. The master thus knows each
-//! copy's lag, repeats a lost reply, and never opens a connection.
+//! copy's lag and repeats a lost reply.
 
 use crate::{
     id::{FilesystemId, MinionId},
@@ -181,6 +181,8 @@ pub enum StandbyFile {
     Snapshot,
     /// A segment of the log.
     Segment(u32),
+    /// The latest [`LogReceipt`] in its stored form; empty if there is none.
+    Receipt,
 }
 
 /// The status of a standby copy, for display.

@@ -2,14 +2,16 @@
 
 use crate::{cluster::LivenessTimeouts, metrics::Metrics, raft::Group, trust::TrustSettings};
 use dfs_host::{clock::Clock, disk::Disk};
-use dfs_proto::id::FilesystemId;
-use std::{sync::Arc, time::Duration};
+use dfs_proto::{id::FilesystemId, minion::Registration, wire::Address};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 /// The master on which a leader runs.
 #[derive(Clone)]
 pub struct Host {
     /// The file system.
     pub filesystem: FilesystemId,
+    /// The host name of the master's machine.
+    pub name: String,
     /// The build version, for display.
     pub build: String,
     /// Clocks.
@@ -32,4 +34,16 @@ pub struct Host {
     pub snapshot_every: Duration,
     /// The settings that concern trust.
     pub trust: TrustSettings,
+}
+
+impl Host {
+    /// Whether a minion is on another machine, by both its host name and its address.
+    pub fn is_remote(&self, minion: &Registration) -> bool {
+        let Some(Ok(Address::Tcp(at))) = minion.addresses.first().map(|at| at.parse()) else {
+            return false;
+        };
+        let is_loopback = at.starts_with("localhost:")
+            || at.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
+        minion.host != self.name && !is_loopback
+    }
 }

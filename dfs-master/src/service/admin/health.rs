@@ -3,6 +3,7 @@
 use dfs_host::report::is_full;
 use dfs_proto::{
     block::Copies,
+    id::MinionId,
     minion::Liveness,
     service::{Alarm, MinionStatus},
 };
@@ -25,6 +26,10 @@ pub(super) struct Health<'a> {
     pub(super) reserve: (u64, u64),
     /// The number of missing standby copies.
     pub(super) missing_standbys: usize,
+    /// No minion of another machine has confirmed this master.
+    pub(super) unconfirmed: bool,
+    /// Minions whose standby copy has changes that the last recovery omitted.
+    pub(super) preserved: Vec<MinionId>,
     /// Directories whose policy demands more copies than there are minions for.
     pub(super) unwritable: usize,
     /// Replicas of unknown blocks, spared since this master's recovery.
@@ -44,6 +49,7 @@ fn alarm(what: String, remedy: &str) -> Alarm {
 pub(super) fn alarms(health: &Health<'_>) -> Vec<Alarm> {
     let mut alarms = Vec::new();
     of_master(health, &mut alarms);
+    of_recovery(health, &mut alarms);
     of_minions(health, &mut alarms);
     of_blocks(health, &mut alarms);
     alarms
@@ -94,6 +100,27 @@ fn of_master(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
         alarms.push(alarm(
             what,
             "Check the disk with the master's data; nothing is lost yet.",
+        ));
+    }
+}
+
+fn of_recovery(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
+    if health.unconfirmed {
+        let what = "No minion of another machine has reached this master: changes wait.";
+        alarms.push(alarm(
+            what.to_owned(),
+            "If another master has replaced this one, stop this one. Otherwise start such a \
+             minion, or remove the lost ones with `dfs minion remove`.",
+        ));
+    }
+    for minion in &health.preserved {
+        let what =
+            format!("The standby copy of minion {minion} has changes that this master lacks.");
+        alarms.push(alarm(
+            what,
+            "To discard that copy, stop the minion, remove keepsake/ from its data, and start it. \
+             To return to it and lose all later changes, recover the master from that minion alone, \
+             with --discard-newer.",
         ));
     }
 }
@@ -235,6 +262,8 @@ mod tests {
             read_only: true,
             reserve: (0, 10),
             missing_standbys: 2,
+            unconfirmed: true,
+            preserved: vec![MinionId(2)],
             unwritable: 1,
             spared: 3,
             checkpoint_failure: Some("no".to_owned()),
@@ -242,7 +271,7 @@ mod tests {
         let alarms = alarms(&health);
         let whats: Vec<&str> = alarms.iter().map(|alarm| alarm.what.as_str()).collect();
         assert!(whats[0].contains("read-only"));
-        assert_eq!(whats.len(), 10, "{whats:#?}");
+        assert_eq!(whats.len(), 12, "{whats:#?}");
         assert!(alarms.iter().all(|alarm| !alarm.remedy.is_empty()));
     }
 }

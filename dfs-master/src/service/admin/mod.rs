@@ -157,6 +157,7 @@ impl AdminService {
         let spared = leader.replicas.spared.lock().len() as u64;
         let read_only = leader.space.reserve.lock().read_only();
         let reserve = leader.space.reserve.lock().held();
+        let preserved = leader.standby.preserved.lock().iter().copied().collect();
         let health = Health {
             copies: (leader.host.copies.0.unwrap_or(3), copies),
             minions: &minions,
@@ -166,6 +167,8 @@ impl AdminService {
             read_only,
             reserve,
             missing_standbys,
+            unconfirmed: leader.is_unconfirmed(),
+            preserved,
             unwritable,
             spared,
             checkpoint_failure: leader

@@ -1,28 +1,14 @@
 //! Tests taking a metadata backup under load and restoring it as a master's data folder.
 
-use super::{CATCH_UP, documented, fill, refused, verify, wait_standbys};
+use super::{BACKUP, CATCH_UP, documented, fill, refused, restore, verify, wait_standbys};
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    shell::{self, Ended},
-    wait,
+    shell, wait,
 };
 use std::{
     fs::{self, File},
-    path::Path,
     sync::atomic::{AtomicBool, Ordering},
 };
-
-const FILE: &str = "/backup/dfs-names-";
-
-fn restore(file: &Path, data: &Path) -> Ended {
-    let (file, data) = (file.display().to_string(), data.display().to_string());
-    let name = format!("{FILE}2026-12-22");
-    let names = [
-        (name.as_str(), file.as_str()),
-        ("/var/lib/dfs/master", &data),
-    ];
-    shell::run(&documented("dfs restore", &names))
-}
 
 #[test]
 fn a_backup_is_written_under_load_and_restored() {
@@ -35,7 +21,7 @@ fn a_backup_is_written_under_load_and_restored() {
     let files = fill(cluster.path(), "before");
     let file = cluster.folder().join("backup");
     let master = cluster.address().to_owned();
-    let name = format!("{FILE}$(date +%F)");
+    let name = format!("{BACKUP}$(date +%F)");
     let names = [
         (name.as_str(), &*file.display().to_string()),
         ("10.0.0.1:7400", &master),
@@ -64,15 +50,15 @@ fn a_backup_is_written_under_load_and_restored() {
     cluster.master.kill();
 
     let data = cluster.master_data();
-    refused(&restore(&file, &data), "is not empty");
+    refused(&restore(&file, "", &data), "is not empty");
     fs::remove_dir_all(&data).expect("removes");
     let damaged = cluster.folder().join("damaged");
     let mut bytes = fs::read(&file).expect("reads");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&damaged, bytes).expect("writes");
-    refused(&restore(&damaged, &data), "is damaged");
-    let restored = restore(&file, &data);
+    refused(&restore(&damaged, "", &data), "is damaged");
+    let restored = restore(&file, "--discard-newer", &data);
     assert!(restored.status.success(), "{}", restored.output);
     println!("{}", restored.output);
     cluster.start_master();

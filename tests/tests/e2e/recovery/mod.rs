@@ -3,6 +3,7 @@
 mod backup;
 mod full_standby;
 mod lost;
+mod newer;
 mod rollback;
 mod tail;
 
@@ -22,6 +23,9 @@ use std::{
 
 /// Timeout for the standby copies to catch up.
 const CATCH_UP: Duration = Duration::from_secs(40);
+
+/// The start of a backup's name in docs/operations.md.
+const BACKUP: &str = "/backup/dfs-names-";
 
 /// Waits until two standby minions hold the whole synced log. Returns their zero-based indexes.
 fn wait_standbys(cluster: &Cluster) -> Vec<usize> {
@@ -85,6 +89,17 @@ fn recover(cluster: &Cluster, from: &[usize], more: &str, data: &Path) -> Ended 
         "{} {more}",
         documented("dfs-master recover", &names)
     ))
+}
+
+/// Runs the documented `dfs restore` command.
+fn restore(file: &Path, more: &str, data: &Path) -> Ended {
+    let (file, data) = (file.display().to_string(), data.display().to_string());
+    let name = format!("{BACKUP}2026-12-22");
+    let names = [
+        (name.as_str(), file.as_str()),
+        ("/var/lib/dfs/master", &data),
+    ];
+    shell::run(&format!("{} {more}", documented("dfs restore", &names)))
 }
 
 fn refused(ended: &Ended, why: &str) {

@@ -129,7 +129,7 @@ async fn a_backup_does_not_readmit_an_identity_that_was_revoked_since() {
     let restore = |file| {
         run(
             &world,
-            &format!("dfs restore names {TARGET} --authority {file}"),
+            &format!("dfs restore names {TARGET} --discard-newer --authority {file}"),
         )
     };
     assert_refused(restore("foreign"), &world.filesystem.to_string());

@@ -1,0 +1,64 @@
+//! Compares a rebuilt log with the standby copies of all minions that it names (N12).
+
+use crate::{engine::reader::Reader, lease::LogPositions, standby::Testimony};
+use dfs_proto::{error::FsError, id::FilesystemId, log::Kept, wire::Keyring};
+use futures::future::join_all;
+use std::time::Duration;
+
+/// Time for a minion to describe its copy. The running master checks the silent ones.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// A copy's epoch is not believed beyond this lead, because a lie could exhaust the epochs (T11).
+const LEAD_MAX: u64 = 1 << 16;
+
+/// The standby copies of the minions that answered, each with its minion's address.
+pub(super) struct Copies(Vec<(String, Kept)>);
+
+/// A standby copy with entries that the rebuilt log lacks.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Newer {
+    /// The minion's address.
+    pub at: String,
+    /// The copy's last entry.
+    pub index: u64,
+}
+
+impl Copies {
+    /// Asks the minions in the rebuilt tables.
+    pub(super) async fn ask(
+        reader: &Reader,
+        filesystem: FilesystemId,
+        keyring: &Keyring,
+    ) -> Result<Copies, FsError> {
+        let minions = reader.minions()?;
+        let asking = minions
+            .iter()
+            .map(|(_, row)| Testimony::of(&row.registration, filesystem, keyring, PATIENCE));
+        let said = join_all(asking).await.into_iter().flatten();
+        Ok(Copies(
+            said.map(|one| (one.at.to_string(), one.kept)).collect(),
+        ))
+    }
+
+    /// By how many epochs a master from an earlier attempt at recovery is ahead of `epoch`.
+    pub(super) fn lead_over(&self, epoch: u64) -> Option<u64> {
+        let leads = self
+            .0
+            .iter()
+            .filter_map(|(_, kept)| kept.epoch.checked_sub(epoch));
+        leads.filter(|lead| *lead <= LEAD_MAX).max()
+    }
+
+    /// The longest complete copy that the rebuilt log does not continue.
+    pub(super) fn newest(self, reader: &Reader) -> Result<Option<Newer>, FsError> {
+        let positions = LogPositions::of(reader.epochs()?);
+        let omitted = self
+            .0
+            .into_iter()
+            .filter(|(_, kept)| kept.snapshot > 0 && !positions.continues(kept.epoch, kept.index));
+        let newer = omitted.map(|(at, kept)| Newer {
+            at,
+            index: kept.index,
+        });
+        Ok(newer.max_by_key(|newer| newer.index))
+    }
+}
