@@ -2,7 +2,8 @@
 //!
 //! A standby copy is a snapshot plus the log after it; a lost master can be recovered from it.
 //! Every minion polls the master and reports the state of its copy. The master selects two, on
-//! different hosts if possible. The selection survives short outages. This module is pure.
+//! different hosts and off its own if possible. The selection survives short outages. This module
+//! is pure.
 
 use dfs_proto::{
     id::MinionId,
@@ -38,6 +39,8 @@ pub struct StandbyCandidate {
     pub minion: MinionId,
     /// The minion's host.
     pub host: String,
+    /// Whether the master runs on that host, so that one failure takes both.
+    pub is_beside_master: bool,
     /// The minion's liveness.
     pub liveness: Liveness,
 }
@@ -121,7 +124,7 @@ impl Standbys {
     }
 
     /// Updates the selection. A standby is replaced if it dies, stops polling, or needlessly shares
-    /// a host with the other one.
+    /// a host with the other one or with the master.
     pub fn choose(&mut self, all: &[StandbyCandidate], now: Duration) {
         let of = |minion: MinionId| all.iter().find(|one| one.minion == minion);
         self.known.retain(|minion, _| of(*minion).is_some());
@@ -146,7 +149,9 @@ impl Standbys {
             let takes_nothing = !early && one.liveness == Liveness::Alive && !asks(&one);
             let another = |other: &&StandbyCandidate| !self.chosen.contains(&other.minion);
             let idle = takes_nothing && asking.iter().any(another);
-            if one.liveness != Liveness::Dead && !shared_in_vain && !idle {
+            let apart = |other: &&StandbyCandidate| another(other) && !other.is_beside_master;
+            let beside_in_vain = one.is_beside_master && asking.iter().any(apart);
+            if one.liveness != Liveness::Dead && !shared_in_vain && !beside_in_vain && !idle {
                 chosen.push(one);
             }
         }
@@ -156,10 +161,11 @@ impl Standbys {
                 let known = known.get(&one.minion);
                 !early || known.is_some_and(|known| known.have.is_some())
             };
-            let elsewhere = |one: &&&StandbyCandidate| !chosen.iter().any(|c| c.host == one.host);
-            let mut fit = asking.iter().filter(free).filter(has);
-            let best = fit.clone().find(elsewhere).or_else(|| fit.next());
-            match best {
+            let exposure = |one: &&&StandbyCandidate| {
+                let shares = chosen.iter().any(|c| c.host == one.host);
+                (shares, one.is_beside_master)
+            };
+            match asking.iter().filter(free).filter(has).min_by_key(exposure) {
                 Some(best) => chosen.push(best),
                 None => break,
             }
@@ -301,6 +307,7 @@ mod tests {
         StandbyCandidate {
             minion: MinionId(minion),
             host: host.to_owned(),
+            is_beside_master: host == "master",
             liveness,
         }
     }
@@ -366,6 +373,25 @@ mod tests {
         standbys.hear(MinionId(3), None, at(9));
         standbys.choose(&three(ALIVE), at(9));
         assert_eq!(chosen(&standbys), [2, 3], "they need not share a machine");
+    }
+
+    #[test]
+    fn a_copy_leaves_the_masters_host_for_a_host_without_one() {
+        let on = |hosts: &[&str]| -> Vec<_> {
+            let all = (1..).zip(hosts);
+            all.map(|(minion, host)| candidate(minion, host, Liveness::Alive))
+                .collect()
+        };
+        let mut standbys = asked(1);
+        standbys.hear(MinionId(1), kept(4, 90), at(3));
+        standbys.hear(MinionId(2), kept(4, 90), at(3));
+        for _ in 0..3 {
+            standbys.choose(&on(&["master", "b", "b"]), at(3));
+            assert!(standbys.is_chosen(MinionId(1)) && standbys.is_chosen(MinionId(2)));
+        }
+        standbys.choose(&on(&["master", "b", "c"]), at(4));
+        assert_eq!(chosen(&standbys), [2, 3]);
+        assert!(!standbys.suffice(), "the old copy stays for now");
     }
 
     #[test]

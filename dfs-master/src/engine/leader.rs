@@ -351,6 +351,7 @@ impl Leader {
         let candidate = stay.map(|(minion, member)| StandbyCandidate {
             minion,
             host: member.registration.host.clone(),
+            is_beside_master: member.registration.host == self.host.name,
             liveness: member.liveness,
         });
         candidate.collect()

@@ -3,5 +3,6 @@
 mod existing;
 mod fresh;
 mod mistakes;
+mod moved;
 mod search;
 mod secrets;
