@@ -87,6 +87,11 @@ pub struct Settings {
     #[arg(long)]
     pub retry: bool,
 
+    /// With --retry: time after which systemd continues the boot without the mount. Until the master
+    /// answers, every access to the mount point then fails
+    #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_timeout)]
+    pub boot_wait: Duration,
+
     /// Where to serve Prometheus metrics: HOST:PORT, PORT or "off"; also `-o metrics=ADDRESS`
     /// [default: 127.0.0.1:7482 if free; off with Unix sockets only]
     #[arg(long, value_name = "ADDRESS")]

@@ -3,7 +3,10 @@
 //! A mount whose daemon has died fails every call with ENOTCONN. Live mounts and other file systems
 //! are never detached.
 
-use super::device::{self, AttachError, FSTYPE};
+use super::{
+    device::{self, AttachError, FSTYPE},
+    options::MountOptions,
+};
 use std::{
     ffi::OsString,
     io,
@@ -134,6 +137,12 @@ pub(crate) fn prepare(dir: &Path, nonempty: bool) -> Result<PathBuf, PointError>
         return Err(PointError::NotEmpty(path));
     }
     Ok(path)
+}
+
+/// Puts a dead mount on `dir`, which [`prepare`] removes. Programs can then neither write to the
+/// disk below it nor mistake the bare directory for an empty file system.
+pub(crate) fn cover(dir: &Path, master: &str, options: &MountOptions) -> Result<(), AttachError> {
+    device::attach(dir, master, options).map(drop)
 }
 
 /// Returns the topmost mount on `path`.

@@ -132,7 +132,7 @@ pub async fn run(
     warn_of_request_timeouts();
     let invalidator = Invalidator::default();
     let connecting = connect(&settings, &dir, keyring, &clock, &invalidator, &shutdown);
-    let Some(dfs) = connecting.await? else {
+    let Some(dfs) = await_master(&settings, &dir, connecting).await? else {
         return Ok(());
     };
     configure(&dfs, &settings, &options, &dir).await;
@@ -234,7 +234,12 @@ async fn attach(
     mut adapter: Adapter,
 ) -> Result<Session<Adapter>, MountError> {
     let (master, config) = (settings.master.join(","), config(settings));
+    let may_be_covered = settings.retry;
     blocking(move || {
+        if may_be_covered {
+            // The cover goes last, so that the directory is bare for only a moment.
+            point::prepare(&to, true)?;
+        }
         let device = device::attach(&to, &master, &options)?;
         let shared = device.try_clone().ok().filter(|_| !config.clone_fd);
         adapter.device = shared.map(|shared| Arc::new(shared.into()));
@@ -260,6 +265,33 @@ async fn blocking<T: Send + 'static>(
         Ok(done) => done,
         Err(error) => Err(MountError::Session(io::Error::other(error))),
     }
+}
+
+/// Awaits `connecting`. If the master is late, covers the mount point and lets the boot continue.
+async fn await_master(
+    settings: &Settings,
+    dir: &Path,
+    connecting: impl Future<Output = Result<Option<Dfs>, MountError>>,
+) -> Result<Option<Dfs>, MountError> {
+    let mut connecting = std::pin::pin!(connecting);
+    if !settings.retry {
+        return connecting.await;
+    }
+    if let Ok(connected) = timeout(settings.boot_wait, &mut connecting).await {
+        return connected;
+    }
+    let (on, master) = (dir.to_owned(), settings.master.join(","));
+    let options = options::read(&settings.options)?;
+    blocking(move || Ok(point::cover(&on, &master, &options)?)).await?;
+    tracing::info!("{} is inaccessible until a master answers", dir.display());
+    notify::ready();
+    notify::status("waiting for the master");
+    let connected = connecting.await;
+    if !matches!(connected, Ok(Some(_))) {
+        prepare(settings, true).await?;
+    }
+    notify::status("");
+    connected
 }
 
 /// Opens a session with the master. Returns `None` if shutdown comes first.
@@ -303,15 +335,16 @@ async fn connect(
             Ok(Err(error)) => last_error = Some(error.to_string()),
             Err(_) => last_error = diagnose(&settings.master, &keyring).await.or(last_error),
         }
-        let failed = MountError::NoMaster {
-            master: settings.master.join(", "),
-            waited: settings.wait,
-            why: last_error.clone().unwrap_or_else(|| "no answer".to_owned()),
-        };
+        let (master, waited) = (settings.master.join(", "), settings.wait);
+        let why = last_error.clone().unwrap_or_else(|| "no answer".to_owned());
         if !settings.retry && Instant::now() >= until {
-            return Err(failed);
+            return Err(MountError::NoMaster {
+                master,
+                waited,
+                why,
+            });
         }
-        tracing::warn!("{failed}; still trying");
+        tracing::warn!("no master answered at {master} within {waited:?}: {why}; still trying");
         notify::status("waiting for the master");
         tokio::select! {
             () = sleep(Duration::from_secs(1)) => {}

@@ -1,6 +1,7 @@
 //! Tests recovery from the total loss of the single master, using standby copies or a backup.
 
 mod backup;
+mod boot;
 mod full_standby;
 mod lost;
 mod newer;
