@@ -69,7 +69,10 @@ pub(crate) async fn ask(mount: &Mount) -> State {
     }
     let by_name = || {
         let pid = daemon_of(&mount.point)?;
-        Some((pid, "it has no report socket".to_owned()))
+        Some((
+            pid,
+            "it has no report socket; it may be waiting for a master".to_owned(),
+        ))
     };
     let Some((pid, why)) = silent.or_else(by_name) else {
         return State::Dead;

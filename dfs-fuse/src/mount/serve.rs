@@ -62,6 +62,9 @@ const GOODBYE: Duration = Duration::from_secs(3);
 /// Deadline of the connection attempt that explains a failed start.
 const DIAGNOSIS: Duration = Duration::from_secs(1);
 
+/// Interval between checks for an unmount while the master is late. No request announces one.
+const COVER_POLL: Duration = Duration::from_millis(200);
+
 /// Why a mount failed to start or ended with an error.
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
@@ -268,6 +271,7 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// Awaits `connecting`. If the master is late, covers the mount point and lets the boot continue.
+/// Returns `None` after an unmount or a shutdown.
 async fn await_master(
     settings: &Settings,
     dir: &Path,
@@ -286,12 +290,24 @@ async fn await_master(
     tracing::info!("{} is inaccessible until a master answers", dir.display());
     notify::ready();
     notify::status("waiting for the master");
-    let connected = connecting.await;
+    let connected = tokio::select! {
+        connected = connecting => connected,
+        () = uncovered(dir) => return Ok(None),
+    };
     if !matches!(connected, Ok(Some(_))) {
         prepare(settings, true).await?;
     }
     notify::status("");
     connected
+}
+
+/// Returns when another process has unmounted the cover of `dir`.
+async fn uncovered(dir: &Path) {
+    let cover = point::at(dir).ok().flatten();
+    while !point::at(dir).is_ok_and(|on_top| on_top.is_none() || on_top != cover) {
+        sleep(COVER_POLL).await;
+    }
+    tracing::info!("{} was unmounted", dir.display());
 }
 
 /// Opens a session with the master. Returns `None` if shutdown comes first.

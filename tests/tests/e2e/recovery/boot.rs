@@ -15,16 +15,16 @@ const UNIT: &str = include_str!("../../../../packaging/systemd/dfs-mount@.servic
 fn boot(cluster: &Cluster, name: &str) -> Mount {
     let at = |ending: &str| cluster.folder().join(format!("{name}{ending}"));
     let systemd = UnixDatagram::bind(at(".socket")).expect("binds");
-    systemd.set_read_timeout(Some(CATCH_UP)).expect("is set");
+    systemd.set_nonblocking(true).expect("is set");
     let mut mount = Mount::to_be(name, &at(""), cluster.address(), &["--retry"], at(".out"));
     let notify = format!("NOTIFY_SOCKET={}", at(".socket").display());
     let before = mount.daemon().before();
     before.extend(["env".into(), notify.into()]);
     mount.daemon().start();
     let mut said = [0; 256];
-    while !said.starts_with(b"READY=1") {
-        systemd.recv(&mut said).expect("the boot continues");
-    }
+    wait::until(CATCH_UP, "the boot to continue", || {
+        systemd.recv(&mut said).is_ok() && said.starts_with(b"READY=1")
+    });
     mount
 }
 
@@ -38,7 +38,8 @@ fn a_boot_continues_without_the_master_and_the_mount_point_is_inaccessible() {
     });
     cluster.announce(&["no master"]);
     cluster.master.kill();
-    let [mut late, mut stopped] = ["late", "stopped"].map(|name| boot(&cluster, name));
+    let names = ["late", "stopped", "unmounted"];
+    let [mut late, mut stopped, mut unmounted] = names.map(|name| boot(&cluster, name));
     let logs = late.path().join("logs");
     let written = fs::create_dir(&logs).expect_err("is covered");
     let listed = fs::read_dir(late.path()).expect_err("is covered");
@@ -48,6 +49,8 @@ fn a_boot_continues_without_the_master_and_the_mount_point_is_inaccessible() {
     );
     assert_eq!(stopped.leave(), Some(0));
     assert_eq!(fs::read_dir(stopped.path()).expect("is bare").count(), 0);
+    kernel::detach(unmounted.path()).expect("unmounts");
+    assert_eq!(unmounted.daemon().wait_end(CATCH_UP), Some(0));
 
     cluster.start_master();
     wait::until(CATCH_UP, "the mount", || {
