@@ -1,6 +1,7 @@
 //! Sets the process's limits on open files and core dumps.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use std::num::NonZeroUsize;
 
 /// Raises the soft limit on open files to the hard limit. The usual soft limit of 1024 exists for
 /// programs that use select(2).
@@ -10,6 +11,14 @@ pub fn open_files() {
     if let Err(error) = raised {
         tracing::debug!("cannot raise the limit on open files: {error}");
     }
+}
+
+/// The number of files that a cache may hold open: `wanted`, or a quarter of the process's limit.
+/// Links and files in use need the rest.
+pub fn cached_files(wanted: NonZeroUsize) -> NonZeroUsize {
+    let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(now, _)| now);
+    let share = usize::try_from(limit / 4).unwrap_or(usize::MAX);
+    NonZeroUsize::new(share).map_or(NonZeroUsize::MIN, |share| share.min(wanted))
 }
 
 /// Excludes the process's memory from core dumps, because it holds keys and file contents (T9).

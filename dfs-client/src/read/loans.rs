@@ -5,7 +5,10 @@
 
 use crate::link::Minions;
 use bytes::Bytes;
-use dfs_host::loan::{EXCHANGE_MAX, Loan, Miss};
+use dfs_host::{
+    limits,
+    loan::{EXCHANGE_MAX, Loan, Miss},
+};
 use dfs_proto::{block::BlockPlace, id::BlockId};
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -76,7 +79,7 @@ pub(crate) struct Loans {
 impl Default for Loans {
     fn default() -> Loans {
         Loans {
-            blocks: Mutex::new(LruCache::new(BLOCKS_MAX)),
+            blocks: Mutex::new(LruCache::new(limits::cached_files(BLOCKS_MAX))),
             backoff: Mutex::default(),
         }
     }

@@ -1,13 +1,13 @@
 //! A bounded LRU cache of the open files and indexes of sealed blocks.
 
-use dfs_host::disk::DiskFile;
+use dfs_host::{disk::DiskFile, limits};
 use dfs_proto::{block_file::Index, id::BlockId};
 use lru::LruCache;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::{num::NonZeroUsize, sync::Arc};
 
-/// Maximum cached files.
-const FILES_MAX: usize = 512;
+/// Maximum cached files, if the process may open enough.
+const FILES_MAX: NonZeroUsize = NonZeroUsize::new(512).expect("not zero");
 
 /// Memory limit for indexes, in bytes. A single index may exceed it.
 const INDEX_BYTES_MAX: usize = 8 << 20;
@@ -28,6 +28,7 @@ struct Cache {
 /// The most recently used sealed blocks.
 pub(crate) struct OpenFiles {
     cache: Mutex<Cache>,
+    files_max: usize,
 }
 
 impl OpenFiles {
@@ -38,6 +39,7 @@ impl OpenFiles {
                 by_block: LruCache::unbounded(),
                 weight: 0,
             }),
+            files_max: limits::cached_files(FILES_MAX).get(),
         }
     }
 
@@ -54,7 +56,7 @@ impl OpenFiles {
         out.extend(cache.by_block.push(block, opened));
         cache.weight -= out.first().map_or(0, |(_, old)| old.index.weight());
         while cache.by_block.len() > 1
-            && (cache.by_block.len() > FILES_MAX || cache.weight > INDEX_BYTES_MAX)
+            && (cache.by_block.len() > self.files_max || cache.weight > INDEX_BYTES_MAX)
         {
             let Some((block, old)) = cache.by_block.pop_lru() else {
                 break;
