@@ -1,99 +1,51 @@
 //! Minion startup and shutdown: opens the disks, binds the listeners and runs the background tasks.
 
+mod disks;
+mod error;
 mod lender;
 mod monitor;
 
+pub use disks::DataDisk;
+pub use error::DaemonError;
+
+use self::{disks::Owner, error::machine};
 use crate::{
     append::{Appender, Fenced},
     flights::Flights,
     guard::{Gate, Guarded, secured},
-    heartbeat::{HeartbeatError, HeartbeatLoop, Introduction},
-    marker::{self, MarkerError, Sighting},
+    heartbeat::{HeartbeatLoop, Introduction},
     orders::Orders,
     pace::Pace,
     scrub::{Late, Scrubber},
     service::{Service, SharedIdentity},
     settings::Settings,
     standby::{Catalog, Follower},
-    store::{BLOCKS, Drive, Store},
+    store::Store,
 };
 use dfs_host::{
     clock::Clock,
-    disk::{Disk, RealDisk},
-    folder::{self, FolderError, FolderLock},
+    folder::{self, FolderLock},
     identity,
-    monitor::{EndpointError, note_url},
+    monitor::note_url,
     threads,
 };
 use dfs_proto::{
     activity::Reporter,
-    id::{DiskId, FilesystemId, MinionId},
     service::Minion,
     wire::{
-        Accepted, Address, Keyring, ListenError, Listener, NotAnAddress, Pool, PoolSettings,
-        Renewer, ServiceKind, Welcome, answer, channel, serve,
+        Accepted, Address, Keyring, Listener, Pool, PoolSettings, Renewer, ServiceKind, Welcome,
+        answer, channel, serve,
     },
 };
 use dfs_trust::Role;
 use parking_lot::RwLock;
-use rand::{RngExt, SeedableRng, rngs::StdRng};
-use std::{io, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 use tarpc::server::Channel;
 use tokio::{
     sync::{Semaphore, watch},
-    task::{JoinError, JoinHandle, JoinSet},
+    task::{JoinHandle, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
-
-/// Why a minion could not start, or had to stop.
-#[derive(Debug, thiserror::Error)]
-pub enum DaemonError {
-    /// A data directory is used by another process or cannot be created.
-    #[error(transparent)]
-    Folder(#[from] FolderError),
-    /// The data directories do not belong together.
-    #[error(transparent)]
-    Marker(#[from] MarkerError),
-    /// An operating system call failed during startup.
-    #[error("{what}: {why}")]
-    Machine {
-        /// The operation.
-        what: String,
-        /// The cause.
-        #[source]
-        why: io::Error,
-    },
-    /// A setting is invalid.
-    #[error("{0}")]
-    Setting(String),
-    /// An address is malformed.
-    #[error(transparent)]
-    Address(#[from] NotAnAddress),
-    /// A listener cannot be bound.
-    #[error(transparent)]
-    Listen(#[from] ListenError),
-    /// The address for metrics cannot be bound.
-    #[error(transparent)]
-    Metrics(#[from] EndpointError),
-    /// The heartbeat loop failed permanently.
-    #[error(transparent)]
-    Heartbeat(#[from] HeartbeatError),
-    /// The main task panicked, in a build that unwinds.
-    #[error("the minion's main task failed: {0}")]
-    Task(#[from] JoinError),
-}
-
-impl DaemonError {
-    /// Whether the configuration causes the error, so that a restart would fail again.
-    pub fn is_of_settings(&self) -> bool {
-        matches!(
-            self,
-            DaemonError::Setting(_)
-                | DaemonError::Address(_)
-                | DaemonError::Heartbeat(HeartbeatError::Cloned(_))
-        )
-    }
-}
 
 /// A running minion.
 #[derive(Debug)]
@@ -107,14 +59,6 @@ pub struct Running {
     pub ended: JoinHandle<Result<(), DaemonError>>,
 }
 
-/// A data directory that a minion is started with.
-pub struct DataDisk {
-    /// The path, for display.
-    pub path: String,
-    /// Access to the directory's files.
-    pub disk: Arc<dyn Disk>,
-}
-
 /// Starts a minion: returns once it serves (it may not have reached a master yet). It stops when
 /// `shutdown` is cancelled. `--listen memory:NAME` makes it listen in memory only.
 pub async fn start(
@@ -122,20 +66,10 @@ pub async fn start(
     clock: Arc<dyn Clock>,
     shutdown: CancellationToken,
 ) -> Result<Running, DaemonError> {
-    let mut locks = Vec::new();
-    let mut disks = Vec::new();
-    for path in &settings.data {
-        locks.push(folder::lock(path)?);
-        folder::restrict(path, "marker", &["blocks", "keepsake", "scrubbed"]);
-        let machine = |why| machine(format!("cannot open {}", path.display()), why);
-        disks.push(DataDisk {
-            path: path.display().to_string(),
-            disk: RealDisk::open(path).map_err(machine)?,
-        });
-    }
+    let (disks, locks, home) = disks::lock(&settings.data)?;
     let mut seed = [0; 8];
     read_random(&mut seed).map_err(|why| machine("cannot draw a random number".into(), why))?;
-    let socket = socket_path(&settings);
+    let socket = socket_path(&settings, home);
     let seed = u64::from_le_bytes(seed);
     let running = start_on(
         settings.clone(),
@@ -147,7 +81,7 @@ pub async fn start(
         shutdown,
     )
     .await?;
-    if let Some(first) = settings.data.first() {
+    if let Some(first) = home {
         note_url(first, running.url.as_deref());
         folder::note_addresses(first, &running.addresses);
     }
@@ -194,7 +128,7 @@ async fn start_on(
     let keyring = keyring.map_err(DaemonError::Setting)?;
     let opening = {
         let (settings, clock) = (settings.clone(), Arc::clone(&clock));
-        move || open(&settings, disks, clock, seed)
+        move || disks::open(&settings, disks, clock, seed)
     };
     let opened = threads::blocking(opening).await;
     let stopped = |error| machine("opening".into(), error);
@@ -255,50 +189,6 @@ async fn start_on(
         url,
         ended,
     })
-}
-
-type Owner = Option<(FilesystemId, MinionId)>;
-
-/// Checks the markers and recovers the blocks. Blocking.
-fn open(
-    settings: &Settings,
-    disks: Vec<DataDisk>,
-    clock: Arc<dyn Clock>,
-    seed: u64,
-) -> Result<(Store, Catalog, Owner), DaemonError> {
-    let mut sightings: Vec<Sighting> = Vec::new();
-    for DataDisk { path, disk } in &disks {
-        let has_blocks = match disk.list(BLOCKS) {
-            Ok(names) => !names.is_empty(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-            Err(why) => return Err(machine(format!("cannot list the blocks of {path}"), why)),
-        };
-        sightings.push(marker::look(path, &**disk, has_blocks)?);
-    }
-    if disks.is_empty() {
-        return Err(DaemonError::Setting("--data names no directory".into()));
-    }
-    settings.check().map_err(DaemonError::Setting)?;
-    let owner = marker::agree(&sightings, settings.accept_new_disks)?;
-    let mut random = StdRng::seed_from_u64(seed);
-    let mut drives = Vec::new();
-    for (DataDisk { path, disk }, seen) in disks.into_iter().zip(sightings) {
-        let marked = seen.marker.as_ref();
-        let id = marked.map_or_else(|| DiskId(random.random()), |marker| marker.disk);
-        let threads = usize::from(settings.disk_threads);
-        let drive = Drive::new(id, path.clone(), disk, threads, settings.reserve);
-        let drive = drive.map_err(|why| machine(format!("cannot use {path}"), why))?;
-        if marked.is_some() {
-            drive.set_marked();
-        }
-        drives.push(Arc::new(drive));
-    }
-    let filesystem = owner.map(|(filesystem, _)| filesystem);
-    let store = Store::open(drives, filesystem, clock);
-    let store = store.map_err(|why| machine("cannot open the blocks".into(), why))?;
-    let catalog = Catalog::open(store.drives(), filesystem);
-    let catalog = catalog.map_err(|why| machine("cannot open the standby copy".into(), why))?;
-    Ok((store, catalog, owner))
 }
 
 /// State shared by the daemon's tasks.
@@ -518,14 +408,11 @@ fn is_local(address: &Address) -> bool {
     ip.map_or(host == "localhost", |ip| ip.is_loopback())
 }
 
-fn socket_path(settings: &Settings) -> Option<Address> {
+fn socket_path(settings: &Settings, home: Option<&Path>) -> Option<Address> {
     match settings.socket.as_deref() {
         Some("none") => None,
         Some(path) => Some(Address::Unix(path.into())),
-        None => {
-            let first = settings.data.first()?;
-            Some(Address::Unix(first.join("socket")))
-        }
+        None => Some(Address::Unix(home?.join("socket"))),
     }
 }
 
@@ -536,10 +423,6 @@ fn host_name() -> String {
 
 fn read_random(into: &mut [u8]) -> io::Result<()> {
     io::Read::read_exact(&mut std::fs::File::open("/dev/urandom")?, into)
-}
-
-fn machine(what: String, why: io::Error) -> DaemonError {
-    DaemonError::Machine { what, why }
 }
 
 #[cfg(test)]

@@ -296,7 +296,8 @@ impl HeartbeatLoop {
                 mark(drive, BTreeSet::from([drive.id]))?;
             }
             let disks: BTreeSet<DiskId> = store.drives().iter().map(|drive| drive.id).collect();
-            for drive in store.drives() {
+            let is_lost = |drive: &Drive| drive.is_marked() && drive.failed().is_some();
+            for drive in store.drives().iter().filter(|drive| !is_lost(drive)) {
                 mark(drive, disks.clone())?;
                 drive.set_marked();
             }

@@ -2,7 +2,7 @@
 //!
 //! `marker` holds a few lines of checksummed text, written once the master has assigned the
 //! minion's id. It also lists the minion's other disks, to distinguish an unmounted disk from a new
-//! one. The pure function `agree` makes that decision.
+//! one. The functions `agree` and `missing` are pure.
 
 use dfs_host::disk::{self, Disk};
 use dfs_proto::{
@@ -114,7 +114,6 @@ pub(crate) struct Sighting {
 /// Checks that the disks belong together. Returns their owner, or `None` if all are new.
 pub(crate) fn agree(
     sightings: &[Sighting],
-    accept_new: bool,
 ) -> Result<Option<(FilesystemId, MinionId)>, MarkerError> {
     let marked: Vec<_> = sightings
         .iter()
@@ -141,17 +140,16 @@ pub(crate) fn agree(
             });
         }
     }
-    let here: BTreeSet<DiskId> = marked.iter().map(|(_, marker)| marker.disk).collect();
-    let known = marked.iter().flat_map(|(_, marker)| &marker.disks);
-    let missing = known.copied().find(|disk| !here.contains(disk));
-    let empty = sightings.iter().find(|seen| seen.marker.is_none());
-    match (missing, empty) {
-        (Some(missing), Some(empty)) if !accept_new => Err(MarkerError::Unmounted {
-            path: empty.path.clone(),
-            missing,
-        }),
-        _ => Ok(Some((first.filesystem, first.minion))),
-    }
+    Ok(Some((first.filesystem, first.minion)))
+}
+
+/// The disks that the markers list, but that no directory holds.
+pub(crate) fn missing(sightings: &[Sighting]) -> BTreeSet<DiskId> {
+    let markers = || sightings.iter().filter_map(|seen| seen.marker.as_ref());
+    let known = markers().flat_map(|marker| &marker.disks).copied();
+    known
+        .filter(|disk| markers().all(|marker| marker.disk != *disk))
+        .collect()
 }
 
 /// Reads the marker of a data directory.
@@ -290,23 +288,19 @@ mod tests {
         let other = seen("/3", Some(marker(4, 3, &[3])));
         let new = seen("/4", None);
         let ours = Some((FilesystemId(0xab), MinionId(3)));
-        let agreed = |seen: &[&Sighting], accept| {
-            agree(&seen.iter().copied().cloned().collect::<Vec<_>>(), accept)
-        };
-        assert_eq!(agreed(&[&new], false).expect("new"), None);
-        assert_eq!(agreed(&[&one, &two, &new], false).expect("one more"), ours);
-        assert_eq!(agreed(&[&one], false).expect("a disk was taken out"), ours);
-        assert_eq!(agreed(&[&one, &new], true).expect("a disk replaced"), ours);
+        let all = |seen: &[&Sighting]| seen.iter().copied().cloned().collect::<Vec<_>>();
+        let agreed = |seen: &[&Sighting]| agree(&all(seen));
+        assert_eq!(agreed(&[&new]).expect("new"), None);
+        assert_eq!(agreed(&[&one, &two, &new]).expect("one more"), ours);
+        assert_eq!(agreed(&[&one]).expect("a disk was taken out"), ours);
+        assert_eq!(missing(&all(&[&one, &two, &new])), BTreeSet::new());
+        assert_eq!(missing(&all(&[&one, &new])), BTreeSet::from([DiskId(2)]));
         assert!(matches!(
-            agreed(&[&one, &new], false),
-            Err(MarkerError::Unmounted { .. })
-        ));
-        assert!(matches!(
-            agreed(&[&one, &one], false),
+            agreed(&[&one, &one]),
             Err(MarkerError::Copied { .. })
         ));
         assert!(matches!(
-            agreed(&[&one, &other], false),
+            agreed(&[&one, &other]),
             Err(MarkerError::Mixed { .. })
         ));
     }

@@ -258,3 +258,45 @@ async fn a_swapped_disk_is_detected() {
     let why = failed(&known, "/a").expect("noticed");
     assert!(why.contains("another disk"), "{why}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_minion_starts_without_a_missing_disk_and_stores_nothing_in_its_place() {
+    let bench = Bench::new("missing").await;
+    let (mut running, mut stop, client) = bench.start().await;
+    let mut next = bench.fill(&client).await + 1;
+    let (gone, kept) = (bench.blocks_on("a"), bench.blocks_on("b"));
+    let (place, away) = (bench.disk("a"), bench.disk("away"));
+    let marker = fs::read(bench.disk("b").join("marker")).expect("is written");
+    for case in ["is empty", "is damaged", "cannot use the folder"] {
+        stop.cancel();
+        running.ended.await.expect("no panic").expect("stops well");
+        match case {
+            "is empty" => fs::rename(&place, &away),
+            "is damaged" => fs::write(place.join("marker"), "rot"),
+            _ => fs::remove_dir_all(&place).and_then(|()| fs::write(&place, "")),
+        }
+        .expect("prepared");
+        let client;
+        (running, stop, client) = bench.start().await;
+        let why = failed(&bench.master.known.lock(), "/a").expect("out of service");
+        assert!(why.contains(case), "{why}");
+        write(&client, BlockId(next)).await.expect("written");
+        for block in kept.iter().chain([&BlockId(next)]) {
+            assert_eq!(read(&client, *block).await, Ok(()));
+        }
+        next += 1;
+        assert!(!place.join("blocks").exists(), "{case}");
+        assert_eq!(
+            fs::read(bench.disk("b").join("marker")).expect("stays"),
+            marker
+        );
+    }
+    stop.cancel();
+    running.ended.await.expect("no panic").expect("stops well");
+    fs::remove_file(&place).expect("removed");
+    fs::rename(&away, &place).expect("put back");
+    let (_running, _stop, client) = bench.start().await;
+    for block in &gone {
+        assert_eq!(read(&client, *block).await, Ok(()));
+    }
+}

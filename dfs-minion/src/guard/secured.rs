@@ -16,7 +16,8 @@ pub(crate) fn is_recorded(store: &Store) -> bool {
 
 /// Creates the file on each disk that lacks it. The next registration retries after a failure.
 pub(crate) fn record(store: &Store) {
-    for drive in store.drives().iter().map(Arc::clone) {
+    let drives = store.drives().iter().map(Arc::clone);
+    for drive in drives.filter(|drive| drive.failed().is_none()) {
         // A stuck disk must not delay the heartbeats.
         tokio::spawn(threads::blocking(move || {
             let created = drive.disk.create(FILE);

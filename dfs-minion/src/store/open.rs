@@ -40,8 +40,17 @@ impl Store {
         clock: Arc<dyn Clock>,
     ) -> io::Result<Store> {
         let look = |drive: &Arc<Drive>| {
-            drive.disk.create_folder(BLOCKS)?;
-            blocks_of(drive, filesystem)
+            if drive.failed().is_some() {
+                return Ok(Vec::new());
+            }
+            let created = drive.disk.create_folder(BLOCKS);
+            match created.and_then(|()| blocks_of(drive, filesystem)) {
+                Err(error) if is_broken(&error) && drives.len() > 1 => {
+                    drive.fail(&format!("its blocks cannot be scanned: {error}"));
+                    Ok(Vec::new())
+                }
+                found => found,
+            }
         };
         // Scan the disks in parallel, because each may take minutes.
         let found: io::Result<Vec<Vec<Block>>> = match threads::simulated() {

@@ -1,0 +1,195 @@
+//! Opens the data directories at startup.
+//!
+//! A known disk that is missing or unreadable starts out of service, as if it had failed while the
+//! minion ran. The minion neither reads nor writes blocks in its directory. Without any known disk,
+//! or with an unusable new directory, the minion does not start.
+
+use super::error::{DaemonError, machine};
+use crate::{
+    marker::{self, MarkerError, Sighting},
+    settings::Settings,
+    standby::Catalog,
+    store::{BLOCKS, Drive, Store},
+};
+use dfs_host::{
+    clock::Clock,
+    disk::{Disk, DiskFile, DiskSpace, RealDisk, is_scarce},
+    folder::{self, FolderError, FolderLock},
+};
+use dfs_proto::id::{DiskId, FilesystemId, MinionId};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// A data directory that a minion is started with.
+pub struct DataDisk {
+    /// The path, for display.
+    pub path: String,
+    /// Access to the directory's files.
+    pub disk: Arc<dyn Disk>,
+}
+
+/// The file system and the minion that the markers name.
+pub(super) type Owner = Option<(FilesystemId, MinionId)>;
+
+/// The disks, their locks, and the first usable directory, which gets the socket.
+type Locked<'a> = (Vec<DataDisk>, Vec<FolderLock>, Option<&'a Path>);
+
+/// Locks the directories. Fails if one is in use, or none is usable.
+pub(super) fn lock(paths: &[PathBuf]) -> Result<Locked<'_>, DaemonError> {
+    let (mut disks, mut locks, mut home) = (Vec::new(), Vec::new(), None);
+    let mut first_error = None;
+    for path in paths {
+        let disk = match lock_one(path) {
+            Ok((lock, disk)) => {
+                locks.push(lock);
+                home.get_or_insert(path.as_path());
+                disk
+            }
+            Err(error @ DaemonError::Folder(FolderError::InUse { .. })) => return Err(error),
+            Err(error) => {
+                let absent = Arc::new(Absent(error.to_string()));
+                first_error.get_or_insert(error);
+                absent
+            }
+        };
+        let path = path.display().to_string();
+        disks.push(DataDisk { path, disk });
+    }
+    match first_error {
+        Some(error) if home.is_none() => Err(error),
+        _ => Ok((disks, locks, home)),
+    }
+}
+
+fn lock_one(path: &Path) -> Result<(FolderLock, Arc<dyn Disk>), DaemonError> {
+    let lock = folder::lock(path)?;
+    folder::restrict(path, "marker", &["blocks", "keepsake", "scrubbed"]);
+    let unopened = |why| machine(format!("cannot open {}", path.display()), why);
+    Ok((lock, RealDisk::open(path).map_err(unopened)?))
+}
+
+/// Checks the markers and recovers the blocks. Blocking.
+pub(super) fn open(
+    settings: &Settings,
+    disks: Vec<DataDisk>,
+    clock: Arc<dyn Clock>,
+    seed: u64,
+) -> Result<(Store, Catalog, Owner), DaemonError> {
+    if disks.is_empty() {
+        return Err(DaemonError::Setting("--data names no directory".into()));
+    }
+    settings.check().map_err(DaemonError::Setting)?;
+    let sightings: Vec<_> = disks.iter().map(look).collect();
+    let readable: Vec<Sighting> = sightings.iter().flatten().cloned().collect();
+    let owner = marker::agree(&readable)?;
+    let mut missing = marker::missing(&readable);
+    let unmounted = missing.first().copied();
+    let unmounted = unmounted.filter(|_| !settings.accept_new_disks);
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut drives = Vec::new();
+    for (DataDisk { path, disk }, seen) in disks.into_iter().zip(sightings) {
+        let mut new_id = || DiskId(random.random());
+        let (id, is_new, failure) = match (seen.map(|seen| seen.marker), unmounted) {
+            (Ok(Some(marker)), _) => (marker.disk, false, None),
+            (Ok(None), None) => (new_id(), true, None),
+            (Ok(None), Some(known)) => {
+                let why = MarkerError::Unmounted {
+                    path: path.clone(),
+                    missing: known,
+                };
+                let id = missing.pop_first().unwrap_or_else(new_id);
+                (id, false, Some(why.to_string()))
+            }
+            (Err(error), _) => match missing.pop_first() {
+                Some(id) if !is_transient(&error) => (id, false, Some(error.to_string())),
+                _ => return Err(error),
+            },
+        };
+        let disk = match &failure {
+            Some(why) => Arc::new(Absent(why.clone())),
+            None => disk,
+        };
+        let threads = usize::from(settings.disk_threads);
+        let drive = Drive::new(id, path.clone(), disk, threads, settings.reserve);
+        let drive = drive.map_err(|why| machine(format!("cannot use {path}"), why))?;
+        if !is_new {
+            drive.set_marked();
+        }
+        drives.push((Arc::new(drive), failure));
+    }
+    let drives = drives.into_iter().map(|(drive, failure)| {
+        failure.inspect(|why| drive.fail(why));
+        drive
+    });
+    let filesystem = owner.map(|(filesystem, _)| filesystem);
+    let store = Store::open(drives.collect(), filesystem, clock);
+    let store = store.map_err(|why| machine("cannot open the blocks".into(), why))?;
+    let catalog = Catalog::open(store.drives(), filesystem);
+    let catalog = catalog.map_err(|why| machine("cannot open the standby copy".into(), why))?;
+    Ok((store, catalog, owner))
+}
+
+fn look(DataDisk { path, disk }: &DataDisk) -> Result<Sighting, DaemonError> {
+    let has_blocks = match disk.list(BLOCKS) {
+        Ok(names) => !names.is_empty(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+        Err(why) => return Err(machine(format!("cannot list the blocks of {path}"), why)),
+    };
+    Ok(marker::look(path, &**disk, has_blocks)?)
+}
+
+/// Whether the process lacked a resource, so that the disk may be intact.
+fn is_transient(error: &DaemonError) -> bool {
+    match error {
+        DaemonError::Machine { why, .. }
+        | DaemonError::Marker(MarkerError::Unreadable { why, .. }) => is_scarce(why),
+        _ => false,
+    }
+}
+
+/// A disk without space that fails every access with this reason.
+struct Absent(String);
+
+impl Absent {
+    fn fail<T>(&self) -> io::Result<T> {
+        Err(io::Error::other(self.0.clone()))
+    }
+}
+
+impl Disk for Absent {
+    fn create(&self, _: &str) -> io::Result<Arc<dyn DiskFile>> {
+        self.fail()
+    }
+
+    fn open(&self, _: &str) -> io::Result<Arc<dyn DiskFile>> {
+        self.fail()
+    }
+
+    fn rename(&self, _: &str, _: &str) -> io::Result<()> {
+        self.fail()
+    }
+
+    fn remove(&self, _: &str) -> io::Result<()> {
+        self.fail()
+    }
+
+    fn create_folder(&self, _: &str) -> io::Result<()> {
+        self.fail()
+    }
+
+    fn list(&self, _: &str) -> io::Result<Vec<String>> {
+        self.fail()
+    }
+
+    fn sync_folder(&self, _: &str) -> io::Result<()> {
+        self.fail()
+    }
+
+    fn space(&self) -> io::Result<DiskSpace> {
+        Ok(DiskSpace { total: 0, free: 0 })
+    }
+}
