@@ -6,8 +6,8 @@ use dfs_client::Error;
 use dfs_proto::extent::FileRange;
 use fuser::{Errno, FileHandle, INodeNo, ReplyEmpty, ReplyWrite, Request};
 
-/// Maximum length of one copy: the reply's 32-bit limit, rounded down to whole pages.
-const COPY_BYTES_MAX: u64 = (u32::MAX - 4095) as u64;
+/// Maximum length of one copy: the reply's 32-bit limit, rounded down to pages of any size.
+const COPY_BYTES_MAX: u64 = (1 << 32) - (1 << 20);
 
 /// An offset in an open file.
 pub(super) type At = (INodeNo, FileHandle, u64);

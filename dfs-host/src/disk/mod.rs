@@ -18,7 +18,7 @@ mod syscalls;
 pub use broken::{is_broken, is_scarce};
 pub use real::RealDisk;
 pub use simulated::{Crash, Fault, SimulatedDisk};
-pub use syscalls::{receive_file, send_file};
+pub use syscalls::{page_bytes, peer_groups, receive_file, send_file};
 
 pub(crate) use real::read_cached_at;
 

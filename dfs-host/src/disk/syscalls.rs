@@ -149,6 +149,33 @@ pub fn receive_file(socket: &impl AsRawFd) -> io::Result<Option<File>> {
     Ok(files.into_iter().next())
 }
 
+/// The supplementary groups that a Unix socket's peer had when it connected.
+pub fn peer_groups(socket: &impl AsRawFd) -> io::Result<Vec<u32>> {
+    /// NGROUPS_MAX of Linux.
+    const GROUPS_MAX: usize = 65_536;
+    let mut groups = vec![0; GROUPS_MAX];
+    let mut bytes = libc::socklen_t::try_from(size_of_val(&groups[..])).expect("256 KiB");
+    // SAFETY: `groups` has `bytes` writable bytes, and both outlive the call.
+    let result = unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_SOCKET,
+            libc::SO_PEERGROUPS,
+            groups.as_mut_ptr().cast(),
+            &raw mut bytes,
+        )
+    };
+    counted(result as libc::ssize_t)?;
+    Ok(groups[..bytes as usize / size_of::<u32>()].to_vec())
+}
+
+/// The size of the kernel's pages: 4 KiB on x86, and up to 64 KiB on ARM and POWER.
+pub fn page_bytes() -> u64 {
+    // SAFETY: sysconf takes no pointer and has no precondition.
+    let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    u64::try_from(bytes).expect("Linux always has a page size")
+}
+
 fn signed(offset: u64) -> io::Result<libc::off_t> {
     libc::off_t::try_from(offset)
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "an offset beyond 2^63"))

@@ -2,8 +2,13 @@
 
 use dfs_proto::extent::FileRange;
 
-/// The page size.
-const PAGE_BYTES: u64 = 4096;
+/// The kernel's page size. Unit tests use one size on every machine.
+fn page_bytes() -> u64 {
+    match cfg!(test) {
+        true => 4096,
+        false => dfs_host::disk::page_bytes(),
+    }
+}
 
 /// A write that is not yet acknowledged.
 #[derive(Debug)]
@@ -24,8 +29,12 @@ impl Write {
 /// Returns the last page of a write, the only one that the kernel may hold. Earlier pages are fully
 /// overwritten and unlocked after the copy; a request ends at its first partial page.
 pub(super) fn held_by(write: FileRange) -> FileRange {
-    let start = write.end.saturating_sub(1) / PAGE_BYTES * PAGE_BYTES;
-    FileRange::of(start, PAGE_BYTES)
+    last_page(write, page_bytes())
+}
+
+fn last_page(write: FileRange, page_bytes: u64) -> FileRange {
+    let start = write.end.saturating_sub(1) / page_bytes * page_bytes;
+    FileRange::of(start, page_bytes)
 }
 
 #[cfg(test)]
@@ -37,6 +46,7 @@ mod tests {
         let of = |start, end| FileRange { start, end };
         assert_eq!(held_by(of(0, 8192)), of(4096, 8192));
         assert_eq!(held_by(of(0, 8193)), of(8192, 12_288));
+        assert_eq!(last_page(of(0, 8193), 65_536), of(0, 65_536));
         let mut write = Write {
             number: 1,
             range: of(100, 5000),
