@@ -99,7 +99,11 @@ impl Core {
             waits.clone(),
         );
         let core = Core {
-            attrs: Attrs::new(master.lease.clone(), cache_holder.clone()),
+            attrs: Attrs::new(
+                master.lease.clone(),
+                master.time.clone(),
+                cache_holder.clone(),
+            ),
             negative_cache: NegativeCache::new(master.lease.clone()),
             listings: Listings::new(master.lease.clone()),
             scans: Mutex::default(),

@@ -9,7 +9,7 @@
 use super::{accesses::Accesses, evicted::Evicted, recalls::Recalls, wal::WalIndexes};
 use crate::{
     cache_holder::CacheHolder,
-    link::{Lease, Source},
+    link::{Lease, MasterClock, Source},
 };
 use dfs_proto::{attr::Attr, id::InodeId, name::Name, session::Recall};
 use lru::LruCache;
@@ -63,6 +63,8 @@ pub(crate) struct Reopened {
 #[derive(Debug)]
 pub(crate) struct Attrs {
     lease: Arc<Lease>,
+    /// Observes the time of each change.
+    time: Arc<MasterClock>,
     /// Receives an invalidation for each evicted entry.
     cache_holder: Arc<dyn CacheHolder>,
     /// Recalls of attributes and of single names.
@@ -82,9 +84,14 @@ pub(crate) struct Attrs {
 
 impl Attrs {
     /// Creates a cache that serves entries while `lease` is valid.
-    pub(crate) fn new(lease: Arc<Lease>, cache_holder: Arc<dyn CacheHolder>) -> Attrs {
+    pub(crate) fn new(
+        lease: Arc<Lease>,
+        time: Arc<MasterClock>,
+        cache_holder: Arc<dyn CacheHolder>,
+    ) -> Attrs {
         Attrs {
             lease,
+            time,
             cache_holder,
             recalls: Recalls::default(),
             whole: Recalls::default(),
@@ -267,6 +274,7 @@ impl Attrs {
 
     /// Caches attributes. Returns the cached ones instead if they are newer.
     pub(crate) fn learn(&self, attr: &Attr, source: Source, now: Duration) -> Option<Attr> {
+        self.time.observe(attr.ctime, now);
         let mut inodes = self.inodes.lock();
         if let Some(known) = inodes.get_mut(&attr.inode) {
             let is_older = source.deferred == 0 && source.index < known.index;

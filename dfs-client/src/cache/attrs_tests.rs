@@ -33,7 +33,11 @@ const SECOND: Duration = Duration::from_secs(1);
 fn leased() -> (Arc<Lease>, Attrs) {
     let lease = Arc::new(Lease::default());
     lease.renew(Duration::ZERO, SECOND * 8, Duration::ZERO);
-    let attrs = Attrs::new(lease.clone(), Arc::new(crate::cache_holder::NoCache));
+    let attrs = Attrs::new(
+        lease.clone(),
+        Arc::default(),
+        Arc::new(crate::cache_holder::NoCache),
+    );
     (lease, attrs)
 }
 

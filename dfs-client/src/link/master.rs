@@ -2,7 +2,10 @@
 //! operation timeout.
 
 mod change;
+mod clock;
 mod drain;
+
+pub(crate) use clock::MasterClock;
 
 use super::{
     activity::ActivitySource,
@@ -30,7 +33,7 @@ use std::{
     future::Future,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -63,8 +66,7 @@ pub(crate) struct Master {
     filesystem: Arc<OnceLock<FilesystemId>>,
     session: RwLock<Option<Arc<Session>>>,
     opening: tokio::sync::Mutex<()>,
-    /// The master's clock less ours, in nanoseconds.
-    offset_ns: AtomicI64,
+    pub(crate) time: Arc<MasterClock>,
     seen_index: AtomicU64,
     /// A renewal that takes effect once all events up to this number are processed.
     withheld: Mutex<Option<(Duration, u64)>>,
@@ -126,7 +128,7 @@ impl Master {
             filesystem,
             session: RwLock::new(None),
             opening: tokio::sync::Mutex::new(()),
-            offset_ns: AtomicI64::new(0),
+            time: Arc::default(),
             seen_index: AtomicU64::new(0),
             withheld: Mutex::default(),
             synced_index: AtomicU64::new(0),
@@ -195,7 +197,7 @@ impl Master {
             let theirs = grant.filesystem;
             return Err(Error::OtherFilesystem { ours, theirs });
         }
-        self.set_clock(grant.now);
+        self.time.sample(grant.now, sent, self.clock.monotonic());
         let session = Arc::new(Session {
             id: grant.session,
             read_only: grant.read_only,
@@ -248,7 +250,7 @@ impl Master {
                     true => *self.withheld.lock() = Some((sent, events.last)),
                     false => self.renew_lease(session, sent),
                 }
-                self.set_clock(events.now);
+                self.time.sample(events.now, sent, self.clock.monotonic());
                 self.note_log_synced(events.synced_index);
                 Ok(events)
             }
@@ -447,16 +449,9 @@ impl Master {
         self.lost.note_synced(index);
     }
 
-    /// The master's clock, as it is estimated here.
+    /// The time for a change, by the estimate of the master's clock.
     pub(crate) fn now(&self) -> Timestamp {
-        let monotonic = i128::try_from(self.clock.monotonic().as_nanos()).unwrap_or(i128::MAX);
-        Timestamp::from_nanos(monotonic + i128::from(self.offset_ns.load(Ordering::Relaxed)))
-    }
-
-    fn set_clock(&self, now: Timestamp) {
-        let monotonic = i128::try_from(self.clock.monotonic().as_nanos()).unwrap_or(i128::MAX);
-        let offset = i64::try_from(now.as_nanos() - monotonic).unwrap_or(0);
-        self.offset_ns.store(offset, Ordering::Relaxed);
+        self.time.issue(self.clock.monotonic())
     }
 
     async fn until_answered<T, F, Answer>(
