@@ -182,6 +182,16 @@ impl OpenFile {
         Ok(found)
     }
 
+    /// Returns the first lock that `owner` itself holds in `range`.
+    pub async fn own_lock(&self, owner: u64, range: FileRange) -> Result<Option<LockHeld>, Error> {
+        // The kernel reuses the owner's number before the release of its previous handle arrives.
+        if self.file.locks.may_be_released(owner, self.number()) {
+            self.file.finish_releases().await;
+        }
+        self.file.check_lost()?;
+        Ok(self.file.own_lock(owner, range))
+    }
+
     fn marks_wal_use(&self, wish: &LockWish) -> bool {
         self.core
             .attrs

@@ -477,10 +477,8 @@ impl Filesystem for Adapter {
         pid: u32,
         reply: ReplyLock,
     ) {
-        match Wanted::of(owner, (start, end), typ, pid) {
-            Some(Wanted::Lock(wish)) => self.test_lock(inode, handle, wish, reply),
-            _ => reply.error(Errno::EINVAL),
-        }
+        let wanted = Wanted::of(owner, (start, end), typ, pid);
+        self.test_lock(inode, handle, wanted, reply);
     }
 
     fn setlk(

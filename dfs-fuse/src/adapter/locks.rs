@@ -60,30 +60,37 @@ impl Wanted {
 }
 
 impl Adapter {
-    /// F_GETLK.
+    /// F_GETLK. With F_UNLCK, F_OFD_GETLK asks for the caller's own lock.
     pub(super) fn test_lock(
         &self,
         inode: INodeNo,
         handle: FileHandle,
-        wish: LockWish,
+        wanted: Option<Wanted>,
         reply: ReplyLock,
     ) {
         let asked = asked(Verb::Getlk, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };
-        let work = async move { held.file.test_lock(wish).await };
+        let Some(wanted) = wanted else {
+            return reply.error(Errno::EINVAL);
+        };
+        let (range, pid) = match wanted {
+            Wanted::Lock(wish) => (wish.range, wish.pid),
+            Wanted::Unlock(_, range) => (range, 0),
+        };
+        let work = async move {
+            match wanted {
+                Wanted::Lock(wish) => held.file.test_lock(wish).await,
+                Wanted::Unlock(owner, range) => held.file.own_lock(owner, range).await,
+            }
+        };
         self.answers
             .later(asked, reply, work, move |reply, found| match found {
                 Some(LockHeld {
                     range, kind, pid, ..
                 }) => reply.locked(range.start, range.end - 1, to_kernel(kind), pid),
-                None => reply.locked(
-                    wish.range.start,
-                    wish.range.end - 1,
-                    libc::F_UNLCK,
-                    wish.pid,
-                ),
+                None => reply.locked(range.start, range.end - 1, libc::F_UNLCK, pid),
             });
     }
 

@@ -171,6 +171,14 @@ impl Book {
         matches!(self.authority, Authority::Here { .. }).then(|| self.first_conflict(wish))
     }
 
+    /// Returns an owner's first lock that overlaps `range`.
+    pub(super) fn first_of(&self, owner: u64, range: FileRange) -> Option<Span> {
+        let spans = self.owners.get(&owner)?.spans.iter().copied();
+        spans
+            .filter(|span| !span.range.overlap(range).is_empty())
+            .min_by_key(|span| span.range.start)
+    }
+
     fn first_conflict(&self, wish: &LockWish) -> Option<(u64, Span)> {
         let others = self.owners.iter().filter(|(one, _)| **one != wish.owner);
         let spans = others.flat_map(|(one, entry)| entry.spans.iter().map(|span| (*one, *span)));

@@ -32,6 +32,18 @@ impl File {
         }))
     }
 
+    /// Returns an owner's first lock in `range`. The table tracks locks without a delegation too.
+    pub(crate) fn own_lock(&self, number: u64, range: FileRange) -> Option<LockHeld> {
+        let session = self.session().id;
+        let span = self.locks.book.lock().first_of(number, range)?;
+        Some(LockHeld {
+            owner: LockOwner { session, number },
+            range: span.range,
+            kind: span.kind,
+            pid: span.pid,
+        })
+    }
+
     fn here<T>(&self, act: impl FnOnce(&mut Book) -> Option<T>) -> Option<T> {
         if !self.locks.ever() || self.core.master.lease.left(self.core.now()).is_zero() {
             return None;
