@@ -244,6 +244,7 @@ impl Reader {
         self.invalidator.note_reply(attr.map(|attr| attr.inode));
         let known = attr.map_or_else(|| kind_only(entry.inode, entry.kind), attr::to_kernel);
         let both = kept.attr_for.min(kept.name_for);
+        let both = self.invalidator.entries().timeout(both);
         let added = page.try_add(next, name, &known, both);
         if let Some(attr) = attr.filter(|_| added && P::ATTRS) {
             self.references.add(attr, Some((parent, &entry.name)));

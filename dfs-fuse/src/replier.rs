@@ -94,6 +94,7 @@ impl Replier {
             true => kept.name_for,
             false => kept.name_for.min(kept.attr_for),
         };
+        let name_for = self.invalidator.entries().timeout(name_for);
         reply.entry_with_ttls(&kept.attr_for, &name_for, &current, GENERATION);
     }
 
@@ -126,6 +127,7 @@ impl Replier {
             None => cache_grant.attr_or(answered),
         };
         self.references.add(&attr, name.map(|name| (parent, name)));
+        let ttl = self.invalidator.entries().timeout(ttl);
         reply.created(&ttl, &attr::to_kernel(&attr), GENERATION, handle, flags);
     }
 

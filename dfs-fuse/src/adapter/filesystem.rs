@@ -34,15 +34,7 @@ impl Filesystem for Adapter {
                 tracing::debug!("the kernel does not offer {capability:?}");
             }
         }
-        if !config
-            .capabilities()
-            .contains(InitFlags::FUSE_HAS_EXPIRE_ONLY)
-        {
-            tracing::info!(
-                "this kernel is older than Linux 6.2: nested mounts are detached, and working \
-                 directories are lost, when another mount changes the names above them"
-            );
-        }
+        self.invalidator.entries().negotiate(config.capabilities());
         // Page invalidation on direct writes came in the same kernel release as this capability.
         let direct = InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
         self.drops_pages = config.capabilities().contains(direct);

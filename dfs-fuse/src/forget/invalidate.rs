@@ -11,7 +11,7 @@
 
 use super::drain::{drain, thread_state};
 use super::{
-    kernel::Kernel,
+    kernel::{Entries, Kernel},
     looks::{Asks, BufferedWrite, RequestTracker, TrackedRequest},
 };
 use crate::handoff::Handoff;
@@ -81,6 +81,7 @@ pub(crate) struct Invalidator {
 #[derive(Debug, Default)]
 struct Shared {
     kernel: OnceLock<Kernel>,
+    entries: Entries,
     handoff: OnceLock<Arc<Handoff>>,
     work: Mutex<Work>,
     wake_pages: Condvar,
@@ -159,6 +160,11 @@ impl Invalidator {
         };
         (0..PAGE_THREADS).try_for_each(|_| spawn("forget-pages", Shared::page_loop))?;
         (0..NAME_THREADS).try_for_each(|_| spawn("forget-names", Shared::name_loop))
+    }
+
+    /// Bounds the timeout of every entry in a reply.
+    pub(crate) fn entries(&self) -> &Entries {
+        &self.shared.entries
     }
 
     /// Records an entry or setattr reply for these inodes. Unlike a getattr reply, the kernel
@@ -485,7 +491,7 @@ impl Shared {
                 continue;
             };
             for name in &next.names {
-                // ENOENT: the kernel has not cached the name or the directory.
+                // ENOENT: the kernel has not cached the name. ENOTSUP: it caches no name.
                 if let Err(error) = kernel.expire(next.parent, name) {
                     tracing::trace!(parent = %next.parent, "entry invalidation failed: {error}");
                 }
