@@ -35,8 +35,8 @@ impl Adapter {
         );
         let (dfs, invalidator) = (self.dfs.clone(), self.invalidator.clone());
         let work = async move {
-            let group = dfs.getattr(asked.inode).await?.gid;
-            let clear_sgid = kind == AclKind::Access && !caller.may_set_group(group);
+            let known = dfs.getattr(asked.inode).await?;
+            let clear_sgid = kind == AclKind::Access && caller.acl_clears_set_group(&known, &value);
             let set = dfs.setxattr(asked.inode, name, value, XattrMode::Any, clear_sgid);
             set.await?;
             // The kernel invalidates the mode on this reply, but could still apply an older reply

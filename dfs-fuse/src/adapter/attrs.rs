@@ -4,10 +4,16 @@ use super::{
     requester::{OwnerChanges, Requester},
     shared::{Adapter, asked},
 };
-use crate::{forget::Asks, metrics::Verb, replier::AttrReply};
+use crate::{
+    forget::{Asks, Invalidator},
+    metrics::Verb,
+    replier::AttrReply,
+};
+use dfs_client::{Dfs, Error};
 use dfs_proto::{
     attr::{SetAttr, SetTime},
     error::FsError,
+    id::InodeId,
 };
 use fuser::{FileHandle, INodeNo, ReplyAttr, Request};
 
@@ -26,6 +32,18 @@ impl Adapter {
             replier.looked_up(reply, attr);
             drop(looking);
         });
+    }
+
+    /// Returns the caller if its change of the file's data or owner must clear set-group-id here.
+    pub(super) fn outsider(&self, request: &Request, inode: INodeNo) -> Option<Box<Outsider>> {
+        let (requester, inode) = (Requester::of(request), InodeId(inode.0));
+        requester.clears_set_group(&self.dfs.last_known(inode)?)?;
+        Some(Box::new(Outsider {
+            requester,
+            inode,
+            dfs: self.dfs.clone(),
+            invalidator: self.invalidator.clone(),
+        }))
     }
 
     /// Changes attributes, after checking the caller against the current owner.
@@ -54,6 +72,9 @@ impl Adapter {
             times: explicit(&set.atime) || explicit(&set.mtime),
         };
         let requester = Requester::of(request);
+        // The kernel announces a write or fallocate that drops privileges with an empty setattr.
+        let kills = set.kill_privileges && set.mode.is_none();
+        let outsider = kills.then(|| self.outsider(request, inode)).flatten();
         let work = async move {
             if owners.is_any() && !requester.is_root() {
                 let known = dfs.getattr_of_open(asked.inode).await?;
@@ -61,6 +82,7 @@ impl Adapter {
                     return Err(FsError::NotPermitted.into());
                 }
             }
+            clear_set_group(outsider).await?;
             match cut {
                 Some(held) => held.file.setattr(set).await,
                 None => dfs.setattr(asked.inode, set).await,
@@ -68,4 +90,29 @@ impl Adapter {
         };
         self.attributes_later(asked, reply, work);
     }
+}
+
+/// A caller that is not in the group of a set-group-id file.
+pub(super) struct Outsider {
+    requester: Requester,
+    inode: InodeId,
+    dfs: Dfs,
+    invalidator: Invalidator,
+}
+
+/// Clears set-group-id before an outsider's change, if the current attributes still require that.
+pub(super) async fn clear_set_group(outsider: Option<Box<Outsider>>) -> Result<(), Error> {
+    let Some(outsider) = outsider else {
+        return Ok(());
+    };
+    // The box keeps this rare case from enlarging the task of every write and open.
+    let clearing = Box::pin(async move {
+        let known = outsider.dfs.getattr_of_open(outsider.inode).await?;
+        if let Some(set) = outsider.requester.clears_set_group(&known) {
+            outsider.dfs.setattr(outsider.inode, set).await?;
+            outsider.invalidator.attributes(outsider.inode);
+        }
+        Ok(())
+    });
+    clearing.await
 }

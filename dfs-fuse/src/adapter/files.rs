@@ -1,6 +1,9 @@
 //! File data requests: open, create, read, write, flush and lseek, with page cache coherence.
 
-use super::shared::{Adapter, HeldFile, asked, done};
+use super::{
+    attrs::clear_set_group,
+    shared::{Adapter, HeldFile, asked, done},
+};
 use crate::{
     attr,
     forget::{Asks, BufferedWrite, Invalidator},
@@ -11,7 +14,7 @@ use dfs_client::{Error, OpenFile, OpenHow, Opened, Seek, Waiting};
 use dfs_proto::{change::Caller, error::FsError, extent::FileRange, id::InodeId, name::Name};
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyCreate, ReplyData,
-    ReplyEmpty, ReplyLseek, ReplyOpen, ReplyWrite,
+    ReplyEmpty, ReplyLseek, ReplyOpen, ReplyWrite, Request,
 };
 use std::sync::{
     Arc,
@@ -117,6 +120,7 @@ impl Adapter {
     /// Opens a file.
     pub(super) fn open_file(
         &self,
+        request: &Request,
         inode: INodeNo,
         flags: OpenFlags,
         kill_privileges: bool,
@@ -138,10 +142,12 @@ impl Adapter {
         let (synced, counted) = (is_synced(flags.0), self.counted.file(flags.0));
         let (dfs, files) = (self.dfs.clone(), self.files.clone());
         let invalidator = self.invalidator.clone();
+        let outsider = how.kill_privileges.then(|| self.outsider(request, inode));
         let work = async move {
             if !reads_only {
                 dfs.check_writable(asked.inode).await?;
             }
+            clear_set_group(outsider.flatten()).await?;
             let opened = dfs.open(asked.inode, how).await?;
             let keeps = revalidate_on_open(&invalidator, &opened).await;
             Ok((opened, keeps))
@@ -287,7 +293,7 @@ impl Adapter {
     }
 
     /// Writes a range, inline if the write buffer has space and no sync is needed.
-    pub(super) fn write_file(&self, write: &Write<'_>, reply: ReplyWrite) {
+    pub(super) fn write_file(&self, request: &Request, write: &Write<'_>, reply: ReplyWrite) {
         let (offset, data, flags) = (write.offset, write.data, write.flags);
         let kill = write.kill_privileges;
         let asked = asked(Verb::Write, write.inode);
@@ -323,7 +329,10 @@ impl Adapter {
         // The kernel does not refresh the size before an append, so ignore its offset and use the
         // true end. Use the request's flags, because fcntl(2) can change O_APPEND after the open.
         let place = (flags.0 & libc::O_APPEND == 0).then_some(offset);
-        if !sync {
+        // The kernel sends no setattr before a direct write.
+        let outsider = (kill && direct).then(|| self.outsider(request, write.inode));
+        let outsider = outsider.flatten();
+        if !sync && outsider.is_none() {
             match held.file.try_write(place, data, kill) {
                 Some(Ok(at)) if written.is_in_cache(at) => {
                     self.answers.metrics.data_hit(asked, u64::from(len));
@@ -342,6 +351,7 @@ impl Adapter {
         }
         let data = Bytes::copy_from_slice(data);
         let work = async move {
+            clear_set_group(outsider).await?;
             let at = held.file.write(place, &data, kill).await?;
             if !written.is_in_cache(at) {
                 written.invalidate(at).await;

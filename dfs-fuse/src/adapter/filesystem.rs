@@ -226,7 +226,7 @@ impl Filesystem for Adapter {
     ) {
         let _turn = self.turn(request);
         let kill = kill_suid_gid || !self.reports_kills && request.uid() != Some(0);
-        self.open_file(inode, flags, kill, reply);
+        self.open_file(request, inode, flags, kill, reply);
     }
 
     fn create(
@@ -301,7 +301,7 @@ impl Filesystem for Adapter {
             from_cache: write_flags.contains(WriteFlags::FUSE_WRITE_CACHE),
             flags,
         };
-        self.write_file(&write, reply);
+        self.write_file(request, &write, reply);
     }
 
     fn flush(

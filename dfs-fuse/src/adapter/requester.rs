@@ -2,12 +2,13 @@
 //!
 //! Setting an ACL preserves set-group-id only for a group member or a caller with `CAP_FSETID`.
 //! Requests carry one group only, and fuser does not pass on `FUSE_SETXATTR_ACL_KILL_SGID`. The
-//! mount therefore reads the caller's credentials from /proc.
+//! mount therefore reads the caller's credentials from /proc. A caller in another PID namespace, or
+//! behind `hidepid`, is invisible there. It preserves the bit unless that could gain it a privilege.
 //!
 //! Only the owner may change attributes. The kernel checks its cached owner, which another mount
 //! may have changed.
 
-use dfs_proto::attr::Attr;
+use dfs_proto::attr::{Attr, FileKind, SetAttr};
 use fuser::Request;
 
 /// The capability to change ownership.
@@ -16,6 +17,10 @@ const CAP_CHOWN: u32 = 0;
 const CAP_FOWNER: u32 = 3;
 /// The capability to preserve set-group-id.
 const CAP_FSETID: u32 = 4;
+
+const SET_USER: u16 = 0o4000;
+const SET_GROUP: u16 = 0o2000;
+const GROUP_EXECUTES: u16 = 0o0010;
 
 /// The requested changes that only the owner may make.
 #[derive(Debug, Clone, Copy)]
@@ -62,28 +67,62 @@ impl Requester {
         if writes || self.uid == Some(known.uid) {
             return true;
         }
-        let status = self.status();
+        let status = self.status().unwrap_or_default();
         let gives_away = what.owner && !what.times && what.mode.is_none();
         has_capability(&status, CAP_FOWNER) || gives_away && has_capability(&status, CAP_CHOWN)
     }
 
     /// Reads the calling thread's status, which is valid until the reply. The read takes
-    /// microseconds, so it runs inline. An invisible thread, as in another PID namespace, gets no
-    /// capabilities.
-    fn status(self) -> String {
-        std::fs::read_to_string(format!("/proc/{}/status", self.thread)).unwrap_or_default()
+    /// microseconds, so it runs inline. Returns `None` for an invisible thread.
+    fn status(self) -> Option<String> {
+        let status = std::fs::read(format!("/proc/{}/status", self.thread)).ok()?;
+        // A program's name may be any bytes.
+        Some(String::from_utf8_lossy(&status).into_owned())
     }
 
-    /// Whether the caller may preserve set-group-id on files of `group`. Must be called before the
-    /// reply, while the calling thread is sure to exist.
-    pub(super) fn may_set_group(self, group: u32) -> bool {
+    /// Whether the caller may preserve set-group-id on files of `group`; `None` if that is unknown.
+    /// Must be called before the reply, while the calling thread is sure to exist.
+    fn may_set_group(self, group: u32) -> Option<bool> {
         if self.gid == Some(group) {
-            return true;
+            return Some(true);
         }
-        let status = self.status();
+        let Some(status) = self.status() else {
+            return self.is_root().then_some(true);
+        };
         // Capabilities of root in a user namespace do not count.
-        self.uid == Some(0) && has_capability(&status, CAP_FSETID) || is_member(&status, group)
+        Some(self.is_root() && has_capability(&status, CAP_FSETID) || is_member(&status, group))
     }
+
+    /// Whether this caller's new access ACL clears set-group-id.
+    pub(super) fn acl_clears_set_group(self, known: &Attr, acl: &[u8]) -> bool {
+        let is_harmless = || known.kind == FileKind::Directory || executes(acl) & !known.mode == 0;
+        !self.may_set_group(known.gid).unwrap_or_else(is_harmless)
+    }
+
+    /// The change of mode that must accompany this caller's change of a file's data or owner.
+    ///
+    /// The master clears set-group-id only if the group may execute. A caller outside the group
+    /// clears it in any case.
+    pub(super) fn clears_set_group(self, known: &Attr) -> Option<SetAttr> {
+        let clears = known.mode & (SET_GROUP | GROUP_EXECUTES) == SET_GROUP
+            && known.kind != FileKind::Directory
+            && self.may_set_group(known.gid) == Some(false);
+        clears.then(|| SetAttr {
+            mode: Some(known.mode & !(SET_USER | SET_GROUP)),
+            ..SetAttr::default()
+        })
+    }
+}
+
+/// The execute bits of the mode that an ACL implies. The tags are those of linux/posix_acl.h.
+fn executes(acl: &[u8]) -> u16 {
+    let (entries, _) = acl.get(4..).unwrap_or_default().as_chunks::<8>();
+    let bit = |tag| {
+        let entry = entries.iter().find(|entry| entry[0] == tag)?;
+        Some(u16::from(entry[2] & 1))
+    };
+    let (owner, group, other) = (bit(0x01), bit(0x10).or(bit(0x04)), bit(0x20));
+    owner.unwrap_or(0) << 6 | group.unwrap_or(0) << 3 | other.unwrap_or(0)
 }
 
 fn field<'a>(status: &'a str, name: &str) -> &'a str {
