@@ -55,6 +55,12 @@ pub fn relay_names(device: &str, protocol: u32) -> String {
     format!("dfs/relay/{protocol}/{device}/")
 }
 
+/// Like [`relay_names`], for links that begin with one byte from the mount. It is 1 if /proc does
+/// not show the caller. That caller then proves its access with a descriptor of the mount's root.
+pub fn proving_relay_names(device: &str, protocol: u32) -> String {
+    format!("dfs/proving-relay/{protocol}/{device}/")
+}
+
 /// Prefix of an encoded source.
 const SOURCE: &str = "dfs@";
 

@@ -1,26 +1,46 @@
 //! Connects to a mount's process, which relays read-only admin requests for users without a key.
 
 use super::{all, ask::sockets};
+use dfs_host::disk::send_file;
 use dfs_proto::{
-    mount::relay_names,
+    mount::{proving_relay_names, relay_names},
     service::AdminClient,
     wire::{Client, Link, PROTOCOL_VERSION},
 };
-use std::path::Path;
-use tokio::net::UnixStream;
+use std::{fs::File, os::unix::fs::OpenOptionsExt, path::Path, time::Duration};
+use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
+
+/// Time for a mount to say whether it needs a proof. After it, the plain socket is used.
+const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connects to the relay of the mount on `point`. Only a mount with an identity has one.
 pub(crate) async fn relay(point: &Path) -> Option<AdminClient> {
     let mount = all().ok()?.into_iter().rfind(|one| one.point == point)?;
-    for name in sockets(&relay_names(&mount.device, PROTOCOL_VERSION.into())) {
+    let version = PROTOCOL_VERSION.into();
+    let proving = sockets(&proving_relay_names(&mount.device, version));
+    let plain = sockets(&relay_names(&mount.device, version));
+    let proving = proving.into_iter().map(|name| (name, true));
+    for (name, proves) in proving.chain(plain.into_iter().map(|name| (name, false))) {
         // Any process can bind any abstract socket name.
-        if let Ok(stream) = UnixStream::connect(format!("\0{name}")).await
+        if let Ok(mut stream) = UnixStream::connect(format!("\0{name}")).await
             && let Ok(peer) = stream.peer_cred()
             && (peer.uid() == 0 || Some(peer.uid()) == mount.user)
+            && (!proves || prove(&mut stream, point).await.is_ok())
         {
             let link = Link::other(stream, &point.to_string_lossy());
             return Some(AdminClient::over(link));
         }
     }
     None
+}
+
+/// Sends a descriptor of the mount's root, but only on request: in the socket of a frozen mount,
+/// the descriptor would keep that mount busy.
+async fn prove(stream: &mut UnixStream, point: &Path) -> std::io::Result<()> {
+    if timeout(CHALLENGE_TIMEOUT, stream.read_u8()).await?? == 0 {
+        return Ok(());
+    }
+    let mut options = File::options();
+    let root = options.read(true).custom_flags(libc::O_PATH).open(point)?;
+    send_file(&*stream, &root)
 }

@@ -3,9 +3,10 @@
 use super::{calls::Calls, user::User};
 use crate::mount::report::listen;
 use dfs_client::Dfs;
+use dfs_host::disk::{peer_groups, receive_file};
 use dfs_proto::{
     error::FsError,
-    mount::relay_names,
+    mount::{proving_relay_names, relay_names},
     service::AdminClient,
     wire::{Address, Link, PROTOCOL_VERSION, Pool, PoolSettings, channel},
 };
@@ -13,8 +14,9 @@ use futures::StreamExt;
 use std::{collections::HashMap, io, path::PathBuf, sync::Arc, time::Duration};
 use tarpc::server::Channel;
 use tokio::{
+    io::{AsyncWriteExt, Interest},
     net::UnixStream,
-    sync::Semaphore,
+    sync::{OwnedSemaphorePermit, Semaphore},
     task::{JoinSet, spawn_blocking},
     time::{sleep, timeout},
 };
@@ -44,16 +46,24 @@ pub(in crate::mount) async fn serve(device: String, point: PathBuf, dfs: Dfs) {
     while dfs.keyring().principal().is_none() {
         let _ = timeout(IDENTITY_POLL, dfs.keyring().changed()).await;
     }
-    let prefix = relay_names(&device, PROTOCOL_VERSION.into());
-    let listener = match listen(&format!("{prefix}{}", std::process::id())) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::warn!("cannot open the relay socket for `dfs`: {error}"),
+    let bind = |names: fn(&str, u32) -> String| {
+        let prefix = names(&device, PROTOCOL_VERSION.into());
+        listen(&format!("{prefix}{}", std::process::id()))
+    };
+    let (plain, proving) = match (bind(relay_names), bind(proving_relay_names)) {
+        (Ok(plain), Ok(proving)) => (plain, proving),
+        (Err(error), _) | (_, Err(error)) => {
+            return tracing::warn!("cannot open the relay socket for `dfs`: {error}");
+        }
     };
     let relay = Arc::new(Relay { dfs, device, point });
     let mut shares: HashMap<u32, Arc<Semaphore>> = HashMap::new();
     let mut links = JoinSet::new();
     loop {
-        let accepted = listener.accept().await;
+        let (accepted, proves) = tokio::select! {
+            accepted = plain.accept() => (accepted, false),
+            accepted = proving.accept() => (accepted, true),
+        };
         let accepted = accepted.and_then(|(stream, _)| Ok((stream.peer_cred()?.uid(), stream)));
         let Ok((uid, stream)) = accepted else {
             sleep(ACCEPT_RETRY).await;
@@ -66,21 +76,55 @@ pub(in crate::mount) async fn serve(device: String, point: PathBuf, dfs: Dfs) {
         if let Ok(permit) = share.try_acquire_owned()
             && links.len() < LINKS_MAX
         {
-            let link = timeout(LINK_AGE_MAX, serve_link(relay.clone(), stream));
+            let link = serve_link(relay.clone(), stream, proves, Arc::new(permit));
+            let link = timeout(LINK_AGE_MAX, link);
             links.spawn(async move {
                 if let Ok(Err(error)) = link.await {
                     tracing::debug!(uid, "no requests relayed: {error}");
                 }
-                drop(permit);
             });
         }
     }
 }
 
-/// Answers one user's requests, one at a time.
-async fn serve_link(relay: Arc<Relay>, stream: UnixStream) -> io::Result<()> {
+/// Identifies the peer by /proc, or else by the descriptor that a link which `proves` requests.
+async fn identify(
+    relay: Arc<Relay>,
+    stream: &mut UnixStream,
+    proves: bool,
+    permit: Arc<OwnedSemaphorePermit>,
+) -> io::Result<User> {
     let (peer, mount) = (stream.peer_cred()?, relay.clone());
-    let user = spawn_blocking(move || User::of(peer, &mount.device, &mount.point)).await??;
+    let seen = spawn_blocking(move || User::of(peer, &mount.device, &mount.point)).await??;
+    if proves {
+        stream.write_u8(seen.is_none().into()).await?;
+    }
+    match (seen, proves) {
+        (Some(user), _) => Ok(user),
+        (None, false) => Err(io::Error::other("/proc does not show the process")),
+        (None, true) => {
+            let groups = peer_groups(&*stream)?;
+            let root = stream.async_io(Interest::READABLE, || receive_file(&*stream));
+            let root = root.await?.ok_or(io::ErrorKind::InvalidData)?;
+            // Another file system's descriptor can block the thread, which then counts as a link.
+            let check = move || {
+                let user = User::holding(peer, groups, root, &relay.device);
+                drop(permit);
+                user
+            };
+            spawn_blocking(check).await?
+        }
+    }
+}
+
+/// Answers one user's requests, one at a time.
+async fn serve_link(
+    relay: Arc<Relay>,
+    mut stream: UnixStream,
+    proves: bool,
+    permit: Arc<OwnedSemaphorePermit>,
+) -> io::Result<()> {
+    let user = identify(relay.clone(), &mut stream, proves, permit.clone()).await?;
     let link = Link::other(stream, &format!("user {}", user.uid()));
     let masters = relay.dfs.settings().master.iter();
     let masters: Vec<Address> = masters.filter_map(|text| text.parse().ok()).collect();

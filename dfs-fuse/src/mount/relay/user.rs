@@ -1,5 +1,10 @@
 //! The user at the other end of a relay socket, and the POSIX permission check for that user.
 
+use dfs_proto::id::InodeId;
+use nix::sys::{
+    stat::{major, minor},
+    statvfs::{FsFlags, fstatvfs},
+};
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 use tokio::net::unix::UCred;
 
@@ -26,9 +31,12 @@ pub(super) struct User {
 
 impl User {
     /// Identifies a socket's peer. Fails unless it can enter the mount of `device` on `point`.
-    pub(super) fn of(peer: UCred, device: &str, point: &Path) -> io::Result<User> {
+    /// Returns `None` for a peer in another PID namespace, or behind `hidepid`.
+    pub(super) fn of(peer: UCred, device: &str, point: &Path) -> io::Result<Option<User>> {
         let pid = peer.pid().unwrap_or(0);
-        let status = fs::read(format!("/proc/{pid}/status"))?;
+        let Ok(status) = fs::read(format!("/proc/{pid}/status")) else {
+            return Ok(None);
+        };
         let status = String::from_utf8_lossy(&status);
         // The pid may have been reused, or may now run a set-user-id program.
         if numbers(&status, "Uid:") != [peer.uid(); 4] {
@@ -53,6 +61,32 @@ impl User {
             reaches &= user.may(SEARCH, (found.uid(), found.gid(), mode), &[]);
         }
         match reaches {
+            true => Ok(Some(user)),
+            false => Err(io::Error::other("the user cannot enter the mount")),
+        }
+    }
+
+    /// Identifies a peer that has sent `root`. Fails unless that is the root of the mount of
+    /// `device`, and the mount admits the peer.
+    pub(super) fn holding(
+        peer: UCred,
+        mut groups: Vec<u32>,
+        root: fs::File,
+        device: &str,
+    ) -> io::Result<User> {
+        let found = root.metadata()?;
+        let on = format!("{}:{}", major(found.dev()), minor(found.dev()));
+        if on != device || found.ino() != InodeId::ROOT.0 {
+            return Err(io::Error::other("the descriptor is not the mount's root"));
+        }
+        groups.push(peer.gid());
+        let user = User {
+            uid: peer.uid(),
+            groups,
+            is_read_only: fstatvfs(&root)?.flags().contains(FsFlags::ST_RDONLY),
+        };
+        let mounts = fs::read("/proc/self/mountinfo")?;
+        match user.is_served(&String::from_utf8_lossy(&mounts), device) {
             true => Ok(user),
             false => Err(io::Error::other("the user cannot enter the mount")),
         }
