@@ -1,11 +1,12 @@
-//! Bounds a minion's description of itself (T11).
+//! Bounds the descriptions that minions and clients give of themselves (T11).
 //!
 //! The master adds up the figures and forwards the texts to mounts and terminals. Without bounds,
-//! one minion could overflow the sums, or make every roster and status too large for a message.
+//! one peer could overflow the sums, or make every roster and status too large for a message.
 
 use dfs_proto::{
     error::FsError,
     minion::{DiskState, Heartbeat, REPORT_PAGE_MAX, Registration, Report},
+    session::{BadReplica, SessionHello},
 };
 
 /// Maximum disks of one minion; the largest enclosures hold about a hundred.
@@ -16,6 +17,8 @@ const ADDRESSES_MAX: usize = 16;
 const ADDRESS_BYTES_MAX: usize = 4096;
 /// Longer names, paths and error messages are truncated.
 const TEXT_BYTES_MAX: usize = 512;
+/// A session's longer host or purpose is truncated. A DNS name has at most 253 bytes.
+const SESSION_TEXT_BYTES_MAX: usize = 255;
 /// Larger sizes and counts of a disk are capped: 4 PiB.
 const FIGURE_MAX: u64 = 1 << 52;
 
@@ -47,6 +50,19 @@ pub fn heartbeat(heartbeat: &mut Heartbeat) -> Result<(), FsError> {
 /// Rejects an oversized page of a report.
 pub fn report(report: &Report) -> Result<(), FsError> {
     at_most(report.replicas.len(), REPORT_PAGE_MAX, "replicas")
+}
+
+/// Trims the texts of a new session.
+pub fn hello(hello: &mut SessionHello) {
+    trim(&mut hello.host, SESSION_TEXT_BYTES_MAX);
+    trim(&mut hello.purpose, SESSION_TEXT_BYTES_MAX);
+}
+
+/// Trims the reasons in a client's report, which the master logs.
+pub fn bad_replicas(bad: &mut [BadReplica]) {
+    for replica in bad {
+        trim(&mut replica.why, TEXT_BYTES_MAX);
+    }
 }
 
 fn disks(disks: &mut [DiskState]) -> Result<(), FsError> {

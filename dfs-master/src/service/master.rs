@@ -2,6 +2,7 @@
 
 use super::locks;
 use crate::{
+    cluster::limits,
     engine::{command::Act, leader::Leader},
     lease::{LEASE_TERM, ReadLease, TERM},
     namespace::{lookup, xattr},
@@ -93,7 +94,12 @@ fn millis(time: Duration) -> u32 {
 }
 
 impl Master for MasterService {
-    async fn open_session(self, _: Context, hello: SessionHello) -> Result<SessionGrant, FsError> {
+    async fn open_session(
+        self,
+        _: Context,
+        mut hello: SessionHello,
+    ) -> Result<SessionGrant, FsError> {
+        limits::hello(&mut hello);
         let leader = self.leader;
         let session = leader.ids.session();
         let SessionHello { host, purpose } = hello;
@@ -417,9 +423,10 @@ impl Master for MasterService {
         self,
         _: Context,
         session: SessionId,
-        bad: Vec<BadReplica>,
+        mut bad: Vec<BadReplica>,
     ) -> Result<(), FsError> {
         self.check(session).await?;
+        limits::bad_replicas(&mut bad);
         for BadReplica {
             block,
             minion,

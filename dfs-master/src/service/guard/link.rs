@@ -12,6 +12,8 @@ use tokio::sync::{Mutex, RwLock, Semaphore};
 pub struct Guards {
     /// Shared while a new session still lacks its owner; exclusive during an adoption.
     pub(super) opening: RwLock<()>,
+    /// Held from the count of an identity's sessions until the new one has its owner.
+    pub(super) counting: Mutex<()>,
     /// Held from the check of a minion number until its owner is recorded.
     pub(super) registering: Mutex<()>,
     /// The free request slots of each minion identity.

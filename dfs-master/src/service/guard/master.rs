@@ -4,7 +4,10 @@ use super::{
     link::{Guard, Guarded},
     table::Call,
 };
-use crate::service::{capability, confine, counted, master::MasterService};
+use crate::{
+    lease::LEASE_TERM,
+    service::{capability, confine, counted, master::MasterService},
+};
 use dfs_host::monitor::Operation;
 use dfs_proto::{
     error::FsError,
@@ -12,11 +15,19 @@ use dfs_proto::{
     service::{Master, MasterRequest, MasterResponse, Rights},
 };
 use dfs_trust::{IdentityId, Role};
+use std::time::Duration;
 use tarpc::{ServerError, context::Context, server::Serve};
+use tokio::sync::MutexGuard;
 
 /// Owns the sessions that begin without an identity on a closed file system, so that no remote
 /// client adopts them. No identity has this number, because epochs begin at 1.
 const LOCAL: IdentityId = IdentityId(0);
+
+/// Maximum sessions of one identity. Their descriptions take about 600 KiB of a status.
+const SESSIONS_MAX: usize = 1024;
+
+/// The silence after which a session's leases have surely expired, so that it may be ended (L1).
+const SILENCE_MIN: Duration = LEASE_TERM.saturating_add(Duration::from_secs(2));
 
 impl Serve for Guarded<MasterService> {
     type Req = MasterRequest;
@@ -46,7 +57,10 @@ impl Serve for Guarded<MasterService> {
             Err(error) => return Ok(request.refuse(error)),
         };
         let _opening = match request {
-            MasterRequest::OpenSession { .. } => Some(guard.shared.opening.read().await),
+            MasterRequest::OpenSession { .. } => match guard.make_room().await {
+                Ok(counting) => Some((counting, guard.shared.opening.read().await)),
+                Err(error) => return Ok(request.refuse(error)),
+            },
             _ => None,
         };
         let mut reply = service.serve().serve(context, request).await?;
@@ -66,6 +80,33 @@ impl Serve for Guarded<MasterService> {
 }
 
 impl Guard {
+    /// Makes room for one more session of the caller's identity, until the guard is dropped. At the
+    /// limit, ends the longest-silent session. While all are active, the caller must retry.
+    async fn make_room(&self) -> Result<Option<MutexGuard<'_, ()>>, FsError> {
+        let Some(identity) = self.identity(Role::Client) else {
+            return Ok(None);
+        };
+        let counting = self.shared.counting.lock().await;
+        let (owned, now) = (self.leader.owners.sessions_of(identity), self.leader.now());
+        let silences: Vec<(Duration, SessionId)> = {
+            let table = self.leader.sessions.table.lock();
+            let silence = |session| Some((table.silence(session, now)?, session));
+            owned.into_iter().filter_map(silence).collect()
+        };
+        if silences.len() >= SESSIONS_MAX {
+            let longest = silences.into_iter().max();
+            let Some((_, session)) = longest.filter(|(silence, _)| *silence >= SILENCE_MIN) else {
+                return Err(FsError::Unavailable(format!(
+                    "identity {identity} has {SESSIONS_MAX} active sessions; end one, or join again \
+                     with `--identity DIR` for a further identity"
+                )));
+            };
+            tracing::warn!(%session, %identity, "silent session ended: its identity has too many");
+            self.leader.end_session(session).await?;
+        }
+        Ok(Some(counting))
+    }
+
     async fn own_new_session(&self, session: SessionId, granted: Rights) -> Result<(), FsError> {
         let local = self.leader.trust.is_closed().then_some(LOCAL);
         if let Some(owner) = self.identity(Role::Client).or(local) {
