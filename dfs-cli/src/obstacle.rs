@@ -33,6 +33,13 @@ pub(crate) enum Obstacle {
     OwnToken,
     #[error("{0} has other files: name an empty folder, such as --data {0}/dfs")]
     DataInUse(String),
+    #[error("the system deletes temporary files, such as those in {0}: name another data folder")]
+    DataTemporary(String),
+    #[error(
+        "the user dfs cannot reach {0}: let it search the folders above (setfacl -m u:dfs:x), or \
+         name another data folder"
+    )]
+    DataUnreachable(String),
     #[error(
         "port {0} is in use. If a daemon of this cluster runs there, name its socket with --master \
          or its folders with --data; otherwise set `listen` in {1}"

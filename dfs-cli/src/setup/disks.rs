@@ -18,12 +18,19 @@ use std::{
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 /// The entries that a minion creates in a data folder. The marker comes last, as it must in a removal.
 pub(super) const MINION_ENTRIES: [&str; 9] = [
     "blocks", "keepsake", "scrubbed", "secured", "address", "http", "socket", "lock", "marker",
 ];
+
+/// The user of the units of master and minion.
+pub(super) const UNIT_USER: &str = "dfs";
+
+/// The folders that systemd empties at boot, or of old files.
+const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 
 /// A user and a group.
 pub(super) type Owner = (u32, u32);
@@ -73,6 +80,32 @@ pub(super) fn check_unused(data: &Path) -> Result<(), Obstacle> {
     match data.join("marker").exists() || entries(data).all(of_minion) {
         true => Ok(()),
         false => Err(Obstacle::DataInUse(data.display().to_string())),
+    }
+}
+
+/// Refuses a new data folder that the system deletes, or that a unit's user cannot reach.
+pub(super) fn check_for_unit(data: &Path) -> Result<(), Obstacle> {
+    let existing = data
+        .ancestors()
+        .find_map(|folder| folder.canonicalize().ok());
+    let existing = existing.unwrap_or_else(|| data.to_owned());
+    let shown = || data.display().to_string();
+    if TEMPORARY.iter().any(|folder| existing.starts_with(folder)) {
+        return Err(Obstacle::DataTemporary(shown()));
+    }
+    // The folder itself is handed over, and missing parents are created open to all users.
+    let target = data.canonicalize().unwrap_or_else(|_| data.to_owned());
+    let Some(parent) = target.ancestors().skip(1).find(|folder| folder.exists()) else {
+        return Ok(());
+    };
+    let mut test = Command::new("setpriv");
+    test.args(["--reuid", UNIT_USER, "--regid", UNIT_USER, "--init-groups"]);
+    match test.args(["test", "-x"]).arg(parent).output() {
+        // A message means that the test itself could not run.
+        Ok(ended) if !ended.status.success() && ended.stderr.is_empty() => {
+            Err(Obstacle::DataUnreachable(shown()))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -65,6 +65,12 @@ impl Installation {
             .data
             .iter()
             .try_for_each(|data| disks::check_unused(data))?;
+        if units {
+            let folders = site.minion.data.iter().chain(&site.master.data);
+            folders
+                .filter(|folder| disks::entries(folder).next().is_none())
+                .try_for_each(|new| disks::check_for_unit(new))?;
+        }
         Ok(site)
     }
 
@@ -213,7 +219,7 @@ impl Part {
         let Daemon::Unit(_) = self.daemon else {
             return None;
         };
-        let user = User::from_name("dfs").ok()??;
+        let user = User::from_name(disks::UNIT_USER).ok()??;
         Some((user.uid.as_raw(), user.gid.as_raw()))
     }
 
