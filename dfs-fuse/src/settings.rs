@@ -32,8 +32,9 @@ pub struct Settings {
 
     /// Mount options as mount(8) passes them: ro, noatime, nodiratime, nosuid, nodev, noexec, sync
     /// and their opposites, dirsync (no write-behind), nonempty (hide the directory's contents),
-    /// owner_only or private (for this user only), plain_source (no `dfs@` in the mount table).
-    /// nosuid, nodev and relatime are the default; there is no strictatime
+    /// owner_only or private (for this user only), plain_source (no `dfs@` in the mount table),
+    /// sloppy (ignore unknown options). nosuid, nodev and relatime are the default; there is no
+    /// strictatime
     #[arg(short = 'o', long = "options", value_delimiter = ',')]
     pub options: Vec<String>,
 

@@ -1,8 +1,8 @@
 //! Parses mount options in the syntax of mount(8) and /etc/fstab.
 //!
 //! Kernel options become flags, and options for mount(8) or systemd are ignored. Any other option
-//! is rejected, to catch typos. No option text reaches the kernel or fusermount3, which prevents
-//! injection.
+//! is rejected, to catch typos, unless `sloppy` is among them. No option text reaches the kernel or
+//! fusermount3, which prevents injection.
 
 use dfs_host::monitor::MetricsAddress;
 use nix::mount::MsFlags;
@@ -61,6 +61,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
         private: false,
         plain_source: false,
     };
+    let sloppy = options.iter().any(|option| option.trim() == "sloppy");
     for option in options.iter().map(|option| option.trim()) {
         let personal = ["x-", "X-", "comment=", "user="]
             .iter()
@@ -74,10 +75,11 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
             "owner_only" | "private" => read.private = true,
             "plain_source" => read.plain_source = true,
             _ if identity_in(option).is_some() || metrics_in(option).is_some() => {}
-            _ => {
-                let (flag, set) = flag(option).ok_or_else(|| UnknownOption(option.to_owned()))?;
-                read.flags.set(flag, set);
-            }
+            _ => match flag(option) {
+                Some((flag, set)) => read.flags.set(flag, set),
+                None if sloppy => {}
+                None => return Err(UnknownOption(option.to_owned())),
+            },
         }
     }
     Ok(read)
