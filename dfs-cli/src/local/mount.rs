@@ -5,9 +5,13 @@
 use crate::{
     args,
     failure::Failure,
-    launch::{logged_since, program},
+    launch::{STOP_TIMEOUT, logged_since, program},
     mounts::{self, Mount, State, clusters},
     place,
+};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
 };
 use std::{
     fs::{self, File},
@@ -20,7 +24,10 @@ use std::{
     process::{Child, ExitStatus, Stdio},
     time::Duration,
 };
-use tokio::time::timeout;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::timeout,
+};
 
 /// The daemon of a mount.
 const DAEMON: &str = "dfs-fuse";
@@ -60,8 +67,13 @@ pub(crate) async fn run(args: &args::Mount, identity: Option<&Path>) -> Result<(
         .map_or(0, |known| known.len());
     // Without a log, a pipe carries the errors of the start.
     let stderr = file.map_or_else(Stdio::piped, Stdio::from);
+    let interrupted = interruption().map_err(|error| cannot(error.to_string()))?;
     let mut child = start(args, identity, &dir, &master, stderr).map_err(&cannot)?;
-    match timeout(args.timeout, outcome(&dir, &mut child)).await {
+    let started = tokio::select! {
+        started = timeout(args.timeout, outcome(&dir, &mut child)) => started,
+        () = interrupted => return Err(cannot(cancel(&mut child).await)),
+    };
+    match started {
         Ok(Ok(None)) => Ok(()),
         Ok(Ok(Some(status))) => {
             let piped = child.stderr.and_then(|pipe| io::read_to_string(pipe).ok());
@@ -81,6 +93,36 @@ pub(crate) async fn run(args: &args::Mount, identity: Option<&Path>) -> Result<(
             path.map(|path| format!(", and logs to {}", path.display()))
                 .unwrap_or_default()
         ))),
+    }
+}
+
+/// Catches SIGINT and SIGTERM from now on. The future completes with the first of them.
+fn interruption() -> io::Result<impl Future<Output = ()>> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+/// Stops a daemon that would otherwise mount later, and describes the result. SIGTERM lets a daemon
+/// that has just mounted flush its data.
+async fn cancel(child: &mut Child) -> String {
+    let pid = Pid::from_raw(child.id().cast_signed());
+    // The child is not reaped yet, so it exists and the id is still its own.
+    let _ = kill(pid, Signal::SIGTERM);
+    let exited = timeout(STOP_TIMEOUT, async {
+        let mut poll = tokio::time::interval(POLL_INTERVAL);
+        while let Ok(None) = child.try_wait() {
+            poll.tick().await;
+        }
+    });
+    match exited.await {
+        Ok(()) => "interrupted".to_owned(),
+        Err(_) => format!("interrupted, but {DAEMON} (pid {pid}) still runs"),
     }
 }
 
