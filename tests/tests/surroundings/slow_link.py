@@ -1,6 +1,11 @@
-"""slow_link.py SOCKET TARGET: forwards a Unix socket, and delays the replies by 50 ms."""
+"""slow_link.py SOCKET TARGET: forwards a Unix socket, and delays replies by 100 ms.
+
+The first connection has no delay. A mount sends its changes there, and polls for events on a later one.
+"""
 import asyncio
 import sys
+
+delays = iter([0])
 
 
 async def pipe(reader, writer, delay):
@@ -11,8 +16,9 @@ async def pipe(reader, writer, delay):
 
 
 async def link(from_client, to_client):
+    delay = next(delays, 0.1)
     from_target, to_target = await asyncio.open_unix_connection(sys.argv[2])
-    requests, replies = pipe(from_client, to_target, 0), pipe(from_target, to_client, 0.05)
+    requests, replies = pipe(from_client, to_target, 0), pipe(from_target, to_client, delay)
     await asyncio.gather(requests, replies, return_exceptions=True)
 
 
