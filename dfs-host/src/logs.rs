@@ -69,10 +69,21 @@ pub struct LogSettings {
 }
 
 impl LogSettings {
-    /// Initializes logging with these settings.
+    /// Initializes a daemon's logging with these settings. A later panic is logged and aborts.
     pub fn init(&self) {
         init(self.log_format, &self.log);
+        abort_on_panic();
     }
+}
+
+/// Makes a debug build abort as the release build does. Unwinding would end only one task, and the
+/// daemon would continue with a broken invariant.
+fn abort_on_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        std::process::abort();
+    }));
 }
 
 /// Checks and normalizes a filter. Modules that the filter omits keep the default level.
@@ -212,6 +223,24 @@ pub fn fatal(error: impl Display) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_panic_in_any_thread_aborts_a_daemon() {
+        use std::{env, os::unix::process::ExitStatusExt, process::Command, thread};
+        const CHILD: &str = "DFS_TEST_PANICS";
+        if env::var_os(CHILD).is_some() {
+            crate::limits::no_core_dumps();
+            LogSettings::default().init();
+            return drop(thread::spawn(|| panic!("on purpose")).join());
+        }
+        let child = Command::new(env::current_exe().expect("the test's path"))
+            .args(["a_panic_in_any_thread_aborts_a_daemon", "--nocapture"])
+            .env(CHILD, "1")
+            .output()
+            .expect("the test can be run");
+        assert_eq!(child.status.signal(), Some(libc::SIGABRT));
+        assert!(String::from_utf8_lossy(&child.stderr).contains("on purpose"));
+    }
 
     #[test]
     fn libraries_are_quiet_until_they_are_named() {
