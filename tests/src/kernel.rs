@@ -11,6 +11,7 @@ use std::{
         unix::ffi::{OsStrExt, OsStringExt},
     },
     path::Path,
+    process::Command,
 };
 
 fn c_path(path: &Path) -> io::Result<CString> {
@@ -32,8 +33,34 @@ pub fn signal(pid: u32, signal: libc::c_int) -> io::Result<()> {
     check(unsafe { libc::kill(pid, signal) })
 }
 
+/// Evicts a file's clean pages from the kernel's cache, so that the next read reaches the mount.
+pub fn evict(file: &File) -> io::Result<()> {
+    let advice = nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED;
+    Ok(nix::fcntl::posix_fadvise(file, 0, 0, advice)?)
+}
+
+/// Evicts the unused names and inodes of one mount from the kernel, by a remount. Needs root.
+pub fn evict_inodes(point: &Path) -> io::Result<()> {
+    use nix::mount::{MsFlags, mount};
+    let flags = MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    Ok(mount(
+        None::<&str>,
+        point,
+        None::<&str>,
+        flags,
+        None::<&str>,
+    )?)
+}
+
 /// Lazily unmounts a mount point, even a busy one (MNT_DETACH).
 pub fn detach(path: &Path) -> io::Result<()> {
+    if !is_root() {
+        let ended = Command::new("fusermount3").arg("-uqz").arg(path).status()?;
+        return ended
+            .success()
+            .then_some(())
+            .ok_or(io::ErrorKind::Other.into());
+    }
     let path = c_path(path)?;
     // SAFETY: the path is a string that ends in a zero byte and lives until the call returns.
     check(unsafe { libc::umount2(path.as_ptr(), libc::MNT_DETACH) })

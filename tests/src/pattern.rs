@@ -79,6 +79,18 @@ fn write_steps(
     Ok(Written { bytes: at, pace })
 }
 
+/// Like [`verify`], but reads from the mount instead of the kernel's page cache.
+pub fn verify_uncached(path: &Path, seed: u64, bytes: u64) -> io::Result<Pace> {
+    crate::kernel::evict(&File::open(path)?)?;
+    verify(path, seed, bytes)
+}
+
+/// Reads a whole file from the mount instead of the kernel's page cache.
+pub fn read_uncached(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    crate::kernel::evict(&File::open(&path)?)?;
+    std::fs::read(path)
+}
+
 /// Reads a file whole and compares it with stream `seed`; the first difference is an error.
 pub fn verify(path: &Path, seed: u64, bytes: u64) -> io::Result<Pace> {
     let mut pace = Pace::default();

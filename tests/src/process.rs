@@ -4,10 +4,11 @@ use crate::{kernel, launcher, logs, wait};
 use std::{
     ffi::OsString,
     fs,
+    io::Write,
     path::{Path, PathBuf},
     process::{Child, Command},
     sync::{
-        Arc,
+        Arc, Once,
         atomic::{AtomicBool, Ordering},
     },
     thread::JoinHandle,
@@ -183,7 +184,26 @@ impl Daemon {
 impl Drop for Daemon {
     fn drop(&mut self) {
         self.kill();
+        logs::assert_no_panic(&self.log);
     }
+}
+
+/// Aborts the test when product code in its own process panics. A runtime would otherwise end only
+/// that task, unnoticed.
+pub fn abort_on_product_panic() {
+    static INSTALL: Once = Once::new();
+    INSTALL.call_once(|| {
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            print(panic);
+            let is_product = |file: &str| file.starts_with("dfs-") && file.contains("/src/");
+            if panic.location().is_some_and(|at| is_product(at.file())) {
+                // The abort discards the output that the test runner has captured.
+                let _ = writeln!(std::io::stderr(), "{panic}");
+                std::process::abort();
+            }
+        }));
+    });
 }
 
 /// Lists the members of a process group with their states, for display.

@@ -102,8 +102,3 @@ pub fn ok(script: &str) -> String {
     );
     ended.output
 }
-
-/// Drops the kernel's page, dentry and inode caches. Needs root.
-pub fn drop_caches() {
-    ok("sync; echo 3 > /proc/sys/vm/drop_caches");
-}

@@ -75,6 +75,18 @@ pub fn stood_still() -> Duration {
     Duration::from_millis(LONGEST.load(Ordering::Relaxed))
 }
 
+/// The longest wait for a lease or a session of this `term` to expire. Call it after the wait.
+///
+/// The margin covers a renewal that was pending at the fault, the master's next tick, and the
+/// waiting operation itself. A stalled master renews all sessions, which costs another term.
+pub fn expiry(term: Duration) -> Duration {
+    const MARGIN: Duration = Duration::from_secs(5);
+    const STALL: Duration = Duration::from_secs(1);
+    let stall = stood_still();
+    let terms = if stall < STALL { 1 } else { 2 };
+    term * terms + stall + MARGIN
+}
+
 /// Sets a stop flag on drop, so that background threads end even after a panic.
 pub struct Ends<'a>(pub &'a AtomicBool);
 

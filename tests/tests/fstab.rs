@@ -3,7 +3,7 @@
 //! Each test has its own mount, network and process namespaces. It sees no other cluster, installs
 //! nothing on the host, and its daemons end with it.
 
-use dfs_tests::{kernel::is_root, process::binary, shell};
+use dfs_tests::{process::binary, shell};
 
 /// Installs the mount programs and starts a master at `$M`. Small files need no minion.
 const MACHINE: &str = r#"
@@ -27,9 +27,6 @@ set -x
 "#;
 
 fn on_a_machine(script: &str) {
-    if !is_root() {
-        return println!("left out: namespaces need root");
-    }
     shell::ok(&format!(
         "ulimit -S -v unlimited; export TOP='{}/..' DFS_BIN=$(dirname '{}')
          exec unshare --mount-proc --net --pid --kill-child setsid bash -euo pipefail -c '{}'",
@@ -39,118 +36,116 @@ fn on_a_machine(script: &str) {
     ));
 }
 
-#[test]
-fn mount_all_mounts_each_line_once() {
-    on_a_machine(
-        r#"for source in "$M" "$M,$M" "dfs@$M"; do
-            echo "$source $PWD/m dfs defaults,_netdev 0 0" > fstab
-            mount -a; mount -a
-            test "$(findmnt -no SOURCE "$PWD/m")" = "$source"
-            dfs ls m; umount m; fails mountpoint m
-        done"#,
-    );
-}
+mod as_root {
+    use super::*;
 
-#[test]
-fn options_of_mount_and_remount_take_effect() {
-    on_a_machine(
-        r#"mount -t dfs "$M" m
-        has allow_other; fails has nosuid; fails has nodev
-        mount -o remount,ro,nosuid m; has nosuid; fails touch m/file
-        mount -o remount,rw,suid m; fails has nosuid; touch m/file
-        (cd m; fails umount "$PWD"); umount m
-        for options in nosuid,nodev user; do
-            mount -t dfs -o $options "$M" m; has nosuid; has nodev; umount m
-        done
-        touch m/covered; fails mount -t dfs "$M" m
-        mount -t dfs -o owner_only,nonempty "$M" m; has rw; fails has allow_other"#,
-    );
-}
-
-#[test]
-fn an_automounter_mounts_on_first_access() {
-    if !shell::run("grep -qw autofs /proc/filesystems || modprobe autofs4")
-        .status
-        .success()
-    {
-        return println!("left out: the kernel has no autofs");
+    #[test]
+    fn mount_all_mounts_each_line_once() {
+        on_a_machine(
+            r#"for source in "$M" "$M,$M" "dfs@$M"; do
+                echo "$source $PWD/m dfs defaults,_netdev 0 0" > fstab
+                mount -a; mount -a
+                test "$(findmnt -no SOURCE "$PWD/m")" = "$source"
+                dfs ls m; umount m; fails mountpoint m
+            done"#,
+        );
     }
-    // The shell acts as systemd does: it owns the trigger, and runs mount(8) in its own process group.
-    on_a_machine(
-        r#"mkfifo requests; exec 7<> requests
-        mount -t autofs -o fd=7,minproto=5,maxproto=5,direct automounter m
-        setsid ls m &
-        timeout 30 head -c 1 <&7 > /dev/null
-        mount -t dfs "$M" m
-        echo text > m/file; dfs stat m/file"#,
-    );
-}
 
-#[test]
-fn umount_at_shutdown_waits_for_the_last_write() {
-    on_a_machine(
-        r#"printf '#!/bin/sh\necho stopping\n' > bin/systemctl
-        printf '#!/bin/sh\n%s "$@" || { touch busy; exit 1; }\n' "$(command -v fusermount3)" > bin/fusermount3
-        chmod +x bin/*
-        mount -t dfs "$M" m; exec 7> m/file
-        umount "$PWD/m" -c 7>&- &
-        eventually test -e busy; echo last >&7; exec 7>&-
-        wait $!; fails mountpoint m
-        mount -t dfs "$M" m; grep last m/file
-        exec 7>> m/file; echo held >&7
-        dfs umount --grace 100ms m 7>&-; exec 7>&-; fails mountpoint m
-        mount -t dfs "$M" m; grep held m/file"#,
-    );
-}
+    #[test]
+    fn options_of_mount_and_remount_take_effect() {
+        on_a_machine(
+            r#"mount -t dfs "$M" m
+            has allow_other; fails has nosuid; fails has nodev
+            mount -o remount,ro,nosuid m; has nosuid; fails touch m/file
+            mount -o remount,rw,suid m; fails has nosuid; touch m/file
+            (cd m; fails umount "$PWD"); umount m
+            for options in nosuid,nodev user; do
+                mount -t dfs -o $options "$M" m; has nosuid; has nodev; umount m
+            done
+            touch m/covered; fails mount -t dfs "$M" m
+            mount -t dfs -o owner_only,nonempty "$M" m; has rw; fails has allow_other"#,
+        );
+    }
 
-#[test]
-fn mounting_needs_no_writable_folder() {
-    on_a_machine(
-        r#"mkdir /run/log frozen
-        for folder in /var/log frozen; do mount -t tmpfs -o ro tmpfs $folder; done
-        export HOME=$PWD/frozen TMPDIR=$PWD/frozen
-        dfs mount m --master "$M"; dfs umount m
-        test "$(stat -c %a /run/log/dfs/*.log)" = 600
-        mount -t tmpfs -o ro tmpfs /run/log
-        fails dfs mount m --master "$M" -o misspelt 2> out; grep 'option "misspelt"' out
-        dfs mount m --master "$M" -- --log debug 2> out; grep 'without a log' out
-        echo text > m/file; dfs umount m
-        dfs status --master "$M" --json | grep -F '"sessions": []'"#,
-    );
-}
+    #[test]
+    fn an_automounter_mounts_on_first_access() {
+        // The shell acts as systemd does: it owns the trigger, and runs mount(8) in its own process group.
+        on_a_machine(
+            r#"mkfifo requests; exec 7<> requests
+            mount -t autofs -o fd=7,minproto=5,maxproto=5,direct automounter m
+            setsid ls m &
+            timeout 30 head -c 1 <&7 > /dev/null
+            mount -t dfs "$M" m
+            echo text > m/file; dfs stat m/file"#,
+        );
+    }
 
-#[test]
-fn a_dead_master_is_reported_and_does_not_delay_umount() {
-    on_a_machine(
-        r#"dfs mount m --master "$M"; kill -KILL $MASTER; fails wait $MASTER
-        dfs umount --timeout 1500ms m
-        fails dfs-fuse m --master "$M" --wait 200ms 2> out; grep 'Connection refused' out"#,
-    );
-}
+    #[test]
+    fn umount_at_shutdown_waits_for_the_last_write() {
+        on_a_machine(
+            r#"printf '#!/bin/sh\necho stopping\n' > bin/systemctl
+            printf '#!/bin/sh\n%s "$@" || { touch busy; exit 1; }\n' "$(command -v fusermount3)" > bin/fusermount3
+            chmod +x bin/*
+            mount -t dfs "$M" m; exec 7> m/file
+            umount "$PWD/m" -c 7>&- &
+            eventually test -e busy; echo last >&7; exec 7>&-
+            wait $!; fails mountpoint m
+            mount -t dfs "$M" m; grep last m/file
+            exec 7>> m/file; echo held >&7
+            dfs umount --grace 100ms m 7>&-; exec 7>&-; fails mountpoint m
+            mount -t dfs "$M" m; grep held m/file"#,
+        );
+    }
 
-#[test]
-fn a_request_timeout_of_the_kernel_causes_a_warning() {
-    // Plain files cover the sysctls, which apply to the whole host.
-    on_a_machine(
-        r#"mkdir -p fs/fuse; echo 0 > fs/fuse/default_request_timeout; echo 60 > fs/fuse/max_request_timeout
-        mount --bind fs /proc/sys/fs; dfs mount m --master "$M"
-        grep 'WARN.*fs.fuse.max_request_timeout is 60 s' /var/log/dfs/*
-        fails grep default_request_timeout /var/log/dfs/*"#,
-    );
-}
+    #[test]
+    fn mounting_needs_no_writable_folder() {
+        on_a_machine(
+            r#"mkdir /run/log frozen
+            for folder in /var/log frozen; do mount -t tmpfs -o ro tmpfs $folder; done
+            export HOME=$PWD/frozen TMPDIR=$PWD/frozen
+            dfs mount m --master "$M"; dfs umount m
+            test "$(stat -c %a /run/log/dfs/*.log)" = 600
+            mount -t tmpfs -o ro tmpfs /run/log
+            fails dfs mount m --master "$M" -o misspelt 2> out; grep 'option "misspelt"' out
+            dfs mount m --master "$M" -- --log debug 2> out; grep 'without a log' out
+            echo text > m/file; dfs umount m
+            dfs status --master "$M" --json | grep -F '"sessions": []'"#,
+        );
+    }
 
-#[test]
-fn the_only_cluster_is_found_from_any_directory() {
-    on_a_machine(
-        r#"identity() { dfs status --timeout 20s --json "$@" | grep '"filesystem"'; }
-        finds() { found=$(identity); test "$found" = "$(identity --master "$1")"; }
-        fails dfs status 2> out; grep 'it is the default' out
-        dfs mount m --master "$SOCKET"; dfs mount n --master "$SOCKET"; finds "$M"
-        "$TOP/scripts/quickstart" --minions 1; quick=$(head -n 1 .local/state/dfs/*/master/address)
-        fails dfs status 2> out; grep -F "$SOCKET" out; grep -F "$quick" out
-        (cd m; finds "$M")
-        for point in m n dfs; do dfs umount $point; done; finds "$quick"
-        master /var/lib/dfs/master; finds "$(head -n 1 /var/lib/dfs/master/address)"
-        master "$PWD/default" 127.0.0.1:7400; finds 127.0.0.1:7400"#,
-    );
+    #[test]
+    fn a_dead_master_is_reported_and_does_not_delay_umount() {
+        on_a_machine(
+            r#"dfs mount m --master "$M"; kill -KILL $MASTER; fails wait $MASTER
+            dfs umount --timeout 1500ms m
+            fails dfs-fuse m --master "$M" --wait 200ms 2> out; grep 'Connection refused' out"#,
+        );
+    }
+
+    #[test]
+    fn a_request_timeout_of_the_kernel_causes_a_warning() {
+        // Plain files cover the sysctls, which apply to the whole host.
+        on_a_machine(
+            r#"mkdir -p fs/fuse; echo 0 > fs/fuse/default_request_timeout; echo 60 > fs/fuse/max_request_timeout
+            mount --bind fs /proc/sys/fs; dfs mount m --master "$M"
+            grep 'WARN.*fs.fuse.max_request_timeout is 60 s' /var/log/dfs/*
+            fails grep default_request_timeout /var/log/dfs/*"#,
+        );
+    }
+
+    #[test]
+    fn the_only_cluster_is_found_from_any_directory() {
+        on_a_machine(
+            r#"identity() { dfs status --timeout 20s --json "$@" | grep '"filesystem"'; }
+            finds() { found=$(identity); test "$found" = "$(identity --master "$1")"; }
+            fails dfs status 2> out; grep 'it is the default' out
+            dfs mount m --master "$SOCKET"; dfs mount n --master "$SOCKET"; finds "$M"
+            "$TOP/scripts/quickstart" --minions 1; quick=$(head -n 1 .local/state/dfs/*/master/address)
+            fails dfs status 2> out; grep -F "$SOCKET" out; grep -F "$quick" out
+            (cd m; finds "$M")
+            for point in m n dfs; do dfs umount $point; done; finds "$quick"
+            master /var/lib/dfs/master; finds "$(head -n 1 /var/lib/dfs/master/address)"
+            master "$PWD/default" 127.0.0.1:7400; finds 127.0.0.1:7400"#,
+        );
+    }
 }

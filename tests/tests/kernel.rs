@@ -1,9 +1,6 @@
 //! Verifies the kernel's FUSE behaviour that the mount relies on, using a one-file file system.
 
-use dfs_tests::{
-    cluster::is_root,
-    kernel::{self, Mapping},
-};
+use dfs_tests::kernel::{self, Mapping};
 use fuser::{
     BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
     Generation, INodeNo, LockOwner, MountOption, OpenFlags, ReplyAttr, ReplyData, ReplyEntry,
@@ -176,63 +173,58 @@ impl Drop for Mounted {
     }
 }
 
-/// This ensures that writes through a mapping are flushed before a recall is acknowledged.
-#[test]
-fn invalidation_writes_back_dirty_mapped_pages_first() {
-    if !is_root() {
-        return;
-    }
-    let mounted = Mounted::of(&[1; 8192]);
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(mounted.path());
-    let mut mapping = Mapping::new(&file.expect("opens"), 8192).expect("is mapped");
-    assert_eq!(mapping.read(4096, 1), [1]);
-    mapping.write(4096, &[2]);
-    mounted.asked();
-    mounted.invalidate();
-    let write = Asked::Write {
-        offset: 4096,
-        from_cache: true,
-    };
-    assert_eq!(mounted.asked(), [write]);
-    mounted.files.world().bytes[4096] = 3;
-    assert_eq!(mapping.read(4096, 1), [3], "it is asked for again");
-    assert!(mounted.asked().contains(&Asked::Read));
-}
+mod as_root {
+    use super::*;
 
-/// This is why O_APPEND handles bypass the page cache and ignore the kernel's offset.
-#[test]
-fn an_append_uses_the_kernels_cached_size() {
-    if !is_root() {
-        return;
+    /// This ensures that writes through a mapping are flushed before a recall is acknowledged.
+    #[test]
+    fn invalidation_writes_back_dirty_mapped_pages_first() {
+        let mounted = Mounted::of(&[1; 8192]);
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(mounted.path());
+        let mut mapping = Mapping::new(&file.expect("opens"), 8192).expect("is mapped");
+        assert_eq!(mapping.read(4096, 1), [1]);
+        mapping.write(4096, &[2]);
+        mounted.asked();
+        mounted.invalidate();
+        let write = Asked::Write {
+            offset: 4096,
+            from_cache: true,
+        };
+        assert_eq!(mounted.asked(), [write]);
+        mounted.files.world().bytes[4096] = 3;
+        assert_eq!(mapping.read(4096, 1), [3], "it is asked for again");
+        assert!(mounted.asked().contains(&Asked::Read));
     }
-    let mounted = Mounted::of(b"four");
-    let mut file = OpenOptions::new()
-        .append(true)
-        .open(mounted.path())
-        .expect("opens");
-    mounted.files.world().bytes.extend(b" more by others");
-    mounted.asked();
-    file.write_all(b"mine").expect("is written");
-    let write = Asked::Write {
-        offset: 4,
-        from_cache: false,
-    };
-    assert_eq!(mounted.asked(), [write]);
-}
 
-/// This lets the mount recognize a running program and refuse to truncate it.
-#[test]
-fn the_kernel_flags_an_open_for_execution() {
-    if !is_root() {
-        return;
+    /// This is why O_APPEND handles bypass the page cache and ignore the kernel's offset.
+    #[test]
+    fn an_append_uses_the_kernels_cached_size() {
+        let mounted = Mounted::of(b"four");
+        let mut file = OpenOptions::new()
+            .append(true)
+            .open(mounted.path())
+            .expect("opens");
+        mounted.files.world().bytes.extend(b" more by others");
+        mounted.asked();
+        file.write_all(b"mine").expect("is written");
+        let write = Asked::Write {
+            offset: 4,
+            from_cache: false,
+        };
+        assert_eq!(mounted.asked(), [write]);
     }
-    let mounted = Mounted::of(&fs::read("/bin/true").expect("is there"));
-    let ended = Command::new(mounted.path()).status().expect("it runs");
-    assert!(ended.success());
-    assert!(mounted.asked().contains(&Asked::Open { to_run: true }));
-    drop(File::open(mounted.path()).expect("opens"));
-    assert_eq!(mounted.asked(), [Asked::Open { to_run: false }]);
+
+    /// This lets the mount recognize a running program and refuse to truncate it.
+    #[test]
+    fn the_kernel_flags_an_open_for_execution() {
+        let mounted = Mounted::of(&fs::read("/bin/true").expect("is there"));
+        let ended = Command::new(mounted.path()).status().expect("it runs");
+        assert!(ended.success());
+        assert!(mounted.asked().contains(&Asked::Open { to_run: true }));
+        drop(File::open(mounted.path()).expect("opens"));
+        assert_eq!(mounted.asked(), [Asked::Open { to_run: false }]);
+    }
 }

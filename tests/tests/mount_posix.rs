@@ -172,38 +172,6 @@ fn a_directory_is_emptied_while_it_is_listed() {
     cluster.end();
 }
 
-/// File modes restrict an unprivileged user, whose writes clear the set-user-id bits.
-#[test]
-fn permissions_hold_for_an_ordinary_user() {
-    if !kernel::is_root() {
-        return;
-    }
-    let cluster = Cluster::start();
-    let dir = cluster.path();
-    let stranger =
-        |script: &str| shell::run(&format!("setpriv --reuid 65534 --clear-groups {script}"));
-    shell::ok(&format!("chmod 755 {}", cluster.folder().display()));
-    fs::write(dir.join("secret"), "s").unwrap();
-    fs::set_permissions(dir.join("secret"), fs::Permissions::from_mode(0o600)).unwrap();
-    assert_ne!(
-        stranger(&format!("cat {}/secret", dir.display()))
-            .status
-            .code(),
-        Some(0)
-    );
-    fs::write(dir.join("tool"), "t").unwrap();
-    fs::set_permissions(dir.join("tool"), fs::Permissions::from_mode(0o6777)).unwrap();
-    let wrote = stranger(&format!("sh -c 'echo more >> {}/tool'", dir.display()));
-    assert_eq!(wrote.status.code(), Some(0));
-    let mode = File::open(dir.join("tool"))
-        .unwrap()
-        .metadata()
-        .unwrap()
-        .mode();
-    assert_eq!(mode & 0o7777, 0o777);
-    cluster.end();
-}
-
 /// kill -9 leaves a dead mount point, which the next start clears; SIGTERM leaves none, also when
 /// the mount is in use.
 #[test]
@@ -222,4 +190,37 @@ fn no_dead_mount_point_stays() {
     cluster.mounts[0].start();
     assert_eq!(fs::read_to_string(&kept).unwrap(), "kept");
     cluster.end();
+}
+
+mod as_root {
+    use super::*;
+
+    /// File modes restrict an unprivileged user, whose writes clear the set-user-id bits.
+    #[test]
+    fn permissions_hold_for_an_ordinary_user() {
+        let cluster = Cluster::start();
+        let dir = cluster.path();
+        let stranger =
+            |script: &str| shell::run(&format!("setpriv --reuid 65534 --clear-groups {script}"));
+        shell::ok(&format!("chmod 755 {}", cluster.folder().display()));
+        fs::write(dir.join("secret"), "s").unwrap();
+        fs::set_permissions(dir.join("secret"), fs::Permissions::from_mode(0o600)).unwrap();
+        assert_ne!(
+            stranger(&format!("cat {}/secret", dir.display()))
+                .status
+                .code(),
+            Some(0)
+        );
+        fs::write(dir.join("tool"), "t").unwrap();
+        fs::set_permissions(dir.join("tool"), fs::Permissions::from_mode(0o6777)).unwrap();
+        let wrote = stranger(&format!("sh -c 'echo more >> {}/tool'", dir.display()));
+        assert_eq!(wrote.status.code(), Some(0));
+        let mode = File::open(dir.join("tool"))
+            .unwrap()
+            .metadata()
+            .unwrap()
+            .mode();
+        assert_eq!(mode & 0o7777, 0o777);
+        cluster.end();
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! The daemons are variously running, killed or down.
 
-use dfs_tests::{process::binary, shell, wait};
+use dfs_tests::{logs, process::binary, shell, wait};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -70,7 +70,11 @@ impl Drop for Quick {
     fn drop(&mut self) {
         let (dir, data) = (self.dir(), self.data());
         let at = format!("--stop {} --data {} --wipe", dir.display(), data.display());
+        let saved = self.folder.path().join("log");
+        // The stop deletes the logs. Their second names remain.
+        shell::run(&format!("cp -al {:?} {saved:?}", data.join("log")));
         let stopped = shell::run(&quickstart(&at));
+        logs::assert_no_panic(&saved);
         if !std::thread::panicking() {
             assert!(stopped.status.success(), "{}", stopped.output);
             assert!(!data.exists(), "the data is still there");
@@ -352,32 +356,33 @@ fn mounts_are_made_and_detached_by_hand() {
     assert_eq!(fs::read(quick.dir().join("file")).expect("reads"), b"text");
 }
 
-/// Unmounting a bind mount only detaches it. The original mount continues to serve its users.
-#[test]
-fn unmounting_a_bind_mount_leaves_the_original_running() {
-    if !dfs_tests::kernel::is_root() {
-        return println!("left out: binding a directory needs root");
+mod as_root {
+    use super::*;
+
+    /// Unmounting a bind mount only detaches it. The original mount continues to serve its users.
+    #[test]
+    fn unmounting_a_bind_mount_leaves_the_original_running() {
+        let quick = Quick::new();
+        quick.start("--minions 1");
+        let elsewhere = quick.folder.path().join("elsewhere");
+        fs::create_dir(&elsewhere).expect("makes");
+        let (dir, at) = (quick.dir(), elsewhere.display());
+        let bind = |from: &Path| shell::ok(&format!("mount --bind {} {at}", from.display()));
+        fs::create_dir(dir.join("part")).expect("makes");
+        let held = fs::File::create(dir.join("file")).expect("makes");
+        for (from, shows) in [
+            (dir.clone(), "a bind mount of"),
+            (dir.join("part"), "the whole mount"),
+        ] {
+            bind(&from);
+            let forced = dfs(&format!("umount --force {at}"));
+            assert!(!forced.status.success(), "{}", forced.output);
+            assert!(forced.output.contains(shows), "{}", forced.output);
+            let done = dfs(&format!("umount {at}"));
+            assert!(done.status.success(), "{}", done.output);
+            assert!(done.took < AT_ONCE * 2, "{:?}", done.took);
+            assert!(!mounted(&elsewhere));
+        }
+        held.sync_all().expect("its mount lives");
     }
-    let quick = Quick::new();
-    quick.start("--minions 1");
-    let elsewhere = quick.folder.path().join("elsewhere");
-    fs::create_dir(&elsewhere).expect("makes");
-    let (dir, at) = (quick.dir(), elsewhere.display());
-    let bind = |from: &Path| shell::ok(&format!("mount --bind {} {at}", from.display()));
-    fs::create_dir(dir.join("part")).expect("makes");
-    let held = fs::File::create(dir.join("file")).expect("makes");
-    for (from, shows) in [
-        (dir.clone(), "a bind mount of"),
-        (dir.join("part"), "the whole mount"),
-    ] {
-        bind(&from);
-        let forced = dfs(&format!("umount --force {at}"));
-        assert!(!forced.status.success(), "{}", forced.output);
-        assert!(forced.output.contains(shows), "{}", forced.output);
-        let done = dfs(&format!("umount {at}"));
-        assert!(done.status.success(), "{}", done.output);
-        assert!(done.took < AT_ONCE * 2, "{:?}", done.took);
-        assert!(!mounted(&elsewhere));
-    }
-    held.sync_all().expect("its mount lives");
 }

@@ -19,10 +19,6 @@ fn text(path: &str) -> String {
 
 #[test]
 fn units_are_clean() {
-    if !shell::run("command -v systemd-analyze").status.success() {
-        eprintln!("systemd-analyze is not here: nothing was verified");
-        return;
-    }
     let folder = tempfile::tempdir().expect("a folder");
     let at = folder.path().display();
     // The binaries need not be installed, and a template is verified as one of its instances.

@@ -16,7 +16,7 @@ use dfs_proto::{
     time::Timestamp,
 };
 use dfs_tests::{
-    kernel, long,
+    long,
     recording::{Event, Recording, Replay},
     space::Folder,
 };
@@ -202,14 +202,8 @@ fn state(machine: &Machine) -> Vec<u8> {
     rows
 }
 
-/// The child process: applies entries and checkpoints in the recorded folder. Does nothing when run
-/// directly.
-#[test]
-fn tables_in_a_recorded_folder() {
-    let Some(top) = std::env::var_os(FOLDER) else {
-        return;
-    };
-    let top = Path::new(&top);
+/// The child process: applies entries and checkpoints in the recorded folder.
+fn run_tables_in(top: &Path) {
     let storage = Storage::Folder(top.join("tables"));
     let mut machine = Machine::open(&storage, small()).expect("an empty folder is fine");
     let mark = |index| fs::File::create(top.join(format!("checkpoint-{index}"))).expect("a mark");
@@ -236,7 +230,7 @@ fn record() -> Vec<Event> {
     let recording = Recording::start(&below, &point).expect("root may mount");
     let child = std::env::current_exe().expect("a test knows where it is");
     let child = Program::new(child)
-        .args(["--exact", "tables_in_a_recorded_folder", "--nocapture"])
+        .args(["tables_open_as_a_checkpoint", "--nocapture"])
         .env(FOLDER, &point)
         .output()
         .expect("a test can be run");
@@ -260,48 +254,6 @@ fn expected() -> BTreeMap<u64, Vec<u8>> {
         states.insert(index, state(&machine));
     }
     states
-}
-
-#[test]
-fn tables_open_as_a_checkpoint_after_any_power_cut() {
-    if !kernel::is_root() {
-        return;
-    }
-    let cuts = if long() { 20_000 } else { 500 };
-    let expected = expected();
-    let events = record();
-    let count = events.len();
-    assert!(count > 500, "only {count} events were recorded");
-    let mut random = StdRng::seed_from_u64(SEED);
-    let mut points: Vec<usize> = (0..cuts).map(|_| random.random_range(0..=count)).collect();
-    points.sort_unstable();
-    let mut replay = Replay::new(events);
-    // Each crash image is checked immediately and needs no real disk, whose syncs would dominate
-    // the run time.
-    let memory = Path::new("/dev/shm");
-    let place = match memory.is_dir() {
-        true => memory.to_owned(),
-        false => std::env::temp_dir(),
-    };
-    let (mut at, mut acknowledged, mut opened) = (0, None, 0);
-    for point in points {
-        while at < point {
-            at += 1;
-            if let Some(Event::Create { path, .. }) = replay.step() {
-                let mark = path
-                    .to_str()
-                    .and_then(|path| path.strip_prefix("checkpoint-"));
-                let index = mark.map(|index| index.parse::<u64>().expect("an index"));
-                acknowledged = index.or(acknowledged);
-            }
-        }
-        let folder = tempfile::tempdir_in(&place).expect("a folder");
-        replay
-            .cut(&mut random, folder.path())
-            .expect("the local file system works");
-        opened += check(folder.path(), acknowledged, &expected, point);
-    }
-    println!("{cuts} cuts in {count} events: {opened} states compared, none was wrong");
 }
 
 /// Asserts that a crash image opens as a checkpoint. Returns 1 if a state was compared.
@@ -334,4 +286,50 @@ fn check(
         found.index
     );
     1
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn tables_open_as_a_checkpoint_after_any_power_cut() {
+        if let Some(top) = std::env::var_os(FOLDER) {
+            return run_tables_in(Path::new(&top));
+        }
+        let cuts = if long() { 20_000 } else { 500 };
+        let expected = expected();
+        let events = record();
+        let count = events.len();
+        assert!(count > 500, "only {count} events were recorded");
+        let mut random = StdRng::seed_from_u64(SEED);
+        let mut points: Vec<usize> = (0..cuts).map(|_| random.random_range(0..=count)).collect();
+        points.sort_unstable();
+        let mut replay = Replay::new(events);
+        // Each crash image is checked immediately and needs no real disk, whose syncs would dominate
+        // the run time.
+        let memory = Path::new("/dev/shm");
+        let place = match memory.is_dir() {
+            true => memory.to_owned(),
+            false => std::env::temp_dir(),
+        };
+        let (mut at, mut acknowledged, mut opened) = (0, None, 0);
+        for point in points {
+            while at < point {
+                at += 1;
+                if let Some(Event::Create { path, .. }) = replay.step() {
+                    let mark = path
+                        .to_str()
+                        .and_then(|path| path.strip_prefix("checkpoint-"));
+                    let index = mark.map(|index| index.parse::<u64>().expect("an index"));
+                    acknowledged = index.or(acknowledged);
+                }
+            }
+            let folder = tempfile::tempdir_in(&place).expect("a folder");
+            replay
+                .cut(&mut random, folder.path())
+                .expect("the local file system works");
+            opened += check(folder.path(), acknowledged, &expected, point);
+        }
+        println!("{cuts} cuts in {count} events: {opened} states compared, none was wrong");
+    }
 }

@@ -91,6 +91,9 @@ impl Drop for Machines {
                 running.is_empty().then_some(())
             });
         }
+        for machine in &self.all {
+            logs::assert_no_panic(&machine.root.join("var/log/dfs"));
+        }
     }
 }
 
@@ -175,6 +178,7 @@ impl Machine {
             "ulimit -S -v unlimited; cd {root:?}; unset DFS_MASTER DFS_IDENTITY XDG_CONFIG_HOME
              export DFS_ROOT=$PWD XDG_STATE_HOME=$PWD/state DFS_TIMEOUT=20s DFS_BIN=$(dirname {:?})
              export DFS_MASTER_RESERVE=1MiB DFS_MASTER_LOG_SEGMENT=1MiB PATH=$DFS_BIN:$PATH
+            export DFS_MASTER_SNAPSHOT_EVERY=1s
              exec {} unshare --uts bash -euo pipefail -c '{}'",
             binary("dfs"),
             host.runs().join(" "),

@@ -1,7 +1,8 @@
 //! Runs a test cluster of real processes on free loopback ports, with data in a temporary folder.
 //!
 //! Each daemon can be killed, frozen, and restarted on its old address. At the end, any WARN or
-//! ERROR log line that the test has not announced fails it.
+//! ERROR log line that the test has not announced fails it. Mounts use write-behind unless they get
+//! `-odirsync`, and the master takes a snapshot every second unless [`Shape::snapshots`] is off.
 
 mod hosts;
 mod machines;
@@ -10,9 +11,9 @@ pub use hosts::Host;
 pub use machines::{Machine, Machines};
 
 use crate::{
-    admin, kernel, logs,
+    admin, logs,
     mount::Mount,
-    process::{Daemon, binary},
+    process::{self, Daemon, binary},
     recording::{Recording, Replay},
     shell,
     space::Folder,
@@ -50,6 +51,8 @@ pub struct Shape {
     pub minion: Vec<String>,
     /// More arguments for each mount.
     pub mount: Vec<String>,
+    /// Whether the master takes a snapshot every second. Snapshots hold the space of removed data.
+    pub snapshots: bool,
     /// The initial number of mounts.
     pub mounts: usize,
     /// Whether the cluster runs alongside another one of the same test.
@@ -74,6 +77,7 @@ impl Default for Shape {
             master: Vec::new(),
             minion: Vec::new(),
             mount: Vec::new(),
+            snapshots: true,
             mounts: 1,
             beside: false,
             hosts: false,
@@ -111,10 +115,19 @@ impl Cluster {
         Cluster::of(Shape::default())
     }
 
+    /// Like [`Cluster::start`], but the master takes snapshots only on request.
+    pub fn without_snapshots() -> Cluster {
+        Cluster::of(Shape {
+            snapshots: false,
+            ..Shape::default()
+        })
+    }
+
     /// Starts a cluster of this shape, and waits until it is ready.
     pub fn of(shape: Shape) -> Cluster {
         // The first call starts the host stall detector.
         wait::stood_still();
+        process::abort_on_product_panic();
         let turn =
             (!shape.beside).then(|| ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner));
         let folder = Folder::new();
@@ -219,10 +232,16 @@ impl Cluster {
 
     /// Adds a mount.
     pub fn add_mount(&mut self) {
+        self.add_mount_with(&[]);
+    }
+
+    /// Adds a mount that has `more` arguments than the others.
+    pub fn add_mount_with(&mut self, more: &[&str]) {
         let name = format!("mount-{}", self.mounts.len() + 1);
         let host = self.new_host(&name);
         let point = self.folder.path().join(&name);
-        let options: Vec<&str> = self.shape.mount.iter().map(String::as_str).collect();
+        let usual = self.shape.mount.iter().map(String::as_str);
+        let options: Vec<&str> = usual.chain(more.iter().copied()).collect();
         let log = self.log(&name);
         let mut mount = Mount::to_be(&name, &point, &self.address, &options, log);
         run_on(mount.daemon(), host.as_ref());
@@ -327,13 +346,13 @@ impl Cluster {
             .expect("the local file system works");
     }
 
-    /// Allows WARN and ERROR lines that contain any of `words` in this test.
+    /// Allows the WARN and ERROR records that match any of `words`. [`logs`] has a group for each fault.
     pub fn announce(&mut self, words: &[&str]) {
         self.announced
             .extend(words.iter().map(|word| (*word).to_owned()));
     }
 
-    /// Unmounts and stops all daemons. Asserts clean exits and no unannounced warnings.
+    /// Unmounts and stops all daemons. Asserts clean exits.
     pub fn end(mut self) {
         for mount in &mut self.mounts {
             if mount.daemon().runs() {
@@ -356,10 +375,9 @@ impl Cluster {
                 );
             }
         }
-        self.check_logs();
     }
 
-    /// Fails if a daemon logged an unannounced WARN or ERROR line.
+    /// Fails if a daemon logged an unannounced WARN or ERROR line. Dropping the cluster checks this.
     pub fn check_logs(&mut self) {
         let mounts = self.mounts.iter_mut().map(Mount::daemon);
         let daemons = self
@@ -395,6 +413,8 @@ impl Drop for Cluster {
                 let daemon = mount.daemon();
                 eprintln!("{}:\n{}", daemon.name(), logs::tail(daemon.log(), 25));
             }
+        } else {
+            self.check_logs();
         }
     }
 }
@@ -406,8 +426,8 @@ fn record(data: &Path) -> Recording {
 fn master(folder: &Folder, shape: &Shape, host: Option<&Host>) -> Daemon {
     let mut arguments = daemon_arguments(&folder.path().join("master"), shape, host);
     arguments.extend(["--copies".into(), shape.copies.to_string().into()]);
-    // Snapshots would hold the space of removed files at unpredictable moments.
-    for (option, usual) in [("--reserve", "16MiB"), ("--snapshot-every", "1d")] {
+    let every = if shape.snapshots { "1s" } else { "365d" };
+    for (option, usual) in [("--reserve", "16MiB"), ("--snapshot-every", every)] {
         if !shape.master.iter().any(|one| one.starts_with(option)) {
             arguments.push(format!("{option}={usual}").into());
         }
@@ -460,13 +480,4 @@ fn keep_address(daemon: &mut Daemon, data: &Path) -> String {
         }
     }
     address
-}
-
-/// Whether the test runs as root, as small disks require. Prints a skip notice otherwise.
-pub fn is_root() -> bool {
-    let root = kernel::is_root();
-    if !root {
-        eprintln!("left out: needs root for loop devices");
-    }
-    root
 }

@@ -16,14 +16,11 @@ pub use replay::Replay;
 #[cfg(test)]
 mod tests {
     use super::{Recording, Replay};
-    use crate::{kernel, shell, space::Folder};
+    use crate::{shell, space::Folder};
     use rand::{SeedableRng, rngs::StdRng};
 
     #[test]
-    fn a_recording_replays_to_the_same_files() {
-        if !kernel::is_root() {
-            return;
-        }
+    fn a_recording_replays_to_the_same_files_as_root() {
         let folder = Folder::new();
         let (below, point) = (folder.path().join("below"), folder.path().join("point"));
         let replayed = folder.path().join("replayed");

@@ -2,7 +2,8 @@
 
 use dfs_host::monitor::noted_url;
 use dfs_tests::{
-    cluster::{Cluster, Machines, Shape, is_root},
+    cluster::{Cluster, Machines, Shape},
+    logs,
     process::binary,
     shell, wait,
 };
@@ -98,6 +99,7 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
     );
     has_the_verdict_of_dfs_status(&cluster);
 
+    cluster.announce(logs::MINION_DOWN);
     cluster.minions[2].kill();
     let alarm = format!(" on {ESCAPED} is dead.");
     let weakened = page_with(
@@ -162,16 +164,17 @@ fn the_page_is_read_only_and_self_contained() {
     cluster.end();
 }
 
-#[test]
-fn a_secured_cluster_serves_its_page_by_default() {
-    if !is_root() {
-        return;
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn a_secured_cluster_serves_its_page_by_default() {
+        let (_machines, [alpha]) = Machines::named(["alpha"]);
+        alpha.ok("unset DFS_MASTER_METRICS; dfs init");
+        let page = alpha.ok(&script("http://127.0.0.1:7480/", "GET /"));
+        for part in ["<bdi>alpha</bdi>", "1 of 1", "mount of ", "Add minions"] {
+            assert!(page.contains(part), "{part} in {page}");
+        }
+        assert!(!page.contains("not secured"), "{page}");
     }
-    let (_machines, [alpha]) = Machines::named(["alpha"]);
-    alpha.ok("unset DFS_MASTER_METRICS; dfs init");
-    let page = alpha.ok(&script("http://127.0.0.1:7480/", "GET /"));
-    for part in ["<bdi>alpha</bdi>", "1 of 1", "mount of ", "Add minions"] {
-        assert!(page.contains(part), "{part} in {page}");
-    }
-    assert!(!page.contains("not secured"), "{page}");
 }

@@ -1,7 +1,7 @@
 //! Other local users can neither read a cluster's data nor connect to a quickstart.
 
 use crate::quickstart::Quickstart;
-use dfs_tests::{cluster::is_root, shell};
+use dfs_tests::shell;
 
 #[test]
 fn new_and_existing_data_and_backups_are_private() {
@@ -45,14 +45,20 @@ fn the_quickstart_has_no_port_and_rejects_other_users() {
         cluster.run(r#"stat -c %a "$DATA"/*/socket"#),
         "600\n".repeat(3)
     );
-    if !is_root() {
-        return;
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn the_quickstart_rejects_other_users_even_on_an_open_socket() {
+        let cluster = Quickstart::start();
+        // With an open mode, only the check of the uid rejects the caller.
+        cluster.run(
+            r#"ln "$DATA/master/socket" socket; chmod 666 socket; install "$DFS_BIN/dfs" dfs
+            ./dfs status --master "unix:$PWD/socket" --timeout 20s; code=0
+            setpriv --reuid=65534 ./dfs status --master "unix:$PWD/socket" || code=$?
+            [ $code = 3 ]"#,
+        );
     }
-    // With an open mode, only the check of the uid rejects the caller.
-    cluster.run(
-        r#"ln "$DATA/master/socket" socket; chmod 666 socket; install "$DFS_BIN/dfs" dfs
-        ./dfs status --master "unix:$PWD/socket" --timeout 20s; code=0
-        setpriv --reuid=65534 ./dfs status --master "unix:$PWD/socket" || code=$?
-        [ $code = 3 ]"#,
-    );
 }

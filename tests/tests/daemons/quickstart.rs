@@ -1,6 +1,6 @@
 //! A quickstart cluster whose data path has a space and is too long for a socket address.
 
-use dfs_tests::{process::binary, shell};
+use dfs_tests::{logs, process::binary, shell};
 use std::{fs, path::PathBuf};
 use tempfile::TempDir;
 
@@ -45,5 +45,6 @@ impl Quickstart {
 impl Drop for Quickstart {
     fn drop(&mut self) {
         shell::run(&self.script("quickstart --stop"));
+        logs::assert_no_panic(&self.data.join("log"));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each test has its own mount, network and process namespaces, so it sees no other cluster.
 
-use dfs_tests::{kernel::is_root, process::binary, shell};
+use dfs_tests::{process::binary, shell};
 use std::path::Path;
 
 /// Prepares a machine with `$DFS` as its only dfs program, and the usual mode of /dev/fuse.
@@ -31,9 +31,6 @@ const NOBODY: u32 = 65534;
 
 /// Runs a script as `user`, in an empty home directory.
 pub(crate) fn on_a_machine(dfs: &Path, user: u32, script: &str) {
-    if !is_root() {
-        return println!("left out: namespaces need root");
-    }
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     shell::ok(&format!(
         "ulimit -S -v unlimited; export DFS={dfs:?} OWNER={user} SCRIPT={}
@@ -43,76 +40,80 @@ pub(crate) fn on_a_machine(dfs: &Path, user: u32, script: &str) {
     ));
 }
 
-#[test]
-fn an_ordinary_user_runs_a_cluster_with_one_program() {
-    let script = r#"dfs up | grep '^healthy: all 3 minions'; seq 100000 > dfs/numbers
-        test "$(pgrep -cx dfs-master) $(pgrep -cx dfs-minion) $(pgrep -cx dfs-fuse)" = '1 3 1'
-        test -z "$(ss -Htan)"; grep ^dfs-master "$DATA/master/lock"
-        dfs ls / | grep numbers; dfs locate /numbers; refuses 'not in a dfs mount' ls /usr
-        mkdir second; dfs mount second; cmp {dfs,second}/numbers
-        dfs mounts | grep second; dfs umount second
-        dfs backup saved; dfs restore saved --data restored
-        crash "$DATA"/run/*.pid; dfs up; seq 100000 | cmp - dfs/numbers
-        dfs umount dfs; dfs up; test -s dfs/numbers
-        crash "$DATA"/run/*.pid; dfs down; all_stopped; dfs down | grep 'no running cluster'
-        refuses 'name the cluster' down --wipe
-        touch "$DATA/minion-notes"; dfs down dfs --wipe; test "$(ls "$DATA")" = minion-notes"#;
-    on_a_machine(&binary("dfs"), NOBODY, script);
-}
+mod as_root {
+    use super::*;
 
-#[test]
-fn each_mount_point_has_its_own_cluster_whatever_its_name() {
-    let script = r#"long=$(printf %0200d 0); odd=$long/$long/$'it\'s, $(a) \\ \e\n\xff '
-        dfs up "$odd" --minions 1 > hints; seq 10000 > "$odd/file"
-        dfs up a-b --minions 1; touch a-b/file
-        refuses 'name the cluster' down; test $(grep -c 'dfs down' said) = 2
-        eval "$(sed -n 's/^  stop\(.*\)(--wipe.*/\1/p' hints)"; test ! -e "$odd/file"
-        refuses 'name the cluster' down --wipe
-        dfs umount a-b; crash .local/state/dfs/*a-b/run/{master,minion-1}.pid
-        dfs up a/b --minions 1; test ! -e a/b/file; dfs status; dfs down; all_stopped
-        dfs up a/b --data trial --minions 1 | grep 'down .* --data'
-        refuses 'name the cluster' down a/b --wipe
-        dfs mount a-b; rm -r trial/log; dfs down a/b; all_stopped
-        refuses 'has a comma' up new --data a,b; refuses 'hide its own data' up new --data new/data
-        refuses 'holds no cluster' up new --data a; test ! -e new"#;
-    on_a_machine(&binary("dfs"), ROOT, script);
-}
+    #[test]
+    fn an_ordinary_user_runs_a_cluster_with_one_program() {
+        let script = r#"dfs up | grep '^healthy: all 3 minions'; seq 100000 > dfs/numbers
+            test "$(pgrep -cx dfs-master) $(pgrep -cx dfs-minion) $(pgrep -cx dfs-fuse)" = '1 3 1'
+            test -z "$(ss -Htan)"; grep ^dfs-master "$DATA/master/lock"
+            dfs ls / | grep numbers; dfs locate /numbers; refuses 'not in a dfs mount' ls /usr
+            mkdir second; dfs mount second; cmp {dfs,second}/numbers
+            dfs mounts | grep second; dfs umount second
+            dfs backup saved; dfs restore saved --data restored
+            crash "$DATA"/run/*.pid; dfs up; seq 100000 | cmp - dfs/numbers
+            dfs umount dfs; dfs up; test -s dfs/numbers
+            crash "$DATA"/run/*.pid; dfs down; all_stopped; dfs down | grep 'no running cluster'
+            refuses 'name the cluster' down --wipe
+            touch "$DATA/minion-notes"; dfs down dfs --wipe; test "$(ls "$DATA")" = minion-notes"#;
+        on_a_machine(&binary("dfs"), NOBODY, script);
+    }
 
-#[test]
-fn a_failed_flush_is_reported() {
-    // The writer keeps its file open, because a close would wait for the flush.
-    let script = r#"DFS_FUSE_STOP_TIMEOUT=100ms dfs up --data data --minions 1
-        refuses 'mounted elsewhere' up other --data data
-        mkfifo input; dd if=input of=dfs/file bs=64k & exec 3> input
-        append() { head -c 8192 /dev/urandom >&3; until [ "$(stat -c %s dfs/file)" = $1 ]; do sleep 0.01; done; }
-        append 8192; kill -STOP $(< data/run/minion-1.pid); append 16384
-        refuses 'writes may be lost' down; all_stopped"#;
-    on_a_machine(&binary("dfs"), ROOT, script);
-}
+    #[test]
+    fn each_mount_point_has_its_own_cluster_whatever_its_name() {
+        let script = r#"long=$(printf %0200d 0); odd=$long/$long/$'it\'s, $(a) \\ \e\n\xff '
+            dfs up "$odd" --minions 1 > hints; seq 10000 > "$odd/file"
+            dfs up a-b --minions 1; touch a-b/file
+            refuses 'name the cluster' down; test $(grep -c 'dfs down' said) = 2
+            eval "$(sed -n 's/^  stop\(.*\)(--wipe.*/\1/p' hints)"; test ! -e "$odd/file"
+            refuses 'name the cluster' down --wipe
+            dfs umount a-b; crash .local/state/dfs/*a-b/run/{master,minion-1}.pid
+            dfs up a/b --minions 1; test ! -e a/b/file; dfs status; dfs down; all_stopped
+            dfs up a/b --data trial --minions 1 | grep 'down .* --data'
+            refuses 'name the cluster' down a/b --wipe
+            dfs mount a-b; rm -r trial/log; dfs down a/b; all_stopped
+            refuses 'has a comma' up new --data a,b; refuses 'hide its own data' up new --data new/data
+            refuses 'holds no cluster' up new --data a; test ! -e new"#;
+        on_a_machine(&binary("dfs"), ROOT, script);
+    }
 
-#[test]
-fn a_running_cluster_gets_a_page_on_request() {
-    let script = r#"dfs up --minions 1; echo text > dfs/file
-        page=$(dfs up --metrics | awk '$1 == "page" { print $2 }')
-        at=${page#http://}; at=${at%/}; exec 3<> /dev/tcp/${at/:/\/}
-        printf 'GET /metrics HTTP/1.0\r\nHost: %s\r\n\r\n' $at >&3; grep -c ^dfs_ <&3; exec 3<&-
-        master=$(pgrep -x dfs-master); dfs up --metrics | grep -F "$page"
-        refuses denied up --metrics 127.0.0.1:80; test $(pgrep -x dfs-master) = $master
-        dfs down; dfs up --metrics 127.0.0.1:8000 > hints; grep -F http://127.0.0.1:8000/ hints
-        test $(grep -c '/metrics (' hints) = 3
-        test $(ss -Htln | wc -l) = 3; grep text dfs/file
-        dfs down; test -z "$(dfs up | grep http)"; test -z "$(ss -Htln)"
-        dfs down --wipe; test ! -e "$DATA""#;
-    on_a_machine(&binary("dfs"), NOBODY, script);
-}
+    #[test]
+    fn a_failed_flush_is_reported() {
+        // The writer keeps its file open, because a close would wait for the flush.
+        let script = r#"DFS_FUSE_STOP_TIMEOUT=100ms dfs up --data data --minions 1
+            refuses 'mounted elsewhere' up other --data data
+            mkfifo input; dd if=input of=dfs/file bs=64k & exec 3> input
+            append() { head -c 8192 /dev/urandom >&3; until [ "$(stat -c %s dfs/file)" = $1 ]; do sleep 0.01; done; }
+            append 8192; kill -STOP $(< data/run/minion-1.pid); append 16384
+            refuses 'writes may be lost' down; all_stopped"#;
+        on_a_machine(&binary("dfs"), ROOT, script);
+    }
 
-#[test]
-fn init_and_links_need_no_other_program() {
-    let script = r#"mountpoint /sys/fs/fuse/connections || mount -t fusectl none /sys/fs/fuse/connections
-        for name in dfs-{master,minion,fuse}; do ln -s /run/bin/dfs $name; ./$name --version | grep ^$name; done
-        ip address add 10.0.0.1/32 dev lo
-        DFS_ROOT=$PWD dfs init --advertise 10.0.0.1; seq 10000 > mnt/dfs/file
-        timeout 30 sh -c 'until pgrep -x dfs-fuse-guard; do sleep 0.01; done'
-        dfs down | grep 'no running cluster'; dfs umount mnt/dfs"#;
-    on_a_machine(&binary("dfs"), ROOT, script);
+    #[test]
+    fn a_running_cluster_gets_a_page_on_request() {
+        let script = r#"dfs up --minions 1; echo text > dfs/file
+            page=$(dfs up --metrics | awk '$1 == "page" { print $2 }')
+            at=${page#http://}; at=${at%/}; exec 3<> /dev/tcp/${at/:/\/}
+            printf 'GET /metrics HTTP/1.0\r\nHost: %s\r\n\r\n' $at >&3; grep -c ^dfs_ <&3; exec 3<&-
+            master=$(pgrep -x dfs-master); dfs up --metrics | grep -F "$page"
+            refuses denied up --metrics 127.0.0.1:80; test $(pgrep -x dfs-master) = $master
+            dfs down; dfs up --metrics 127.0.0.1:8000 > hints; grep -F http://127.0.0.1:8000/ hints
+            test $(grep -c '/metrics (' hints) = 3
+            test $(ss -Htln | wc -l) = 3; grep text dfs/file
+            dfs down; test -z "$(dfs up | grep http)"; test -z "$(ss -Htln)"
+            dfs down --wipe; test ! -e "$DATA""#;
+        on_a_machine(&binary("dfs"), NOBODY, script);
+    }
+
+    #[test]
+    fn init_and_links_need_no_other_program() {
+        let script = r#"mountpoint /sys/fs/fuse/connections || mount -t fusectl none /sys/fs/fuse/connections
+            for name in dfs-{master,minion,fuse}; do ln -s /run/bin/dfs $name; ./$name --version | grep ^$name; done
+            ip address add 10.0.0.1/32 dev lo
+            DFS_ROOT=$PWD dfs init --advertise 10.0.0.1; seq 10000 > mnt/dfs/file
+            timeout 30 sh -c 'until pgrep -x dfs-fuse-guard; do sleep 0.01; done'
+            dfs down | grep 'no running cluster'; dfs umount mnt/dfs"#;
+        on_a_machine(&binary("dfs"), ROOT, script);
+    }
 }

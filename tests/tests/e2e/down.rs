@@ -2,9 +2,9 @@
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    process, shell, wait,
+    kernel, logs, process, shell, wait,
 };
-use std::time::Duration;
+use std::{fs::File, time::Duration};
 
 #[test]
 fn with_every_daemon_down_nothing_hangs() {
@@ -12,13 +12,15 @@ fn with_every_daemon_down_nothing_hangs() {
         mount: vec!["--op-timeout=4s".into(), "--cache-bytes=4MiB".into()],
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(&[logs::MASTER_DOWN, logs::MINION_DOWN, logs::CALLS_FAIL].concat());
     let at = cluster.path().to_path_buf();
     let place = at.display();
     shell::ok(&format!(
         "head -c 20000000 /dev/urandom > {place}/file; mkdir {place}/folder; sync {place}/file"
     ));
-    shell::drop_caches();
+    let file = File::open(at.join("file")).expect("opens");
+    kernel::evict(&file).expect("is evicted");
+    drop(file);
     for minion in &mut cluster.minions {
         minion.kill();
     }
@@ -77,7 +79,7 @@ fn with_every_daemon_down_nothing_hangs() {
 #[test]
 fn the_root_keeps_its_acl_while_the_master_is_down() {
     let mut cluster = Cluster::start();
-    cluster.announce(&[""]);
+    cluster.announce(&[logs::MASTER_DOWN, logs::CALLS_FAIL].concat());
     let first = cluster.path().display();
     shell::ok(&format!("setfacl -m u:1001:--- {first}"));
     // The new mount's kernel has not requested the ACL.

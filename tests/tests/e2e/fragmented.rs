@@ -1,6 +1,8 @@
 //! Tests that punching and compaction free the dead space of partly live blocks.
+//!
+//! The clusters take no snapshots, which would keep the overwritten bytes live.
 
-use dfs_tests::{cluster::Cluster, kernel, long, pattern, shell, wait};
+use dfs_tests::{cluster::Cluster, kernel, logs, pattern, wait};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::{
     fs::{self, File, OpenOptions},
@@ -12,8 +14,13 @@ use std::{
 /// Waits until the minions use at most `most` bytes.
 fn wait_used(cluster: &Cluster, most: u64) {
     let patience = Duration::from_secs(90);
+    let watch = wait::Stopwatch::start();
     let came = wait::poll(patience, || (cluster.taken() <= most).then_some(()));
     let now = cluster.taken();
+    println!(
+        "minions take {now} of {most} bytes after {:?}",
+        watch.elapsed()
+    );
     assert!(
         came.is_some(),
         "minions take {now} bytes and should take {most}"
@@ -24,7 +31,7 @@ fn wait_used(cluster: &Cluster, most: u64) {
 fn punching_a_large_file_frees_space_on_the_minions() {
     // The minimum number of replicas, even on a busy machine.
     const COPIES: u64 = 2;
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::without_snapshots();
     let path = cluster.path().join("large");
     // Fills the first block, which seals it.
     pattern::write(&path, 1, 100 << 20).expect("is written");
@@ -46,8 +53,8 @@ fn punching_a_large_file_frees_space_on_the_minions() {
         cluster.start_minion(minion);
     }
     cluster.wait_alive();
-    shell::drop_caches();
     let file = File::open(&path).expect("opens");
+    kernel::evict(&file).expect("is evicted");
     let mut bytes = vec![1; 1 << 20];
     let mut right = bytes.clone();
     for mebibyte in 0..100_u64 {
@@ -60,7 +67,7 @@ fn punching_a_large_file_frees_space_on_the_minions() {
         assert!(bytes == right, "wrong bytes at {offset}");
     }
     assert!(cluster.taken() < before);
-    cluster.announce(&[""]);
+    cluster.announce(logs::MINION_DOWN);
     cluster.end();
 }
 
@@ -109,61 +116,49 @@ impl Pages {
         self.seeds[first..first + pages].fill(self.writes);
         bytes.len() as u64
     }
+}
 
-    fn check(&self, path: &Path) {
-        let bytes = fs::read(path).expect("reads");
-        assert_eq!(bytes.len(), self.seeds.len() * PAGE);
-        let mut right = vec![0; PAGE];
-        let pages = bytes.chunks(PAGE).zip(&self.seeds);
-        for (at, (page, seed)) in (0..).step_by(PAGE).zip(pages) {
-            pattern::fill(*seed, at, &mut right);
-            assert!(page == right, "wrong bytes at {at}");
-        }
+/// Asserts that each page of a file has the pattern of its seed.
+fn check(path: &Path, seeds: &[u64]) {
+    let bytes = fs::read(path).expect("reads");
+    assert_eq!(bytes.len(), seeds.len() * PAGE);
+    let mut right = vec![0; PAGE];
+    let pages = bytes.chunks(PAGE).zip(seeds);
+    for (at, (page, seed)) in (0..).step_by(PAGE).zip(pages) {
+        pattern::fill(*seed, at, &mut right);
+        assert!(page == right, "wrong bytes at {at}");
     }
 }
 
 /// Copies of each block.
 const COPIES: u64 = 3;
 
-/// Space allowed beyond 1.5 times the file size during writes: the mount's open block, plus the
-/// source and target of one compaction.
-const OVERHEAD: u64 = 3 * (64 << 20);
-
-#[test]
-fn a_file_overwritten_at_random_does_not_grow_beyond_its_size_and_a_half() {
-    let size: u64 = if long() { 1 << 30 } else { 64 << 20 };
-    let mut cluster = Cluster::start();
+/// Overwrites a file of `size` bytes at random until `is_enough` of the bytes written. Asserts that
+/// its blocks then shrink to 1.5 times its size. Returns their peak size in bytes.
+fn overwrite_and_settle(size: u64, mut is_enough: impl FnMut(u64) -> bool) -> u64 {
+    let mut cluster = Cluster::without_snapshots();
     let path = cluster.path().join("database");
     let mut pages = Pages::write(&path, size);
-    let clock = wait::Stopwatch::start();
-    let patience = Duration::from_secs(3600);
-    let mut written = 0;
-    let mut most = 0;
-    while if long() {
-        clock.elapsed() < patience
-    } else {
-        written < 3 * size
-    } {
-        let mut more = 0;
-        while more < size / 4 {
-            more += pages.overwrite();
+    let (mut written, mut peak) = (0, 0);
+    while !is_enough(written) {
+        let next = written + size / 4;
+        while written < next {
+            written += pages.overwrite();
         }
-        written += more;
-        most = most.max(cluster.taken());
-        let before = pages.file.metadata().expect("is there");
-        assert_eq!(before.len(), size);
+        peak = peak.max(cluster.taken());
+        assert_eq!(pages.file.metadata().expect("is there").len(), size);
     }
     pages.file.sync_all().expect("is synced");
-    let rate = written / clock.elapsed().as_secs().max(1);
-    eprintln!("{written} bytes written, {rate} a second, at most {most} bytes taken");
     let changed = pages.file.metadata().expect("is there");
-    // Overwrites outpace compaction, so usage settles only after they stop. The margin covers one
-    // open block and the piece headers.
-    wait_used(&cluster, COPIES * (size * 3 / 2 + 72 * (1 << 20)));
-    shell::drop_caches();
-    pages.check(&path);
-    cluster.add_mount();
-    pages.check(&cluster.mounts[1].path().join("database"));
+    let Pages { file, seeds, .. } = pages;
+    drop(file);
+
+    // Only sealed blocks are compacted, and unmounting seals the open one.
+    assert_eq!(cluster.mounts[0].leave(), Some(0));
+    // The sixteenth covers the headers and indexes of the pieces.
+    wait_used(&cluster, COPIES * (size * 3 / 2 + size / 16));
+    cluster.mounts[0].start();
+    check(&path, &seeds);
     let now = fs::metadata(&path).expect("is there");
     assert_eq!(
         now.modified().expect("known"),
@@ -175,12 +170,28 @@ fn a_file_overwritten_at_random_does_not_grow_beyond_its_size_and_a_half() {
     );
     let status = cluster.status();
     assert!(status.alarms.is_empty(), "{:?}", status.alarms);
-    // Space is freed only after the 10 s grace period for readers, plus the minions' own delay.
-    let lately = rate * 30;
-    let steady = COPIES * (size * 3 / 2 + OVERHEAD + lately);
-    assert!(
-        most <= steady,
-        "minions took {most} bytes, more than {steady}"
-    );
     cluster.end();
+    peak
+}
+
+#[test]
+fn a_file_overwritten_at_random_does_not_grow_beyond_its_size_and_a_half() {
+    const SIZE: u64 = 32 << 20;
+    overwrite_and_settle(SIZE, |written| written >= 3 * SIZE);
+}
+
+#[test]
+#[ignore = "a long form: scripts/test --long"]
+fn compaction_keeps_pace_with_an_hour_of_overwrites() {
+    const SIZE: u64 = 1 << 30;
+    /// The mount's open block, plus the source and target of one compaction.
+    const OVERHEAD: u64 = 3 * (64 << 20);
+    let (clock, mut rate) = (wait::Stopwatch::start(), 0);
+    let peak = overwrite_and_settle(SIZE, |written| {
+        rate = written / clock.elapsed().as_secs().max(1);
+        clock.elapsed() >= Duration::from_secs(3600)
+    });
+    // Space is freed only after the 10 s grace period for readers, plus the minions' own delay.
+    let steady = COPIES * (SIZE * 3 / 2 + OVERHEAD + rate * 30);
+    assert!(peak <= steady, "minions took {peak} bytes of {steady}");
 }

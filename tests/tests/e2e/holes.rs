@@ -1,6 +1,7 @@
 //! Tests sparse files and clones: SEEK_DATA, SEEK_HOLE, fallocate and copy_file_range.
 
-use dfs_tests::{cluster::Cluster, kernel, long, pattern, shell, wait};
+use dfs_master::lease::LEASE_TERM;
+use dfs_tests::{cluster::Cluster, kernel, logs, long, pattern, shell, wait};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::{
     fs::{self, File, OpenOptions},
@@ -215,7 +216,7 @@ fn a_range_can_be_punched_zeroed_and_allocated() {
     kernel::fallocate(&file, PUNCH, 155_000, 5_000).expect("is punched");
     expected.zero(155_000, 5_000);
     file.sync_all().expect("is synced");
-    cluster.announce(&["it cannot be reached", "session", "gave up", "connect"]);
+    cluster.announce(logs::MASTER_DOWN);
     cluster.restart_master();
     cluster.mounts[0].restart();
     expected.check(&File::open(&path).expect("is there"), "after a crash");
@@ -223,21 +224,6 @@ fn a_range_can_be_punched_zeroed_and_allocated() {
     let there = cluster.mounts[1].path().join("f");
     expected.check(&File::open(there).expect("is there"), "on another mount");
     drop(file);
-    cluster.end();
-}
-
-#[test]
-fn an_unprivileged_punch_clears_setuid_and_setgid() {
-    let cluster = Cluster::start();
-    let path = cluster.path().join("program");
-    shell::ok(&format!(
-        "cd {}; chmod 755 .; head -c 100000 /dev/urandom > program; chmod 6777 program
-         fallocate -p -o 4096 -l 8192 program; [ $(stat -c %a program) = 6777 ]
-         setpriv --reuid 65534 --clear-groups fallocate -p -o 4096 -l 8192 program
-         [ $(stat -c %a program) = 777 ]",
-        cluster.path().display()
-    ));
-    assert_eq!(fs::metadata(path).expect("is there").len(), 100_000);
     cluster.end();
 }
 
@@ -281,7 +267,7 @@ fn a_clone_moves_no_bytes_and_is_independent_of_its_source() {
     pattern::verify(&at.join("big"), 1, bytes).expect("the source is unchanged");
     shell::ok(&format!("cd {}; cp big again; rm big copy", at.display()));
     cluster.mounts[0].restart();
-    shell::drop_caches();
+
     pattern::verify(&at.join("again"), 1, bytes).expect("a copy outlives its source");
     cluster.end();
 }
@@ -348,7 +334,7 @@ fn punches_and_clones_are_visible_to_the_next_open_on_another_mount() {
 fn unsynced_data_of_a_dead_mount_can_be_copied() {
     let mut cluster = Cluster::start();
     cluster.add_mount();
-    cluster.announce(&["session"]);
+    cluster.announce(logs::MOUNT_DOWN);
     let bytes: Vec<u8> = (0..300_000_u32).map(|i| (i % 251) as u8).collect();
     fs::write(cluster.mounts[1].path().join("f"), &bytes).expect("is written");
     cluster.mounts[1].kill();
@@ -356,9 +342,9 @@ fn unsynced_data_of_a_dead_mount_can_be_copied() {
     let (source, copy) = (cluster.path().join("f"), cluster.path().join("copy"));
     wait::until(Duration::from_secs(2), "the name here", || source.exists());
     fs::copy(&source, &copy).expect("is copied");
-    // The dead mount's leases delay the create by 8 s. Its session lasts 30 s.
+    // The dead mount's leases delay the create. Its longer session must not.
     assert!(
-        watch.elapsed() < Duration::from_secs(20),
+        watch.elapsed() < wait::expiry(LEASE_TERM),
         "{:?}",
         watch.elapsed()
     );
@@ -492,4 +478,23 @@ fn random_holes_and_writes_agree_with_a_vector() {
     cluster.mounts[0].restart();
     expected.check(&open(&path), "after the mount died");
     cluster.end();
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn an_unprivileged_punch_clears_setuid_and_setgid() {
+        let cluster = Cluster::start();
+        let path = cluster.path().join("program");
+        shell::ok(&format!(
+            "cd {}; chmod 755 .; head -c 100000 /dev/urandom > program; chmod 6777 program
+             fallocate -p -o 4096 -l 8192 program; [ $(stat -c %a program) = 6777 ]
+             setpriv --reuid 65534 --clear-groups fallocate -p -o 4096 -l 8192 program
+             [ $(stat -c %a program) = 777 ]",
+            cluster.path().display()
+        ));
+        assert_eq!(fs::metadata(path).expect("is there").len(), 100_000);
+        cluster.end();
+    }
 }

@@ -120,6 +120,8 @@ const WRITERS: u64 = 16;
 fn file_churn_leaks_no_memory_blocks_or_inodes() {
     let mut cluster = Cluster::of(Shape {
         mounts: 2,
+        // Snapshots would retain the removed files.
+        snapshots: false,
         ..Shape::default()
     });
     let folders: Vec<_> = cluster

@@ -69,6 +69,7 @@ fn a_second_daemon_on_the_same_data_is_refused() {
 #[test]
 fn a_live_mount_point_is_refused_and_a_dead_one_is_taken_over() {
     let mut cluster = Cluster::start();
+    cluster.announce(logs::MOUNT_DOWN);
     let (path, master) = (cluster.path().to_owned(), cluster.address().to_owned());
     fs::write(path.join("file"), "text").expect("writes");
     let second = format!("{} --master {master}", path.display());
@@ -118,13 +119,14 @@ fn a_port_in_use_is_named() {
 #[test]
 fn a_disk_of_another_file_system_is_refused() {
     let mut first = Cluster::start();
-    first.announce(&[""]);
+    first.announce(logs::MINION_DOWN);
     pattern::write(&first.path().join("file"), 9, 1 << 20).expect("is written");
-    let second = Cluster::of(Shape {
+    let mut second = Cluster::of(Shape {
         beside: true,
         mounts: 0,
         ..Shape::default()
     });
+    second.announce(&["it belongs to file system"]);
     first.minions[2].kill();
     let data = first.minion_data(2);
     let before = listing(&data);
@@ -174,7 +176,7 @@ fn a_misspelt_setting_is_refused_with_a_suggestion() {
 #[test]
 fn a_master_with_a_corrupt_log_names_the_file_and_refuses_to_start() {
     let mut cluster = Cluster::start();
-    cluster.announce(&[""]);
+    cluster.announce(logs::MASTER_DOWN);
     let at = cluster.path().display().to_string();
     shell::ok(&format!(
         "mkdir {at}/d; for i in $(seq 400); do echo $i > {at}/d/$i; done; sync {at}/d"

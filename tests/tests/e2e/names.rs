@@ -1,6 +1,6 @@
 //! Tests limits and edge cases of names, paths and inodes.
 
-use dfs_tests::{cluster::Cluster, shell, wait};
+use dfs_tests::{cluster::Cluster, logs, shell, wait};
 use nix::{fcntl::OFlag, sys::stat::Mode};
 use std::{
     ffi::{OsStr, OsString},
@@ -116,6 +116,7 @@ fn wait_for_inodes(cluster: &Cluster, count: u64) {
 #[test]
 fn an_unnamed_file_is_deleted_at_close_unless_it_is_linked() {
     let mut cluster = Cluster::start();
+    cluster.announce(logs::MASTER_DOWN);
     cluster.add_mount();
     let at = cluster.path().to_path_buf();
     let before = fs::metadata(&at).expect("stat");
@@ -200,6 +201,7 @@ fn a_stale_cached_name_does_not_keep_a_removed_file() {
 #[test]
 fn inode_numbers_fit_32_bits_and_never_repeat_after_a_restart() {
     let mut cluster = Cluster::start();
+    cluster.announce(logs::MASTER_DOWN);
     let create = |cluster: &Cluster| {
         let file = tempfile::NamedTempFile::new_in(cluster.path()).expect("create");
         u32::try_from(file.as_file().metadata().expect("fstat").ino()).expect("32 bits")
@@ -210,16 +212,9 @@ fn inode_numbers_fit_32_bits_and_never_repeat_after_a_restart() {
     cluster.end();
 }
 
+/// statx(2) reaches FUSE since Linux 6.6.
 #[test]
 fn the_birth_time_survives_writes_and_renames() {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("read");
-    if release
-        .split('.')
-        .map_while(|part| part.parse::<u32>().ok())
-        .lt([6, 6])
-    {
-        return println!("left out: statx reaches FUSE since Linux 6.6");
-    }
     let cluster = Cluster::start();
     let at = cluster.path();
     let new = fs::File::create(at.join("a"))

@@ -3,7 +3,7 @@
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    long, pattern, shell,
+    logs, long, pattern,
     stall::Meter,
     wait::{self, Stopwatch},
 };
@@ -19,8 +19,10 @@ const KILLED: Duration = Duration::from_secs(2);
 const FROZEN: Duration = Duration::from_secs(6);
 /// The pause allowed for timing out a second silent minion and re-replicating its data.
 const KILLED_TOO: Duration = Duration::from_secs(10);
-/// The pause allowed beyond the master's startup time.
-const MASTER_KILLED: Duration = Duration::from_secs(1);
+/// The whole pause for a restart of the master.
+const MASTER_KILLED: Duration = Duration::from_secs(3);
+/// The part of that pause after the master's startup.
+const RECONNECT: Duration = Duration::from_secs(1);
 
 /// Starts a cluster with a small mount cache, so that reads reach the minions.
 fn cluster() -> Cluster {
@@ -28,7 +30,7 @@ fn cluster() -> Cluster {
         mount: vec!["--cache-bytes=16MiB".into()],
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(logs::MINION_DOWN);
     cluster
 }
 
@@ -63,8 +65,8 @@ fn read_during(path: &Path, seed: u64, bytes: u64, fault: impl FnOnce()) -> Dura
         let reader = scope.spawn(|| {
             let mut longest = Duration::ZERO;
             while !over.load(Ordering::SeqCst) {
-                shell::drop_caches();
-                let pace = pattern::verify(path, seed, bytes).expect("every byte is right");
+                let pace =
+                    pattern::verify_uncached(path, seed, bytes).expect("every byte is right");
                 longest = longest.max(pace.longest);
             }
             longest
@@ -95,8 +97,7 @@ fn a_minion_killed_under_a_writer_is_a_short_pause() {
         assert!(pause < most, "the writer paused for {pause:?}");
         assert!(stalls.longest < most, "{stalls:?}");
         assert_eq!(stalls.errors, Vec::<String>::new());
-        shell::drop_caches();
-        pattern::verify(&path, 3, bytes).expect("every byte is right");
+        pattern::verify_uncached(&path, 3, bytes).expect("every byte is right");
         cluster.start_minion(minion);
         cluster.wait_alive();
         // A mount avoids a failed minion for 5 s, so the next death would count as a second one.
@@ -125,8 +126,7 @@ fn a_minion_killed_when_another_is_just_back_is_a_bounded_pause() {
     assert!(pause < KILLED_TOO + wait::stood_still(), "{pause:?}");
     cluster.start_minion(1);
     cluster.wait_alive();
-    shell::drop_caches();
-    assert!(fs::read(&path).expect("is read") == bytes);
+    assert!(pattern::read_uncached(&path).expect("is read") == bytes);
     cluster.end();
 }
 
@@ -187,8 +187,7 @@ fn a_frozen_minion_is_a_bounded_pause() {
         }
         assert_eq!(stalls.errors, Vec::<String>::new());
         cluster.wait_alive();
-        shell::drop_caches();
-        pattern::verify(&new, 3, written).expect("every byte is right");
+        pattern::verify_uncached(&new, 3, written).expect("every byte is right");
     }
     cluster.end();
 }
@@ -216,7 +215,7 @@ fn a_killed_master_is_a_short_pause() {
         mounts: 2,
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(logs::MASTER_DOWN);
     let (here, there) = (
         cluster.path().to_owned(),
         cluster.mounts[1].path().to_owned(),
@@ -248,7 +247,7 @@ fn a_killed_master_is_a_short_pause() {
         });
         println!("master killed for {start:?}: made, read and wrote after {pauses:?}");
         let longest = pauses.into_iter().max().expect("three");
-        let most = start + MASTER_KILLED + wait::stood_still();
+        let most = MASTER_KILLED.min(start + RECONNECT) + wait::stood_still();
         assert!(longest < most, "a pause of {longest:?}");
     }
     cluster.end();

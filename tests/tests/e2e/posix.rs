@@ -2,10 +2,7 @@
 //!
 //! Both are installed from crates.io into a folder outside the repository.
 
-use dfs_tests::{
-    cluster::{Cluster, is_root},
-    long, shell,
-};
+use dfs_tests::{cluster::Cluster, long, shell};
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
@@ -100,51 +97,53 @@ exec /bin/mount -i \"$@\"
 /// The kernel reports no link limit for a FUSE file system.
 const SKIPPED: &str = "link::link_count_max";
 
-#[test]
-fn pjdfstest_finds_nothing() {
-    if !is_root() {
-        return;
-    }
-    let pjdfstest = tool("pjdfstest", "0.2.2");
-    let cluster = Cluster::start();
-    let folder = cluster.folder().display();
-    let mount = cluster.folder().join("mount");
-    fs::write(&mount, MOUNT).expect("the local file system works");
-    fs::set_permissions(&mount, Permissions::from_mode(0o755)).expect("it is ours");
-    // The read-only cases run first and alone. Other cases leave unlinked files open, which
-    // prevents a read-only remount.
-    let (mut passed, mut rest) = (0, Vec::new());
-    for (remount, which) in [(true, "erofs"), (false, "")] {
-        let config = cluster.folder().join("pjdfstest.toml");
-        let settings = format!(
-            "{PJDFSTEST}secondary_fs = \"{folder}\"
-             [settings]\nnaptime = 0.01\nallow_remount = {remount}"
-        );
-        fs::write(&config, settings).expect("the local file system works");
-        let suite = shell::start(&format!(
-            "PATH={folder}:$PATH {} --configuration-file {} --path {} {which}",
-            pjdfstest.display(),
-            config.display(),
-            cluster.path().display()
-        ));
-        let said = suite.end(PATIENCE).output;
-        let verdicts = said.lines().filter_map(|line| {
-            let (case, verdict) = line.split_once(' ')?;
-            case.contains("::").then_some((case, verdict.trim()))
-        });
-        let (well, other): (Vec<_>, Vec<_>) = verdicts.partition(|(_, verdict)| *verdict == "ok");
-        let is_known = |case: &str| case == SKIPPED || !remount && case.contains("erofs");
-        let other = other
-            .into_iter()
-            .filter(|(case, verdict)| *verdict != "skipped" || !is_known(case));
-        rest.extend(other.map(|(case, verdict)| format!("{case} {verdict}")));
-        passed += well.len();
-        if !rest.is_empty() {
-            println!("{said}");
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn pjdfstest_finds_nothing() {
+        let pjdfstest = tool("pjdfstest", "0.2.2");
+        let cluster = Cluster::start();
+        let folder = cluster.folder().display();
+        let mount = cluster.folder().join("mount");
+        fs::write(&mount, MOUNT).expect("the local file system works");
+        fs::set_permissions(&mount, Permissions::from_mode(0o755)).expect("it is ours");
+        // The read-only cases run first and alone. Other cases leave unlinked files open, which
+        // prevents a read-only remount.
+        let (mut passed, mut rest) = (0, Vec::new());
+        for (remount, which) in [(true, "erofs"), (false, "")] {
+            let config = cluster.folder().join("pjdfstest.toml");
+            let settings = format!(
+                "{PJDFSTEST}secondary_fs = \"{folder}\"
+                 [settings]\nnaptime = 0.01\nallow_remount = {remount}"
+            );
+            fs::write(&config, settings).expect("the local file system works");
+            let suite = shell::start(&format!(
+                "PATH={folder}:$PATH {} --configuration-file {} --path {} {which}",
+                pjdfstest.display(),
+                config.display(),
+                cluster.path().display()
+            ));
+            let said = suite.end(PATIENCE).output;
+            let verdicts = said.lines().filter_map(|line| {
+                let (case, verdict) = line.split_once(' ')?;
+                case.contains("::").then_some((case, verdict.trim()))
+            });
+            let (well, other): (Vec<_>, Vec<_>) =
+                verdicts.partition(|(_, verdict)| *verdict == "ok");
+            let is_known = |case: &str| case == SKIPPED || !remount && case.contains("erofs");
+            let other = other
+                .into_iter()
+                .filter(|(case, verdict)| *verdict != "skipped" || !is_known(case));
+            rest.extend(other.map(|(case, verdict)| format!("{case} {verdict}")));
+            passed += well.len();
+            if !rest.is_empty() {
+                println!("{said}");
+            }
         }
+        println!("{passed} cases pass");
+        assert!(rest.is_empty(), "{rest:?}");
+        assert!(passed > 390, "{passed}");
+        cluster.end();
     }
-    println!("{passed} cases pass");
-    assert!(rest.is_empty(), "{rest:?}");
-    assert!(passed > 390, "{passed}");
-    cluster.end();
 }

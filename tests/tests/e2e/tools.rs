@@ -2,7 +2,7 @@
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    long, pattern, shell, tree, wait,
+    kernel, long, pattern, shell, tree, wait,
 };
 use std::{
     fs::{self, File, OpenOptions},
@@ -17,41 +17,14 @@ use std::{
 const REAL: &str = "/usr/include/linux";
 
 #[test]
-fn real_trees_are_copied_whole() {
-    let mut cluster = Cluster::start();
-    let at = cluster.path().to_path_buf();
-    let sources = if long() {
-        vec!["/usr/include", "/usr/lib/python3"]
-    } else {
-        vec![REAL]
-    };
-    for (number, source) in sources.into_iter().enumerate() {
-        let copy = at.join(format!("copy-{number}"));
-        shell::ok(&format!("cp -a {source} {}", copy.display()));
-        assert_eq!(
-            tree::differences(Path::new(source), &copy),
-            Vec::<String>::new()
-        );
-        cluster.mounts[0].restart();
-        shell::ok(&format!(
-            "diff -r --no-dereference {source} {}",
-            copy.display()
-        ));
-    }
-    cluster.end();
-}
-
-#[test]
 fn a_big_file_reads_back_after_caches_are_dropped() {
     let mut cluster = Cluster::start();
     let bytes = if long() { 2 << 30 } else { 160 << 20 };
     let path = cluster.path().join("big");
     pattern::write(&path, 1, bytes).expect("is written");
-    shell::drop_caches();
-    pattern::verify(&path, 1, bytes).expect("reads back through this mount");
+    pattern::verify_uncached(&path, 1, bytes).expect("reads back through this mount");
     assert_eq!(cluster.mounts[0].leave(), Some(0));
     cluster.mounts[0].start();
-    shell::drop_caches();
     pattern::verify(&path, 1, bytes).expect("reads back through a new mount");
     cluster.end();
 }
@@ -67,22 +40,6 @@ fn git_works_from_init_to_clone() {
          git {identity} commit -qm one; echo more > tree/more; git {identity} add -A
          git {identity} commit -qm two; git gc -q; git fsck --strict; git status --porcelain
          cd ..; git clone -q r s; diff -r --exclude .git r s; git -C s fsck --strict"
-    ));
-    cluster.end();
-}
-
-#[test]
-fn an_unpacked_tree_matches_its_tar_archive() {
-    let cluster = Cluster::start();
-    let at = cluster.path().display();
-    let archive = cluster.folder().join("tree.tar");
-    shell::ok(&format!(
-        "tar --format=posix -cf {} -C {REAL} .",
-        archive.display()
-    ));
-    let archive = archive.display();
-    shell::ok(&format!(
-        "mkdir {at}/x; tar xf {archive} -C {at}/x; tar df {archive} -C {at}/x"
     ));
     cluster.end();
 }
@@ -279,14 +236,14 @@ fn hard_links_and_unlinked_files_behave() {
     fs::remove_file(at.join("a")).expect("is removed");
     fs::remove_file(cluster.mounts[1].path().join("b")).expect("is removed elsewhere");
     assert_eq!(open.metadata().expect("is open").nlink(), 0);
-    shell::drop_caches();
+    kernel::evict(&open).expect("is evicted");
     let bytes = std::io::read_to_string(&open).expect("an open file stays readable");
     assert_eq!(bytes.len(), 100_000);
     // An unlinked file still accepts writes.
     let more = vec![2; 3 << 20];
     open.write_all_at(&more, 100_000).expect("is written");
     open.sync_all().expect("is synced");
-    shell::drop_caches();
+    kernel::evict(&open).expect("is evicted");
     let mut back = vec![0; more.len()];
     open.read_exact_at(&mut back, 100_000).expect("is read");
     assert!(back == more);
@@ -316,4 +273,49 @@ fn a_listing_terminates_while_its_entries_are_renamed() {
     let names = fs::read_dir(&at).expect("is listed").count();
     assert_eq!(names, 2 * FILES, "a new listing has all entries");
     cluster.end();
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn real_trees_are_copied_whole() {
+        let mut cluster = Cluster::start();
+        let at = cluster.path().to_path_buf();
+        let sources = if long() {
+            vec!["/usr/include", "/usr/lib/python3"]
+        } else {
+            vec![REAL]
+        };
+        for (number, source) in sources.into_iter().enumerate() {
+            let copy = at.join(format!("copy-{number}"));
+            shell::ok(&format!("cp -a {source} {}", copy.display()));
+            assert_eq!(
+                tree::differences(Path::new(source), &copy),
+                Vec::<String>::new()
+            );
+            cluster.mounts[0].restart();
+            shell::ok(&format!(
+                "diff -r --no-dereference {source} {}",
+                copy.display()
+            ));
+        }
+        cluster.end();
+    }
+
+    #[test]
+    fn an_unpacked_tree_matches_its_tar_archive() {
+        let cluster = Cluster::start();
+        let at = cluster.path().display();
+        let archive = cluster.folder().join("tree.tar");
+        shell::ok(&format!(
+            "tar --format=posix -cf {} -C {REAL} .",
+            archive.display()
+        ));
+        let archive = archive.display();
+        shell::ok(&format!(
+            "mkdir {at}/x; tar xf {archive} -C {at}/x; tar df {archive} -C {at}/x"
+        ));
+        cluster.end();
+    }
 }

@@ -4,7 +4,7 @@
 
 mod client;
 
-use dfs_tests::{kernel::is_root, process::binary, shell, wait};
+use dfs_tests::{process::binary, shell, wait};
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -80,33 +80,6 @@ fn keys(value: &Value, at: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_released_cluster_opens_whole_and_accepts_changes() {
-    if !is_root() {
-        return println!("left out: the saved files belong to root");
-    }
-    for release in releases() {
-        let saved = Saved::open(&release);
-        saved.ok(&format!(
-            "'{TESTS}/released/manifest' mnt | diff '{}/manifest' -",
-            release.display()
-        ));
-        let quota = saved.ok("dfs quota show mnt/tree");
-        assert!(quota.contains("100 MiB"), "{quota}");
-        let policies = saved.ok("cd mnt; dfs policy list");
-        assert!(policies.contains("/tree/a"), "{policies}");
-        saved.ok("(cd mnt; dfs check)
-             cp mnt/clone expected; seq 50000 | tee -a expected mnt/clone > mnt/new
-             cp mnt/big big; (cd mnt; dfs snapshot create)
-             rm mnt/big; mv mnt/tree mnt/moved
-             quickstart --stop; quickstart
-             cmp expected mnt/clone; seq 50000 | cmp - mnt/new
-             test ! -e mnt/big; test -d mnt/moved/a
-             dfs undo mnt/big; cmp big mnt/big
-             (cd mnt; dfs check)");
-    }
-}
-
-#[test]
 fn released_json_keys_remain() {
     for release in releases() {
         let saved = Saved::open(&release);
@@ -144,6 +117,34 @@ fn released_commands_and_options_remain() {
     for release in releases() {
         for line in record(&release, "flags").lines() {
             assert!(accepts(line), "`{line}` is rejected");
+        }
+    }
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn a_released_cluster_opens_whole_and_accepts_changes() {
+        for release in releases() {
+            let saved = Saved::open(&release);
+            saved.ok(&format!(
+                "'{TESTS}/released/manifest' mnt | diff '{}/manifest' -",
+                release.display()
+            ));
+            let quota = saved.ok("dfs quota show mnt/tree");
+            assert!(quota.contains("100 MiB"), "{quota}");
+            let policies = saved.ok("cd mnt; dfs policy list");
+            assert!(policies.contains("/tree/a"), "{policies}");
+            saved.ok("(cd mnt; dfs check)
+                 cp mnt/clone expected; seq 50000 | tee -a expected mnt/clone > mnt/new
+                 cp mnt/big big; (cd mnt; dfs snapshot create)
+                 rm mnt/big; mv mnt/tree mnt/moved
+                 quickstart --stop; quickstart
+                 cmp expected mnt/clone; seq 50000 | cmp - mnt/new
+                 test ! -e mnt/big; test -d mnt/moved/a
+                 dfs undo mnt/big; cmp big mnt/big
+                 (cd mnt; dfs check)");
         }
     }
 }

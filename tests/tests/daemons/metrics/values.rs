@@ -1,7 +1,7 @@
 //! Compares the metrics of a real cluster with the work and the faults that the test causes.
 
 use super::scrape::{self, PATIENCE, Targets, series};
-use dfs_tests::{cluster::Cluster, shell, wait};
+use dfs_tests::{cluster::Cluster, logs, shell, wait};
 use std::{fs, path::Path};
 
 /// The size of the test file.
@@ -92,6 +92,15 @@ fn is_documented(text: &str) {
 fn faults_are_counted(cluster: &mut Cluster, targets: &Targets) {
     let (master, [source, broken]) = (&targets.master, &targets.minions);
     let any = |value| value > 0.0;
+    cluster.announce(
+        &[
+            logs::DISK_FAILED,
+            logs::DAMAGE,
+            logs::MINION_DOWN,
+            logs::MASTER_DOWN,
+        ]
+        .concat(),
+    );
     // Only sealed blocks are repaired, and a writer seals its blocks when it leaves.
     cluster.mounts[0].leave();
     fs::remove_file(cluster.minion_data(1).join("marker")).expect("removes");

@@ -2,6 +2,7 @@
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
+    logs,
     process::binary,
     wait,
 };
@@ -117,6 +118,7 @@ fn the_live_view_follows_the_terminal_and_the_master_and_always_restores_the_scr
     live.ends_cleanly();
 
     let mut live = Live::start(&cluster, "1s");
+    cluster.announce(logs::MASTER_DOWN);
     cluster.master.kill();
     live.shows("no master answers");
     cluster.start_master();

@@ -4,9 +4,11 @@ mod names;
 mod power;
 
 use dfs_tests::{
-    cluster::{Cluster, Shape},
+    cluster::Cluster,
     ledger::{Acknowledge, Scribe},
-    long, pattern, shell, tree, wait,
+    logs, long,
+    mount::Mount,
+    pattern, shell, tree, wait,
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use std::{
@@ -56,23 +58,37 @@ fn verify(scribes: &mut [Scribe]) {
 fn acknowledged_operations_survive_a_crash_of_all_processes() {
     let seed = 11;
     let mut random = StdRng::seed_from_u64(seed);
-    // With write-behind, the mount's death may lose the last changes.
-    let mut cluster = Cluster::of(Shape {
-        mount: vec!["-odirsync".to_owned()],
-        ..Shape::default()
-    });
-    cluster.announce(&[""]);
-    let mut scribes = scribes(cluster.path(), 4, seed);
+    let mut cluster = Cluster::start();
+    // With write-behind, the mount's death may lose changes that only a close has acknowledged.
+    cluster.add_mount_with(&["-odirsync"]);
+    cluster.announce(
+        &[
+            logs::MASTER_DOWN,
+            logs::MINION_DOWN,
+            logs::MOUNT_DOWN,
+            logs::CALLS_FAIL,
+        ]
+        .concat(),
+    );
+    let mut scribes = scribes(cluster.mounts[1].path(), 2, seed);
+    scribes.push(Scribe::new(cluster.path(), 2, seed, Acknowledge::Fsync));
     for round in 0..if long() { 60 } else { 3 } {
+        // A mount defers changes in the directories that its present session has created.
+        scribes.push(Scribe::new(
+            cluster.path(),
+            3 + round,
+            seed,
+            Acknowledge::Fsync,
+        ));
         let before: u64 = scribes.iter().map(Scribe::done).sum();
         let errors = work_while(&mut scribes, || {
             wait::last(Duration::from_millis(random.random_range(300..1500)));
-            let mut order: Vec<usize> = (0..5).collect();
+            let mut order: Vec<usize> = (0..6).collect();
             order.shuffle(&mut random);
             for victim in order {
                 match victim {
                     0 => cluster.master.kill(),
-                    4 => cluster.mounts[0].kill(),
+                    4 | 5 => cluster.mounts[victim - 4].kill(),
                     minion => cluster.minions[minion - 1].kill(),
                 }
                 wait::last(Duration::from_millis(random.random_range(0..80)));
@@ -88,10 +104,11 @@ fn acknowledged_operations_survive_a_crash_of_all_processes() {
             }
         }
         cluster.wait_alive();
-        cluster.mounts[0].restart();
+        cluster.mounts.iter_mut().for_each(Mount::restart);
         verify(&mut scribes);
         let done = scribes.iter().map(Scribe::done).sum::<u64>() - before;
         println!("round {round}: {done} operations acknowledged, all there");
+        scribes.pop();
     }
     cluster.end();
 }
@@ -99,7 +116,7 @@ fn acknowledged_operations_survive_a_crash_of_all_processes() {
 #[test]
 fn work_goes_on_while_daemons_die_one_by_one() {
     let mut cluster = Cluster::start();
-    cluster.announce(&[""]);
+    cluster.announce(&[logs::MASTER_DOWN, logs::MINION_DOWN].concat());
     let mut scribes = scribes(cluster.path(), 3, 5);
     for _ in 0..if long() { 10 } else { 1 } {
         let errors = work_while(&mut scribes, || {
@@ -125,7 +142,7 @@ fn work_goes_on_while_daemons_die_one_by_one() {
 #[test]
 fn tar_goes_on_while_the_master_is_killed() {
     let mut cluster = Cluster::start();
-    cluster.announce(&[""]);
+    cluster.announce(logs::MASTER_DOWN);
     let source = cluster.folder().join("source");
     let archive = cluster.folder().join("source.tar");
     let many = if long() { 5000 } else { 700 };

@@ -6,12 +6,13 @@
 
 use super::{names, verify, work_while};
 use dfs_tests::{
-    cluster::{Cluster, Shape, is_root},
+    cluster::{Cluster, Shape},
     ledger::{Acknowledge, Scribe},
-    long, wait,
+    logs, long, wait,
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
+    fs::{self, File},
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
@@ -24,7 +25,16 @@ fn cluster() -> Cluster {
         recorded: true,
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(
+        &[
+            logs::MASTER_DOWN,
+            logs::MINION_DOWN,
+            logs::MOUNT_DOWN,
+            logs::SESSION_LOST,
+            logs::DAMAGE,
+        ]
+        .concat(),
+    );
     cluster
 }
 
@@ -61,69 +71,71 @@ fn scribes(cluster: &Cluster, seed: u64) -> Vec<Scribe> {
     (0..SCRIBES).map(one).collect()
 }
 
-#[test]
-fn synced_data_survives_a_power_cut_of_everything() {
-    if !is_root() {
-        return;
-    }
-    for round in 0..if long() { 200 } else { 2 } {
-        let mut random = StdRng::seed_from_u64(round);
-        let mut cluster = cluster();
-        let mut scribes = scribes(&cluster, round);
-        let (changed, _) = work_until(&mut cluster, round, &mut scribes, |cluster, _| {
-            wait::last(Duration::from_millis(random.random_range(100..1500)));
-            cluster.cut_power(&mut random);
-        });
-        cluster.start_master();
-        for minion in 0..3 {
-            cluster.start_minion(minion);
-        }
-        cluster.wait_alive();
-        cluster.mounts[0].restart();
-        let found = names::moment(cluster.path(), round, changed);
-        verify(&mut scribes);
-        let done: u64 = scribes.iter().map(Scribe::done).sum();
-        println!(
-            "round {round}: {done} synced operations all there, {found} of {changed} changes of names"
-        );
-        cluster.end();
-    }
-}
+mod as_root {
+    use super::*;
 
-#[test]
-fn synced_data_survives_a_power_cut_of_the_master() {
-    if !is_root() {
-        return;
-    }
-    for round in 0..if long() { 50 } else { 2 } {
-        let mut random = StdRng::seed_from_u64(1000 + round);
-        let mut cluster = cluster();
-        let mut scribes = scribes(&cluster, round);
-        // A mount that has seen lost changes starts a new session. Unsynced operations in flight
-        // fail, and their outcome is unknown.
-        let (changed, errors) =
-            work_until(&mut cluster, round, &mut scribes, |cluster, stop_names| {
+    #[test]
+    fn synced_data_survives_a_power_cut_of_everything() {
+        for round in 0..if long() { 200 } else { 2 } {
+            let mut random = StdRng::seed_from_u64(round);
+            let mut cluster = cluster();
+            let mut scribes = scribes(&cluster, round);
+            let (changed, _) = work_until(&mut cluster, round, &mut scribes, |cluster, _| {
                 wait::last(Duration::from_millis(random.random_range(100..1500)));
-                cluster.cut_power_of_master(&mut random);
-                stop_names.store(true, Ordering::SeqCst);
-                cluster.start_master();
-                wait::last(Duration::from_millis(300));
+                cluster.cut_power(&mut random);
             });
-        let found = names::moment(cluster.path(), round, changed);
-        verify(&mut scribes);
-        for scribe in &mut scribes {
-            let more = scribe.done() + 5;
-            while scribe.done() < more {
-                scribe.step().expect("the mount works on");
+            cluster.start_master();
+            for minion in 0..3 {
+                cluster.start_minion(minion);
             }
+            cluster.wait_alive();
+            cluster.mounts[0].restart();
+            let found = names::moment(cluster.path(), round, changed);
+            verify(&mut scribes);
+            let done: u64 = scribes.iter().map(Scribe::done).sum();
+            println!(
+                "round {round}: {done} synced operations all there, {found} of {changed} changes of names"
+            );
+            cluster.end();
         }
-        verify(&mut scribes);
-        let done: u64 = scribes.iter().map(Scribe::done).sum();
-        println!(
-            "round {round}: {done} synced operations all there, {found} of {changed} changes \
-             of names, {} errors",
-            errors.len()
-        );
-        cluster.end();
+    }
+
+    #[test]
+    fn synced_data_survives_a_power_cut_of_the_master() {
+        for round in 0..if long() { 50 } else { 2 } {
+            let mut random = StdRng::seed_from_u64(1000 + round);
+            let mut cluster = cluster();
+            let mut scribes = scribes(&cluster, round);
+            // A mount that has seen lost changes starts a new session. Unsynced operations in flight
+            // fail, and their outcome is unknown.
+            let (changed, errors) =
+                work_until(&mut cluster, round, &mut scribes, |cluster, stop_names| {
+                    wait::last(Duration::from_millis(random.random_range(100..1500)));
+                    cluster.cut_power_of_master(&mut random);
+                    stop_names.store(true, Ordering::SeqCst);
+                    cluster.start_master();
+                    wait::last(Duration::from_millis(300));
+                });
+            let found = names::moment(cluster.path(), round, changed);
+            verify(&mut scribes);
+            // A directory's next fsync may report the lost changes, once.
+            for folder in fs::read_dir(cluster.path()).expect("is listed").flatten() {
+                let _ = File::open(folder.path()).and_then(|folder| folder.sync_all());
+            }
+            for scribe in &mut scribes {
+                let more = scribe.done() + 5;
+                while scribe.done() < more {
+                    scribe.step().expect("the mount works on");
+                }
+            }
+            verify(&mut scribes);
+            let done: u64 = scribes.iter().map(Scribe::done).sum();
+            println!(
+                "round {round}: {done} synced operations all there, {found} of {changed} changes \
+                 of names, {} errors",
+                errors.len()
+            );
+            cluster.end();
+        }
     }
 }

@@ -5,7 +5,7 @@ use dfs_tests::{cluster::Cluster, wait};
 
 #[test]
 fn many_undos_expire_no_snapshot_and_each_gets_its_own_result() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::without_snapshots();
     run(
         &cluster,
         "fails 60m,24h,14d dfs snapshot keep 30d; dfs snapshot keep 2m,0h,0d
@@ -19,7 +19,7 @@ fn many_undos_expire_no_snapshot_and_each_gets_its_own_result() {
 
 #[test]
 fn a_file_replaced_before_the_removal_of_its_directory_returns() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::without_snapshots();
     run(
         &cluster,
         "mkdir thesis; echo old > thesis/main; dfs snapshot create; sed -i s/old/new/ thesis/main
@@ -37,7 +37,7 @@ fn a_file_replaced_before_the_removal_of_its_directory_returns() {
 
 #[test]
 fn a_directory_that_took_the_name_for_a_while_hides_nothing() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::without_snapshots();
     for leave in ["rmdir thesis", "touch thesis/new; mv thesis aside"] {
         run(
             &cluster,
@@ -53,7 +53,7 @@ fn a_directory_that_took_the_name_for_a_while_hides_nothing() {
 
 #[test]
 fn an_emptied_directory_in_a_removed_tree_returns_empty() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::without_snapshots();
     run(
         &cluster,
         "mkdir -p tree/build; touch tree/build/old; dfs snapshot create; rm -r tree/build; mkdir tree/build
@@ -64,7 +64,7 @@ fn an_emptied_directory_in_a_removed_tree_returns_empty() {
 
 #[test]
 fn the_history_of_a_moved_directory_splits_at_the_move() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::without_snapshots();
     run(
         &cluster,
         "mkdir -p home/d private; echo open > home/d/file; dfs snapshot create
@@ -78,11 +78,11 @@ fn the_history_of_a_moved_directory_splits_at_the_move() {
 
 #[test]
 fn copies_stop_at_a_quota() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::without_snapshots();
     cluster.announce(&["a step of an undo failed"]);
     run(
         &cluster,
-        "mkdir q; dfs quota set q --inodes 10; mkdir q/a; touch q/a/{1..6}
+        "mkdir q; dfs quota set q --inodes 10; mkdir q/a; touch q/a/{1..6}; dfs snapshot create
         fails quota dfs undo q/a --at 0s --as copy; [ ! -e q/copy ]
         fails future dfs undo q/a --at 2099-01-01; dfs check",
     );

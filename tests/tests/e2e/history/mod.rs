@@ -1,4 +1,6 @@
 //! Tests snapshots, `dfs undo` and `dfs forget` on real daemons.
+//!
+//! Most tests take each snapshot themselves, because they depend on which states are retained.
 
 mod mishaps;
 mod space;

@@ -3,7 +3,7 @@
 use super::{PATIENCE, holds, run, script};
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    kernel, shell, tree, wait,
+    kernel, logs, shell, tree, wait,
 };
 use std::{fs, os::unix::fs::FileExt};
 
@@ -34,18 +34,20 @@ fn assert_restored(cluster: &Cluster) {
     run(cluster, "dfs check");
 }
 
-fn two_mounts(master: &[&str]) -> Cluster {
-    let master = master.iter().map(ToString::to_string).collect();
+fn two_mounts_without_snapshots() -> Cluster {
     Cluster::of(Shape {
         mounts: 2,
-        master,
+        snapshots: false,
         ..Shape::default()
     })
 }
 
 #[test]
 fn a_removed_tree_returns_from_automatic_snapshots() {
-    let cluster = two_mounts(&["--snapshot-every=1s"]);
+    let cluster = Cluster::of(Shape {
+        mounts: 2,
+        ..Shape::default()
+    });
     plant(&cluster);
     run(&cluster, "sync tree");
     wait::until(PATIENCE, "a snapshot", || {
@@ -66,7 +68,7 @@ fn a_removed_tree_returns_from_automatic_snapshots() {
 
 #[test]
 fn a_long_or_interrupted_removal_is_merged_from_several_snapshots() {
-    let cluster = two_mounts(&[]);
+    let cluster = two_mounts_without_snapshots();
     plant(&cluster);
     let slowly = "dfs snapshot create; rm tree/a/[1-3]* tree/a/40; dfs snapshot create
         rm -r tree/a/deep tree/b; dfs snapshot create; rm tree/c/t* tree/c/2*";
@@ -81,8 +83,8 @@ fn a_long_or_interrupted_removal_is_merged_from_several_snapshots() {
 
 #[test]
 fn an_undo_survives_the_death_of_the_master() {
-    let mut cluster = two_mounts(&[]);
-    cluster.announce(&["master", "session", "connection"]);
+    let mut cluster = two_mounts_without_snapshots();
+    cluster.announce(&[logs::MASTER_DOWN, logs::SESSION_LOST].concat());
     run(
         &cluster,
         "mkdir -p $top/source/{first,last}; cd $top/source; seq 9000 > first/linked; ln first/linked last
@@ -114,7 +116,7 @@ fn an_undo_survives_the_death_of_the_master() {
 
 #[test]
 fn moved_files_stay_and_names_in_use_are_reported() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::without_snapshots();
     run(
         &cluster,
         "mkdir -p d/sub out; for f in gone moved renamed linked reused; do echo $f > d/$f; done
@@ -131,7 +133,7 @@ fn moved_files_stay_and_names_in_use_are_reported() {
 
 #[test]
 fn an_overwritten_file_returns_as_it_was_at_a_time() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::without_snapshots();
     // Alternate ranges make more extents than one step restores.
     let file = fs::File::create(cluster.path().join("report.odt")).unwrap();
     for n in 0..2500_u64 {
@@ -159,37 +161,42 @@ fn an_overwritten_file_returns_as_it_was_at_a_time() {
     cluster.end();
 }
 
-#[test]
-fn every_refusal_of_an_undo_names_its_remedy() {
-    let mut cluster = Cluster::of(Shape {
-        master_disk: Some(64),
-        ..Shape::default()
-    });
-    cluster.announce(&["disk of the master is full"]);
-    run(
-        &cluster,
-        "mkdir -p a/b; touch a/b/c kept; dfs snapshot create; touch brief; rm -r a brief
-        fails 'only between two snapshots' dfs undo brief
-        fails 'dfs undo a`' dfs undo a/b
-        fails 'no snapshot is that old; the oldest is from 2' dfs undo kept --at 3d
-        fails 'dfs history brief' dfs undo brief --at 0s
-        fails 'write 13:20' dfs undo kept --at noon
-        fails 'name a directory below' dfs undo . --at 0s
-        fails 'cannot name a file' dfs undo a --as x/y",
-    );
-    let ballast = cluster.disks()[0].fill(1 << 20);
-    wait::until(PATIENCE, "a read-only master", || {
-        holds(&cluster, "says read-only dfs status")
-    });
-    run(
-        &cluster,
-        "fails 'no room for 3 names; make space' dfs undo a",
-    );
-    fs::remove_file(ballast).unwrap();
-    wait::until(PATIENCE, "space", || holds(&cluster, "dfs undo a"));
-    run(
-        &cluster,
-        "rm -r a; dfs snapshot keep none; fails 'dfs snapshot keep 60m' dfs undo a",
-    );
-    cluster.end();
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn every_refusal_of_an_undo_names_its_remedy() {
+        let mut cluster = Cluster::of(Shape {
+            master_disk: Some(64),
+            snapshots: false,
+            ..Shape::default()
+        });
+        cluster.announce(logs::DISK_FULL);
+        run(
+            &cluster,
+            "mkdir -p a/b; touch a/b/c kept; dfs snapshot create; touch brief; rm -r a brief
+            fails 'only between two snapshots' dfs undo brief
+            fails 'dfs undo a`' dfs undo a/b
+            fails 'no snapshot is that old; the oldest is from 2' dfs undo kept --at 3d
+            fails 'dfs history brief' dfs undo brief --at 0s
+            fails 'write 13:20' dfs undo kept --at noon
+            fails 'name a directory below' dfs undo . --at 0s
+            fails 'cannot name a file' dfs undo a --as x/y",
+        );
+        let ballast = cluster.disks()[0].fill(1 << 20);
+        wait::until(PATIENCE, "a read-only master", || {
+            holds(&cluster, "says read-only dfs status")
+        });
+        run(
+            &cluster,
+            "fails 'no room for 3 names; make space' dfs undo a",
+        );
+        fs::remove_file(ballast).unwrap();
+        wait::until(PATIENCE, "space", || holds(&cluster, "dfs undo a"));
+        run(
+            &cluster,
+            "rm -r a; dfs snapshot keep none; fails 'dfs snapshot keep 60m' dfs undo a",
+        );
+        cluster.end();
+    }
 }

@@ -1,7 +1,8 @@
 //! Tests relatime access times, with ext4 as the oracle.
 
 use dfs_tests::{
-    cluster::{Cluster, Shape, is_root},
+    cluster::{Cluster, Shape},
+    logs,
     mount::Mount,
     process::binary,
     shell,
@@ -26,23 +27,6 @@ fn changed(path: &Path) -> [i64; 5] {
     let (written_ns, changed_ns) = (found.mtime_nsec(), found.ctime_nsec());
     let size = i64::try_from(found.size()).expect("small");
     [written, written_ns, changed, changed_ns, size]
-}
-
-#[test]
-fn access_times_move_as_on_a_local_disk() {
-    if !is_root() {
-        return;
-    }
-    let cluster = Cluster::start();
-    let local = cluster.folder().join("local");
-    let disk = SmallDisk::new(&local, 64);
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/mounts/atimes.sh");
-    let said_in = |folder: &Path| shell::ok(&format!("bash -eu {script} {}", folder.display()));
-    let wanted = said_in(disk.path());
-    let said = said_in(cluster.path());
-    assert!(wanted.lines().count() > 40, "{wanted}");
-    assert_eq!(said, wanted, "--- as ext4 has it:\n{wanted}");
-    cluster.end();
 }
 
 /// Creates a file, a directory and a symlink in `folder`.
@@ -108,7 +92,7 @@ fn access_times_reach_the_master_and_explicit_ones_win() {
     read(&here);
     let times = here.each_ref().map(|path| accessed(path));
     assert!(times[0] > old);
-    cluster.announce(&["no master"]);
+    cluster.announce(logs::MASTER_DOWN);
     assert_eq!(cluster.mounts[0].leave(), Some(0));
     cluster.restart_master();
     cluster.mounts[0].start();
@@ -159,4 +143,22 @@ fn mount_options_disable_access_time_updates() {
     let why = "\"strictatime\" is not known";
     assert!(said.output.contains(why), "{}", said.output);
     cluster.end();
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn access_times_move_as_on_a_local_disk() {
+        let cluster = Cluster::start();
+        let local = cluster.folder().join("local");
+        let disk = SmallDisk::new(&local, 64);
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/mounts/atimes.sh");
+        let said_in = |folder: &Path| shell::ok(&format!("bash -eu {script} {}", folder.display()));
+        let wanted = said_in(disk.path());
+        let said = said_in(cluster.path());
+        assert!(wanted.lines().count() > 40, "{wanted}");
+        assert_eq!(said, wanted, "--- as ext4 has it:\n{wanted}");
+        cluster.end();
+    }
 }

@@ -2,7 +2,7 @@
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    long,
+    logs, long,
     process::binary,
     shell, wait,
 };
@@ -69,7 +69,7 @@ fn a_deferred_change_is_seen_at_once_on_another_mount() {
 #[test]
 fn a_killed_mount_leaves_a_prefix_of_its_changes() {
     let (mut cluster, [ours, theirs]) = two_mounts();
-    cluster.announce(&[""]);
+    cluster.announce(logs::MOUNT_DOWN);
     let saved = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -98,7 +98,7 @@ fn a_killed_mount_leaves_a_prefix_of_its_changes() {
 #[test]
 fn a_fenced_mount_reports_its_lost_changes_and_replaces_no_file() {
     let (mut cluster, [ours, theirs]) = two_mounts();
-    cluster.announce(&[""]);
+    cluster.announce(&[logs::MASTER_DOWN, logs::MOUNT_DOWN, logs::SESSION_LOST].concat());
     fs::write(ours.join("saved"), "old").expect("is written");
     let new = fs::File::create(ours.join("new")).expect("is made");
     io::Write::write_all(&mut &new, b"n").expect("is written");

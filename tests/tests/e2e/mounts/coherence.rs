@@ -1,9 +1,10 @@
 //! Tests metadata coherence: a change on one mount is immediately visible on another.
 
+use dfs_master::lease::LEASE_TERM;
 use dfs_tests::{
-    cluster::{Cluster, Shape, is_root},
-    long, shell, tree,
-    wait::Stopwatch,
+    cluster::{Cluster, Shape},
+    logs, long, shell, tree,
+    wait::{self, Stopwatch},
 };
 use nix::{sys::stat::Mode, unistd::mkfifo};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -204,7 +205,7 @@ fn every_change_is_seen_at_once_on_every_mount() {
 #[test]
 fn mounts_agree_over_a_restart_of_the_master() {
     let mut cluster = two_mounts();
-    cluster.announce(&["no master"]);
+    cluster.announce(logs::MASTER_DOWN);
     let mut play = Play::new(&cluster, 2);
     for _ in 0..3 {
         for _ in 0..STEPS / 8 {
@@ -389,39 +390,9 @@ fn a_file_that_is_replaced_is_in_every_listing() {
 }
 
 #[test]
-fn a_bind_mount_survives_remote_namespace_changes() {
-    if !is_root() {
-        return println!("left out: binding a directory needs root");
-    }
-    let cluster = two_mounts();
-    let paths = [0, 1].map(|n: usize| cluster.mounts[n].path().to_owned());
-    let (inside, busy) = (
-        paths[0].join("a/b"),
-        [0, 1].map(|n: usize| paths[n].join("busy")),
-    );
-    fs::create_dir_all(&inside).expect("made");
-    fs::create_dir(&busy[0]).expect("made");
-    let outside = cluster.path().join("outside");
-    fs::create_dir(&outside).expect("made");
-    fs::write(outside.join("file"), "some").expect("written");
-    let bind = format!("mount --bind {} {}", outside.display(), inside.display());
-    shell::ok(&bind);
-    for n in 0..100 {
-        // One mount caches and the other changes: each round recalls, until the directory is hot.
-        let name = format!("n{n}");
-        assert!(!busy[0].join(&name).exists());
-        fs::write(busy[1].join(&name), "").expect("made");
-        assert!(busy[0].join(&name).exists());
-        assert_eq!(fs::read(inside.join("file")).expect("bound"), b"some");
-    }
-    let unbind = format!("umount {}", inside.display());
-    shell::ok(&unbind);
-    cluster.end();
-}
-
-#[test]
 fn a_frozen_mount_is_waited_for_no_longer_than_its_lease() {
     let mut cluster = two_mounts();
+    cluster.announce(&[logs::MOUNT_DOWN, logs::SESSION_LOST].concat());
     let paths = [0, 1].map(|n: usize| cluster.mounts[n].path().join("shared"));
     fs::create_dir(&paths[0]).expect("made");
     fs::write(paths[0].join("a"), "one").expect("written");
@@ -431,9 +402,40 @@ fn a_frozen_mount_is_waited_for_no_longer_than_its_lease() {
     fs::rename(paths[0].join("a"), paths[0].join("b")).expect("moved");
     let took = watch.elapsed();
     cluster.mounts[1].daemon().thaw();
-    // Allows one lease term, plus another in case the machine stalled.
-    assert!(took < Duration::from_secs(25), "a rename took {took:?}");
+    assert!(took < wait::expiry(LEASE_TERM), "a rename took {took:?}");
     assert!(!paths[1].join("a").exists(), "the old name is still cached");
     assert_eq!(fs::read(paths[1].join("b")).expect("read"), b"one");
     cluster.end();
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn a_bind_mount_survives_remote_namespace_changes() {
+        let cluster = two_mounts();
+        let paths = [0, 1].map(|n: usize| cluster.mounts[n].path().to_owned());
+        let (inside, busy) = (
+            paths[0].join("a/b"),
+            [0, 1].map(|n: usize| paths[n].join("busy")),
+        );
+        fs::create_dir_all(&inside).expect("made");
+        fs::create_dir(&busy[0]).expect("made");
+        let outside = cluster.path().join("outside");
+        fs::create_dir(&outside).expect("made");
+        fs::write(outside.join("file"), "some").expect("written");
+        let bind = format!("mount --bind {} {}", outside.display(), inside.display());
+        shell::ok(&bind);
+        for n in 0..100 {
+            // One mount caches and the other changes: each round recalls, until the directory is hot.
+            let name = format!("n{n}");
+            assert!(!busy[0].join(&name).exists());
+            fs::write(busy[1].join(&name), "").expect("made");
+            assert!(busy[0].join(&name).exists());
+            assert_eq!(fs::read(inside.join("file")).expect("bound"), b"some");
+        }
+        let unbind = format!("umount {}", inside.display());
+        shell::ok(&unbind);
+        cluster.end();
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! The other mounts must continue within a bounded time, and only the unsynced data may be lost.
 
+use dfs_master::lease::{LEASE_TERM, TERM};
 use dfs_tests::{
     cluster::{Cluster, Shape},
     logs, long, pattern, tree,
@@ -14,10 +15,6 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-
-/// Timeout for a session to expire. It lasts 30 s after its last renewal, at most 2.5 s before the
-/// fault. The margin is for a busy machine: a stall renews all sessions.
-const TERM: Duration = Duration::from_secs(75);
 
 /// The time limit for an operation that waits for no other mount, even on a busy machine.
 const AT_ONCE: Duration = Duration::from_secs(4);
@@ -93,7 +90,12 @@ impl Waits {
 
     fn judge(self) {
         println!("the longest wait was {:?}, to {}", self.0, self.1);
-        assert!(self.0 < TERM, "{:?} to {}", self.0, self.1);
+        assert!(
+            self.0 < wait::expiry(LEASE_TERM),
+            "{:?} to {}",
+            self.0,
+            self.1
+        );
     }
 }
 
@@ -138,7 +140,13 @@ fn take_lock(others: &Path, waits: &mut Waits) -> File {
     let mut options = OpenOptions::new();
     let opened = options.read(true).write(true).open(others.join("locked"));
     let locked = opened.expect("opens");
-    waits.time("lock", || locked.lock());
+    let watch = Stopwatch::start();
+    locked.lock().expect("is released");
+    assert!(
+        watch.elapsed() < wait::expiry(TERM),
+        "{:?}",
+        watch.elapsed()
+    );
     waits.time("write under the lock", || {
         locked.write_all_at(&version(3), 0)
     });
@@ -151,7 +159,7 @@ fn two_mounts() -> (Cluster, PathBuf, PathBuf) {
         mounts: 2,
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(&[logs::MASTER_DOWN, logs::MOUNT_DOWN, logs::SESSION_LOST].concat());
     let paths = [0, 1].map(|n: usize| cluster.mounts[n].path().to_owned());
     let [mine, others] = paths;
     (cluster, mine, others)
@@ -305,10 +313,14 @@ fn a_frozen_mount_reports_lost_writes_and_recovers() {
 /// Asserts that the mount logs the end of its session and rejects writes under the lost lock.
 fn fenced(cluster: &mut Cluster, held: &Held) {
     let log = cluster.mounts[0].daemon().log().to_owned();
-    wait::until(TERM, "the mount to say that its session is over", || {
-        let mut lines = logs::lines(&log).into_iter();
-        lines.any(|line| line.text.contains("its session ended"))
-    });
+    wait::until(
+        2 * TERM,
+        "the mount to say that its session is over",
+        || {
+            let mut lines = logs::lines(&log).into_iter();
+            lines.any(|line| line.text.contains("its session ended"))
+        },
+    );
     let written = held.locked.write_at(b"x", 0);
     let errno = written.expect_err("the lock is lost").raw_os_error();
     assert_eq!(errno, Some(libc::EIO));

@@ -2,7 +2,7 @@
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    kernel, pattern, process, shell, wait,
+    kernel, logs, pattern, process, wait,
 };
 use std::{
     fs::{self, File},
@@ -24,9 +24,10 @@ fn killing_a_mount_during_invalidation_releases_blocked_readers() {
         mounts: 2,
         ..Shape::default()
     });
+    cluster.announce(&[logs::MINION_DOWN, logs::MOUNT_DOWN].concat());
     let [here, there] = [0, 1].map(|n: usize| cluster.mounts[n].path().join("file"));
     pattern::write(&there, 1, BYTES).expect("is written");
-    shell::drop_caches();
+
     let file = File::open(&here).expect("opens");
     let theirs = File::options().write(true).open(&there).expect("opens");
     cluster.minions.iter().for_each(|minion| minion.freeze());

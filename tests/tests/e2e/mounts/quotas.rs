@@ -2,7 +2,7 @@
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    kernel,
+    kernel, logs, pattern,
     process::binary,
     shell, wait,
 };
@@ -134,8 +134,7 @@ fn a_write_beyond_the_quota_fails_and_smaller_ones_succeed() {
     assert!(wrote.as_ref().is_err_and(is_over), "{wrote:?}");
     file.sync_all().expect("accepted bytes fit");
     file.set_len(1000).expect("is cut");
-    shell::drop_caches();
-    let kept = fs::read(at.join("file")).expect("is read");
+    let kept = pattern::read_uncached(at.join("file")).expect("is read");
     assert_eq!(
         kept,
         [[5; 100].as_slice(), &[1; 900]].concat(),
@@ -218,7 +217,7 @@ fn a_new_quota_counts_an_existing_tree_during_changes() {
     assert_eq!(df(&at, "iused"), [inodes]);
 
     renames_keep_the_counts(&at, &outside, inodes);
-    cluster.announce(&["no master"]);
+    cluster.announce(logs::MASTER_DOWN);
     cluster.restart_master();
     let said = quota(&format!("show {}", inside.display()));
     assert!(said.contains("32") && said.contains("10,000"), "{said}");

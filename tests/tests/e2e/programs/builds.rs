@@ -1,9 +1,6 @@
 //! Runs a cargo build, a dpkg installation of a Debian root, and a large git repack on a mount.
 
-use dfs_tests::{
-    cluster::{Cluster, is_root},
-    long, shell,
-};
+use dfs_tests::{cluster::Cluster, shell};
 use std::{fmt::Write, fs, path::Path, time::Duration};
 
 /// Timeout for one script.
@@ -13,13 +10,6 @@ fn ok(script: &str) -> String {
     let ended = shell::start(script).end(PATIENCE);
     assert!(ended.status.success(), "{script}\n{}", ended.output);
     ended.output
-}
-
-fn left_out() -> bool {
-    if !long() {
-        eprintln!("left out: scripts/test --long runs it");
-    }
-    !long()
 }
 
 /// A crate with a library of many modules, a program and a test.
@@ -46,10 +36,8 @@ fn write_crate(at: &Path, modules: usize) {
 }
 
 #[test]
+#[ignore = "a long form: scripts/test --long"]
 fn cargo_builds_on_a_mount_and_rebuilds_only_after_changes() {
-    if left_out() {
-        return;
-    }
     let mut cluster = Cluster::start();
     let at = cluster.path().join("small");
     write_crate(&at, 60);
@@ -84,59 +72,6 @@ const PACKAGES: &str = "base-files base-passwd bash coreutils dash debconf debia
      libssl3 libsystemd0 libtinfo6 libzstd1 mawk ncurses-base ncurses-bin perl-base sed sysvinit-utils \
      tar tzdata zlib1g";
 
-#[test]
-fn dpkg_fills_a_root_on_a_mount() {
-    if left_out() || !is_root() {
-        return;
-    }
-    let cluster = Cluster::of(dfs_tests::cluster::Shape {
-        mount: vec!["-odev,suid".to_owned()],
-        ..Default::default()
-    });
-    let archives = cluster.folder().join("archives");
-    fs::create_dir(&archives).expect("the local file system works");
-    let archives = archives.display();
-    // Package names differ between releases, so missing ones are skipped.
-    ok(&format!(
-        "cd {archives}; chmod 777 .; for package in {PACKAGES}; do
-             apt-get download -q \"$package\" > /dev/null 2>&1 || echo \"without $package\"
-         done; ls *.deb | wc -l"
-    ));
-    let root = cluster.path().join("root");
-    let root = root.display();
-    // Like debootstrap, unpacks everything to get a shell, then installs the packages with their
-    // scripts.
-    let said = ok(&format!(
-        "mkdir -p {root}/var/lib/dpkg/info {root}/var/lib/dpkg/updates
-         touch {root}/var/lib/dpkg/status {root}/var/lib/dpkg/available
-         for archive in {archives}/*.deb; do dpkg-deb --fsys-tarfile $archive | tar -xk -C {root} -f - \
-             2> /dev/null || true; done
-         export DEBIAN_FRONTEND=noninteractive DPKG_MAINTSCRIPT_DEBUG=
-         dpkg --root={root} --force-depends --force-overwrite --install {archives}/*.deb 2>&1
-         echo == verified; dpkg --root={root} --verify
-         echo == installed; dpkg-query --admindir={root}/var/lib/dpkg -W -f '${{db:Status-Status}}\\n' \
-             | sort | uniq -c"
-    ));
-    let (_, verified) = said.split_once("== verified\n").expect("it came so far");
-    let (changed, installed) = verified
-        .split_once("== installed\n")
-        .expect("it came so far");
-    println!("{installed}");
-    // Scripts change only configuration files. All other files must match their checksums.
-    let broken = changed.lines().filter(|line| !line.contains(" c "));
-    assert_eq!(broken.collect::<Vec<_>>(), Vec::<&str>::new());
-    let whole = installed.trim();
-    assert!(
-        whole.ends_with(" installed") && whole.lines().count() == 1,
-        "{said}"
-    );
-    let said = ok(&format!(
-        "chroot {root} /bin/bash -c 'echo from inside; ls / | wc -l; dpkg -l | wc -l'"
-    ));
-    assert!(said.starts_with("from inside\n"), "{said}");
-    cluster.end();
-}
-
 /// A stream for `git fast-import`: commits that each change some of many files.
 const HISTORY: &str = r#"
 import random, sys
@@ -157,10 +92,8 @@ for commit in range(1500):
 "#;
 
 #[test]
+#[ignore = "a long form: scripts/test --long"]
 fn git_packs_a_large_repository_on_a_mount() {
-    if left_out() {
-        return;
-    }
     let mut cluster = Cluster::start();
     let at = cluster.path().join("large");
     let script = cluster.folder().join("history.py");
@@ -195,4 +128,59 @@ fn git_packs_a_large_repository_on_a_mount() {
         at = at.display()
     ));
     cluster.end();
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    #[ignore = "a long form: scripts/test --long"]
+    fn dpkg_fills_a_root_on_a_mount() {
+        let cluster = Cluster::of(dfs_tests::cluster::Shape {
+            mount: vec!["-odev,suid".to_owned()],
+            ..Default::default()
+        });
+        let archives = cluster.folder().join("archives");
+        fs::create_dir(&archives).expect("the local file system works");
+        let archives = archives.display();
+        // Package names differ between releases, so missing ones are skipped.
+        ok(&format!(
+            "cd {archives}; chmod 777 .; for package in {PACKAGES}; do
+                 apt-get download -q \"$package\" > /dev/null 2>&1 || echo \"without $package\"
+             done; ls *.deb | wc -l"
+        ));
+        let root = cluster.path().join("root");
+        let root = root.display();
+        // Like debootstrap, unpacks everything to get a shell, then installs the packages with their
+        // scripts.
+        let said = ok(&format!(
+            "mkdir -p {root}/var/lib/dpkg/info {root}/var/lib/dpkg/updates
+             touch {root}/var/lib/dpkg/status {root}/var/lib/dpkg/available
+             for archive in {archives}/*.deb; do dpkg-deb --fsys-tarfile $archive | tar -xk -C {root} -f - \
+                 2> /dev/null || true; done
+             export DEBIAN_FRONTEND=noninteractive DPKG_MAINTSCRIPT_DEBUG=
+             dpkg --root={root} --force-depends --force-overwrite --install {archives}/*.deb 2>&1
+             echo == verified; dpkg --root={root} --verify
+             echo == installed; dpkg-query --admindir={root}/var/lib/dpkg -W -f '${{db:Status-Status}}\\n' \
+                 | sort | uniq -c"
+        ));
+        let (_, verified) = said.split_once("== verified\n").expect("it came so far");
+        let (changed, installed) = verified
+            .split_once("== installed\n")
+            .expect("it came so far");
+        println!("{installed}");
+        // Scripts change only configuration files. All other files must match their checksums.
+        let broken = changed.lines().filter(|line| !line.contains(" c "));
+        assert_eq!(broken.collect::<Vec<_>>(), Vec::<&str>::new());
+        let whole = installed.trim();
+        assert!(
+            whole.ends_with(" installed") && whole.lines().count() == 1,
+            "{said}"
+        );
+        let said = ok(&format!(
+            "chroot {root} /bin/bash -c 'echo from inside; ls / | wc -l; dpkg -l | wc -l'"
+        ));
+        assert!(said.starts_with("from inside\n"), "{said}");
+        cluster.end();
+    }
 }

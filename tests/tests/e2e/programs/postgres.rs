@@ -1,10 +1,7 @@
 //! Tests that PostgreSQL on a mount loses no acknowledged transaction when it or the mount is
 //! killed.
 
-use dfs_tests::{
-    cluster::{Cluster, is_root},
-    kernel, long, shell, wait,
-};
+use dfs_tests::{cluster::Cluster, kernel, logs, shell, wait};
 use std::{
     cell::Cell,
     collections::BTreeMap,
@@ -204,54 +201,51 @@ impl Drop for Postgres {
     }
 }
 
-#[test]
-fn postgres_loses_nothing_that_it_acknowledged() {
-    if !long() || !is_root() {
-        eprintln!(
-            "left out: scripts/test --long runs it, as root, because PostgreSQL has a user of its own"
+mod as_root {
+    use super::*;
+
+    #[test]
+    #[ignore = "a long form: scripts/test --long"]
+    fn postgres_loses_nothing_that_it_acknowledged() {
+        let mut cluster = Cluster::start();
+        cluster.announce(logs::MOUNT_DOWN);
+        let (data, outside) = (
+            cluster.path().join("data"),
+            cluster.folder().join("postgres"),
         );
-        return;
-    }
-    let mut cluster = Cluster::start();
-    let (data, outside) = (
-        cluster.path().join("data"),
-        cluster.folder().join("postgres"),
-    );
-    let postgres = Postgres::installed(&data, &outside);
-    let Some(postgres) = postgres else {
-        eprintln!("left out: PostgreSQL is not installed");
-        return;
-    };
-    postgres.create();
-    postgres.start();
-    postgres.run("pgbench", "-q -i -s 2 postgres");
-    postgres.ask("create table rows (round int, client int, n bigint)");
-    // The last round also kills the mount, which loses its unflushed data.
-    for round in 1..=4 {
-        let load = postgres.load(round);
-        wait::until(LOAD, "rows", || {
-            let rows = postgres.ask(&format!("select count(*) from rows where round = {round}"));
-            rows.parse::<u64>().expect("a number") >= ROWS * 2
-        });
-        if round == 4 {
-            cluster.mounts[0].kill();
-            postgres.kill_all();
-        } else {
-            postgres.kill();
-        }
-        for clients in load {
-            let ended = clients.end(LOAD);
-            assert!(!ended.status.success(), "it was killed under them");
-        }
-        if round == 4 {
-            cluster.mounts[0].start();
-        }
+        let postgres = Postgres::installed(&data, &outside).expect("PostgreSQL is installed");
+        postgres.create();
         postgres.start();
-        postgres.judge(round);
+        postgres.run("pgbench", "-q -i -s 2 postgres");
+        postgres.ask("create table rows (round int, client int, n bigint)");
+        // The last round also kills the mount, which loses its unflushed data.
+        for round in 1..=4 {
+            let load = postgres.load(round);
+            wait::until(LOAD, "rows", || {
+                let rows =
+                    postgres.ask(&format!("select count(*) from rows where round = {round}"));
+                rows.parse::<u64>().expect("a number") >= ROWS * 2
+            });
+            if round == 4 {
+                cluster.mounts[0].kill();
+                postgres.kill_all();
+            } else {
+                postgres.kill();
+            }
+            for clients in load {
+                let ended = clients.end(LOAD);
+                assert!(!ended.status.success(), "it was killed under them");
+            }
+            if round == 4 {
+                cluster.mounts[0].start();
+            }
+            postgres.start();
+            postgres.judge(round);
+        }
+        postgres.stop();
+        let said = postgres.run("pg_checksums", &format!("--check -D {}", data.display()));
+        assert!(said.contains("Bad checksums:  0"), "{said}");
+        drop(postgres);
+        cluster.end();
     }
-    postgres.stop();
-    let said = postgres.run("pg_checksums", &format!("--check -D {}", data.display()));
-    assert!(said.contains("Bad checksums:  0"), "{said}");
-    drop(postgres);
-    cluster.end();
 }

@@ -4,7 +4,7 @@ use super::{REPAIRED, cluster, load, verify};
 use dfs_proto::service::MinionStatus;
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    long, pattern, shell, wait,
+    logs, long, pattern, wait,
 };
 use std::{collections::BTreeMap, fs, sync::atomic::AtomicBool};
 
@@ -25,66 +25,6 @@ fn sizes() -> (u64, u64) {
 fn fill(minion: &MinionStatus) -> u64 {
     let used: u64 = minion.disks.iter().map(|disk| disk.bytes_used).sum();
     used * 1000 / (sizes().0 << 20)
-}
-
-#[test]
-fn two_empty_minions_are_given_blocks_of_full_ones_under_load() {
-    let (disk, files) = sizes();
-    let mut cluster = Cluster::of(Shape {
-        minions: 2,
-        copies: 2,
-        minion_disk: Some(disk),
-        minion: vec!["--background-rate=256MiB".into()],
-        ..Shape::default()
-    });
-    cluster.announce(&[""]);
-    let paths: Vec<_> = (0..files)
-        .map(|n| cluster.path().join(format!("file-{n}")))
-        .collect();
-    for (seed, path) in (0..).zip(&paths) {
-        pattern::write(path, seed, FILE).expect("is written");
-    }
-    // Remounts to seal the blocks, because open blocks are not moved.
-    assert_eq!(cluster.mounts[0].leave(), Some(0));
-    cluster.mounts[0].start();
-    let (over, folder) = (AtomicBool::new(false), cluster.path().join("load"));
-    fs::create_dir(&folder).expect("made");
-    let longest = std::thread::scope(|scope| {
-        let load = scope.spawn(|| load(&folder, &over));
-        let ends = wait::Ends(&over);
-        cluster.add_minion();
-        cluster.add_minion();
-        wait::until(REPAIRED, "blocks on both", || {
-            let status = cluster.status();
-            let new = status.minions.iter().filter(|one| one.minion.0 > 2);
-            new.filter(|one| one.replicas > files / 4).count() == 2
-        });
-        drop(ends);
-        load.join().expect("does not panic")
-    });
-    println!("the longest pause of a program: {longest:?}");
-    fs::remove_dir_all(&folder).expect("removed");
-    // An imbalance below 5 % of a disk causes no move.
-    let most = 50 + IN_TRANSIT * 1000 * BLOCK / (disk << 20) + 1;
-    let mut last = None;
-    let even = wait::poll(REPAIRED * 4, || {
-        let status = cluster.status();
-        let replicas: u64 = status.minions.iter().map(|one| one.replicas).sum();
-        let at_rest = status.repairs.moving == 0 && status.repairs.under_way == 0;
-        let fills = status.minions.iter().map(fill);
-        let is_even = fills.clone().max()? <= fills.min()? + most;
-        let done = at_rest && is_even && replicas == 2 * status.blocks;
-        last = Some(status);
-        done.then_some(())
-    });
-    even.unwrap_or_else(|| panic!("uneven by more than {most} of 1000: {last:#?}"));
-    let fills: Vec<u64> = cluster.status().minions.iter().map(fill).collect();
-    println!("{files} files: disks are full by {fills:?} of 1000");
-    shell::drop_caches();
-    for (seed, path) in (0..).zip(&paths) {
-        pattern::verify(path, seed, FILE).expect("every byte is right");
-    }
-    cluster.end();
 }
 
 /// Maps each block to the zero-based indexes of its minions.
@@ -123,4 +63,67 @@ fn replicas_are_separated_when_two_minions_share_a_host() {
     });
     verify(&paths);
     cluster.end();
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn two_empty_minions_are_given_blocks_of_full_ones_under_load() {
+        let (disk, files) = sizes();
+        let mut cluster = Cluster::of(Shape {
+            minions: 2,
+            copies: 2,
+            minion_disk: Some(disk),
+            minion: vec!["--background-rate=256MiB".into()],
+            ..Shape::default()
+        });
+        cluster.announce(logs::REPLICAS_MOVE);
+        let paths: Vec<_> = (0..files)
+            .map(|n| cluster.path().join(format!("file-{n}")))
+            .collect();
+        for (seed, path) in (0..).zip(&paths) {
+            pattern::write(path, seed, FILE).expect("is written");
+        }
+        // Remounts to seal the blocks, because open blocks are not moved.
+        assert_eq!(cluster.mounts[0].leave(), Some(0));
+        cluster.mounts[0].start();
+        let (over, folder) = (AtomicBool::new(false), cluster.path().join("load"));
+        fs::create_dir(&folder).expect("made");
+        let longest = std::thread::scope(|scope| {
+            let load = scope.spawn(|| load(&folder, &over));
+            let ends = wait::Ends(&over);
+            cluster.add_minion();
+            cluster.add_minion();
+            wait::until(REPAIRED, "blocks on both", || {
+                let status = cluster.status();
+                let new = status.minions.iter().filter(|one| one.minion.0 > 2);
+                new.filter(|one| one.replicas > files / 4).count() == 2
+            });
+            drop(ends);
+            load.join().expect("does not panic")
+        });
+        println!("the longest pause of a program: {longest:?}");
+        fs::remove_dir_all(&folder).expect("removed");
+        // An imbalance below 5 % of a disk causes no move.
+        let most = 50 + IN_TRANSIT * 1000 * BLOCK / (disk << 20) + 1;
+        let mut last = None;
+        let even = wait::poll(REPAIRED * 4, || {
+            let status = cluster.status();
+            let replicas: u64 = status.minions.iter().map(|one| one.replicas).sum();
+            let at_rest = status.repairs.moving == 0 && status.repairs.under_way == 0;
+            let fills = status.minions.iter().map(fill);
+            let is_even = fills.clone().max()? <= fills.min()? + most;
+            let done = at_rest && is_even && replicas == 2 * status.blocks;
+            last = Some(status);
+            done.then_some(())
+        });
+        even.unwrap_or_else(|| panic!("uneven by more than {most} of 1000: {last:#?}"));
+        let fills: Vec<u64> = cluster.status().minions.iter().map(fill).collect();
+        println!("{files} files: disks are full by {fills:?} of 1000");
+        for (seed, path) in (0..).zip(&paths) {
+            pattern::verify_uncached(path, seed, FILE).expect("every byte is right");
+        }
+        cluster.end();
+    }
 }

@@ -6,7 +6,7 @@
 use super::REPAIRED;
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    long, pattern,
+    logs, long, pattern,
     process::binary,
     shell, wait,
 };
@@ -129,10 +129,9 @@ fn read_files(paths: &[PathBuf], over: &AtomicBool, read: &AtomicU64) {
             if over.load(Ordering::SeqCst) && round > 0 {
                 return;
             }
-            pattern::verify(path, seed, FILE).expect("every byte is right");
+            pattern::verify_uncached(path, seed, FILE).expect("every byte is right");
             read.fetch_add(1, Ordering::SeqCst);
         }
-        shell::drop_caches();
     }
 }
 
@@ -145,7 +144,7 @@ fn every_damage_is_found_and_repaired_and_no_reader_sees_it() {
         minion: vec!["--background-rate=256MiB".into()],
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(logs::DAMAGE);
     assert_eq!(cluster.mounts[0].leave(), Some(0));
     let paths = write_files(&mut cluster, count);
     let (code, said) = check(&cluster, "--hurry");
@@ -201,7 +200,7 @@ fn every_damage_is_found_and_repaired_and_no_reader_sees_it() {
 #[test]
 fn a_damaged_open_block_is_sealed_and_repaired() {
     let mut cluster = Cluster::start();
-    cluster.announce(&[""]);
+    cluster.announce(logs::DAMAGE);
     let path = cluster.path().join("file");
     pattern::write(&path, 1, FILE).expect("is written");
     shell::ok(&format!("sync {}", path.display()));
@@ -215,8 +214,7 @@ fn a_damaged_open_block_is_sealed_and_repaired() {
     pattern::write(&cluster.path().join("next"), 2, FILE).expect("is written");
     let (code, said) = check(&cluster, "--hurry");
     assert_eq!(code, 0, "{said:#}");
-    shell::drop_caches();
-    pattern::verify(&path, 1, FILE).expect("every byte is right");
+    pattern::verify_uncached(&path, 1, FILE).expect("every byte is right");
     cluster.end();
 }
 
@@ -270,7 +268,7 @@ fn a_check_under_load_has_no_false_positives() {
         }
     });
     // The check skips an unresponsive minion and reports it.
-    cluster.announce(&[""]);
+    cluster.announce(logs::MINION_DOWN);
     cluster.minions[3].kill();
     let (code, said) = check(&cluster, "--quick");
     assert_eq!(code & 8, 8, "{said:#}");

@@ -1,12 +1,12 @@
 //! Tests re-replication after minions die permanently or return.
 
-use super::{FILE, REPAIRED, cluster, cluster_with, fill, load, verify, wait_even};
+use super::{FILE, REPAIRED, cluster, cluster_of, fill, load, verify, wait_even};
 use dfs_proto::{
     minion::Liveness,
     service::{MinionStatus, RepairProgress, Status},
 };
 use dfs_tests::{
-    cluster::Cluster,
+    cluster::{Cluster, Shape},
     pattern,
     process::binary,
     shell,
@@ -86,7 +86,11 @@ fn fsync_succeeds_after_a_dead_minions_blocks_are_re_replicated() {
 /// Two of four minions die permanently, one after the other. A new minion replaces the second.
 #[test]
 fn blocks_of_dead_minions_are_re_replicated_under_load() {
-    let mut cluster = cluster_with(2, 4, 3);
+    let mut cluster = cluster_of(Shape {
+        mounts: 2,
+        minions: 4,
+        ..Shape::default()
+    });
     let paths = fill(cluster.path());
     let over = AtomicBool::new(false);
     let folders = [0, 1].map(|n: usize| cluster.mounts[n].path().join(format!("load-{n}")));
@@ -148,7 +152,10 @@ fn blocks_of_dead_minions_are_re_replicated_under_load() {
 /// minion can take a new replica. Two replicas must suffice to rename that file over another.
 #[test]
 fn an_unsynced_file_of_a_dead_mount_and_minion_can_replace_another() {
-    let mut cluster = cluster_with(2, 3, 3);
+    let mut cluster = cluster_of(Shape {
+        mounts: 2,
+        ..Shape::default()
+    });
     let (here, there) = (
         cluster.path().to_owned(),
         cluster.mounts[1].path().to_owned(),
@@ -165,7 +172,12 @@ fn an_unsynced_file_of_a_dead_mount_and_minion_can_replace_another() {
 
 #[test]
 fn a_returning_minion_leaves_no_surplus_replicas() {
-    let mut cluster = cluster(4, 3);
+    // The blocks of the removed files must be deleted while the minion is away.
+    let mut cluster = cluster_of(Shape {
+        minions: 4,
+        snapshots: false,
+        ..Shape::default()
+    });
     let paths = fill(cluster.path());
     cluster.minions[1].kill();
     let status = wait_repaired(&cluster, 0);
@@ -176,9 +188,8 @@ fn a_returning_minion_leaves_no_surplus_replicas() {
     cluster.start_minion(1);
     wait_even(&mut cluster, 3);
     let left: Vec<(u64, &PathBuf)> = (0..).zip(&paths).skip(2).collect();
-    shell::drop_caches();
     for (seed, path) in left {
-        pattern::verify(path, seed, FILE).expect("every byte is right");
+        pattern::verify_uncached(path, seed, FILE).expect("every byte is right");
     }
     cluster.end();
 }
@@ -202,14 +213,18 @@ fn an_idle_open_block_gets_its_missing_replica() {
     wait_repaired(&cluster, 0);
     file.write_all(&half).expect("is written");
     file.sync_all().expect("is synced");
-    shell::drop_caches();
-    assert!(fs::read(&path).expect("is read") == vec![7; 2 << 20]);
+    assert!(pattern::read_uncached(&path).expect("is read") == vec![7; 2 << 20]);
     cluster.end();
 }
 
 #[test]
 fn re_replication_preserves_punched_ranges() {
-    let mut cluster = cluster(4, 3);
+    // A snapshot would keep the punched bytes live.
+    let mut cluster = cluster_of(Shape {
+        minions: 4,
+        snapshots: false,
+        ..Shape::default()
+    });
     let path = cluster.path().join("file");
     pattern::write(&path, 1, FILE).expect("is written");
     // Only sealed blocks free space, and unmounting seals the block.
@@ -246,8 +261,7 @@ fn re_replication_preserves_punched_ranges() {
             data.display()
         );
     }
-    shell::drop_caches();
-    let found = fs::read(&path).expect("reads");
+    let found = pattern::read_uncached(&path).expect("reads");
     let mut wanted = vec![0; usize::try_from(FILE).expect("fits")];
     pattern::fill(1, 0, &mut wanted);
     wanted[4 << 20..16 << 20].fill(0);

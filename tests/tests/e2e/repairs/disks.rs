@@ -5,8 +5,8 @@
 use super::{REPAIRED, written};
 use dfs_proto::service::Status;
 use dfs_tests::{
-    cluster::{Cluster, Shape, is_root},
-    kernel, pattern,
+    cluster::{Cluster, Shape},
+    kernel, logs, pattern,
     process::binary,
     shell, wait,
 };
@@ -27,7 +27,7 @@ fn cluster() -> Cluster {
         master: patience.map(String::from).to_vec(),
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(&[logs::MINION_DOWN, logs::DAMAGE, logs::DISK_FAILED].concat());
     cluster
 }
 
@@ -115,7 +115,7 @@ fn survives(cluster: &mut Cluster, fail: impl FnOnce(&Cluster, usize)) -> (usize
         said.contains("out of service") && said.contains("restart the minion"),
         "{said}"
     );
-    shell::drop_caches();
+
     cluster.mounts[0].restart();
     for (seed, path) in (0..).zip(&paths) {
         pattern::verify(path, seed, FILE).expect("every byte is right");
@@ -158,95 +158,87 @@ fn comes_back(cluster: &mut Cluster, minion: usize) {
     check(cluster);
 }
 
-#[test]
-fn a_failed_sync_takes_a_disk_out_of_service() {
-    if !is_root() {
-        return;
-    }
-    let mut cluster = cluster();
-    let (minion, why) = survives(&mut cluster, |cluster, minion| {
-        // Only the first sync of each thread fails. Later ones would succeed.
-        let pid = cluster.minions[minion].pid();
-        inject(pid, "fdatasync", "1", "sleep 3");
-    });
-    assert!(why.contains("a sync failed"), "{why}");
-    comes_back(&mut cluster, minion);
-    cluster.end();
-}
+mod as_root {
+    use super::*;
 
-#[test]
-fn a_failed_write_takes_a_disk_out_of_service() {
-    if !is_root() {
-        return;
+    #[test]
+    fn a_failed_sync_takes_a_disk_out_of_service() {
+        let mut cluster = cluster();
+        let (minion, why) = survives(&mut cluster, |cluster, minion| {
+            // Only the first sync of each thread fails. Later ones would succeed.
+            let pid = cluster.minions[minion].pid();
+            inject(pid, "fdatasync", "1", "sleep 3");
+        });
+        assert!(why.contains("a sync failed"), "{why}");
+        comes_back(&mut cluster, minion);
+        cluster.end();
     }
-    let mut cluster = cluster();
-    let (minion, why) = survives(&mut cluster, |cluster, minion| {
-        let pid = cluster.minions[minion].pid();
-        inject(pid, "pwritev", "1", "sleep 3");
-    });
-    assert!(why.contains("write") && why.contains("os error 5"), "{why}");
-    comes_back(&mut cluster, minion);
-    cluster.end();
-}
 
-#[test]
-fn a_failed_read_takes_a_disk_out_of_service() {
-    if !is_root() {
-        return;
+    #[test]
+    fn a_failed_write_takes_a_disk_out_of_service() {
+        let mut cluster = cluster();
+        let (minion, why) = survives(&mut cluster, |cluster, minion| {
+            let pid = cluster.minions[minion].pid();
+            inject(pid, "pwritev", "1", "sleep 3");
+        });
+        assert!(why.contains("write") && why.contains("os error 5"), "{why}");
+        comes_back(&mut cluster, minion);
+        cluster.end();
     }
-    let mut cluster = cluster();
-    let (minion, why) = survives(&mut cluster, |cluster, minion| {
-        let pid = cluster.minions[minion].pid();
-        let (dfs, master) = (binary("dfs"), cluster.address());
-        let read = format!("{} check --hurry --master {master} || true", dfs.display());
-        inject(pid, "pread64", "3+", &read);
-    });
-    assert!(why.contains("read") && why.contains("os error 5"), "{why}");
-    comes_back(&mut cluster, minion);
-    cluster.end();
-}
 
-#[test]
-fn a_disk_that_is_pulled_out_is_replaced_by_an_empty_one() {
-    if !is_root() {
-        return;
+    #[test]
+    fn a_failed_read_takes_a_disk_out_of_service() {
+        let mut cluster = cluster();
+        let (minion, why) = survives(&mut cluster, |cluster, minion| {
+            let pid = cluster.minions[minion].pid();
+            let (dfs, master) = (binary("dfs"), cluster.address());
+            let read = format!("{} check --hurry --master {master} || true", dfs.display());
+            inject(pid, "pread64", "3+", &read);
+        });
+        assert!(why.contains("read") && why.contains("os error 5"), "{why}");
+        comes_back(&mut cluster, minion);
+        cluster.end();
     }
-    let mut cluster = cluster();
-    let (minion, why) = survives(&mut cluster, |cluster, minion| {
-        kernel::detach(&cluster.minion_data(minion)).expect("was mounted");
-    });
-    assert!(why.contains("marker") || why.contains("blocks"), "{why}");
-    let (data, host) = (cluster.minion_data(minion), format!("host-{}", minion + 1));
-    let before = cluster.status().minions;
-    let number = before.iter().find(|one| one.host == host);
-    let number = number.expect("one of them").minion;
-    cluster.minions[minion].kill();
-    assert!(
-        !data.join("blocks").exists(),
-        "nothing was written below the mount"
-    );
-    let image = data.with_extension("ext4");
-    shell::ok(&format!(
-        "PATH=$PATH:/sbin:/usr/sbin mkfs.ext4 -q -m 0 -F {image} 400M; mount -o loop {image} {data}",
-        image = image.display(),
-        data = data.display()
-    ));
-    cluster.minions[minion]
-        .arguments()
-        .push("--accept-new-disks".into());
-    cluster.start_minion(minion);
-    wait::until(REPAIRED, "the new disk", || {
-        let status = cluster.status();
-        let mut new = status.minions.iter().filter(|one| one.minion != number);
-        new.any(|one| one.host == host && one.disks[0].failed.is_none())
-    });
-    // The new disk makes a new minion. The old one stays listed as dead until an operator removes
-    // it.
-    let (dfs, master) = (binary("dfs"), cluster.address().to_owned());
-    let remove = format!("{} minion remove {number} --master {master}", dfs.display());
-    wait::until(REPAIRED, "the old one to be dead", || {
-        shell::run(&remove).status.success()
-    });
-    check(&cluster);
-    cluster.end();
+
+    #[test]
+    fn a_disk_that_is_pulled_out_is_replaced_by_an_empty_one() {
+        let mut cluster = cluster();
+        let (minion, why) = survives(&mut cluster, |cluster, minion| {
+            kernel::detach(&cluster.minion_data(minion)).expect("was mounted");
+        });
+        assert!(why.contains("marker") || why.contains("blocks"), "{why}");
+        let (data, host) = (cluster.minion_data(minion), format!("host-{}", minion + 1));
+        let before = cluster.status().minions;
+        let number = before.iter().find(|one| one.host == host);
+        let number = number.expect("one of them").minion;
+        cluster.minions[minion].kill();
+        assert!(
+            !data.join("blocks").exists(),
+            "nothing was written below the mount"
+        );
+        let image = data.with_extension("ext4");
+        shell::ok(&format!(
+            "PATH=$PATH:/sbin:/usr/sbin mkfs.ext4 -q -m 0 -F {image} 400M; mount -o loop {image} {data}",
+            image = image.display(),
+            data = data.display()
+        ));
+        cluster.minions[minion]
+            .arguments()
+            .push("--accept-new-disks".into());
+        cluster.start_minion(minion);
+        wait::until(REPAIRED, "the new disk", || {
+            let status = cluster.status();
+            let mut new = status.minions.iter().filter(|one| one.minion != number);
+            new.any(|one| one.host == host && one.disks[0].failed.is_none())
+        });
+        // The new disk makes a new minion. The old one stays listed as dead until an operator removes
+        // it.
+        let (dfs, master) = (binary("dfs"), cluster.address().to_owned());
+        let remove = format!("{} minion remove {number} --master {master}", dfs.display());
+        wait::until(REPAIRED, "the old one to be dead", || {
+            shell::run(&remove).status.success()
+        });
+        check(&cluster);
+        cluster.end();
+    }
 }

@@ -2,7 +2,8 @@
 //! and connections that a relay has lost.
 
 use dfs_tests::{
-    cluster::{Cluster, Shape, is_root},
+    cluster::{Cluster, Shape},
+    logs,
     mount::Mount,
     process::{Daemon, binary},
     shell, wait,
@@ -60,6 +61,7 @@ fn assert_rejected(minion: &mut Daemon, code: i32, part: &str) {
 #[test]
 fn a_wrong_advertised_address_fails_the_status_check() {
     let mut cluster = Cluster::of(shape());
+    cluster.announce(logs::MINION_DOWN);
     wait_healthy(&cluster);
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let wrong = silent.local_addr().expect("is bound").to_string();
@@ -79,22 +81,9 @@ fn a_wrong_advertised_address_fails_the_status_check() {
 }
 
 #[test]
-fn a_partition_between_minions_fails_the_status_check() {
-    if !is_root() {
-        return;
-    }
-    let cluster = Cluster::of(Shape {
-        hosts: true,
-        ..shape()
-    });
-    wait_healthy(&cluster);
-    cluster.host("minion-1").lose(cluster.host("minion-2"));
-    assert_failing(&cluster, "no minion reaches another");
-}
-
-#[test]
 fn a_restarted_master_is_healthy_only_after_heartbeats() {
     let mut cluster = Cluster::of(shape());
+    cluster.announce(&[logs::MASTER_DOWN, logs::MINION_DOWN].concat());
     cluster.minions[1].kill();
     cluster.master.arguments().push("--suspect-after=25".into());
     cluster.restart_master();
@@ -129,6 +118,7 @@ fn a_cloned_minion_stops_and_the_original_serves_on() {
 #[test]
 fn an_empty_only_disk_needs_accept_new_disks() {
     let mut cluster = Cluster::of(shape());
+    cluster.announce(&[logs::MINION_DOWN, logs::FATAL].concat());
     let data = cluster.minion_data(0);
     cluster.minions[0].kill();
     fs::remove_dir_all(&data).expect("removed");
@@ -174,4 +164,20 @@ fn a_mount_reconnects_when_a_relay_loses_its_connections() {
     lose.notify_waiters();
     fs::create_dir(point.join("after")).expect("succeeds over a new link");
     assert_eq!(mount.leave(), Some(0));
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn a_partition_between_minions_fails_the_status_check() {
+        let mut cluster = Cluster::of(Shape {
+            hosts: true,
+            ..shape()
+        });
+        cluster.announce(logs::MINION_DOWN);
+        wait_healthy(&cluster);
+        cluster.host("minion-1").lose(cluster.host("minion-2"));
+        assert_failing(&cluster, "no minion reaches another");
+    }
 }

@@ -11,7 +11,7 @@ mod rot;
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    long, pattern, shell, wait,
+    logs, long, pattern, wait,
 };
 use std::{
     fs,
@@ -27,21 +27,22 @@ const FILE: u64 = 24 << 20;
 
 /// Starts a cluster that declares a minion dead after 4 s and starts repairs after 5 s.
 fn cluster(minions: usize, copies: u32) -> Cluster {
-    cluster_with(1, minions, copies)
-}
-
-/// Like [`cluster`], with the given number of mounts.
-fn cluster_with(mounts: usize, minions: usize, copies: u32) -> Cluster {
-    let patience = ["--suspect-after=2", "--dead-after=4", "--repair-after=5"];
-    let mut cluster = Cluster::of(Shape {
+    cluster_of(Shape {
         minions,
         copies,
-        mounts,
+        ..Shape::default()
+    })
+}
+
+/// Like [`cluster`], of any shape.
+fn cluster_of(shape: Shape) -> Cluster {
+    let patience = ["--suspect-after=2", "--dead-after=4", "--repair-after=5"];
+    let mut cluster = Cluster::of(Shape {
         master: patience.map(String::from).to_vec(),
         mount: vec!["--cache-bytes=16MiB".into()],
-        ..Shape::default()
+        ..shape
     });
-    cluster.announce(&[""]);
+    cluster.announce(logs::MINION_DOWN);
     cluster
 }
 
@@ -88,9 +89,8 @@ fn written(cluster: &Cluster) -> usize {
 }
 
 fn verify(paths: &[PathBuf]) {
-    shell::drop_caches();
     for (seed, path) in (0..).zip(paths) {
-        pattern::verify(path, seed, FILE).expect("every byte is right");
+        pattern::verify_uncached(path, seed, FILE).expect("every byte is right");
     }
 }
 

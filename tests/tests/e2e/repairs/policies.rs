@@ -57,9 +57,8 @@ fn write(folder: &Path, seed: u64) -> [PathBuf; 2] {
 }
 
 fn verify(paths: &[PathBuf; 2], seed: u64) {
-    shell::drop_caches();
     for (path, bytes) in paths.iter().zip([FILE, 20_000]) {
-        pattern::verify(path, seed, bytes).expect("every byte is right");
+        pattern::verify_uncached(path, seed, bytes).expect("every byte is right");
     }
 }
 

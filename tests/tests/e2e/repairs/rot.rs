@@ -4,7 +4,7 @@ use super::REPAIRED;
 use crate::rot::flip;
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    pattern,
+    logs, pattern,
     process::binary,
     shell, wait,
 };
@@ -18,7 +18,7 @@ fn the_scrub_finds_unread_rot_and_triggers_repair() {
         minion: vec!["--scrub-period=2s".into()],
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(&[logs::MINION_DOWN, logs::DAMAGE].concat());
     let path = cluster.path().join("file");
     pattern::write(&path, 3, FILE).expect("is written");
     // Open blocks are not scrubbed.
@@ -38,7 +38,7 @@ fn the_scrub_finds_unread_rot_and_triggers_repair() {
     cluster.minions[1].kill();
     cluster.minions[2].kill();
     cluster.mounts[0].start();
-    shell::drop_caches();
+
     pattern::verify(&path, 3, FILE).expect("every byte is right");
     cluster.end();
 }
@@ -52,7 +52,7 @@ fn detected_rot_is_remembered_across_restarts() {
         copies: 2,
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(&[logs::MASTER_DOWN, logs::MINION_DOWN, logs::DAMAGE].concat());
     let path = cluster.path().join("file");
     pattern::write(&path, 3, FILE).expect("is written");
     assert_eq!(cluster.mounts[0].leave(), Some(0));

@@ -1,7 +1,7 @@
 //! Tests that ACL and owner changes take effect immediately on other mounts, despite kernel caches.
 
 use dfs_tests::{
-    cluster::{Cluster, Shape, is_root},
+    cluster::{Cluster, Shape},
     kernel, shell,
 };
 use std::{
@@ -39,152 +39,145 @@ fn two_mounts() -> (Cluster, [PathBuf; 2]) {
     (cluster, mounts)
 }
 
-#[test]
-fn an_acl_change_takes_effect_on_every_mount_at_once() {
-    if !is_root() {
-        return;
-    }
-    let (cluster, [here, there]) = two_mounts();
-    let file = |mount: &Path| mount.join("file");
-    fs::write(file(&here), "some").expect("written");
-    fs::set_permissions(file(&here), Permissions::from_mode(0o700)).expect("set");
-    let may =
-        |through: &Path| kernel::as_user(STRANGER, || kernel::may(&file(through), libc::R_OK));
-    let given = |through: &Path, rights: u8| {
-        kernel::set_xattr(&file(through), ACCESS, &list(rights)).expect("set");
-    };
-    for round in 0..60 {
-        let (one, other) = match round % 2 {
-            0 => (&here, &there),
-            _ => (&there, &here),
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn an_acl_change_takes_effect_on_every_mount_at_once() {
+        let (cluster, [here, there]) = two_mounts();
+        let file = |mount: &Path| mount.join("file");
+        fs::write(file(&here), "some").expect("written");
+        fs::set_permissions(file(&here), Permissions::from_mode(0o700)).expect("set");
+        let may =
+            |through: &Path| kernel::as_user(STRANGER, || kernel::may(&file(through), libc::R_OK));
+        let given = |through: &Path, rights: u8| {
+            kernel::set_xattr(&file(through), ACCESS, &list(rights)).expect("set");
         };
-        assert!(!may(one) && !may(other), "round {round}: not yet");
-        given(one, 4);
-        assert!(may(other) && may(one), "round {round}: given");
-        // chmod clears the mask and then restores it.
-        fs::set_permissions(file(other), Permissions::from_mode(0o700)).expect("set");
-        assert!(!may(one) && !may(other), "round {round}: masked");
-        fs::set_permissions(file(one), Permissions::from_mode(0o740)).expect("set");
-        assert!(may(other) && may(one), "round {round}: unmasked");
-        match round % 3 {
-            0 => given(other, 0),
-            1 => {
-                kernel::remove_xattr(&file(other), ACCESS).expect("removed");
-                fs::set_permissions(file(one), Permissions::from_mode(0o700)).expect("set");
+        for round in 0..60 {
+            let (one, other) = match round % 2 {
+                0 => (&here, &there),
+                _ => (&there, &here),
+            };
+            assert!(!may(one) && !may(other), "round {round}: not yet");
+            given(one, 4);
+            assert!(may(other) && may(one), "round {round}: given");
+            // chmod clears the mask and then restores it.
+            fs::set_permissions(file(other), Permissions::from_mode(0o700)).expect("set");
+            assert!(!may(one) && !may(other), "round {round}: masked");
+            fs::set_permissions(file(one), Permissions::from_mode(0o740)).expect("set");
+            assert!(may(other) && may(one), "round {round}: unmasked");
+            match round % 3 {
+                0 => given(other, 0),
+                1 => {
+                    kernel::remove_xattr(&file(other), ACCESS).expect("removed");
+                    fs::set_permissions(file(one), Permissions::from_mode(0o700)).expect("set");
+                }
+                _ => {
+                    fs::remove_file(file(other)).expect("removed");
+                    fs::write(file(one), "some").expect("written");
+                    fs::set_permissions(file(one), Permissions::from_mode(0o700)).expect("set");
+                }
             }
-            _ => {
-                fs::remove_file(file(other)).expect("removed");
-                fs::write(file(one), "some").expect("written");
-                fs::set_permissions(file(one), Permissions::from_mode(0o700)).expect("set");
+        }
+        cluster.end();
+    }
+
+    #[test]
+    fn a_former_owner_cannot_chmod_on_another_mount() {
+        let (cluster, [here, there]) = two_mounts();
+        let file = |mount: &Path| mount.join("file");
+        fs::write(file(&here), "some").expect("written");
+        let lets_all_write = |through: &Path| {
+            let all = Permissions::from_mode(0o666);
+            kernel::as_user(STRANGER, || fs::set_permissions(file(through), all))
+        };
+        for round in 0..100 {
+            fs::set_permissions(file(&here), Permissions::from_mode(0o600)).expect("set");
+            if round % 2 == 0 {
+                // The other kernel has cached root as the owner.
+                assert_eq!(fs::metadata(file(&there)).expect("is there").uid(), 0);
             }
+            chown(file(&here), Some(STRANGER), None).expect("given");
+            lets_all_write(&there)
+                .unwrap_or_else(|error| panic!("round {round}, its owner: {error}"));
+            fs::set_permissions(file(&here), Permissions::from_mode(0o600)).expect("set");
+            // The other kernel has cached `STRANGER` as the owner.
+            let seen = fs::metadata(file(&there)).expect("is there");
+            assert_eq!((seen.uid(), seen.mode() & 0o777), (STRANGER, 0o600));
+            chown(file(&here), Some(0), None).expect("taken");
+            let refused = lets_all_write(&there).map_err(|error| error.raw_os_error());
+            assert_eq!(refused, Err(Some(libc::EPERM)), "round {round}");
+            let left = fs::metadata(file(&here)).expect("is there");
+            assert_eq!(left.mode() & 0o777, 0o600, "round {round}");
         }
+        cluster.end();
     }
-    cluster.end();
-}
 
-#[test]
-fn a_former_owner_cannot_chmod_on_another_mount() {
-    if !is_root() {
-        return;
-    }
-    let (cluster, [here, there]) = two_mounts();
-    let file = |mount: &Path| mount.join("file");
-    fs::write(file(&here), "some").expect("written");
-    let lets_all_write = |through: &Path| {
-        let all = Permissions::from_mode(0o666);
-        kernel::as_user(STRANGER, || fs::set_permissions(file(through), all))
-    };
-    for round in 0..100 {
-        fs::set_permissions(file(&here), Permissions::from_mode(0o600)).expect("set");
-        if round % 2 == 0 {
-            // The other kernel has cached root as the owner.
-            assert_eq!(fs::metadata(file(&there)).expect("is there").uid(), 0);
-        }
-        chown(file(&here), Some(STRANGER), None).expect("given");
-        lets_all_write(&there).unwrap_or_else(|error| panic!("round {round}, its owner: {error}"));
-        fs::set_permissions(file(&here), Permissions::from_mode(0o600)).expect("set");
-        // The other kernel has cached `STRANGER` as the owner.
-        let seen = fs::metadata(file(&there)).expect("is there");
-        assert_eq!((seen.uid(), seen.mode() & 0o777), (STRANGER, 0o600));
-        chown(file(&here), Some(0), None).expect("taken");
-        let refused = lets_all_write(&there).map_err(|error| error.raw_os_error());
-        assert_eq!(refused, Err(Some(libc::EPERM)), "round {round}");
-        let left = fs::metadata(file(&here)).expect("is there");
-        assert_eq!(left.mode() & 0o777, 0o600, "round {round}");
-    }
-    cluster.end();
-}
-
-#[test]
-fn no_kernel_caches_an_acl_that_changed_during_its_fetch() {
-    if !is_root() {
-        return;
-    }
-    let (cluster, [here, there]) = two_mounts();
-    let file = |mount: &Path| mount.join("file");
-    fs::write(file(&here), "some").expect("written");
-    fs::set_permissions(file(&here), Permissions::from_mode(0o700)).expect("set");
-    let done = AtomicBool::new(false);
-    // Background threads check access continuously, so that ACL fetches race with changes. A check
-    // that starts after a change has returned must see that change.
-    thread::scope(|scope| {
-        for mount in [&here, &here, &there, &there] {
-            let done = &done;
-            let path = file(mount);
-            scope.spawn(move || {
-                kernel::as_user(STRANGER, || {
-                    while !done.load(Ordering::Relaxed) {
-                        let _ = kernel::may(&path, libc::R_OK);
-                    }
-                });
-            });
-        }
-        let stale = (0..400_u32).find(|round| {
-            let rights = if round % 2 == 0 { 4 } else { 0 };
-            let setter = if round % 4 < 2 { &here } else { &there };
-            kernel::set_xattr(&file(setter), ACCESS, &list(rights)).expect("set");
-            let seen = [&here, &there].map(|mount| {
+    #[test]
+    fn no_kernel_caches_an_acl_that_changed_during_its_fetch() {
+        let (cluster, [here, there]) = two_mounts();
+        let file = |mount: &Path| mount.join("file");
+        fs::write(file(&here), "some").expect("written");
+        fs::set_permissions(file(&here), Permissions::from_mode(0o700)).expect("set");
+        let done = AtomicBool::new(false);
+        // Background threads check access continuously, so that ACL fetches race with changes. A check
+        // that starts after a change has returned must see that change.
+        thread::scope(|scope| {
+            for mount in [&here, &here, &there, &there] {
+                let done = &done;
                 let path = file(mount);
-                kernel::as_user(STRANGER, || kernel::may(&path, libc::R_OK))
+                scope.spawn(move || {
+                    kernel::as_user(STRANGER, || {
+                        while !done.load(Ordering::Relaxed) {
+                            let _ = kernel::may(&path, libc::R_OK);
+                        }
+                    });
+                });
+            }
+            let stale = (0..400_u32).find(|round| {
+                let rights = if round % 2 == 0 { 4 } else { 0 };
+                let setter = if round % 4 < 2 { &here } else { &there };
+                kernel::set_xattr(&file(setter), ACCESS, &list(rights)).expect("set");
+                let seen = [&here, &there].map(|mount| {
+                    let path = file(mount);
+                    kernel::as_user(STRANGER, || kernel::may(&path, libc::R_OK))
+                });
+                seen != [rights == 4; 2]
             });
-            seen != [rights == 4; 2]
+            done.store(true, Ordering::Relaxed);
+            assert_eq!(stale, None, "a round in which a stale ACL was enforced");
         });
-        done.store(true, Ordering::Relaxed);
-        assert_eq!(stale, None, "a round in which a stale ACL was enforced");
-    });
-    cluster.end();
-}
+        cluster.end();
+    }
 
-#[test]
-fn new_files_inherit_the_default_acl_on_every_mount() {
-    if !is_root() {
-        return;
+    #[test]
+    fn new_files_inherit_the_default_acl_on_every_mount() {
+        let (cluster, [here, there]) = two_mounts();
+        let dir = |mount: &Path| mount.join("dir");
+        fs::create_dir(dir(&here)).expect("made");
+        assert_eq!(fs::read_dir(dir(&there)).expect("listed").count(), 0);
+        let default = "system.posix_acl_default";
+        for round in 0..20_u8 {
+            let (one, other) = match round % 2 {
+                0 => (&here, &there),
+                _ => (&there, &here),
+            };
+            kernel::set_xattr(&dir(one), default, &list(round % 8)).expect("set");
+            let name = format!("f{round}");
+            fs::write(dir(other).join(&name), "").expect("made");
+            let found = kernel::xattr(&dir(one).join(&name), ACCESS.as_ref()).expect("inherited");
+            let mut wanted = list(round % 8);
+            // The requested mode 0666 limits the owner and the mask, and grants nothing to other users.
+            (wanted[4 + 2], wanted[4 + 3 * 8 + 2]) = (6, 6);
+            assert_eq!(found, wanted, "round {round}");
+            let mode = fs::metadata(dir(one).join(&name)).expect("there").mode();
+            assert_eq!(mode & 0o777, 0o660, "round {round}");
+            kernel::remove_xattr(&dir(other), default).expect("removed");
+            let name = format!("g{round}");
+            fs::write(dir(one).join(&name), "").expect("made");
+            let none = kernel::xattr(&dir(other).join(&name), ACCESS.as_ref());
+            assert_eq!(none.expect_err("none").raw_os_error(), Some(libc::ENODATA));
+        }
+        cluster.end();
     }
-    let (cluster, [here, there]) = two_mounts();
-    let dir = |mount: &Path| mount.join("dir");
-    fs::create_dir(dir(&here)).expect("made");
-    assert_eq!(fs::read_dir(dir(&there)).expect("listed").count(), 0);
-    let default = "system.posix_acl_default";
-    for round in 0..20_u8 {
-        let (one, other) = match round % 2 {
-            0 => (&here, &there),
-            _ => (&there, &here),
-        };
-        kernel::set_xattr(&dir(one), default, &list(round % 8)).expect("set");
-        let name = format!("f{round}");
-        fs::write(dir(other).join(&name), "").expect("made");
-        let found = kernel::xattr(&dir(one).join(&name), ACCESS.as_ref()).expect("inherited");
-        let mut wanted = list(round % 8);
-        // The requested mode 0666 limits the owner and the mask, and grants nothing to other users.
-        (wanted[4 + 2], wanted[4 + 3 * 8 + 2]) = (6, 6);
-        assert_eq!(found, wanted, "round {round}");
-        let mode = fs::metadata(dir(one).join(&name)).expect("there").mode();
-        assert_eq!(mode & 0o777, 0o660, "round {round}");
-        kernel::remove_xattr(&dir(other), default).expect("removed");
-        let name = format!("g{round}");
-        fs::write(dir(one).join(&name), "").expect("made");
-        let none = kernel::xattr(&dir(other).join(&name), ACCESS.as_ref());
-        assert_eq!(none.expect_err("none").raw_os_error(), Some(libc::ENODATA));
-    }
-    cluster.end();
 }

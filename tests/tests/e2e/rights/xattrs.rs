@@ -1,10 +1,7 @@
 //! Tests extended attributes: size limits, namespace permissions and the removal of file
 //! capabilities.
 
-use dfs_tests::{
-    cluster::{Cluster, is_root},
-    kernel, shell,
-};
+use dfs_tests::{cluster::Cluster, kernel, logs, shell};
 use std::{
     collections::BTreeSet,
     ffi::OsStr,
@@ -42,7 +39,7 @@ fn attributes_have_the_limits_of_the_kernel() {
     });
     assert_eq!(refused.and_then(|e| e.raw_os_error()), Some(libc::ENOSPC));
     assert_eq!(wanted.len(), 256);
-    cluster.announce(&["no master"]);
+    cluster.announce(logs::MASTER_DOWN);
     assert_eq!(cluster.mounts[0].leave(), Some(0));
     cluster.restart_master();
     cluster.mounts[0].start();
@@ -59,88 +56,82 @@ fn attributes_have_the_limits_of_the_kernel() {
     cluster.end();
 }
 
-#[test]
-fn attribute_namespaces_enforce_their_permissions() {
-    if !is_root() {
-        return;
-    }
-    let cluster = Cluster::start();
-    shell::ok(&format!("chmod 755 {}", cluster.folder().display()));
-    let file = cluster.path().join("file");
-    fs::write(&file, "some").expect("written");
-    fs::set_permissions(&file, Permissions::from_mode(0o644)).expect("set");
-    for name in ["user.a", "trusted.b", "security.c"] {
-        kernel::set_xattr(&file, name, b"v").expect("root may");
-    }
-    let names = || {
-        let names = kernel::xattr_names(&file).expect("listed").into_iter();
-        let mut names: Vec<String> = names.map(|n| n.into_string().expect("ours")).collect();
-        names.sort();
-        names
-    };
-    assert_eq!(names(), ["security.c", "trusted.b", "user.a"]);
-    kernel::as_user(STRANGER, || {
-        assert_eq!(names(), ["security.c", "user.a"]);
-        let get = |name: &str| kernel::xattr(&file, name.as_ref());
-        assert_eq!(get("user.a").expect("the file can be read"), b"v");
-        assert_eq!(errno(get("trusted.b")), Some(libc::ENODATA));
-        let set = |name: &str| kernel::set_xattr(&file, name, b"w");
-        assert_eq!(errno(set("user.a")), Some(libc::EACCES));
-        assert_eq!(errno(set("trusted.b")), Some(libc::EPERM));
-        assert_eq!(errno(set("security.c")), Some(libc::EPERM));
-    });
-    cluster.end();
-}
+mod as_root {
+    use super::*;
 
-#[test]
-fn a_missing_label_is_unsupported_without_selinux() {
-    if !is_root() {
-        println!("left out: needs root");
-        return;
+    #[test]
+    fn attribute_namespaces_enforce_their_permissions() {
+        let cluster = Cluster::start();
+        shell::ok(&format!("chmod 755 {}", cluster.folder().display()));
+        let file = cluster.path().join("file");
+        fs::write(&file, "some").expect("written");
+        fs::set_permissions(&file, Permissions::from_mode(0o644)).expect("set");
+        for name in ["user.a", "trusted.b", "security.c"] {
+            kernel::set_xattr(&file, name, b"v").expect("root may");
+        }
+        let names = || {
+            let names = kernel::xattr_names(&file).expect("listed").into_iter();
+            let mut names: Vec<String> = names.map(|n| n.into_string().expect("ours")).collect();
+            names.sort();
+            names
+        };
+        assert_eq!(names(), ["security.c", "trusted.b", "user.a"]);
+        kernel::as_user(STRANGER, || {
+            assert_eq!(names(), ["security.c", "user.a"]);
+            let get = |name: &str| kernel::xattr(&file, name.as_ref());
+            assert_eq!(get("user.a").expect("the file can be read"), b"v");
+            assert_eq!(errno(get("trusted.b")), Some(libc::ENODATA));
+            let set = |name: &str| kernel::set_xattr(&file, name, b"w");
+            assert_eq!(errno(set("user.a")), Some(libc::EACCES));
+            assert_eq!(errno(set("trusted.b")), Some(libc::EPERM));
+            assert_eq!(errno(set("security.c")), Some(libc::EPERM));
+        });
+        cluster.end();
     }
-    let cluster = Cluster::start();
-    let file = cluster.path().join("file");
-    fs::write(&file, "some").expect("written");
-    let types = fs::read_to_string("/proc/filesystems").expect("is there");
-    let absent = match types.contains("selinuxfs") {
-        true => libc::ENODATA,
-        // After this error, ls stops requesting labels for other files.
-        false => libc::EOPNOTSUPP,
-    };
-    let label = OsStr::new("security.selinux");
-    assert_eq!(errno(kernel::xattr(&file, label)), Some(absent));
-    let other = OsStr::new("security.other");
-    assert_eq!(errno(kernel::xattr(&file, other)), Some(libc::ENODATA));
-    kernel::set_xattr(&file, "security.selinux", b"kept").expect("is set");
-    assert_eq!(kernel::xattr(&file, label).expect("is there"), b"kept");
-    cluster.end();
-}
 
-#[test]
-fn a_write_or_chown_removes_file_capabilities() {
-    if !is_root() {
-        return;
+    #[test]
+    fn a_missing_label_is_unsupported_without_selinux() {
+        let cluster = Cluster::start();
+        let file = cluster.path().join("file");
+        fs::write(&file, "some").expect("written");
+        let types = fs::read_to_string("/proc/filesystems").expect("is there");
+        let absent = match types.contains("selinuxfs") {
+            true => libc::ENODATA,
+            // After this error, ls stops requesting labels for other files.
+            false => libc::EOPNOTSUPP,
+        };
+        let label = OsStr::new("security.selinux");
+        assert_eq!(errno(kernel::xattr(&file, label)), Some(absent));
+        let other = OsStr::new("security.other");
+        assert_eq!(errno(kernel::xattr(&file, other)), Some(libc::ENODATA));
+        kernel::set_xattr(&file, "security.selinux", b"kept").expect("is set");
+        assert_eq!(kernel::xattr(&file, label).expect("is there"), b"kept");
+        cluster.end();
     }
-    let cluster = Cluster::start();
-    let file = cluster.path().join("tool");
-    fs::write(&file, "some").expect("written");
-    fs::set_permissions(&file, Permissions::from_mode(0o777)).expect("set");
-    // Version 2, effective, CAP_NET_RAW.
-    let mut value = [0_u8; 20];
-    value[..8].copy_from_slice(&[1, 0, 0, 2, 0, 0x20, 0, 0]);
-    let at = file.display();
-    for change in [
-        format!("echo more >> {at}"),
-        format!("truncate -s 2 {at}"),
-        format!("chown 5 {at}"),
-        format!("fallocate -p -l 1 {at}"),
-    ] {
-        kernel::set_xattr(&file, "security.capability", &value).expect("set");
-        let name = "security.capability".as_ref();
-        assert_eq!(kernel::xattr(&file, name).expect("there").len(), 20);
-        shell::ok(&change);
-        let gone = kernel::xattr(&file, name).map_err(|error| error.raw_os_error());
-        assert_eq!(gone, Err(Some(libc::ENODATA)), "after {change}");
+
+    #[test]
+    fn a_write_or_chown_removes_file_capabilities() {
+        let cluster = Cluster::start();
+        let file = cluster.path().join("tool");
+        fs::write(&file, "some").expect("written");
+        fs::set_permissions(&file, Permissions::from_mode(0o777)).expect("set");
+        // Version 2, effective, CAP_NET_RAW.
+        let mut value = [0_u8; 20];
+        value[..8].copy_from_slice(&[1, 0, 0, 2, 0, 0x20, 0, 0]);
+        let at = file.display();
+        for change in [
+            format!("echo more >> {at}"),
+            format!("truncate -s 2 {at}"),
+            format!("chown 5 {at}"),
+            format!("fallocate -p -l 1 {at}"),
+        ] {
+            kernel::set_xattr(&file, "security.capability", &value).expect("set");
+            let name = "security.capability".as_ref();
+            assert_eq!(kernel::xattr(&file, name).expect("there").len(), 20);
+            shell::ok(&change);
+            let gone = kernel::xattr(&file, name).map_err(|error| error.raw_os_error());
+            assert_eq!(gone, Err(Some(libc::ENODATA)), "after {change}");
+        }
+        cluster.end();
     }
-    cluster.end();
 }

@@ -139,7 +139,15 @@ impl Matrix {
             master: vec!["--log-segment=1MiB".into()],
             ..Shape::default()
         });
-        cluster.announce(&[""]);
+        cluster.announce(
+            &[
+                logs::MASTER_DOWN,
+                logs::MINION_DOWN,
+                logs::DAMAGE,
+                logs::FATAL,
+            ]
+            .concat(),
+        );
         let aside = cluster.folder().join("aside");
         fs::create_dir(&aside).expect("made");
         let mut matrix = Matrix {
@@ -178,9 +186,8 @@ impl Matrix {
 
     /// Whether all files read back without EIO. Panics on wrong or missing bytes.
     fn reads_right(&self) -> bool {
-        shell::drop_caches();
         let read = |(path, seed, bytes): &(PathBuf, u64, u64)| {
-            let verified = pattern::verify(path, *seed, *bytes);
+            let verified = pattern::verify_uncached(path, *seed, *bytes);
             let refused = verified.err().map(|error| (error.raw_os_error(), error));
             match refused {
                 None => true,
@@ -443,6 +450,11 @@ fn damage_master(matrix: &mut Matrix, kind: &Kind, how: Damage) -> Outcome {
 #[test]
 fn a_master_with_a_damaged_file_serves_correctly_or_names_it() {
     let mut matrix = Matrix::new();
+    matrix.cluster.announce(logs::SESSION_LOST);
+    // The master reports a damaged row wherever it reads one.
+    matrix
+        .cluster
+        .announce(&["failed and will be retried", "the log stops", "tables.mdb"]);
     for (k, kind) in OF_THE_MASTER.iter().enumerate() {
         for (h, how) in DAMAGES
             .into_iter()

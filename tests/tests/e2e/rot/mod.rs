@@ -4,7 +4,7 @@ mod damage;
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    pattern, shell, wait,
+    logs, pattern, wait,
 };
 use std::{fs, os::unix::fs::FileExt, path::Path, time::Duration};
 
@@ -63,7 +63,7 @@ fn a_flipped_byte_is_never_returned() {
         mount: vec!["--cache-bytes=4MiB".into()],
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(logs::DAMAGE);
     let (path, bytes) = (cluster.path().join("file"), 24 << 20);
     pattern::write(&path, 5, bytes).expect("is written");
     // Each third of the file is damaged in two of its three replicas. A read must find the good
@@ -75,7 +75,6 @@ fn a_flipped_byte_is_never_returned() {
     let flipped: u64 = flipped.sum();
     assert!(flipped > 100, "{flipped} bits flipped");
     for _ in 0..3 {
-        shell::drop_caches();
         cluster.mounts[0].restart();
         pattern::verify(&path, 5, bytes).expect("every byte is right");
     }
@@ -90,7 +89,7 @@ fn a_flipped_byte_is_never_returned() {
 #[test]
 fn damage_found_at_a_start_is_not_served() {
     let mut cluster = Cluster::start();
-    cluster.announce(&[""]);
+    cluster.announce(&[logs::MINION_DOWN, logs::DAMAGE].concat());
     let (path, bytes) = (cluster.path().join("file"), 8 << 20);
     pattern::write(&path, 6, bytes).expect("is written");
     assert_eq!(cluster.mounts[0].leave(), Some(0));

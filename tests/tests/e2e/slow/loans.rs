@@ -2,7 +2,7 @@
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    pattern, wait,
+    logs, pattern, wait,
 };
 use std::{
     fs::{self, File},
@@ -28,7 +28,7 @@ fn a_borrowed_replica_is_verified_and_returned() {
         mount: vec!["--cache-bytes=0".to_owned(), "--host=host-1".to_owned()],
         ..Shape::default()
     });
-    cluster.announce(&["a replica cannot be read", "damaged"]);
+    cluster.announce(logs::DAMAGE);
     let pid = cluster.mounts[0].daemon().pid();
     let path = cluster.path().join("file");
     let page = |number: u64| pattern::mix(number).to_le_bytes().repeat(512);

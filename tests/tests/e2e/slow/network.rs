@@ -1,7 +1,7 @@
 //! Tests that a mount behind a slow network stays correct and does not delay other mounts.
 
 use dfs_tests::{
-    cluster::{Cluster, Shape, is_root},
+    cluster::{Cluster, Shape},
     long, pattern, shell,
     wait::{self, Stopwatch},
 };
@@ -18,66 +18,67 @@ fn write_unsynced(path: &Path, bytes: u64) -> File {
     file
 }
 
-/// No operation fails, other mounts continue, and transfers take little longer than the bandwidth
-/// requires.
-#[test]
-fn a_mount_behind_a_slow_network_is_slow_and_nothing_else() {
-    if !is_root() {
-        return;
-    }
-    let cluster = Cluster::of(Shape {
-        mounts: 2,
-        hosts: true,
-        ..Shape::default()
-    });
-    let [slow, fast] = [0, 1].map(|at| cluster.mounts[at].path().to_path_buf());
-    let (megabits, bytes) = if long() {
-        (8, 64 << 20)
-    } else {
-        (24, 24 << 20)
-    };
-    let needs = Duration::from_secs(bytes * 8 / 1_000_000 / u64::from(megabits));
-    cluster.host("mount-1").narrow(megabits);
+mod as_root {
+    use super::*;
 
-    // A remote read of dirty data waits for the flush.
-    let watch = Stopwatch::start();
-    let open = write_unsynced(&slow.join("there"), bytes);
-    println!("written after {:?}", watch.elapsed());
-    pattern::verify(&fast.join("there"), 1, bytes).expect("reads back");
-    println!("read elsewhere after {:?} of {needs:?}", watch.elapsed());
-    assert!(watch.elapsed() < needs * 3 / 2 + Duration::from_secs(5));
-    drop(open);
+    /// No operation fails, other mounts continue, and transfers take little longer than the bandwidth
+    /// requires.
+    #[test]
+    fn a_mount_behind_a_slow_network_is_slow_and_nothing_else() {
+        let cluster = Cluster::of(Shape {
+            mounts: 2,
+            hosts: true,
+            ..Shape::default()
+        });
+        let [slow, fast] = [0, 1].map(|at| cluster.mounts[at].path().to_path_buf());
+        let (megabits, bytes) = if long() {
+            (8, 64 << 20)
+        } else {
+            (24, 24 << 20)
+        };
+        let needs = Duration::from_secs(bytes * 8 / 1_000_000 / u64::from(megabits));
+        cluster.host("mount-1").narrow(megabits);
 
-    pattern::write(&fast.join("back"), 2, bytes).expect("is written");
-    let watch = Stopwatch::start();
-    std::thread::scope(|scope| {
-        let read = scope.spawn(|| pattern::verify(&slow.join("back"), 2, bytes));
-        let mut longest = Duration::ZERO;
-        for number in 0.. {
-            if read.is_finished() {
-                break;
+        // A remote read of dirty data waits for the flush.
+        let watch = Stopwatch::start();
+        let open = write_unsynced(&slow.join("there"), bytes);
+        println!("written after {:?}", watch.elapsed());
+        pattern::verify(&fast.join("there"), 1, bytes).expect("reads back");
+        println!("read elsewhere after {:?} of {needs:?}", watch.elapsed());
+        assert!(watch.elapsed() < needs * 3 / 2 + Duration::from_secs(5));
+        drop(open);
+
+        pattern::write(&fast.join("back"), 2, bytes).expect("is written");
+        let watch = Stopwatch::start();
+        std::thread::scope(|scope| {
+            let read = scope.spawn(|| pattern::verify(&slow.join("back"), 2, bytes));
+            let mut longest = Duration::ZERO;
+            for number in 0.. {
+                if read.is_finished() {
+                    break;
+                }
+                let watch = Stopwatch::start();
+                let path = fast.join(format!("other-{}", number % 10));
+                pattern::write(&path, number, 100_000).expect("is written");
+                pattern::verify(&path, number, 100_000).expect("is read");
+                longest = longest.max(watch.elapsed());
+                wait::last(Duration::from_millis(20));
             }
-            let watch = Stopwatch::start();
-            let path = fast.join(format!("other-{}", number % 10));
-            pattern::write(&path, number, 100_000).expect("is written");
-            pattern::verify(&path, number, 100_000).expect("is read");
-            longest = longest.max(watch.elapsed());
-            wait::last(Duration::from_millis(20));
-        }
-        read.join().expect("ends").expect("reads back");
-        println!(
-            "read after {:?} of {needs:?}, others {longest:?}",
-            watch.elapsed()
-        );
-        assert!(longest < needs / 3, "the fast mount waited {longest:?}");
-    });
-    assert!(watch.elapsed() < needs * 3 / 2 + Duration::from_secs(5));
+            read.join().expect("ends").expect("reads back");
+            println!(
+                "read after {:?} of {needs:?}, others {longest:?}",
+                watch.elapsed()
+            );
+            assert!(longest < needs / 3, "the fast mount waited {longest:?}");
+        });
+        assert!(watch.elapsed() < needs * 3 / 2 + Duration::from_secs(5));
 
-    cluster.host("mount-1").widen();
-    shell::ok(&format!(
-        "cmp {0}/there {1}/there",
-        slow.display(),
-        fast.display()
-    ));
-    cluster.end();
+        cluster.host("mount-1").widen();
+        shell::ok(&format!(
+            "cmp {0}/there {1}/there",
+            slow.display(),
+            fast.display()
+        ));
+        cluster.end();
+    }
 }

@@ -73,8 +73,8 @@ fn places(count: u64, round: u64) -> impl Iterator<Item = u64> {
 
 /// Reads uncached ranges of a file and returns the latencies in ascending order.
 fn read_cold(path: &Path, bytes: u64, round: u64, reads: usize) -> Vec<Duration> {
-    shell::drop_caches();
     let file = File::open(path).expect("is there");
+    kernel::evict(&file).expect("is evicted");
     let (mut here, mut expected) = ([0; READ_BYTES], [0; READ_BYTES]);
     let mut took = Vec::new();
     for at in places(bytes / READ_BYTES as u64, round).take(reads) {
@@ -131,7 +131,7 @@ fn cluster() -> (Cluster, PathBuf, u64, usize) {
         ],
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(logs::MINION_DOWN);
     let path = cluster.path().join("file");
     let bytes = if long() { 1 << 30 } else { 48 << 20 };
     let reads = if long() { 20_000 } else { 500 };
@@ -194,26 +194,30 @@ fn a_slow_minion_is_not_waited_for_by_readers() {
     cluster.end();
 }
 
-#[test]
-fn a_slow_disk_is_not_waited_for_by_readers() {
-    let (mut cluster, path, bytes, reads) = cluster();
-    read_cold(&path, bytes, 1, reads);
-    let usual = read_cold(&path, bytes, 2, reads);
-    let mut slow: Vec<Duration> = Vec::new();
-    for (round, minion) in (3..).zip(0..3) {
-        let disk = SlowDisk::of(&cluster, minion);
-        slow.extend(read_cold(&path, bytes, round, reads));
-        drop(disk);
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn a_slow_disk_is_not_waited_for_by_readers() {
+        let (mut cluster, path, bytes, reads) = cluster();
+        read_cold(&path, bytes, 1, reads);
+        let usual = read_cold(&path, bytes, 2, reads);
+        let mut slow: Vec<Duration> = Vec::new();
+        for (round, minion) in (3..).zip(0..3) {
+            let disk = SlowDisk::of(&cluster, minion);
+            slow.extend(read_cold(&path, bytes, round, reads));
+            drop(disk);
+        }
+        slow.sort_unstable();
+        print_latencies("usual", &usual);
+        print_latencies("slow", &slow);
+        assert_hedged_within_budget(&mut cluster, reads as u64 * 5);
+        // The preferred replica is slow for every third block. Without hedging, a third of the reads
+        // would wait for its disk.
+        assert!(
+            percentile(&slow, 95) < SLOW_DISK,
+            "the slow disk is waited for"
+        );
+        cluster.end();
     }
-    slow.sort_unstable();
-    print_latencies("usual", &usual);
-    print_latencies("slow", &slow);
-    assert_hedged_within_budget(&mut cluster, reads as u64 * 5);
-    // The preferred replica is slow for every third block. Without hedging, a third of the reads
-    // would wait for its disk.
-    assert!(
-        percentile(&slow, 95) < SLOW_DISK,
-        "the slow disk is waited for"
-    );
-    cluster.end();
 }

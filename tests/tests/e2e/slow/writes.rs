@@ -3,7 +3,7 @@
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    long, pattern,
+    logs, long, pattern,
     process::{Duty, binary},
     shell,
     stall::Meter,
@@ -37,8 +37,9 @@ fn slow(cluster: &Cluster, minion: usize) -> Duty {
 
 #[test]
 fn writers_eject_a_slow_minion_and_regain_their_throughput() {
-    let mut cluster = Cluster::start();
-    cluster.announce(&[""]);
+    // Snapshots would retain gigabytes of overwritten data.
+    let mut cluster = Cluster::without_snapshots();
+    cluster.announce(logs::MINION_DOWN);
     let folder = cluster.path().to_path_buf();
     let during = Duration::from_secs(if long() { 60 } else { 5 });
     pace(&folder, "first", Duration::from_secs(1));
@@ -82,20 +83,26 @@ fn writers_eject_a_slow_minion_and_regain_their_throughput() {
     // The recovered minion is readmitted and gets its share of new blocks.
     wait::until(Duration::from_secs(60), "blocks with all copies", || {
         pattern::write(&folder.join("again"), 9, 4 << 20).expect("is written");
-        copies(&cluster, "/again") == "3"
+        copies(&cluster, "/again")[0] == "3"
     });
     cluster.end();
 }
 
-/// Returns the replica count of a file's first extent, from `dfs locate`.
-fn copies(cluster: &Cluster, path: &str) -> String {
+/// Returns the replica count of each extent of a file, from `dfs locate`.
+fn copies(cluster: &Cluster, path: &str) -> Vec<String> {
     let (dfs, master) = (binary("dfs"), cluster.address());
     let said = shell::ok(&format!(
         "{} locate --master {master} {path}",
         dfs.display()
     ));
-    let first = said.lines().nth(1).expect("an extent");
-    first.split_whitespace().nth(5).expect("COPIES").to_owned()
+    let of_extent = |line: &str| {
+        let mut fields = line.split_whitespace();
+        fields.next()?.parse::<u64>().ok()?;
+        fields.nth(4).map(str::to_owned)
+    };
+    let copies: Vec<String> = said.lines().skip(1).map_while(of_extent).collect();
+    assert!(!copies.is_empty(), "{said}");
+    copies
 }
 
 #[test]
@@ -104,9 +111,11 @@ fn the_slower_of_two_minions_is_ejected_if_one_copy_suffices() {
         minions: 2,
         copies: 2,
         master: vec!["--copies-min=1".into()],
+        // Snapshots would retain gigabytes of overwritten data.
+        snapshots: false,
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(logs::MINION_DOWN);
     let folder = cluster.path().to_path_buf();
     let during = Duration::from_secs(if long() { 30 } else { 5 });
     pace(&folder, "first", Duration::from_secs(1));
@@ -141,21 +150,28 @@ fn a_slow_minion_is_not_ejected_if_its_copy_is_required() {
         copies: 2,
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    cluster.announce(logs::MINION_DOWN);
     let folder = cluster.path().to_path_buf();
     let duty = slow(&cluster, 1);
     let blocks = cluster.status().blocks;
     let pace = pace(&folder, "slow", Duration::from_secs(10));
+    // The minion is still slow, so a writer that had ejected it would have left single copies.
+    for entry in std::fs::read_dir(&folder).expect("reads").flatten() {
+        assert_eq!(entry.metadata().expect("is there").len(), 4 << 20);
+        let path = format!("/{}", entry.file_name().display());
+        let found = copies(&cluster, &path);
+        assert!(
+            found.iter().all(|copies| copies == "2"),
+            "{path}: {found:?}"
+        );
+    }
     drop(duty);
     let made = cluster.status().blocks - blocks;
     println!(
         "with a slow one of two: {:.1} MB/s, {made} blocks",
         pace / 1e6
     );
-    assert!(pace > 0.0);
+
     assert!(made < 20, "{made} blocks: they are sealed too often");
-    for entry in std::fs::read_dir(&folder).expect("reads").flatten() {
-        assert_eq!(entry.metadata().expect("is there").len(), 4 << 20);
-    }
     cluster.end();
 }

@@ -1,8 +1,8 @@
 //! Everyday programs on a full cluster and below a full quota: they fail visibly or lose nothing.
 
 use dfs_tests::{
-    cluster::{Cluster, Shape, is_root},
-    kernel, pattern,
+    cluster::{Cluster, Shape},
+    kernel, logs, pattern,
     process::binary,
     shell,
     space::Folder,
@@ -160,36 +160,6 @@ fn run_programs(cluster: &Cluster, local: &Path) {
 }
 
 #[test]
-fn programs_lose_nothing_on_a_full_cluster() {
-    if !is_root() {
-        return;
-    }
-    let mut cluster = Cluster::of(Shape {
-        mounts: 2,
-        master: vec!["--reserve=64MiB".into()],
-        shared_disk: Some(450),
-        ..Shape::default()
-    });
-    cluster.announce(&[""]);
-    let promised = kernel::statfs(cluster.path()).expect("answers").0;
-    let local = prepare(&cluster);
-    let large = cluster.path().join("large");
-    pattern::write(&large, 1, 30 * MIB).expect("fits");
-    let stored = fill(&cluster, libc::ENOSPC) + 30 * MIB;
-    assert!(
-        stored.abs_diff(promised) < promised / 5,
-        "df promised {promised} bytes, {stored} fit"
-    );
-    assert_eq!(kernel::statfs(cluster.path()).expect("answers").0, 0);
-    run_programs(&cluster, local.path());
-    // Larger than the headroom: the writer waits for the truncated bytes to be collected.
-    pattern::write(&large, 2, 30 * MIB).expect("a rewrite fits");
-    pattern::verify(&cluster.mounts[1].path().join("large"), 2, 30 * MIB).expect("reads back");
-    fs::create_dir(cluster.path().join("e")).expect("the master on the same disk is writable");
-    cluster.end();
-}
-
-#[test]
 fn programs_lose_nothing_below_a_full_quota() {
     let cluster = Cluster::of(Shape {
         minions: 1,
@@ -208,4 +178,37 @@ fn programs_lose_nothing_below_a_full_quota() {
     assert_eq!(before + fill(&cluster, libc::EDQUOT), 20 * MIB);
     run_programs(&cluster, local.path());
     cluster.end();
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn programs_lose_nothing_on_a_full_cluster() {
+        let mut cluster = Cluster::of(Shape {
+            mounts: 2,
+            master: vec!["--reserve=64MiB".into()],
+            shared_disk: Some(450),
+            // A rewrite on a full cluster fails while a snapshot holds the old bytes.
+            snapshots: false,
+            ..Shape::default()
+        });
+        cluster.announce(logs::DISK_FULL);
+        let promised = kernel::statfs(cluster.path()).expect("answers").0;
+        let local = prepare(&cluster);
+        let large = cluster.path().join("large");
+        pattern::write(&large, 1, 30 * MIB).expect("fits");
+        let stored = fill(&cluster, libc::ENOSPC) + 30 * MIB;
+        assert!(
+            stored.abs_diff(promised) < promised / 5,
+            "df promised {promised} bytes, {stored} fit"
+        );
+        assert_eq!(kernel::statfs(cluster.path()).expect("answers").0, 0);
+        run_programs(&cluster, local.path());
+        // Larger than the headroom: the writer waits for the truncated bytes to be collected.
+        pattern::write(&large, 2, 30 * MIB).expect("a rewrite fits");
+        pattern::verify(&cluster.mounts[1].path().join("large"), 2, 30 * MIB).expect("reads back");
+        fs::create_dir(cluster.path().join("e")).expect("the master on the same disk is writable");
+        cluster.end();
+    }
 }

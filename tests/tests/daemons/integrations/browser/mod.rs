@@ -5,7 +5,7 @@
 use crate::page::{HOSTILE, page_with, rename, shape, url};
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    shell,
+    logs, shell,
 };
 
 /// Runs one check of checks.js on the cluster's page.
@@ -34,6 +34,7 @@ fn the_page_is_accessible_when_healthy_with_a_dead_minion_and_with_a_full_disk()
     page_with(&cluster, &["dfs: healthy", "iB/s</span></figcaption>"]);
     browse(&cluster, "looks healthy 'all 3 minions are alive'");
 
+    cluster.announce(&[logs::MINION_DOWN, logs::DISK_FULL].concat());
     cluster.minions[1].kill();
     page_with(&cluster, &["is dead", "2 copies left"]);
     browse(&cluster, "looks dead-minion 'of 3 is dead'");
@@ -56,6 +57,7 @@ fn a_page_of_fifty_minions_fits_refreshes_and_works_by_keyboard() {
         ..shape()
     });
     rename(&mut cluster, 40, &format!("{HOSTILE}{}", "w".repeat(60)));
+    cluster.announce(&[logs::MINION_DOWN, logs::MASTER_DOWN].concat());
     for minion in &mut cluster.minions[40..46] {
         minion.kill();
     }

@@ -1,7 +1,7 @@
 //! Runs the files of packaging/monitoring in Prometheus, against a cluster under load.
 
 use crate::metrics::scrape::{self, PATIENCE, Targets};
-use dfs_tests::{cluster::Machines, shell, wait};
+use dfs_tests::{cluster::Machines, logs, shell, wait};
 use serde_json::{Value, json};
 use std::{
     fs::{self, File},
@@ -132,6 +132,7 @@ fn every_query_has_data_from_a_cluster_under_load() {
     let ended = load.end(PATIENCE);
     assert!(ended.status.success(), "{}", ended.output);
 
+    cluster.announce(logs::MINION_DOWN);
     cluster.minions[0].kill();
     prometheus.expect_data(r#"ALERTS{alertname="DfsMinionDown", host="host-1"}"#);
     prometheus.expect_data(r#"ALERTS{alertname="DfsDaemonDown"}"#);

@@ -2,7 +2,7 @@
 //! another.
 
 use dfs_tests::{
-    cluster::{Cluster, Shape, is_root},
+    cluster::{Cluster, Shape},
     kernel::Watches,
     long, pattern, shell,
     wait::{self, Stopwatch},
@@ -65,7 +65,7 @@ fn stat_median(quiet: &Path, rounds: usize) -> Duration {
 /// State on the quiet mount that must survive: a bind mount, inotify watches and an open file.
 struct Stays {
     inside: PathBuf,
-    bound: Option<PathBuf>,
+    bound: PathBuf,
     watches: Watches,
     watched: i32,
     open: File,
@@ -73,10 +73,8 @@ struct Stays {
 
 impl Stays {
     fn look(&self) {
-        if let Some(bound) = &self.bound {
-            let found = fs::read(bound.join("file")).expect("the bind mount survives");
-            assert_eq!(found, b"bound");
-        }
+        let found = fs::read(self.bound.join("file")).expect("the bind mount survives");
+        assert_eq!(found, b"bound");
         let lost = libc::IN_IGNORED | libc::IN_UNMOUNT | libc::IN_DELETE_SELF | libc::IN_MOVE_SELF;
         for (_, what) in self.watches.happened().expect("the watches can be read") {
             assert_eq!(what & lost, 0, "a watch was lost: {what:x}");
@@ -117,72 +115,6 @@ fn stand(inside: &Path, stop: &Path) -> shell::Running {
     ))
 }
 
-#[test]
-fn a_thousand_names_a_second_elsewhere_disturb_nothing() {
-    let cluster = Cluster::of(Shape {
-        mounts: 2,
-        ..Shape::default()
-    });
-    let [busy, calm] = [0, 1].map(|n: usize| cluster.mounts[n].path().to_owned());
-    let quiet = calm.join("a/quiet");
-    fs::create_dir_all(calm.join("a/inside/bound")).expect("made");
-    fs::create_dir(&quiet).expect("made");
-    (0..QUIET).for_each(|n| fs::write(quiet.join(format!("f{n}")), "four").expect("written"));
-    let folders: Vec<PathBuf> = (0..THREADS)
-        .map(|n| busy.join(format!("busy/{n}")))
-        .collect();
-    for folder in &folders {
-        fs::create_dir_all(folder).expect("made");
-        // The quiet mount lists each directory once, so that it receives recalls for them.
-        let name = folder.strip_prefix(&busy).expect("below it");
-        assert_eq!(fs::read_dir(calm.join(name)).expect("listed").count(), 0);
-    }
-    let stays = stays(&cluster, &calm);
-    let stop = cluster.folder().join("stop");
-    let standing = stand(&stays.inside, &stop);
-    let lasts = Duration::from_secs(if long() { 60 } else { 3 });
-
-    stat_median(&quiet, 2);
-    let before = stat_median(&quiet, 50);
-    let (over, done) = (AtomicBool::new(false), AtomicU64::new(0));
-    let watch = Stopwatch::start();
-    let mut meanwhile = Vec::new();
-    thread::scope(|scope| {
-        let _ends = wait::Ends(&over);
-        for folder in &folders {
-            scope.spawn(|| storm(folder, &over, &done));
-        }
-        while watch.elapsed() < lasts || done.load(Ordering::Relaxed) < 1000 {
-            meanwhile.push(stat_median(&quiet, 10));
-            stays.look();
-        }
-    });
-    let rate = done.load(Ordering::SeqCst) as f64 / watch.elapsed().as_secs_f64();
-    meanwhile.sort_unstable();
-    let during = meanwhile[meanwhile.len() / 2];
-    println!("{rate:.0} names a second; a stat took {before:?} before, {during:?} meanwhile");
-    stays.look();
-    stays.assert_watch_works();
-    fs::write(&stop, "").expect("the local file system works");
-    let ended = standing.end(lasts * 2 + Duration::from_secs(60));
-    assert!(ended.status.success(), "{}: {}", ended.status, ended.output);
-    if let Some(bound) = &stays.bound {
-        shell::ok(&format!("umount {}", bound.display()));
-    }
-    drop(stays);
-    // Compensates, up to a limit, for the machine itself having slowed down.
-    let before = before.max(stat_median(&quiet, 50).min(before * 3));
-    // On a busy two-core machine the storm competes with the stats for CPU time.
-    let most = if long() { 2 } else { 4 };
-    assert!(
-        during <= before * most,
-        "a stat took {before:?}, and then {during:?}"
-    );
-    let enough = !long() || rate > 900.0;
-    assert!(enough, "only {rate:.0} names a second were changed");
-    cluster.end();
-}
-
 fn stays(cluster: &Cluster, calm: &Path) -> Stays {
     let inside = calm.join("a/inside");
     let open = calm.join("a/open");
@@ -192,20 +124,87 @@ fn stays(cluster: &Cluster, calm: &Path) -> Stays {
     let watches = Watches::new().expect("the kernel has inotify");
     let watched = watches.add(&inside).expect("can be watched");
     watches.add(&open).expect("can be watched");
-    let bound = is_root().then(|| {
-        let outside = cluster.folder().join("outside");
-        fs::create_dir(&outside).expect("the local file system works");
-        fs::write(outside.join("file"), "bound").expect("the local file system works");
-        let bound = inside.join("bound");
-        let (outside, at) = (outside.display(), bound.display());
-        shell::ok(&format!("mount --bind {outside} {at}"));
-        bound
-    });
+
+    let outside = cluster.folder().join("outside");
+    fs::create_dir(&outside).expect("the local file system works");
+    fs::write(outside.join("file"), "bound").expect("the local file system works");
+    let bound = inside.join("bound");
+    let (outside, at) = (outside.display(), bound.display());
+    shell::ok(&format!("mount --bind {outside} {at}"));
+
     Stays {
         open: File::open(open).expect("opens"),
         inside,
         bound,
         watches,
         watched,
+    }
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn a_thousand_names_a_second_elsewhere_disturb_nothing() {
+        let cluster = Cluster::of(Shape {
+            mounts: 2,
+            ..Shape::default()
+        });
+        let [busy, calm] = [0, 1].map(|n: usize| cluster.mounts[n].path().to_owned());
+        let quiet = calm.join("a/quiet");
+        fs::create_dir_all(calm.join("a/inside/bound")).expect("made");
+        fs::create_dir(&quiet).expect("made");
+        (0..QUIET).for_each(|n| fs::write(quiet.join(format!("f{n}")), "four").expect("written"));
+        let folders: Vec<PathBuf> = (0..THREADS)
+            .map(|n| busy.join(format!("busy/{n}")))
+            .collect();
+        for folder in &folders {
+            fs::create_dir_all(folder).expect("made");
+            // The quiet mount lists each directory once, so that it receives recalls for them.
+            let name = folder.strip_prefix(&busy).expect("below it");
+            assert_eq!(fs::read_dir(calm.join(name)).expect("listed").count(), 0);
+        }
+        let stays = stays(&cluster, &calm);
+        let stop = cluster.folder().join("stop");
+        let standing = stand(&stays.inside, &stop);
+        let lasts = Duration::from_secs(if long() { 60 } else { 3 });
+
+        stat_median(&quiet, 2);
+        let before = stat_median(&quiet, 50);
+        let (over, done) = (AtomicBool::new(false), AtomicU64::new(0));
+        let watch = Stopwatch::start();
+        let mut meanwhile = Vec::new();
+        thread::scope(|scope| {
+            let _ends = wait::Ends(&over);
+            for folder in &folders {
+                scope.spawn(|| storm(folder, &over, &done));
+            }
+            while watch.elapsed() < lasts || done.load(Ordering::Relaxed) < 1000 {
+                meanwhile.push(stat_median(&quiet, 10));
+                stays.look();
+            }
+        });
+        let rate = done.load(Ordering::SeqCst) as f64 / watch.elapsed().as_secs_f64();
+        meanwhile.sort_unstable();
+        let during = meanwhile[meanwhile.len() / 2];
+        println!("{rate:.0} names a second; a stat took {before:?} before, {during:?} meanwhile");
+        stays.look();
+        stays.assert_watch_works();
+        fs::write(&stop, "").expect("the local file system works");
+        let ended = standing.end(lasts * 2 + Duration::from_secs(60));
+        assert!(ended.status.success(), "{}: {}", ended.status, ended.output);
+        shell::ok(&format!("umount {}", stays.bound.display()));
+        drop(stays);
+        // Compensates, up to a limit, for the machine itself having slowed down.
+        let before = before.max(stat_median(&quiet, 50).min(before * 3));
+        // On a busy two-core machine the storm competes with the stats for CPU time.
+        let most = if long() { 2 } else { 4 };
+        assert!(
+            during <= before * most,
+            "a stat took {before:?}, and then {during:?}"
+        );
+        let enough = !long() || rate > 900.0;
+        assert!(enough, "only {rate:.0} names a second were changed");
+        cluster.end();
     }
 }

@@ -74,7 +74,7 @@ fn delegated_locks_exclude_other_owners() {
 #[test]
 fn delegated_locks_survive_a_master_restart() {
     let mut cluster = cluster(2);
-    cluster.announce(&[""]);
+    cluster.announce(&[logs::MASTER_DOWN, logs::MOUNT_DOWN, logs::SESSION_LOST].concat());
     let paths = paths(&cluster, "kept");
     let (ours, theirs) = (open(&paths[0]), open(&paths[1]));
     lock_unseen(&ours);
@@ -173,7 +173,7 @@ fn lock_at_random(path: &Path, seed: u64, witness: &Witness, stop: &AtomicBool) 
 #[test]
 fn mutual_exclusion_holds_while_the_delegation_moves() {
     let mut cluster = cluster(2);
-    cluster.announce(&[""]);
+    cluster.announce(logs::MASTER_DOWN);
     let paths = paths(&cluster, "storm");
     let (witness, stop) = (Witness(Default::default()), AtomicBool::new(false));
     let had: [AtomicU64; 4] = Default::default();

@@ -6,10 +6,11 @@
 mod delegated;
 mod kinds;
 
+use dfs_master::lease::TERM;
 use dfs_tests::{
     cluster::{Cluster, Shape},
     kernel::{self, Flock},
-    long, shell, wait,
+    logs, long, shell, wait,
 };
 use std::{
     fs::{File, OpenOptions},
@@ -280,7 +281,7 @@ fn a_counter_under_a_lock_loses_no_increment() {
 #[test]
 fn locks_outlive_a_restart_of_the_master() {
     let mut cluster = cluster(2);
-    cluster.announce(&[""]);
+    cluster.announce(logs::MASTER_DOWN);
     let paths = paths(&cluster, "restart");
     let (ours, theirs) = (open(&paths[0]), open(&paths[1]));
     set(&ours, EXCLUSIVE, 0, 10).expect("free");
@@ -304,7 +305,7 @@ fn locks_end_with_the_mount_that_held_them() {
     set(&ours, EXCLUSIVE, 0, 10).expect("free");
     if long() {
         // A killed mount cannot close its session, which must expire first.
-        cluster.announce(&[""]);
+        cluster.announce(logs::MOUNT_DOWN);
         cluster.mounts[0].kill();
         assert!(is_refused(set(&theirs, EXCLUSIVE, 0, 10)));
     } else {
@@ -312,19 +313,15 @@ fn locks_end_with_the_mount_that_held_them() {
     }
     let watch = wait::Stopwatch::start();
     set_and_wait(&theirs, EXCLUSIVE, 0, 10).expect("the lock is released");
-    // The session expires one term after its last renewal: the end of the poll pending at the kill.
-    assert!(watch.elapsed() < Duration::from_secs(45), "{watch:?}");
+    assert!(watch.elapsed() < wait::expiry(TERM), "{watch:?}");
     cluster.end();
 }
 
 #[test]
+#[ignore = "a long form: scripts/test --long"]
 fn a_file_whose_lock_was_lost_fails_until_it_is_closed() {
-    if !long() {
-        eprintln!("left out: it takes 30 s until a session expires; scripts/test --long waits");
-        return;
-    }
     let mut cluster = cluster(2);
-    cluster.announce(&[""]);
+    cluster.announce(&[logs::MASTER_DOWN, logs::MOUNT_DOWN, logs::SESSION_LOST].concat());
     let paths = paths(&cluster, "lost");
     let (ours, theirs) = (open(&paths[0]), open(&paths[1]));
     set(&ours, EXCLUSIVE, 0, 10).expect("free");
@@ -345,30 +342,20 @@ fn a_file_whose_lock_was_lost_fails_until_it_is_closed() {
     cluster.end();
 }
 
-/// Finds ctdb's lock tester. If it is not installed, unpacks the package into the tools cache,
-/// which avoids installing the ctdb daemon.
-fn ping_pong() -> Option<String> {
-    let script = r#"
-        command -v ping_pong && exit
-        at=${XDG_CACHE_HOME:-$HOME/.cache}/dfs-tools/ctdb
-        if ! [ -x "$at/usr/bin/ping_pong" ]; then
-            mkdir -p "$at"; cd "$at"
-            apt-get download ctdb >&2; dpkg-deb -x ctdb_*.deb .
-        fi
-        echo "$at/usr/bin/ping_pong""#;
-    let ended = shell::run(script);
-    let path = ended.output.lines().last().map(str::to_owned);
-    path.filter(|_| ended.status.success())
+/// Finds ctdb's lock tester, which scripts/test unpacks if it is not installed.
+fn ping_pong() -> String {
+    let cache = "${XDG_CACHE_HOME:-$HOME/.cache}/dfs-tools/ctdb/usr/bin";
+    let found = shell::run(&format!("PATH=$PATH:{cache} command -v ping_pong"));
+    assert!(
+        found.status.success(),
+        "ping_pong is missing: run scripts/test"
+    );
+    found.output.trim().to_owned()
 }
 
 #[test]
 fn ping_pong_passes_on_three_mounts() {
-    let Some(ping_pong) = ping_pong() else {
-        eprintln!(
-            "left out: ping_pong is not installed and cannot be downloaded; it comes with ctdb"
-        );
-        return;
-    };
+    let ping_pong = ping_pong();
     let cluster = cluster(3);
     let paths = paths(&cluster, "ping");
     // With -rw, each process verifies the data that the other processes wrote under the lock.

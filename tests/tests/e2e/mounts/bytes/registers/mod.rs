@@ -11,7 +11,7 @@ mod versions;
 
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    kernel, long,
+    kernel, logs, long,
     registers::{Deed, Operation, Value},
     wait::{self, Stopwatch},
 };
@@ -459,7 +459,7 @@ fn play_for_a_while(registers: &'static [Register], seen: Seen) {
 
 fn play_over_restarts(registers: &'static [Register], seen: Seen) {
     let mut cluster = cluster(3);
-    cluster.announce(&[""]);
+    cluster.announce(logs::MASTER_DOWN);
     let game = Game {
         registers,
         seen,

@@ -5,8 +5,8 @@
 
 use super::{ALL, Game, Seen, play};
 use dfs_tests::{
-    cluster::{Cluster, Shape, is_root},
-    long,
+    cluster::{Cluster, Shape},
+    logs, long,
     process::binary,
     shell, wait,
 };
@@ -63,51 +63,6 @@ const CUTS: &[Cut] = &[
     ("one way, minion to mount", &[("minion-2", "mount-1")]),
 ];
 
-#[test]
-fn files_stay_registers_under_network_partitions() {
-    if !is_root() {
-        return;
-    }
-    let mut cluster = Cluster::of(Shape {
-        mounts: 2,
-        hosts: true,
-        ..Shape::default()
-    });
-    cluster.announce(&[""]);
-    let game = Game {
-        registers: ALL,
-        seen: Seen::FromClose,
-        seed: 17,
-        // The second mount always reaches the master, and no mount depends on a single minion.
-        cut_off: 1,
-    };
-    let lasts: &[u64] = if long() { &[5, 60] } else { &[3] };
-    let longest = play(&mut cluster, game, |cluster| {
-        for (what, losses) in CUTS {
-            for seconds in lasts {
-                println!("{what}, {seconds} s");
-                for (from, to) in *losses {
-                    cluster.host(from).lose(cluster.host(to));
-                }
-                wait::last(Duration::from_secs(*seconds));
-                for (from, to) in *losses {
-                    cluster.host(from).find(cluster.host(to));
-                }
-                works_again(cluster);
-            }
-        }
-    });
-    assert!(longest < DEADLINE, "something took {longest:?}");
-    wait::until(RECOVERY, "all copies", || {
-        let status = cluster.status();
-        status.surveyed && status.under_replicated.iter().all(|blocks| *blocks == 0)
-    });
-    let dfs = binary("dfs");
-    let check = format!("{} check --master {}", dfs.display(), cluster.address());
-    shell::ok(&check);
-    cluster.end();
-}
-
 /// Waits until both mounts can write, sync and see each other's files.
 fn works_again(cluster: &Cluster) {
     for (at, mount) in cluster.mounts.iter().enumerate() {
@@ -124,5 +79,59 @@ fn works_again(cluster: &Cluster) {
             });
         }
         fs::remove_file(&path).expect("it works");
+    }
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn files_stay_registers_under_network_partitions() {
+        let mut cluster = Cluster::of(Shape {
+            mounts: 2,
+            hosts: true,
+            ..Shape::default()
+        });
+        cluster.announce(
+            &[
+                logs::MASTER_DOWN,
+                logs::MINION_DOWN,
+                logs::MOUNT_DOWN,
+                logs::SESSION_LOST,
+            ]
+            .concat(),
+        );
+        let game = Game {
+            registers: ALL,
+            seen: Seen::FromClose,
+            seed: 17,
+            // The second mount always reaches the master, and no mount depends on a single minion.
+            cut_off: 1,
+        };
+        let lasts: &[u64] = if long() { &[5, 60] } else { &[3] };
+        let longest = play(&mut cluster, game, |cluster| {
+            for (what, losses) in CUTS {
+                for seconds in lasts {
+                    println!("{what}, {seconds} s");
+                    for (from, to) in *losses {
+                        cluster.host(from).lose(cluster.host(to));
+                    }
+                    wait::last(Duration::from_secs(*seconds));
+                    for (from, to) in *losses {
+                        cluster.host(from).find(cluster.host(to));
+                    }
+                    works_again(cluster);
+                }
+            }
+        });
+        assert!(longest < DEADLINE, "something took {longest:?}");
+        wait::until(RECOVERY, "all copies", || {
+            let status = cluster.status();
+            status.surveyed && status.under_replicated.iter().all(|blocks| *blocks == 0)
+        });
+        let dfs = binary("dfs");
+        let check = format!("{} check --master {}", dfs.display(), cluster.address());
+        shell::ok(&check);
+        cluster.end();
     }
 }
