@@ -100,7 +100,7 @@ fn a_line_of_fstab_becomes_a_mount() {
         ),
         (
             "dfs@a:1,b:2 /mnt/dfs -s -n -o ro -t fuse.dfs",
-            "dfs mount /mnt/dfs --master dfs@a:1,b:2 -o ro --timeout 90s -- --wait 80s",
+            "dfs mount /mnt/dfs --master dfs@a:1,b:2 -o sloppy -o ro --timeout 90s -- --wait 80s",
         ),
         (
             "m:1 /mnt/dfs",
