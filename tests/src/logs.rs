@@ -44,13 +44,14 @@ pub const MOUNT_DOWN: &[&str] = &[
     "order failed",
 ];
 
-/// A living mount loses its session, with its locks and unsent changes.
+/// A living mount loses its session and its locks, and replays its unsent changes.
 pub const SESSION_LOST: &[&str] = &[
     "session ended",
-    "ending the session",
     "open file lost",
     "written bytes are lost",
-    "acknowledged changes may be lost with the session",
+    "deferred changes are set aside",
+    "unsent changes cannot be",
+    "conflicts with newer work",
     "cannot open a session; retrying",
     "deferred changes cannot be sent; retrying",
     "cannot be flushed; retrying",

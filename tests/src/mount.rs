@@ -41,6 +41,7 @@ impl Mount {
         fs::create_dir_all(point).expect("a mount point");
         let mut arguments: Vec<OsString> = vec![point.into(), "--master".into(), master.into()];
         arguments.extend(["--log-format", "json"].map(OsString::from));
+        arguments.extend(["--unsent".into(), point.with_file_name("unsent").into()]);
         arguments.extend(options.iter().map(OsString::from));
         Mount {
             point: point.to_path_buf(),

@@ -42,14 +42,14 @@ pub(crate) fn attempt<T>(
     attempt: impl FnOnce(&mut Draft<'_>) -> Option<T>,
 ) -> Option<T> {
     let session = current(core)?;
-    let (stamp, mut window) = (core.master.lease.stamp(), session.window.lock());
+    let (stamp, window) = (core.master.lease.stamp(), session.window.lock());
     let now = core.now();
     // Tickets run short behind a change that waits for another session, and a batch must get one.
     let has_room = !window.queue.is_full(now) && session.tickets.has_room();
     if !has_room || !core.master.expects_delivery(&session, now) {
         return None;
     }
-    let time = window.time(core.master.now());
+    let time = core.master.now();
     attempt(&mut Draft {
         core,
         session: &session,

@@ -10,7 +10,6 @@ use dfs_proto::{
     attr::Attr,
     change::{Change, Changed},
     id::InodeId,
-    time::Timestamp,
 };
 use parking_lot::{Mutex, MutexGuard};
 use std::{ops::Range, time::Duration};
@@ -18,9 +17,6 @@ use tokio::{
     sync::{Notify, watch},
     time::timeout,
 };
-
-/// The furthest that a deferred change's time runs ahead of the estimate of the master's clock.
-const AHEAD_MAX_NS: i128 = 500_000_000;
 
 /// The state of a window. Lock order: before the file table, files and caches.
 #[derive(Debug)]
@@ -31,20 +27,8 @@ pub(crate) struct WindowState {
     pub(crate) ids: Option<Range<u64>>,
     /// The log index of the last batch.
     pub(crate) applied_at: u64,
-    /// The time of this session's latest change.
-    time: Timestamp,
     /// The newest change that a caller waits for.
     awaited: u64,
-}
-
-impl WindowState {
-    /// Returns the time for a deferred change. The `estimate` of the master's clock lags and jitters,
-    /// but build tools need a later change to have a later time.
-    pub(crate) fn time(&mut self, estimate: Timestamp) -> Timestamp {
-        let limit = Timestamp::from_nanos(estimate.as_nanos() + AHEAD_MAX_NS);
-        self.time = self.time.clamp(estimate, limit);
-        self.time
-    }
 }
 
 /// The write-behind window of one session.
@@ -72,7 +56,6 @@ impl Window {
                 leases: WriteLeases::default(),
                 ids: Some(0..0),
                 applied_at: 0,
-                time: Timestamp::EPOCH,
                 awaited: 0,
             }),
             applied: watch::Sender::new(last),
@@ -219,7 +202,6 @@ impl Exclusion<'_> {
         let mut state = self.window.lock();
         for attr in changed.attrs() {
             state.leases.note_changed(attr.inode, index);
-            state.time = state.time.max(attr.ctime);
         }
     }
 }

@@ -11,7 +11,6 @@ use std::{
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::atomic::{AtomicUsize, Ordering},
-    time::Duration,
 };
 
 fn two_mounts() -> (Cluster, [PathBuf; 2]) {
@@ -96,7 +95,7 @@ fn a_killed_mount_leaves_a_prefix_of_its_changes() {
 }
 
 #[test]
-fn a_fenced_mount_reports_its_lost_changes_and_replaces_no_file() {
+fn a_fenced_mount_delivers_a_closed_file_before_its_rename() {
     let (mut cluster, [ours, theirs]) = two_mounts();
     cluster.announce(&[logs::MASTER_DOWN, logs::MOUNT_DOWN, logs::SESSION_LOST].concat());
     fs::write(ours.join("saved"), "old").expect("is written");
@@ -106,22 +105,19 @@ fn a_fenced_mount_reports_its_lost_changes_and_replaces_no_file() {
         .and_then(|top| top.sync_all())
         .expect("syncs");
     io::Write::write_all(&mut &new, b"ew").expect("is written");
-    cluster.master.kill();
+    cluster.master.freeze();
     drop(new);
     cluster.mounts[0].daemon().freeze();
-    cluster.start_master();
+    cluster.restart_master();
     // The new master restores the write leases, and fences their silent holder.
     assert_eq!(fs::read_dir(&theirs).expect("opens").count(), 2);
     cluster.mounts[0].daemon().thaw();
-    let errno = |result: io::Result<()>| result.err().and_then(|error| error.raw_os_error());
-    let sync = || fs::File::open(&ours).and_then(|top| top.sync_all());
-    assert_eq!(errno(sync()), Some(libc::EIO));
-    assert_eq!(
-        errno(fs::rename(ours.join("new"), ours.join("saved"))),
-        Some(libc::EIO)
-    );
-    assert_eq!(fs::read(theirs.join("saved")).expect("reads"), b"old");
-    wait::until(Duration::from_secs(10), "a clean fsync", || sync().is_ok());
+    // The shell's append must neither fail nor hide anything.
+    shell::ok(&format!("echo line >> {}/log", ours.display()));
+    fs::rename(ours.join("new"), ours.join("saved")).expect("is renamed");
+    let saved = fs::File::open(ours.join("saved"));
+    saved.and_then(|file| file.sync_all()).expect("syncs");
+    assert_eq!(fs::read(theirs.join("saved")).expect("reads"), b"new");
     cluster.end();
 }
 

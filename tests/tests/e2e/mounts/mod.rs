@@ -10,4 +10,5 @@ mod fenced;
 mod handoff;
 mod killed;
 mod locks;
+mod outages;
 mod quotas;

@@ -1,0 +1,196 @@
+//! Tests that a mount delivers every acknowledged change through an outage, or saves it.
+
+mod matrix;
+
+use dfs_master::lease::{LEASE_TERM, TERM};
+use dfs_tests::{
+    cluster::{Cluster, Shape},
+    logs, long,
+    process::binary,
+    shell::{self, PATIENCE},
+    wait::{self, Stopwatch},
+};
+use std::{
+    fs::{self, File},
+    io::Write,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// The content of a file that needs minions.
+const CONTENT: [u8; 20_000] = [7; 20_000];
+
+fn start(shape: Shape) -> Cluster {
+    let mut cluster = Cluster::of(shape);
+    let faults = [
+        logs::MASTER_DOWN,
+        logs::MINION_DOWN,
+        logs::MOUNT_DOWN,
+        logs::DISK_FULL,
+    ];
+    cluster.announce(
+        &[&faults[..], &[logs::SESSION_LOST, logs::FATAL]]
+            .concat()
+            .concat(),
+    );
+    cluster
+}
+
+fn with_options(options: &[&str]) -> Cluster {
+    start(Shape {
+        mounts: 2,
+        mount: options.iter().map(ToString::to_string).collect(),
+        ..Shape::default()
+    })
+}
+
+/// Closes a file in a new directory just after all minions have frozen. Returns its path on both mounts.
+fn close_unsent(cluster: &Cluster) -> [PathBuf; 2] {
+    let paths = [0, 1].map(|mount: usize| cluster.mounts[mount].path().join("new/file"));
+    let first = paths[0].with_file_name("first");
+    fs::create_dir(cluster.path().join("new")).expect("is made");
+    fs::write(&first, CONTENT).expect("is written");
+    File::open(first)
+        .and_then(|file| file.sync_all())
+        .expect("syncs");
+    cluster.minions.iter().for_each(|minion| minion.freeze());
+    fs::write(&paths[0], CONTENT).expect("the close is deferred");
+    paths
+}
+
+fn thaw_minions(cluster: &Cluster) {
+    cluster.minions.iter().for_each(|minion| minion.thaw());
+}
+
+fn await_content(path: &Path) {
+    let is_there = || fs::read(path).is_ok_and(|found| found == CONTENT);
+    wait::until(PATIENCE, "the file's content", is_there);
+}
+
+fn saved(cluster: &Cluster) -> usize {
+    let entries = fs::read_dir(cluster.folder().join("unsent"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let is_saved = |entry: &fs::DirEntry| entry.path().extension() == Some("unsent".as_ref());
+    entries.filter(is_saved).count()
+}
+
+fn umount(cluster: &Cluster) -> shell::Ended {
+    shell::run(&format!(
+        "{} umount {}",
+        binary("dfs").display(),
+        cluster.path().display()
+    ))
+}
+
+#[test]
+fn an_outage_that_no_other_mount_meets_keeps_open_files_and_locks() {
+    let mut cluster = with_options(&[]);
+    let [ours, theirs] = [0, 1].map(|mount: usize| cluster.mounts[mount].path().join("file"));
+    let mut options = File::options();
+    let mut file = options
+        .read(true)
+        .write(true)
+        .create(true)
+        .open(ours)
+        .expect("is made");
+    file.lock().expect("locks");
+    file.write_all(&CONTENT)
+        .and_then(|()| file.sync_all())
+        .expect("syncs");
+    file.write_all(b"dirty").expect("is written");
+    cluster.mounts[0].daemon().freeze();
+    let (watch, log) = (Stopwatch::start(), cluster.master.log().to_owned());
+    wait::until(wait::expiry(TERM), "a dormant session", || {
+        logs::lines(&log)
+            .iter()
+            .any(|line| line.text.contains("dormant"))
+    });
+    if long() {
+        wait::last(Duration::from_secs(100).saturating_sub(watch.elapsed()));
+    }
+    cluster.mounts[0].daemon().thaw();
+    file.write_all_at(b"later", 0)
+        .and_then(|()| file.sync_all())
+        .expect("continues");
+    let other = File::open(&theirs).expect("opens");
+    assert!(matches!(
+        other.try_lock(),
+        Err(fs::TryLockError::WouldBlock)
+    ));
+    assert!(fs::read(theirs).expect("reads") == [b"later", &CONTENT[5..], b"dirty"].concat());
+    drop((file, other));
+    cluster.end();
+}
+
+#[test]
+fn a_closed_file_without_minions_blocks_no_other_mount() {
+    let cluster = with_options(&[]);
+    let mut unrelated = File::create(cluster.path().join("unrelated")).expect("is made");
+    unrelated.lock().expect("locks");
+    let [_, theirs] = close_unsent(&cluster);
+    let watch = Stopwatch::start();
+    fs::read_dir(theirs.with_file_name(""))
+        .expect("opens")
+        .for_each(drop);
+    assert!(
+        watch.elapsed() < wait::expiry(2 * LEASE_TERM),
+        "{:?}",
+        watch.elapsed()
+    );
+    fs::create_dir(cluster.mounts[1].path().join("other")).expect("is made");
+    // The writing mount retains its session, and can still remove files.
+    fs::remove_dir(cluster.path().join("other")).expect("is removed");
+    unrelated.write_all(b"small").expect("is written");
+    thaw_minions(&cluster);
+    await_content(&theirs);
+    unrelated.sync_all().expect("syncs");
+    drop(unrelated);
+    cluster.end();
+}
+
+#[test]
+fn an_unmount_names_its_unsent_files_and_the_next_mount_applies_them() {
+    let mut cluster = with_options(&["--stop-timeout", "1s"]);
+    let [_, theirs] = close_unsent(&cluster);
+    let ended = umount(&cluster);
+    let said = &ended.output;
+    assert!(
+        !ended.status.success() && said.contains("/new/file") && said.contains("are saved"),
+        "{said}"
+    );
+    assert_eq!(cluster.mounts[0].daemon().wait_end(PATIENCE), Some(1));
+    thaw_minions(&cluster);
+    cluster.mounts[0].start();
+    await_content(&theirs);
+    wait::until(PATIENCE, "the saved file to go", || saved(&cluster) == 0);
+    cluster.end();
+}
+
+#[test]
+fn an_unmount_that_cannot_save_names_the_lost_files() {
+    let cluster = with_options(&["--stop-timeout", "1s"]);
+    fs::write(cluster.folder().join("unsent"), "no folder").expect("is written");
+    close_unsent(&cluster);
+    let ended = umount(&cluster);
+    let said = &ended.output;
+    assert!(
+        !ended.status.success() && said.contains("/new/file are lost"),
+        "{said}"
+    );
+    thaw_minions(&cluster);
+}
+
+#[test]
+fn a_mount_that_is_killed_during_an_outage_has_saved_its_changes() {
+    let mut cluster = with_options(&[]);
+    let [_, theirs] = close_unsent(&cluster);
+    wait::until(PATIENCE, "a saved file", || saved(&cluster) == 1);
+    cluster.mounts[0].kill();
+    thaw_minions(&cluster);
+    cluster.mounts[0].start();
+    await_content(&theirs);
+    cluster.end();
+}
