@@ -145,6 +145,7 @@ impl World {
     pub(crate) async fn open(minions: usize) -> World {
         // The harness's launcher retains all descriptors that are open at its first use.
         dfs_tests::shell::ok("true");
+        dfs_tests::process::abort_on_product_panic();
         let (folder, clock) = (TempDir::new().unwrap(), Arc::default());
         let data = folder.path().join(unique("master"));
         // Outgoing links use 127.0.0.1, so none takes the port during a restart.

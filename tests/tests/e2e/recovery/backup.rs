@@ -1,6 +1,8 @@
 //! Tests taking a metadata backup under load and restoring it as a master's data folder.
 
-use super::{BACKUP, CATCH_UP, documented, fill, refused, restore, verify, wait_standbys};
+use super::{
+    BACKUP, CATCH_UP, announce_recovery, documented, fill, refused, restore, verify, wait_standbys,
+};
 use dfs_tests::{
     cluster::{Cluster, Shape},
     shell, wait,
@@ -17,7 +19,7 @@ fn a_backup_is_written_under_load_and_restored() {
         copies: 2,
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    announce_recovery(&mut cluster);
     let files = fill(cluster.path(), "before");
     let file = cluster.folder().join("backup");
     let master = cluster.address().to_owned();

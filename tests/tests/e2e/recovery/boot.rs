@@ -3,7 +3,7 @@
 use super::CATCH_UP;
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    kernel,
+    kernel, logs,
     mount::Mount,
     shell, wait,
 };
@@ -36,7 +36,7 @@ fn a_boot_continues_without_the_master_and_the_mount_point_is_inaccessible() {
         mounts: 0,
         ..Shape::default()
     });
-    cluster.announce(&["no master"]);
+    cluster.announce(logs::MASTER_DOWN);
     cluster.master.kill();
     let names = ["late", "stopped", "unmounted"];
     let [mut late, mut stopped, mut unmounted] = names.map(|name| boot(&cluster, name));

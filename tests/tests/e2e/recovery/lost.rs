@@ -3,10 +3,10 @@
 //! Only the last moments of synced changes may be missing. Restarting the old data folder must be
 //! harmless.
 
-use super::{CATCH_UP, fill, recover, refused, through, verify, wait_standbys};
+use super::{CATCH_UP, announce_recovery, fill, recover, refused, through, verify, wait_standbys};
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    pattern, wait,
+    logs, pattern, wait,
 };
 use std::{
     fs,
@@ -94,7 +94,9 @@ fn a_lost_master_is_recovered_from_a_minion_under_load() {
         copies: 2,
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    announce_recovery(&mut cluster);
+    cluster.announce(logs::DAMAGE);
+    cluster.announce(logs::FATAL);
     let files = fill(cluster.path(), "before");
     let standbys = wait_standbys(&cluster);
     let load = Load {

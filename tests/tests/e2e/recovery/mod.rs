@@ -11,7 +11,7 @@ mod tail;
 use dfs_proto::service::Status;
 use dfs_tests::{
     cluster::Cluster,
-    pattern,
+    logs, pattern,
     process::binary,
     shell::{self, Ended},
     wait,
@@ -27,6 +27,12 @@ const CATCH_UP: Duration = Duration::from_secs(40);
 
 /// The start of a backup's name in docs/operations.md.
 const BACKUP: &str = "/backup/dfs-names-";
+
+/// Announces the records of a master that is lost and recovered under living mounts.
+fn announce_recovery(cluster: &mut Cluster) {
+    cluster.announce(&[logs::MASTER_DOWN, logs::SESSION_LOST, logs::REPLICAS_MOVE].concat());
+    cluster.announce(&["that the recovery omitted"]);
+}
 
 /// Waits until two standby minions hold the whole synced log. Returns their zero-based indexes.
 fn wait_standbys(cluster: &Cluster) -> Vec<usize> {
@@ -126,9 +132,8 @@ fn fill(folder: &Path, name: &str) -> Vec<(PathBuf, u64)> {
 }
 
 fn verify(files: &[(PathBuf, u64)]) {
-    shell::drop_caches();
     for (seed, (path, bytes)) in (0..).zip(files) {
-        if let Err(error) = pattern::verify(path, seed, *bytes) {
+        if let Err(error) = pattern::verify_uncached(path, seed, *bytes) {
             panic!("{}: {error}", path.display());
         }
     }

@@ -1,7 +1,7 @@
 //! Tests a master whose data folder was rolled back, as by a machine snapshot or a file backup.
 
-use super::{CATCH_UP, fill, recover, verify, wait_standbys};
-use dfs_tests::{cluster::Cluster, shell};
+use super::{CATCH_UP, announce_recovery, fill, recover, verify, wait_standbys};
+use dfs_tests::{cluster::Cluster, logs, shell};
 use std::fs;
 
 /// The standby minions are ahead of the master, so it stops permanently. Their copies suffice for
@@ -9,7 +9,8 @@ use std::fs;
 #[test]
 fn a_rolled_back_master_stops_and_is_recovered() {
     let mut cluster = Cluster::start();
-    cluster.announce(&[""]);
+    announce_recovery(&mut cluster);
+    cluster.announce(logs::FATAL);
     let before = fill(cluster.path(), "before");
     wait_standbys(&cluster);
     cluster.master.kill();

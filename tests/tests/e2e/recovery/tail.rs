@@ -3,11 +3,11 @@
 //! Mounts that saw the tail start new sessions. Its ids are not reused, and its blocks are dropped
 //! only after a grace period.
 
-use super::{CATCH_UP, fill, recover, through, verify, wait_standbys};
+use super::{CATCH_UP, announce_recovery, fill, recover, through, verify, wait_standbys};
 use dfs_proto::minion::Liveness;
 use dfs_tests::{
     cluster::{Cluster, Shape},
-    pattern, wait,
+    logs, pattern, wait,
 };
 use std::{
     collections::BTreeSet,
@@ -46,7 +46,8 @@ fn losing_an_unreplicated_log_tail_does_no_harm() {
         master: vec![format!("--spare-unknown-for={}", SPARED.as_secs())],
         ..Shape::default()
     });
-    cluster.announce(&[""]);
+    announce_recovery(&mut cluster);
+    cluster.announce(logs::MINION_DOWN);
     let files = fill(cluster.path(), "before");
     let mut open = File::create(cluster.path().join("open")).expect("made");
     open.write_all(&[1; 100_000]).expect("written");

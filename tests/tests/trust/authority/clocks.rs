@@ -28,16 +28,6 @@ fn in_year(machine: &Machine, year: u32, script: &str) {
     ));
 }
 
-#[test]
-fn a_machine_with_its_clock_at_1970_joins_and_works() {
-    let (_all, [alpha, beta]) = Machines::named(["alpha", "beta"]);
-    in_year(&alpha, 2100, "dfs init");
-    alpha.ok("seq 50000 > mnt/dfs/first");
-    in_year(&beta, 1970, &alpha.ok("dfs invite"));
-    beta.ok("tac mnt/dfs/first > mnt/dfs/second; sync mnt/dfs/second");
-    alpha.ok("seq 50000 | tac | cmp - mnt/dfs/second");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn machines_that_were_off_for_a_year_work_again() {
     let mut world = World::secured(1).await;
@@ -68,4 +58,18 @@ async fn machines_that_were_off_for_a_year_work_again() {
     let mounted = world.mount(&laptop).await;
     assert!(read(&mounted, file).await.unwrap() == data);
     write(&mounted, InodeId::ROOT, "new", &data).await;
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn a_machine_with_its_clock_at_1970_joins_and_works() {
+        let (_all, [alpha, beta]) = Machines::named(["alpha", "beta"]);
+        in_year(&alpha, 2100, "dfs init");
+        alpha.ok("seq 50000 > mnt/dfs/first");
+        in_year(&beta, 1970, &alpha.ok("dfs invite"));
+        beta.ok("tac mnt/dfs/first > mnt/dfs/second; sync mnt/dfs/second");
+        alpha.ok("seq 50000 | tac | cmp - mnt/dfs/second");
+    }
 }

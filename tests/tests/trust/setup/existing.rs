@@ -1,6 +1,6 @@
 //! `dfs init` on clusters that are in use: one of release 55e4912, and a quickstart.
 
-use super::search::{eavesdrop, has_machines, join_lines};
+use super::search::{eavesdrop, join_lines};
 use dfs_tests::{
     cluster::{Machine, Machines},
     shell::{PATIENCE, Running},
@@ -49,77 +49,75 @@ fn start_released(machines: [&Machine; 3]) {
     machines[0].until("dfs status --check");
 }
 
-#[test]
-fn a_released_cluster_says_open_and_is_secured_while_in_use() {
-    if !has_machines() {
-        return;
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn a_released_cluster_says_open_and_is_secured_while_in_use() {
+        let (_machines, [alpha, beta, gamma, stray]) =
+            Machines::named(["alpha", "beta", "gamma", "stray"]);
+        start_released([&alpha, &beta, &gamma]);
+        let master = format!("{}:7400", alpha.host().address());
+        let status = stray.ok(&format!(
+            "mkdir -p mnt/dfs; dfs mount mnt/dfs --master {master}; dfs status"
+        ));
+        assert!(
+            status.starts_with(&format!("OPEN: anyone who reaches {master} ")),
+            "{status}"
+        );
+        assert_eq!(eavesdrop(&beta, &gamma, "busy-before"), (true, true));
+        beta.fails("dfs init", "master's machine");
+        let daemons = [&alpha, &beta, &gamma].map(Machine::processes);
+
+        let writers = [&alpha, &beta].map(Writer::start);
+        let said = alpha.ok("dfs init");
+        let [for_beta, for_gamma, _] = join_lines(&said);
+        assert!(beta.ok(for_beta).starts_with("beta is minion "));
+        gamma.ok(for_gamma);
+        let status = alpha.ok("dfs status");
+        assert!(
+            status.starts_with("OPEN") && status.contains("waiting for stray"),
+            "{status}"
+        );
+        assert!(
+            alpha
+                .ok("dfs init --close")
+                .contains("Cut off until they join: stray")
+        );
+        stray.fails(
+            &format!("dfs umount --force mnt/dfs; dfs ls --master {master} /"),
+            "dfs join",
+        );
+        for writer in writers {
+            writer.verify_on(&gamma);
+        }
+
+        assert_eq!([&alpha, &beta, &gamma].map(Machine::processes), daemons);
+        assert!(!alpha.ok("dfs status").contains("OPEN:"));
+        assert_eq!(eavesdrop(&beta, &gamma, "busy-after"), (false, false));
+        gamma.ok(&format!(
+            "rm mnt/dfs/busy-*; {TESTS}/released/manifest mnt/dfs | diff {TESTS}/released/55e4912/manifest -"
+        ));
     }
-    let (_machines, [alpha, beta, gamma, stray]) =
-        Machines::named(["alpha", "beta", "gamma", "stray"]);
-    start_released([&alpha, &beta, &gamma]);
-    let master = format!("{}:7400", alpha.host().address());
-    let status = stray.ok(&format!(
-        "mkdir -p mnt/dfs; dfs mount mnt/dfs --master {master}; dfs status"
-    ));
-    assert!(
-        status.starts_with(&format!("OPEN: anyone who reaches {master} ")),
-        "{status}"
-    );
-    assert_eq!(eavesdrop(&beta, &gamma, "busy-before"), (true, true));
-    beta.fails("dfs init", "master's machine");
-    let daemons = [&alpha, &beta, &gamma].map(Machine::processes);
 
-    let writers = [&alpha, &beta].map(Writer::start);
-    let said = alpha.ok("dfs init");
-    let [for_beta, for_gamma, _] = join_lines(&said);
-    assert!(beta.ok(for_beta).starts_with("beta is minion "));
-    gamma.ok(for_gamma);
-    let status = alpha.ok("dfs status");
-    assert!(
-        status.starts_with("OPEN") && status.contains("waiting for stray"),
-        "{status}"
-    );
-    assert!(
-        alpha
-            .ok("dfs init --close")
-            .contains("Cut off until they join: stray")
-    );
-    stray.fails(
-        &format!("dfs umount --force mnt/dfs; dfs ls --master {master} /"),
-        "dfs join",
-    );
-    for writer in writers {
-        writer.verify_on(&gamma);
+    #[test]
+    fn a_quickstart_admits_other_machines_after_init() {
+        let (_machines, [alpha, beta]) = Machines::named(["alpha", "beta"]);
+        let quickstart = format!("{TESTS}/../scripts/quickstart mnt/dfs --minions 2");
+        alpha.ok(&quickstart);
+        alpha.fails("dfs invite", "dfs init");
+        let writer = Writer::start(&alpha);
+        let said = alpha.ok("cd mnt/dfs; dfs init");
+        beta.ok(join_lines::<2>(&said)[0]);
+        writer.verify_on(&beta);
+
+        alpha.ok(&format!(
+            "{quickstart}; {quickstart} --stop; {quickstart}; test ! -e etc"
+        ));
+        alpha.until("dfs status --check");
+        assert_eq!(eavesdrop(&beta, &alpha, "after-restart"), (false, false));
+        alpha.ok(&format!(
+            "dfs identity list | grep beta; {quickstart} --stop --wipe; rmdir state/dfs"
+        ));
     }
-
-    assert_eq!([&alpha, &beta, &gamma].map(Machine::processes), daemons);
-    assert!(!alpha.ok("dfs status").contains("OPEN:"));
-    assert_eq!(eavesdrop(&beta, &gamma, "busy-after"), (false, false));
-    gamma.ok(&format!(
-        "rm mnt/dfs/busy-*; {TESTS}/released/manifest mnt/dfs | diff {TESTS}/released/55e4912/manifest -"
-    ));
-}
-
-#[test]
-fn a_quickstart_admits_other_machines_after_init() {
-    if !has_machines() {
-        return;
-    }
-    let (_machines, [alpha, beta]) = Machines::named(["alpha", "beta"]);
-    let quickstart = format!("{TESTS}/../scripts/quickstart mnt/dfs --minions 2");
-    alpha.ok(&quickstart);
-    alpha.fails("dfs invite", "dfs init");
-    let writer = Writer::start(&alpha);
-    let said = alpha.ok("cd mnt/dfs; dfs init");
-    beta.ok(join_lines::<2>(&said)[0]);
-    writer.verify_on(&beta);
-
-    alpha.ok(&format!(
-        "{quickstart}; {quickstart} --stop; {quickstart}; test ! -e etc"
-    ));
-    alpha.until("dfs status --check");
-    assert_eq!(eavesdrop(&beta, &alpha, "after-restart"), (false, false));
-    alpha.ok(&format!(
-        "dfs identity list | grep beta; {quickstart} --stop --wipe; rmdir state/dfs"
-    ));
 }

@@ -1,43 +1,12 @@
 //! A new cluster: three machines in three lines, a limited client, and a revocation.
 
-use super::search::{eavesdrop, has_machines, join_lines};
+use super::search::{eavesdrop, join_lines};
 use dfs_tests::{
     cluster::{Machine, Machines},
     wait::{self, Stopwatch},
 };
 use serde_json::json;
 use std::time::Duration;
-
-#[test]
-fn three_machines_form_an_encrypted_cluster_in_three_lines() {
-    if !has_machines() {
-        return;
-    }
-    let (_machines, [alpha, beta, gamma, laptop]) =
-        Machines::named(["alpha", "beta", "gamma", "laptop"]);
-    let watch = Stopwatch::start();
-    let said = alpha.ok("sudo dfs init");
-    let [second, third] = join_lines(&said);
-    assert!(beta.ok(second).starts_with("beta is minion 2 ("));
-    assert!(gamma.ok(third).contains("mounted at"));
-    println!("three machines took {:?}", watch.elapsed());
-    alpha.until("dfs status --check");
-    assert_eq!(eavesdrop(&beta, &gamma, "first-file"), (false, false));
-    for machine in [&alpha, &beta, &gamma] {
-        machine.ok(
-            "grep -rq confidential var/lib/dfs/minion/blocks; grep -q s-10000 mnt/dfs/first-file",
-        );
-        machine.until("dfs status --check");
-    }
-    assert!(watch.elapsed() < Duration::from_secs(60));
-    assert_eq!(alpha.json("status")["security"]["protection"], "secured");
-    alpha.ok("dfs check");
-    beta.fails("dfs invite", "admin");
-    laptop.fails(second, "beta");
-
-    a_client_is_limited_to_reading_one_subtree(&alpha, &laptop);
-    a_revoked_mount_is_cut_off_within_ten_seconds(&alpha, &beta, &laptop);
-}
 
 fn a_client_is_limited_to_reading_one_subtree(alpha: &Machine, laptop: &Machine) {
     alpha.ok(
@@ -118,4 +87,36 @@ fn a_revoked_mount_is_cut_off_within_ten_seconds(
 
     laptop.ok(&alpha.ok("dfs invite client"));
     laptop.ok("grep later mnt/dfs/home/ann/notes");
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn three_machines_form_an_encrypted_cluster_in_three_lines() {
+        let (_machines, [alpha, beta, gamma, laptop]) =
+            Machines::named(["alpha", "beta", "gamma", "laptop"]);
+        let watch = Stopwatch::start();
+        let said = alpha.ok("sudo dfs init");
+        let [second, third] = join_lines(&said);
+        assert!(beta.ok(second).starts_with("beta is minion 2 ("));
+        assert!(gamma.ok(third).contains("mounted at"));
+        println!("three machines took {:?}", watch.elapsed());
+        alpha.until("dfs status --check");
+        assert_eq!(eavesdrop(&beta, &gamma, "first-file"), (false, false));
+        for machine in [&alpha, &beta, &gamma] {
+            machine.ok(
+                "grep -rq confidential var/lib/dfs/minion/blocks; grep -q s-10000 mnt/dfs/first-file",
+            );
+            machine.until("dfs status --check");
+        }
+        assert!(watch.elapsed() < Duration::from_secs(60));
+        assert_eq!(alpha.json("status")["security"]["protection"], "secured");
+        alpha.ok("dfs check");
+        beta.fails("dfs invite", "admin");
+        laptop.fails(second, "beta");
+
+        a_client_is_limited_to_reading_one_subtree(&alpha, &laptop);
+        a_revoked_mount_is_cut_off_within_ten_seconds(&alpha, &beta, &laptop);
+    }
 }

@@ -1,17 +1,9 @@
 //! Finds join commands in output, and known bytes in traffic.
 
-use dfs_tests::{cluster::Machine, kernel};
+use dfs_tests::cluster::Machine;
 
 /// File contents that a capture would reveal.
 const CONTENTS: &str = "confidential-contents";
-
-/// Whether this user can create machines.
-pub(super) fn has_machines() -> bool {
-    if !kernel::is_root() {
-        println!("left out: network namespaces need root");
-    }
-    kernel::is_root()
-}
 
 /// The commands that the output asks to paste.
 pub(super) fn join_lines<const N: usize>(output: &str) -> [&str; N] {
