@@ -82,7 +82,13 @@ impl Outage {
                 (0..cluster.minions.len()).for_each(|minion| cluster.start_minion(minion));
             }
             Outage::DisksFilled => {
-                let ballasts: Vec<_> = cluster.disks().iter().map(|disk| disk.fill(0)).collect();
+                let disks = cluster.disks().iter();
+                let ballasts: Vec<_> = disks.map(|disk| disk.path().join("ballast")).collect();
+                for ballast in &ballasts {
+                    // ext4 allocates all that is free before it fails.
+                    let ended = shell::run(&format!("fallocate -l 2G {}", ballast.display()));
+                    assert!(!ended.status.success(), "the disk is not full");
+                }
                 meanwhile();
                 for ballast in ballasts {
                     fs::remove_file(ballast).expect("is removed");
