@@ -20,9 +20,9 @@ pub enum Error {
         /// The time waited.
         after: Duration,
     },
-    /// The handle's session ended (fenced, expired, or lost by the master) with unflushed writes or
-    /// an unlinked file. The handle is unusable until closed.
-    #[error("the session ended; unflushed writes to inode {0} are lost")]
+    /// The file's lock or unlinked inode ended with its session, or its changes were set aside for a
+    /// replay. Such a handle is unusable until closed. An fsync also reports a conflict with it.
+    #[error("inode {0} lost its session, or its changes were set aside; open it again")]
     HandleLost(InodeId),
     /// A change was in flight or unsynced when its session ended: it may have happened or not.
     #[error("the session ended while a change was in flight or unsynced")]

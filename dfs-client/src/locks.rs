@@ -15,7 +15,7 @@ use dfs_proto::{
     service::MasterClient,
     session::{LockHeld, LockKind, LockWish},
 };
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 /// Retry interval for a waiter that gets no slot for waiting at the master.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -130,10 +130,10 @@ impl OpenFile {
         }
     }
 
-    /// [`OpenFile::unlock`], if it can be done locally. Dirty data is flushed before another client
-    /// can lock.
+    /// [`OpenFile::unlock`], if it can be done locally. The first unlock after a write cannot.
     pub fn unlock_now(&self, owner: u64, range: FileRange) -> Option<()> {
-        self.file.unlock_here(owner, range)
+        let is_delivered = self.file.writes() == self.file.locks.delivered.load(Ordering::Acquire);
+        is_delivered.then(|| self.file.unlock_here(owner, range))?
     }
 
     /// Unlocks a range for an owner. Succeeds if nothing is locked.
@@ -141,7 +141,13 @@ impl OpenFile {
         if self.unlock_now(owner, range).is_some() {
             return Ok(());
         }
+        // If this client is fenced later, the next holder must still find all that was done under
+        // the lock: a database's pages, and the removal of its journal.
+        let writes = self.file.writes();
         self.send_dirty().await;
+        if self.core.master.drain_current().await.is_ok() {
+            self.file.locks.delivered.store(writes, Ordering::Release);
+        }
         self.file.unlock(owner, range).await
     }
 

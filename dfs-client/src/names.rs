@@ -8,6 +8,7 @@ use crate::{
     error::Error,
     fs::Dfs,
     link::{Reply, Source},
+    table::journals,
 };
 use bytes::Bytes;
 use dfs_proto::{
@@ -187,6 +188,15 @@ impl Dfs {
             parent,
             name: name.clone(),
         };
+        if let Some(database) = journals::database_of(name) {
+            match self.lookup(parent, &database).await {
+                Ok(attr) if self.table.has_lost_lock(attr.inode) => {
+                    return Err(Error::HandleLost(attr.inode));
+                }
+                Ok(_) | Err(Error::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
         self.remove(parent, name, change).await
     }
 
@@ -238,7 +248,7 @@ impl Dfs {
         }
         self.learn(dir, source);
         if attr.links == 0 {
-            self.table.let_go(attr.inode);
+            self.table.note_removed(attr.inode);
         }
         Ok(self.learn(attr, source))
     }

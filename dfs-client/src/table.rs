@@ -6,13 +6,15 @@
 //! An inode is in `files` (open at the master), in `closing`, in `opening`, or in none. Opens wait
 //! while it is in `closing` or `opening`.
 
+pub(crate) mod journals;
+
 use crate::{core::Core, error::Error, file::File, link::Session};
 use dfs_proto::{change::Change, id::InodeId, view::View};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::{
     collections::{HashMap, HashSet},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 use tokio::sync::Notify;
@@ -42,6 +44,8 @@ pub(crate) struct Table {
     opening: Mutex<HashSet<InodeId>>,
     /// Files whose close did not reach the master.
     unreported: Mutex<Vec<Arc<File>>>,
+    /// Files whose locks ended with their session.
+    unlocked: Mutex<Vec<Weak<File>>>,
     /// Signals that an inode has left `closing` or `opening`.
     closed: Notify,
     /// Signals a new entry in `idle`.
@@ -57,6 +61,7 @@ impl Default for Table {
             closing: Mutex::default(),
             opening: Mutex::default(),
             unreported: Mutex::default(),
+            unlocked: Mutex::default(),
             closed: Notify::default(),
             released: Notify::default(),
         }
@@ -174,9 +179,17 @@ impl Table {
         self.released.notify_one();
     }
 
-    /// Queues a file for closing if it is idle, because it is about to change or has no name left.
+    /// Queues a file for closing if it is idle, because it is about to change or is lost.
     pub(crate) fn let_go(&self, inode: InodeId) {
         if self.files.lock().contains_key(&inode) {
+            self.release(inode);
+        }
+    }
+
+    /// Records that this client has removed a file's last name.
+    pub(crate) fn note_removed(&self, inode: InodeId) {
+        if let Some(file) = self.get(inode) {
+            file.note_removed();
             self.release(inode);
         }
     }
@@ -275,6 +288,11 @@ impl Table {
     /// Moves the dirty data of all stranded files to the backlog, and records the paths of its
     /// inodes while the cache has them.
     pub(crate) fn lose_stranded(&self, core: &Core) {
+        let mut unlocked = self.all();
+        unlocked.retain(|file| file.locks.any() && file.session().ended.is_cancelled());
+        if !unlocked.is_empty() {
+            self.lose_journals(core, &unlocked);
+        }
         for file in self.all().into_iter().filter(|file| file.is_stranded()) {
             file.lose();
             self.let_go(file.inode);

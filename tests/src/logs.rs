@@ -175,7 +175,8 @@ const LATE: [&str; 4] = [
 ];
 
 /// The reasons that a writer logs for switching blocks after such a stall.
-const LATE_APPEND: [&str; 4] = [
+const LATE_APPEND: [&str; 5] = [
+    "did not answer within",
     "no answer within",
     "the request timed out",
     "an append took more than",

@@ -41,8 +41,8 @@ pub(crate) struct Umount {
     #[arg(short, long, conflicts_with = "lazy")]
     pub(crate) force: bool,
 
-    /// Time to wait for the mount to flush its dirty data
-    #[arg(long, default_value = "60s", value_name = "TIME", value_parser = parse_duration)]
+    /// Time to wait for the mount to flush or save its dirty data; exceeds the mount's stop-timeout
+    #[arg(long, default_value = "70s", value_name = "TIME", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
 
     /// Wait this long for programs to leave a busy mount, then flush their writes and disconnect them

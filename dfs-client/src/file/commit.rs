@@ -122,6 +122,8 @@ impl File {
                     continue;
                 }
             };
+            let checked = self.check_overtaken().await;
+            self.or_drop_batches(checked, Some(proposal.upto))?;
             let outcome = self.propose(&proposal, &synced_first, durable).await;
             match outcome {
                 Ok(()) => {
@@ -178,6 +180,21 @@ impl File {
         Ok(())
     }
 
+    /// Moves the uncommitted data to the backlog if another client has changed or removed the file
+    /// since a recall stopped waiting for that data.
+    async fn check_overtaken(&self) -> Result<(), Error> {
+        let Some(base) = self.state.lock().overtaken.filter(|base| !base.is_removed) else {
+            return Ok(());
+        };
+        self.refresh().await?;
+        let now = self.state.lock().committed.attr.clone();
+        if now.data_version == base.version && now.links > 0 {
+            return Ok(());
+        }
+        self.lose();
+        Err(Error::HandleLost(self.inode))
+    }
+
     async fn propose(
         self: &Arc<Self>,
         proposal: &Proposal,
@@ -219,6 +236,11 @@ impl File {
         state.buffer.overlay(&mut reported);
         let base = state.committed.attr.data_version;
         let done = state.buffer.pop_committed(proposal.upto);
+        let is_unsent = !state.buffer.is_empty();
+        state.overtaken.take_if(|_| !is_unsent);
+        if let Some(overtaken) = &mut state.overtaken {
+            overtaken.version += 1;
+        }
         if state.committed.is_next(attr) {
             proposal.apply(&mut state.committed, &done);
         } else if attr.data_version > base {
@@ -284,7 +306,7 @@ impl File {
             return outcome;
         };
         let mut state = self.state.lock();
-        if state.session.ended.is_cancelled() {
+        if state.session.ended.is_cancelled() || state.errors.is_lost() {
             let is_unsent = !state.buffer.is_empty();
             drop(state);
             if is_unsent {

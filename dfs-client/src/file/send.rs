@@ -101,9 +101,13 @@ impl File {
 
     /// Discards a batch.
     pub(super) fn drop_batch(&self, number: u64) {
-        let Some(gone) = self.state.lock().buffer.remove(number) else {
+        let mut state = self.state.lock();
+        let Some(gone) = state.buffer.remove(number) else {
             return;
         };
+        let is_unsent = !state.buffer.is_empty();
+        state.overtaken.take_if(|_| !is_unsent);
+        drop(state);
         self.core.give_back(gone.bytes);
         // The grant did not cover these bytes, so the next write must ask again.
         self.core.grants.recall();

@@ -121,7 +121,7 @@ impl Dfs {
             attrs.learn_parent(other.inode, parent);
             self.core.negative_cache.doubt(other.inode);
             if other.links == 0 {
-                self.table.let_go(other.inode);
+                self.table.note_removed(other.inode);
             }
             self.learn(other, source);
         }

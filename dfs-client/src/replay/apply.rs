@@ -18,9 +18,11 @@ use dfs_proto::{
     attr::{Attr, FileKind, SetAttr, SetTime},
     change::{Caller, Change, Make, RenameMode},
     error::FsError,
-    extent::INLINE_BYTES_MAX,
+    extent::{FileRange, INLINE_BYTES_MAX},
     id::InodeId,
     name::Name,
+    session::{FLOCK_RANGE, LOCK_END_MAX, LockKind, LockWish},
+    time::Timestamp,
 };
 
 /// The result of a step: the new state of its subject, if that has changed.
@@ -28,6 +30,10 @@ type Outcome = Result<Option<Replayed>, Error>;
 
 /// The refusal that stands for newer work of another client.
 const CONFLICT: Error = Error::Refused(FsError::Exists);
+
+/// The time within which the client's own writes follow a step in its batch. No other client gets to
+/// the file so soon.
+const OWN_TIME_NS: i128 = 1_000_000_000;
 
 /// The replay of the backlog of `owner`, through the client `dfs`.
 pub(super) struct Replay<'a> {
@@ -45,14 +51,6 @@ fn is_conflict(error: &Error) -> bool {
         ),
         _ => false,
     }
-}
-
-fn replayed(attr: &Attr, is_rescued: bool) -> Option<Replayed> {
-    Some(Replayed {
-        inode: Some(attr.inode),
-        version: attr.data_version,
-        is_rescued,
-    })
 }
 
 impl Replay<'_> {
@@ -133,13 +131,41 @@ impl Replay<'_> {
         Some(attr.inode) == expected.inode && has_content
     }
 
+    /// Whether another client has locked or changed a file beside the step's, whose lock was lost.
+    /// The lock on a database also covers its journal, which must then neither appear nor vanish.
+    async fn is_taken_over(&self, step: &Step) -> Result<bool, Error> {
+        for (locked, version) in self.steps(|steps| steps.unlocked_beside(step)) {
+            let found = self.find(locked).await?;
+            if found.is_none_or(|attr| attr.data_version != version) {
+                return Ok(true);
+            }
+            let file = self.dfs.open(locked, OpenHow::default()).await?.file;
+            for range in [FileRange::of(0, LOCK_END_MAX), FLOCK_RANGE] {
+                let (owner, kind, pid) = (0, LockKind::Exclusive, 0);
+                if file
+                    .test_lock(LockWish {
+                        owner,
+                        range,
+                        kind,
+                        pid,
+                    })
+                    .await?
+                    .is_some()
+                {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
     async fn apply(&self, step: &Step, is_repeat: bool) -> Outcome {
         let expected = self.expected(&step.subject);
         let Some(inode) = expected.inode else {
             return Ok(None);
         };
         let change = match &step.action {
-            Action::Write { .. } => return self.write(step, inode, expected).await,
+            Action::Write { .. } => return self.write(step, (inode, expected), is_repeat).await,
             Action::Change(change) => change,
         };
         match change {
@@ -148,11 +174,15 @@ impl Replay<'_> {
             // A rescued inode already has its last name there.
             _ if expected.is_rescued => {}
             Change::Link { parent, name, .. } => {
-                if self.entry(*parent, name).await?.map(|a| a.inode) != Some(inode) {
+                let found = self.entry(*parent, name).await?;
+                if found.is_none_or(|attr| attr.inode != inode) {
                     self.dfs.link(inode, self.current(*parent)?, name).await?;
                 }
             }
             Change::Unlink { parent, name } | Change::Rmdir { parent, name } => {
+                if self.entry(*parent, name).await?.is_some() && self.is_taken_over(step).await? {
+                    return Err(CONFLICT);
+                }
                 self.remove((*parent, name), &step.subject).await?;
             }
             Change::Rename {
@@ -173,7 +203,8 @@ impl Replay<'_> {
     /// Removes a name, if it has the inode that the client saw there.
     async fn remove(&self, (parent, name): (InodeId, &Name), seen: &Seen) -> Result<(), Error> {
         let found = self.entry(parent, name).await?;
-        let removed = match found.filter(|attr| self.is_unchanged(attr, seen)) {
+        let removed = match found.filter(|attr| Some(attr.inode) == self.expected(seen).inode) {
+            Some(attr) if !self.is_unchanged(&attr, seen) => Err(CONFLICT),
             Some(attr) if attr.kind == FileKind::Directory => {
                 self.dfs.rmdir(self.current(parent)?, name).await
             }
@@ -195,7 +226,7 @@ impl Replay<'_> {
             return Ok(None);
         };
         let is_file = matches!(what, Make::File { .. });
-        if is_file && self.steps(|steps| steps.was_locked(step.subject.inode)) {
+        if is_file && self.is_taken_over(step).await? {
             return Err(CONFLICT);
         }
         let attr = match self.entry(*parent, name).await? {
@@ -206,9 +237,24 @@ impl Replay<'_> {
             Some(found) if is_repeat && self.is_just_made(&found, what, &step.subject).await? => {
                 found
             }
+            Some(found) if *what == Make::Directory && self.can_merge(&found, &step.subject) => {
+                return Ok(Some(Replayed::of(&found, false)));
+            }
             Some(_) => return Err(CONFLICT),
         };
-        Ok(replayed(&attr, false))
+        self.dfs.setattr(attr.inode, modified_at(step.time)).await?;
+        Ok(Some(Replayed::of(&attr, false)))
+    }
+
+    /// Whether another client's directory can stand for a new one, as with `mkdir -p`. It must not
+    /// show the entries to more users, and no later step may take it from that client.
+    fn can_merge(&self, found: &Attr, seen: &Seen) -> bool {
+        let is_public = seen.mode & 0o005 == 0o005;
+        let is_as_private =
+            (found.uid, found.gid) == (seen.uid, seen.gid) && found.mode & !seen.mode & 0o077 == 0;
+        found.kind == FileKind::Directory
+            && (is_public || is_as_private)
+            && !self.steps(|steps| steps.moves(seen.inode))
     }
 
     /// Whether an inode is indistinguishable from the result of a `Make`.
@@ -229,6 +275,11 @@ impl Replay<'_> {
         let is_ours = self.steps(|steps| steps.replayed.contains_key(&seen.inode));
         if !is_ours && (attr.mode, attr.uid, attr.gid) != (seen.mode, seen.uid, seen.gid) {
             (set.mode, set.uid, set.gid) = (None, None, None);
+        }
+        for time in [&mut set.atime, &mut set.mtime] {
+            if *time == Some(SetTime::Now) {
+                *time = Some(SetTime::At(step.time));
+            }
         }
         if !self.is_unchanged(&attr, seen) {
             // An old time would hide the newer content from make and rsync.
@@ -252,6 +303,11 @@ impl Replay<'_> {
         if moved.kind == FileKind::File && moved.data_version < expected.version {
             return Err(CONFLICT);
         }
+        if !self.is_unchanged(&moved, &step.subject) {
+            // A later step may remove the new name or reuse the old one, as an editor does.
+            self.report(step, None);
+            return Ok(());
+        }
         let mode = match (self.entry(new_parent, new_name).await?, &step.replaced) {
             // A repeated link has restored the old name.
             (Some(found), _) if found.inode == moved.inode => {
@@ -268,24 +324,36 @@ impl Replay<'_> {
             .await
     }
 
-    async fn write(&self, step: &Step, inode: InodeId, expected: Replayed) -> Outcome {
+    async fn write(
+        &self,
+        step: &Step,
+        (inode, expected): (InodeId, Replayed),
+        is_repeat: bool,
+    ) -> Outcome {
         let Action::Write { segments, .. } = &step.action else {
             return Ok(None);
         };
-        if !expected.is_rescued && self.steps(|steps| steps.was_locked(step.subject.inode)) {
+        let was_locked = self.steps(|steps| steps.unlocked.contains_key(&step.subject.inode));
+        if !expected.is_rescued && (was_locked || self.is_taken_over(step).await?) {
             return Err(CONFLICT);
         }
         self.await_minions(&self.dfs.getattr(inode).await?, segments)
             .await?;
         let opened = self.dfs.open(inode, OpenHow::default()).await?;
-        let is_free = self.is_unchanged(&opened.attr, &step.subject)
-            || opened.attr.truncations == step.subject.truncations
+        // A commit whose reply was lost has the client's own time. Equal bytes of a later time are
+        // another client's, such as the same line in a log.
+        let is_own =
+            is_repeat || opened.attr.mtime.as_nanos() <= step.time.as_nanos() + OWN_TIME_NS;
+        let is_free = expected.is_rescued
+            || self.is_unchanged(&opened.attr, &step.subject)
+            || is_own
+                && opened.attr.truncations == step.subject.truncations
                 && only_extends(&opened.file, opened.attr.size, segments).await?;
         if !is_free || opened.attr.links == 0 {
             return Err(CONFLICT);
         }
-        let attr = write_all(&opened.file, &step.action).await?;
-        Ok(replayed(&attr, expected.is_rescued))
+        let attr = write_all(&opened.file, step).await?;
+        Ok(Some(Replayed::of(&attr, expected.is_rescued)))
     }
 
     /// Waits for minions before the replay takes a write lease, for which other clients would wait.
@@ -311,6 +379,14 @@ impl Replay<'_> {
         let (path, is_removed) = self.steps(|s| (s.path(seen.inode), s.removes(seen.inode)));
         let rescue = Rescue::new(self.dfs, self.owner, seen, path);
         let expected = self.expected(seen).inode;
+        // A program that syncs the path finds the other client's inode there.
+        let place = self.steps(|steps| steps.places.get(&seen.inode).cloned());
+        if let Some((parent, name)) = place.filter(|_| !is_removed)
+            && let Ok(Some(found)) = self.entry(parent, &name).await
+        {
+            let lost = &self.owner.master.lost;
+            lost.record_unapplied([found.inode], self.owner.now());
+        }
         let (attr, place) = match &step.action {
             Action::Write { .. } | Action::Change(Change::Make { .. }) if is_removed => {
                 return Ok(Some(Replayed {
@@ -326,8 +402,12 @@ impl Replay<'_> {
                 let (uid, gid, umask) = (seen.uid, seen.gid, 0);
                 let (what, caller) = (Make::File { open: false }, Caller { uid, gid, umask });
                 let (attr, place) = rescue.make(what, seen.mode & 0o777, caller).await?;
-                let file = self.dfs.open(attr.inode, OpenHow::default()).await?.file;
-                (write_all(&file, &step.action).await?, place)
+                // A retry, as after a full disk, must fill this file instead of making another.
+                let copy = Replayed::of(&attr, true);
+                let backlog = &self.owner.master.backlog;
+                backlog.with(|steps| steps.replayed.insert(seen.inode, copy));
+                self.report(step, Some(&place));
+                return self.write(step, (attr.inode, copy), false).await;
             }
             Action::Change(Change::Rename { parent, name, .. }) if is_removed => {
                 return match self.remove((*parent, name), seen).await {
@@ -349,10 +429,13 @@ impl Replay<'_> {
                     .map(|_| None);
             }
             // The other client's removal, entry or attributes prevail.
-            Action::Change(_) => return Ok(None),
+            Action::Change(_) => {
+                self.report(step, None);
+                return Ok(None);
+            }
         };
-        self.report(step, &place);
-        Ok(replayed(&attr, true))
+        self.report(step, Some(&place));
+        Ok(Some(Replayed::of(&attr, true)))
     }
 
     /// Finishes the rescue of a rename or link. If even that is refused, the inode is gone or retains
@@ -360,22 +443,25 @@ impl Replay<'_> {
     fn rescue_name(&self, step: &Step, rescued: Result<(Attr, String), Error>) -> Outcome {
         match rescued {
             Ok((attr, place)) => {
-                self.report(step, &place);
-                Ok(replayed(&attr, true))
+                self.report(step, Some(&place));
+                Ok(Some(Replayed::of(&attr, true)))
             }
             Err(error) if is_conflict(&error) => {
-                self.report(step, "its old place");
+                self.report(step, None);
                 Ok(None)
             }
             Err(error) => Err(error),
         }
     }
 
-    fn report(&self, step: &Step, place: &str) {
+    /// Logs a conflict with the `place` of its content, and makes the next fsync report it.
+    fn report(&self, step: &Step, place: Option<&str>) {
         let path = self.steps(|steps| steps.display(step.subject.inode));
-        tracing::warn!("a change of {path} conflicts with newer work; its content is in {place}");
+        let effect = place.map_or("it is skipped".to_owned(), |to| {
+            format!("its content is in {to}")
+        });
+        tracing::warn!("a change of {path} conflicts with newer work; {effect}");
         let mut inodes = step.inodes();
-        // A program that syncs the path finds the other client's inode there, or a replayed one.
         inodes.extend(self.steps(|s| s.places.get(&step.subject.inode).map(|place| place.0)));
         let current = inodes.iter().filter_map(|inode| self.current(*inode).ok());
         let inodes: Vec<InodeId> = current.chain(inodes.iter().copied()).collect();
@@ -383,6 +469,14 @@ impl Replay<'_> {
             .master
             .lost
             .record_unapplied(inodes, self.owner.now());
+    }
+}
+
+/// Restores a modification time. Build tools compare those of the replayed files.
+fn modified_at(time: Timestamp) -> SetAttr {
+    SetAttr {
+        mtime: Some(SetTime::At(time)),
+        ..SetAttr::default()
     }
 }
 
@@ -411,12 +505,11 @@ async fn only_extends(
 }
 
 /// Writes and syncs the bytes of a step, with their original time.
-async fn write_all(file: &OpenFile, action: &Action) -> Result<Attr, Error> {
+async fn write_all(file: &OpenFile, step: &Step) -> Result<Attr, Error> {
     if let Action::Write {
         segments,
-        mtime,
         kill_privileges,
-    } = action
+    } = &step.action
     {
         let before = file.attr();
         for (at, bytes) in segments {
@@ -425,15 +518,11 @@ async fn write_all(file: &OpenFile, action: &Action) -> Result<Attr, Error> {
         file.fsync().await?;
         // A file that had content must not look older than before.
         let mtime = if before.size > 0 {
-            before.mtime.max(*mtime)
+            before.mtime.max(step.time)
         } else {
-            *mtime
+            step.time
         };
-        let set = SetAttr {
-            mtime: Some(SetTime::At(mtime)),
-            ..SetAttr::default()
-        };
-        file.setattr(set).await?;
+        file.setattr(modified_at(mtime)).await?;
     }
     Ok(file.attr())
 }

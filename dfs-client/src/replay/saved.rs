@@ -92,7 +92,7 @@ fn write(path: &Path, steps: &Steps) -> io::Result<()> {
 
 fn remove(path: &Path) {
     for extension in ["unsent", "new", "lock"] {
-        // A file that remains is replayed again, and its steps recognize their results.
+        // A file that remains is replayed again, which overwrites nothing.
         let _ = fs::remove_file(path.with_extension(extension));
     }
 }
@@ -275,6 +275,14 @@ impl Store {
         })
     }
 
+    /// Updates the file at once. After a crash, a stale one would be replayed into conflicts.
+    pub(crate) async fn update(&self, core: &Core) {
+        if let Some(folder) = &mut *self.0.lock().await {
+            // The next periodic update logs a failure.
+            let _ = folder.update(core).await;
+        }
+    }
+
     /// Stops the replay of a backlog that the master refuses for good.
     pub(crate) async fn shelve(&self, core: &Core, error: &Error) {
         let mut folder = self.0.lock().await;
@@ -304,9 +312,9 @@ mod tests {
         steps.push(Step {
             action: Action::Write {
                 segments: vec![(2, "ab".into())],
-                mtime: Timestamp::EPOCH,
                 kill_privileges: true,
             },
+            time: Timestamp::EPOCH,
             subject: Seen {
                 inode: InodeId(7),
                 version: 3,
@@ -327,7 +335,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let body =
-            b"\x01\x01\x01\x02\x02ab\0\0\x01\x07\x03\x01\x24\x05\x06\0\0\x01\x07\x01\x01f\0\0\0";
+            b"\x01\x01\x01\x02\x02ab\x01\0\0\x07\x03\x01\x24\x05\x06\0\0\x01\x07\x01\x01f\0\0\0";
         let file = [MAGIC, &Crc32c::of(body).0.to_le_bytes(), body].concat();
         assert_eq!(encode(&steps()).unwrap(), file);
         assert_eq!(describe(&decode(&file).unwrap()), "/f");

@@ -2,19 +2,20 @@
 
 use super::{apply::Replay, saved::Store};
 use crate::{
-    cache_holder::NoCache, core::Core, error::Error, fs::Dfs, settings::Settings, table::Table,
+    cache_holder::NoCache, core::Core, error::Error, fs::Dfs, link::Wait, settings::Settings,
+    table::Table,
 };
 use dfs_proto::error::FsError;
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// The pause after a failed attempt.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The first and the longest pause after a failed attempt. Each attempt opens a session.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
 
 /// Replays the backlog whenever it has steps. Never returns.
 pub(crate) async fn run(core: Arc<Core>, table: Arc<Table>, store: Arc<Store>) {
     let backlog = &core.master.backlog;
-    let mut logged = None;
+    let (mut logged, mut pause) = (None, BACKOFF.0);
     loop {
         backlog.until_pending(true).await;
         table.lose_stranded(&core);
@@ -24,8 +25,9 @@ pub(crate) async fn run(core: Arc<Core>, table: Arc<Table>, store: Arc<Store>) {
         }
         match attempt(&core).await {
             Ok(()) => {
+                store.update(&core).await;
                 tracing::info!("the replay of unsent changes is complete");
-                logged = None;
+                (logged, pause) = (None, BACKOFF.0);
             }
             Err(error) if is_final(&error) => store.shelve(&core, &error).await,
             Err(error) => {
@@ -33,7 +35,10 @@ pub(crate) async fn run(core: Arc<Core>, table: Arc<Table>, store: Arc<Store>) {
                 if logged.replace(kind) != Some(kind) {
                     tracing::warn!("unsent changes cannot be applied yet; retrying: {error}");
                 }
-                sleep(RETRY_INTERVAL).await;
+                let (what, why) = ("the replay of unsent changes", Some(error.to_string()));
+                let _row = core.waits.write(Wait::Master { what, why });
+                sleep(pause).await;
+                pause = (pause * 2).min(BACKOFF.1);
             }
         }
     }

@@ -298,6 +298,13 @@ impl SessionTable {
         }
     }
 
+    /// Notes a request of a session. A dormant one is about to renew, and must not be fenced first.
+    pub fn note_request(&mut self, session: SessionId, now: impl FnOnce() -> Duration) {
+        if self.is_suspended(session) {
+            self.renew(session, now());
+        }
+    }
+
     /// Whether a session is marked as dormant, even if its renewal has just arrived.
     pub fn is_suspended(&self, session: SessionId) -> bool {
         self.session_table.get(&session).is_some_and(|s| s.dormant)

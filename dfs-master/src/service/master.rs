@@ -68,7 +68,11 @@ impl MasterService {
     /// Checks that the session is open, and waits until it has reported its log position.
     async fn check(&self, session: SessionId) -> Result<(), FsError> {
         let ended = || FsError::SessionEnded(session);
-        let watch_known = self.leader.sessions.table.lock().watch_known(session);
+        let watch_known = {
+            let mut table = self.leader.sessions.table.lock();
+            table.note_request(session, || self.leader.now());
+            table.watch_known(session)
+        };
         let mut watch_known = watch_known.ok_or_else(ended)?;
         if *watch_known.borrow() {
             return Ok(());

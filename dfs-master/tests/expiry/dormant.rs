@@ -80,6 +80,18 @@ async fn a_dormant_writer_is_fenced_without_a_wait() {
 }
 
 #[tokio::test]
+async fn a_dormant_writer_that_has_sent_a_request_is_waited_for() {
+    let world = World::new();
+    let (service, [writer, other], file) = a_writer_and_another(&world).await;
+    pass(&world, &service, other, 31).await;
+    change(&service, writer, 100, Change::Sync)
+        .await
+        .expect("synced");
+    assert!(!is_done(&mut Box::pin(size(&service, other, file))).await);
+    assert!(is_open(&service, writer));
+}
+
+#[tokio::test]
 async fn a_dormant_session_retains_its_lock_until_one_conflicts() {
     let world = World::new();
     let (service, [holder, other], inode) = a_writer_and_another(&world).await;

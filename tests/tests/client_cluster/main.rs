@@ -35,6 +35,7 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Cluster {
+        dfs_tests::process::abort_on_product_panic();
         let mut cluster = Cluster {
             folder: TempDir::new().unwrap(),
             address: "127.0.0.1:0".to_owned(),

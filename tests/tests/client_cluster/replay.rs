@@ -3,26 +3,35 @@
 //! The writing client has a runtime of its own, and is frozen whenever the test does not drive that.
 
 use super::{
-    Cluster,
+    CALLER, Cluster,
     behind::{change, content, deferred, mkdir, put, warm},
     name,
 };
 use dfs_client::{Dfs, Error, OpenHow};
 use dfs_host::clock::ManualClock;
 use dfs_proto::{
-    attr::FileKind,
-    change::RenameMode,
+    attr::{FileKind, SetAttr, SetTime},
+    change::{Make, RenameMode},
     id::InodeId,
     service::MasterClient,
     session::{FLOCK_RANGE, LockKind, LockWish},
+    time::Timestamp,
     wire::{Pool, PoolSettings, within},
 };
 use dfs_tests::admin;
+use futures::FutureExt;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::runtime::{Builder, Runtime};
 
 const ROOT: InodeId = InodeId::ROOT;
+
+const LOCK: LockWish = LockWish {
+    owner: 1,
+    range: FLOCK_RANGE,
+    kind: LockKind::Exclusive,
+    pid: 1,
+};
 
 struct World {
     ours: Dfs,
@@ -204,6 +213,15 @@ fn a_replay_overwrites_no_newer_work_and_names_the_place_of_its_own() {
     world.run(ours.sync_directory(&handle)).unwrap_err();
     world.run(ours.sync_directory(&handle)).unwrap();
     world.run(ours.sync_names()).unwrap_err();
+    world.run(async {
+        let found = ours.lookup(top, &name("created")).await.unwrap();
+        let file = ours
+            .open(found.inode, OpenHow::default())
+            .await
+            .unwrap()
+            .file;
+        file.fsync().await.unwrap_err();
+    });
     let theirs = ["/created", "/folder", "/removed", "/replaced", "/written"];
     let mut expected = files(theirs.map(|path| (path, &b"theirs"[..])));
     expected.extend(files([("/first", &[1; 5000]), ("/free", b"ours")]));
@@ -221,35 +239,205 @@ fn a_replay_overwrites_no_newer_work_and_names_the_place_of_its_own() {
 }
 
 #[test]
+fn a_late_save_of_an_editor_leaves_newer_work_under_its_name() {
+    let world = World::new();
+    let (ours, theirs) = (&world.ours, &world.theirs);
+    let inode = world.run(async {
+        let top = warm(ours, "top").await;
+        let inode = put(ours, top, "text", b"old").await.unwrap();
+        ours.sync_names().await.unwrap();
+        deferred(ours.rename(top, &name("text"), top, &name("text~"), RenameMode::Replace));
+        deferred(put(ours, top, "text", b"ours"));
+        deferred(ours.unlink(top, &name("text~")));
+        inode
+    });
+    world.fence();
+    world.there.block_on(async {
+        let file = theirs.open(inode, OpenHow::default()).await.unwrap().file;
+        file.write(Some(0), b"theirs", false).await.unwrap();
+        file.fsync().await.unwrap();
+    });
+    world.run(ours.sync_names()).unwrap_err();
+    assert!(world.files(&["top"]) == files([("/first", &[1; 5000]), ("/text", b"theirs")]));
+    assert!(world.files(&["dfs-conflicts", "client-7", "top"]) == files([("/text", b"ours")]));
+}
+
+#[test]
+fn a_late_directory_merges_with_another_clients_unless_it_is_private() {
+    let world = World::new();
+    let (ours, theirs) = (&world.ours, &world.theirs);
+    let top = world.run(async {
+        let top = warm(ours, "top").await;
+        for (text, mode) in [("public", 0o755), ("private", 0o700)] {
+            let made = deferred(ours.make(top, &name(text), Make::Directory, mode, CALLER));
+            deferred(put(ours, made.inode, "ours", b"a"));
+        }
+        top
+    });
+    world.fence();
+    world.there.block_on(async {
+        for text in ["public", "private"] {
+            let made = mkdir(theirs, top, text).await.unwrap();
+            put(theirs, made, "theirs", b"b").await.unwrap();
+        }
+    });
+    world.run(ours.sync_names()).unwrap_err();
+    assert!(world.files(&["top", "public"]) == files([("/ours", b"a"), ("/theirs", b"b")]));
+    assert!(world.files(&["top", "private"]) == files([("/theirs", b"b")]));
+    let rescued = files([("/client-0/top/private/ours", b"a")]);
+    assert!(world.files(&["dfs-conflicts"]) == rescued);
+}
+
+#[test]
+fn a_replay_retains_the_acknowledged_times() {
+    let world = World::new();
+    let (ours, names) = (&world.ours, ["empty", "touched", "written"].map(name));
+    let times = async |dfs: &Dfs, top| {
+        let found = names.iter().map(|name| dfs.lookup(top, name));
+        let found = futures::future::try_join_all(found).await.unwrap();
+        Vec::from_iter(found.iter().map(|attr| attr.mtime))
+    };
+    let (top, acknowledged) = world.run(async {
+        let top = warm(ours, "top").await;
+        let touched = put(ours, top, "touched", b"old").await.unwrap();
+        ours.sync_names().await.unwrap();
+        let set = SetAttr {
+            mtime: Some(SetTime::Now),
+            ..SetAttr::default()
+        };
+        deferred(ours.setattr(touched, set));
+        deferred(put(ours, top, "empty", b""));
+        deferred(put(ours, top, "written", b"new"));
+        (top, deferred(times(ours, top).map(Ok)))
+    });
+    world.fence();
+    world.run(ours.sync_names()).unwrap();
+    assert_eq!(world.run(times(&world.theirs, top)), acknowledged);
+}
+
+#[test]
 fn dirty_data_is_replayed_in_place_unless_its_lock_was_lost() {
     let world = World::new();
     let ours = &world.ours;
     let handles = world.run(async {
         let mut handles = Vec::new();
-        for (folder, text) in [("plain", "log"), ("base", "data"), ("base", "journal")] {
+        for (folder, text) in [
+            ("plain", "log"),
+            ("base", "data"),
+            ("base", "journal"),
+            ("plain", "lock"),
+        ] {
             let _ = mkdir(ours, ROOT, folder).await;
             let folder = ours.lookup(ROOT, &name(folder)).await.unwrap().inode;
             let inode = put(ours, folder, text, b"old").await.unwrap();
             handles.push(ours.open(inode, OpenHow::default()).await.unwrap().file);
         }
-        let wish = LockWish {
-            owner: 1,
-            range: FLOCK_RANGE,
-            kind: LockKind::Exclusive,
-            pid: 1,
-        };
-        handles[1].lock(wish).await.unwrap();
+        handles[1].lock(LOCK).await.unwrap();
+        handles[3].lock(LOCK).await.unwrap();
         ours.sync_names().await.unwrap();
-        for handle in &handles {
+        for handle in &handles[..3] {
             handle.write(Some(0), b"newer", false).await.unwrap();
         }
         handles
     });
     world.fence();
+    world.there.block_on(async {
+        let data = world
+            .theirs
+            .open(handles[1].inode(), OpenHow::default())
+            .await;
+        let data = data.unwrap().file;
+        data.write(Some(0), b"old", false).await.unwrap();
+        data.fsync().await.unwrap();
+    });
     world.run(handles[0].fsync()).unwrap_err();
     world.run(ours.sync_names()).unwrap_err();
-    assert!(world.files(&["plain"]) == files([("/log", b"newer")]));
+    assert!(world.files(&["plain"]) == files([("/lock", b"old"), ("/log", b"newer")]));
     assert!(world.files(&["base"]) == files([("/data", b"old"), ("/journal", b"old")]));
     let rescued = files([("/base/data", b"newer"), ("/base/journal", b"newer")]);
     assert!(world.files(&["dfs-conflicts", "client-7"]) == rescued);
+}
+
+#[test]
+fn the_next_lock_holder_finds_a_finished_transaction_and_keeps_its_journal() {
+    let world = World::new();
+    let (ours, theirs) = (&world.ours, &world.theirs);
+    let (top, data) = world.run(async {
+        let top = warm(ours, "top").await;
+        let data = put(ours, top, "data", b"old").await.unwrap();
+        let data = ours.open(data, OpenHow::default()).await.unwrap().file;
+        data.lock(LOCK).await.unwrap();
+        data.write(Some(0), b"new", false).await.unwrap();
+        data.unlock(LOCK.owner, LOCK.range).await.unwrap();
+        data.lock(LOCK).await.unwrap();
+        put(ours, top, "journal", b"hot").await.unwrap();
+        ours.sync_names().await.unwrap();
+        deferred(ours.unlink(top, &name("journal")));
+        (top, data)
+    });
+    world.fence();
+    let _locked = world.there.block_on(async {
+        assert_eq!(content(theirs, data.inode()).await, b"new");
+        let file = theirs
+            .open(data.inode(), OpenHow::default())
+            .await
+            .unwrap()
+            .file;
+        file.lock(LOCK).await.unwrap();
+        file
+    });
+    world.run(ours.sync_names()).unwrap_err();
+    world.run(theirs.lookup(top, &name("journal"))).unwrap();
+}
+
+#[test]
+fn a_late_append_is_not_mistaken_for_another_clients_equal_one() {
+    let world = World::new();
+    let append = async |dfs: &Dfs, inode| {
+        let file = dfs.open(inode, OpenHow::default()).await.unwrap().file;
+        file.write(None, b"line", false).await.unwrap();
+        file
+    };
+    let file = world.run(async {
+        let inode = put(&world.ours, ROOT, "log", b"").await.unwrap();
+        append(&world.ours, inode).await
+    });
+    world.fence();
+    world.there.block_on(async {
+        let theirs = append(&world.theirs, file.inode()).await;
+        let later = Timestamp::from_nanos(theirs.attr().mtime.as_nanos() + 9_000_000_000);
+        let set = SetAttr {
+            mtime: Some(SetTime::At(later)),
+            ..SetAttr::default()
+        };
+        theirs.setattr(set).await.unwrap();
+    });
+    world.run(file.fsync()).unwrap_err();
+    world.run(world.ours.sync_names()).unwrap_err();
+    assert!(world.files(&["dfs-conflicts"]) == files([("/client-7/log", b"line")]));
+}
+
+#[test]
+fn a_process_that_lost_a_databases_lock_cannot_touch_its_journal() {
+    let world = World::new();
+    let (ours, name) = (&world.ours, name("data-journal"));
+    let (data, journal) = world.run(async {
+        let open = async |text| {
+            let inode = put(ours, ROOT, text, b"old").await.unwrap();
+            ours.open(inode, OpenHow::default()).await.unwrap().file
+        };
+        let (data, journal) = (open("data").await, open("data-journal").await);
+        data.lock(LOCK).await.unwrap();
+        ours.sync_names().await.unwrap();
+        (data, journal)
+    });
+    world.fence();
+    world.run(async {
+        ours.sync_names().await.unwrap();
+        let lost = Err(Error::HandleLost(data.inode()));
+        assert_eq!(ours.unlink(ROOT, &name).await, lost);
+        journal.write(Some(0), b"late", false).await.unwrap_err();
+        data.release();
+        ours.unlink(ROOT, &name).await.unwrap();
+    });
 }

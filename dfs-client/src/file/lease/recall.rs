@@ -1,13 +1,16 @@
 //! Handles a file's lease recall: commits writes and invalidates the kernel's pages before
 //! acknowledging.
 
-use crate::file::File;
+use crate::{file::File, link::Seen};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum time without commit progress in a recall. Other clients then stop waiting, and the data
-/// is committed later.
+/// is committed later, unless they have changed the file.
 const COMMIT_WAIT: Duration = Duration::from_secs(10);
+
+/// The same while the master refuses new blocks. It covers a few attempts to get one.
+const STARVED_WAIT: Duration = Duration::from_secs(3);
 
 /// Maximum total commit time in one recall. The master ends a session that takes a minute, which
 /// may include the previous recall.
@@ -58,17 +61,31 @@ impl File {
         let mut left = self.unsent();
         while left > 0 {
             // Errors are recorded on the file.
-            let soon = until.min(Instant::now() + COMMIT_WAIT);
+            let is_starved = self.core.blocks.is_starved();
+            let wait = if is_starved {
+                STARVED_WAIT
+            } else {
+                COMMIT_WAIT
+            };
+            let soon = until.min(Instant::now() + wait);
             if timeout_at(soon, self.flush()).await.is_ok() {
                 return;
             }
             let before = std::mem::replace(&mut left, self.unsent());
             if left == before || Instant::now() >= until {
+                self.note_overtaken();
                 return tracing::warn!(
                     inode = %self.inode,
                     "{left} bytes could not be flushed; other mounts read stale data until they are"
                 );
             }
+        }
+    }
+
+    fn note_overtaken(&self) {
+        let mut state = self.state.lock();
+        if state.overtaken.is_none() && !state.buffer.is_empty() {
+            state.overtaken = Some(Seen::of(&state.committed.attr));
         }
     }
 

@@ -7,7 +7,7 @@
 use super::book::{Begun, Book};
 use dfs_proto::session::LockWish;
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use tokio::{sync::Notify, time::Instant};
 
 /// The first and the longest interval between requests for a delegation, in locks. The interval
@@ -24,6 +24,8 @@ pub(crate) struct Locks {
     left: Notify,
     /// The exclusive locks that the master has granted.
     granted: AtomicU32,
+    /// The file's write count at the last unlock that waited for the master.
+    pub(crate) delivered: AtomicU64,
     /// Held during a handover to the master.
     pub(super) handing_over: tokio::sync::Mutex<()>,
 }

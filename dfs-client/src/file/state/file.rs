@@ -32,6 +32,9 @@ pub(in crate::file) struct State {
     pub(in crate::file) lease: WriteLease,
     pub(in crate::file) pages: KernelPages,
     pub(in crate::file) errors: Errors,
+    /// The file on which the uncommitted data builds, if a recall could not wait for that data.
+    /// Other clients may have changed or removed the file since.
+    pub(in crate::file) overtaken: Option<Seen>,
 }
 
 /// A file that is open.
@@ -70,6 +73,7 @@ impl File {
             lease: WriteLease::default(),
             pages: KernelPages::default(),
             errors: Errors::default(),
+            overtaken: None,
         };
         File {
             inode: state.committed.attr.inode,
@@ -119,6 +123,11 @@ impl File {
     /// Releases the file's dedicated block.
     pub(crate) fn give_back_stream(&self) {
         self.core.blocks.give_back(&self.stream);
+    }
+
+    /// Returns the number of writes so far.
+    pub(crate) fn writes(&self) -> u64 {
+        self.state.lock().buffer.writes()
     }
 
     /// Whether there are bytes that are not committed.
@@ -225,26 +234,35 @@ impl File {
         lost.record_dropped(self.inode, error.clone(), self.core.now());
     }
 
+    /// Records that this client has removed the file's last name, which also discards its data.
+    pub(crate) fn note_removed(&self) {
+        self.state.lock().overtaken = None;
+    }
+
     /// Makes the handles fail, and moves the uncommitted data to the backlog.
     pub(crate) fn lose(&self) {
         let mut state = self.state.lock();
         let mut steps = Steps::default();
         if !state.errors.is_lost() && state.session.ended.is_cancelled() && self.locks.any() {
-            steps.unlocked.insert(self.inode);
+            steps
+                .unlocked
+                .insert(self.inode, state.committed.attr.data_version);
         }
         state.errors.lose();
         state.lease.end();
         state.take();
+        let subject = state.overtaken.take();
+        let subject = subject.unwrap_or_else(|| Seen::of(&state.committed.attr));
         let batches = state.buffer.batches();
         // No program can reach the bytes of a removed file again.
-        if let Some(last) = batches.back().filter(|_| state.committed.attr.links > 0) {
+        if let Some(last) = batches.back().filter(|_| !subject.is_removed) {
             steps.push(Step {
                 action: Action::Write {
                     segments: batches.iter().flat_map(|b| b.segments.clone()).collect(),
-                    mtime: last.mtime,
                     kill_privileges: batches.iter().any(|batch| batch.kill_privileges),
                 },
-                subject: Seen::of(&state.committed.attr),
+                time: last.mtime,
+                subject,
                 replaced: None,
             });
         }

@@ -99,7 +99,9 @@ impl Backlog {
             if steps.queue.is_empty() {
                 steps.unlocked.clear();
             }
-            state.progressed = Instant::now();
+            if count > 0 {
+                state.progressed = Instant::now();
+            }
         });
     }
 

@@ -40,9 +40,9 @@ pub(crate) struct Entry {
 
 impl Entry {
     fn step(&self) -> Step {
-        let action = match &self.deferred.change {
-            Change::Commit { files, .. } if let [commit] = &files[..] => Action::Write {
-                segments: match &commit.bytes {
+        let (action, time) = match &self.deferred.change {
+            Change::Commit { files, .. } if let [commit] = &files[..] => {
+                let segments = match &commit.bytes {
                     CommitBytes::Inline { offset, bytes, .. } => {
                         vec![(u64::from(*offset), bytes.clone())]
                     }
@@ -50,14 +50,21 @@ impl Entry {
                         let whole = self.content.iter();
                         whole.map(|(bytes, _)| (0, bytes.clone())).collect()
                     }
-                },
-                mtime: commit.mtime,
-                kill_privileges: commit.kill_privileges,
-            },
-            change => Action::Change(change.clone()),
+                };
+                let kill_privileges = commit.kill_privileges;
+                (
+                    Action::Write {
+                        segments,
+                        kill_privileges,
+                    },
+                    commit.mtime,
+                )
+            }
+            change => (Action::Change(change.clone()), self.deferred.time),
         };
         Step {
             action,
+            time,
             subject: self.subject,
             replaced: self.replaced,
         }

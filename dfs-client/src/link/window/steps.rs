@@ -45,7 +45,6 @@ pub(crate) enum Action {
     /// Bytes at these offsets. A later segment wins.
     Write {
         segments: Vec<(u64, Bytes)>,
-        mtime: Timestamp,
         kill_privileges: bool,
     },
 }
@@ -54,6 +53,8 @@ pub(crate) enum Action {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Step {
     pub(crate) action: Action,
+    /// The time that programs have seen for the change.
+    pub(crate) time: Timestamp,
     /// The inode that the change creates, writes, moves, links or removes.
     pub(crate) subject: Seen,
     /// The inode that a rename replaces.
@@ -113,6 +114,16 @@ pub(crate) struct Replayed {
     pub(crate) is_rescued: bool,
 }
 
+impl Replayed {
+    pub(crate) fn of(attr: &Attr, is_rescued: bool) -> Replayed {
+        Replayed {
+            inode: Some(attr.inode),
+            version: attr.data_version,
+            is_rescued,
+        }
+    }
+}
+
 /// Unapplied steps in order, with all that their replay needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Steps {
@@ -121,8 +132,8 @@ pub(crate) struct Steps {
     pub(crate) places: BTreeMap<InodeId, (InodeId, Name)>,
     /// The results so far, by original inode.
     pub(crate) replayed: BTreeMap<InodeId, Replayed>,
-    /// Files whose locks ended with the session.
-    pub(crate) unlocked: BTreeSet<InodeId>,
+    /// Files whose locks ended with the session, with their data versions.
+    pub(crate) unlocked: BTreeMap<InodeId, u64>,
     /// The replay has begun the first step, whose change may have been applied.
     pub(crate) is_begun: bool,
 }
@@ -146,7 +157,7 @@ impl Steps {
     /// Completes the places from the names in the cache.
     pub(crate) fn learn_places(&mut self, cached: &HashMap<InodeId, (InodeId, Name)>) {
         let inodes = self.queue.iter().flat_map(Step::inodes);
-        let inodes: BTreeSet<InodeId> = inodes.chain(self.unlocked.iter().copied()).collect();
+        let inodes: BTreeSet<InodeId> = inodes.chain(self.unlocked.keys().copied()).collect();
         for mut inode in inodes {
             for _ in 0..DEPTH_MAX {
                 let Some(place) = self.places.get(&inode).or(cached.get(&inode)).cloned() else {
@@ -200,11 +211,27 @@ impl Steps {
         all.any(|seen| seen.is_some_and(|seen| seen.inode == inode && seen.is_removed))
     }
 
-    /// Whether a lost lock may have protected a file. A lock also covers the files beside it, such
-    /// as the journal of a database.
-    pub(crate) fn was_locked(&self, inode: InodeId) -> bool {
+    /// Whether a pending step renames or removes an inode.
+    pub(crate) fn moves(&self, inode: InodeId) -> bool {
+        use Change::{Rename, Rmdir, Unlink};
+        let mut own = self.queue.iter().filter(|step| step.subject.inode == inode);
+        own.any(|step| {
+            matches!(
+                step.action,
+                Action::Change(Rename { .. } | Rmdir { .. } | Unlink { .. })
+            )
+        })
+    }
+
+    /// The entries of [`Steps::unlocked`] in the directories of a step.
+    pub(crate) fn unlocked_beside(&self, step: &Step) -> Vec<(InodeId, u64)> {
         let parent = |inode: &InodeId| self.places.get(inode).map(|(parent, _)| *parent);
-        let is_beside = |locked| parent(locked).is_some() && parent(locked) == parent(&inode);
-        self.unlocked.contains(&inode) || self.unlocked.iter().any(is_beside)
+        let mut directories = step.directories();
+        directories.extend(parent(&step.subject.inode));
+        let is_beside = |locked| parent(locked).is_some_and(|parent| directories.contains(&parent));
+        let beside = self.unlocked.iter().filter(|(locked, _)| is_beside(locked));
+        beside
+            .map(|(locked, version)| (*locked, *version))
+            .collect()
     }
 }

@@ -19,7 +19,7 @@ use std::{
 };
 
 /// The content of a file that needs minions.
-const CONTENT: [u8; 20_000] = [7; 20_000];
+static CONTENT: [u8; 20_000] = [7; 20_000];
 
 fn start(shape: Shape) -> Cluster {
     let mut cluster = Cluster::of(shape);
@@ -191,6 +191,78 @@ fn a_mount_that_is_killed_during_an_outage_has_saved_its_changes() {
     cluster.mounts[0].kill();
     thaw_minions(&cluster);
     cluster.mounts[0].start();
+    await_content(&theirs);
+    cluster.end();
+}
+
+#[test]
+fn a_flush_that_a_recall_could_not_wait_for_overwrites_no_newer_work() {
+    let mut cluster = with_options(&[]);
+    let [ours, theirs] = [0, 1].map(|mount: usize| cluster.mounts[mount].path().to_owned());
+    let names = ["seen", "written", "removed"];
+    let mut files = names.map(|name| File::create(ours.join(name)).expect("is made"));
+    for file in &mut files {
+        file.write_all(b"old")
+            .and_then(|()| file.sync_all())
+            .expect("syncs");
+    }
+    cluster.minions.iter_mut().for_each(|minion| minion.kill());
+    for file in &files {
+        file.write_all_at(&CONTENT, 0).expect("is written");
+    }
+    shell::ok(&format!(
+        "cd {}; ls -l; echo newer > written; rm removed",
+        theirs.display()
+    ));
+    (0..cluster.minions.len()).for_each(|minion| cluster.start_minion(minion));
+    assert_eq!(
+        files.map(|file| file.sync_all().is_ok()),
+        [true, false, false]
+    );
+    await_content(&theirs.join("seen"));
+    let conflicts = theirs.join("dfs-conflicts");
+    let own = || Some(fs::read_dir(&conflicts).ok()?.next()?.ok()?.path());
+    let own = wait::poll(PATIENCE, own).expect("a directory of conflicts");
+    await_content(&own.join("written"));
+    assert_eq!(fs::read(theirs.join("written")).expect("reads"), b"newer\n");
+    wait::until(PATIENCE, "both files", || {
+        let all = fs::read_dir(&own).expect("opens").flatten();
+        all.filter(|file| fs::read(file.path()).is_ok_and(|found| found == CONTENT))
+            .count()
+            == 2
+    });
+    cluster.end();
+}
+
+#[test]
+fn a_replay_that_keeps_failing_blocks_no_other_file_as_root() {
+    let mut cluster = start(Shape {
+        mounts: 2,
+        minion_disk: Some(512),
+        ..Shape::default()
+    });
+    let old = cluster.path().join("old");
+    fs::write(&old, "old").expect("is written");
+    let [_, theirs] = close_unsent(&cluster);
+    // The minions are frozen, so this moves the file to the backlog.
+    fs::read_dir(theirs.with_file_name(""))
+        .expect("opens")
+        .for_each(drop);
+    let ballasts: Vec<_> = cluster.disks().iter().map(|disk| disk.fill(0)).collect();
+    thaw_minions(&cluster);
+    let log = cluster.mounts[0].daemon().log().to_owned();
+    let has_failed = |line: &logs::Line| line.text.contains("cannot be applied yet");
+    wait::until(PATIENCE, "a failed replay", || {
+        logs::lines(&log).iter().any(has_failed)
+    });
+    for _ in 0..3 {
+        assert_eq!(fs::read(&old).expect("reads"), b"old");
+        assert!(!cluster.path().join("absent").exists());
+    }
+    fs::remove_file(old).expect("is removed");
+    for ballast in ballasts {
+        fs::remove_file(ballast).expect("is removed");
+    }
     await_content(&theirs);
     cluster.end();
 }
