@@ -1,7 +1,7 @@
 //! Crosses programs that move trees with outages. No file may be in neither place, and exit code 0
 //! must mean a complete tree.
 
-use super::start;
+use super::{fill_disks, start};
 use dfs_tests::{
     cluster::{Cluster, Shape},
     long, pattern,
@@ -82,17 +82,9 @@ impl Outage {
                 (0..cluster.minions.len()).for_each(|minion| cluster.start_minion(minion));
             }
             Outage::DisksFilled => {
-                let disks = cluster.disks().iter();
-                let ballasts: Vec<_> = disks.map(|disk| disk.path().join("ballast")).collect();
-                for ballast in &ballasts {
-                    // ext4 allocates all that is free before it fails.
-                    let ended = shell::run(&format!("fallocate -l 2G {}", ballast.display()));
-                    assert!(!ended.status.success(), "the disk is not full");
-                }
+                let ballasts = fill_disks(cluster);
                 meanwhile();
-                for ballast in ballasts {
-                    fs::remove_file(ballast).expect("is removed");
-                }
+                shell::ok(&format!("rm {ballasts}"));
             }
         }
     }

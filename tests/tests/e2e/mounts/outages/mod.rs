@@ -8,6 +8,7 @@ use dfs_tests::{
     logs, long,
     process::binary,
     shell::{self, PATIENCE},
+    space::SmallDisk,
     wait::{self, Stopwatch},
 };
 use std::{
@@ -57,6 +58,18 @@ fn close_unsent(cluster: &Cluster) -> [PathBuf; 2] {
     cluster.minions.iter().for_each(|minion| minion.freeze());
     fs::write(&paths[0], CONTENT).expect("the close is deferred");
     paths
+}
+
+/// Fills the minions' disks as another program does. Returns its files, for a shell.
+fn fill_disks(cluster: &Cluster) -> String {
+    let fill = |disk: &SmallDisk| {
+        let ballast = format!("{}/ballast ", disk.path().display());
+        // ext4 allocates all that is free before it fails.
+        let ended = shell::run(&format!("fallocate -l 2G {ballast}"));
+        assert!(!ended.status.success(), "the disk is not full");
+        ballast
+    };
+    cluster.disks().iter().map(fill).collect()
 }
 
 fn thaw_minions(cluster: &Cluster) {
@@ -248,7 +261,7 @@ fn a_replay_that_keeps_failing_blocks_no_other_file_as_root() {
     fs::read_dir(theirs.with_file_name(""))
         .expect("opens")
         .for_each(drop);
-    let ballasts: Vec<_> = cluster.disks().iter().map(|disk| disk.fill(0)).collect();
+    let ballasts = fill_disks(&cluster);
     thaw_minions(&cluster);
     let log = cluster.mounts[0].daemon().log().to_owned();
     let has_failed = |line: &logs::Line| line.text.contains("cannot be applied yet");
@@ -260,9 +273,7 @@ fn a_replay_that_keeps_failing_blocks_no_other_file_as_root() {
         assert!(!cluster.path().join("absent").exists());
     }
     fs::remove_file(old).expect("is removed");
-    for ballast in ballasts {
-        fs::remove_file(ballast).expect("is removed");
-    }
+    shell::ok(&format!("rm {ballasts}"));
     await_content(&theirs);
     cluster.end();
 }
