@@ -34,8 +34,9 @@ impl File {
             if !is_over || Instant::now() >= until {
                 return synced;
             }
-            // The file continues in the next session.
+            // The file continues in the next session, unless it is lost.
             self.settled().await?;
+            self.check_lost()?;
         }
     }
 
