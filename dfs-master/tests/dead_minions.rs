@@ -1,4 +1,4 @@
-//! Tests that a restarted master drops no live replica on account of replicas on dead minions.
+//! Tests how the master treats the replicas of minions that die or return.
 
 use dfs_host::{clock::ManualClock, disk::SimulatedDisk};
 use dfs_master::{
@@ -19,7 +19,7 @@ use dfs_proto::{
     change::{Caller, Change, CommitBytes, FileCommit, Make, Ticket},
     extent::Extent,
     id::{BlockId, DiskId, InodeId, MinionId, SessionId},
-    minion::{DiskState, Heartbeat, Registered, Registration, Report},
+    minion::{DiskState, Finished, Heartbeat, HeartbeatAnswer, Registered, Registration, Report},
     name::Name,
     service::Control as _,
     time::Timestamp,
@@ -40,6 +40,16 @@ struct World {
 }
 
 impl World {
+    fn new() -> World {
+        let clock = Arc::new(ManualClock::new());
+        clock.advance(Duration::from_secs(3600));
+        World {
+            disk: SimulatedDisk::new(1, 16 << 20),
+            tables: Arc::default(),
+            clock,
+        }
+    }
+
     async fn lead(&self) -> ControlService {
         let mut settings = Settings::local("/nowhere".into(), Vec::new());
         settings.copies = Some(2);
@@ -177,22 +187,41 @@ async fn replicated(leader: &Leader, minions: &[MinionId]) {
     }
 }
 
-/// Sends a heartbeat, asserts that there are no orders, and reports the replica if asked.
-async fn heartbeat_and_report(control: &ControlService, member: &Registered) {
+fn replica(damaged: bool) -> ReplicaState {
+    ReplicaState {
+        block: BLOCK,
+        length: LENGTH,
+        synced: LENGTH,
+        sealed: true,
+        damaged,
+        punched: 0,
+    }
+}
+
+async fn heartbeat(
+    control: &ControlService,
+    member: &Registered,
+    finished: Vec<Finished>,
+) -> HeartbeatAnswer {
     let heartbeat = Heartbeat {
         minion: member.minion,
         incarnation: member.incarnation,
         disks: vec![disk(member.minion.0)],
         scrub_late_ms: 0,
         volumes: Vec::new(),
-        finished: Vec::new(),
+        finished,
         changed: Vec::new(),
         lost: Vec::new(),
         revocations: 0,
         activity: None,
     };
     let answer = control.clone().heartbeat(within(SOON), heartbeat).await;
-    let answer = answer.expect("answered");
+    answer.expect("answered")
+}
+
+/// Sends a heartbeat, asserts that there are no orders, and reports the replica if asked.
+async fn heartbeat_and_report(control: &ControlService, member: &Registered) {
+    let answer = heartbeat(control, member, Vec::new()).await;
     assert_eq!(answer.orders, [], "of {}", member.minion);
     if answer.report {
         let report = Report {
@@ -200,14 +229,7 @@ async fn heartbeat_and_report(control: &ControlService, member: &Registered) {
             incarnation: member.incarnation,
             page: 0,
             last: true,
-            replicas: vec![ReplicaState {
-                block: BLOCK,
-                length: LENGTH,
-                synced: LENGTH,
-                sealed: true,
-                damaged: false,
-                punched: 0,
-            }],
+            replicas: vec![replica(false)],
         };
         let reported = control.clone().report(within(SOON), report).await;
         reported.expect("taken");
@@ -216,12 +238,7 @@ async fn heartbeat_and_report(control: &ControlService, member: &Registered) {
 
 #[tokio::test]
 async fn replicas_on_live_minions_survive_a_master_restart() {
-    let world = World {
-        disk: SimulatedDisk::new(1, 16 << 20),
-        tables: Arc::default(),
-        clock: Arc::new(ManualClock::new()),
-    };
-    world.clock.advance(Duration::from_secs(3600));
+    let world = World::new();
     let control = world.lead().await;
     let mut minions = Vec::new();
     for number in 1..=4 {
@@ -252,4 +269,26 @@ async fn replicas_on_live_minions_survive_a_master_restart() {
             assert_eq!(health, Some(ReplicaHealth::Whole), "{living} at {step}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_returning_replica_that_fails_verification_is_not_counted_as_damaged() {
+    let world = World::new();
+    let control = world.lead().await;
+    let listed = [register(&control, 1).await, register(&control, 2).await];
+    replicated(&control.leader, &listed.map(|one| one.minion)).await;
+    let returning = register(&control, 3).await;
+    heartbeat_and_report(&control, &returning).await;
+    let orders = heartbeat(&control, &returning, Vec::new()).await.orders;
+    let [verify] = &orders[..] else {
+        panic!("expected one order: {orders:?}");
+    };
+    let finished = Finished {
+        term: verify.term,
+        number: verify.number,
+        block: BLOCK,
+        outcome: Ok(Some(replica(true))),
+    };
+    heartbeat(&control, &returning, vec![finished]).await;
+    assert!(!control.leader.replicas.is_damaged(BLOCK, returning.minion));
 }

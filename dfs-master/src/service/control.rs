@@ -107,10 +107,18 @@ impl ControlService {
             FollowUp::Stuck | FollowUp::Nothing => {}
         }
         match &finished.outcome {
-            Ok(Some(state)) if state.damaged => leader.replicas.note_damaged(block, minion),
+            Ok(Some(state)) if state.damaged && self.is_listed(block, minion) => {
+                leader.replicas.note_damaged(block, minion);
+            }
             Ok(_) => {}
             Err(why) => tracing::warn!(%block, %minion, task = task.name(), "order failed: {why}"),
         }
+    }
+
+    /// Whether the block's row lists the minion. No repair clears the damage of an unlisted replica.
+    fn is_listed(&self, block: BlockId, minion: MinionId) -> bool {
+        let row = self.leader.reader.block(block).ok().flatten();
+        row.is_some_and(|row| row.replicas.iter().any(|(of, _)| *of == minion))
     }
 
     /// Whether another live minion holds a whole replica.
