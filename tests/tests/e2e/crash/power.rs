@@ -13,6 +13,7 @@ use dfs_tests::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
     fs::{self, File},
+    path::Path,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
@@ -71,6 +72,16 @@ fn scribes(cluster: &Cluster, seed: u64) -> Vec<Scribe> {
     (0..SCRIBES).map(one).collect()
 }
 
+/// Syncs a directory and its files until none of them reports a lost change any more.
+fn collect_losses(folder: &Path) {
+    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+    for path in files.map(|file| file.path()).chain([folder.to_owned()]) {
+        wait::until(Duration::from_secs(30), "a successful fsync", || {
+            File::open(&path).and_then(|file| file.sync_all()).is_ok()
+        });
+    }
+}
+
 mod as_root {
     use super::*;
 
@@ -118,9 +129,8 @@ mod as_root {
                 });
             let found = names::moment(cluster.path(), round, changed);
             verify(&mut scribes);
-            // A directory's next fsync may report the lost changes, once.
             for folder in fs::read_dir(cluster.path()).expect("is listed").flatten() {
-                let _ = File::open(folder.path()).and_then(|folder| folder.sync_all());
+                collect_losses(&folder.path());
             }
             for scribe in &mut scribes {
                 let more = scribe.done() + 5;
