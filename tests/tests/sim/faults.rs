@@ -157,7 +157,9 @@ impl Faults {
         let all: Vec<Place> = self.world.machines.iter().map(|m| m.place).collect();
         let is_minion = |place: &&Place| matches!(place, Place::Minion(_));
         let minions: Vec<Place> = all.iter().filter(is_minion).copied().collect();
-        all.iter().for_each(|place| self.world.trouble(*place));
+        for place in &all {
+            self.world.trouble_for(*place, length);
+        }
         match below(8) {
             0 | 1 => self.separate(sim, client, all, length),
             2 => self.separate(sim, client, vec![Place::Master], length),

@@ -190,13 +190,20 @@ impl World {
 
     /// Records that a fault started or ended on a machine.
     pub(crate) fn trouble(&self, place: Place) {
-        self.troubles.borrow_mut().insert(place, self.elapsed());
+        self.trouble_for(place, Duration::ZERO);
     }
 
-    /// The time since a fault last started or ended on a machine.
+    /// Records a fault that lasts for `length` from now.
+    pub(crate) fn trouble_for(&self, place: Place, length: Duration) {
+        let mut troubles = self.troubles.borrow_mut();
+        let last = troubles.entry(place).or_default();
+        *last = (*last).max(self.elapsed() + length);
+    }
+
+    /// The time since a fault last started or ended on a machine; zero during an outage.
     pub(crate) fn calm(&self, place: Place) -> Duration {
         let last = self.troubles.borrow().get(&place).copied();
-        self.elapsed() - last.unwrap_or_default()
+        self.elapsed().saturating_sub(last.unwrap_or_default())
     }
 
     /// Arms `was_promised` for the next acknowledged sync.
