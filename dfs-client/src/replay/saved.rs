@@ -46,6 +46,8 @@ struct Folder {
     saved: Option<(u64, u64)>,
     /// The locks of files that only a later start should try again.
     shelved: Vec<File>,
+    /// The last search failed, which is logged once.
+    is_unreadable: bool,
 }
 
 fn encode(steps: &Steps) -> io::Result<Vec<u8>> {
@@ -77,6 +79,30 @@ fn lock(path: &Path) -> io::Result<File> {
     let lock = create(&path.with_extension("lock"))?;
     lock.try_lock()?;
     Ok(lock)
+}
+
+/// Takes the ownership of the files with this prefix that have no owner, oldest first.
+fn unowned(folder: &Path, prefix: &str) -> io::Result<Vec<(PathBuf, File)>> {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let is_ours = |name: &str| name.starts_with(prefix) && name.ends_with(".unsent");
+    let mut found = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        if !entry.file_name().to_str().is_some_and(is_ours) {
+            continue;
+        }
+        let path = entry.path();
+        match lock(&path) {
+            Ok(lock) if path.exists() => found.push((path, lock)),
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+            _ => {}
+        }
+    }
+    found.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+    Ok(found)
 }
 
 /// Replaces a file atomically and durably.
@@ -166,19 +192,16 @@ impl Folder {
     /// Moves the changes in files without an owner to the backlog.
     async fn search(&mut self, core: &Core) {
         let (folder, prefix) = (self.path.clone(), self.prefix.clone());
-        let found = spawn_blocking(move || {
-            let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-            let is_ours = |name: &str| name.starts_with(&prefix) && name.ends_with(".unsent");
-            let entries = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_ours));
-            let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
-            paths.sort_unstable();
-            let read = |path: PathBuf| {
-                let lock = lock(&path).ok().filter(|_| path.exists())?;
-                Some((fs::read(&path).and_then(|bytes| decode(&bytes)), path, lock))
-            };
-            paths.into_iter().filter_map(read).collect::<Vec<_>>()
-        });
-        for (steps, path, lock) in found.await.unwrap_or_default() {
+        let found = blocking(move || unowned(&folder, &prefix)).await;
+        if !std::mem::replace(&mut self.is_unreadable, found.is_err())
+            && let Err(error) = &found
+        {
+            let path = self.path.display();
+            tracing::error!("saved changes in {path} cannot be read; retrying: {error}");
+        }
+        for (path, lock) in found.unwrap_or_default() {
+            let file = path.clone();
+            let steps = blocking(move || decode(&fs::read(file)?)).await;
             match steps {
                 Ok(steps) => {
                     tracing::info!("applying saved changes of {}", describe(&steps));
@@ -217,6 +240,7 @@ impl Store {
             own: None,
             saved: None,
             shelved: Vec::new(),
+            is_unreadable: false,
         });
         folder.search(core).await;
         true
@@ -339,6 +363,23 @@ mod tests {
         let file = [MAGIC, &Crc32c::of(body).0.to_le_bytes(), body].concat();
         assert_eq!(encode(&steps()).unwrap(), file);
         assert_eq!(describe(&decode(&file).unwrap()), "/f");
+    }
+
+    #[test]
+    fn a_search_skips_owned_files_and_reports_other_failures() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| folder.path().join(name);
+        assert!(unowned(&at("absent"), "a-").unwrap().is_empty());
+        for name in ["a-2.unsent", "a-1.unsent", "a-3.unsent", "b-1.unsent"] {
+            write(&at(name), &steps()).unwrap();
+        }
+        let _owner = lock(&at("a-3.unsent")).unwrap();
+        let found = unowned(folder.path(), "a-").unwrap();
+        let paths: Vec<_> = found.iter().map(|(path, _)| path.clone()).collect();
+        assert_eq!(paths, [at("a-1.unsent"), at("a-2.unsent")]);
+        unowned(&at("a-1.unsent"), "a-").unwrap_err();
+        fs::create_dir(at("b-1.lock")).unwrap();
+        unowned(folder.path(), "b-").unwrap_err();
     }
 
     #[test]
