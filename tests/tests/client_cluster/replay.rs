@@ -18,7 +18,7 @@ use dfs_proto::{
     time::Timestamp,
     wire::{Pool, PoolSettings, within},
 };
-use dfs_tests::admin;
+use dfs_tests::{admin, wait::Stopwatch};
 use futures::FutureExt;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -440,4 +440,27 @@ fn a_process_that_lost_a_databases_lock_cannot_touch_its_journal() {
         data.release();
         ours.unlink(ROOT, &name).await.unwrap();
     });
+}
+
+#[test]
+fn fsync_of_a_lost_file_fails_before_the_operation_timeout() {
+    let world = World::new();
+    let file = world.run(async {
+        let inode = put(&world.ours, ROOT, "data", b"").await.unwrap();
+        let opened = world.ours.open(inode, OpenHow::default()).await;
+        let file = opened.unwrap().file;
+        file.lock(LOCK).await.unwrap();
+        file
+    });
+    world.fence();
+    world.run(world.ours.sync_names()).unwrap();
+    // The fsync must cover this change, which is not in the synced log yet.
+    world.there.block_on(async {
+        let opened = world.theirs.open(file.inode(), OpenHow::default()).await;
+        let theirs = opened.unwrap().file;
+        theirs.write(None, b"line", false).await.unwrap();
+    });
+    let watch = Stopwatch::start();
+    world.run(file.fsync()).unwrap_err();
+    assert!(watch.elapsed() < world.ours.settings().operation_timeout);
 }
