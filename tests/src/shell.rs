@@ -102,3 +102,25 @@ pub fn ok(script: &str) -> String {
     );
     ended.output
 }
+
+/// Detaches a new set of namespaces from the host's clusters, and defines two shell functions.
+const ISOLATION: &str = r#"
+ip link set lo up
+{ findmnt -rno TARGET -t fuse,fuse.dfs || true; } | while read -r other; do
+    umount -icl "$(printf %b "$other")" || true
+done
+eventually() { timeout 30 sh -c 'until "$@"; do sleep 0.02; done' - "$@"; }
+fails() { ! "$@"; }
+"#;
+
+/// Like [`ok`], in its own mount, network and process namespaces. `$TOP` is the project's root, and
+/// `$DFS_BIN` holds the programs.
+pub fn ok_in_namespaces(script: &str) {
+    ok(&format!(
+        "ulimit -S -v unlimited; export TOP='{}/..' DFS_BIN=$(dirname '{}')
+         exec unshare --mount-proc --net --pid --kill-child setsid bash -euo pipefail -c '{}'",
+        env!("CARGO_MANIFEST_DIR"),
+        crate::process::binary("dfs").display(),
+        format!("{ISOLATION}{script}").replace('\'', r"'\''")
+    ));
+}

@@ -3,22 +3,16 @@
 //! Each test has its own mount, network and process namespaces. It sees no other cluster, installs
 //! nothing on the host, and its daemons end with it.
 
-use dfs_tests::{process::binary, shell};
+use dfs_tests::shell;
 
 /// Installs the mount programs and starts a master at `$M`. Small files need no minion.
 const MACHINE: &str = r#"
-ip link set lo up
-{ findmnt -rno TARGET -t fuse,fuse.dfs || true; } | while read -r other; do
-    umount -icl "$(printf %b "$other")" || true
-done
 for own in /run /var/lib /var/log; do mount -t tmpfs tmpfs $own; done
 mkdir -p /run/test/{sbin,bin,m,n}; cd /run/test
 cp -a "$TOP"/packaging/*mount.* sbin; sed -i "s|^PATH=.*|export PATH=$PWD/bin:$DFS_BIN:$PATH|" sbin/*
 mount --bind sbin /sbin
 export HOME=$PWD PATH=$PWD/bin:$DFS_BIN:$PATH LIBMOUNT_FSTAB=$PWD/fstab LC_ALL=C
 unset DFS_MASTER XDG_STATE_HOME XDG_RUNTIME_DIR
-eventually() { timeout 30 sh -c 'until "$@"; do sleep 0.02; done' - "$@"; }
-fails() { ! "$@"; }
 has() { [[ ,$(findmnt -no OPTIONS "$PWD/m"), = *,$1,* ]]; }
 master() { dfs-master --data "$1" --listen "${2:-127.0.0.1:0}" --reserve 1MiB & eventually test -s "$1/address"; }
 master "$PWD/my c++ dätä"; MASTER=$!
@@ -27,13 +21,7 @@ set -x
 "#;
 
 fn on_a_machine(script: &str) {
-    shell::ok(&format!(
-        "ulimit -S -v unlimited; export TOP='{}/..' DFS_BIN=$(dirname '{}')
-         exec unshare --mount-proc --net --pid --kill-child setsid bash -euo pipefail -c '{}'",
-        env!("CARGO_MANIFEST_DIR"),
-        binary("dfs").display(),
-        format!("{MACHINE}{script}\nexit").replace('\'', r"'\''")
-    ));
+    shell::ok_in_namespaces(&format!("{MACHINE}{script}\nexit"));
 }
 
 mod as_root {

@@ -1,20 +1,14 @@
 //! Runs each test as a script in its own mount, network and process namespaces.
 
-use dfs_tests::{process::binary, shell};
+use dfs_tests::shell;
 
 /// Starts a cluster at `m`, whose master is `$M`. `as UID` runs a command as a member of group 5000.
 const MACHINE: &str = r#"
-ip link set lo up
-{ findmnt -rno TARGET -t fuse,fuse.dfs || true; } | while read -r other; do
-    umount -icl "$(printf %b "$other")" || true
-done
 mount -t tmpfs tmpfs /run; mount --make-shared /run
 mkdir -p /run/test/{bin,n}; cd /run/test
 mkdir /run/built; mount --bind "$DFS_BIN" /run/built
 export HOME=$PWD XDG_STATE_HOME=$PWD/state PATH=$PWD/bin:/run/built:$PATH LC_ALL=C
 unset DFS_MASTER XDG_RUNTIME_DIR
-eventually() { timeout 30 sh -c 'until "$@"; do sleep 0.02; done' - "$@"; }
-fails() { ! "$@"; }
 as() { setpriv --reuid "$1" --regid "$1" --groups 5000 env HOME=/nonexistent "${@:2}"; }
 contained() { unshare --pid --fork --mount --propagation unchanged sh -c \
     'mount --make-rprivate /proc; mount -t proc proc /proc; exec "$@"' - "$@"; }
@@ -23,13 +17,7 @@ set -x
 "#;
 
 fn on_a_machine(script: &str) {
-    shell::ok(&format!(
-        "ulimit -S -v unlimited; export TOP='{}/..' DFS_BIN=$(dirname '{}')
-         exec unshare --mount-proc --net --pid --kill-child setsid bash -euo pipefail -c '{}'",
-        env!("CARGO_MANIFEST_DIR"),
-        binary("dfs").display(),
-        format!("{MACHINE}{script}\n! grep -r panicked data/log").replace('\'', r"'\''")
-    ));
+    shell::ok_in_namespaces(&format!("{MACHINE}{script}\n! grep -r panicked data/log"));
 }
 
 #[test]
