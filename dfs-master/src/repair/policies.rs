@@ -24,7 +24,7 @@ pub(crate) async fn set(
         .await?;
     tracing::info!(%directory, ?copies, "a policy was changed");
     count_at_once(&repair.space).await;
-    repair.replicas.survey.lock().restart();
+    repair.replicas.survey.lock().outdate();
     Ok(())
 }
 

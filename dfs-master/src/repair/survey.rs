@@ -59,6 +59,8 @@ pub struct Survey {
     wrapped: bool,
     tally: Tally,
     last: Option<Tally>,
+    /// Blocks may want more copies than in the last complete round.
+    is_outdated: bool,
 }
 
 impl Survey {
@@ -67,6 +69,17 @@ impl Survey {
         self.from = self.after;
         self.wrapped = false;
         self.tally = Tally::default();
+    }
+
+    /// Restarts, and withdraws the last round's verdict, because blocks may now want more copies.
+    pub fn outdate(&mut self) {
+        self.restart();
+        self.is_outdated = true;
+    }
+
+    /// Whether a complete round has applied the current numbers of wanted copies.
+    pub fn is_current(&self) -> bool {
+        self.last.is_some() && !self.is_outdated
     }
 
     /// Counts a page of blocks. An empty page marks the end of the table.
@@ -94,7 +107,7 @@ impl Survey {
     }
 
     fn end(&mut self) {
-        self.wrapped = false;
+        (self.wrapped, self.is_outdated) = (false, false);
         self.last = Some(std::mem::take(&mut self.tally));
     }
 

@@ -141,7 +141,7 @@ impl AdminService {
             (
                 last.map(|tally| tally.under_replicated.clone())
                     .unwrap_or_default(),
-                last.is_some(),
+                survey.is_current(),
             )
         };
         let minions = self.minions(now);

@@ -88,6 +88,7 @@ impl Control for ControlService {
             return Err(unexpected(&outcome));
         };
         let host = registration.host.clone();
+        let wanted = leader.minions.copies(None).wanted;
         {
             let mut roster = leader.minions.roster.lock();
             roster.register(minion, registration, incarnation, leader.now());
@@ -98,6 +99,9 @@ impl Control for ControlService {
         self.reports.lock().remove(&minion);
         tracing::info!(%minion, host, incarnation, "minion registered");
         leader.repair.start_over(minion);
+        if leader.minions.copies(None).wanted > wanted {
+            leader.repair.replicas.survey.lock().outdate();
+        }
         leader.minions.broadcast_roster();
         let filesystem = ours;
         Ok(Registered {

@@ -6,7 +6,7 @@ use dfs_master::{
         Leader,
         ticks::{Failed, Ticks},
     },
-    service::ControlService,
+    service::{AdminService, ControlService},
 };
 use dfs_meta::{
     command::{Act, Grant, ReplicaNews},
@@ -203,5 +203,24 @@ async fn a_returning_replica_that_fails_verification_is_not_counted_as_damaged()
             .repair
             .replicas
             .is_damaged(BLOCK, returning.minion)
+    );
+}
+
+#[tokio::test]
+async fn blocks_are_counted_again_when_a_new_minion_raises_the_wanted_copies() {
+    let leader = World::new().lead().await;
+    let control = ControlService::of(leader.clone());
+    let listed = [register(&control, 1).await, register(&control, 2).await];
+    replicated(&leader, &listed.map(|one| one.minion)).await;
+    let (admin, mut ticks) = (AdminService { leader }, Ticks::default());
+    ticks.tick(&admin.leader).await;
+    assert!(admin.overview().unwrap().surveyed);
+    register(&control, 3).await;
+    assert!(!admin.overview().unwrap().surveyed);
+    ticks.tick(&admin.leader).await;
+    let status = admin.overview().unwrap();
+    assert_eq!(
+        (status.surveyed, status.under_replicated),
+        (true, vec![0, 0, 1])
     );
 }
