@@ -10,7 +10,8 @@ pub(crate) enum Failure {
     /// No master answered.
     #[error(
         "no master answers: {why}\n\
-         asked because {asked}; check that dfs-master runs there, or name another with --master"
+         asked because {asked}; check that dfs-master runs there (`dfs up` restarts its own), or \
+         name another with --master"
     )]
     Unreachable {
         /// The error of each attempt.

@@ -265,9 +265,17 @@ fn next_steps(founder: &Founder, status: &Status, invitations: &[Invitation]) ->
         ));
     }
     if network::is_loopback(&founder.route.host) {
+        let mut ports = status
+            .security
+            .listen
+            .iter()
+            .flat_map(|at| network::split(at));
+        let first = match ports.all(|(host, _)| network::is_loopback(host)) {
+            true => "set `listen` in master.toml, restart the master, and",
+            false => "the port is open on other addresses too, so",
+        };
         lines.push(format!(
-            "Other machines cannot reach {}: set `listen` in master.toml, restart the master, and \
-             run `{sudo}dfs init --advertise HOST`.",
+            "Other machines cannot reach {}: {first} run `{sudo}dfs init --advertise HOST`.",
             founder.address
         ));
     }

@@ -92,9 +92,12 @@ fn alarm(reach: &Reach, one: &MinionStatus) -> Option<Alarm> {
         (None, Some((peer, why))) => (format!("minion {peer}"), why),
         (None, None) => return None,
     };
+    let remedy = match one.addresses.iter().all(|at| at.starts_with("unix:")) {
+        true => "Start the minion; `dfs up` does that for a cluster of its own.",
+        false => "Check that the minion runs, its `listen` and `advertise`, and the firewall.",
+    };
     Some(Alarm {
         what: format!("Minion {minion} on {host} is unreachable from {from}: {why}."),
-        remedy: "Check that the minion runs, its `listen` and `advertise`, and the firewall."
-            .to_owned(),
+        remedy: remedy.to_owned(),
     })
 }

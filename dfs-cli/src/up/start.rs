@@ -34,6 +34,12 @@ pub(crate) async fn run(args: &args::Up, out: &mut dyn Write) -> Result<(), Fail
     preflight::check(&cluster, &dir)?;
     let previous = cluster.minion_folders().into_iter().max();
     let minions = args.minions.or(previous).unwrap_or(MINIONS_DEFAULT);
+    if let Some(previous) = previous.filter(|previous| *previous > minions) {
+        eprintln!(
+            "dfs: the cluster has {previous} minions and loses none by --minions; `dfs minion drain` \
+             retires one"
+        );
+    }
     let settings = master_settings(&cluster, args.copies, minions)?;
     if find::mount_at(&dir).is_none() {
         fs::create_dir_all(&dir).map_err(machine(format!("create {}", shell_word(&dir))))?;

@@ -61,6 +61,16 @@ mod as_root {
     }
 
     #[test]
+    fn messages_name_the_remedies_of_a_private_cluster() {
+        let script = r#"dfs up --minions 2; seq 100000 > dfs/numbers; sync dfs/numbers
+            dfs up --minions 3
+            dfs up --minions 2 2>&1 | grep 'dfs minion drain'
+            crash "$DATA/run/minion-1.pid"; dfs status | grep '`dfs up` does that'
+            dfs up; cd dfs; dfs init --advertise 127.0.0.1 | grep 'open on other addresses too'"#;
+        on_a_machine(&binary("dfs"), ROOT, script);
+    }
+
+    #[test]
     fn each_mount_point_has_its_own_cluster_whatever_its_name() {
         let script = r#"long=$(printf %0200d 0); odd=$long/$long/$'it\'s, $(a) \\ \e\n\xff '
             dfs up "$odd" --minions 1 > hints; seq 10000 > "$odd/file"
