@@ -1,4 +1,4 @@
-"""Tests the table, the chart and the comparison of results, with invented figures."""
+"""Tests the table, the chart and the comparison of results, with invented figures, and the published page."""
 
 import re
 import shutil
@@ -11,8 +11,8 @@ from xml.etree import ElementTree
 
 from suite.report import BEGIN, CHART, END, NORMAL, PAGE, Comparison, publish
 from suite.results import Figure, Result, rounded
-from suite.rows import GROUPS, ROWS
-from suite.systems import BENCH
+from suite.rows import GROUPS, NORMAL_ROWS, ROWS
+from suite.systems import BENCH, PROJECT
 
 SVG = "{http://www.w3.org/2000/svg}"
 
@@ -85,7 +85,7 @@ class Report(unittest.TestCase):
         self.page()
         written = (self.project / NORMAL).read_text()
         self.assertIn("const SEQWRITE: u32 = 12_000;", written)
-        used = (BENCH.parent / NORMAL).with_name("workloads.rs").read_text()
+        used = (PROJECT / NORMAL).with_name("workloads.rs").read_text()
         self.assertEqual(re.findall(r"const (\w+):", written), re.findall(r"normal::(\w+)", used))
 
     def test_a_smoke_run_is_not_published(self) -> None:
@@ -117,6 +117,19 @@ class Report(unittest.TestCase):
     def test_figures_have_three_digits(self) -> None:
         values = [0.003321, 9.996, 999.7, 527_081]
         self.assertEqual([rounded(value) for value in values], ["0.00332", "10.0", "1,000", "527,000"])
+
+
+class Published(unittest.TestCase):
+    def test_the_page_has_its_chart_and_the_normal_figures_of_dfs_bench(self) -> None:
+        _, _, section = (PROJECT / PAGE).read_text(encoding="utf-8").partition(BEGIN)
+        cells = re.findall(r"^\| [^*|]+ \| \S+ \| [\d,.]+ \| \**([\d,.]+)", section.partition(END)[0], re.MULTILINE)
+        self.assertEqual(len(cells), len(ROWS), f"{PAGE} lacks its table: run scripts/bench --peers")
+        self.assertTrue((PROJECT / CHART).exists())
+        published = {name: float(cell.replace(",", "")) for name, cell in zip(ROWS, cells, strict=True)}
+        normal = dict(re.findall(r"const (\w+): u32 = ([\d_]+);", (PROJECT / NORMAL).read_text()))
+        for name in NORMAL_ROWS:
+            # Rounding to two digits changes a figure by up to 5 %.
+            self.assertAlmostEqual(int(normal[name.upper()]) / published[name], 1, delta=0.06, msg=name)
 
 
 if __name__ == "__main__":
