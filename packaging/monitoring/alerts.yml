@@ -1,4 +1,5 @@
 # Prometheus alert rules for dfs. The name of the scrape job must begin with "dfs".
+# Scrape all masters of a file system in one job. Only the leader exports the cluster's gauges.
 groups:
   - name: dfs
     rules:
@@ -9,6 +10,41 @@ groups:
         annotations:
           summary: "The dfs daemon at {{ $labels.instance }} does not answer."
           description: "Start the daemon, or check its `metrics` setting."
+
+      - alert: DfsNoLeader
+        expr: max by (job) (dfs_master_has_leader) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No master leads, and the file system stands still."
+          description: "Start a majority of the masters, and check their network. `dfs status` lists those that answer."
+
+      - alert: DfsMasterDown
+        expr: dfs_master_member_up == 0 and on (job, instance) dfs_master_leader == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Master {{ $labels.master }} does not answer the leader."
+          description: "Start it again, or replace it with `dfs invite master` and `dfs master remove`."
+
+      # A lone master tolerates no loss either, but has no follower.
+      - alert: DfsMastersAtBareMajority
+        expr: >-
+          dfs_master_tolerated_losses == 0
+          and on (job, instance) dfs_master_leader == 1
+          and on (job, instance) dfs_master_member_up{role="follower"}
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "The loss of one more master stops the file system."
+          description: "Start the missing master, or add one with `dfs invite master`. Stop no other master."
+
+      - alert: DfsElectionsFrequent
+        expr: sum by (job) (increase(dfs_master_leaderships_total[15m])) > 5
+        labels: { severity: warning }
+        annotations:
+          summary: "The leader has changed more than five times in 15 minutes, and each change pauses the mounts."
+          description: "Check the masters' logs, their network, and the sync times in `dfs master list`."
 
       - alert: DfsBlocksUnavailable
         expr: dfs_master_under_replicated_blocks{copies_left="0"} > 0
@@ -76,7 +112,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "A sync of the master's log takes {{ $value | humanizeDuration }}, which delays every fsync."
+          summary: "A log sync of the master at {{ $labels.instance }} takes {{ $value | humanizeDuration }}, which can delay changes."
           description: "Move the master's data to a faster disk, or move other load off that disk."
 
       - alert: DfsStandbyBehind

@@ -1,6 +1,6 @@
 # Tests for `promtool test rules`. Each fault begins after 30 minutes, and raises only its own alert.
 rule_files:
-  - ../../../../../packaging/monitoring/alerts.yml
+  - ../../../../../../packaging/monitoring/alerts.yml
 
 tests:
   - interval: 1m
@@ -131,3 +131,65 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 70m
         exp_samples: [{ labels: '{alertname="DfsAlarm"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'dfs_master_has_leader{instance="a"}', values: 1+0x29 0+0x90 }
+      - { series: 'dfs_master_has_leader{instance="b"}', values: 0+0x120 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 29m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{ labels: '{alertname="DfsNoLeader"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'dfs_master_leader{instance="a"}', values: 1+0x120 }
+      - { series: 'dfs_master_leader{instance="b"}', values: 0+0x120 }
+      - { series: 'dfs_master_member_up{instance="a", master="c", role="follower"}', values: 1+0x29 0+0x90 }
+      - { series: 'dfs_master_member_up{instance="b", master="c", role="follower"}', values: 1+0x29 0+0x90 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 29m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{ labels: '{alertname="DfsMasterDown"}', value: 1 }]
+
+  # Two voters are left after a removal.
+  - interval: 1m
+    input_series:
+      - { series: 'dfs_master_leader{instance="a"}', values: 1+0x120 }
+      - { series: 'dfs_master_leader{instance="b"}', values: 0+0x120 }
+      - { series: 'dfs_master_tolerated_losses{instance="a"}', values: 1+0x29 0+0x90 }
+      - { series: 'dfs_master_tolerated_losses{instance="b"}', values: 1+0x29 0+0x90 }
+      - { series: 'dfs_master_member_up{instance="a", master="c", role="follower"}', values: 1+0x120 }
+      - { series: 'dfs_master_member_up{instance="b", master="c", role="follower"}', values: 1+0x120 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 29m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{ labels: '{alertname="DfsMastersAtBareMajority"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'dfs_master_leaderships_total{instance="a"}', values: 1+0x29 2+1x90 }
+      - { series: 'dfs_master_leaderships_total{instance="b"}', values: 0+0x29 1+1x90 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 29m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{ labels: '{alertname="DfsElectionsFrequent"}', value: 1 }]
+
+  # A lone master and a follower raise nothing.
+  - interval: 1m
+    input_series:
+      - { series: 'dfs_master_leader{instance="lone"}', values: 1+0x120 }
+      - { series: 'dfs_master_has_leader{instance="lone"}', values: 1+0x120 }
+      - { series: 'dfs_master_leaderships_total{instance="lone"}', values: 1+0x120 }
+      - { series: 'dfs_master_tolerated_losses{instance="lone"}', values: 0+0x120 }
+      - { series: 'dfs_master_member_up{instance="lone", master="lone", role="leader"}', values: 1+0x120 }
+      - { series: 'dfs_master_leader{instance="c"}', values: 0+0x120 }
+      - { series: 'dfs_master_has_leader{instance="c"}', values: 1+0x120 }
+      - { series: 'dfs_master_tolerated_losses{instance="c"}', values: 1+0x120 }
+      - { series: 'dfs_master_member_up{instance="c", master="c", role="follower"}', values: 1+0x120 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 70m, exp_samples: [] }

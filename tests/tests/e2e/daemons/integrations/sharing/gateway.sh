@@ -9,7 +9,7 @@ umask 022
 
 mount -t tmpfs -o mode=755 none /run
 mkdir -p /run/{test,homes}
-cp "$here"/*.{sh,py} "$here/../../../../../docs/guides/sharing.md" /run/test
+cp "$here"/*.{sh,py} "$here/../../../../../../docs/guides/sharing.md" /run/test
 install -D "$(command -v rclone)" /run/test/bin/rclone
 for folder in /etc /var; do
     mkdir -p /run/{upper,work}$folder
