@@ -1,9 +1,11 @@
 //! Client of the master's admin service: connects with a deadline, sends requests, resolves paths.
 
+pub(crate) mod leader;
+
 use crate::{
     args,
     failure::Failure,
-    keyring::{catch_up, keyring, keyring_for, renewer},
+    keyring::{catch_up, keyring, keyring_for, recertified, renewer},
     mounts::relay::relay,
     place::{self, Masters, Place},
     text::printable,
@@ -12,8 +14,8 @@ use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
     id::InodeId,
-    service::{AdminClient, POLICIES_PER_ANSWER_MAX, PolicyStatus, Status},
-    wire::{Address, Client, DialError, Greeting, Revised, ServiceKind, dial_as, within},
+    service::{AdminClient, GroupStatus, POLICIES_PER_ANSWER_MAX, PolicyStatus, Status},
+    wire::{Address, Client, GROUP_REVISION, Keyring, Revised, within},
 };
 use nix::{
     errno::Errno,
@@ -120,44 +122,36 @@ impl Admin {
                 relayed,
             });
         }
-        let greeting = Greeting {
-            service: ServiceKind::Admin,
-            filesystem: None,
-        };
-        let mut errors = Vec::new();
-        let mut left = u32::try_from(masters.addresses.len()).unwrap_or(u32::MAX);
-        for address in &masters.addresses {
-            // Split the remaining time evenly among the remaining addresses.
-            let part = first.duration_since(Instant::now()) / left.max(1);
-            left -= 1;
-            match dial_as(keyring_for(address), address, &greeting, part).await {
-                Ok(dialed) => {
-                    catch_up(&renewer(address), part / 2).await;
-                    let Revised { client, revision } = Revised::over(dialed.link);
-                    return Ok(Admin {
-                        client,
-                        revision,
-                        address: address.clone(),
-                        masters,
-                        first,
-                        relayed: None,
-                    });
+        let keyring = masters.addresses.first().map_or_else(keyring, keyring_for);
+        let (address, link, delay) = 'dialed: {
+            // A dial with outdated certificates would raise the alarm about refused links.
+            if let Some(renewed) = recertified() {
+                match leader::dial(&masters, &Keyring::of(renewed.clone()), timeout).await {
+                    Ok(dialed) => break 'dialed keyring.replace(renewed).map(|()| dialed)?,
+                    Err(Failure::Untrusted(_)) => {}
+                    Err(failure) => return Err(failure),
                 }
-                Err(error) => errors.push(error),
             }
-        }
-        let why = errors
-            .iter()
-            .map(DialError::to_string)
-            .collect::<Vec<_>>()
-            .join("; ");
-        if errors.iter().any(DialError::is_refusal) {
-            return Err(Failure::Untrusted(why));
-        }
-        Err(Failure::Unreachable {
-            why,
-            asked: masters.because,
+            leader::dial(&masters, keyring, timeout).await?
+        };
+        let first = first + delay;
+        catch_up(&renewer(&address), first.duration_since(Instant::now()) / 2).await;
+        let Revised { client, revision } = Revised::over(link);
+        Ok(Admin {
+            client,
+            revision,
+            address,
+            masters,
+            first,
+            relayed: None,
         })
+    }
+
+    /// The masters, unless the leader's build predates groups. Such a relay closes the link.
+    pub(crate) async fn group(&self) -> Option<GroupStatus> {
+        let is_known = self.relayed.is_some() || self.revision >= GROUP_REVISION;
+        let asked = is_known.then(|| self.client.masters(within(PAGE_TIMEOUT)))?;
+        asked.await.ok()?.ok()
     }
 
     /// Rejects the calls of revision 1 for an earlier master, which would close the link.

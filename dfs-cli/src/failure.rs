@@ -4,15 +4,27 @@ use crate::obstacle::Obstacle;
 use dfs_proto::{error::FsError, id::MinionId};
 use std::{io, path::PathBuf, time::Duration};
 
+/// The first words of the reason of [`Failure::Unreachable`] when masters answer, but none leads.
+pub(crate) const NO_LEADER: &str = "no master leads";
+
+fn unreachable(why: &str, asked: &str) -> String {
+    match why.starts_with(NO_LEADER) {
+        true => format!(
+            "{why}\nStart the silent masters, or repair their network. If they are lost for good: \
+             dfs-master recover --help"
+        ),
+        false => format!(
+            "no master answers: {why}\nasked because {asked}; check that dfs-master runs there \
+             (`dfs up` restarts its own), or name another with --master"
+        ),
+    }
+}
+
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// No master answered.
-    #[error(
-        "no master answers: {why}\n\
-         asked because {asked}; check that dfs-master runs there (`dfs up` restarts its own), or \
-         name another with --master"
-    )]
+    #[error("{}", unreachable(why, asked))]
     Unreachable {
         /// The error of each attempt.
         why: String,

@@ -1,9 +1,9 @@
 //! The identity with which this run of `dfs` dials all daemons.
 
 use crate::{failure::Failure, mounts::clusters};
-use dfs_host::identity;
+use dfs_host::{identity, paths};
 use dfs_proto::wire::{Address, Keyring, PoolSettings, Renewer};
-use dfs_trust::Role;
+use dfs_trust::{Authority, Credentials, Role};
 use std::{
     path::{Path, PathBuf},
     sync::OnceLock,
@@ -35,6 +35,20 @@ pub(crate) fn keyring_for(master: &Address) -> &'static Keyring {
 /// The selected identity, or else this user's or this machine's.
 pub(crate) fn keyring() -> &'static Keyring {
     KEYRING.get_or_init(|| identity::keyring(None, Role::Admin).unwrap_or_default())
+}
+
+/// Certifies this machine's admin identity with the authority of this machine's master. No daemon
+/// renews that identity, and the leader still decides whether it is valid.
+pub(crate) fn recertified() -> Option<Credentials> {
+    let is_machines = keyring().folder()? == paths::identity(Role::Admin);
+    let held = keyring().credentials().filter(|_| is_machines)?;
+    let authority = Authority::load(&paths::authority()).ok()??;
+    let certificates = authority.certify(held.principal(), &held.public_key());
+    let is_other = certificates.authorities != held.certificates().authorities;
+    let is_due = is_other && authority.filesystem() == held.filesystem();
+    Credentials::new(held.key().clone(), certificates)
+        .ok()
+        .filter(|_| is_due)
 }
 
 /// Renews this identity's certificates at `master`.

@@ -13,6 +13,7 @@ mod keyring;
 mod launch;
 mod local;
 mod manual;
+mod masters;
 mod minion;
 mod mounts;
 mod network;
@@ -88,6 +89,7 @@ fn run(line: &Line) -> Result<(), Failure> {
             Command::Quota(args) => files::quota::run(args, &mut out).await,
             Command::Policy(args) => files::policy::run(args, &mut out).await,
             Command::Minion(args) => minion::run(args, &mut out).await,
+            Command::Master(args) => masters::run(args, &mut out).await,
             Command::Backup(args) => backup::backup(args, &mut out).await,
             Command::Restore(args) => backup::restore(args),
             Command::Mount(args) => local::mount::run(args, identity).await,

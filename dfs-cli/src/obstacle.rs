@@ -31,6 +31,27 @@ pub(crate) enum Obstacle {
     },
     #[error("this machine runs the master: paste the line on the machine that should join")]
     OwnToken,
+    #[error("the master runs an earlier build; upgrade and restart it")]
+    NoGroups,
+    #[error("{0:?} does not name exactly one of these masters; use its id:\n{1}")]
+    UnknownMaster(String, String),
+    #[error("{0} has not become the leader; `dfs master list` shows which master leads")]
+    NotHandedOver(String),
+    #[error(
+        "this command needs the leader's socket: run it with sudo on {0}, or move the lead to this \
+         machine with `dfs master lead`"
+    )]
+    LeaderElsewhere(String),
+    #[error("`dfs init` cannot secure a cluster of `dfs up` with several masters")]
+    QuickstartMasters,
+    #[error("a secured cluster gets further masters from `dfs invite master`, on other machines")]
+    SecuredQuickstart,
+    #[error(
+        "{0} holds the log of an earlier master, which may have the last changes: move it away"
+    )]
+    EarlierMaster(String),
+    #[error("the master runs, but the leader does not list it: see {0}")]
+    NotEnlisted(String),
     #[error("{0} has other files: name an empty folder, such as --data {0}/dfs")]
     DataInUse(String),
     #[error("the system deletes temporary files, such as those in {0}: name another data folder")]
@@ -51,7 +72,10 @@ pub(crate) enum Obstacle {
     NoAddress,
     #[error("the master accepts no other machines yet: run `sudo dfs init` on its machine")]
     NotSecured,
-    #[error("the minion runs, but the master does not list it as alive: see {0}")]
+    #[error(
+        "the master has not accepted the minion: see {0}. If this machine was reinstalled, remove \
+         its earlier minion with `dfs minion remove`"
+    )]
     NotRegistered(String),
     #[error("no valid {kind} matches {name:?}; `dfs identity list` shows all identities")]
     UnknownName { kind: &'static str, name: String },

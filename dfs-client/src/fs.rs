@@ -143,6 +143,11 @@ impl Dfs {
         self.core.master.keyring()
     }
 
+    /// Returns the masters that the client follows.
+    pub fn masters(&self) -> &dfs_proto::wire::Masters {
+        self.core.master.masters()
+    }
+
     /// Returns the client's settings.
     pub fn settings(&self) -> &Settings {
         &self.core.settings

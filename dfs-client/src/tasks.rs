@@ -64,6 +64,15 @@ pub(crate) fn start(
     let (renewer, c, t) = (core.master.renewer(), core.clone(), table.clone());
     spawn(watch(core.clone(), table.clone(), session).boxed());
     spawn(async move { renewer.run().await }.boxed());
+    let master = core.master.clone();
+    spawn(
+        async move {
+            join(master.remember_masters(), master.shorten_leases())
+                .await
+                .0
+        }
+        .boxed(),
+    );
     spawn(age(core.clone(), table.clone()).boxed());
     spawn(close(core.clone(), table.clone()).boxed());
     spawn(async move { behind::tasks::run(&c, &t).await }.boxed());
@@ -113,7 +122,7 @@ async fn watch(core: Arc<Core>, table: Arc<Table>, first: Arc<Session>) {
             }
             Err(error) => {
                 tracing::debug!("event poll failed: {error}");
-                sleep(RECONNECT_INTERVAL).await;
+                core.master.masters().pause(RECONNECT_INTERVAL).await;
             }
         }
     }
@@ -140,7 +149,11 @@ async fn renew(
 ) {
     let mut committed = 0;
     loop {
-        let _ = timeout(RENEWAL, losses.changed()).await;
+        let _ = timeout(
+            RENEWAL.min(core.master.lease_term(session) / 3),
+            losses.changed(),
+        )
+        .await;
         let reply = loop {
             match core.master.events(session, after).await {
                 Ok(reply) => break reply,
@@ -149,7 +162,7 @@ async fn renew(
             if session.ended.is_cancelled() {
                 return std::future::pending().await;
             }
-            sleep(RECONNECT_INTERVAL).await;
+            core.master.masters().pause(RECONNECT_INTERVAL).await;
         };
         if reply.last > committed && reply.events.contains(&Event::ForgetAll) {
             committed = reply.last;

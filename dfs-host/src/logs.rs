@@ -43,9 +43,9 @@ const CRATES: &[&str] = &[
 const DEFAULT_FILTER: &str = "info";
 
 /// Library log levels, unless the filter overrides them. tarpc logs each call at INFO, each expired
-/// deadline at ERROR on both sides, and each call on a broken connection at WARN. Those failures
-/// reach our callers as errors and are logged there.
-const LIBRARIES: &str = "tarpc=off,openraft=error";
+/// deadline at ERROR on both sides, and each call on a broken connection at WARN. openraft logs each
+/// unanswered vote at ERROR. Those failures reach our callers as errors and are logged there.
+const LIBRARIES: &str = "tarpc=off,openraft=off";
 
 /// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
@@ -247,7 +247,7 @@ mod tests {
     fn libraries_are_quiet_until_they_are_named() {
         let shown = |filter: &str| chosen(filter).expect("can be read").to_string();
         let usual = shown("info,dfs_master=debug");
-        for part in ["info", "dfs_master=debug", "tarpc=off", "openraft=error"] {
+        for part in ["info", "dfs_master=debug", "tarpc=off", "openraft=off"] {
             assert!(usual.split(',').any(|one| one == part), "{part} in {usual}");
         }
         let named = shown("info,tarpc=info");

@@ -5,11 +5,12 @@ use dfs_host::{
     logs::LogSettings,
     monitor::MetricsAddress,
     settings::{
-        Finding, parse_bytes, parse_duration, parse_listen, parse_path, parse_period, parse_socket,
+        Finding, parse_address, parse_bytes, parse_duration, parse_listen, parse_path,
+        parse_period, parse_socket,
     },
 };
 use dfs_proto::timing::Timing;
-use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf, time::Duration};
 
 /// Allowed sizes of a log segment.
 const SEGMENT_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 30;
@@ -46,6 +47,14 @@ pub struct Settings {
     /// Additional Unix socket to listen on; `none` disables it. Default: DATA/socket.
     #[arg(long, value_parser = parse_socket)]
     pub socket: Option<String>,
+
+    /// Addresses of the masters to join, separated by commas; an empty data folder then never becomes a new file system
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = parse_address)]
+    pub join: Vec<String>,
+
+    /// The HOST:PORT under which other machines reach this master. Default: as the other masters see it
+    #[arg(long, value_name = "ADDR", value_parser = parse_address)]
+    pub advertise: Option<String>,
 
     /// Folder with the authority. Default: /var/lib/dfs/authority, or DATA/authority with another --data
     #[arg(long, value_name = "DIR", value_parser = parse_path)]
@@ -196,6 +205,30 @@ impl Settings {
                 repair,
             }),
         }
+    }
+
+    /// The settings that all masters must share, as keys and values, unless they have their default.
+    pub fn common(&self) -> BTreeMap<String, String> {
+        let all = |of: &Settings| {
+            let count =
+                |count: Option<u32>| count.map(|count| count.to_string()).unwrap_or_default();
+            let time = |time: Duration| format!("{}ms", time.as_millis());
+            [
+                ("copies", count(of.copies)),
+                ("copies-min", count(of.copies_min)),
+                ("beat-every", time(of.beat_every)),
+                ("suspect-after", time(of.suspect_after)),
+                ("dead-after", time(of.dead_after)),
+                ("repair-after", time(of.repair_after)),
+                ("spare-unknown-for", time(of.spare_unknown_for)),
+                ("snapshot-every", time(of.snapshot_every)),
+                ("session-term", time(of.session_term)),
+                ("sync", format!("{:?}", of.sync).to_lowercase()),
+            ]
+        };
+        let usual = all(&Settings::parse_from(["dfs-master"]));
+        let chosen = all(self).into_iter().filter(|one| !usual.contains(one));
+        chosen.map(|(key, value)| (key.to_owned(), value)).collect()
     }
 
     /// Returns settings for tests: the given folder and addresses, no Unix socket and a small

@@ -2,108 +2,43 @@
 //!
 //! Tests use the same code to run any number of masters in one process.
 
+mod error;
+#[cfg(test)]
+mod group_tests;
+mod lead;
 mod listen;
 mod measure;
 mod monitor;
+mod open;
 
-pub use listen::listen;
+pub use error::DaemonError;
+pub use listen::Services;
+pub use open::Stores;
 
 use crate::{
-    config::{Settings, TimeoutOrderError},
-    folder::{self, FolderError, Outdated},
-    leader::{Leader, LeaderError, ticks},
-    leadership::{Host, Leadership, Proposer},
-    metrics::Metrics,
-    raft::{Group, GroupError, Opening},
-    snapshots::resume_undo,
-    standby::{inquire_at_start, inquire_of_silent},
-    trust::{HEARTBEAT_MAX, resume},
+    config::Settings,
+    folder::{self, FOUNDER, FolderError, Home, MemberMark, Outdated},
+    leader::Leader,
+    leadership::Host,
+    members::{Fate, Member},
+    standby::inquire_at_start,
 };
-use dfs_host::{
-    clock::Clock,
-    disk::{Disk, RealDisk},
-    folder::{FolderError as LockError, FolderLock},
-    monitor::EndpointError,
-    notify, threads,
-};
+use dfs_host::{clock::Clock, disk::RealDisk, folder::FolderLock, notify};
 use dfs_meta::{
-    apply::{Damage, Machine, Settings as TableSettings, Storage},
-    command::{Act, Outcome},
+    apply::Storage,
+    tables::{rows::SecurityRow, txn::Rows},
 };
 use dfs_proto::{
-    error::FsError,
     id::FilesystemId,
-    wire::{Address, ListenError, Listener},
+    wire::{Address, Listener, Remembered},
 };
 use monitor::Http;
-use rand::{TryRng, rngs::SysRng};
-use std::{os::unix::fs::MetadataExt, sync::Arc};
+use std::sync::Arc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Why a master could not start, or had to stop.
-#[derive(Debug, thiserror::Error)]
-pub enum DaemonError {
-    /// The data folder is locked by another process, or is unusable.
-    #[error(transparent)]
-    Lock(#[from] LockError),
-    /// The data folder is not a valid master folder.
-    #[error(transparent)]
-    Folder(#[from] FolderError),
-    /// The tables are damaged, or their disk failed.
-    #[error("the master's tables cannot be used: {0}")]
-    Tables(#[from] Damage),
-    /// The log or its Raft group failed.
-    #[error(transparent)]
-    Group(#[from] GroupError),
-    /// The timeout settings contradict each other.
-    #[error(transparent)]
-    Settings(#[from] TimeoutOrderError),
-    /// The heartbeat interval is too long for a secured file system (T6).
-    #[error("--beat-every must be at most 5s in a secured file system, so that revocations arrive")]
-    SlowHeartbeat,
-    /// An address is malformed.
-    #[error(transparent)]
-    Address(#[from] dfs_proto::wire::NotAnAddress),
-    /// A listener could not be bound.
-    #[error(transparent)]
-    Listen(#[from] ListenError),
-    /// The address for metrics cannot be bound.
-    #[error(transparent)]
-    Metrics(#[from] EndpointError),
-    /// I/O in the data folder failed.
-    #[error("the master's data folder: {0}")]
-    Io(#[from] std::io::Error),
-    /// The tables belong to another file system, or cannot be read.
-    #[error("the master cannot start: {0}")]
-    Begin(#[from] FsError),
-    /// The log failed, which stops the master.
-    #[error(
-        "the master stops because its log cannot be written or applied: {0}. Nothing that was \
-         acknowledged is lost. Fix the disk and restart the master; if the damage persists, \
-         recover it from a standby minion (dfs-master recover)"
-    )]
-    Stopped(String),
-}
-
-impl From<LeaderError> for DaemonError {
-    fn from(error: LeaderError) -> DaemonError {
-        match error {
-            LeaderError::Tables(error) => DaemonError::Begin(error),
-            LeaderError::Reserve(error) => DaemonError::Io(error),
-        }
-    }
-}
-
-impl DaemonError {
-    /// Whether the settings caused the error, so that a restart would fail again.
-    pub fn is_of_settings(&self) -> bool {
-        matches!(
-            self,
-            DaemonError::Settings(_) | DaemonError::SlowHeartbeat | DaemonError::Address(_)
-        )
-    }
-}
+/// The port of a secured member whose settings name none, with and without IPv6.
+const DEFAULT_PORTS: [&str; 2] = ["[::]:7400", "0.0.0.0:7400"];
 
 /// A running master.
 #[derive(Debug)]
@@ -117,14 +52,6 @@ pub struct Running {
     pub filesystem: FilesystemId,
     /// Completes when the master has stopped, after cancellation or a failure.
     pub ended: JoinHandle<Result<(), DaemonError>>,
-}
-
-/// The persistent storage of a master.
-pub struct Stores {
-    /// Marker, log and reserve.
-    pub disk: Arc<dyn Disk>,
-    /// The tables.
-    pub tables: Storage,
 }
 
 /// Opens the data folder, recovers, and serves. Returns when every listener accepts.
@@ -142,22 +69,20 @@ pub async fn start(
         "replaced",
         "forgetful",
         "discarded",
+        "removed",
+        Remembered::FILE,
     ];
     dfs_host::folder::restrict(&settings.data, "dfs-master", &entries);
-    let listeners = bind(&settings).await?;
     let disk = RealDisk::open(&settings.data)?;
     let tables = Storage::Folder(settings.data.join("tables"));
-    let stores = Stores { disk, tables };
-    let leader = lead(&settings, stores, clock, shutdown.clone()).await?;
-    if let Some(how) = inquire_at_start(&leader.standby).await {
-        shutdown.cancel();
-        return retire(&leader, how).await;
-    }
-    let inquiring = inquire_of_silent(Arc::clone(&leader.standby));
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(inquiring));
-    let listeners = with_chosen_ports(&leader, listeners).await?;
-    let http = Http::open(&leader, &settings, &listeners, Some(settings.data.clone())).await?;
-    let running = serve_all(leader, listeners, http, Some(lock), shutdown);
+    let (running, _) = serve(
+        &settings,
+        Stores { disk, tables },
+        clock,
+        Some(lock),
+        shutdown,
+    )
+    .await?;
     dfs_host::folder::note_addresses(&settings.data, &running.addresses);
     let addresses = running.addresses.join(" ");
     tracing::info!(filesystem = %running.filesystem, addresses, "serving");
@@ -165,56 +90,15 @@ pub async fn start(
     Ok(running)
 }
 
-/// Like [`start`], but on stores that may be simulated. Also returns the leader, for inspection.
+/// Like [`start`], but on stores that may be simulated. Also returns the state, for inspection.
 pub async fn start_on(
     settings: Settings,
     stores: Stores,
     clock: Arc<dyn Clock>,
     shutdown: CancellationToken,
-) -> Result<(Running, Arc<Leader>), DaemonError> {
+) -> Result<(Running, Arc<Services>), DaemonError> {
     settings.check()?;
-    let listeners = bind(&settings).await?;
-    let leader = lead(&settings, stores, clock, shutdown.clone()).await?;
-    let listeners = with_chosen_ports(&leader, listeners).await?;
-    let http = Http::open(&leader, &settings, &listeners, None).await?;
-    let running = serve_all(Arc::clone(&leader), listeners, http, None, shutdown);
-    Ok((running, leader))
-}
-
-fn serve_all(
-    leader: Arc<Leader>,
-    listeners: Vec<Listener>,
-    http: Option<Http>,
-    lock: Option<FolderLock>,
-    shutdown: CancellationToken,
-) -> Running {
-    let addresses = listeners.iter().map(|l| l.address().to_string()).collect();
-    let filesystem = leader.host.filesystem;
-    tokio::spawn(ticks::run(Arc::clone(&leader), shutdown.clone()));
-    let undo = resume_undo(Arc::clone(&leader.snapshots));
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(undo));
-    let page = leader.host.metrics.page.get().cloned();
-    let port_opened = Arc::default();
-    let accepting = listen(&leader, listeners, Arc::clone(&port_opened), &shutdown);
-    if let Some(http) = http {
-        let serving = http.serve(port_opened);
-        accepting.spawn(shutdown.clone().run_until_cancelled_owned(serving));
-    }
-    if let Some(notice) = leader.trust.security().notice() {
-        tracing::info!("{notice}");
-    }
-    let ended = tokio::spawn(async move {
-        let ended = wait_and_stop(&leader, &shutdown).await;
-        accepting.wait().await;
-        drop(lock);
-        ended
-    });
-    Running {
-        addresses,
-        page,
-        filesystem,
-        ended,
-    }
+    serve(&settings, stores, clock, None, shutdown).await
 }
 
 /// Starts a master and waits until it has stopped.
@@ -223,11 +107,92 @@ pub async fn run(
     clock: Arc<dyn Clock>,
     shutdown: CancellationToken,
 ) -> Result<(), DaemonError> {
-    let running = start(settings, clock, shutdown).await?;
-    running
-        .ended
-        .await
-        .unwrap_or_else(|panic| Err(DaemonError::Stopped(panic.to_string())))
+    let starting = std::pin::pin!(start(settings, clock, shutdown.clone()));
+    // A new member may wait for its leader without end.
+    let Some(running) = shutdown.run_until_cancelled(starting).await else {
+        return Ok(());
+    };
+    let ended = running?.ended.await;
+    ended.unwrap_or_else(|panic| Err(DaemonError::Stopped(panic.to_string())))
+}
+
+/// Recovers the stores of a lone master and returns the leader. Starts neither listeners nor ticks.
+pub async fn lead(
+    settings: &Settings,
+    stores: Stores,
+    clock: Arc<dyn Clock>,
+    shutdown: CancellationToken,
+) -> Result<Arc<Leader>, DaemonError> {
+    let (member, founded) = open::member(settings, stores, clock, String::new()).await?;
+    let term = member.host.group.elected(shutdown).await?;
+    lead::begin(&member, Arc::new(term), founded).await
+}
+
+/// The only voter leads before it accepts links. Other masters need the links for an election.
+async fn serve(
+    settings: &Settings,
+    stores: Stores,
+    clock: Arc<dyn Clock>,
+    lock: Option<FolderLock>,
+    shutdown: CancellationToken,
+) -> Result<(Running, Arc<Services>), DaemonError> {
+    let listeners = bind(settings).await?;
+    let local_address = listeners.first().map(|one| one.address().to_string());
+    let (member, founded) =
+        open::member(settings, stores, clock, local_address.unwrap_or_default()).await?;
+    let (group, mut first) = (&member.host.group, None);
+    if !group.is_shared() || group.latest_membership().voters.iter().eq([&member.id()]) {
+        let term = group.elected(shutdown.child_token()).await?;
+        let leader = first.insert(lead::begin(&member, Arc::new(term), founded).await?);
+        if lock.is_some()
+            && let Some(how) = inquire_at_start(&leader.standby).await
+        {
+            leader.term.ended.cancel();
+            return retire(&member.host, how).await;
+        }
+    }
+    let listeners = with_chosen_ports(&member, listeners).await?;
+    let addresses = listeners
+        .iter()
+        .map(|one| one.address().to_string())
+        .collect();
+    let folder = lock.as_ref().map(|_| settings.data.clone());
+    let http = Http::open(&member.host, &listeners, folder).await?;
+    // The links to other masters outlast `shutdown`, for a handover.
+    let closing = CancellationToken::new();
+    let services = Services::new(&member, &listeners, lock.is_some(), closing.clone());
+    if let Some(leader) = &first {
+        services.publish(leader);
+        if let Some(notice) = leader.trust.security().notice() {
+            tracing::info!("{notice}");
+        }
+    }
+    let accepting = services.listen(listeners);
+    if let Some(http) = http {
+        accepting.spawn(
+            shutdown
+                .clone()
+                .run_until_cancelled_owned(http.serve(Arc::clone(&services))),
+        );
+    }
+    accepting.spawn(
+        shutdown
+            .clone()
+            .run_until_cancelled_owned(Arc::clone(&member).run()),
+    );
+    let leading = tokio::spawn(lead::run(Arc::clone(&services), first, shutdown.clone()));
+    let running = Running {
+        addresses,
+        page: member.host.metrics.page.get().cloned(),
+        filesystem: member.host.filesystem,
+        ended: tokio::spawn(async move {
+            let ended = wait_and_stop(&member, leading, &shutdown, &closing).await;
+            accepting.wait().await;
+            drop((member, lock));
+            ended
+        }),
+    };
+    Ok((running, services))
 }
 
 async fn bind(settings: &Settings) -> Result<Vec<Listener>, DaemonError> {
@@ -249,192 +214,120 @@ async fn bind(settings: &Settings) -> Result<Vec<Listener>, DaemonError> {
 
 /// Adds the TCP ports that `dfs init` chose, unless the settings name one.
 async fn with_chosen_ports(
-    leader: &Leader,
+    member: &Member,
     configured: Vec<Listener>,
 ) -> Result<Vec<Listener>, DaemonError> {
     let mut listeners = Vec::new();
-    if !configured
+    let has_port = configured
         .iter()
-        .any(|one| matches!(one.address(), Address::Tcp(_)))
-    {
-        for port in leader.trust.chosen_ports() {
+        .any(|one| matches!(one.address(), Address::Tcp(_)));
+    if !has_port && member.id() == FOUNDER {
+        let security = member
+            .host
+            .group
+            .reader()
+            .view_tables()
+            .row::<SecurityRow>(())?;
+        for port in security.map(|row| row.listen).unwrap_or_default() {
             listeners.push(Listener::bind(&port.parse()?).await?);
         }
+    } else if !has_port && member.secrets.keyring.principal().is_some() {
+        // The first machine's master has returned as a new member.
+        listeners.push(match Listener::bind(&DEFAULT_PORTS[0].parse()?).await {
+            Ok(listener) => listener,
+            Err(_) => Listener::bind(&DEFAULT_PORTS[1].parse()?).await?,
+        });
     }
     listeners.extend(configured);
     Ok(listeners)
 }
 
-fn random_filesystem_id() -> std::io::Result<FilesystemId> {
-    let half = || SysRng.try_next_u64().map_err(std::io::Error::other);
-    Ok(FilesystemId(
-        u128::from(half()?) << 64 | u128::from(half()?),
-    ))
-}
-
-/// Recovers the stores and returns the leader. Starts neither listeners nor ticks.
-pub async fn lead(
-    settings: &Settings,
-    stores: Stores,
-    clock: Arc<dyn Clock>,
-    shutdown: CancellationToken,
-) -> Result<Arc<Leader>, DaemonError> {
-    // Any earlier leader of this folder has stopped, and renews no lease after this point.
-    let since = clock.monotonic();
-    let Stores { disk, tables } = stores;
-    let drawn = random_filesystem_id()?;
-    let home = folder::open(&*disk, || drawn)?;
-    prepare(&tables, home.made)?;
-    let metrics = Arc::new(Metrics::default());
-    let table_settings = TableSettings {
-        checkpoints_inline: threads::simulated().is_some(),
-        ..TableSettings::default()
-    };
-    let machine = Machine::open(&tables, table_settings)?;
-    let opening = Opening {
-        disk: Arc::clone(&disk),
-        machine,
-        filesystem: home.filesystem,
-        fresh: !home.made,
-        sync: settings.sync,
-        segment_bytes: settings.log_segment,
-        metrics: Arc::clone(&metrics),
-    };
-    let group = Arc::new(Group::open(opening).await?);
-    let proposer = Proposer::start(
-        Arc::clone(&group),
-        Arc::clone(&clock),
-        Arc::clone(&metrics),
-        shutdown.clone(),
-    );
-    let epoch = begin(&group, &proposer, home.filesystem, home.made).await?;
-    if !home.made {
-        folder::made(&*disk, home)?;
-    }
-    let host = Host {
-        filesystem: home.filesystem,
-        name: host_name(),
-        build: format!("dfs {}", dfs_host::version::get()),
-        clock,
-        disk,
-        group,
-        metrics,
-        settings: settings.clone(),
-    };
-    let leader = Arc::new(Leader::new(Leadership::new(host, proposer, epoch, since)?)?);
-    leader.reserve_inodes().await?;
-    if leader.trust.is_secured() {
-        if settings.beat_every > HEARTBEAT_MAX {
-            return Err(DaemonError::SlowHeartbeat);
-        }
-        resume(&leader.trust).await?;
-    }
-    Ok(leader)
-}
-
-/// Creates the tables' folder, and removes the leftovers of an interrupted first start.
-fn prepare(tables: &Storage, made: bool) -> std::io::Result<()> {
-    let Storage::Folder(path) = tables else {
-        return Ok(());
-    };
-    if !made && path.exists() {
-        std::fs::remove_dir_all(path)?;
-    }
-    dfs_host::folder::create(path)
-}
-
-/// Formats a new file system or verifies an existing one, and logs a new epoch.
-async fn begin(
-    group: &Group,
-    proposer: &Proposer,
-    filesystem: FilesystemId,
-    made: bool,
-) -> Result<u64, DaemonError> {
-    if !made {
-        let (uid, gid) = owner();
-        let format = Act::Format {
-            filesystem,
-            uid,
-            gid,
-            mode: 0o755,
-        };
-        let formatted = proposer.submit(format).await?.outcome();
-        if let (_, Outcome::Refused(error)) = formatted.await? {
-            return Err(error.into());
-        }
-    }
-    let log_end = group.recovered();
-    // There is no deadline, because the log replay comes first and may be long.
-    let epoch_begun = proposer
-        .submit(Act::BeginEpoch { log_end })
-        .await?
-        .outcome();
-    let epoch_begun = epoch_begun.await?;
-    let (_, Outcome::EpochBegun(epoch)) = epoch_begun else {
-        return Err(FsError::Damaged(format!(
-            "unexpected outcome of a new epoch: {:?}",
-            epoch_begun.1
-        ))
-        .into());
-    };
-    match group.reader().filesystem()? {
-        Some(theirs) if theirs == filesystem => Ok(epoch),
-        Some(theirs) => Err(FsError::WrongFilesystem {
-            ours: filesystem,
-            theirs,
-        }
-        .into()),
-        None => Err(FsError::Damaged("log and tables name no file system".to_owned()).into()),
-    }
-}
-
-/// Returns the owner of a new root directory: the user running the master. A system user maps to
-/// root, because its uid may belong to a different user on other hosts.
-fn owner() -> (u32, u32) {
-    const FIRST_REGULAR_UID: u32 = 1000;
-    let us = std::fs::metadata("/proc/self").map(|us| (us.uid(), us.gid()));
-    us.ok()
-        .filter(|us| us.0 >= FIRST_REGULAR_UID)
-        .unwrap_or((0, 0))
-}
-
-fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
-    name.unwrap_or_default().trim().to_owned()
-}
-
 /// Marks the data folder as outdated, stops the log, and returns the reason as an error.
-async fn retire<T>(leader: &Leader, how: Outdated) -> Result<T, DaemonError> {
-    folder::end(&*leader.host.disk, how)?;
-    leader.host.group.stop().await?;
+async fn retire<T>(host: &Host, how: Outdated) -> Result<T, DaemonError> {
+    folder::end(&*host.disk, how)?;
+    host.group.stop().await?;
     Err(FolderError::from(how).into())
 }
 
-/// Stops the master on shutdown, on a log failure, or when its data folder proves outdated.
-async fn wait_and_stop(leader: &Leader, shutdown: &CancellationToken) -> Result<(), DaemonError> {
-    let mut failure = leader.host.group.failure();
-    let failed = failure.wait_for(Option::is_some);
-    let mut outdated = leader.standby.outdated.subscribe();
-    let outdated = outdated.wait_for(Option::is_some);
-    let mut ends = None;
-    let why = tokio::select! {
-        () = shutdown.cancelled() => None,
-        failed = failed => failed.ok().and_then(|why| why.clone()),
-        outdated = outdated => {
-            ends = outdated.ok().and_then(|how| *how);
-            None
-        }
+/// Marks the stores as void, so that the next start joins the masters at `addresses` anew.
+async fn rejoin(host: &Host, why: &'static str, addresses: &[String]) -> Result<(), DaemonError> {
+    let (filesystem, peers) = (host.filesystem, &host.group.peers);
+    let (id, lineage) = (peers.member, peers.lineage());
+    let mut masters: Vec<Address> = addresses.iter().flat_map(|at| at.parse()).collect();
+    masters.extend(
+        folder::group(&*host.disk)
+            .into_iter()
+            .flat_map(|saved| saved.masters),
+    );
+    let group = Remembered {
+        filesystem,
+        lineage,
+        index: 0,
+        masters,
+        origins: Vec::new(),
     };
-    notify::stopping();
+    folder::save_group(&*host.disk, &group)?;
+    let member = Some(MemberMark { id, lineage });
+    folder::write(
+        &*host.disk,
+        Home {
+            filesystem,
+            made: false,
+            member,
+        },
+    )?;
+    host.group.stop().await?;
+    Err(DaemonError::Rejoin(why))
+}
+
+/// Stops the master on shutdown, on a log failure, or when its data folder proves outdated.
+async fn wait_and_stop(
+    member: &Member,
+    mut leading: JoinHandle<Result<Option<Outdated>, DaemonError>>,
+    shutdown: &CancellationToken,
+    closing: &CancellationToken,
+) -> Result<(), DaemonError> {
+    let host = &member.host;
+    let (mut failure, mut fates, mut led) = (host.group.failure(), member.fate.subscribe(), None);
+    tokio::select! {
+        () = shutdown.cancelled() => {}
+        () = host.group.set_back.cancelled() => {}
+        _ = failure.wait_for(Option::is_some) => {}
+        _ = fates.wait_for(Option::is_some) => {}
+        ended = &mut leading => led = Some(ended),
+    }
+    let mut fate = fates.borrow().clone();
+    if host.group.set_back.is_cancelled() {
+        let addresses = host.group.latest_membership().addresses();
+        fate = Some(Fate::Rejoin(
+            "its log lacks entries that it has acknowledged",
+            addresses,
+        ));
+    }
+    if !matches!(fate, Some(Fate::Rejoin(..))) {
+        notify::stopping();
+    }
     shutdown.cancel();
-    leader.checks.stop();
-    if let Some(how) = ends {
-        return retire(leader, how).await;
+    let led = match led {
+        Some(led) => led,
+        None => leading.await,
+    };
+    closing.cancel();
+    let failed = failure.borrow().clone();
+    match (
+        fate,
+        failed,
+        led.map_err(|panic| DaemonError::Stopped(panic.to_string()))?,
+    ) {
+        (Some(Fate::Rejoin(why, addresses)), ..) => rejoin(host, why, &addresses).await,
+        (Some(Fate::Removed), ..) => retire(host, Outdated::Removed).await,
+        (Some(Fate::Replaced(by)), ..) => retire(host, Outdated::Replaced(by)).await,
+        (None, _, Ok(Some(how))) => retire(host, how).await,
+        (None, Some(why), _) => Err(DaemonError::Stopped(why)),
+        (None, None, led) => {
+            tracing::info!("stopping");
+            host.group.stop().await?;
+            led.map(drop)
+        }
     }
-    if let Some(why) = why {
-        return Err(DaemonError::Stopped(why));
-    }
-    tracing::info!("stopping");
-    leader.host.group.stop().await?;
-    Ok(())
 }

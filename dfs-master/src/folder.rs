@@ -5,7 +5,7 @@
 //! therefore redone, while a folder that lost its log, tables or marker is rejected.
 
 use dfs_host::disk::{self, Disk};
-use dfs_proto::id::FilesystemId;
+use dfs_proto::{id::FilesystemId, wire::Remembered};
 use serde::{Deserialize, Serialize};
 use std::io;
 
@@ -19,10 +19,23 @@ const FORGETFUL: &str = "forgetful";
 /// This file has the last entry of the standby copies that a recovery has given up.
 const DISCARDED: &str = "discarded";
 const DISCARDED_NEW: &str = "discarded.new";
-/// The format version of log and tables together.
+/// This file records that the master was removed from its group.
+const REMOVED: &str = "removed";
+/// The format version of log and tables together, of a master that was always alone.
 const FORMAT: u32 = 1;
+/// The format of a group's member, which earlier builds must refuse.
+const MEMBER_FORMAT: u32 = 2;
+/// The member id of a file system's first master.
+pub const FOUNDER: u32 = 1;
 /// Files that an uninitialised folder may contain.
-const OTHERS: [&str; 5] = ["lock", "address", "http", "socket", MARKER_NEW];
+const OTHERS: [&str; 6] = [
+    Remembered::FILE,
+    "lock",
+    "address",
+    "http",
+    "socket",
+    MARKER_NEW,
+];
 
 /// The contents of the marker.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -31,6 +44,18 @@ struct Marker {
     format: u32,
     filesystem: String,
     made: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    member: Option<MemberMark>,
+}
+
+/// The place of a folder's log in a group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MemberMark {
+    /// The member id, which names this log for ever (M8).
+    pub id: u32,
+    /// The epoch of the last recovery, or 0.
+    pub lineage: u64,
 }
 
 /// The reason for rejecting a data folder.
@@ -47,7 +72,7 @@ pub enum FolderError {
     Damaged(String),
     /// The format version is unsupported.
     #[error(
-        "the data folder has format {0} and this build of dfs-master knows format 1: use the build \
+        "the data folder has format {0} and this build of dfs-master knows formats 1 and 2: use the build \
          that wrote it, or a newer one"
     )]
     Format(u32),
@@ -70,6 +95,12 @@ pub enum FolderError {
          and the folder keepsake/ of each minion, including stopped ones"
     )]
     RolledBack,
+    /// The master is no longer a member of its group.
+    #[error(
+        "this master was removed from its group. To add it again, run `dfs invite master` on another \
+         machine, and its line here"
+    )]
+    Removed,
     /// The folder contains this entry but no marker.
     #[error(
         "the data folder holds {0:?} and no file `dfs-master`, so it is incomplete or does not \
@@ -85,6 +116,8 @@ pub enum Outdated {
     Replaced(u64),
     /// The minions' standby copies are ahead of the folder's log.
     RolledBack,
+    /// The master was removed from its group.
+    Removed,
 }
 
 impl From<Outdated> for FolderError {
@@ -92,6 +125,7 @@ impl From<Outdated> for FolderError {
         match how {
             Outdated::Replaced(by) => FolderError::Replaced(by),
             Outdated::RolledBack => FolderError::RolledBack,
+            Outdated::Removed => FolderError::Removed,
         }
     }
 }
@@ -103,20 +137,38 @@ pub struct Home {
     pub filesystem: FilesystemId,
     /// Whether log and tables have been created.
     pub made: bool,
+    /// Set once other masters may have received entries of the log. If the folder is not `made`, its
+    /// master must fetch everything from them.
+    pub member: Option<MemberMark>,
 }
 
 /// Validates a folder. An empty folder gets a marker with the file system id from `new`.
 pub fn open(disk: &dyn Disk, new: impl FnOnce() -> FilesystemId) -> Result<Home, FolderError> {
+    if let Some(home) = find(disk)? {
+        return Ok(home);
+    }
+    let home = Home {
+        filesystem: new(),
+        made: false,
+        member: None,
+    };
+    write(disk, home)?;
+    Ok(home)
+}
+
+/// Validates a folder. Returns `None` for an empty one.
+pub fn find(disk: &dyn Disk) -> Result<Option<Home>, FolderError> {
     if let Some(how) = outdated(disk)? {
         return Err(how.into());
     }
     if let Some(marker) = read(disk)? {
         let filesystem = marker.filesystem.parse::<FilesystemId>();
         let filesystem = filesystem.map_err(|error| FolderError::Damaged(error.to_string()))?;
-        return Ok(Home {
+        return Ok(Some(Home {
             filesystem,
             made: marker.made,
-        });
+            member: marker.member,
+        }));
     }
     let mut names = disk.list("")?;
     names.extend(
@@ -135,12 +187,7 @@ pub fn open(disk: &dyn Disk, new: impl FnOnce() -> FilesystemId) -> Result<Home,
     {
         return Err(FolderError::Foreign(other));
     }
-    let home = Home {
-        filesystem: new(),
-        made: false,
-    };
-    write(disk, home)?;
-    Ok(home)
+    Ok(None)
 }
 
 /// Records that the log and tables of a new folder exist and are synced.
@@ -153,6 +200,7 @@ pub fn end(disk: &dyn Disk, how: Outdated) -> Result<(), FolderError> {
     let (name, text) = match how {
         Outdated::Replaced(by) => (REPLACED, format!("{by}\n")),
         Outdated::RolledBack => (FORGETFUL, String::new()),
+        Outdated::Removed => (REMOVED, String::new()),
     };
     let file = match disk.create(name) {
         Err(there) if there.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
@@ -179,9 +227,69 @@ pub fn discarded(disk: &dyn Disk) -> u64 {
     text.trim().parse().unwrap_or(0)
 }
 
+/// Reads the addresses of the group, as this folder's master last knew them.
+pub fn group(disk: &dyn Disk) -> Option<Remembered> {
+    let mut bytes = [0; 8192];
+    let read = disk
+        .open(Remembered::FILE)
+        .and_then(|file| file.read_at(&mut bytes, 0));
+    Remembered::parse(str::from_utf8(&bytes[..read.ok()?]).ok()?)
+}
+
+/// Saves the addresses of the group durably.
+pub fn save_group(disk: &dyn Disk, group: &Remembered) -> io::Result<()> {
+    let text = group.to_string();
+    disk::replace(disk, Remembered::FILE, "masters.new", &[text.as_bytes()])
+}
+
+/// The entries of a member's folder. The marker comes last, as it must in a removal.
+pub const MEMBER_ENTRIES: [&str; 8] = [
+    "log",
+    "tables",
+    "reserve",
+    "image.new",
+    Remembered::FILE,
+    DISCARDED,
+    REMOVED,
+    MARKER,
+];
+
+/// What `dfs join` finds in a master's folder.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Leftover {
+    /// No log.
+    Nothing,
+    /// The log of the member with this id.
+    Member(u32),
+    /// A log that no group continues, or that cannot be judged.
+    Outdated,
+}
+
+/// Looks at a folder without its lock.
+pub fn leftover(data: &std::path::Path) -> Leftover {
+    let Ok(text) = std::fs::read_to_string(data.join(MARKER)) else {
+        return Leftover::Nothing;
+    };
+    let member = serde_json::from_str::<Marker>(&text)
+        .ok()
+        .and_then(|marker| marker.member);
+    match member.filter(|_| !data.join(REPLACED).exists()) {
+        Some(mark) => Leftover::Member(mark.id),
+        None => Leftover::Outdated,
+    }
+}
+
+/// Deletes the log's files.
+pub fn clear_log(disk: &dyn Disk) -> Result<(), FolderError> {
+    for name in listed(disk, "log")? {
+        disk.remove(&format!("log/{name}"))?;
+    }
+    Ok(())
+}
+
 /// Reads the outdated mark. The file's existence counts, regardless of its contents.
 fn outdated(disk: &dyn Disk) -> Result<Option<Outdated>, FolderError> {
-    for name in [REPLACED, FORGETFUL] {
+    for name in [REPLACED, FORGETFUL, REMOVED] {
         let file = match disk.open(name) {
             Err(absent) if absent.kind() == io::ErrorKind::NotFound => continue,
             opened => opened?,
@@ -191,6 +299,7 @@ fn outdated(disk: &dyn Disk) -> Result<Option<Outdated>, FolderError> {
         let by = String::from_utf8_lossy(&bytes[..length]);
         return Ok(Some(match name {
             REPLACED => Outdated::Replaced(by.trim().parse().unwrap_or(0)),
+            REMOVED => Outdated::Removed,
             _ => Outdated::RolledBack,
         }));
     }
@@ -216,7 +325,7 @@ fn read(disk: &dyn Disk) -> Result<Option<Marker>, FolderError> {
     let format = serde_json::from_slice::<serde_json::Value>(&bytes[..length]);
     let format = format.map_err(|error| FolderError::Damaged(error.to_string()))?;
     match format.get("format").and_then(serde_json::Value::as_u64) {
-        Some(known) if known == u64::from(FORMAT) => {}
+        Some(known) if [FORMAT, MEMBER_FORMAT].map(u64::from).contains(&known) => {}
         Some(other) => {
             return Err(FolderError::Format(
                 u32::try_from(other).unwrap_or(u32::MAX),
@@ -230,10 +339,16 @@ fn read(disk: &dyn Disk) -> Result<Option<Marker>, FolderError> {
         .map_err(|error| FolderError::Damaged(error.to_string()))
 }
 
-fn write(disk: &dyn Disk, home: Home) -> Result<(), FolderError> {
-    let Home { filesystem, made } = home;
+/// Replaces the marker durably.
+pub fn write(disk: &dyn Disk, home: Home) -> Result<(), FolderError> {
+    let Home {
+        filesystem,
+        made,
+        member,
+    } = home;
     let marker = Marker {
-        format: FORMAT,
+        format: member.map_or(FORMAT, |_| MEMBER_FORMAT),
+        member,
         filesystem: filesystem.to_string(),
         made,
     };
@@ -267,7 +382,8 @@ mod tests {
             home,
             Home {
                 filesystem: FilesystemId(9),
-                made: false
+                made: false,
+                member: None,
             }
         );
         assert_eq!(open(&*disk, || FilesystemId(8)).expect("opened"), home);
@@ -312,10 +428,10 @@ mod tests {
         assert!(refused.contains("log/anchor"), "{refused}");
 
         let newer = fresh();
-        put(&newer, MARKER, r#"{"format": 2, "something": true}"#);
+        put(&newer, MARKER, r#"{"format": 3, "something": true}"#);
         assert!(matches!(
             open(&*newer, || FilesystemId(9)),
-            Err(FolderError::Format(2))
+            Err(FolderError::Format(3))
         ));
 
         let damaged = fresh();

@@ -2,7 +2,8 @@
 //!
 //! Each feature has one folder with its state, its periodic work and its calls. A folder imports only
 //! from those before it: `config`, `folder`, `metrics`, `raft`, `leadership`, `trust`, `sessions`,
-//! `minions`, `standby`, `space`, `repair`, `snapshots`, `fsck`, `activity`, `leader`, `service`,
+//! `minions`, `standby`, `space`, `repair`, `snapshots`, `fsck`, `activity`, `members`,
+//! `leader`, `service`,
 //! `access`, `page`, `daemon`, `recover`.
 
 pub mod access;
@@ -15,6 +16,7 @@ pub mod fsck;
 pub mod hostile;
 pub mod leader;
 pub mod leadership;
+pub mod members;
 pub mod metrics;
 pub mod minions;
 pub mod page;

@@ -72,6 +72,8 @@ pub struct Metrics {
     pub standby_answers: AtomicU64,
     /// Log bytes in those replies.
     pub standby_log_bytes: AtomicU64,
+    /// Leaderships that this master has served.
+    pub leaderships: AtomicU64,
     /// Calls by session.
     pub calls: Calls,
     /// The latency of calls, except long polls.

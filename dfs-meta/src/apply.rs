@@ -153,6 +153,12 @@ impl Machine {
         Ok(installed)
     }
 
+    /// Returns a checksum of the rows that changed since the last call, and starts the next one.
+    /// Machines that applied the same entries in between return the same number (M10).
+    pub fn take_digest(&mut self) -> Option<u32> {
+        self.tables.take_digest()
+    }
+
     /// The tables themselves, for tests that damage them.
     #[cfg(test)]
     pub(crate) fn tables(&self) -> &Tables {
@@ -235,6 +241,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         } => session::begin(txn, now, *session, host, purpose).map(|()| Outcome::Done),
         Act::EndSession { session } => session::end(txn, now, *session).map(|()| Outcome::Done),
         Act::Dormant(id, is) => session::set_dormant(txn, *id, *is).map(|()| Outcome::Done),
+        Act::ShortenLeases(id) => session::shorten_leases(txn, *id).map(|()| Outcome::Done),
         Act::RegisterMinion(registration) => register(txn, registration),
         Act::OwnSession(id, owner) => session::own(txn, *id, *owner).map(|()| Outcome::Done),
         Act::OwnMinion(minion, owner) => own_minion(txn, *minion, *owner),

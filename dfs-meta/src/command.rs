@@ -219,6 +219,8 @@ pub enum Act {
     History(HistoryChange),
     /// Marks a silent session as dormant (`true`), or as awake again. Returns `Done`.
     Dormant(SessionId, bool),
+    /// Records that a session uses short leases. Returns `Done`.
+    ShortenLeases(SessionId),
 }
 
 /// A step of a compaction.
@@ -310,6 +312,7 @@ impl Command {
             Act::Batch(..)
             | Act::OpenSession { .. }
             | Act::OwnSession(..)
+            | Act::ShortenLeases(_)
             | Act::EndSession { .. }
             | Act::Replicas(_)
             | Act::Count { .. }

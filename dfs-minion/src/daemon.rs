@@ -14,6 +14,7 @@ use crate::{
     flights::Flights,
     guard::{Gate, Guarded, secured},
     heartbeat::{HeartbeatLoop, Introduction},
+    masters,
     orders::Orders,
     pace::Pace,
     scrub::{Late, Scrubber},
@@ -33,8 +34,8 @@ use dfs_proto::{
     activity::Reporter,
     service::Minion,
     wire::{
-        Accepted, Address, Keyring, Listener, Pool, PoolSettings, Renewer, ServiceKind, Welcome,
-        answer, channel, serve,
+        Accepted, Address, Keyring, Listener, Masters, Pool, PoolSettings, Renewer, ServiceKind,
+        Welcome, answer, channel, serve,
     },
 };
 use dfs_trust::Role;
@@ -147,17 +148,17 @@ async fn start_on(
     let gate = Gate::new(Arc::clone(&clock));
     let parts = Parts::new(&settings, store, catalog, owner, keyring, gate, seed);
     let (heartbeats, follower) = parts.heartbeats(&settings, &bound, seed)?;
-    let renewer = Renewer::new(parts.pools.clone(), heartbeats.masters.clone());
+    let renewer = Renewer::following(parts.pools.clone(), heartbeats.masters.clone());
+    let mut registered = heartbeats.registered.subscribe();
+    let joined = async move { registered.changed().await };
+    let store = &parts.store;
+    let remembering = masters::remember(heartbeats.masters.clone(), Arc::clone(store), joined);
     let stop = shutdown.child_token();
     let mut serving = JoinSet::new();
     let url = monitor::start(&settings, &parts.store, &mut serving, &stop).await?;
     for listener in listeners {
         if let Address::Unix(socket) = listener.address() {
-            serving.spawn(lender::serve(
-                Arc::clone(&parts.store),
-                socket,
-                stop.clone(),
-            ));
+            serving.spawn(lender::serve(Arc::clone(store), socket, stop.clone()));
         }
         let listener = listener
             .offering(&[ServiceKind::Minion])
@@ -176,6 +177,7 @@ async fn start_on(
             () = scrubber.run() => Ok(()),
             () = follower.run() => Ok(()),
             () = renewer.run() => Ok(()),
+            () = remembering => Ok(()),
             () = shutdown.cancelled() => Ok(()),
             error = heartbeats.run() => Err(DaemonError::from(error)),
         };
@@ -274,8 +276,9 @@ impl Parts {
             master,
         };
         let addresses = advertised(settings, bound, &masters, &host)?;
+        let remembered = masters::load(&self.store, self.own_identity.read().filesystem);
         let heartbeats = HeartbeatLoop {
-            masters,
+            masters: Masters::follow(self.pools.clone(), masters, remembered),
             scrub: Arc::new(Late::default()),
             registered,
             control: Pool::new(self.pools.clone()),

@@ -22,7 +22,7 @@ use dfs_proto::{
         DiskState, Heartbeat, HeartbeatAnswer, REPORT_PAGE_MAX, Registered, Registration, Report,
     },
     service::ControlClient,
-    wire::{Address, DialError, Pool, trim_buffers, within},
+    wire::{Address, DialError, Masters, Pool, Target, trim_buffers, within},
 };
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 use tarpc::client::RpcError;
@@ -80,7 +80,7 @@ pub(crate) struct Introduction {
 
 /// The state of the heartbeat loop.
 pub(crate) struct HeartbeatLoop {
-    pub(crate) masters: Vec<Address>,
+    pub(crate) masters: Masters,
     pub(crate) control: Pool<ControlClient>,
     pub(crate) store: Arc<Store>,
     pub(crate) scrub: Arc<Late>,
@@ -98,10 +98,18 @@ pub(crate) struct HeartbeatLoop {
     pub(crate) failed: Vec<bool>,
 }
 
+/// One address of the leader.
+struct Chosen {
+    address: Address,
+    target: Target,
+}
+
 /// Why the exchange with one master ended.
 enum Ended {
     /// The master is unreachable, timed out or is not the leader. Retry with the next address.
     Lost(String),
+    /// Another master leads.
+    Superseded,
     /// The registration is not the current one.
     Unregistered,
     /// The minion has a new identity, which the link does not carry.
@@ -139,9 +147,20 @@ impl HeartbeatLoop {
     pub(crate) async fn run(mut self) -> HeartbeatError {
         let mut outage = Outage::new();
         for turn in 0.. {
-            let master = self.masters[turn % self.masters.len()].clone();
-            match self.converse(&master, &mut outage).await {
+            let Ok(target) = self.masters.target().await else {
+                if outage.is_new(&Address::Memory(String::new()), "") {
+                    tracing::warn!("none of the masters leads; waiting");
+                }
+                continue;
+            };
+            let master = target.addresses[turn % target.addresses.len()].clone();
+            let chosen = Chosen {
+                address: master.clone(),
+                target,
+            };
+            match self.converse(&chosen, &mut outage).await {
                 Ended::Fatal(error) => return error,
+                Ended::Superseded => continue,
                 Ended::Unregistered => {
                     tracing::info!(%master, "the master no longer knows this minion; registering again");
                 }
@@ -152,13 +171,18 @@ impl HeartbeatLoop {
                     }
                 }
             }
-            sleep(outage.wait).await;
-            outage.wait = (outage.wait * 2).min(RETRY_MAX);
+            let longest = if self.masters.are_several() {
+                RETRY_MIN
+            } else {
+                RETRY_MAX
+            };
+            chosen.target.until_superseded(sleep(outage.wait)).await;
+            outage.wait = (outage.wait * 2).min(longest);
         }
         unreachable!("the loop is infinite")
     }
 
-    async fn converse(&mut self, master: &Address, outage: &mut Outage) -> Ended {
+    async fn converse(&mut self, master: &Chosen, outage: &mut Outage) -> Ended {
         match self.try_converse(master, outage).await {
             Ok(never) => match never {},
             Err(ended) => ended,
@@ -167,18 +191,23 @@ impl HeartbeatLoop {
 
     async fn try_converse(
         &mut self,
-        master: &Address,
+        master: &Chosen,
         outage: &mut Outage,
     ) -> Result<std::convert::Infallible, Ended> {
         let principal = self.control.keyring().principal();
         let mut credentials = self.control.keyring().credentials();
-        let peer = [master.clone()];
-        let client = self.control.control(&peer).await;
-        let mut client = client.map_err(|error| match error {
-            DialError::WrongFilesystem { .. } => refused(master, &error),
-            DialError::BackingOff { last, .. } => Ended::Lost(last.to_string()),
-            error => Ended::Lost(error.to_string()),
-        })?;
+        let peer = [master.address.clone()];
+        let client = master
+            .target
+            .until_superseded(self.control.control(&peer))
+            .await;
+        let mut client = client
+            .ok_or(Ended::Superseded)?
+            .map_err(|error| match error {
+                DialError::WrongFilesystem { .. } => refused(master, &error),
+                DialError::BackingOff { last, .. } => Ended::Lost(last.to_string()),
+                error => Ended::Lost(error.to_string()),
+            })?;
         let sent = self.gate.now();
         let mut registered = self.register(master, &client).await?;
         if let Some(access) = registered.access.take() {
@@ -192,10 +221,10 @@ impl HeartbeatLoop {
             secured::record(&self.store);
         }
         let minion = registered.minion;
-        tracing::info!(%master, %minion, filesystem = %registered.filesystem, "registered");
+        tracing::info!(master = %master.address, %minion, filesystem = %registered.filesystem, "registered");
         *outage = Outage::new();
         self.registered.send_replace(Some(Master {
-            address: master.clone(),
+            address: master.address.clone(),
             filesystem: registered.filesystem,
             minion,
             incarnation: registered.incarnation,
@@ -207,6 +236,7 @@ impl HeartbeatLoop {
             tokio::select! {
                 _ = ticks.tick() => {}
                 () = self.orders.ended.notified() => {}
+                () = master.target.superseded() => return Err(Ended::Superseded),
             }
             if self.control.keyring().principal() != principal {
                 return Err(Ended::Joined);
@@ -234,15 +264,15 @@ impl HeartbeatLoop {
         }
     }
 
-    async fn register(
-        &self,
-        master: &Address,
-        client: &ControlClient,
-    ) -> Result<Registered, Ended> {
+    async fn register(&self, master: &Chosen, client: &ControlClient) -> Result<Registered, Ended> {
         let registration = self.registration();
         let is_new = registration.minion.is_none();
         let accept = self.introduction.accept_new_disks;
-        match client.register(within(TIMEOUT), registration, accept).await {
+        match master
+            .target
+            .call(client.register(within(TIMEOUT), registration, accept))
+            .await
+        {
             Ok(Err(FsError::Invalid(why))) if is_new => {
                 Err(Ended::Fatal(HeartbeatError::Unmounted(why)))
             }
@@ -320,7 +350,7 @@ impl HeartbeatLoop {
 
     async fn heartbeat(
         &mut self,
-        master: &Address,
+        master: &Chosen,
         client: &ControlClient,
         registered: &Registered,
     ) -> Result<HeartbeatAnswer, Ended> {
@@ -340,7 +370,10 @@ impl HeartbeatLoop {
             activity: self.activity(),
             ..self.bare_heartbeat(registered)
         };
-        let answer = client.heartbeat(within(TIMEOUT), heartbeat).await;
+        let answer = master
+            .target
+            .call(client.heartbeat(within(TIMEOUT), heartbeat))
+            .await;
         match self.answered(master, answer) {
             Ok(answer) => {
                 self.orders.acknowledged(acknowledged);
@@ -388,7 +421,7 @@ impl HeartbeatLoop {
 
     async fn report(
         &self,
-        master: &Address,
+        master: &Chosen,
         client: &ControlClient,
         registered: &Registered,
     ) -> Result<(), Ended> {
@@ -406,14 +439,20 @@ impl HeartbeatLoop {
                 last: page == last,
                 replicas: replicas.to_vec(),
             };
-            let answer = client.report(within(TIMEOUT), report).await;
+            let answer = master
+                .target
+                .call(client.report(within(TIMEOUT), report))
+                .await;
             self.answered(master, answer)?;
             if page < last && self.control.keyring().principal().is_some() {
                 // Revocations must arrive during a long report (T6). Results and orders wait,
                 // because the remaining pages predate them.
                 let sent = self.gate.now();
                 let answer = client.heartbeat(within(TIMEOUT), self.bare_heartbeat(registered));
-                if let Some(access) = self.answered(master, answer.await)?.access {
+                if let Some(access) = self
+                    .answered(master, master.target.call(answer).await)?
+                    .access
+                {
                     self.gate.update(registered.filesystem, access, sent);
                 }
             }
@@ -423,7 +462,7 @@ impl HeartbeatLoop {
 
     fn answered<T>(
         &self,
-        master: &Address,
+        master: &Chosen,
         answer: Result<Result<T, FsError>, RpcError>,
     ) -> Result<T, Ended> {
         match answer {
@@ -432,16 +471,17 @@ impl HeartbeatLoop {
             Ok(Err(error @ FsError::WrongFilesystem { .. })) => Err(refused(master, &error)),
             Ok(Err(error)) => Err(Ended::Lost(error.to_string())),
             Err(error) => {
-                self.control.drop_link(std::slice::from_ref(master));
+                self.control
+                    .drop_link(std::slice::from_ref(&master.address));
                 Err(Ended::Lost(error.to_string()))
             }
         }
     }
 }
 
-fn refused(master: &Address, why: &dyn std::error::Error) -> Ended {
+fn refused(master: &Chosen, why: &dyn std::error::Error) -> Ended {
     Ended::Fatal(HeartbeatError::Refused {
-        master: master.clone(),
+        master: master.address.clone(),
         why: why.to_string(),
     })
 }

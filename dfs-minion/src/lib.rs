@@ -15,6 +15,7 @@ pub mod hostile;
 #[cfg(test)]
 mod hostile_tests;
 mod marker;
+mod masters;
 mod metrics;
 mod orders;
 mod pace;

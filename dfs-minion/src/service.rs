@@ -7,6 +7,7 @@
 use crate::{
     append::Appender,
     flights::Flights,
+    masters,
     metrics::Verb,
     pace::{Pace, Urgency},
     standby::Catalog,
@@ -216,6 +217,13 @@ impl Minion for Service {
         let catalog = Arc::clone(&self.catalog);
         let standby = threads::blocking(move || catalog.standby()).await;
         standby.map_err(|error| BlockError::Unavailable(error.to_string()))
+    }
+
+    async fn lineage(self, _: Context) -> Result<u64, BlockError> {
+        let ours = self.own_identity.read().filesystem;
+        let saved = threads::blocking(move || masters::load(&self.store, ours)).await;
+        let saved = saved.map_err(|error| BlockError::Unavailable(error.to_string()))?;
+        Ok(saved.map_or(0, |group| group.lineage))
     }
 
     async fn read_standby(

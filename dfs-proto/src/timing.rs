@@ -54,6 +54,18 @@ impl Timing {
         self.lease + CLOCK_DRIFT
     }
 
+    /// How long a session of a group of masters uses its caches after a renewal. The usual machine
+    /// has a master and a mount, and changes wait for the caches of a lost mount.
+    pub fn short_lease(self) -> Duration {
+        self.lease.min(Duration::from_secs(2))
+    }
+
+    /// The terms from which the poll and the expiry of a short lease follow. Fences keep `self`.
+    pub fn shortened(self) -> Timing {
+        let lease = self.short_lease();
+        Timing { lease, ..self }
+    }
+
     /// The time in which a client aims to flush all its dirty data.
     pub fn flush(self) -> Duration {
         self.lease * 3 / 4

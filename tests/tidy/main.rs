@@ -196,6 +196,32 @@ fn unsafe_stands_only_in_named_files() {
 }
 
 #[test]
+fn unsafe_features_of_openraft_are_not_used() {
+    // G2 and G10 of docs/internals/masters.md.
+    let banned = [
+        "install_full_snapshot",
+        "LeaseRead",
+        "await_ready",
+        "ensure_linearizable",
+        "allow_log_reversion",
+    ];
+    let mut findings = Vec::new();
+    for source in sources() {
+        let words = source
+            .tokens
+            .iter()
+            .filter_map(|(line, token)| Some((line, token.word()?)));
+        for (line, word) in words.filter(|(_, word)| banned.contains(word)) {
+            findings.push(format!(
+                "{}:{line}: {word} can lose changes or confirm stale reads",
+                source.path
+            ));
+        }
+    }
+    none(findings);
+}
+
+#[test]
 fn replaceable_crates_stay_behind_their_facades() {
     let mut findings = Vec::new();
     for source in sources() {

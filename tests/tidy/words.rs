@@ -29,6 +29,7 @@ const OTHERS: &[(&str, &str)] = &[
     ("server", "tarpc::server"),
     ("Server", "tarpc::client::RpcError"),
     ("ServerError", "tarpc"),
+    ("server_metrics", "openraft::Raft"),
     ("ServerAuth", "rcgen"),
     ("split_first_chunk", "std"),
     ("split_last_chunk", "std"),
@@ -45,6 +46,7 @@ const OTHERS: &[(&str, &str)] = &[
 /// calls the accepting end a server.
 const EXEMPT_PATHS: &[(&str, &str)] = &[
     ("dfs-trust/src/tls/", "server"),
+    ("dfs-master/src/daemon/group_tests.rs", "node"),
     ("dfs-master/src/raft/", "node"),
     ("dfs-proto/src/log/record.rs", "node"),
 ];

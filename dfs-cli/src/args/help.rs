@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 /// Each heading with its commands. Every visible command is in exactly one group.
 const GROUPS: [(&str, &[&str]); 8] = [
-    ("Start a cluster", &["up", "down", "init", "join"]),
+    ("Start a cluster", &["up", "down", "init", "join", "master"]),
     ("Mount", &["mount", "umount", "mounts"]),
     ("Inspect", &["status", "top", "why", "ls", "stat", "locate"]),
     ("Undo", &["undo", "history", "snapshot", "forget"]),

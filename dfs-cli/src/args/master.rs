@@ -17,3 +17,13 @@ pub(crate) struct Master {
     #[arg(long, env = "DFS_TIMEOUT", default_value = "900ms", value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
 }
+
+/// Accepts the sizes of a group.
+pub(super) fn parse_count(text: &str) -> Result<u8, &'static str> {
+    let count = text
+        .trim()
+        .parse()
+        .ok()
+        .filter(|count| [1, 3, 5].contains(count));
+    count.ok_or("write 1, 3 or 5: an even number survives no more losses than the one before")
+}

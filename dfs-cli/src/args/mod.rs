@@ -7,6 +7,7 @@ mod help;
 mod history;
 mod local;
 mod master;
+mod masters;
 mod tools;
 mod trust;
 mod up;
@@ -21,6 +22,7 @@ pub(crate) use files::{
 pub(crate) use history::{History, Snapshot, Undo};
 pub(crate) use local::{Mount, Mounts, Umount};
 pub(crate) use master::Master;
+pub(crate) use masters::{MasterNamed, Masters};
 pub(crate) use tools::{Bench, Candidates, Completions, Manual, Shell};
 pub(crate) use trust::{
     Guest, Identity, IdentityAdd, IdentityConfirm, IdentitySet, Init, Invite, Join, Listing,
@@ -141,6 +143,9 @@ pub(crate) enum Command {
     /// List minions, or decommission one: drain it, stop it, remove it
     #[command(subcommand)]
     Minion(Minion),
+    /// List the masters, hand over the lead, or remove a master
+    #[command(subcommand)]
+    Master(Masters),
     /// Write an image of the master's metadata to a file; block data is not included
     Backup(Backup),
     /// Create a master's data folder from a backup

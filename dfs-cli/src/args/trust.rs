@@ -30,6 +30,10 @@ pub(crate) struct Init {
     #[command(flatten)]
     pub(crate) machine: Machine,
 
+    /// Number of masters, for which the printed lines provide: 1, 3 or 5 [default: 3]
+    #[arg(long, value_name = "N", value_parser = super::master::parse_count)]
+    pub(crate) masters: Option<u8>,
+
     /// Do not create a minion on this machine
     #[arg(long, conflicts_with = "data")]
     pub(crate) no_minion: bool,
@@ -70,8 +74,10 @@ pub(crate) enum Guest {
     Client,
     /// Administers the cluster with `dfs`
     Admin,
-    #[value(hide = true)]
+    /// Only runs a master, which holds the authority
     Master,
+    /// Runs a master, stores blocks and mounts the file system
+    All,
 }
 
 /// Changes to a client's rights.

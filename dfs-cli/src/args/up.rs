@@ -9,6 +9,7 @@ const EXAMPLES: &str = "\
 Examples:
   dfs up
   dfs up --metrics
+  dfs up --masters 3
   dfs up ~/scratch --data /disk/scratch --minions 5 --copies 2";
 
 #[derive(Debug, Args)]
@@ -20,6 +21,10 @@ pub(crate) struct Up {
     /// Folder for data, settings and logs [default: one for each DIR in ~/.local/state/dfs]
     #[arg(long)]
     pub(crate) data: Option<PathBuf>,
+
+    /// Number of masters: 1, 3 or 5 [default: as before, or 1]
+    #[arg(long, value_name = "N", value_parser = super::master::parse_count)]
+    pub(crate) masters: Option<u8>,
 
     /// Number of minions [default: as before, or 3]
     #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=99))]

@@ -36,6 +36,16 @@ pub(super) const EXAMPLES: &[Example] = &[
         "sudo dfs identity set laptop --read-only=no",
         "Allow a client to write.",
     ),
+    (
+        "sudo dfs invite master",
+        "Admit a further master, or one that replaces a lost one.",
+    ),
+    ("dfs master list", "Show which master leads."),
+    (
+        "sudo dfs master lead beta",
+        "Move the lead to another machine.",
+    ),
+    ("sudo dfs master remove gamma", "Remove a master for good."),
     ("sudo dfs revoke laptop", "Cut off a lost machine."),
     (
         "sudo dfs authority export /media/safe/dfs-authority",

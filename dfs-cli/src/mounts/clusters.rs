@@ -5,7 +5,7 @@
 use super::Mount;
 use crate::network::MASTER_PORT;
 use dfs_host::{paths, settings::SettingsFile};
-use dfs_proto::wire::Address;
+use dfs_proto::wire::{Address, Remembered};
 use dfs_trust::Role;
 use std::{
     collections::BTreeMap,
@@ -95,10 +95,10 @@ fn has_default_port(master: &str) -> bool {
 
 fn socket_in(folder: &Path) -> Option<(String, String)> {
     let socket = folder.join("socket");
+    // A stopped master of a group still leads to the others.
+    let is_member = folder.join(Remembered::FILE).exists() && !folder.join("removed").exists();
     let origin = "it is the socket of this machine's master".to_owned();
-    socket
-        .exists()
-        .then(|| (format!("unix:{}", socket.display()), origin))
+    (is_member || socket.exists()).then(|| (format!("unix:{}", socket.display()), origin))
 }
 
 /// The default parent of the data folders of `dfs up`.
@@ -125,13 +125,15 @@ fn started() -> impl Iterator<Item = PathBuf> {
 
 /// Whether the master runs. A process that reuses its pid has another output.
 fn has_master(data: &Path) -> bool {
-    let pid = fs::read_to_string(data.join("run/master.pid"));
-    let output = pid.and_then(|pid| fs::read_link(format!("/proc/{}/fd/1", pid.trim())));
-    output.is_ok_and(|log| log.starts_with(data))
+    ["master", "master-2", "master-3"].iter().any(|name| {
+        let pid = fs::read_to_string(data.join(format!("run/{name}.pid")));
+        let output = pid.and_then(|pid| fs::read_link(format!("/proc/{}/fd/1", pid.trim())));
+        output.is_ok_and(|log| log.starts_with(data))
+    })
 }
 
 fn master_of(data: &Path) -> Option<(String, String)> {
-    match data.join("identity").exists() {
+    match data.join("identity").exists() || data.join("master-2").exists() {
         true => socket_in(&data.join("master")),
         false => master_in(&data.join("master")),
     }

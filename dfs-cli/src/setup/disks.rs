@@ -22,8 +22,9 @@ use std::{
 };
 
 /// The entries that a minion creates in a data folder. The marker comes last, as it must in a removal.
-pub(super) const MINION_ENTRIES: [&str; 9] = [
-    "blocks", "keepsake", "scrubbed", "secured", "address", "http", "socket", "lock", "marker",
+pub(super) const MINION_ENTRIES: [&str; 10] = [
+    "blocks", "keepsake", "scrubbed", "secured", "masters", "address", "http", "socket", "lock",
+    "marker",
 ];
 
 /// The user of the units of master and minion.

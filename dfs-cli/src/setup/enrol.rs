@@ -5,14 +5,15 @@
 
 use super::disks::{self, Owner};
 use crate::{
+    admin::leader,
     failure::Failure,
     trust::link::{DIAL_TIMEOUT, soon},
 };
 use dfs_proto::{
     error::FsError,
     id::{DiskId, FilesystemId},
-    service::{Application, JoinClient, Rights},
-    wire::{Address, Client, Dialed, Greeting, Keyring, ServiceKind, dial_as},
+    service::{Application, GroupStatus, JoinClient, Rights},
+    wire::{Address, Client, DialError, Dialed, Greeting, Keyring, ServiceKind, dial_as},
 };
 use dfs_trust::{Credentials, PrivateKey, Role, Token};
 use std::path::{Path, PathBuf};
@@ -133,12 +134,29 @@ pub(super) async fn is_accepted(credentials: &Credentials, masters: &str) -> boo
         .split(',')
         .flat_map(|text| text.trim().parse::<Address>())
     {
-        if dial_as(&keyring, &address, &greeting, DIAL_TIMEOUT)
-            .await
-            .is_ok()
-        {
-            return true;
+        let dial =
+            async |address: &Address| dial_as(&keyring, address, &greeting, DIAL_TIMEOUT).await;
+        match dial(&address).await {
+            Ok(_) => return true,
+            Err(DialError::NotLeader { masters, .. })
+                if let Some(leader) = masters.first()
+                    && dial(leader).await.is_ok() =>
+            {
+                return true;
+            }
+            Err(_) => {}
         }
     }
     false
+}
+
+/// The group of the first of these masters that answers.
+pub(super) async fn group_of(credentials: &Credentials, masters: &[String]) -> Option<GroupStatus> {
+    let keyring = Keyring::of(credentials.clone());
+    for address in masters.iter().flat_map(|text| text.parse()) {
+        if let Some(group) = leader::describe(&keyring, &address).await {
+            return Some(group);
+        }
+    }
+    None
 }

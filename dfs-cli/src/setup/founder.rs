@@ -50,6 +50,7 @@ impl Founder {
     ) -> Result<Founder, Failure> {
         let masters = vec![socket.to_string()];
         let trust = Trust::at(socket).await?;
+        trust.require_socket().await?;
         if args.advertise.is_none() && network::own_host().is_none() {
             return Err(Obstacle::NoAddress.into());
         }
@@ -149,7 +150,7 @@ impl Founder {
     }
 
     pub(super) async fn start_minion(&self, part: &mut Part) -> Result<Storage, Failure> {
-        let identity = self.enrol(part.minion_slot(), Some(part)).await?;
+        let identity = self.enrol(part.slot(Role::Minion), Some(part)).await?;
         start::minion(part, &identity, &self.route).await
     }
 }

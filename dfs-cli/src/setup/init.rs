@@ -37,15 +37,21 @@ use std::{collections::BTreeSet, io::Write, os::unix::fs::MetadataExt, path::Pat
 /// Machines that the default number of copies needs.
 const MACHINES_WANTED: usize = 3;
 
-/// A token, with the known machine that it is for.
-type Invitation = (Option<String>, Secret<String>);
+/// A token for one machine.
+struct Invitation {
+    /// The known machine that it is for.
+    machine: Option<String>,
+    token: Secret<String>,
+    is_for_master: bool,
+}
 
 /// Runs `dfs init`.
 pub(crate) async fn run(args: &args::Init, out: &mut dyn Write) -> Result<(), Failure> {
     let named = place::chosen(&args.master).transpose()?;
     let named = named.and_then(|masters| masters.addresses.into_iter().next());
-    let (founder, member) = match named.as_ref().and_then(clusters::quickstart_of) {
-        Some(folder) => of_quickstart(&folder, &args.machine).await?,
+    let quickstart = named.as_ref().and_then(clusters::quickstart_of);
+    let (founder, member) = match &quickstart {
+        Some(folder) => of_quickstart(folder, &args.machine).await?,
         None => of_installation(named, args).await?,
     };
     let trust = &founder.trust;
@@ -55,14 +61,15 @@ pub(crate) async fn run(args: &args::Init, out: &mut dyn Write) -> Result<(), Fa
         excluded = status.security.awaited;
         status.security = trust.call("close", trust.client.close(soon())).await?;
     }
+    // A cluster of `dfs up` does not start at boot, so it gets further masters only on request.
+    let masters = args.masters.or(quickstart.map(|_| 1));
     let invitations = match args.close {
         true => Vec::new(),
-        false => invitations(&founder, &status).await?,
+        false => invitations(&founder, &status, masters).await?,
     };
     if args.json {
         let mut report = member.as_json(status.filesystem);
-        let as_json =
-            |(machine, token): &Invitation| json!({ "machine": machine, "token": token.expose() });
+        let as_json = |one: &Invitation| json!({ "machine": one.machine, "token": one.token.expose(), "master": one.is_for_master });
         report["master"] = json!(founder.address);
         report["page"] = json!(status.page);
         report["invitations"] = invitations.iter().map(as_json).collect();
@@ -95,6 +102,9 @@ async fn of_quickstart(folder: &Path, args: &args::Machine) -> Result<(Founder, 
     {
         return Err(Obstacle::OtherOwner(folder.to_owned()).into());
     }
+    if folder.join("master-2").exists() {
+        return Err(Obstacle::QuickstartMasters.into());
+    }
     if !args.data.is_empty() {
         return Err(Obstacle::QuickstartData.into());
     }
@@ -120,6 +130,7 @@ async fn of_quickstart(folder: &Path, args: &args::Machine) -> Result<(Founder, 
         founder,
         Member {
             name,
+            master: None,
             minions,
             mount,
         },
@@ -158,6 +169,7 @@ async fn of_installation(
         founder,
         Member {
             name,
+            master: None,
             minions,
             mount,
         },
@@ -217,8 +229,12 @@ async fn socket_of(address: Address) -> Result<Address, Obstacle> {
         .ok_or_else(|| Obstacle::RemoteMaster(address.to_string()))
 }
 
-/// Invites the machines that still use plain TCP, or else those that three copies need.
-async fn invitations(founder: &Founder, status: &Status) -> Result<Vec<Invitation>, Failure> {
+/// Invites the machines that still use plain TCP, or else those that three copies and the masters need.
+async fn invitations(
+    founder: &Founder,
+    status: &Status,
+    masters: Option<u8>,
+) -> Result<Vec<Invitation>, Failure> {
     let storing: BTreeSet<_> = status.minions.iter().map(|one| &one.host).collect();
     let mut invitations = Vec::new();
     for machine in &status.security.awaited {
@@ -227,18 +243,46 @@ async fn invitations(founder: &Founder, status: &Status) -> Result<Vec<Invitatio
             true => Guest::Machine,
             false => Guest::Minion,
         };
-        let machine = Some(machine.clone());
-        invitations.push((
-            machine.clone(),
-            founder.invite(roles(guest), machine).await?,
-        ));
+        invitations.push(invitation(founder, guest, Some(machine.clone())).await?);
     }
-    if status.security.notice().is_none() {
-        for _ in storing.len()..MACHINES_WANTED {
-            invitations.push((None, founder.invite(roles(Guest::Machine), None).await?));
-        }
+    if status.security.notice().is_some() {
+        return Ok(invitations);
+    }
+    let machines = MACHINES_WANTED.saturating_sub(storing.len());
+    let group = founder.trust.admin.group().await;
+    let missing = |wanted: usize| {
+        group
+            .as_ref()
+            .map_or(0, |group| wanted.saturating_sub(group.masters.len()))
+    };
+    let masters = match masters {
+        Some(wanted) => missing(wanted.into()),
+        // By default, only the machines that are invited anyway get masters, if they make a group.
+        None => Some(missing(MACHINES_WANTED))
+            .filter(|masters| *masters <= machines)
+            .unwrap_or(0),
+    };
+    for number in 0..machines.max(masters) {
+        let guest = match number < masters {
+            true if number < machines || storing.len() < MACHINES_WANTED => Guest::All,
+            true => Guest::Master,
+            false => Guest::Machine,
+        };
+        invitations.push(invitation(founder, guest, None).await?);
     }
     Ok(invitations)
+}
+
+async fn invitation(
+    founder: &Founder,
+    guest: Guest,
+    machine: Option<String>,
+) -> Result<Invitation, Failure> {
+    Ok(Invitation {
+        token: founder.invite(roles(guest), machine.clone()).await?,
+        machine,
+        is_for_master: roles(guest).contains(&Role::Master),
+    })
 }
 
 fn next_steps(founder: &Founder, status: &Status, invitations: &[Invitation]) -> String {
@@ -246,18 +290,29 @@ fn next_steps(founder: &Founder, status: &Status, invitations: &[Invitation]) ->
     let is_open = status.security.notice().is_some();
     let mut lines = vec![match invitations {
         [] if !is_open => "Only admitted machines have access, and all network traffic is encrypted.",
-        [(Some(_), _), ..] => "Still OPEN until these machines have joined. On each, within 1 h:",
+        [Invitation { machine: Some(_), .. }, ..] => "Still OPEN until these machines have joined. On each, within 1 h:",
         _ if is_open => "Still OPEN: a daemon or mount without an identity is connected.",
         _ => "Three copies need three machines. Paste one line on each further machine, within 1 h:",
     }
     .to_owned()];
-    for (machine, token) in invitations {
+    for Invitation { machine, token, .. } in invitations {
         lines.extend(
             machine
                 .iter()
                 .map(|name| format!("on {}:", printable(name.as_bytes()))),
         );
         lines.push(format!("  {}", join_line(token)));
+    }
+    let masters = invitations.iter().filter(|one| one.is_for_master).count();
+    if masters > 0 {
+        let which = if masters < invitations.len() {
+            format!("The first {masters} machines")
+        } else {
+            "These machines".to_owned()
+        };
+        lines.push(format!(
+            "{which} also become masters, and each master holds the authority. For lines without that: {sudo}dfs init --masters 1"
+        ));
     }
     if is_open {
         lines.push(format!(

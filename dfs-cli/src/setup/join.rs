@@ -3,8 +3,8 @@
 //! The command changes no identity, setting or data before the master has accepted the token.
 
 use super::{
-    enrol::{Granted, Slot, redeem},
-    replace,
+    enrol::{Granted, Slot, group_of, redeem},
+    master, replace,
     report::Member,
     site::{self, Installation},
     start::{self, Route},
@@ -14,6 +14,7 @@ use crate::{
     failure::{Failure, machine},
     network,
     obstacle::Obstacle,
+    status::masters_json,
     text::print,
     trust::link::DIAL_TIMEOUT,
 };
@@ -21,7 +22,7 @@ use dfs_host::{folder, paths};
 use dfs_proto::{
     error::FsError,
     id::FilesystemId,
-    wire::{Dialed, ServiceKind, dial_to_join},
+    wire::{DialError, Dialed, ServiceKind, dial_to_join},
 };
 use dfs_trust::{BadToken, Role, Token};
 use serde_json::json;
@@ -39,11 +40,11 @@ pub(crate) async fn run(
     identity: Option<&Path>,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let token = match args.token == ["-"] {
+    let mut token = match args.token == ["-"] {
         true => token_in(&input().map_err(machine("read the token"))?)?,
         false => token_in(&args.token.join(" "))?,
     };
-    let (master, filesystem) = verify(&token).await?;
+    let (master, filesystem) = verify(&mut token).await?;
     let personal = match identity {
         Some(folder) => Some(vec![
             Slot::new(Role::Client, folder),
@@ -63,6 +64,7 @@ pub(crate) async fn run(
     let mut principals = granted.identities.iter().map(|one| one.principal());
     if args.json {
         let mut report = member.as_json(filesystem);
+        report["masters"] = member.master.as_ref().map(masters_json).into();
         report["identities"] = principals
             .map(|one| json!({ "identity": one.id.to_string(), "role": one.role.as_str() }))
             .collect();
@@ -73,8 +75,17 @@ pub(crate) async fn run(
     } else {
         ""
     };
-    let role = principals.next().filter(|_| member.minions.is_empty());
-    print(out, member.as_text(role.map(|one| format!("{one}{limit}"))))?;
+    let role = match member.master {
+        Some(_) => Some("a master".to_owned()),
+        None => principals
+            .next()
+            .filter(|_| member.minions.is_empty())
+            .map(|one| format!("{one}{limit}")),
+    };
+    print(out, member.as_text(role))?;
+    if let Some(group) = &member.master {
+        print(out, master::as_text(group))?;
+    }
     personal.map_or(Ok(()), |slots| {
         print(
             out,
@@ -103,20 +114,50 @@ fn token_in(text: &str) -> Result<Token, BadToken> {
         .map_or_else(|| text.parse(), Ok)
 }
 
-/// Connects to a master that has the token's authority.
-async fn verify(token: &Token) -> Result<(Dialed, FilesystemId), Failure> {
-    let mut errors = Vec::new();
-    for address in &token.addresses {
+/// Connects to the leader that has the token's authority. Adds the masters that a follower names.
+async fn verify(token: &mut Token) -> Result<(Dialed, FilesystemId), Failure> {
+    let (mut errors, mut tried) = (Vec::new(), 0);
+    while let Some(address) = token.addresses.get(tried).cloned() {
+        tried += 1;
         match dial_to_join(&address.parse()?, token, ServiceKind::Join, DIAL_TIMEOUT).await {
             Ok(dialed) => match dialed.welcome.filesystem {
                 Some(filesystem) => return Ok((dialed, filesystem)),
                 None => errors.push(format!("{address} serves no file system")),
             },
+            Err(DialError::NotLeader { masters, .. }) => {
+                errors.push(format!("the master at {address} does not lead"));
+                add_addresses(
+                    &mut token.addresses,
+                    masters.iter().map(ToString::to_string),
+                );
+            }
             Err(error) if error.is_refusal() => return Err(Failure::NotJoined(error.to_string())),
             Err(error) => errors.push(error.to_string()),
         }
     }
     Err(Failure::TokenUnreachable(errors.join("; ")))
+}
+
+fn add_addresses(known: &mut Vec<String>, further: impl Iterator<Item = String>) {
+    for address in further {
+        if !known.contains(&address) && !address.starts_with("unix:") {
+            known.push(address);
+        }
+    }
+}
+
+/// The token's addresses, and those of all voters.
+async fn all_masters(token: &Token, granted: &Granted) -> Vec<String> {
+    let mut masters = token.addresses.clone();
+    if let Some(identity) = granted.identities.first()
+        && let Some(group) = group_of(identity, &masters)
+            .await
+            .filter(|group| group.voters().1 > 1)
+    {
+        let voters = group.masters.into_iter().filter(|one| one.role.votes());
+        add_addresses(&mut masters, voters.map(|one| one.address));
+    }
+    masters
 }
 
 fn check_memberships(
@@ -148,11 +189,15 @@ async fn as_person(
         }
     })?;
     store(slots, &granted)?;
-    folder::note_addresses(&slots[0].folder, &[token.addresses.join(",")]);
+    folder::note_addresses(
+        &slots[0].folder,
+        &[all_masters(token, &granted).await.join(",")],
+    );
     slots.iter().try_for_each(Slot::finish)?;
     Ok((
         Member {
             name,
+            master: None,
             minions: Vec::new(),
             mount: None,
         },
@@ -167,7 +212,7 @@ async fn as_machine(
     filesystem: FilesystemId,
 ) -> Result<(Member, Granted), Failure> {
     let mut site = Installation::open(&args.data)?;
-    if site.mastered() == Some(filesystem) && site.master.daemon.runs() {
+    if site.mastered() == Some(filesystem) && master::leads(&site).await {
         return Err(Obstacle::OwnToken.into());
     }
     let replaces = replace::is_unused(&site).await;
@@ -175,7 +220,7 @@ async fn as_machine(
         check_memberships(site.memberships(), filesystem)?;
     }
     let detected = master.link.local_ip().map(network::host_of);
-    let route = Route {
+    let mut route = Route {
         masters: token.addresses.clone(),
         host: args
             .advertise
@@ -185,9 +230,10 @@ async fn as_machine(
         overrides: args.advertise.is_some() || replaces,
     };
     let slots = [
-        site.minion.minion_slot(),
+        site.minion.slot(Role::Minion),
         Slot::new(Role::Client, &site.mount.identity),
         Slot::new(Role::Admin, &paths::identity(Role::Admin)),
+        site.master.slot(Role::Master),
     ];
     let disks: Vec<_> = site
         .minion
@@ -203,7 +249,7 @@ async fn as_machine(
             ..
         }) if site.minion.daemon.runs() => {
             site.minion.daemon.stop().await?;
-            let granted = async { apply(verify(token).await?.0).await }.await;
+            let granted = async { apply(verify(&mut token.clone()).await?.0).await }.await;
             if granted.is_err() {
                 site.minion.daemon.start().await?;
             }
@@ -219,6 +265,7 @@ async fn as_machine(
     }
     retire(&site, &slots, &granted).await?;
     store(&slots, &granted)?;
+    route.masters = all_masters(token, &granted).await;
     let member = start_daemons(&mut site, &granted, &route, args)
         .await
         .inspect_err(|_| {
@@ -241,9 +288,10 @@ async fn retire(site: &Installation, slots: &[Slot], granted: &Granted) -> Resul
             _ if old == new.principal() => continue,
             Role::Minion => site.minion.daemon.stop().await?,
             Role::Client => site.mount.daemon.stop().await?,
-            Role::Admin | Role::Master => {}
+            Role::Master => site.master.daemon.stop().await?,
+            Role::Admin => {}
         }
-        if slot.role != Role::Minion {
+        if matches!(slot.role, Role::Client | Role::Admin) {
             eprintln!(
                 "dfs: {old} is replaced; if it is still active, end it: dfs revoke {}",
                 old.id
@@ -265,16 +313,25 @@ async fn start_daemons(
     route: &Route,
     args: &args::Machine,
 ) -> Result<Member, Failure> {
+    let master = match granted.of(Role::Master) {
+        Some(identity) => Some(master::start(&mut site.master, identity, route).await?),
+        None => None,
+    };
     let (mut minions, mut mount) = (Vec::new(), None);
     if let Some(identity) = granted.of(Role::Minion) {
         minions.push(start::minion(&mut site.minion, identity, route).await?);
     }
-    if let Some(identity) = granted.identities.first() {
+    if let Some(identity) = granted
+        .identities
+        .iter()
+        .find(|one| one.principal().role != Role::Master)
+    {
         let wanted = granted.of(Role::Client).is_some() && !args.no_mount;
         mount = start::mount(&mut site.mount, identity, route, wanted).await?;
     }
     Ok(Member {
         name: site.name(),
+        master,
         minions,
         mount,
     })

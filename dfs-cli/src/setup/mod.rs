@@ -8,6 +8,7 @@ mod enrol;
 mod founder;
 pub(crate) mod init;
 pub(crate) mod join;
+mod master;
 mod replace;
 mod report;
 mod site;

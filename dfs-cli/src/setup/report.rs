@@ -2,7 +2,10 @@
 
 use crate::text::printable;
 use dfs_host::settings::show_bytes;
-use dfs_proto::id::{FilesystemId, MinionId};
+use dfs_proto::{
+    id::{FilesystemId, MinionId},
+    service::GroupStatus,
+};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -16,6 +19,8 @@ pub(super) struct Storage {
 /// The part that this machine plays in a file system.
 pub(super) struct Member {
     pub(super) name: String,
+    /// The group, if this command has added a master to it.
+    pub(super) master: Option<GroupStatus>,
     pub(super) minions: Vec<Storage>,
     pub(super) mount: Option<PathBuf>,
 }

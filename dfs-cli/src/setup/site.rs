@@ -223,10 +223,10 @@ impl Part {
         Some((user.uid.as_raw(), user.gid.as_raw()))
     }
 
-    pub(super) fn minion_slot(&self) -> Slot {
+    pub(super) fn slot(&self, role: Role) -> Slot {
         Slot {
             owner: self.owner(),
-            ..Slot::new(Role::Minion, &self.identity)
+            ..Slot::new(role, &self.identity)
         }
     }
 

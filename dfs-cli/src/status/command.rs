@@ -24,10 +24,12 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
     let reach = check_reach(&admin, &mut status).await;
     let (health, sentence) = health(&status, &reach);
     let snapshots = Summary::of(&admin).await;
+    let group = admin.group().await.unwrap_or_default();
     let text = match args.json {
-        true => json::render(&status, health, &sentence, snapshots.as_ref()),
+        true => json::render(&status, &group, health, &sentence, snapshots.as_ref()),
         false => page::render(
             &status,
+            &group,
             &admin.address.to_string(),
             &sentence,
             snapshots.as_ref(),
@@ -40,13 +42,18 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
     }
 }
 
-/// Waits briefly for a healthy cluster with this many minions, and describes its health.
-pub(crate) async fn after_start(master: &args::Master, minions: usize) -> Result<String, Failure> {
+/// Waits briefly for a healthy cluster with this many masters and minions, and describes its health.
+pub(crate) async fn after_start(
+    master: &args::Master,
+    masters: usize,
+    minions: usize,
+) -> Result<String, Failure> {
     let admin = Admin::of(master).await?;
     let (deadline, mut poll) = (Instant::now() + SETTLE_TIMEOUT, interval(POLL_INTERVAL));
     loop {
         poll.tick().await;
-        let mut status = admin.status().await?;
+        let mut status = admin.status_again().await?;
+        let voters = admin.group().await.map_or(1, |group| group.voters().0);
         let reach = check_reach(&admin, &mut status).await;
         let (health, sentence) = health(&status, &reach);
         // A single copy raises a permanent alarm.
@@ -59,7 +66,9 @@ pub(crate) async fn after_start(master: &args::Master, minions: usize) -> Result
             .minions
             .iter()
             .filter(|minion| minion.liveness == Liveness::Alive);
-        if health <= expected && alive.count() >= minions || Instant::now() >= deadline {
+        if health <= expected && voters >= masters && alive.count() >= minions
+            || Instant::now() >= deadline
+        {
             return Ok(sentence);
         }
     }

@@ -6,13 +6,14 @@ use dfs_host::report::{Health, minion_state};
 use dfs_proto::{
     log::StandbyStatus,
     minion::DiskState,
-    service::{MinionStatus, Protection, Security, SessionStatus, Status},
+    service::{GroupStatus, MinionStatus, Protection, Security, SessionStatus, Status},
 };
 use serde_json::{Value, json};
 
 /// The whole status as one object.
 pub(crate) fn render(
     status: &Status,
+    group: &GroupStatus,
     health: Health,
     sentence: &str,
     snapshots: Option<&Summary>,
@@ -37,6 +38,7 @@ pub(crate) fn render(
         "snapshots": snapshots.map(Summary::json),
         "copies": status.copies,
         "copies_min": status.copies_min,
+        "masters": masters(group),
         "minions": status.minions.iter().map(|one| minion(one, status)).collect::<Vec<_>>(),
         "sessions": status.sessions.iter().map(session).collect::<Vec<_>>(),
         "blocks": status.blocks,
@@ -58,6 +60,26 @@ pub(crate) fn render(
         "alarms": alarms.collect::<Vec<_>>(),
     });
     format!("{value:#}")
+}
+
+/// The masters as an array; empty for a build that predates groups.
+pub(crate) fn masters(group: &GroupStatus) -> Value {
+    let masters = group.masters.iter().map(|one| {
+        json!({
+            "member": one.member,
+            "name": group.name(one),
+            "machine": one.machine,
+            "address": one.address,
+            "role": one.role.word(),
+            "silent_ms": one.silent_ms,
+            "pid": one.pid,
+            "build": one.build,
+            "lag": one.lag,
+            "sync_us": one.sync_us,
+            "page": one.page,
+        })
+    });
+    masters.collect()
 }
 
 fn security(security: &Security) -> Value {
@@ -135,7 +157,7 @@ mod tests {
     fn json_has_the_stable_keys() {
         let status = cluster();
         let (health, sentence) = health(&status, &Default::default());
-        let text = render(&status, health, &sentence, None);
+        let text = render(&status, &GroupStatus::default(), health, &sentence, None);
         let value: Value = serde_json::from_str(&text).expect("is JSON");
         assert_eq!(value["health"], "healthy");
         assert_eq!(value["filesystem"], "00000000000000000000000000000abc");

@@ -1,19 +1,21 @@
 //! Renders the cluster status as text.
 
 use crate::{
+    admin::leader,
     history::space::Summary,
     text::{Table, count, printable, span, thousands},
 };
 use dfs_host::{report::minion_state, settings::show_bytes};
 use dfs_proto::{
     log::StandbyStatus,
-    service::{MinionStatus, Status},
+    service::{GroupStatus, MinionStatus, Status},
 };
 use std::fmt::Write;
 
 /// The whole page.
 pub(crate) fn render(
     status: &Status,
+    group: &GroupStatus,
     address: &str,
     sentence: &str,
     snapshots: Option<&Summary>,
@@ -34,31 +36,51 @@ pub(crate) fn render(
     );
     section(format!(
         "{sentence}\n\n{}",
-        summary(status, address, snapshots)
+        summary(status, group, address, snapshots)
     ));
+    if group.masters.len() > 1 {
+        section(leader::table(group));
+    }
     section(minions(status));
     section(failed_disks(status));
     section(under_replicated(status));
     section(repairs(status));
-    section(standby_copies(status));
+    if group.voters().1 <= 1 {
+        section(standby_copies(status));
+    }
     section(sessions(status));
     section(alarms(status));
     page
 }
 
-fn summary(status: &Status, address: &str, snapshots: Option<&Summary>) -> String {
+fn summary(
+    status: &Status,
+    group: &GroupStatus,
+    address: &str,
+    snapshots: Option<&Summary>,
+) -> String {
     let snapshots = snapshots.map(Summary::lines).unwrap_or_default();
     let space = &status.space;
     let used = space.bytes_total.saturating_sub(space.bytes_free);
     let (last, applied, synced) = status.log;
     let page = status.page.as_deref().map(page_line).unwrap_or_default();
+    let (logs, margin) = match group.voters().1 {
+        0 | 1 => (
+            "log of the one master, and in its standby copies",
+            String::new(),
+        ),
+        _ => (
+            "logs of the masters",
+            format!("masters   {}\n", leader::margin(group)),
+        ),
+    };
     format!(
         "space     {} used, {} free of {} (as files; every byte is kept {})\n\
          {snapshots}files     {}\n\
          copies    {} of each new block, at least {}; names, and files up to 4 KiB, are in the \
-         log of the one master, and in its standby copies\n\
+         {logs}\n\
          master    {address}, up {}, build {}, log {last} (applied {applied}, synced {synced})\n\
-         {page}system    {}",
+         {margin}{page}system    {}",
         show_bytes(used),
         show_bytes(space.bytes_free),
         show_bytes(space.bytes_total),
@@ -284,6 +306,7 @@ mod tests {
         let status = cluster();
         let page = render(
             &status,
+            &GroupStatus::default(),
             "10.0.0.9:7400",
             &health(&status, &Default::default()).1,
             None,
@@ -323,7 +346,7 @@ mod tests {
             what: "The disk of the master is full.".to_owned(),
             remedy: "Delete files or give it space.".to_owned(),
         });
-        let page = render(&status, "m:1", "failing: x.", None);
+        let page = render(&status, &GroupStatus::default(), "m:1", "failing: x.", None);
         for part in [
             "1  dead",
             "disk /data of minion 2 is out of service: input/output error",

@@ -38,6 +38,7 @@ async fn export(args: &args::AuthorityExport, out: &mut dyn Write) -> Result<(),
     let file = Some(args.file.as_path()).filter(|file| *file != Path::new("-"));
     file.map_or(Ok(()), check_place)?;
     let trust = Trust::of(&args.master).await?;
+    trust.require_socket().await?;
     let text = trust
         .call("export", trust.client.export_authority(soon()))
         .await?;
@@ -56,6 +57,7 @@ async fn issuer(args: &args::AuthorityIssuer, out: &mut dyn Write) -> Result<(),
     let files = Credentials::FILES.map(|name| args.folder.join(name));
     files.iter().try_for_each(|file| check_place(file))?;
     let trust = Trust::of(&args.master).await?;
+    trust.require_socket().await?;
     let issuer = trust.call("issuer", trust.client.issuer(soon())).await?;
     let made = DirBuilder::new()
         .recursive(true)
@@ -120,10 +122,16 @@ async fn renew(
     let call = trust.renewing(trust.client.renew_authority(soon(), step));
     let renewal = trust.call("authority", call).await?;
     if step == RenewalStep::Force {
-        warn_of_neighbours(
-            &all,
-            &all.iter().filter(|one| is_master(one)).collect::<Vec<_>>(),
-        );
+        match trust.admin.group().await {
+            Some(group) if group.masters.len() > 1 => eprintln!(
+                "The masters' keys are STILL VALID. If a master's disk was stolen or copied, run \
+                 `sudo dfs revoke` with the name of its machine."
+            ),
+            _ => warn_of_neighbours(
+                &all,
+                &Vec::from_iter(all.iter().filter(|one| is_master(one))),
+            ),
+        }
     }
     match args.json {
         true => print(out, as_json(&renewal)),
@@ -138,7 +146,12 @@ pub(super) fn warn_of_neighbours(all: &[IdentityStatus], revoked: &[&IdentitySta
         let beside = revoked
             .iter()
             .any(|other| is_master(other) && other.machine == one.machine);
-        beside && !is_master(one) && one.state != IdentityState::Revoked && !revoked.contains(one)
+        // A later machine of the same name has joined with a master of its own.
+        let is_successor = all.iter().any(|other| {
+            is_master(other) && other.joined == one.joined && !revoked.contains(&other)
+        });
+        let is_valid = one.state != IdentityState::Revoked && !revoked.contains(one);
+        beside && !is_master(one) && is_valid && !is_successor
     });
     let numbers: Vec<_> = exposed.map(|one| one.principal.id.to_string()).collect();
     if !numbers.is_empty() {
@@ -167,6 +180,9 @@ pub(super) fn as_text(renewal: &Renewal) -> String {
         let remedy = match (one.external, renewal.previous_counts) {
             (true, _) => "needs a certificate from a new `dfs authority issuer`",
             (false, true) => "changes when it next connects, if its folder is writable",
+            (false, false) if one.principal.role == Role::Master => {
+                "must join again (`dfs invite all`)"
+            }
             (false, false) => "must join again (`dfs invite`); revoke this identity",
         };
         let machine = printable(one.machine.as_bytes());

@@ -52,7 +52,8 @@ pub(crate) fn roles(guest: Guest) -> Vec<Role> {
         Guest::Minion => vec![Role::Minion],
         Guest::Client => vec![Role::Client],
         Guest::Admin => vec![Role::Admin],
-        Guest::Master => vec![Role::Master],
+        Guest::Master => vec![Role::Master, Role::Admin],
+        Guest::All => vec![Role::Minion, Role::Client, Role::Master, Role::Admin],
     }
 }
 

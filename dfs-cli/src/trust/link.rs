@@ -6,7 +6,9 @@ use crate::{
     failure::Failure,
     keyring::{catch_up, keyring, renewer},
     mounts,
+    obstacle::Obstacle,
     place::{Masters, Place},
+    text::printable,
 };
 use dfs_proto::{
     error::FsError,
@@ -83,6 +85,17 @@ impl Trust {
         let dialed = dialed.map_err(|error| Failure::Untrusted(error.to_string()))?;
         let client = TrustClient::over(dialed.link);
         Ok(Trust { admin, client })
+    }
+
+    /// Names the leader's machine if a call needs its socket, and this link is another one.
+    pub(crate) async fn require_socket(&self) -> Result<(), Failure> {
+        if !matches!(self.admin.address, Address::Unix(_))
+            && let Some(group) = self.admin.group().await
+            && let Some(leader) = group.leader().filter(|_| group.masters.len() > 1)
+        {
+            return Err(Obstacle::LeaderElsewhere(printable(leader.machine.as_bytes())).into());
+        }
+        Ok(())
     }
 
     /// Lets this command's own identity change over during a renewal that `call` may cause.

@@ -10,7 +10,8 @@ use crate::{
     failure::Failure,
     text::{count, print, printable, span},
 };
-use dfs_proto::service::{IdentityStatus, Revocation};
+use dfs_proto::service::{IdentityState, IdentityStatus, Revocation};
+use dfs_trust::{IdentityId, Role};
 use serde_json::{Value, json};
 use std::io::Write;
 
@@ -18,7 +19,19 @@ use std::io::Write;
 pub(crate) async fn run(args: &args::Revoke, out: &mut dyn Write) -> Result<(), Failure> {
     let trust = Trust::of(&args.master).await?;
     let all = trust.identities().await?;
-    let chosen = select(&all, "identity", &args.names)?;
+    let group = trust.admin.group().await;
+    let members = group.iter().flat_map(|group| &group.masters);
+    let members: Vec<_> = members.filter_map(|one| one.identity).collect();
+    let is_named = |one: &IdentityStatus| {
+        let mut names = args.names.iter();
+        names.any(|name| one.machine.eq_ignore_ascii_case(name.trim()))
+    };
+    let (replaced, current): (Vec<_>, Vec<_>) = all
+        .iter()
+        .cloned()
+        .partition(|one| is_named(one) && is_replaced(&all, &members, one));
+    let mut chosen = select(&current, "identity", &args.names)?;
+    chosen.extend(&replaced);
     let ids = chosen.iter().map(|one| one.principal.id).collect();
     let call = trust.client.revoke(soon(), ids, args.lose_blocks);
     let done = trust.call("revoke", trust.renewing(call)).await?;
@@ -27,6 +40,19 @@ pub(crate) async fn run(args: &args::Revoke, out: &mut dyn Write) -> Result<(), 
         true => print(out, as_json(&chosen, &done)),
         false => print(out, as_text(&chosen, &done)),
     }
+}
+
+/// Whether a later `dfs invite master` has replaced this admin or former master on its machine.
+fn is_replaced(all: &[IdentityStatus], members: &[IdentityId], one: &IdentityStatus) -> bool {
+    let is_successor = |other: &IdentityStatus| {
+        other.principal.role == Role::Master
+            && other.machine == one.machine
+            && other.joined > one.joined
+    };
+    matches!(one.principal.role, Role::Admin | Role::Master)
+        && one.state != IdentityState::Revoked
+        && !members.contains(&one.principal.id)
+        && all.iter().any(is_successor)
 }
 
 fn as_text(revoked: &[&IdentityStatus], done: &Revocation) -> String {

@@ -6,6 +6,7 @@ use crate::{
     text::shell_word,
 };
 use dfs_host::folder::{self, FolderLock};
+use dfs_proto::wire::Remembered;
 use std::{
     ffi::{OsStr, OsString},
     fs, io,
@@ -38,7 +39,7 @@ impl Cluster {
     }
 
     pub(super) fn runs(&self) -> bool {
-        let mut daemons = self.minions().chain([self.master(), self.mount()]);
+        let mut daemons = self.minions().chain(self.masters()).chain([self.mount()]);
         daemons.any(|daemon| daemon.pid().is_some())
     }
 
@@ -81,6 +82,56 @@ impl Cluster {
         self.daemon("master", "dfs-master", options)
     }
 
+    /// The master with this number, from 2. It joins the others.
+    fn further_master(&self, number: u8) -> Detached {
+        let name = format!("master-{number}");
+        let options = [
+            ("--data", self.path(&name)),
+            ("--listen", self.socket(&name).into()),
+            ("--socket", "none".into()),
+            ("--config", self.path("master.toml")),
+            ("--join", self.socket("master").into()),
+        ];
+        self.daemon(&name, "dfs-master", options)
+    }
+
+    /// The masters up to number `count`, and all that have ever been started.
+    pub(super) fn masters_up_to(&self, count: u8) -> Vec<Detached> {
+        let started = numbers_in(&self.data.join("run"), "master-", ".pid");
+        let last = numbers_in(&self.data, "master-", "")
+            .into_iter()
+            .chain(started)
+            .max();
+        let further = (2..=last.unwrap_or(0).max(count)).map(|number| self.further_master(number));
+        let first = self.first_master();
+        [first].into_iter().chain(further).collect()
+    }
+
+    pub(super) fn masters(&self) -> Vec<Detached> {
+        self.masters_up_to(1)
+    }
+
+    /// The first master. If its folder is lost, it must join the others instead of starting anew.
+    fn first_master(&self) -> Detached {
+        let mut master = self.master();
+        let groups = (2..=5)
+            .filter_map(|number| Remembered::load(&self.data.join(format!("master-{number}"))));
+        if let Some(group) = groups.max_by_key(|group| (group.lineage, group.index)) {
+            master.arguments.extend(
+                group
+                    .masters
+                    .iter()
+                    .map(|one| format!("--join={one}").into()),
+            );
+        }
+        master
+    }
+
+    /// Whether `dfs master remove` has removed this master.
+    pub(super) fn is_removed(&self, master: &Detached) -> bool {
+        self.data.join(&master.name).join("removed").exists()
+    }
+
     pub(super) fn minion(&self, number: usize) -> Detached {
         let name = format!("minion-{number}");
         let mut options = vec![("--data", self.path(&name))];
@@ -100,14 +151,14 @@ impl Cluster {
 
     /// The minions that have ever been started, including those whose folder is lost.
     pub(super) fn minions(&self) -> impl Iterator<Item = Detached> {
-        let pid_files = numbers_in(&self.data.join("run"), ".pid");
+        let pid_files = numbers_in(&self.data.join("run"), "minion-", ".pid");
         let last = self.minion_folders().into_iter().chain(pid_files).max();
         (1..=last.unwrap_or(0)).map(|number| self.minion(number.into()))
     }
 
     /// The numbers of the minions that have a folder.
     pub(super) fn minion_folders(&self) -> Vec<u8> {
-        numbers_in(&self.data, "")
+        numbers_in(&self.data, "minion-", "")
     }
 
     /// The mount at the recorded mount point.
@@ -125,7 +176,7 @@ impl Cluster {
 
     /// Deletes the files of a stopped cluster, and spares all others.
     pub(super) fn wipe(&self) -> Result<(), Failure> {
-        let daemons = self.minions().chain([self.master()]);
+        let daemons = self.minions().chain(self.masters());
         let names = daemons.flat_map(|daemon| [format!("{}.toml", daemon.name), daemon.name]);
         // `run` marks the folder as a cluster, so an interrupted wipe can be repeated.
         for name in
@@ -167,10 +218,10 @@ impl Cluster {
     }
 }
 
-/// The numbers of a folder's entries `minion-NUMBER` with this suffix.
-fn numbers_in(folder: &Path, suffix: &str) -> Vec<u8> {
+/// The numbers of a folder's entries with this prefix and suffix.
+fn numbers_in(folder: &Path, prefix: &str, suffix: &str) -> Vec<u8> {
     let number = |name: &str| {
-        name.strip_prefix("minion-")?
+        name.strip_prefix(prefix)?
             .strip_suffix(suffix)?
             .parse()
             .ok()

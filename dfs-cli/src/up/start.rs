@@ -4,6 +4,7 @@ use super::{cluster::Cluster, find, metrics, preflight};
 use crate::{
     args,
     failure::{Failure, machine},
+    launch::Detached,
     mounts::{self, State},
     obstacle::Obstacle,
     place, status,
@@ -40,6 +41,15 @@ pub(crate) async fn run(args: &args::Up, out: &mut dyn Write) -> Result<(), Fail
              retires one"
         );
     }
+    let masters = masters(&cluster, args).len();
+    if args.masters.is_some_and(|wanted| masters > wanted.into()) {
+        eprintln!(
+            "dfs: the cluster has {masters} masters and loses none by --masters; see `dfs master remove`"
+        );
+    }
+    if masters > 1 && cluster.data.join("identity/admin").exists() {
+        return Err(Obstacle::SecuredQuickstart.into());
+    }
     let settings = master_settings(&cluster, args.copies, minions)?;
     if find::mount_at(&dir).is_none() {
         fs::create_dir_all(&dir).map_err(machine(format!("create {}", shell_word(&dir))))?;
@@ -62,7 +72,10 @@ pub(crate) async fn run(args: &args::Up, out: &mut dyn Write) -> Result<(), Fail
         master: vec![cluster.socket("master")],
         timeout: REPLY_TIMEOUT,
     };
-    print(out, status::after_start(&master, minions.into()).await?)?;
+    print(
+        out,
+        status::after_start(&master, masters, minions.into()).await?,
+    )?;
     print(out, next_steps(&cluster, &dir).await)
 }
 
@@ -98,6 +111,13 @@ fn write_files(cluster: &Cluster, dir: &Path, master: &SettingsFile) -> io::Resu
     cluster.record_dir(dir)
 }
 
+/// The masters to run.
+fn masters(cluster: &Cluster, args: &args::Up) -> Vec<Detached> {
+    let mut masters = cluster.masters_up_to(args.masters.unwrap_or(1));
+    masters.retain(|master| !cluster.is_removed(master));
+    masters
+}
+
 async fn start_daemons(
     cluster: &Cluster,
     dir: &Path,
@@ -112,10 +132,18 @@ async fn start_daemons(
     if plan.moves_page && cluster.runs() {
         eprintln!("dfs: running minions and mounts apply --metrics only after `dfs down`");
     }
-    if has_new_settings || plan.moves_page {
-        cluster.master().stop().await?;
+    for master in masters(cluster, args) {
+        let is_first = master.name == "master";
+        if has_new_settings || plan.moves_page && is_first {
+            master.stop().await?;
+        }
+        let master = if is_first {
+            plan.with_page(master)
+        } else {
+            plan.with_port(master)
+        };
+        master.start().await?;
     }
-    plan.with_page(cluster.master()).start().await?;
     for number in 1..=minions {
         plan.with_port(cluster.minion(number.into()))
             .start()

@@ -42,7 +42,8 @@ pub(crate) async fn run(args: &args::Down, out: &mut dyn Write) -> Result<(), Fa
     let detached = detach_remaining(&cluster).await;
     let minions: Vec<_> = cluster.minions().collect();
     try_join_all(minions.iter().map(|minion| minion.stop_or_kill(GRACE))).await?;
-    cluster.master().stop_or_kill(GRACE).await?;
+    let masters = cluster.masters();
+    try_join_all(masters.iter().map(|master| master.stop_or_kill(GRACE))).await?;
     if args.wipe {
         cluster.wipe()?;
         return detached.and(print(out, format!("stopped and wiped {data}")));

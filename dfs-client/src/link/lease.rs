@@ -60,6 +60,11 @@ impl Lease {
         Duration::from_nanos(self.until.load(Ordering::Acquire).saturating_sub(now))
     }
 
+    /// Whether the renewals so far expire by this time.
+    pub(crate) fn ends_by(&self, time: Duration) -> bool {
+        self.until.load(Ordering::Acquire) <= nanos(time)
+    }
+
     /// Applies an acknowledged renewal that was sent at `sent`. Invalidates the cache if the lease
     /// had lapsed.
     pub(crate) fn renew(&self, sent: Duration, term: Duration, now: Duration) {

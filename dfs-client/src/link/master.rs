@@ -4,6 +4,7 @@
 mod change;
 mod clock;
 mod drain;
+mod group;
 
 pub(crate) use clock::MasterClock;
 
@@ -27,11 +28,15 @@ use dfs_proto::{
     time::Timestamp,
     timing::Timing,
     view::View,
-    wire::{Address, DialError, Keyring, Pool, PoolSettings, Renewer, Revised, within},
+    wire::{
+        Address, DialError, Keyring, Masters, Pool, PoolSettings, Remembered, Renewer, Revised,
+        within,
+    },
 };
 use parking_lot::{Mutex, RwLock};
 use std::{
     future::Future,
+    pin::pin,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -39,10 +44,7 @@ use std::{
     time::Duration,
 };
 use tarpc::{client::RpcError, context::Context};
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
-};
+use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 /// `ask!(master, "attributes", getattr(inode))` is [`Master::ask`] for a call about the inode in its
@@ -71,7 +73,7 @@ pub(crate) struct Master {
     pub(crate) lease: Arc<Lease>,
     pub(crate) activity: Mutex<Option<Weak<dyn ActivitySource>>>,
     pool: Pool<Revised<MasterClient>>,
-    addresses: Vec<Address>,
+    masters: Masters,
     settings: Arc<Settings>,
     clock: Arc<dyn Clock>,
     /// Current waits, for diagnostics.
@@ -104,6 +106,22 @@ enum Verdict<T> {
     Again(String),
 }
 
+/// The two links to a master. A long poll must not queue behind large replies.
+#[derive(Clone, Copy)]
+enum Lane {
+    Requests,
+    Events,
+}
+
+/// Polls these masters, and those that an earlier process of this identity has learned.
+fn follow(settings: &PoolSettings, configured: Vec<Address>) -> Masters {
+    let identity = Vec::from_iter(settings.keyring.folder());
+    let ours = settings.keyring.credentials().map(|own| own.filesystem());
+    let remembered = Remembered::find(&configured, &identity);
+    let remembered = remembered.filter(|group| ours.is_none_or(|ours| ours == group.filesystem.0));
+    Masters::follow(settings.clone(), configured, remembered)
+}
+
 impl Master {
     pub(crate) fn new(
         settings: Arc<Settings>,
@@ -133,8 +151,8 @@ impl Master {
         Ok(Master {
             lease: Arc::default(),
             activity: Mutex::default(),
+            masters: follow(pool.settings(), addresses),
             pool,
-            addresses,
             settings,
             clock,
             waits,
@@ -159,7 +177,7 @@ impl Master {
     }
 
     pub(crate) fn renewer(&self) -> Renewer {
-        Renewer::new(self.pool.settings().clone(), self.addresses.clone())
+        Renewer::following(self.pool.settings().clone(), self.masters.clone())
     }
 
     /// The file system, as soon as it is known.
@@ -223,15 +241,15 @@ impl Master {
             window: Window::after(self.lease.abandoned()),
             tickets: Tickets::new(grant.session),
             synced: AtomicU64::new(0),
+            has_short_leases: AtomicBool::new(false),
         });
         tracing::info!(session = %session.id, "opened a session");
         // Leases do not carry over from an earlier session.
         self.lease.forget_all();
-        let now = self.clock.monotonic();
-        self.lease.renew(sent, session.timing.lease, now);
+        self.renew_lease(&session, sent);
         self.heard.store(0, Ordering::Release);
         *self.withheld.lock() = None;
-        let unsynced = self.lost.begin(session.id, now);
+        let unsynced = self.lost.begin(session.id, self.clock.monotonic());
         self.seen_index.store(unsynced, Ordering::Release);
         *self.grant.lock() = Some(grant);
         *self.session.write() = Some(session.clone());
@@ -248,14 +266,16 @@ impl Master {
         let (id, seen) = (session.id, self.seen_index.load(Ordering::Acquire));
         // The master replies within a third of the term; the rest allows for the network.
         let wait = session.timing.session / 3 + Duration::from_secs(3);
-        let Ok(Revised { client, .. }) = self.pool.bulk(&self.addresses, 0).await else {
+        let Ok((target, Revised { client, .. })) = self.dial(Lane::Events).await else {
             self.is_linked.store(false, Ordering::Relaxed);
             return Err(self.timed_out("events", wait, "no link to the master"));
         };
         let source = self.activity.lock().as_ref().and_then(Weak::upgrade);
         let report = source.and_then(|source| source.report());
         let sent = self.clock.monotonic();
-        let reply = client.events(within(wait), id, after, seen, report).await;
+        let reply = target
+            .call(client.events(within(wait), id, after, seen, report))
+            .await;
         self.is_linked.store(reply.is_ok(), Ordering::Relaxed);
         match reply {
             Ok(Ok(events)) => {
@@ -267,6 +287,7 @@ impl Master {
                 }
                 self.time.sample(events.now, sent, self.clock.monotonic());
                 self.note_log_synced(events.synced_index);
+                self.note_accepted(seen, events.synced_index);
                 Ok(events)
             }
             Ok(Err(FsError::SessionEnded(_))) => {
@@ -275,7 +296,7 @@ impl Master {
             }
             Ok(Err(error)) => Err(error.into()),
             Err(error) => {
-                self.pool.drop_link(&self.addresses);
+                self.pool.drop_link(&target.addresses);
                 Err(self.timed_out("events", wait, &error.to_string()))
             }
         }
@@ -284,11 +305,11 @@ impl Master {
     /// Reports that all writes before event `number` are committed. If the report is lost, the
     /// later acknowledgement of the event implies it.
     pub(crate) async fn committed(&self, session: &Session, number: u64) {
-        let Ok(Revised { client, .. }) = self.pool.control(&self.addresses).await else {
+        let Ok((target, Revised { client, .. })) = self.dial(Lane::Requests).await else {
             return;
         };
         let reply = client.committed(within(REPORT_MAX), session.id, number);
-        if let Err(error) = reply.await {
+        if let Err(error) = target.call(reply).await {
             tracing::debug!("could not report the completed flush to the master: {error}");
         }
     }
@@ -353,7 +374,7 @@ impl Master {
 
     fn renew_lease(&self, session: &Session, sent: Duration) {
         let now = self.clock.monotonic();
-        self.lease.renew(sent, session.timing.lease, now);
+        self.lease.renew(sent, self.lease_term(session), now);
     }
 
     /// Marks the events up to `number` as processed. The next view request or poll reports that.
@@ -420,8 +441,11 @@ impl Master {
     ) -> Option<Result<dfs_proto::view::Space, FsError>> {
         let ask = async {
             self.drain_current().await.ok()?;
-            let client = self.pool.control(&self.addresses).await.ok()?.client;
-            client.statfs(within(timeout), inode).await.ok()
+            let (target, Revised { client, .. }) = self.dial(Lane::Requests).await.ok()?;
+            target
+                .call(client.statfs(within(timeout), inode))
+                .await
+                .ok()
         };
         tokio::time::timeout(timeout, ask).await.ok()?
     }
@@ -431,11 +455,11 @@ impl Master {
         let Ok(session) = self.session().await else {
             return;
         };
-        let Ok(Revised { client, .. }) = self.pool.control(&self.addresses).await else {
+        let Ok((target, Revised { client, .. })) = self.dial(Lane::Requests).await else {
             return;
         };
-        let reply = client.report_bad(within(REPORT_MAX), session.id, bad).await;
-        if let Err(error) = reply {
+        let reply = client.report_bad(within(REPORT_MAX), session.id, bad);
+        if let Err(error) = target.call(reply).await {
             tracing::debug!("could not report bad replicas: {error}");
         }
     }
@@ -502,7 +526,7 @@ impl Master {
                     why: Some(why),
                 };
             });
-            sleep(backoff).await;
+            self.masters.pause(backoff).await;
             backoff = (backoff * 2).min(BACKOFF.1);
         }
     }
@@ -512,15 +536,15 @@ impl Master {
         F: Fn(Revised<MasterClient>, Context) -> Answer,
         Answer: Future<Output = Result<Result<T, FsError>, RpcError>>,
     {
-        let client = match self.pool.control(&self.addresses).await {
-            Ok(client) => client,
+        let (target, client) = match self.dial(Lane::Requests).await {
+            Ok(dialed) => dialed,
             Err(error) => {
                 self.is_linked.store(false, Ordering::Relaxed);
                 self.losses.send_modify(|losses| *losses += 1);
                 return self.unreachable(&error);
             }
         };
-        let reply = send(client, within(left)).await;
+        let reply = target.call(pin!(send(client, within(left)))).await;
         self.is_linked.store(reply.is_ok(), Ordering::Relaxed);
         match reply {
             Ok(Ok(answer)) => Verdict::Answer(answer),
@@ -528,7 +552,7 @@ impl Master {
             Ok(Err(error @ FsError::NotLeader { .. })) => Verdict::Again(error.to_string()),
             Ok(Err(error)) => Verdict::Refused(error),
             Err(error) => {
-                self.pool.drop_link(&self.addresses);
+                self.pool.drop_link(&target.addresses);
                 self.losses.send_modify(|losses| *losses += 1);
                 Verdict::Again(error.to_string())
             }

@@ -2,7 +2,7 @@
 
 use super::{tickets::Tickets, window::Window};
 use dfs_proto::{id::SessionId, timing::Timing};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio_util::sync::CancellationToken;
 
 /// A session with the master.
@@ -21,6 +21,8 @@ pub(crate) struct Session {
     pub(crate) tickets: Tickets,
     /// How far the master's log was known to be synced when the session ended.
     pub(super) synced: AtomicU64,
+    /// Whether the session renews its caches for the short term of a group of masters.
+    pub(super) has_short_leases: AtomicBool,
 }
 
 impl Session {

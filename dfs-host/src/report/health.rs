@@ -5,7 +5,7 @@ use dfs_proto::{
     extent::BLOCK_BYTES_MAX,
     id::MinionId,
     minion::{DiskState, Liveness},
-    service::{MinionStatus, Status},
+    service::{Alarm, MinionStatus, Status},
 };
 use std::collections::BTreeMap;
 
@@ -49,6 +49,15 @@ impl Health {
 pub fn health(status: &Status, reach: &Reach) -> (Health, String) {
     let mut found = Vec::new();
     let mut say = |health: Health, what: String| found.push((health, what));
+    for alarm in &status.alarms {
+        if let Some(rest) = alarm.what.strip_prefix(Alarm::SILENT_MASTERS) {
+            let (answering, rest) = rest.split_once(';').unwrap_or((rest, ""));
+            say(
+                Health::Weakened,
+                format!("{answering} masters answer:{}", rest.trim_end_matches('.')),
+            );
+        }
+    }
     bytes(status, &mut say);
     minions(status, reach, &mut say);
     // Most alarms repeat the findings above, and all are printed separately anyway.

@@ -46,6 +46,7 @@ pub(crate) fn audited(call: &Call) -> Option<(&'static str, String)> {
             ("drain", format!("minion {minion}: {state}"))
         }
         Call::RemoveMinion { minion, .. } => ("remove", format!("minion {minion}")),
+        Call::RemoveMaster { member } => ("remove", format!("master {member:08x}")),
         Call::SetRetention { retention } => ("snapshots", format!("keep {retention}")),
         Call::Forget { subject } | Call::ForgetAs { subject, .. } => {
             let name = subject.name.as_ref().map(ToString::to_string);
@@ -68,6 +69,7 @@ pub(crate) fn took_effect(reply: &Reply) -> bool {
             | Reply::SetSnapshotFloor(Ok(()))
             | Reply::Drain(Ok(()))
             | Reply::RemoveMinion(Ok(()))
+            | Reply::RemoveMaster(Ok(()))
             | Reply::SetRetention(Ok(()))
             | Reply::Forget(Ok(_))
             | Reply::ForgetAs(Ok(_))

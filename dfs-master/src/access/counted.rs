@@ -10,7 +10,9 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         Asked::OpenSession { .. } | Asked::Statfs { .. } => return None,
         Asked::Change { ticket, change } => (ticket.session, verb(change)),
         Asked::Batch { ticket, .. } => (ticket.session, Verb::Batch),
-        Asked::Events { session, .. } => (*session, Verb::Events),
+        Asked::Events { session, .. } | Asked::ShortenLeases { session } => {
+            (*session, Verb::Events)
+        }
         Asked::Committed { session, .. } => (*session, Verb::Committed),
         Asked::Lookup { session, .. } => (*session, Verb::Lookup),
         Asked::Parent { session, .. } => (*session, Verb::Parent),

@@ -91,6 +91,10 @@ async fn admit(
 ) -> Result<(), FsError> {
     let machine = machine_name(&application.machine)?.to_owned();
     keys.retain(|role, _| invite.roles.contains(role));
+    // The admin's role serves the master. Alone, it would let a forgotten sudo spend the token.
+    if invite.roles.contains(&Role::Master) && !keys.contains_key(&Role::Master) {
+        keys.remove(&Role::Admin);
+    }
     if keys.is_empty() {
         let why = "the token admits none of the roles that this machine asks for";
         return Err(FsError::Invalid(why.to_owned()));
@@ -192,7 +196,7 @@ fn answer(leader: &Leader, authority: &Authority, keys: &Keys<'_>) -> Admitted {
             (IdentityState::Active, Role::Minion) => {
                 admitted.minion = leader.trust.owners.minion_of(id)
             }
-            (IdentityState::Active, Role::Admin) => {}
+            (IdentityState::Active, Role::Admin | Role::Master) => {}
             _ => continue,
         }
         let principal = Principal { id, role: row.role };

@@ -3,6 +3,8 @@
 mod audited;
 mod calls;
 mod confine;
+mod confirmed;
+mod consensus;
 mod counted;
 mod external;
 mod guard;
@@ -12,3 +14,6 @@ mod rights;
 
 pub use calls::{JoinService, TrustService};
 pub(crate) use guard::{Guard, Guards};
+
+pub(crate) use confirmed::Confirmed;
+pub(crate) use consensus::{ConsensusService, admit_master};

@@ -3,7 +3,12 @@
 //!
 //! A revoked master has held the authority, which is therefore replaced.
 
-use crate::{leader::Leader, repair::retire, trust::renewal};
+use crate::{
+    leader::Leader,
+    members,
+    repair::retire,
+    trust::{group, renewal},
+};
 use dfs_meta::{
     identity::TrustChange,
     reader::{BlockRow, ReplicaHealth},
@@ -41,6 +46,17 @@ pub(super) async fn revoke(
     if !lose_blocks && !leaving.is_empty() {
         require_other_copies(leader, &leaving).await?;
     }
+    let has_master = identities
+        .iter()
+        .any(|id| renewal::is_master(&leader.trust, *id));
+    for (member, record) in leader.host.group.membership().members {
+        if record.identity.is_some_and(|id| identities.contains(&id)) {
+            members::remove(leader, member).await?;
+        }
+    }
+    if has_master && leader.host.group.is_shared() {
+        group::distrust(&leader.trust, actor.clone()).await?;
+    }
     leader
         .trust
         .change_trust(actor.clone(), TrustChange::Revoke(identities.to_vec()))
@@ -57,10 +73,7 @@ pub(super) async fn revoke(
         retire::forget(&leader.repair, minion).await?;
     }
     drop(changing);
-    let renewal = match identities
-        .iter()
-        .any(|id| renewal::is_master(&leader.trust, *id))
-    {
+    let renewal = match has_master {
         true => Some(renewal::advance(&leader.trust, actor, RenewalStep::Force).await?),
         false => None,
     };
@@ -78,10 +91,13 @@ pub(super) async fn revoke(
 }
 
 fn check(leader: &Leader, actor: &Actor, identities: &[IdentityId]) -> Result<(), &'static str> {
-    let own = leader.trust.keyring.principal();
+    let own = leader.trust.secrets.keyring.principal();
+    let is_own = own.is_some_and(|own| identities.contains(&own.id));
     if identities.is_empty() {
         Err("no identity is named")
-    } else if own.is_some_and(|own| identities.contains(&own.id)) {
+    } else if is_own && leader.host.group.has_several_voters() {
+        Err("the leader cannot be revoked: first choose another with `dfs master lead`")
+    } else if is_own {
         Err(
             "the running master cannot be revoked: name the machine's other identities by number, \
              and replace its keys with `dfs authority renew --now`",

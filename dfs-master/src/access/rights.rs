@@ -17,9 +17,12 @@ pub(super) async fn invite(
     let trust = &leader.trust;
     let authority = trust.require_authority()?;
     if invite.addresses.is_empty() {
-        invite.addresses = trust.ports.lock().clone();
+        invite.addresses = trust.secrets.ports.lock().clone();
     }
     check(&invite).map_err(|why| FsError::Invalid(why.to_owned()))?;
+    if invite.roles.contains(&Role::Master) {
+        check_growth(leader).map_err(FsError::Invalid)?;
+    }
     invite.rights = prepare_rights(leader, invite.rights).await?;
     let roles: Vec<_> = invite.roles.iter().map(|role| role.as_str()).collect();
     let detail = format!("{}: {}", roles.join(", "), invite.rights);
@@ -37,9 +40,7 @@ pub(super) async fn invite(
 }
 
 fn check(invite: &Invite) -> Result<(), &'static str> {
-    if invite.roles.contains(&Role::Master) {
-        Err("this version runs one master; minions hold standby copies of its log")
-    } else if invite.roles.is_empty() {
+    if invite.roles.is_empty() {
         Err("an invitation needs a role")
     } else if invite.rights != Rights::default() && !invite.roles.contains(&Role::Client) {
         Err("only clients have limits")
@@ -47,6 +48,24 @@ fn check(invite: &Invite) -> Result<(), &'static str> {
         Err("the master has no TCP port: run `sudo dfs init` on its machine")
     } else {
         Ok(())
+    }
+}
+
+/// Refuses further masters while any process could not follow them.
+fn check_growth(leader: &Leader) -> Result<(), String> {
+    if !leader.trust.is_closed() {
+        return Err(
+            "further masters need a secured file system: finish `dfs init` first".to_owned(),
+        );
+    }
+    let outdated = leader.member.unable_to_follow(&leader.trust);
+    match outdated.is_empty() {
+        true => Ok(()),
+        false => Err(format!(
+            "these run an earlier build, which cannot follow several masters: {}. Upgrade and \
+             restart them first",
+            outdated.join(", ")
+        )),
     }
 }
 

@@ -1,109 +1,235 @@
 //! Accepts links, admits their callers and connects each link to its service.
+//!
+//! Every master offers `Consensus` and `Locator`. Without a leadership it refuses the other services,
+//! and decides nothing from its tables (M14).
 
 use crate::{
-    access::{Guard, Guards, JoinService, TrustService},
+    access::{Confirmed, ConsensusService, Guard, Guards, JoinService, TrustService, admit_master},
     leader::Leader,
-    service::{AdminService, ControlService, MasterService},
+    members::Member,
+    service::{AdminService, ControlService, LocatorService, MasterService},
 };
-use dfs_proto::wire::{Accepted, Address, Listener, ServiceKind, Welcome, answer, channel, serve};
+use dfs_proto::{
+    service::{Consensus, Locator, MasterResponse},
+    wire::{Accepted, Address, Caller, Listener, ServiceKind, Welcome, answer, channel, serve},
+};
 use futures::FutureExt;
+use parking_lot::Mutex;
 use std::sync::Arc;
-use tarpc::server::Channel;
+use tarpc::server::{Channel, Serve};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-const OFFERED: [ServiceKind; 5] = [
+const OFFERED: [ServiceKind; 7] = [
     ServiceKind::Master,
     ServiceKind::Control,
     ServiceKind::Admin,
     ServiceKind::Trust,
     ServiceKind::Join,
+    ServiceKind::Consensus,
+    ServiceKind::Locator,
 ];
 
-/// The state that all listeners share.
-struct Services {
+/// The services of one leadership.
+#[derive(Clone)]
+struct Serving {
     leader: Arc<Leader>,
-    welcome: Welcome,
     control: ControlService,
     guards: Arc<Guards>,
+}
+
+/// The state that all listeners of a master share.
+pub struct Services {
+    /// The master.
+    pub member: Arc<Member>,
+    /// Notified when `dfs init` adds a listener.
+    pub(super) port_opened: Notify,
+    /// Whether a leader asks silent minions for their standby copies. A simulated one does not.
+    pub(super) inquires: bool,
+    serving: Mutex<Option<Serving>>,
+    welcome: Welcome,
     opened: mpsc::Sender<Listener>,
-    shutdown: CancellationToken,
+    later: Mutex<Option<mpsc::Receiver<Listener>>>,
+    closing: CancellationToken,
     accepting: TaskTracker,
 }
 
-/// Serves on these listeners, and on those that `dfs init` adds, until `shutdown`.
-/// Each added listener notifies `port_opened`.
-/// The returned tracker completes when all their addresses are free again.
-pub fn listen(
-    leader: &Arc<Leader>,
-    listeners: Vec<Listener>,
-    port_opened: Arc<Notify>,
-    shutdown: &CancellationToken,
-) -> TaskTracker {
-    let mut socket = None;
-    for listener in &listeners {
-        match listener.address() {
-            Address::Unix(path) if socket.is_none() => socket = path.to_str().map(str::to_owned),
-            Address::Tcp(port) => leader.trust.ports.lock().push(port),
-            Address::Unix(_) | Address::Memory(_) => {}
-        }
-    }
-    let (opened, mut later) = mpsc::channel(1);
-    let accepting = TaskTracker::new();
-    let services = Arc::new(Services {
-        accepting: accepting.clone(),
-        leader: Arc::clone(leader),
-        welcome: Welcome {
-            filesystem: Some(leader.host.filesystem),
-            minion: None,
-            build: leader.host.build.clone(),
-            socket,
-        },
-        control: ControlService::of(Arc::clone(leader)),
-        guards: Arc::default(),
-        opened,
-        shutdown: shutdown.clone(),
-    });
-    for listener in listeners {
-        services.accept_on(listener);
-    }
-    accepting.spawn(shutdown.clone().run_until_cancelled_owned(async move {
-        while let Some(listener) = later.recv().await {
-            services.accept_on(listener);
-            port_opened.notify_one();
-        }
-    }));
-    accepting.close();
-    accepting
-}
-
 impl Services {
+    /// Prepares to serve on these listeners until `closing`.
+    pub(super) fn new(
+        member: &Arc<Member>,
+        listeners: &[Listener],
+        inquires: bool,
+        closing: CancellationToken,
+    ) -> Arc<Services> {
+        let mut socket = None;
+        for listener in listeners {
+            match listener.address() {
+                Address::Unix(path) if socket.is_none() => {
+                    socket = path.to_str().map(str::to_owned)
+                }
+                Address::Tcp(port) => member.secrets.ports.lock().push(port),
+                Address::Unix(_) | Address::Memory(_) => {}
+            }
+        }
+        let (opened, later) = mpsc::channel(1);
+        Arc::new(Services {
+            member: Arc::clone(member),
+            port_opened: Notify::new(),
+            inquires,
+            serving: Mutex::default(),
+            welcome: Welcome {
+                filesystem: Some(member.host.filesystem),
+                minion: None,
+                build: member.host.build.clone(),
+                socket,
+            },
+            opened,
+            later: Mutex::new(Some(later)),
+            closing,
+            accepting: TaskTracker::new(),
+        })
+    }
+
+    /// The leader's state, while this master serves.
+    pub fn leader(&self) -> Option<Arc<Leader>> {
+        Some(Arc::clone(&self.serving.lock().as_ref()?.leader))
+    }
+
+    /// Offers a leadership's services, and announces it.
+    pub(super) fn publish(&self, leader: &Arc<Leader>) {
+        *self.serving.lock() = Some(Serving {
+            leader: Arc::clone(leader),
+            control: ControlService::of(Arc::clone(leader)),
+            guards: Arc::default(),
+        });
+        self.member
+            .host
+            .metrics
+            .leaderships
+            .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        self.member
+            .trust
+            .send_replace(Some(Arc::clone(&leader.trust)));
+    }
+
+    /// Ends the offer of [`Services::publish`].
+    pub(super) fn withdraw(&self) {
+        self.member.trust.send_replace(None);
+        if let Some(serving) = self.serving.lock().take() {
+            serving.leader.checks.stop();
+        }
+    }
+
+    /// Accepts on these listeners, and on those that `dfs init` adds. The returned tracker completes
+    /// when all their addresses are free again.
+    pub(super) fn listen(self: &Arc<Self>, listeners: Vec<Listener>) -> TaskTracker {
+        for listener in listeners {
+            self.accept_on(listener);
+        }
+        let (services, mut later) = (
+            Arc::clone(self),
+            self.later.lock().take().expect("called once"),
+        );
+        self.accepting
+            .spawn(self.closing.clone().run_until_cancelled_owned(async move {
+                while let Some(listener) = later.recv().await {
+                    services.accept_on(listener);
+                    services.port_opened.notify_one();
+                }
+            }));
+        self.accepting.close();
+        self.accepting.clone()
+    }
+
     fn accept_on(self: &Arc<Self>, listener: Listener) {
-        let (admitting, refusing) = (Arc::clone(&self.leader), Arc::clone(&self.leader));
+        let [redirecting, admitting, refusing, services] = [(); 4].map(|()| Arc::clone(self));
         let listener = listener
             .offering(&OFFERED)
-            .secured(&self.leader.trust.keyring)
+            .secured(&self.member.secrets.keyring)
             .joining(ServiceKind::Join)
-            .admitting(move |caller, kind| admitting.trust.admit(*caller, kind, "", None).map(drop))
-            .on_refusal(move |from, why| refusing.trust.refused_link(from, why));
-        let (welcome, services) = (self.welcome.clone(), Arc::clone(self));
+            .redirecting(move |kind| {
+                let is_absent = !kind.is_of_group() && redirecting.leader().is_none();
+                is_absent.then(|| redirecting.member.redirection())
+            })
+            .admitting(move |caller, kind| admitting.admit(*caller, kind))
+            .on_refusal(move |from, why| {
+                refusing
+                    .leader()
+                    .inspect(|leader| leader.trust.refused_link(from, why));
+            });
+        let welcome = self.welcome.clone();
         self.accepting.spawn(serve(
             listener,
             Arc::new(move || welcome.clone()),
             Arc::new(move |accepted| services.connect(accepted)),
-            self.shutdown.clone(),
+            self.closing.clone(),
         ));
     }
 
-    /// Serves one link until it ends or its identity is revoked.
+    fn admit(&self, caller: Caller, kind: ServiceKind) -> Result<(), String> {
+        match (kind, self.leader()) {
+            (ServiceKind::Consensus, _) => admit_master(&self.member, caller),
+            (ServiceKind::Locator, _) | (_, None) => Ok(()),
+            (_, Some(leader)) => leader.trust.admit(caller, kind, "", None).map(drop),
+        }
+    }
+
     fn connect(&self, accepted: Accepted) {
+        let (member, closing) = (Arc::clone(&self.member), self.closing.clone());
+        match accepted.service {
+            ServiceKind::Consensus => {
+                let (caller, from) = (accepted.caller, accepted.from.into());
+                let service = ConsensusService {
+                    member,
+                    caller,
+                    from,
+                    staged: Arc::default(),
+                };
+                tokio::spawn(answer(
+                    channel(accepted.link).execute(Consensus::serve(service)),
+                    closing,
+                ));
+            }
+            ServiceKind::Locator => {
+                let watching = accepted
+                    .caller
+                    .principal()
+                    .map(|caller| Arc::new(member.watch(caller.id)));
+                let service = LocatorService { member, watching };
+                tokio::spawn(answer(
+                    channel(accepted.link).execute(Locator::serve(service)),
+                    closing,
+                ));
+            }
+            _ => {
+                let serving = self.serving.lock().clone();
+                if let Some(serving) = serving {
+                    serving.connect(accepted, &self.opened);
+                }
+            }
+        }
+    }
+}
+
+impl Serving {
+    fn confirmed<S: Serve>(&self, service: S) -> Confirmed<S> {
+        Confirmed {
+            term: Arc::clone(&self.leader.term),
+            service,
+            is_committed: |_| false,
+        }
+    }
+
+    /// Serves one link until it or the leadership ends, or its identity is revoked.
+    fn connect(&self, accepted: Accepted, opened: &mpsc::Sender<Listener>) {
         let Accepted {
             service,
             link,
             from,
             caller,
         } = accepted;
-        let (leader, ending) = (Arc::clone(&self.leader), self.shutdown.clone());
+        let (leader, ending) = (Arc::clone(&self.leader), self.leader.term.ended.clone());
         // The identity may have been revoked since the handshake admitted it.
         let Ok(access) = leader.trust.admit(caller, service, &from, link.uid()) else {
             return;
@@ -116,32 +242,38 @@ impl Services {
         };
         let serving = match service {
             ServiceKind::Master => {
-                let service = guard.around(MasterService { leader });
+                let mut service = self.confirmed(guard.around(MasterService { leader }));
+                service.is_committed = |reply| {
+                    matches!(
+                        reply,
+                        MasterResponse::Change(Ok(_)) | MasterResponse::Batch(Ok(_))
+                    )
+                };
                 answer(channel(link).execute(service), ending).boxed()
             }
             ServiceKind::Control => {
-                let service = guard.around(self.control.for_link());
+                let service = self.confirmed(guard.around(self.control.for_link()));
                 answer(channel(link).execute(service), ending).boxed()
             }
             ServiceKind::Admin => {
-                let service = guard.around(AdminService { leader });
+                let service = self.confirmed(guard.around(AdminService { leader }));
                 answer(channel(link).execute(service), ending).boxed()
             }
             ServiceKind::Trust => {
-                let opened = self.opened.clone();
-                let service = guard.around(TrustService {
+                let opened = opened.clone();
+                let service = self.confirmed(guard.around(TrustService {
                     leader,
                     access,
                     opened,
-                });
+                }));
                 answer(channel(link).execute(service), ending).boxed()
             }
             ServiceKind::Join => {
-                let service = guard.around(JoinService { leader, access });
+                let service = self.confirmed(guard.around(JoinService { leader, access }));
                 answer(channel(link).execute(service), ending).boxed()
             }
-            // The handshake has already rejected this service.
-            ServiceKind::Minion => return,
+            // The handshake or the caller has taken care of these.
+            ServiceKind::Minion | ServiceKind::Consensus | ServiceKind::Locator => return,
         };
         tokio::spawn(async move { held.closed().run_until_cancelled(serving).await });
     }

@@ -1,15 +1,66 @@
 //! Lists the master's metrics. The cluster's figures have the same source as `dfs status`.
 
-use crate::{leader::Leader, service::AdminService};
+use crate::{leader::Leader, members::Member, service::AdminService};
 use dfs_host::monitor::Scrape;
 use dfs_proto::{
     minion::Liveness,
-    service::{MinionStatus, Status},
+    service::{MasterStatus, MinionStatus, Status},
 };
 use std::sync::{Arc, atomic::Ordering};
 
-/// Adds all metrics to a scrape. The cost grows with the minions, but not with files or sessions.
-pub(super) fn measure(leader: &Arc<Leader>, scrape: &mut Scrape<'_>) {
+/// Adds the metrics that every master has.
+pub(super) fn member(member: &Member, scrape: &mut Scrape<'_>) {
+    let (metrics, status) = (&member.host.metrics, member.status());
+    let leads = u32::from(member.trust.borrow().is_some());
+    scrape.gauge("dfs_master_leader", "1 if this master leads.", leads);
+    let has_leader = u32::from(member.has_leader());
+    scrape.gauge(
+        "dfs_master_has_leader",
+        "1 if this master leads or reaches the leader.",
+        has_leader,
+    );
+    scrape.counter(
+        "dfs_master_leaderships_total",
+        "Times that this master has begun to lead.",
+        metrics.leaderships.load(Ordering::Relaxed),
+    );
+    let (answering, voters) = status.voters();
+    let spare = i64::try_from(answering).unwrap_or(0) - i64::try_from(voters / 2 + 1).unwrap_or(0);
+    scrape.gauge(
+        "dfs_master_tolerated_losses",
+        "Voters that may still fail before changes stop.",
+        spare,
+    );
+    let by_master = |value: fn(&MasterStatus) -> u64| {
+        let labels = |one: &MasterStatus| {
+            [
+                ("master", status.name(one)),
+                ("role", one.role.word().to_owned()),
+            ]
+        };
+        Vec::from_iter(status.masters.iter().map(|one| (labels(one), value(one))))
+    };
+    let up = by_master(|one| one.silent_ms.is_none().into());
+    scrape.gauges(
+        "dfs_master_member_up",
+        "1 if the master answers this one.",
+        up,
+    );
+    let lags = by_master(|one| one.lag);
+    scrape.gauges(
+        "dfs_master_member_lag_entries",
+        "Committed entries that the master's log lacks.",
+        lags,
+    );
+    scrape.histogram(
+        "dfs_master_log_sync_duration_seconds",
+        "Latency of syncs of the log.",
+        &metrics.log_syncs,
+    );
+}
+
+/// Adds the leader's metrics. The cost grows with the minions, but not with files or sessions.
+pub(super) fn leader(leader: &Arc<Leader>, scrape: &mut Scrape<'_>) {
     requests(leader, scrape);
     sessions(leader, scrape);
     snapshots(leader, scrape);
@@ -44,11 +95,6 @@ fn requests(leader: &Leader, scrape: &mut Scrape<'_>) {
         "dfs_master_operations_in_flight",
         "Unanswered client calls, except long polls.",
         metrics.latencies.in_flight(),
-    );
-    scrape.histogram(
-        "dfs_master_log_sync_duration_seconds",
-        "Latency of syncs of the log.",
-        &metrics.log_syncs,
     );
     scrape.counter(
         "dfs_master_log_commands_total",

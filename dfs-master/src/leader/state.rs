@@ -7,6 +7,7 @@ use crate::{
     activity::Activity,
     fsck::Runs,
     leadership::{Leadership, derefs_to_leadership},
+    members::Member,
     minions::Minions,
     repair::Repair,
     sessions::Sessions,
@@ -22,6 +23,8 @@ use std::sync::Arc;
 /// The state that the services and the ticks share.
 pub struct Leader {
     leadership: Arc<Leadership>,
+    /// This master, and its knowledge of the others.
+    pub member: Arc<Member>,
     /// The authority, identities and tokens.
     pub trust: Arc<TrustState>,
     /// Sessions, leases and locks.
@@ -57,9 +60,9 @@ pub enum LeaderError {
 
 impl Leader {
     /// Builds each feature's state from the tables, lowest first.
-    pub fn new(leadership: Leadership) -> Result<Leader, LeaderError> {
+    pub fn new(leadership: Leadership, member: &Arc<Member>) -> Result<Leader, LeaderError> {
         let leadership = Arc::new(leadership);
-        let trust = Arc::new(TrustState::new(&leadership)?);
+        let trust = Arc::new(TrustState::new(&leadership, &member.secrets)?);
         let sessions = Arc::new(Sessions::inherit(&leadership)?);
         let minions = Arc::new(Minions::load(&trust, &sessions)?);
         let standby = Arc::new(StandbyState::new(&minions));
@@ -70,6 +73,7 @@ impl Leader {
             activity: Activity::new(leadership.now()),
             checks: Runs::default(),
             leadership,
+            member: Arc::clone(member),
             trust,
             sessions,
             minions,

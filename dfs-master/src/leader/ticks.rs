@@ -2,13 +2,14 @@
 
 use super::{stalls::Awake, state::Leader};
 use crate::{
+    members::CHECKPOINT_INTERVAL,
     repair::{
         Fragmentation, Sealing, advance_compactions, advance_copies, collect_garbage, survey,
     },
     sessions::{Untracked, expire, sweep_leases},
     snapshots::{Evictor, Schedule},
     space::{count, review_grants, watch_disk},
-    trust::Rotation,
+    trust::renewal,
 };
 use dfs_proto::error::FsError;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -16,8 +17,6 @@ use tokio_util::sync::CancellationToken;
 
 /// The interval between ticks.
 pub const TICK: Duration = Duration::from_millis(500);
-/// The interval between checkpoints.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The state carried from one tick to the next.
 #[derive(Debug, Default)]
@@ -32,7 +31,6 @@ pub struct Ticks {
     fragmentation: Fragmentation,
     schedule: Schedule,
     eviction: Evictor,
-    rotation: Rotation,
 }
 
 /// The parts of a tick that failed, and why.
@@ -111,7 +109,8 @@ impl Ticks {
         note("snapshots", self.schedule.step(snapshots).await);
         note("eviction", self.eviction.step(snapshots).await);
         note("garbage collection", collect_garbage(repair).await);
-        note("key rotation", self.rotation.step(trust, now).await);
+        note("key rotation", trust.rotate_if_due(now).await);
+        note("renewal", renewal::note_masters(trust).await);
         note("counting", count(space).await);
         note("compaction", advance_compactions(repair).await);
         note("fragmentation scan", self.fragmentation.step(repair).await);

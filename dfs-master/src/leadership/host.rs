@@ -2,8 +2,8 @@
 
 use crate::{config::Settings, metrics::Metrics, raft::Group};
 use dfs_host::{clock::Clock, disk::Disk};
-use dfs_proto::{id::FilesystemId, minion::Registration, wire::Address};
-use std::{net::SocketAddr, sync::Arc};
+use dfs_proto::{id::FilesystemId, minion::Registration, service::MemberState, wire::Address};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 /// The master on which a leader runs.
 #[derive(Clone)]
@@ -24,9 +24,21 @@ pub struct Host {
     pub metrics: Arc<Metrics>,
     /// The settings.
     pub settings: Settings,
+    /// The result of [`Settings::common`].
+    pub common: BTreeMap<String, String>,
+    /// The time of the process's start.
+    pub started: Duration,
 }
 
 impl Host {
+    /// Whether a member that answers has other settings, by which its leader would act differently.
+    pub fn has_unequal_settings(&self) -> bool {
+        let members = self.group.membership().members;
+        let differs =
+            |peer: &MemberState| members.contains_key(&peer.member) && peer.settings != self.common;
+        self.group.peers.answering(differs).contains(&true)
+    }
+
     /// Whether a minion is on another machine, by both its host name and its address.
     pub fn is_remote(&self, minion: &Registration) -> bool {
         let Some(Ok(Address::Tcp(at))) = minion.addresses.first().map(|at| at.parse()) else {

@@ -6,7 +6,7 @@
 
 use crate::{
     metrics::Metrics,
-    raft::{Group, GroupError},
+    raft::{GroupError, Term},
 };
 use dfs_host::clock::Clock;
 use dfs_meta::command::{Act, Command, Outcome};
@@ -17,7 +17,6 @@ use tokio::{
     sync::{Semaphore, mpsc, oneshot},
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
 
 /// Maximum commands in one entry.
 const ENTRY_COMMANDS_MAX: usize = 512;
@@ -27,6 +26,9 @@ const WAITING_MAX: usize = 8192;
 const ENTRIES_MAX: usize = 8;
 /// Maximum wait for an outcome or a queue slot.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A time of an earlier leader that lies further ahead came from a wrong clock, and is not continued.
+const INHERITED_LEAD_MAX_NANOS: i128 = 2 * 3600 * 1_000_000_000;
 
 /// A proposal's log index and outcome.
 pub type Proposed = Result<(u64, Outcome), FsError>;
@@ -82,23 +84,31 @@ fn unavailable(why: &str) -> FsError {
 }
 
 impl Proposer {
-    /// Starts the task; it ends with `shutdown`.
+    /// Starts the task; it ends with the term. Command time continues from `latest` (M12).
     pub fn start(
-        group: Arc<Group>,
+        term: Arc<Term>,
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
-        shutdown: CancellationToken,
+        latest: Timestamp,
     ) -> Proposer {
         let (waiting, proposals) = mpsc::channel(WAITING_MAX);
-        let time = Arc::<Mutex<CommandClock>>::default();
+        let lead = latest.as_nanos() - clock.wall().as_nanos();
+        let time = Arc::new(Mutex::new(CommandClock {
+            latest: if lead < INHERITED_LEAD_MAX_NANOS {
+                latest
+            } else {
+                Timestamp::default()
+            },
+            at: clock.monotonic(),
+        }));
         let proposer = Proposer {
             waiting,
             clock,
             time,
         };
         let time = (Arc::clone(&proposer.clock), Arc::clone(&proposer.time));
-        let packing = pack(group, time, metrics, proposals);
-        tokio::spawn(async move { shutdown.run_until_cancelled(packing).await });
+        let ended = term.ended.clone();
+        tokio::spawn(ended.run_until_cancelled_owned(pack(term, time, metrics, proposals)));
         proposer
     }
 
@@ -136,7 +146,7 @@ fn now(clock: &dyn Clock, time: &Mutex<CommandClock>) -> Timestamp {
 }
 
 async fn pack(
-    group: Arc<Group>,
+    term: Arc<Term>,
     (clock, time): (Arc<dyn Clock>, Arc<Mutex<CommandClock>>),
     metrics: Arc<Metrics>,
     mut proposals: mpsc::Receiver<Waiting>,
@@ -162,7 +172,7 @@ async fn pack(
             drop(permit);
             send_outcomes(answers, result);
         };
-        group.submit(commands, Box::new(answered)).await;
+        term.submit(commands, Box::new(answered)).await;
     }
 }
 

@@ -1,18 +1,21 @@
 //! The part of a leader that all features share: the log, the tables and the ids of one epoch.
 
 use super::{host::Host, ids::Ids, positions::LogPositions, proposer::Proposer};
+use crate::raft::Term;
 use dfs_host::threads;
 use dfs_meta::{
     command::{Act, Outcome},
     reader::{Reader, Recovered},
 };
 use dfs_proto::{error::FsError, timing::Timing};
-use std::{ops::Range, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 /// One epoch of a master. The state of each feature dereferences to it.
 pub struct Leadership {
     /// The master on which this leader runs.
     pub host: Host,
+    /// This leader's hold on the log.
+    pub term: Arc<Term>,
     /// Submits commands to the log.
     pub proposer: Proposer,
     /// The tables.
@@ -45,6 +48,7 @@ impl Leadership {
     /// Begins a logged `epoch`. No earlier leader may have renewed a lease after `since`.
     pub fn new(
         host: Host,
+        term: Arc<Term>,
         proposer: Proposer,
         epoch: u64,
         since: Duration,
@@ -55,6 +59,7 @@ impl Leadership {
             positions: LogPositions::of(reader.epochs()?),
             recovered: reader.recovered()?,
             host,
+            term,
             proposer,
             reader,
             since,

@@ -1,6 +1,10 @@
 //! The registered minions, their liveness, and the copy counts that follow from their number.
 
-use super::{liveness::LivenessTimeouts, placement::copies, roster::Roster};
+use super::{
+    liveness::LivenessTimeouts,
+    placement::{Candidate, copies},
+    roster::{Member, Roster},
+};
 use crate::{
     leadership::{Leadership, derefs_to_leadership},
     sessions::Sessions,
@@ -18,6 +22,11 @@ use dfs_trust::IdentityId;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 
+/// The time after a failover in which placement waits for the minions to register.
+const REGISTRATION_WAIT: Duration = Duration::from_millis(500);
+/// The interval between checks for those registrations.
+const REGISTRATION_POLL: Duration = Duration::from_millis(10);
+
 /// The minions of one leadership.
 pub struct Minions {
     pub(crate) leadership: Arc<Leadership>,
@@ -25,6 +34,8 @@ pub struct Minions {
     pub(crate) sessions: Arc<Sessions>,
     /// The registered minions.
     pub roster: Mutex<Roster>,
+    /// The time at which the roster was read from the tables.
+    serving_since: Duration,
 }
 
 derefs_to_leadership!(Minions);
@@ -45,6 +56,7 @@ impl Minions {
             trust: Arc::clone(trust),
             sessions: Arc::clone(sessions),
             roster: Mutex::new(roster),
+            serving_since: now,
         };
         minions.broadcast_roster();
         Ok(minions)
@@ -61,6 +73,42 @@ impl Minions {
                 minions,
             ),
         }
+    }
+
+    /// Whether a minion has not registered since a failover, in which it may have been lost too.
+    fn is_absent(&self, member: &Member) -> bool {
+        member.link.is_none() && self.host.group.has_several_voters()
+    }
+
+    /// Waits briefly after a failover until all minions have registered.
+    pub(crate) async fn await_registrations(&self) {
+        let is_any_absent = || {
+            self.roster
+                .lock()
+                .iter()
+                .any(|(_, member)| self.is_absent(member))
+        };
+        while self.now() < self.serving_since + REGISTRATION_WAIT && is_any_absent() {
+            tokio::time::sleep(REGISTRATION_POLL).await;
+        }
+    }
+
+    /// The placement candidates. An absent minion counts as suspect.
+    pub(crate) fn candidates(&self) -> Vec<Candidate> {
+        let roster = self.roster.lock();
+        let mut candidates = roster.candidates();
+        for one in candidates
+            .iter_mut()
+            .filter(|one| one.liveness == Liveness::Alive)
+        {
+            if roster
+                .get(one.minion)
+                .is_some_and(|member| self.is_absent(member))
+            {
+                one.liveness = Liveness::Suspect;
+            }
+        }
+        candidates
     }
 
     /// Gives the number of a registered minion to an identity, durably.

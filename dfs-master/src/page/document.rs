@@ -4,12 +4,13 @@
 
 use super::{
     history::history,
+    masters::masters,
     parts::{bar, section},
     replication::replication,
     tables::{minions, mounts},
     verdict::{alarms, banner, next_step},
 };
-use crate::leader::Leader;
+use crate::{leader::Leader, members::Member};
 use dfs_host::{
     report::{Health, Reach, count, health, moment, span, thousands},
     settings::show_bytes,
@@ -27,7 +28,8 @@ pub(super) fn document(status: &Status, leader: &Leader) -> Markup {
         (banner(health, &sentence, next_step(status, read_only)))
         (figures(status, leader.snapshots.held().unwrap_or(0)))
         (alarms(status))
-        (section("Replication", replication(status)))
+        (masters(&leader.member.status()))
+        (section("Replication", replication(status, leader.host.group.has_several_voters())))
         (section("Activity", history(&activity.history(now))))
         (section("Minions", minions(status, activity, now)))
         (section("Mounts", mounts(status, activity, now)))
@@ -37,6 +39,37 @@ pub(super) fn document(status: &Status, leader: &Leader) -> Markup {
         }
     };
     frame(health, leader.host.clock.wall(), content)
+}
+
+/// The page of a master that does not lead.
+pub(super) fn of_follower(member: &Member) -> Markup {
+    let status = member.status();
+    let (health, sentence, next_step) = match status.leader() {
+        Some(leader) => {
+            let page = leader.page.as_deref().unwrap_or("its machine");
+            let level = if status.voters().0 < status.voters().1 {
+                Health::Weakened
+            } else {
+                Health::Well
+            };
+            let sentence = format!("This master follows {}.", status.name(leader));
+            (
+                level,
+                sentence,
+                format!("The leader's page shows the cluster: {page}"),
+            )
+        }
+        None => {
+            let sentence = format!("failing: no master leads; {}.", status.margin());
+            (
+                Health::Failing,
+                sentence,
+                "Start the silent masters.".to_owned(),
+            )
+        }
+    };
+    let content = html! { (banner(health, &sentence, &next_step)) (masters(&status)) };
+    frame(health, member.host.clock.wall(), content)
 }
 
 /// The page of a master that cannot read its own state.

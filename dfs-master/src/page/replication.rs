@@ -13,13 +13,16 @@ use dfs_proto::{
 use maud::{Markup, html};
 
 /// The content of the section.
-pub(super) fn replication(status: &Status) -> Markup {
+pub(super) fn replication(status: &Status, has_several_voters: bool) -> Markup {
     let lacking = status.under_replicated.iter().sum();
     html! {
         dl.card.thirds {
             div { dt { "Under-replicated blocks" } (blocks(status, lacking)) }
             div { dt { "Repair" } (repair(&status.repairs, lacking)) }
-            div { dt { "Standby copies of the master's log" } (standbys(status)) }
+            div {
+                dt { "Standby copies of the master's log" }
+                @if has_several_voters { dd.lead { "Each master has the log" } } @else { (standbys(status)) }
+            }
         }
     }
 }

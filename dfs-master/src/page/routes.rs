@@ -1,7 +1,7 @@
 //! Maps request paths to the page and its embedded assets, and limits the time spent on rendering.
 
-use super::document::{document, unavailable};
-use crate::{leader::Leader, service::AdminService};
+use super::document::{document, of_follower, unavailable};
+use crate::{leader::Leader, members::Member, service::AdminService};
 use dfs_host::monitor::Reply;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
@@ -21,11 +21,19 @@ pub struct Page {
 
 impl Page {
     /// Returns the resource at `path`, if there is one. Reads the tables, so it may block.
-    pub fn serve(&self, leader: &Arc<Leader>, path: &str) -> Option<Reply> {
+    pub fn serve(
+        &self,
+        member: &Member,
+        leader: Option<&Arc<Leader>>,
+        path: &str,
+    ) -> Option<Reply> {
         let (content_type, body) = match path {
             "/" => (
                 "text/html; charset=utf-8",
-                self.cached(|| leader.now(), || render(leader)),
+                self.cached(
+                    || member.now(),
+                    || leader.map_or_else(|| of_follower(member).into_string(), render),
+                ),
             ),
             "/page.css" => ("text/css", include_str!("assets/page.css").to_owned()),
             "/page.js" => ("text/javascript", include_str!("assets/page.js").to_owned()),

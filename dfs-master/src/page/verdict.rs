@@ -28,6 +28,12 @@ pub(super) fn next_step(status: &Status, read_only: bool) -> &str {
     let lacking = status.under_replicated.iter().any(|blocks| *blocks > 0);
     if read_only {
         "Make space on the master's disk: the file system is read-only until then."
+    } else if let Some(alarm) = status
+        .alarms
+        .iter()
+        .find(|one| one.what.starts_with(Alarm::SILENT_MASTERS))
+    {
+        &alarm.remedy
     } else if status.minions.is_empty() {
         "Start a minion, or add a machine with `dfs invite`."
     } else if minions().any(|one| one.liveness == Liveness::Dead) {

@@ -43,6 +43,21 @@ pub enum LogError {
     Stopped(String),
 }
 
+/// Why the group cannot accept or complete a command.
+#[derive(Debug, thiserror::Error)]
+pub enum GroupError {
+    /// The log cannot be opened.
+    #[error(transparent)]
+    Log(#[from] LogError),
+    /// The group has stopped for the given reason.
+    #[error("the log has stopped: {0}")]
+    Stopped(String),
+}
+
+pub(super) fn stopped(why: impl std::fmt::Display) -> GroupError {
+    GroupError::Stopped(why.to_string())
+}
+
 impl LogError {
     /// Builds an I/O error.
     pub(crate) fn io(what: &'static str, file: &str, source: io::Error) -> LogError {

@@ -1,53 +1,59 @@
-//! The facade of the Raft log: accepts commands and returns their outcomes in order.
+//! The facade of one member's log and tables, and the life of its Raft instances.
 //!
-//! An outcome is returned once its command is applied and as durable as the sync mode requires.
+//! To *reopen*, a member shuts down its instance, syncs the log, and starts a new one as a follower.
+//! That is how a leader resigns (G4), timeouts change (G9) and an image is installed (G2).
 
 use super::{
-    fault::LogError,
-    journal::Journal,
+    fault::{GroupError, LogError, stopped},
+    image::{Arriving, FileReader, IMAGE},
+    journal::{Job, Journal},
     log::Log,
     machine::Tables,
-    network::Alone,
-    shipping::Kinship,
-    shipping::Stretch,
+    network::Network,
+    peers::Peers,
+    shared::{Applied, Shared},
     store::Store,
-    types::{Answer, Packet, TypeConfig, our_index},
+    types::{TypeConfig, known, membership_of},
 };
 use crate::{config::SyncMode, metrics::Metrics};
-use bytes::Bytes;
-use dfs_host::{disk::Disk, threads};
-use dfs_meta::{
-    apply::Machine,
-    command::{Command, Outcome},
-    reader::Reader,
+use dfs_host::{
+    disk::{self, Disk, DiskFile},
+    threads,
 };
-use dfs_proto::{
-    id::FilesystemId,
-    log::{LogEnd, record::Spot},
-};
-use openraft::{Config, Raft, SnapshotPolicy, impls::BasicNode, raft::ClientWriteResult};
+use dfs_meta::{apply::Machine, reader::Reader};
+use dfs_proto::{id::FilesystemId, log::record::Place, service::Membership, time::Timestamp};
+use openraft::{Config, SnapshotPolicy, async_runtime::WatchReceiver, impls::BasicNode};
 use parking_lot::Mutex;
 use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    collections::BTreeMap,
+    io::BufReader,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
-/// This master's number in its group.
-const NODE: u32 = 1;
-/// How long a single-member group may take to elect itself.
-const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The shortest election timeout. A follower campaigns after 2.5 to 3 times this much silence.
+pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(400);
+/// Maximum wait for openraft to take note of a checkpoint.
+const NOTE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum bytes of the log that are retained for lagging members.
+const RETAINED_BYTES_MAX: u64 = 1 << 30;
 
-/// Why the group cannot accept or complete a command.
-#[derive(Debug, thiserror::Error)]
-pub enum GroupError {
-    /// The log cannot be opened.
-    #[error(transparent)]
-    Log(#[from] LogError),
-    /// The group has stopped for the given reason.
-    #[error("the log has stopped: {0}")]
-    Stopped(String),
+pub(super) type Raft = openraft::Raft<TypeConfig, Tables>;
+
+/// The way in which a log begins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Origin {
+    /// The log exists.
+    Existing,
+    /// A new log of a new file system, with this master as its voter.
+    Founded,
+    /// A new log that a leader will fill.
+    Joining,
 }
 
 /// The parameters for opening a group.
@@ -58,8 +64,12 @@ pub struct Opening {
     pub machine: Machine,
     /// The file system.
     pub filesystem: FilesystemId,
-    /// Whether to create a new log. The folder must not contain one.
-    pub fresh: bool,
+    /// Whether to create a new log. The folder must then not contain one.
+    pub origin: Origin,
+    /// Whether other masters may ever have received entries of this log.
+    pub is_shared: bool,
+    /// This member's id, and the other masters.
+    pub peers: Peers,
     /// When the log is synced.
     pub sync: SyncMode,
     /// Bytes of a log segment.
@@ -68,127 +78,317 @@ pub struct Opening {
     pub metrics: Arc<Metrics>,
 }
 
-/// A callback that receives an entry's index and outcomes once it is applied.
-pub type Answered = Box<dyn FnOnce(Result<(u64, Vec<Outcome>), GroupError>) + Send>;
-
-/// The Raft group, as seen by its only member.
-pub struct Group {
-    raft: Raft<TypeConfig, Tables>,
-    journal: Journal,
-    machine: Arc<Mutex<Machine>>,
-    reader: Reader,
-    sync: SyncMode,
-    recovered: u64,
+/// One Raft instance.
+#[derive(Clone)]
+pub(super) struct Instance {
+    pub(super) raft: Raft,
+    pub(super) election_timeout: Duration,
+    closed: CancellationToken,
+    applier_ended: CancellationToken,
 }
 
-fn stopped(why: impl std::fmt::Display) -> GroupError {
-    GroupError::Stopped(why.to_string())
+/// The Raft group, as seen by one member.
+pub struct Group {
+    /// This member's id, and the other masters.
+    pub peers: Arc<Peers>,
+    /// Cancelled when the leader shows that this member has lost acknowledged entries (M8).
+    pub set_back: CancellationToken,
+    pub(super) shared: Arc<Shared>,
+    pub(super) disk: Arc<dyn Disk>,
+    /// `None` during a reopening, and after the stop.
+    pub(super) instance: watch::Sender<Option<Instance>>,
+    pub(super) arriving: tokio::sync::Mutex<Option<Arriving>>,
+    /// Held while the instance changes. Holds the election timeout of the next one.
+    reopening: tokio::sync::Mutex<Duration>,
+    is_shared: AtomicBool,
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn open_log(opening: &Opening) -> Result<Log, GroupError> {
+    let (disk, filesystem) = (Arc::clone(&opening.disk), opening.filesystem);
+    let mut log = match opening.origin {
+        Origin::Existing => Log::open(disk, filesystem, opening.segment_bytes)?,
+        Origin::Founded | Origin::Joining => Log::create(disk, filesystem, opening.segment_bytes)?,
+    };
+    if opening.origin == Origin::Joining {
+        log.prepare_votes()?;
+    }
+    if opening.is_shared {
+        if log.votes.is_none() {
+            return Err(LogError::damaged("log/vote", 0, "the file is missing").into());
+        }
+        if log
+            .purged()
+            .is_some_and(|purged| purged.index > opening.machine.applied_index())
+        {
+            return Err(LogError::damaged("tables", 0, "they are older than the log").into());
+        }
+        if let Some((applied, _)) = known(&opening.machine.position()).map_err(stopped)? {
+            log.align(applied)?;
+        }
+        disk::remove_if_there(&*opening.disk, IMAGE).map_err(stopped)?;
+    }
+    Ok(log)
 }
 
 impl Group {
-    /// Whether every entry is synced before it is acknowledged.
-    pub fn syncs_always(&self) -> bool {
-        self.sync == SyncMode::Always
+    /// Opens the log and starts Raft. A lone voter then elects itself.
+    pub async fn open(opening: Opening) -> Result<Group, GroupError> {
+        let log = open_log(&opening)?;
+        let commands = match opening.is_shared {
+            // The log may end with entries that are never committed.
+            true => opening.machine.applied_index(),
+            false => log.last_commands(),
+        };
+        let shared = Shared {
+            vote: Mutex::new(log.vote()),
+            journal: Journal::start(log, Arc::clone(&opening.metrics)).map_err(stopped)?,
+            reader: opening.machine.reader(),
+            machine: Mutex::new(opening.machine),
+            recent: Mutex::default(),
+            applied: Mutex::new(Applied {
+                commands: (commands, Timestamp::default()),
+                ..Applied::default()
+            }),
+            membership: watch::Sender::default(),
+            syncs_first: opening.is_shared.into(),
+            sync: opening.sync,
+            metrics: opening.metrics,
+        };
+        let group = Group {
+            peers: Arc::new(opening.peers),
+            set_back: CancellationToken::new(),
+            shared: Arc::new(shared),
+            disk: opening.disk,
+            instance: watch::Sender::new(None),
+            arriving: tokio::sync::Mutex::default(),
+            reopening: tokio::sync::Mutex::new(ELECTION_TIMEOUT_MIN),
+            is_shared: opening.is_shared.into(),
+        };
+        let raft = group.begin(ELECTION_TIMEOUT_MIN).await?;
+        if !opening.is_shared && !raft.is_initialized().await.map_err(stopped)? {
+            let members = BTreeMap::from([(group.peers.member, BasicNode::default())]);
+            raft.initialize(members).await.map_err(stopped)?;
+        }
+        Ok(group)
     }
 
-    /// Opens the log, becomes leader and replays the entries that the tables lack.
-    pub async fn open(opening: Opening) -> Result<Group, GroupError> {
-        let Opening {
-            disk,
-            machine,
-            filesystem,
-            fresh,
-            sync,
-            segment_bytes,
-            metrics,
-        } = opening;
-        let log = match fresh {
-            true => Log::create(disk, filesystem, segment_bytes)?,
-            false => Log::open(disk, filesystem, segment_bytes)?,
-        };
-        let recovered = log.last_commands();
-        let journal = Journal::start(log, Arc::clone(&metrics)).map_err(stopped)?;
-        let reader = machine.reader();
-        let machine = Arc::new(Mutex::new(machine));
-        let recent = Arc::new(Mutex::new(VecDeque::new()));
-        let tables = Tables::of(Arc::clone(&machine), Arc::clone(&recent), journal.clone());
-        let tables = tables.map_err(stopped)?;
-        let store = Store {
-            journal: journal.clone(),
-            recent,
-            sync,
-            metrics,
-        };
+    /// Starts an instance.
+    async fn begin(&self, election_timeout: Duration) -> Result<Raft, GroupError> {
+        let timeout_ms = millis(election_timeout);
         let config = Config {
             cluster_name: "dfs".to_owned(),
             snapshot_policy: SnapshotPolicy::Never,
-            max_in_snapshot_log_to_keep: 0,
-            // A single-member group has no peers to exchange heartbeats with.
+            // Only `Group::checkpoint` purges (G10).
+            max_in_snapshot_log_to_keep: u64::MAX,
+            max_payload_entries: 4096,
+            // `Term::hold` sends the heartbeats. The interval only limits the wait for a reply.
             enable_heartbeat: false,
+            heartbeat_interval: timeout_ms * 3 / 4,
+            election_timeout_min: timeout_ms,
+            election_timeout_max: timeout_ms * 3 / 2,
+            enable_pre_vote: Some(true),
+            // A restored leader reuses the ids of entries that it has lost (G1).
+            enable_leader_restore: Some(!self.is_shared()),
+            backoff: "100ms".to_owned(),
             ..Config::default()
         };
         let config = Arc::new(config.validate().map_err(stopped)?);
-        let raft = Raft::new(NODE, config, Alone, store, tables)
-            .await
-            .map_err(stopped)?;
-        if !raft.is_initialized().await.map_err(stopped)? {
-            let members = BTreeMap::from([(NODE, BasicNode::default())]);
-            raft.initialize(members).await.map_err(stopped)?;
+        let (closed, applier_ended) = (CancellationToken::new(), CancellationToken::new());
+        let tables = Tables::of(Arc::clone(&self.shared), applier_ended.clone().drop_guard());
+        let store = Store {
+            shared: Arc::clone(&self.shared),
+            closed: closed.clone(),
+        };
+        let network = Network {
+            peers: Arc::clone(&self.peers),
+            acknowledged: Arc::default(),
+        };
+        let raft = Raft::new(
+            self.peers.member,
+            config,
+            network,
+            store,
+            tables.map_err(stopped)?,
+        );
+        let raft = raft.await.map_err(stopped)?;
+        // The metrics have the log's membership once the instance has answered a request.
+        raft.is_initialized().await.map_err(stopped)?;
+        self.instance.send_replace(Some(Instance {
+            raft: raft.clone(),
+            election_timeout,
+            closed,
+            applier_ended,
+        }));
+        Ok(raft)
+    }
+
+    /// Shuts down the instance, and waits for its applier. Returns whether there was one.
+    async fn end(&self) -> Result<bool, GroupError> {
+        let Some(instance) = self.instance.send_replace(None) else {
+            return Ok(false);
+        };
+        instance.closed.cancel();
+        instance.raft.shutdown().await.map_err(stopped)?;
+        instance.applier_ended.cancelled().await;
+        Ok(true)
+    }
+
+    /// Reopens as a follower. Not cancellation-safe.
+    pub async fn reopen(&self) -> Result<(), GroupError> {
+        self.reopen_with(None).await
+    }
+
+    /// Reopens with another election timeout. Not cancellation-safe.
+    pub async fn set_election_timeout(&self, timeout: Duration) -> Result<(), GroupError> {
+        *self.reopening.lock().await = timeout;
+        self.reopen().await
+    }
+
+    /// Reopens, and installs an image in between if it is ahead of the tables.
+    pub(super) async fn reopen_with(
+        &self,
+        image: Option<(Place, Arc<dyn DiskFile>)>,
+    ) -> Result<(), GroupError> {
+        let (timeout, shared) = (self.reopening.lock().await, &self.shared);
+        if !self.end().await? {
+            return Err(stopped("the master is going down"));
         }
-        let leads = raft
-            .wait(Some(LEAD_TIMEOUT))
-            .metrics(|m| m.state.is_leader(), "leads")
-            .await;
-        leads.map_err(stopped)?;
-        Ok(Group {
-            raft,
-            journal,
-            machine,
-            reader,
-            sync,
-            recovered,
-        })
+        let mut installed = Ok(());
+        if let Some((_, file)) = image.filter(|(last, _)| last.index > self.applied()) {
+            let shared = Arc::clone(shared);
+            let mut rows = BufReader::with_capacity(1 << 20, FileReader::of(file));
+            let installing = threads::blocking(move || shared.machine.lock().install(&mut rows));
+            installed = installing.await.map_err(stopped).and_then(|at| {
+                let index = at.map_err(stopped)?.index;
+                self.shared.applied.lock().commands.0 = index;
+                tracing::info!(index, "installed an image of the tables");
+                Ok(())
+            });
+        }
+        let reopened = async {
+            let applied = known(&shared.machine.lock().position()).map_err(stopped)?;
+            let job = applied.map_or(Job::Sync, |(applied, _)| Job::Align(applied));
+            shared.journal.complete(job).await.map_err(stopped)?;
+            shared.recent.lock().clear();
+            self.begin(*timeout).await
+        };
+        let reopened = reopened
+            .await
+            .inspect_err(|why| shared.journal.fail(&why.to_string()));
+        reopened.and(installed)
     }
 
-    /// Logs and applies commands as one entry. `answered` runs in the applier, so it must be short.
-    /// If a command must be durable, it runs after the sync, on the sync thread.
-    pub async fn submit(&self, commands: Vec<Command>, answered: Answered) {
-        let waits = self.sync == SyncMode::Group && commands.iter().any(Command::must_sync);
-        let journal = waits.then(|| self.journal.clone());
-        let notify = move |result: ClientWriteResult<TypeConfig>| match (result, journal) {
-            (Err(error), _) => answered(Err(stopped(error))),
-            (Ok(done), None) => answered(Ok((our_index(done.log_id.index), done.data.outcomes))),
-            (Ok(done), Some(journal)) => {
-                let index = our_index(done.log_id.index);
-                let synced = move |synced: std::io::Result<()>| match synced {
-                    Ok(()) => answered(Ok((index, done.data.outcomes))),
-                    Err(error) => answered(Err(stopped(error))),
-                };
-                journal.when_synced(index, Box::new(synced));
-            }
-        };
-        let packet = Packet {
-            commands: Arc::new(commands),
-        };
-        // A stopped Raft drops the callback, which signals the failure to the waiter.
-        let _ = self
-            .raft
-            .client_write_ff(packet, Some(Answer(Box::new(notify))))
-            .await;
+    pub(super) fn raft(&self) -> Result<Raft, GroupError> {
+        let instance = self.instance.borrow();
+        let raft = instance.as_ref().map(|instance| instance.raft.clone());
+        raft.ok_or_else(|| stopped("the master is reopening it"))
     }
 
-    /// Watches the last synced index.
+    /// The current election timeout; `None` during a reopening, when the tables may be locked.
+    pub fn election_timeout(&self) -> Option<Duration> {
+        let instance = self.instance.borrow();
+        instance.as_ref().map(|instance| instance.election_timeout)
+    }
+
+    /// Whether other masters may ever have received entries of this log.
+    pub fn is_shared(&self) -> bool {
+        self.is_shared.load(Ordering::Relaxed)
+    }
+
+    /// Prepares a lone master's log for its first learner (M5). The caller then marks the folder.
+    pub async fn share(&self) -> Result<(), GroupError> {
+        self.shared.syncs_first.store(true, Ordering::Relaxed);
+        let journal = self.shared.journal.clone();
+        journal.complete(Job::Sync).await.map_err(stopped)?;
+        let preparing = threads::blocking(move || journal.with(|log| Ok(log.prepare_votes())));
+        preparing.await.map_err(stopped)?.map_err(stopped)??;
+        self.is_shared.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whether the settings ask for a sync of every entry before it is acknowledged.
+    pub fn syncs_always(&self) -> bool {
+        self.shared.sync == SyncMode::Always
+    }
+
+    /// The last applied membership.
+    pub fn membership(&self) -> Membership {
+        self.shared.membership.borrow().clone()
+    }
+
+    /// Watches the last applied membership.
+    pub fn memberships(&self) -> watch::Receiver<Membership> {
+        self.shared.membership.subscribe()
+    }
+
+    /// The last membership in the log, which Raft uses before it is committed.
+    pub fn latest_membership(&self) -> Membership {
+        let latest =
+            |raft: Raft| membership_of(&raft.server_metrics().borrow_watched().membership_config);
+        self.raft().map_or_else(|_| self.membership(), latest)
+    }
+
+    /// Whether the group has several members.
+    pub fn is_replicated(&self) -> bool {
+        self.shared.is_replicated()
+    }
+
+    /// Whether the group has several voters, which replace the standby copies.
+    pub fn has_several_voters(&self) -> bool {
+        self.shared.membership.borrow().voters.len() > 1
+    }
+
+    /// The member that this one has last accepted as its leader. It may have failed since.
+    pub fn leader(&self) -> Option<u32> {
+        let vote = self.shared.vote.lock().filter(|vote| vote.committed);
+        vote.map(|vote| vote.node)
+    }
+
+    /// Watches the last index that this member has synced.
     pub fn synced(&self) -> watch::Receiver<u64> {
-        self.journal.synced()
+        self.shared.journal.synced()
     }
 
-    /// Requests a sync up to `index` and waits for it.
+    /// The last index that this member has synced.
+    pub fn own_synced(&self) -> u64 {
+        *self.synced().borrow()
+    }
+
+    /// The last index that survives a power loss on all masters.
+    pub fn durable(&self) -> u64 {
+        match self.is_replicated() {
+            true => self.applied(),
+            false => self.own_synced(),
+        }
+    }
+
+    /// The last index applied. Unlike the tables, this never waits for an image.
+    pub fn applied(&self) -> u64 {
+        self.shared.applied.lock().index
+    }
+
+    /// The recent duration of a sync, or the age of the running one if that is longer.
+    pub fn sync_time(&self) -> Duration {
+        self.shared.journal.sync_time()
+    }
+
+    /// See [`dfs_proto::service::MemberState::digests`].
+    pub fn digests(&self) -> BTreeMap<u64, u32> {
+        self.shared.applied.lock().digests.clone()
+    }
+
+    /// Waits until an applied `index` is durable.
     pub async fn sync_upto(&self, index: u64) -> Result<(), GroupError> {
+        if self.is_replicated() {
+            return Ok(());
+        }
         let (notify, synced) = tokio::sync::oneshot::channel();
-        let done = move |done| {
-            let _ = notify.send(done);
-        };
-        self.journal.when_synced(index, Box::new(done));
+        let done = move |done| drop(notify.send(done));
+        self.shared.journal.when_synced(index, Box::new(done));
         // The sender is dropped only when the log has stopped.
         let done = synced.await.map_err(stopped)?;
         done.map_err(stopped)
@@ -196,134 +396,94 @@ impl Group {
 
     /// Why the log stopped, once it has.
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
-        self.journal.failure()
+        self.shared.journal.failure()
     }
 
     /// The last index of the log, or `None` if the log has stopped.
     pub fn last(&self) -> Option<u64> {
-        let last = self
-            .journal
-            .with(|log| Ok(log.last().map_or(0, |place| place.index)));
-        last.ok()
+        Some(self.shared.journal.written()?.max(self.applied()))
     }
 
-    /// Last log index, applied index, synced index.
+    /// Last log index, applied index, durable index.
     pub fn progress(&self) -> (u64, u64, u64) {
-        (
-            self.last().unwrap_or(0),
-            self.reader.applied(),
-            *self.journal.synced().borrow(),
-        )
-    }
-
-    /// The index of the last command in the log when it was opened. Any later entry that a session
-    /// saw from an earlier leader is lost (N6).
-    pub fn recovered(&self) -> u64 {
-        self.recovered
-    }
-
-    /// The term in which this master leads.
-    pub fn term(&self) -> u64 {
-        self.journal
-            .with(|log| Ok(log.vote().map_or(0, |vote| vote.term)))
-            .unwrap_or(0)
+        (self.last().unwrap_or(0), self.applied(), self.durable())
     }
 
     /// The tables, for reading.
     pub fn reader(&self) -> Reader {
-        self.reader.clone()
-    }
-
-    /// Compares a standby copy with this log.
-    pub fn kinship(&self, copy: &LogEnd) -> Result<Kinship, GroupError> {
-        let LogEnd {
-            end, chain, index, ..
-        } = *copy;
-        let kinship = self.journal.with(|log| log.kinship(end, chain, index));
-        kinship.map_err(stopped)
-    }
-
-    /// The synced end of the log, for the leader of `epoch`.
-    pub fn synced_end(&self, epoch: u64) -> Result<Option<LogEnd>, GroupError> {
-        // Read first: a later index could lie beyond the position.
-        let index = *self.journal.synced().borrow();
-        let synced = self.journal.with(|log| log.synced_chain());
-        Ok(synced.map_err(stopped)?.map(|(end, chain)| LogEnd {
-            epoch,
-            end,
-            chain,
-            index,
-        }))
-    }
-
-    /// Reads at most `most` synced bytes at `from`, and returns them with their position. Returns
-    /// `None` if they are not yet synced or already purged.
-    pub async fn stretch(
-        &self,
-        from: Spot,
-        most: u32,
-    ) -> Result<Option<(Spot, Bytes)>, GroupError> {
-        let there = self.journal.with(|log| Ok(log.stretch(from)));
-        let Some(Stretch { at, bytes, file }) = there.map_err(stopped)? else {
-            return Ok(None);
-        };
-        let read = move || {
-            let mut part = vec![0; usize::try_from(bytes.min(most)).expect("32 bits")];
-            let read = file.read_at(&mut part, u64::from(at.offset));
-            read.map(|read| (read == part.len()).then_some(part))
-        };
-        // An old segment may not be in the page cache.
-        let read = threads::blocking(read).await.map_err(stopped)?;
-        let Some(part) = read.map_err(stopped)? else {
-            return Ok(None);
-        };
-        let is_still = self.journal.with(|log| Ok(log.has_segment(at.segment)));
-        Ok(is_still.map_err(stopped)?.then(|| (at, part.into())))
-    }
-
-    /// The segment of the log with the entry after `index`; the newest if there is none yet.
-    pub fn segment_after(&self, index: u64) -> Result<u32, GroupError> {
-        let found = self.journal.with(|log| Ok(log.segment_after(index)));
-        found.map_err(stopped)
-    }
-
-    /// Retains segments from `from` on for standby minions, up to 64 MiB.
-    pub fn hold(&self, from: u32) -> Result<(), GroupError> {
-        let held = self.journal.with(|log| {
-            log.hold(from);
-            Ok(())
-        });
-        held.map_err(stopped)
+        self.shared.reader.clone()
     }
 
     /// Starts a checkpoint of the tables and purges the entries that earlier checkpoints cover.
     pub async fn checkpoint(&self) -> Result<(), GroupError> {
-        self.journal.sync_soon();
+        let raft = self.raft()?;
+        self.shared.journal.sync_soon();
         // Purge first: its syncs would queue behind the checkpoint's writes and stall all requests.
-        self.purge().await?;
-        self.machine.lock().checkpoint().map_err(stopped)?;
+        self.purge(&raft).await?;
+        // The machine is locked for long only while an image replaces its tables.
+        self.raft()?;
+        self.shared.machine.lock().checkpoint().map_err(stopped)?;
         Ok(())
     }
 
-    /// Purges the log up to the last checkpoint.
-    async fn purge(&self) -> Result<(), GroupError> {
-        let upto = self.reader.checkpointed().index;
-        let purged = self
-            .journal
-            .with(|log| Ok(log.purged().map_or(0, |place| place.index)));
-        if upto > purged.map_err(stopped)? {
-            self.raft.trigger().snapshot().await.map_err(stopped)?;
+    /// Purges the log up to the last checkpoint, or up to the entries that another member needs.
+    async fn purge(&self, raft: &Raft) -> Result<(), GroupError> {
+        let checkpointed = self.shared.reader.checkpointed().index;
+        let has_no_standbys = self.has_several_voters();
+        let sizes = self.shared.journal.with_free(move |log| {
+            if has_no_standbys {
+                log.hold(u32::MAX);
+            }
+            let bytes = log.segments.iter().map(|segment| u64::from(segment.bytes));
+            Ok((
+                log.purged().map_or(0, |place| place.index),
+                bytes.sum::<u64>(),
+            ))
+        });
+        let (purged, bytes) = sizes.await.map_err(stopped)?;
+        let upto = checkpointed.min(self.needed(purged, bytes));
+        if upto > purged {
+            raft.trigger().snapshot().await.map_err(stopped)?;
+            let noted = raft.wait(Some(NOTE_TIMEOUT));
+            let is_noted = |id: &super::types::EntryId| id.index + 1 >= upto;
+            // After a timeout, the purge ends at an earlier checkpoint.
+            let _ = noted
+                .metrics(|now| now.snapshot.as_ref().is_some_and(is_noted), "")
+                .await;
+            raft.trigger().purge_log(upto - 1).await.map_err(stopped)?;
         }
         Ok(())
     }
 
+    /// The index after which other members need entries, as far as a log of `bytes` may grow.
+    fn needed(&self, purged: u64, bytes: u64) -> u64 {
+        let free = || self.disk.space().map_or(0, |space| space.free);
+        if !self.is_replicated() || bytes > RETAINED_BYTES_MAX.min(free() / 4) {
+            return u64::MAX;
+        }
+        let (peers, now) = (self.peers.all(), self.peers.now());
+        let others = self
+            .membership()
+            .members
+            .into_keys()
+            .filter(|id| *id != self.peers.member);
+        let needs = others.map(|id| match peers.get(&id) {
+            None => purged,
+            // A running member behind the log's start needs the entries after its image.
+            Some(peer) if peer.state.synced >= purged || peer.answers(now) => peer.state.synced,
+            Some(_) => u64::MAX,
+        });
+        needs.min().unwrap_or(u64::MAX)
+    }
+
     /// Stops: syncs the log, and writes a last checkpoint so that the next start has little to do.
     pub async fn stop(&self) -> Result<(), GroupError> {
-        let ended = self.raft.shutdown().await;
-        self.journal.stop().await;
-        let machine = Arc::clone(&self.machine);
-        let closed = threads::blocking(move || machine.lock().checkpoint_now().map(|_| ()));
+        let _reopening = self.reopening.lock().await;
+        let ended = self.end().await;
+        self.shared.journal.stop().await;
+        let shared = Arc::clone(&self.shared);
+        let closed = threads::blocking(move || shared.machine.lock().checkpoint_now().map(drop));
         closed.await.map_err(stopped)?.map_err(stopped)?;
-        ended.map_err(stopped)
+        ended.map(drop)
     }
 }

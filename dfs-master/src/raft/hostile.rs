@@ -151,7 +151,7 @@ fn with_chain(segment: &mut [u8], chain: u32) -> u32 {
 /// Valid inputs of [`log`], taken from logs in use.
 #[cfg(test)]
 pub(crate) fn seeds(commands: &[u8]) -> Vec<Vec<u8>> {
-    use super::segment::Vote;
+    use dfs_proto::log::record::Vote;
     let place = |index| Place {
         term: 2,
         node: 1,

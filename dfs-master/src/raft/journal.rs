@@ -1,7 +1,8 @@
 //! Group commit for the log: a dedicated thread syncs while callers keep appending.
 //!
-//! One sync covers all entries appended since the previous one. Each append states its urgency
-//! ([`Due`]) and may request a callback.
+//! One sync covers all entries appended since the previous one. A lone master writes its entries
+//! at once, so that they survive its process. All other changes are queued as [`Job`]s for the sync
+//! thread, so that a member's runtime never waits for its disk (M11).
 //!
 //! A failed sync stops the journal permanently, because the kernel may have dropped the unwritten
 //! pages. Nothing is appended or acknowledged afterwards.
@@ -9,17 +10,20 @@
 use super::{
     fault::LogError,
     log::{Log, Stored},
-    segment::Vote,
 };
 use crate::metrics::Metrics;
 use dfs_host::threads::{self, Rest, Stepper};
+use dfs_proto::log::record::{Place, Vote};
 use parking_lot::Mutex;
 use std::{
     io,
     sync::{Arc, OnceLock},
     time::Duration,
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 
 /// The longest that an acknowledged entry waits until its sync begins. With the delay of a batch, a
 /// change is synced within 50 ms.
@@ -30,7 +34,7 @@ const REST: Duration = Duration::from_secs(1);
 /// Called when a sync completes or fails.
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// When appended entries must be synced.
+/// When entries that are written at once must be synced.
 pub(crate) enum Due {
     /// Within [`GROUP_WAIT`].
     InTime,
@@ -40,8 +44,42 @@ pub(crate) enum Due {
     Notify(Done),
 }
 
+/// A change of the log. The sync thread makes these in order, and then syncs.
+pub(crate) enum Job {
+    /// Appends entries.
+    Append(Vec<Stored>),
+    /// Removes the entries after this index.
+    Truncate(u64),
+    /// Drops the entries up to this one.
+    Purge(Place),
+    /// Saves a vote after the earlier entries, which openraft then takes for synced.
+    Vote(Vote),
+    /// See [`Log::align`].
+    Align(Place),
+    /// Changes nothing.
+    Sync,
+}
+
+impl Job {
+    fn run(&self, log: &mut Log) -> Result<(), LogError> {
+        match self {
+            Job::Append(entries) => log.append(entries),
+            Job::Truncate(after) => log.truncate_after(*after),
+            Job::Purge(upto) => log.purge(*upto),
+            Job::Vote(vote) => log.save_vote(*vote),
+            Job::Align(applied) => log.align(*applied),
+            Job::Sync => Ok(()),
+        }
+    }
+}
+
+#[derive(Default)]
 struct State {
-    log: Log,
+    jobs: Vec<(Job, Option<Done>)>,
+    /// The sync thread has taken jobs that are not yet in the files.
+    working: bool,
+    /// The last index in the files that no queued job removes.
+    written: u64,
     /// Callbacks, each waiting for the sync of an index.
     pending: Vec<(u64, Done)>,
     /// The last index covered by the current or latest sync.
@@ -53,11 +91,16 @@ struct State {
     /// Nothing was appended since the last mark.
     marked: bool,
     preparing: bool,
+    /// The start of the disk work in progress, and the duration of the recent ones.
+    busy_since: Option<Instant>,
+    recent: Duration,
     failed: Option<String>,
     stopping: bool,
 }
 
 struct Shared {
+    /// Locked before the state, and for as long as a job takes.
+    log: Mutex<Log>,
     state: Mutex<State>,
     /// The sync thread. It can be unset only during that thread's first step.
     syncer: OnceLock<Stepper>,
@@ -72,26 +115,21 @@ pub(crate) struct Journal {
     shared: Arc<Shared>,
 }
 
-fn stopped(state: &State) -> Option<LogError> {
-    state.failed.clone().map(LogError::Stopped)
+fn last_of(log: &Log) -> u64 {
+    log.last().map_or(0, |place| place.index)
 }
 
 impl Journal {
     /// Starts the sync thread.
     pub(crate) fn start(log: Log, metrics: Arc<Metrics>) -> io::Result<Journal> {
-        let last = log.last().map_or(0, |place| place.index);
+        let last = last_of(&log);
         let state = State {
-            log,
-            pending: Vec::new(),
+            written: last,
             covered: last,
-            urgent: false,
-            dirty: false,
-            marked: false,
-            preparing: false,
-            failed: None,
-            stopping: false,
+            ..State::default()
         };
         let shared = Arc::new(Shared {
+            log: Mutex::new(log),
             state: Mutex::new(state),
             syncer: OnceLock::new(),
             synced: watch::Sender::new(last),
@@ -104,24 +142,25 @@ impl Journal {
         Ok(Journal { shared })
     }
 
-    /// Appends entries. Wakes the sync thread at most once: a second wake-up would only make it
-    /// wait for the caller's lock.
+    /// Whether no job is unfinished, so that entries may be written at once.
+    pub(crate) fn is_idle(&self) -> bool {
+        let state = self.shared.state.lock();
+        state.jobs.is_empty() && !state.working
+    }
+
+    /// Writes entries to an idle journal. Wakes the sync thread at most once: a second wake-up would
+    /// only make it wait for the caller's lock.
     pub(crate) fn append(&self, entries: &[Stored], due: Due) -> io::Result<()> {
+        let last = self.with(|log| log.append(entries).map(|()| last_of(log)))?;
         let mut state = self.shared.state.lock();
-        if let Some(stopped) = stopped(&state) {
-            return Err(stopped.into());
-        }
-        if let Err(error) = state.log.append(entries) {
-            return Err(self.shared.fail(&mut state, error));
-        }
-        state.marked = false;
+        (state.written, state.marked) = (last, false);
         let wake = match due {
             Due::InTime => !std::mem::replace(&mut state.dirty, true),
             Due::Now => !std::mem::replace(&mut state.urgent, true),
             Due::Notify(done) => {
-                let last = state.last();
-                state.pending.push((last, done));
-                !std::mem::replace(&mut state.urgent, true)
+                drop(state);
+                self.when_synced(last, done);
+                return Ok(());
             }
         };
         drop(state);
@@ -131,6 +170,32 @@ impl Journal {
         Ok(())
     }
 
+    /// Queues a job. `done` is called once its effect is durable.
+    pub(crate) fn queue(&self, job: Job, done: Option<Done>) -> io::Result<()> {
+        let mut state = self.shared.state.lock();
+        state.running()?;
+        if let Job::Truncate(after) = job {
+            state.written = state.written.min(after);
+            self.shared
+                .synced
+                .send_modify(|synced| *synced = after.min(*synced));
+        }
+        state.jobs.push((job, done));
+        let wake = !std::mem::replace(&mut state.urgent, true);
+        drop(state);
+        if wake {
+            self.shared.wake();
+        }
+        Ok(())
+    }
+
+    /// Queues a job, and waits until its effect and that of all earlier ones is durable.
+    pub(crate) async fn complete(&self, job: Job) -> io::Result<()> {
+        let (notify, completed) = oneshot::channel();
+        self.queue(job, Some(Box::new(move |done| drop(notify.send(done)))))?;
+        completed.await.map_err(io::Error::other)?
+    }
+
     /// Requests a sync up to `index` and calls `done` when it completes.
     pub(crate) fn when_synced(&self, index: u64, done: Done) {
         let mut state = self.shared.state.lock();
@@ -138,9 +203,9 @@ impl Journal {
             drop(state);
             return done(Ok(()));
         }
-        if let Some(stopped) = stopped(&state) {
+        if let Err(stopped) = state.running() {
             drop(state);
-            return done(Err(stopped.into()));
+            return done(Err(stopped));
         }
         state.pending.push((index, done));
         // If the running sync covers the index, its completion runs the callback.
@@ -162,21 +227,37 @@ impl Journal {
         &self,
         act: impl FnOnce(&mut Log) -> Result<T, LogError>,
     ) -> io::Result<T> {
-        let mut state = self.shared.state.lock();
-        if let Some(stopped) = stopped(&state) {
-            return Err(stopped.into());
-        }
-        act(&mut state.log).map_err(|error| self.shared.fail(&mut state, error))
+        self.shared.on(&mut self.shared.log.lock(), act)
     }
 
-    /// Saves a vote durably.
-    pub(crate) fn save_vote(&self, vote: Vote) -> io::Result<()> {
-        self.with(|log| log.save_vote(vote))
+    /// Like [`Journal::with`], but waits for a running job on another thread.
+    pub(crate) async fn with_free<T: Send + 'static>(
+        &self,
+        act: impl FnOnce(&mut Log) -> Result<T, LogError> + Send + 'static,
+    ) -> io::Result<T> {
+        if let Some(mut log) = self.shared.log.try_lock() {
+            return self.shared.on(&mut log, act);
+        }
+        let journal = self.clone();
+        threads::blocking(move || journal.with(act)).await?
+    }
+
+    /// The last index that can be read from the files, unless the journal has stopped.
+    pub(crate) fn written(&self) -> Option<u64> {
+        let state = self.shared.state.lock();
+        state.failed.is_none().then_some(state.written)
     }
 
     /// Watches the last synced index.
     pub(crate) fn synced(&self) -> watch::Receiver<u64> {
         self.shared.synced.subscribe()
+    }
+
+    /// The recent duration of a sync, or the age of the running one if that is longer.
+    pub(crate) fn sync_time(&self) -> Duration {
+        let state = self.shared.state.lock();
+        let running = state.busy_since.map(|since| since.elapsed());
+        state.recent.max(running.unwrap_or_default())
     }
 
     /// Stops the journal because the state machine has failed.
@@ -204,17 +285,36 @@ impl Journal {
 }
 
 impl State {
-    /// The last index appended.
-    fn last(&self) -> u64 {
-        self.log.last().map_or(0, |place| place.index)
+    fn running(&self) -> io::Result<()> {
+        let stopped = |why: &String| Err(LogError::Stopped(why.clone()).into());
+        self.failed.as_ref().map_or(Ok(()), stopped)
+    }
+
+    /// Lowers an index of the files to what the queued jobs leave of it.
+    fn surviving(&self, index: u64) -> u64 {
+        let cuts = self.jobs.iter().filter_map(|(job, _)| match job {
+            Job::Truncate(after) => Some(*after),
+            _ => None,
+        });
+        cuts.fold(index, u64::min)
     }
 }
 
 impl Shared {
-    fn fail(&self, state: &mut State, error: LogError) -> io::Error {
+    /// Calls `act` unless the journal has stopped, and stops it on an error.
+    fn on<T>(
+        &self,
+        log: &mut Log,
+        act: impl FnOnce(&mut Log) -> Result<T, LogError>,
+    ) -> io::Result<T> {
+        self.state.lock().running()?;
+        act(log).map_err(|error| self.fail(error))
+    }
+
+    fn fail(&self, error: LogError) -> io::Error {
         let why = error.to_string();
         tracing::error!("the log stops: {why}; restart the master once the disk is repaired");
-        self.stop(state, why);
+        self.stop(&mut self.state.lock(), why);
         error.into()
     }
 
@@ -235,17 +335,21 @@ impl Shared {
         let ends = state.stopping || state.failed.is_some();
         let due = state.urgent || ends || (state.dirty && rested);
         if !due {
-            if rested && !state.marked {
-                state.marked = true;
-                if let Err(error) = state.log.mark() {
-                    self.fail(&mut state, error);
-                }
+            let rest = if state.dirty { GROUP_WAIT } else { REST };
+            if rested && !std::mem::replace(&mut state.marked, true) {
+                drop(state);
+                // A failure wakes the next step.
+                let _ = self.on(&mut self.log.lock(), Log::mark);
             }
-            return Rest::For(if state.dirty { GROUP_WAIT } else { REST });
+            return Rest::For(rest);
         }
         let stopping = state.stopping;
+        (state.urgent, state.dirty) = (false, false);
+        let jobs = std::mem::take(&mut state.jobs);
+        (state.working, state.busy_since) = (!jobs.is_empty(), Some(Instant::now()));
         drop(state);
-        self.sync_once();
+        let synced = self.sync_after(&jobs);
+        self.acknowledge(synced.ok(), jobs);
         self.prepare();
         if stopping || self.state.lock().failed.is_some() {
             self.finish();
@@ -254,57 +358,56 @@ impl Shared {
         Rest::Not
     }
 
-    /// Syncs everything appended so far and runs the waiting callbacks.
-    fn sync_once(&self) {
+    /// Runs the jobs, syncs everything appended so far, and returns the last index.
+    fn sync_after(&self, jobs: &[(Job, Option<Done>)]) -> io::Result<u64> {
+        let mut log = self.log.lock();
+        for (job, _) in jobs {
+            self.on(&mut log, |log| job.run(log))?;
+        }
+        let (last, unsynced) = (last_of(&log), log.unsynced());
         let mut state = self.state.lock();
-        state.urgent = false;
-        state.dirty = false;
-        let last = state.last();
-        state.covered = last;
-        let unsynced = state.log.unsynced();
-        drop(state);
-        let synced = unsynced.map(|unsynced| {
+        (state.written, state.covered) = (state.surviving(last), last);
+        state.marked &= jobs.is_empty();
+        state.working = false;
+        drop((state, log));
+        if let Some(unsynced) = unsynced {
             let since = Instant::now();
             let synced = unsynced.file.sync();
             self.metrics.log_syncs.observe(since.elapsed());
-            synced.map(|()| unsynced.upto)
-        });
-        let mut state = self.state.lock();
-        match synced {
-            None => {}
-            Some(Ok(upto)) => state.log.note_synced(upto),
-            Some(Err(source)) => {
-                let file = "the newest log segment";
-                self.fail(&mut state, LogError::io("sync", file, source));
-                let pending = std::mem::take(&mut state.pending);
-                drop(state);
-                for (_, done) in pending {
-                    done(Err(io::Error::other("the log could not be synced")));
-                }
-                return;
-            }
+            let file = "the newest log segment";
+            synced.map_err(|source| self.fail(LogError::io("sync", file, source)))?;
+            self.log.lock().note_synced(unsynced.upto);
         }
-        self.synced.send_if_modified(|synced| {
-            let grown = *synced < last;
-            *synced = last.max(*synced);
-            grown
-        });
-        let pending = std::mem::take(&mut state.pending);
-        let (ready, wait) = pending.into_iter().partition(|(index, _)| *index <= last);
-        state.pending = wait;
+        Ok(last)
+    }
+
+    /// Publishes the result of a sync, and runs the callbacks that wait for it.
+    fn acknowledge(&self, synced: Option<u64>, jobs: Vec<(Job, Option<Done>)>) {
+        let mut state = self.state.lock();
+        if let Some(since) = state.busy_since.take() {
+            state.recent = (state.recent + since.elapsed()) / 2;
+        }
+        if let Some(last) = synced.map(|last| state.surviving(last)) {
+            let set = |synced: &mut u64| std::mem::replace(synced, last) != last;
+            self.synced.send_if_modified(set);
+        }
+        let is_ready = |(index, _): &mut (u64, Done)| synced.is_none_or(|last| *index <= last);
+        let ready: Vec<_> = state.pending.extract_if(.., is_ready).collect();
         drop(state);
-        for (_, done) in Vec::into_iter(ready) {
-            done(Ok(()));
+        let of_jobs = jobs.into_iter().filter_map(|(_, done)| done);
+        for done in ready.into_iter().map(|(_, done)| done).chain(of_jobs) {
+            let failed = || io::Error::other("the log could not be synced");
+            done(synced.map(drop).ok_or_else(failed));
         }
     }
 
     fn prepare(self: &Arc<Shared>) {
-        let mut state = self.state.lock();
-        let Some(preparation) = state.log.preparation().filter(|_| !state.preparing) else {
+        let Some(preparation) = self.log.lock().preparation() else {
             return;
         };
-        state.preparing = true;
-        drop(state);
+        if std::mem::replace(&mut self.state.lock().preparing, true) {
+            return;
+        }
         let shared = Arc::clone(self);
         let begun = threads::start("log-spare", move || {
             // The space monitor reports a full disk. The log retries at the next sync.
@@ -319,20 +422,14 @@ impl Shared {
     }
 
     fn finish(&self) {
+        let mut log = self.log.lock();
+        // A failure is logged, and the next start cuts the tail.
+        let _ = self.on(&mut log, |log| log.mark().and_then(|()| log.sync_all()));
         let mut state = self.state.lock();
-        if state.failed.is_none() {
-            let rested = state.log.mark().and_then(|()| state.log.sync_all());
-            if let Err(error) = rested {
-                self.fail(&mut state, error);
-            }
-        }
-        state
-            .failed
-            .get_or_insert_with(|| "the master is going down".to_owned());
-        let pending = std::mem::take(&mut state.pending);
-        drop(state);
-        for (_, done) in pending {
-            done(Err(io::Error::other("the log has stopped")));
-        }
+        let why = || "the master is going down".to_owned();
+        state.failed.get_or_insert_with(why);
+        let jobs = std::mem::take(&mut state.jobs);
+        drop((state, log));
+        self.acknowledge(None, jobs);
     }
 }

@@ -11,25 +11,19 @@
 
 use super::{
     fault::LogError,
-    segment::{
-        Anchor, FOLDER, Vote, begin_segment, prepare_spare, recycle, segment_name, write_anchor,
-    },
+    segment::{Anchor, FOLDER, begin_segment, prepare_spare, recycle, segment_name, write_anchor},
+    votes::VoteFile,
 };
 use dfs_host::disk::{Disk, DiskFile};
 use dfs_proto::{
     id::FilesystemId,
     log::record::{
-        Header, Kind, Life, Place, SEGMENT_HEADER_BYTES, SegmentHeader, Spot, read_record,
-        record_bytes, write_record,
+        Header, Kind, Life, Place, SEGMENT_HEADER_BYTES, SegmentHeader, Spot, Vote, record_bytes,
+        write_record,
     },
 };
 use parking_lot::Mutex;
-use std::{
-    collections::VecDeque,
-    io,
-    ops::{Bound, RangeBounds},
-    sync::Arc,
-};
+use std::{collections::VecDeque, io, sync::Arc};
 
 /// Maximum segment bytes retained for lagging standby minions.
 const HELD_BYTES_MAX: u32 = 64 << 20;
@@ -91,6 +85,8 @@ pub(crate) struct Log {
     /// Whether a spare segment is known to exist. Locked while one is created, taken or recycled.
     spare: Arc<Mutex<bool>>,
     buffer: Vec<u8>,
+    /// Holds the vote instead of the anchor, once the master has been in a group.
+    pub(super) votes: Option<VoteFile>,
 }
 
 /// A pending sync: the file and the position that it makes durable.
@@ -169,6 +165,7 @@ impl Log {
             held_from: u32::MAX,
             spare: Arc::default(),
             buffer: Vec::new(),
+            votes: None,
         }
     }
 
@@ -450,6 +447,9 @@ impl Log {
     /// Saves a vote durably.
     pub(crate) fn save_vote(&mut self, vote: Vote) -> Result<(), LogError> {
         self.anchor.vote = Some(vote);
+        if let Some(votes) = &mut self.votes {
+            return votes.save(vote);
+        }
         self.anchor.synced = self.synced;
         self.save_anchor()
     }
@@ -461,7 +461,7 @@ impl Log {
         if self.anchor.purged.is_some_and(|purged| purged >= place) {
             return Ok(());
         }
-        let jumps = self.last().is_some_and(|last| last.index < place.index);
+        let jumps = self.last().map_or(0, |last| last.index) < place.index;
         if jumps {
             // The tables are ahead of the log, so the next entry will not follow the last record.
             self.roll(0)?;
@@ -495,7 +495,9 @@ impl Log {
         self.anchor.synced = self.synced;
         match self.save_anchor() {
             // Space may become free later. The log continues without releasing these segments.
-            Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {
+            Err(LogError::Io { source, .. })
+                if source.kind() == io::ErrorKind::StorageFull && !jumps =>
+            {
                 self.anchor.oldest = before;
                 return Ok(());
             }
@@ -515,6 +517,24 @@ impl Log {
             recycled.map_err(|source| LogError::io("recycle", &name, source))?;
         }
         Ok(())
+    }
+
+    /// Moves the vote to its own file, as a member of a group needs it.
+    pub(crate) fn prepare_votes(&mut self) -> Result<(), LogError> {
+        if self.votes.is_none() {
+            let vote = self.vote().unwrap_or_default();
+            self.votes = Some(VoteFile::create(&*self.disk, vote)?);
+        }
+        Ok(())
+    }
+
+    /// Drops all entries unless the log has the tables' last entry (G2).
+    pub(crate) fn align(&mut self, applied: Place) -> Result<(), LogError> {
+        if self.place_at(applied.index) == Some(applied) {
+            return Ok(());
+        }
+        self.truncate_after(self.purged().map_or(0, |purged| purged.index))?;
+        self.purge(applied)
     }
 
     /// The oldest segment that may be retained for standby minions.
@@ -544,46 +564,6 @@ impl Log {
             let prepared = prepare_spare(&*disk, bytes);
             *there = prepared.is_ok();
             prepared.map_err(|source| LogError::io("write", "log/spare", source))
-        })
-    }
-
-    /// Reads the retained entries in `range`.
-    pub(crate) fn read(&self, range: impl RangeBounds<u64>) -> Result<Vec<Stored>, LogError> {
-        let first = self.entries.front().map_or(0, |entry| entry.place.index);
-        let from = match range.start_bound() {
-            Bound::Included(&index) => index,
-            Bound::Excluded(&index) => index + 1,
-            Bound::Unbounded => 0,
-        };
-        let skipped = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
-        let wanted = self
-            .entries
-            .iter()
-            .skip(skipped)
-            .take_while(|e| range.contains(&e.place.index));
-        wanted.map(|entry| self.fetch(entry)).collect()
-    }
-
-    fn fetch(&self, entry: &Located) -> Result<Stored, LogError> {
-        let name = segment_name(entry.at.segment);
-        let oldest = self.segments.front().map_or(0, |segment| segment.sequence);
-        let slot = usize::try_from(entry.at.segment - oldest).expect("32 bits");
-        let payload_bytes = usize::try_from(entry.payload_bytes).expect("32 bits");
-        let mut bytes = vec![0u8; record_bytes(payload_bytes)];
-        let read = self.segments[slot]
-            .file
-            .read_at(&mut bytes, u64::from(entry.at.offset));
-        read.map_err(|source| LogError::io("read", &name, source))?;
-        let good = read_record(&bytes, self.segments[slot].life)
-            .filter(|found| found.header.place == entry.place)
-            .ok_or_else(|| {
-                let at = u64::from(entry.at.offset);
-                LogError::damaged(&name, at, "a previously valid record is corrupt")
-            })?;
-        Ok(Stored {
-            kind: entry.kind,
-            place: entry.place,
-            payload: good.payload.to_vec(),
         })
     }
 }

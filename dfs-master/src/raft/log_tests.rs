@@ -3,12 +3,12 @@
 use super::{
     fault::LogError,
     log::{Log, Stored},
-    segment::{Vote, segment_name},
+    segment::segment_name,
 };
 use dfs_host::disk::{Crash, Disk, Fault, SimulatedDisk};
 use dfs_proto::{
     id::FilesystemId,
-    log::record::{Kind, Place},
+    log::record::{Kind, Place, Vote},
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::sync::Arc;

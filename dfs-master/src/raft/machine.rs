@@ -1,99 +1,101 @@
 //! Implements openraft's state machine on the tables.
 
 use super::{
-    journal::Journal,
-    store::Recent,
+    shared::Shared,
     types::{
-        Applied, EntryId, StoredMembers, TypeConfig, encode, entry_id, known, our_index, place,
-        position, stored_members,
+        Applied, EntryId, StoredMembers, TypeConfig, encode, entry_id, known, membership_of,
+        our_index, place, position, stored_members,
     },
 };
 use dfs_host::threads;
 use dfs_meta::{
-    apply::{Damage, Machine},
-    command::Position,
-    reader::{Image as Rows, Reader},
+    apply::Machine,
+    command::{Command, Position},
+    reader::{Image, Reader},
 };
 use dfs_proto::log::record::Place;
 use futures::{Stream, StreamExt};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder, Snapshot, SnapshotMeta,
+    impls::{BasicNode, leader_id_adv::LeaderId},
     storage::{EntryResponder, RaftStateMachine},
 };
-use parking_lot::Mutex;
 use std::{io, sync::Arc};
+use tokio_util::sync::DropGuard;
 
-/// A snapshot in transit to or from another master.
-pub(super) enum Export {
-    /// Taken from this master's tables.
-    Ours(Rows),
-    /// Received from another master.
-    #[expect(
-        dead_code,
-        reason = "constructed only once masters replicate to each other"
-    )]
-    Received(Box<dyn io::Read + Send + Sync>),
-}
+/// The members of a group compare the changes of this many entries at a time.
+const DIGEST_ENTRIES: u64 = 64;
+/// Maximum digests retained.
+const DIGESTS_MAX: usize = 128;
 
-type TakenSnapshot = Snapshot<
-    openraft::impls::leader_id_adv::LeaderId<u64, u32>,
-    u32,
-    openraft::impls::BasicNode,
-    Export,
->;
+/// An image of the tables with its position.
+pub(super) type TakenImage = Snapshot<LeaderId<u64, u32>, u32, BasicNode, Image>;
+type Meta = SnapshotMeta<LeaderId<u64, u32>, u32, BasicNode>;
 
-/// The state machine over a [`Machine`], which is read and checkpointed concurrently.
+/// The state machine of one Raft instance.
 pub(super) struct Tables {
-    machine: Arc<Mutex<Machine>>,
-    reader: Reader,
-    recent: Recent,
-    /// Stopped if the tables fail: a master that cannot apply its log must not continue.
-    journal: Journal,
+    shared: Arc<Shared>,
     applied: Option<Place>,
     membership: Option<(Place, Vec<u8>)>,
-}
-
-fn damaged(damage: Damage) -> io::Error {
-    io::Error::other(damage)
+    /// Signals that this applier has ended, which `Raft::shutdown` does not wait for.
+    _alive: DropGuard,
 }
 
 impl Tables {
     /// Resumes from the machine's applied position.
-    pub(super) fn of(
-        machine: Arc<Mutex<Machine>>,
-        recent: Recent,
-        journal: Journal,
-    ) -> io::Result<Tables> {
-        let (at, reader) = {
-            let machine = machine.lock();
-            (machine.position(), machine.reader())
-        };
+    pub(super) fn of(shared: Arc<Shared>, alive: DropGuard) -> io::Result<Tables> {
+        let at = shared.machine.lock().position();
         let (applied, membership) = known(&at)?.unzip();
-        Ok(Tables {
-            machine,
-            reader,
-            recent,
-            journal,
+        shared.applied.lock().index = at.index;
+        let tables = Tables {
+            shared,
             applied,
             membership: membership.flatten(),
-        })
+            _alive: alive,
+        };
+        tables.publish_membership()?;
+        Ok(tables)
+    }
+
+    fn publish_membership(&self) -> io::Result<()> {
+        let members = stored_members(self.membership.as_ref())?;
+        self.shared.membership.send_replace(membership_of(&members));
+        Ok(())
+    }
+
+    /// Records an applied entry, and drops the cached entries that the files can supply.
+    fn advance(&self, machine: &mut Machine, index: u64, commands: &[Command]) {
+        let mut applied = self.shared.applied.lock();
+        applied.index = index;
+        if let Some(last) = commands.last() {
+            applied.commands = (index.max(applied.commands.0), last.now);
+        }
+        if index.is_multiple_of(DIGEST_ENTRIES) && self.shared.is_replicated() {
+            let digest = machine.take_digest();
+            // A master that was alone in between has not taken each digest.
+            let follows = std::mem::replace(&mut applied.digested, index) + DIGEST_ENTRIES == index;
+            applied
+                .digests
+                .extend(digest.filter(|_| follows).map(|digest| (index, digest)));
+            if applied.digests.len() > DIGESTS_MAX {
+                applied.digests.pop_first();
+            }
+        }
+        drop(applied);
+        let upto = index.min(self.shared.journal.written().unwrap_or(index));
+        let mut recent = self.shared.recent.lock();
+        while recent
+            .pop_front_if(|(entry, _)| our_index(entry.log_id.index) <= upto)
+            .is_some()
+        {}
     }
 }
 
-fn snapshot(reader: &Reader) -> io::Result<TakenSnapshot> {
-    let rows = reader.image().map_err(io::Error::other)?;
-    let meta = meta_of(&rows.position())?;
-    Ok(Snapshot {
-        meta,
-        snapshot: Export::Ours(rows),
-    })
+fn image(reader: &Reader) -> io::Result<TakenImage> {
+    let snapshot = reader.image().map_err(io::Error::other)?;
+    let meta = meta_of(&snapshot.position())?;
+    Ok(Snapshot { meta, snapshot })
 }
-
-type Meta = SnapshotMeta<
-    openraft::impls::leader_id_adv::LeaderId<u64, u32>,
-    u32,
-    openraft::impls::BasicNode,
->;
 
 fn meta_of(at: &Position) -> io::Result<Meta> {
     let (applied, membership) = known(at)?.unzip();
@@ -104,7 +106,7 @@ fn meta_of(at: &Position) -> io::Result<Meta> {
 }
 
 impl RaftStateMachine<TypeConfig> for Tables {
-    type SnapshotData = Export;
+    type SnapshotData = Image;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<EntryId>, StoredMembers), io::Error> {
@@ -123,68 +125,55 @@ impl RaftStateMachine<TypeConfig> for Tables {
             let at = place(&entry.log_id);
             if let EntryPayload::Membership(members) = &entry.payload {
                 self.membership = Some((at, encode(members)?));
+                self.publish_membership()?;
             }
             let commands = match &entry.payload {
                 EntryPayload::Normal(packet) => packet.commands.as_slice(),
                 EntryPayload::Blank | EntryPayload::Membership(_) => &[],
             };
             let to = position(at, self.membership.as_ref())?;
-            if self.reader.is_overfull() {
+            if self.shared.reader.is_overfull() {
                 // Wait off the runtime, so that read-only requests are still received and served.
-                let reader = self.reader.clone();
+                let reader = self.shared.reader.clone();
                 threads::blocking(move || reader.await_checkpoint()).await?;
             }
-            let outcomes = self.machine.lock().apply(to, commands);
-            let outcomes = outcomes.map_err(|damage| {
-                self.journal.fail(&damage.to_string());
-                damaged(damage)
-            })?;
+            let outcomes = {
+                let mut machine = self.shared.machine.lock();
+                // A master that cannot apply its log must not continue.
+                let outcomes = machine.apply(to, commands).map_err(|damage| {
+                    self.shared.journal.fail(&damage.to_string());
+                    io::Error::other(damage)
+                })?;
+                self.advance(&mut machine, at.index, commands);
+                outcomes
+            };
             self.applied = Some(at);
-            let mut recent = self.recent.lock();
-            while recent
-                .front()
-                .is_some_and(|entry| our_index(entry.log_id.index) <= at.index)
-            {
-                recent.pop_front();
-            }
-            drop(recent);
             if let Some(responder) = responder {
                 responder.send(Applied { outcomes });
             }
+            // A long backlog must not delay heartbeats.
+            tokio::task::coop::consume_budget().await;
         }
         Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         Builder {
-            reader: self.reader.clone(),
+            reader: self.shared.reader.clone(),
         }
     }
 
-    async fn install_snapshot(&mut self, _meta: &Meta, rows: Export) -> Result<(), io::Error> {
-        let at = match rows {
-            Export::Received(mut rows) => {
-                self.machine.lock().install(&mut rows).map_err(damaged)?
-            }
-            Export::Ours(rows) => {
-                let mut bytes = Vec::new();
-                rows.write_to(&mut bytes).map_err(damaged)?;
-                self.machine
-                    .lock()
-                    .install(&mut bytes.as_slice())
-                    .map_err(damaged)?
-            }
-        };
-        let (applied, membership) = known(&at)?.unzip();
-        (self.applied, self.membership) = (applied, membership.flatten());
-        Ok(())
+    async fn install_snapshot(&mut self, _meta: &Meta, _rows: Image) -> Result<(), io::Error> {
+        Err(io::Error::other(
+            "images are installed between two Raft instances (G2)",
+        ))
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<TakenSnapshot>, io::Error> {
-        if self.reader.checkpointed().index == 0 {
+    async fn get_current_snapshot(&mut self) -> Result<Option<TakenImage>, io::Error> {
+        if self.shared.reader.checkpointed().index == 0 {
             return Ok(None);
         }
-        snapshot(&self.reader).map(Some)
+        image(&self.shared.reader).map(Some)
     }
 }
 
@@ -194,9 +183,9 @@ pub(super) struct Builder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    type SnapshotData = Export;
+    type SnapshotData = Image;
 
-    async fn build_snapshot(&mut self) -> Result<TakenSnapshot, io::Error> {
-        snapshot(&self.reader)
+    async fn build_snapshot(&mut self) -> Result<TakenImage, io::Error> {
+        image(&self.reader)
     }
 }

@@ -1,26 +1,39 @@
 //! The master's write-ahead log and its Raft group, with openraft behind a facade.
 //!
-//! - `segment`, `log`, `recover`, `shipping` and `journal` store entries and use only Raft's terms.
-//! - `types`, `store`, `machine` and `network` implement openraft's traits.
-//! - `group` is the facade. It exposes no openraft type.
+//! - `segment`, `votes`, `log`, `reading`, `recover`, `shipping` and `journal` store entries.
+//! - `types`, `shared`, `store`, `machine` and `network` implement openraft's traits.
+//! - `group`, `term`, `receive` and `peers` are the facade. They expose no openraft type.
+//!
+//! docs/internals/masters.md lists the guards G1 to G10 against defects of this openraft version.
 
 mod fault;
 mod group;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod hostile;
+mod image;
 mod journal;
 mod log;
 mod machine;
 mod network;
+mod peers;
+mod reading;
+mod receive;
 mod recover;
 mod segment;
+mod shared;
 mod shipping;
 mod store;
+mod term;
 mod types;
+mod votes;
 
 #[cfg(test)]
 mod log_tests;
 
-pub use fault::LogError;
-pub use group::{Answered, Group, GroupError, Opening};
-pub use shipping::{Copied, Kinship, place_segment, rebuild};
+pub use fault::{GroupError, LogError};
+pub use group::{ELECTION_TIMEOUT_MIN, Group, Opening, Origin};
+pub use image::{FileReader, ImageParts};
+pub use peers::{ANSWERS_FOR, Contact, Peer, Peers};
+pub use receive::Staged;
+pub use shipping::{Copied, Kinship, place_segment, rebuild, seize};
+pub use term::{Answered, MemberChange, Replication, Term};

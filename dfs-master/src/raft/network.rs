@@ -1,66 +1,303 @@
-//! A stub of openraft's network layer for a single-member group.
+//! Implements openraft's network layer on the `Consensus` service: the sending side.
 //!
-//! Such a group never connects to a peer. Any call returns "unreachable", which Raft tolerates.
+//! Only `append_entries` is implemented, so that each follower has one append in flight (G5).
 
 use super::{
-    machine::Export,
-    types::{TypeConfig, Vote},
+    image::ImageParts,
+    machine::TakenImage,
+    peers::Peers,
+    types::{TypeConfig, Vote, encode, entry_id, place, raft_vote, record_of, stored, stored_vote},
+};
+use bytes::Bytes;
+use dfs_meta::reader::Image;
+use dfs_proto::{
+    error::FsError,
+    log::record::{Kind, Place, Vote as StoredVote},
+    payload::Payload,
+    service::{AppendReply, Campaign, Envelope, StreamPart},
+    wire::{DialError, within},
 };
 use openraft::{
-    Snapshot,
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
-    impls::{BasicNode, leader_id_adv::LeaderId},
+    impls::BasicNode,
     network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use std::{future::Future, io};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use tarpc::client::RpcError;
 
-/// The connection factory of a group without peers.
-pub(super) struct Alone;
+/// Maximum bytes of entries in one call.
+const PART_BYTES_MAX: usize = 6 << 20;
+/// The deadline of a call. openraft sets shorter ones for heartbeats and votes, and none for appends.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The deadline for installing an image. A later attempt finds it installed.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A connection on which every call fails.
-pub(super) struct Nowhere;
+/// An entry on the wire.
+pub(super) type WireEntry = (Kind, Place, Bytes);
 
-fn unreachable() -> Unreachable<TypeConfig> {
-    Unreachable::new(&io::Error::other("this master is a group of one"))
+/// Why a call failed. Raft retries it after a pause.
+#[derive(Debug, thiserror::Error)]
+enum Failed {
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    #[error(transparent)]
+    Call(#[from] RpcError),
+    #[error(transparent)]
+    Refused(#[from] FsError),
+    #[error(transparent)]
+    Encode(#[from] io::Error),
 }
 
-impl RaftNetworkFactory<TypeConfig> for Alone {
-    type Network = Nowhere;
-
-    async fn new_client(&mut self, _target: u32, _node: &BasicNode) -> Nowhere {
-        Nowhere
+impl From<Failed> for Unreachable<TypeConfig> {
+    fn from(failed: Failed) -> Self {
+        tracing::trace!("a call to another master failed: {failed}");
+        Unreachable::new(&failed)
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Nowhere {
-    type SnapshotData = Export;
+/// The connection factory of one Raft instance.
+#[derive(Clone)]
+pub(super) struct Network {
+    pub(super) peers: Arc<Peers>,
+    /// The last index that each member has acknowledged, with this member's vote at the time.
+    pub(super) acknowledged: Arc<Mutex<BTreeMap<u32, (StoredVote, u64)>>>,
+}
+
+/// The calls to one member.
+pub(super) struct Connection {
+    network: Network,
+    member: u32,
+    recorded: String,
+    is_for_heartbeats: bool,
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Connection;
+
+    async fn new_client(&mut self, member: u32, record: &BasicNode) -> Connection {
+        Connection {
+            network: self.clone(),
+            member,
+            recorded: record_of(record).address,
+            is_for_heartbeats: false,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, member: u32, record: &BasicNode) -> Connection {
+        Connection {
+            is_for_heartbeats: true,
+            ..self.new_client(member, record).await
+        }
+    }
+}
+
+impl Connection {
+    fn address(&self) -> String {
+        self.network.peers.address(self.member, &self.recorded)
+    }
+
+    fn envelope(&self, vote: &Vote) -> Envelope {
+        let (peers, vote) = (&self.network.peers, stored_vote(vote));
+        let known = self.network.acknowledged.lock().get(&self.member).copied();
+        Envelope {
+            lineage: peers.lineage(),
+            from: peers.member,
+            process: peers.process,
+            to: self.member,
+            vote,
+            acknowledged: known
+                .filter(|(under, _)| *under == vote)
+                .map_or(0, |(_, index)| index),
+        }
+    }
+
+    fn note_acknowledged(&self, vote: StoredVote, last: Option<Place>) {
+        let mut all = self.network.acknowledged.lock();
+        let known = all.entry(self.member).or_default();
+        *known = (vote, last.map_or(0, |last| last.index)).max(*known);
+    }
+
+    async fn send_entries(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendReply, Failed> {
+        let (peers, envelope) = (&self.network.peers, self.envelope(&request.vote));
+        let previous = request.prev_log_id.as_ref().map(place);
+        let commit = request.leader_commit.as_ref().map(place);
+        if self.is_for_heartbeats {
+            let link = peers.link(&self.address()).await?;
+            let call = link.heartbeat(within(CALL_TIMEOUT), envelope, previous, commit);
+            return Ok(call.await??);
+        }
+        let link = peers.bulk_link(&self.address()).await?;
+        let records = request.entries.iter().map(|entry| {
+            stored(entry).map(|record| (record.kind, record.place, record.payload.into()))
+        });
+        let records = records.collect::<io::Result<Vec<WireEntry>>>()?;
+        let last = records.last().map(|record| record.1).or(previous);
+        let (mut rest, mut offset) = (Bytes::from(encode(&records)?), 0);
+        let stream = peers.next_stream();
+        loop {
+            let bytes = rest.split_to(rest.len().min(PART_BYTES_MAX));
+            let part = part_of(stream, &mut offset, bytes, rest.is_empty());
+            let call = link.append(within(CALL_TIMEOUT), envelope, previous, commit, part);
+            if let Some(reply) = call.await?? {
+                if reply == AppendReply::Success {
+                    self.note_acknowledged(envelope.vote, last);
+                }
+                return Ok(reply);
+            }
+        }
+    }
+
+    async fn canvass(
+        &self,
+        request: VoteRequest<TypeConfig>,
+        campaign: Campaign,
+    ) -> Result<VoteResponse<TypeConfig>, Failed> {
+        let link = self.network.peers.link(&self.address()).await?;
+        let (envelope, last) = (
+            self.envelope(&request.vote),
+            request.last_log_id.as_ref().map(place),
+        );
+        let reply = link
+            .vote(within(CALL_TIMEOUT), envelope, last, campaign)
+            .await??;
+        let (vote, last) = (raft_vote(reply.vote), reply.last.map(entry_id));
+        Ok(VoteResponse::new(vote, last, reply.is_granted))
+    }
+
+    async fn send_image(&self, vote: Vote, image: TakenImage) -> Result<StoredVote, Failed> {
+        let (peers, envelope) = (&self.network.peers, self.envelope(&vote));
+        let link = peers.bulk_link(&self.address()).await?;
+        let last = image
+            .meta
+            .last_log_id
+            .as_ref()
+            .map(place)
+            .unwrap_or_default();
+        let (stream, mut offset) = (peers.next_stream(), 0);
+        let mut send = async |bytes: Option<Bytes>| -> Result<StoredVote, Failed> {
+            let is_last = bytes.is_none();
+            let part = part_of(stream, &mut offset, bytes.unwrap_or_default(), is_last);
+            let timeout = if is_last {
+                INSTALL_TIMEOUT
+            } else {
+                CALL_TIMEOUT
+            };
+            Ok(link.image(within(timeout), envelope, last, part).await??)
+        };
+        // An empty first part shows whether the member is ready, before a thread reads the tables.
+        let mut theirs = send(Some(Bytes::new())).await?;
+        tracing::info!(
+            to = self.address(),
+            index = last.index,
+            "sending an image of the tables"
+        );
+        let mut parts = ImageParts::of(image.snapshot)?;
+        while theirs == envelope.vote {
+            let bytes = parts.next().await?;
+            let is_last = bytes.is_none();
+            theirs = send(bytes).await?;
+            if is_last && theirs == envelope.vote {
+                self.note_acknowledged(theirs, Some(last));
+                break;
+            }
+        }
+        Ok(theirs)
+    }
+
+    async fn resign(&self, request: TransferLeaderRequest<TypeConfig>) -> Result<(), Failed> {
+        let link = self.network.peers.link(&self.address()).await?;
+        let envelope = self.envelope(request.from_leader());
+        let (successor, last) = (*request.to_node_id(), request.last_log_id().map(place));
+        Ok(link
+            .hand_over(within(CALL_TIMEOUT), envelope, successor, last)
+            .await??)
+    }
+}
+
+/// The part at `offset`, which then moves behind it.
+fn part_of(stream: u64, offset: &mut u64, bytes: Bytes, is_last: bool) -> StreamPart {
+    let at = *offset;
+    *offset += bytes.len() as u64;
+    StreamPart {
+        stream,
+        offset: at,
+        bytes: Payload(bytes),
+        is_last,
+    }
+}
+
+fn unreachable(failed: Failed) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(failed.into())
+}
+
+impl RaftNetworkV2<TypeConfig> for Connection {
+    type SnapshotData = Image;
 
     async fn append_entries(
         &mut self,
-        _request: AppendEntriesRequest<TypeConfig>,
+        request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Err(RPCError::Unreachable(unreachable()))
+        Ok(
+            match self.send_entries(&request).await.map_err(unreachable)? {
+                AppendReply::Success => AppendEntriesResponse::Success,
+                AppendReply::Conflict => AppendEntriesResponse::Conflict,
+                AppendReply::HigherVote(vote) => AppendEntriesResponse::HigherVote(raft_vote(vote)),
+            },
+        )
     }
 
     async fn vote(
         &mut self,
-        _request: VoteRequest<TypeConfig>,
+        request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        Err(RPCError::Unreachable(unreachable()))
+        let campaign = match request.leadership_transfer {
+            true => Campaign::Handover,
+            false => Campaign::Election,
+        };
+        self.canvass(request, campaign).await.map_err(unreachable)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.canvass(request, Campaign::PreVote)
+            .await
+            .map_err(unreachable)
     }
 
     async fn full_snapshot(
         &mut self,
-        _vote: Vote,
-        _snapshot: Snapshot<LeaderId<u64, u32>, u32, BasicNode, Export>,
-        _cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        vote: Vote,
+        image: TakenImage,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        Err(StreamingError::Unreachable(unreachable()))
+        tokio::select! {
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            sent = self.send_image(vote, image) => match sent {
+                Ok(theirs) => Ok(SnapshotResponse::new(raft_vote(theirs))),
+                Err(failed) => Err(StreamingError::Unreachable(failed.into())),
+            },
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.resign(request).await.map(Ok).map_err(unreachable)
     }
 }

@@ -4,6 +4,7 @@ use super::{
     fault::LogError,
     log::{Located, Log, Segment},
     segment::{Anchor, FOLDER, read_all, read_anchor, segment_name, segment_of},
+    votes::VoteFile,
 };
 use dfs_host::disk::Disk;
 use dfs_proto::{
@@ -85,6 +86,9 @@ impl Log {
             ));
         }
         drop_purged(&mut log)?;
+        if let Some((votes, vote)) = VoteFile::open(&*disk)? {
+            (log.votes, log.anchor.vote) = (Some(votes), log.vote().max(Some(vote)));
+        }
         // After a process crash, the recovered records may exist only in the page cache.
         log.synced = known_synced;
         log.sync()?;

@@ -12,7 +12,7 @@ use dfs_host::disk::{self, Disk, DiskFile};
 use dfs_proto::{
     checksum::Crc32c,
     id::FilesystemId,
-    log::record::{Place, SegmentHeader, Spot},
+    log::record::{Place, SegmentHeader, Spot, Vote},
 };
 use std::{io, sync::Arc};
 
@@ -27,14 +27,6 @@ const ANCHOR_MAGIC: [u8; 8] = *b"dfsAnch1";
 /// all of a folio's blocks on every append. A 450-byte append took 3.4 us with 1 MiB writes, and
 /// takes 1.4 us with these.
 const FILL_BYTES: usize = 64 << 10;
-
-/// A vote, which Raft requires to be durable.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Vote {
-    pub(crate) term: u64,
-    pub(crate) node: u32,
-    pub(crate) committed: bool,
-}
 
 /// The log's metadata file.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]

@@ -1,37 +1,42 @@
 //! Implements openraft's log storage on the journal.
 
 use super::{
-    journal::{Due, Journal},
-    segment::Vote as StoredVote,
-    types::{Entry, EntryId, TypeConfig, Vote, entry, entry_id, our_index, place, stored},
+    journal::{Due, Job},
+    shared::Shared,
+    types::{
+        Entry, EntryId, TypeConfig, Vote, entry, entry_id, our_index, place, raft_vote, stored,
+        stored_vote,
+    },
 };
 use crate::{config::SyncMode, metrics::Metrics};
 use openraft::{
     EntryPayload,
-    impls::leader_id_adv::LeaderId,
     storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage},
 };
-use parking_lot::Mutex;
-use std::{collections::VecDeque, fmt::Debug, io, ops::RangeBounds, sync::Arc};
+use std::{
+    fmt::Debug,
+    io,
+    ops::{Bound, Range, RangeBounds},
+    sync::{Arc, atomic::Ordering},
+};
+use tokio_util::sync::CancellationToken;
 
-/// Entries appended and not yet applied, so that applying does not read them back.
-pub(super) type Recent = Arc<Mutex<VecDeque<Entry>>>;
+/// An append to a follower ends with the entry that reaches this size.
+const APPEND_BYTES_MAX: usize = 4 << 20;
 
-/// Log storage over a [`Journal`].
+/// The log storage of one Raft instance.
 #[derive(Clone)]
 pub(super) struct Store {
-    pub(super) journal: Journal,
-    pub(super) recent: Recent,
-    pub(super) sync: SyncMode,
-    pub(super) metrics: Arc<Metrics>,
+    pub(super) shared: Arc<Shared>,
+    /// Cancelled when the instance shuts down. Its replication streams may still run.
+    pub(super) closed: CancellationToken,
 }
 
 impl Store {
-    /// Whether entries must be synced before Raft counts them as flushed. In group mode only
-    /// membership changes must. For a durable command, the group delays the reply until the sync
-    /// instead.
+    /// Whether a lone master must sync entries before Raft counts them as flushed. In group mode only
+    /// membership changes must. For a durable command, the reply waits for the sync instead.
     fn synced_first(&self, entries: &[Entry]) -> bool {
-        self.sync == SyncMode::Always
+        self.shared.sync == SyncMode::Always
             || entries
                 .iter()
                 .any(|e| matches!(e.payload, EntryPayload::Membership(_)))
@@ -44,6 +49,33 @@ impl Store {
             EntryPayload::Blank | EntryPayload::Membership(_) => false,
         })
     }
+
+    /// Reads entries by openraft's indexes, up to the one that reaches `bytes_max`.
+    async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        let (mut cached, mut bytes, mut older) = (Vec::new(), 0, range.clone());
+        for (entry, size) in &*self.shared.recent.lock() {
+            older.end = older.end.min(entry.log_id.index);
+            if range.contains(&entry.log_id.index) && bytes < bytes_max {
+                bytes += size;
+                cached.push(entry.clone());
+            }
+        }
+        if older.is_empty() {
+            return Ok(cached);
+        }
+        let ours = our_index(older.start)..older.end.saturating_add(1);
+        let journal = &self.shared.journal;
+        let found = journal.with_free(move |log| log.read_upto(ours, bytes_max));
+        let mut entries = found
+            .await?
+            .iter()
+            .map(entry)
+            .collect::<io::Result<Vec<_>>>()?;
+        if bytes_max == usize::MAX {
+            entries.extend(cached);
+        }
+        Ok(entries)
+    }
 }
 
 impl RaftLogReader<TypeConfig> for Store {
@@ -51,39 +83,31 @@ impl RaftLogReader<TypeConfig> for Store {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        {
-            let recent = self.recent.lock();
-            let first = recent.front().map(|entry| entry.log_id.index);
-            if first.is_some_and(|first| starts_at_or_after(&range, first)) {
-                let inside = |entry: &&Entry| range.contains(&entry.log_id.index);
-                return Ok(recent.iter().filter(inside).cloned().collect());
-            }
+        let start = match range.start_bound() {
+            Bound::Included(&index) => index,
+            Bound::Excluded(&index) => index + 1,
+            Bound::Unbounded => 0,
+        };
+        let end = match range.end_bound() {
+            Bound::Included(&index) => index + 1,
+            Bound::Excluded(&index) => index,
+            Bound::Unbounded => u64::MAX,
+        };
+        self.read(start..end, usize::MAX).await
+    }
+
+    /// A closed stream may read while the log is purged, or truncated by a later instance (G7).
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let mut entries = self.read(start..end, APPEND_BYTES_MAX).await?;
+        let first = entries.first().map(|first| first.log_id.index);
+        if first != Some(start) || self.closed.is_cancelled() {
+            entries.clear();
         }
-        let ours = (
-            range.start_bound().map(|i| our_index(*i)),
-            range.end_bound().map(|i| our_index(*i)),
-        );
-        let found = self.journal.with(|log| log.read(ours))?;
-        found.iter().map(entry).collect()
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        let vote = self.journal.with(|log| Ok(log.vote()))?;
-        Ok(vote.map(|kept| Vote {
-            leader_id: LeaderId {
-                term: kept.term,
-                node_id: kept.node,
-            },
-            committed: kept.committed,
-        }))
-    }
-}
-
-fn starts_at_or_after(range: &impl RangeBounds<u64>, first: u64) -> bool {
-    match range.start_bound() {
-        std::ops::Bound::Included(&start) => start >= first,
-        std::ops::Bound::Excluded(&start) => start >= first.saturating_sub(1),
-        std::ops::Bound::Unbounded => false,
+        Ok(self.shared.vote.lock().map(raft_vote))
     }
 }
 
@@ -91,7 +115,7 @@ impl RaftLogStorage<TypeConfig> for Store {
     type LogReader = Store;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        self.journal.with(|log| {
+        self.shared.journal.with(|log| {
             Ok(LogState {
                 last_purged_log_id: log.purged().map(entry_id),
                 last_log_id: log.last().map(entry_id),
@@ -104,11 +128,9 @@ impl RaftLogStorage<TypeConfig> for Store {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.journal.save_vote(StoredVote {
-            term: vote.leader_id.term,
-            node: vote.leader_id.node_id,
-            committed: vote.committed,
-        })
+        let vote = stored_vote(vote);
+        *self.shared.vote.lock() = Some(vote);
+        self.shared.journal.complete(Job::Vote(vote)).await
     }
 
     async fn append<I>(
@@ -120,35 +142,47 @@ impl RaftLogStorage<TypeConfig> for Store {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
+        let (shared, entries): (_, Vec<Entry>) = (&self.shared, entries.into_iter().collect());
         let records = entries.iter().map(stored).collect::<io::Result<Vec<_>>>()?;
-        Metrics::add(&self.metrics.log_entries, entries.len());
+        Metrics::add(&shared.metrics.log_entries, entries.len());
         let synced_first = self.synced_first(&entries);
         let synced_soon = Store::synced_soon(&entries);
+        let adds_members = entries.iter().any(|entry| match &entry.payload {
+            EntryPayload::Membership(members) => members.nodes().count() > 1,
+            EntryPayload::Blank | EntryPayload::Normal(_) => false,
+        });
+        if adds_members {
+            shared.syncs_first.store(true, Ordering::Relaxed);
+        }
         // Entries must be readable before they are reported as flushed.
-        self.recent.lock().extend(entries);
-        if synced_first {
+        let sizes = records.iter().map(|record| record.payload.len());
+        shared.recent.lock().extend(entries.into_iter().zip(sizes));
+        let is_queued = shared.syncs_first() || !shared.journal.is_idle();
+        if is_queued || synced_first {
             let done = Box::new(move |synced| callback.io_completed(synced));
-            return self.journal.append(&records, Due::Notify(done));
+            return match is_queued {
+                true => shared.journal.queue(Job::Append(records), Some(done)),
+                false => shared.journal.append(&records, Due::Notify(done)),
+            };
         }
         let due = if synced_soon { Due::Now } else { Due::InTime };
-        self.journal.append(&records, due)?;
+        shared.journal.append(&records, due)?;
         callback.io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<EntryId>) -> Result<(), io::Error> {
         let after = last.map_or(0, |id| our_index(id.index));
-        self.recent
-            .lock()
-            .retain(|entry| our_index(entry.log_id.index) <= after);
-        self.journal.with(|log| log.truncate_after(after))
+        let stays = |(entry, _): &(Entry, usize)| our_index(entry.log_id.index) <= after;
+        self.shared.recent.lock().retain(stays);
+        self.shared.journal.queue(Job::Truncate(after), None)
     }
 
     async fn purge(&mut self, upto: EntryId) -> Result<(), io::Error> {
-        self.recent
-            .lock()
-            .retain(|entry| entry.log_id.index > upto.index);
-        self.journal.with(|log| log.purge(place(&upto)))
+        let (journal, upto) = (&self.shared.journal, place(&upto));
+        match self.shared.syncs_first() {
+            true => journal.queue(Job::Purge(upto), None),
+            false => journal.complete(Job::Purge(upto)).await,
+        }
     }
 }

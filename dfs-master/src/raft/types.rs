@@ -3,7 +3,10 @@
 use super::log::Stored;
 use bytes::Bytes;
 use dfs_meta::command::{Command, Outcome, Position};
-use dfs_proto::log::record::{Kind, Place};
+use dfs_proto::{
+    log::record::{Kind, Place, Vote as StoredVote},
+    service::{MemberRecord, Membership as Roll},
+};
 use openraft::{
     EntryPayload, LogId, Membership, RaftTypeConfig, StoredMembership,
     impls::{BasicNode, BoxedErrorSource, InlineBatch, TokioRuntime, leader_id_adv::LeaderId},
@@ -97,6 +100,43 @@ pub(super) fn place(id: &EntryId) -> Place {
     }
 }
 
+pub(super) fn raft_vote(vote: StoredVote) -> Vote {
+    Vote {
+        leader_id: LeaderId {
+            term: vote.term,
+            node_id: vote.node,
+        },
+        committed: vote.committed,
+    }
+}
+
+pub(super) fn stored_vote(vote: &Vote) -> StoredVote {
+    StoredVote {
+        term: vote.leader_id.term,
+        node: vote.leader_id.node_id,
+        committed: vote.committed,
+    }
+}
+
+/// Stores a member's record in the one text field of the released membership format.
+pub(super) fn member_of(record: &MemberRecord) -> BasicNode {
+    BasicNode::new(serde_json::to_string(record).expect("plain data serialises"))
+}
+
+/// Decodes the result of [`member_of`]. A master that was always alone has an empty text.
+pub(super) fn record_of(member: &BasicNode) -> MemberRecord {
+    serde_json::from_str(&member.addr).unwrap_or_default()
+}
+
+pub(super) fn membership_of(members: &StoredMembers) -> Roll {
+    let all = members.membership().nodes();
+    Roll {
+        index: members.log_id().map_or(0, |id| our_index(id.index)),
+        members: all.map(|(id, member)| (*id, record_of(member))).collect(),
+        voters: members.membership().voter_ids().collect(),
+    }
+}
+
 /// Encodes an entry for the log.
 pub(super) fn stored(entry: &Entry) -> io::Result<Stored> {
     let (kind, payload) = match &entry.payload {
@@ -185,7 +225,7 @@ pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> io::Result<Vec<u8>> {
     postcard::to_stdvec(value).map_err(io::Error::other)
 }
 
-fn decode<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> io::Result<T> {
+pub(super) fn decode<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> io::Result<T> {
     let whole = postcard::take_from_bytes(bytes).ok();
     let whole = whole.and_then(|(value, rest)| rest.is_empty().then_some(value));
     whole.ok_or_else(|| io::Error::other("a log entry cannot be decoded"))

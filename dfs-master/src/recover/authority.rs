@@ -12,7 +12,7 @@ use dfs_trust::{Authority, IdentityId};
 use std::path::{Path, PathBuf};
 
 /// Block keys to skip, so that no capability of the lost master becomes valid again: a century's.
-const KEYS_SKIPPED: u64 = 1 << 20;
+pub(super) const KEYS_SKIPPED: u64 = 1 << 20;
 
 /// The options for a secured file system.
 #[derive(Clone, Debug, Default, clap::Args)]

@@ -4,15 +4,17 @@ use super::{
     authority::{Inheritance, Membership},
     fault::RecoverError,
     fetch::Offer,
-    newer::{Copies, Newer},
+    newer::{Copies, EPOCHS_SKIPPED, Newer},
 };
 use crate::{
     config::SyncMode,
     daemon::Stores,
-    folder::{self, Home},
+    folder::{self, FOUNDER, Home},
     leadership::{Proposer, unexpected},
     metrics::Metrics,
-    raft::{Copied, Group, GroupError, LogError, Opening, rebuild},
+    raft::{
+        Copied, FileReader, Group, GroupError, LogError, Opening, Origin, Peers, rebuild, seize,
+    },
 };
 use dfs_host::{
     clock::Clock,
@@ -24,18 +26,16 @@ use dfs_meta::{
     command::{Act, Outcome},
     tables::{rows::SecurityRow, txn::Rows},
 };
-use dfs_proto::{error::FsError, id::FilesystemId};
+use dfs_proto::{error::FsError, id::FilesystemId, time::Timestamp, wire::Keyring};
 use std::{io::BufReader, io::Read, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
 
-/// Minimum epochs to skip. The lost master is assumed to have restarted less often since the copy.
-const EPOCHS_SKIPPED: u64 = 4096;
 /// Minion ids to skip.
 const MINIONS_SKIPPED: u32 = 100;
 /// Temporary file for the snapshot until it is installed in the tables.
 const SNAPSHOT: &str = "snapshot.new";
 /// Size of log segments that are created rather than copied.
-const SEGMENT_BYTES: u32 = 16 << 20;
+pub(super) const SEGMENT_BYTES: u32 = 16 << 20;
 
 /// The source of a new data folder.
 pub enum Source<'a> {
@@ -91,7 +91,7 @@ pub async fn build(
             let copied = offer.segments(&*disk).await?;
             let file = disk.create(SNAPSHOT)?;
             offer.snapshot(&*file).await?;
-            let rows = FileReader { file, offset: 0 };
+            let rows = FileReader::of(file);
             let bytes = Some(offer.standby.kept.snapshot_bytes);
             let name = format!("keepsake/snapshot-{:016x}", offer.standby.kept.snapshot);
             let machine = install(&tables, rows, bytes, &at, &name)?;
@@ -118,7 +118,7 @@ pub async fn build(
     let (epoch, membership, newer) = begin(
         &disk,
         machine,
-        filesystem,
+        (filesystem, last),
         random,
         clock,
         inheritance,
@@ -133,6 +133,7 @@ pub async fn build(
         Home {
             filesystem,
             made: true,
+            member: None,
         },
     )?;
     Ok(Made {
@@ -175,8 +176,24 @@ fn log_of(
     copied: Option<Copied>,
     at: &str,
 ) -> Result<u64, RecoverError> {
-    let disk = Arc::clone(disk);
-    let made = rebuild(disk, filesystem, position, copied, SEGMENT_BYTES);
+    let made = rebuild(
+        Arc::clone(disk),
+        filesystem,
+        position,
+        copied,
+        SEGMENT_BYTES,
+    );
+    // The copy of a group names voters that the new master must not wait for.
+    let alone = |_| {
+        seize(
+            Arc::clone(disk),
+            (filesystem, FOUNDER),
+            position,
+            |_| Vec::new(),
+            SEGMENT_BYTES,
+        )
+    };
+    let made = made.and_then(alone);
     made.map_err(|error| match error {
         LogError::Damaged { file, offset, why } => RecoverError::Damaged {
             at: at.to_owned(),
@@ -201,7 +218,7 @@ fn log_of(
 async fn begin(
     disk: &Arc<dyn Disk>,
     machine: Machine,
-    filesystem: FilesystemId,
+    (filesystem, last): (FilesystemId, u64),
     random: u64,
     clock: Arc<dyn Clock>,
     inheritance: &Inheritance,
@@ -212,18 +229,28 @@ async fn begin(
         disk: Arc::clone(disk),
         machine,
         filesystem,
-        fresh: false,
+        origin: Origin::Existing,
+        is_shared: false,
+        peers: Peers::new(
+            filesystem,
+            (FOUNDER, 0),
+            Keyring::default(),
+            Arc::clone(&clock),
+            random,
+        ),
         sync: SyncMode::Group,
         segment_bytes: SEGMENT_BYTES,
         metrics: Arc::clone(&metrics),
     });
     let group = Arc::new(group.await?);
     let ended = CancellationToken::new();
-    let proposer = Proposer::start(Arc::clone(&group), clock, metrics, ended.clone());
-    let epochs = EPOCHS_SKIPPED + random % EPOCHS_SKIPPED;
+    let term = Arc::new(group.elected(ended.clone()).await?);
+    let (log_end, _) = term.inherited(false).await?;
+    let proposer = Proposer::start(term, clock, metrics, Timestamp::default());
+    let epochs = epochs_skipped(random);
     let begun = async {
         let reader = group.reader();
-        let mut epoch = skip(&proposer, group.recovered(), epochs).await?;
+        let mut epoch = skip(&proposer, log_end.min(last), epochs).await?;
         let copies = Copies::ask(&reader, filesystem, &inheritance.keyring()).await?;
         if let Some(lead) = copies.lead_over(epoch) {
             epoch = skip(&proposer, reader.applied(), lead + epochs).await?;
@@ -248,29 +275,24 @@ async fn begin(
     Ok(begun?)
 }
 
-/// Skips `epochs` and some minion ids, and returns the new epoch.
-async fn skip(proposer: &Proposer, log_end: u64, epochs: u64) -> Result<u64, FsError> {
-    let act = Act::Recover {
+/// The epochs to skip. They differ between masters that are recovered from the same copy.
+pub(super) fn epochs_skipped(random: u64) -> u64 {
+    EPOCHS_SKIPPED + random % 4096
+}
+
+/// The first command after a recovery.
+pub(super) fn recovery(log_end: u64, epochs: u64) -> Act {
+    Act::Recover {
         log_end,
         epochs,
         minions: MINIONS_SKIPPED,
-    };
-    match proposer.propose(act).await?.1 {
-        Outcome::EpochBegun(epoch) => Ok(epoch),
-        other => Err(unexpected(&other)),
     }
 }
 
-/// Adapts a disk file to sequential `Read`.
-struct FileReader {
-    file: Arc<dyn dfs_host::disk::DiskFile>,
-    offset: u64,
-}
-
-impl Read for FileReader {
-    fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
-        let read = self.file.read_at(into, self.offset)?;
-        self.offset += read as u64;
-        Ok(read)
+/// Skips `epochs` and some minion ids, and returns the new epoch.
+async fn skip(proposer: &Proposer, log_end: u64, epochs: u64) -> Result<u64, FsError> {
+    match proposer.propose(recovery(log_end, epochs)).await?.1 {
+        Outcome::EpochBegun(epoch) => Ok(epoch),
+        other => Err(unexpected(&other)),
     }
 }

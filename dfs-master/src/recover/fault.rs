@@ -9,6 +9,21 @@ use std::{io, path::PathBuf};
 /// The reason why a data folder could not be rebuilt.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
+    /// The folder is not that of a group's member.
+    #[error("--alone needs the data folder of a master that was in a group; name it with --data")]
+    NotAMember,
+    /// The master has never received the tables.
+    #[error(
+        "this master was a spare, and has no data. Move its folder away, and recover the lost \
+         master from the minions' standby copies with --from"
+    )]
+    Spare,
+    /// Another member of the group runs.
+    #[error(
+        "the master at {0} still answers, so nothing was changed. Stop all masters, and run this \
+         command on the one with the least lag in `dfs master list`"
+    )]
+    OtherMasterRuns(String),
     /// The folder is locked by another process, or cannot be created.
     #[error(transparent)]
     Lock(#[from] LockError),

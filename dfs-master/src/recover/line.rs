@@ -1,6 +1,7 @@
 //! The command-line interface of `dfs-master recover` and `dfs-master restore`.
 
 use super::{
+    alone::alone,
     authority::{AuthorityOptions, Inheritance},
     build::{Made, Source, build},
     fault::RecoverError,
@@ -24,6 +25,7 @@ use rand::{TryRng, rngs::SysRng};
 use std::{
     ffi::OsString,
     fs, io,
+    os::unix::fs::{MetadataExt, lchown},
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
@@ -33,14 +35,18 @@ use std::{
 #[derive(Clone, Debug, Parser)]
 #[command(name = "dfs-master", version = dfs_host::version::get())]
 pub enum Line {
-    /// Rebuild from a minion's standby copy of the master's log
+    /// Rebuild from a minion's standby copy of the master's log, or continue without a lost majority
     Recover {
         /// Minion addresses, separated by commas; the longest undamaged log is used
-        #[arg(long, value_name = "ADDR", value_delimiter = ',', required = true,
+        #[arg(long, value_name = "ADDR", value_delimiter = ',', required_unless_present = "alone",
               value_parser = parse_address)]
         from: Vec<String>,
 
-        /// Folder to create; it must be empty or absent
+        /// Make this stopped member of a group the only master, after the majority is lost for good
+        #[arg(long, conflicts_with_all = ["from", "filesystem", "discard_newer", "authority"])]
+        alone: bool,
+
+        /// Folder to create, which must be empty or absent; with --alone, the member's data folder
         #[arg(long, value_parser = parse_path)]
         data: PathBuf,
 
@@ -122,6 +128,23 @@ pub fn main() -> ExitCode {
 pub async fn run(line: Line) -> Result<String, RecoverError> {
     match line {
         Line::Recover {
+            alone: true,
+            data,
+            secured,
+            ..
+        } => {
+            let _lock = dfs_host::folder::lock(&data)?;
+            let keyring = Inheritance::find(&secured, &data)?.keyring();
+            let stores = Stores {
+                disk: RealDisk::open(&data)?,
+                tables: Storage::Folder(data.join("tables")),
+            };
+            let random = SysRng.try_next_u64().map_err(io::Error::other)?;
+            let said = alone(stores, &keyring, random, &SystemClock).await?;
+            restore_owner(&data)?;
+            Ok(said)
+        }
+        Line::Recover {
             from,
             data,
             filesystem,
@@ -153,6 +176,18 @@ pub async fn run(line: Line) -> Result<String, RecoverError> {
             Ok(summary(&made, &data, &file.display().to_string(), ""))
         }
     }
+}
+
+/// Gives the files that root has just created to the owner of their data folder.
+fn restore_owner(data: &Path) -> io::Result<()> {
+    let owner = data.metadata()?;
+    for entry in fs::read_dir(data)?.chain(fs::read_dir(data.join("log"))?) {
+        let entry = entry?;
+        if entry.metadata()?.uid() != owner.uid() {
+            lchown(entry.path(), Some(owner.uid()), Some(owner.gid()))?;
+        }
+    }
+    Ok(())
 }
 
 /// The last entry of the standby copies that the administrator gives up.

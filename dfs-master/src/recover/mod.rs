@@ -4,6 +4,7 @@
 //! `fetch` downloads the copy. `build` creates the folder and verifies it like a normal start. The
 //! marker is written last, so an interrupted recovery never passes as complete.
 
+mod alone;
 mod authority;
 mod build;
 mod fault;
@@ -17,3 +18,5 @@ pub use fault::RecoverError;
 pub use fetch::Offer;
 pub use line::{Line, is_subcommand, main, run};
 pub use newer::Newer;
+
+pub use alone::alone;

@@ -96,7 +96,8 @@ impl Found {
     /// Logs the surplus replicas and orders the deletions.
     pub(crate) async fn act(self, repair: &Repair) -> Result<(), FsError> {
         let Found { give_up, remove } = self;
-        if !give_up.is_empty() {
+        // Masters with unequal settings would drop and copy the same replicas in turns.
+        if !give_up.is_empty() && !repair.host.has_unequal_settings() {
             let news = give_up.into_iter().map(|(block, minion, placement)| {
                 tracing::debug!(%block, %minion, "dropping a surplus replica");
                 (block, minion, ReplicaNews::Surplus { placement })

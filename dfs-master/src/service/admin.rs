@@ -6,6 +6,7 @@ use crate::{
     fsck::{blocks, tables},
     leader::Leader,
     leadership::paths,
+    members,
     repair::{Replicated, policies, retire},
     snapshots::{requests, undo, usage},
     space::quotas,
@@ -19,14 +20,14 @@ use dfs_proto::{
     block::{Capability, Copies, ReplicaState},
     error::FsError,
     id::{BlockId, InodeId, MinionId, SessionId},
-    log::{BackupPart, StreamSpot},
+    log::{BackupPart, StandbyStatus, StreamSpot},
     name::Name,
     service::{
-        Admin, Asker, BlockRecord, Forgotten, MinionStatus, PastEntries, PolicyStatus, QuotaStatus,
-        RepairProgress, Retention, SessionStatus, Snapshots, Status, Subject, TablesCheck,
-        TablesCheckRequest, UndoAnswer, UndoRequest, UndoState,
+        Admin, Asker, BlockRecord, DirectorySpace, Eviction, Forgotten, GroupStatus, MinionStatus,
+        PastEntries, PolicyStatus, QuotaStatus, RepairProgress, Retention, SessionStatus,
+        SnapshotSpace, Snapshots, Status, Subject, TablesCheck, TablesCheckRequest, UndoAnswer,
+        UndoRequest, UndoState,
     },
-    service::{DirectorySpace, Eviction, SnapshotSpace},
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
 };
@@ -130,6 +131,17 @@ impl AdminService {
         })
     }
 
+    /// The standby copies, and the number that is missing. A group needs none.
+    fn standbys(&self, durable: u64, now: Duration) -> (Vec<StandbyStatus>, usize) {
+        if self.leader.host.group.has_several_voters() {
+            return (Vec::new(), 0);
+        }
+        let all = self.leader.standby.standby_candidates();
+        let standbys = self.leader.standby.holders.lock();
+        let missing = standbys.missing(all.len(), now);
+        (standbys.status(&all, durable, now), missing)
+    }
+
     /// The state of the cluster without the sessions, which are costly to list.
     pub fn overview(&self) -> Result<Status, FsError> {
         let leader = &self.leader;
@@ -146,12 +158,7 @@ impl AdminService {
         };
         let minions = self.minions(now);
         let log = leader.host.group.progress();
-        let (standby_copies, missing_standbys) = {
-            let all = leader.standby.standby_candidates();
-            let standbys = leader.standby.holders.lock();
-            let missing = standbys.missing(all.len(), now);
-            (standbys.status(&all, log.2, now), missing)
-        };
+        let (standby_copies, missing_standbys) = self.standbys(log.2, now);
         let damaged_replicas = leader.repair.replicas.damaged.lock().len() as u64;
         let unwritable = policies::unwritable(&leader.repair)?;
         let waiting = leader.repair.replicas.unsettled.lock().waiting.len();
@@ -166,6 +173,7 @@ impl AdminService {
             under_replicated: &under_replicated,
             waiting,
             read_only,
+            is_group: leader.host.group.has_several_voters(),
             reserve,
             missing_standbys,
             unconfirmed: leader.standby.is_unconfirmed(),
@@ -177,10 +185,11 @@ impl AdminService {
                 .checkpoint_failure()
                 .map(|why| why.to_string()),
         };
-        let of_snapshots = Vec::from_iter(requests::alarm(&leader.snapshots)?);
-        let of_conflicts = Vec::from_iter(paths::conflicts_alarm(leader));
-        let of_trust = leader.trust.alarms(now);
-        let alarms = [of_trust, alarms(&health), of_conflicts, of_snapshots].concat();
+        let mut all = leader.trust.alarms(now);
+        all.extend(leader.member.alarms(&leader.trust));
+        all.extend(alarms(&health));
+        all.extend(paths::conflicts_alarm(leader));
+        all.extend(requests::alarm(&leader.snapshots)?);
         Ok(Status {
             filesystem: leader.host.filesystem,
             build: leader.host.build.clone(),
@@ -195,7 +204,7 @@ impl AdminService {
             damaged_replicas,
             surveyed,
             log,
-            alarms,
+            alarms: all,
             minions,
             standby_copies,
             security: leader.trust.security(),
@@ -207,6 +216,18 @@ impl AdminService {
 impl Admin for AdminService {
     async fn status(self, _: Context) -> Result<Status, FsError> {
         self.report()
+    }
+
+    async fn masters(self, _: Context) -> Result<GroupStatus, FsError> {
+        Ok(self.leader.member.status())
+    }
+
+    async fn lead(self, _: Context, member: u32) -> Result<(), FsError> {
+        members::hand_over(&self.leader, member)
+    }
+
+    async fn remove_master(self, _: Context, member: u32) -> Result<(), FsError> {
+        members::remove(&self.leader, member).await
     }
 
     async fn activity(self, _: Context) -> Result<Overview, FsError> {

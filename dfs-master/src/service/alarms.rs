@@ -22,6 +22,8 @@ pub(super) struct Health<'a> {
     pub(super) waiting: usize,
     /// The master's disk is full.
     pub(super) read_only: bool,
+    /// Several masters vote, so `read_only` refers to their majority.
+    pub(super) is_group: bool,
     /// The reserve's current and full sizes.
     pub(super) reserve: (u64, u64),
     /// The number of missing standby copies.
@@ -56,7 +58,13 @@ pub(super) fn alarms(health: &Health<'_>) -> Vec<Alarm> {
 }
 
 fn of_master(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
-    if health.read_only {
+    if health.read_only && health.is_group {
+        let what = "Too few masters have disk space: the file system is read-only.".to_owned();
+        alarms.push(alarm(
+            what,
+            "Make space on the full masters, or delete files.",
+        ));
+    } else if health.read_only {
         let what = "The disk of the master is full: the file system is read-only.".to_owned();
         alarms.push(alarm(
             what,
@@ -260,6 +268,7 @@ mod tests {
             under_replicated: &[1, 4],
             waiting: 1,
             read_only: true,
+            is_group: false,
             reserve: (0, 10),
             missing_standbys: 2,
             unconfirmed: true,

@@ -178,7 +178,10 @@ impl Leader {
                 policy,
                 avoid,
                 near,
-            } => self.place((*inode, *policy), avoid, *near)?,
+            } => {
+                self.minions.await_registrations().await;
+                self.place((*inode, *policy), avoid, *near)?
+            }
             Change::Commit { files, .. } if self.space.is_exempt_refill(files)? => Grant::Refill,
             _ => Grant::Nothing,
         })
@@ -233,7 +236,7 @@ impl Leader {
             wanted: known.wanted.max(asked.wanted),
             least: known.least.max(asked.least),
         };
-        let candidates = self.minions.roster.lock().candidates();
+        let candidates = self.minions.candidates();
         let room = u64::from(BLOCK_BYTES_MAX);
         let wish = Wish {
             copies,

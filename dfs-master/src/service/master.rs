@@ -65,6 +65,18 @@ impl MasterService {
         Logged { index, ..logged }
     }
 
+    /// Renews a session, unless it has ended or its end is proposed.
+    fn renew(&self, session: SessionId) -> Result<(), FsError> {
+        let mut table = self.leader.sessions.table.lock();
+        if table.is_ending(session) {
+            return Err(FsError::Unavailable(
+                "the session is being ended".to_owned(),
+            ));
+        }
+        let is_open = table.renew(session, self.leader.now());
+        is_open.then_some(()).ok_or(FsError::SessionEnded(session))
+    }
+
     /// Checks that the session is open, and waits until it has reported its log position.
     async fn check(&self, session: SessionId) -> Result<(), FsError> {
         let ended = || FsError::SessionEnded(session);
@@ -138,9 +150,7 @@ impl Master for MasterService {
     ) -> Result<Events, FsError> {
         let leader = &self.leader;
         let ended = || FsError::SessionEnded(session);
-        if !leader.sessions.table.lock().renew(session, leader.now()) {
-            return Err(ended());
-        }
+        self.renew(session)?;
         if let Some(report) = activity {
             leader.activity.note_mount(session, report, leader.now());
         }
@@ -167,22 +177,23 @@ impl Master for MasterService {
         }
         // A timeout is no error: the reply still renews the session. A newly confirmed session is
         // waiting for that reply, so it gets one immediately.
-        let hang = if confirms {
-            Duration::ZERO
-        } else {
-            self.leader.timing().poll()
+        let is_short = leader.sessions.table.lock().has_short_leases(session);
+        let hang = match (confirms, is_short || leader.host.group.is_replicated()) {
+            (true, _) => Duration::ZERO,
+            (false, true) => leader.timing().shortened().poll(),
+            (false, false) => leader.timing().poll(),
         };
         let _ = tokio::time::timeout(hang, news.wait_for(|last| *last > after)).await;
-        let batch = {
-            let mut session_table = leader.sessions.table.lock();
-            session_table.renew(session, leader.now());
-            session_table.after(session, after).ok_or_else(ended)?
-        };
+        self.renew(session)?;
+        let batch = leader
+            .sessions
+            .table
+            .lock()
+            .after(session, after)
+            .ok_or_else(ended)?;
         Ok(Events {
             last: batch.last,
-            synced_index: leader
-                .positions
-                .position(*leader.host.group.synced().borrow()),
+            synced_index: leader.positions.position(leader.host.group.durable()),
             now: leader.proposer.now(),
             events: batch.events,
         })
@@ -190,6 +201,13 @@ impl Master for MasterService {
 
     async fn committed(self, _: Context, session: SessionId, number: u64) -> Result<(), FsError> {
         self.leader.sessions.table.lock().committed(session, number);
+        Ok(())
+    }
+
+    async fn shorten_leases(self, _: Context, session: SessionId) -> Result<(), FsError> {
+        self.check(session).await?;
+        self.leader.act(Act::ShortenLeases(session)).await?;
+        self.leader.sessions.table.lock().shorten_leases(session);
         Ok(())
     }
 

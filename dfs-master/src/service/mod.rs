@@ -4,9 +4,12 @@ mod admin;
 mod alarms;
 mod change;
 mod control;
+mod locator;
 mod master;
 mod write_behind;
 
 pub use admin::AdminService;
 pub use control::ControlService;
 pub use master::MasterService;
+
+pub use locator::LocatorService;

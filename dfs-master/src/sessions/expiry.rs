@@ -23,7 +23,9 @@ pub(crate) async fn expire(
     let table = &sessions.table;
     let overdue = table.lock().overdue(now);
     for session in overdue {
-        tracing::info!(%session, "session did not answer a write lease recall: fenced");
+        if !table.lock().is_ending(session) {
+            tracing::info!(%session, "session did not answer a write lease recall: fenced");
+        }
         sessions.end_session(session).await?;
     }
     while let Some(session) = suspend_next(sessions, now).await? {

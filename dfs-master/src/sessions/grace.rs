@@ -76,6 +76,23 @@ impl Unconfirmed {
         self
     }
 
+    /// Retains only the sessions that may still use their caches.
+    fn caching(mut self, sessions: &Sessions) -> Unconfirmed {
+        let expiry = sessions.since + sessions.timing().shortened().lease_expiry();
+        match expiry
+            .checked_sub(sessions.now())
+            .filter(|left| !left.is_zero())
+        {
+            Some(left) => self.left = self.left.min(left),
+            None if self.sessions.is_empty() => {}
+            None => {
+                let table = sessions.table.lock();
+                self.sessions.retain(|one| !table.has_short_leases(*one));
+            }
+        }
+        self
+    }
+
     /// Retains only the sessions that have not committed. A reply may safely wait for their
     /// commits, whereas an invalidation may itself wait for a reply.
     pub(super) fn uncommitted(mut self, sessions: &Sessions) -> Unconfirmed {
@@ -259,7 +276,7 @@ impl Sessions {
     /// changes, and may need the reply before it can invalidate.
     pub(super) async fn all_are_confirmed_beside(&self, session: SessionId) {
         loop {
-            let unconfirmed = self.unconfirmed().beside(session);
+            let unconfirmed = self.unconfirmed().beside(session).caching(self);
             if unconfirmed.sessions.is_empty() {
                 return;
             }

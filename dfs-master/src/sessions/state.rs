@@ -55,6 +55,9 @@ impl Sessions {
         let rows = reader.sessions(SessionId(0), usize::MAX)?;
         for (session, row) in rows.iter().filter(|(_, row)| !row.ended) {
             table.keep(*session, now);
+            if row.has_short_leases {
+                table.shorten_leases(*session);
+            }
             if row.dormant {
                 table.suspend(*session, now);
             }
@@ -86,10 +89,12 @@ impl Sessions {
         self.leases.lock().grant(session, inodes, heard, now)
     }
 
-    /// Ends a session that has expired or can no longer be served.
+    /// Ends a session that has expired or can no longer be served. Its recalls wait until the end
+    /// is applied, because the next leader would otherwise accept its deferred changes (M7).
     pub async fn end_session(&self, session: SessionId) -> Result<(), FsError> {
-        self.table.lock().end(session);
+        self.table.lock().begin_end(session);
         let ended = self.act(Act::EndSession { session }).await.map(drop);
+        self.table.lock().end(session);
         self.wait_queues.lock().end(session);
         ended
     }

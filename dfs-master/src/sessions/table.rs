@@ -20,6 +20,10 @@ use tokio::sync::watch;
 const EVENTS_MAX: usize = 10_000;
 
 struct SessionEntry {
+    /// Its end is proposed, and not yet applied (M7).
+    is_ending: bool,
+    /// It caches only for a short lease after each renewal.
+    has_short_leases: bool,
     renewed: Duration,
     /// Whether the log may have the session as dormant.
     dormant: bool,
@@ -181,6 +185,8 @@ impl SessionTable {
         self.session_table.insert(
             session,
             SessionEntry {
+                is_ending: false,
+                has_short_leases: false,
                 renewed: now,
                 dormant: false,
                 awaited: None,
@@ -193,6 +199,35 @@ impl SessionTable {
                 heard: watch::Sender::new(0),
             },
         );
+    }
+
+    /// Makes a session's requests wait until [`SessionTable::end`].
+    pub fn begin_end(&mut self, session: SessionId) {
+        if let Some(entry) = self.session_table.get_mut(&session) {
+            entry.is_ending = true;
+            entry.known.send_replace(false);
+        }
+    }
+
+    /// Whether a session's end is proposed.
+    pub fn is_ending(&self, session: SessionId) -> bool {
+        self.session_table
+            .get(&session)
+            .is_some_and(|entry| entry.is_ending)
+    }
+
+    /// Records that a session has logged its use of short leases.
+    pub fn shorten_leases(&mut self, session: SessionId) {
+        if let Some(entry) = self.session_table.get_mut(&session) {
+            entry.has_short_leases = true;
+        }
+    }
+
+    /// Whether a session uses short leases.
+    pub fn has_short_leases(&self, session: SessionId) -> bool {
+        self.session_table
+            .get(&session)
+            .is_some_and(|entry| entry.has_short_leases)
     }
 
     /// Removes a session and wakes its event poll.
@@ -216,9 +251,10 @@ impl SessionTable {
     /// Records that the session has reported a log position that the log contains.
     pub fn note_known(&self, session: SessionId) {
         if let Some(session_entry) = self.session_table.get(&session) {
+            let is_known = !session_entry.is_ending;
             session_entry
                 .known
-                .send_if_modified(|known| !std::mem::replace(known, true));
+                .send_if_modified(|known| std::mem::replace(known, is_known) != is_known);
         }
     }
 
@@ -332,12 +368,12 @@ impl SessionTable {
         since + self.timing.recall_awaited()
     }
 
-    /// The writers that have missed the deadline of [`SessionTable::await_writer`].
+    /// The writers that have missed the deadline of [`SessionTable::await_writer`], and the sessions
+    /// whose end a cancelled request has left unfinished.
     pub fn overdue(&self, now: Duration) -> Vec<SessionId> {
         self.select(|entry| {
-            entry
-                .awaited_since()
-                .is_some_and(|at| at + self.timing.recall_awaited() <= now)
+            let is_late = |at| at + self.timing.recall_awaited() <= now;
+            entry.is_ending || entry.awaited_since().is_some_and(is_late)
         })
     }
 
@@ -355,10 +391,28 @@ impl SessionTable {
 
     /// Whether a session has acknowledged the event of this number.
     pub fn heard(&self, session: SessionId, number: u64, now: Duration) -> Heard {
+        self.heard_within(self.timing, session, number, now)
+    }
+
+    /// Like [`SessionTable::heard`], for an event that only invalidates caches.
+    pub fn heard_by_reader(&self, session: SessionId, number: u64, now: Duration) -> Heard {
+        match self.has_short_leases(session) {
+            true => self.heard_within(self.timing.shortened(), session, number, now),
+            false => self.heard(session, number, now),
+        }
+    }
+
+    fn heard_within(
+        &self,
+        timing: Timing,
+        session: SessionId,
+        number: u64,
+        now: Duration,
+    ) -> Heard {
         let Some(session_entry) = self.session_table.get(&session) else {
             return Heard::Yes;
         };
-        let until = session_entry.renewed + self.timing.lease_expiry();
+        let until = session_entry.renewed + timing.lease_expiry();
         match (*session_entry.heard.borrow() >= number, now >= until) {
             (true, _) => Heard::Yes,
             (false, true) => Heard::Silent,
@@ -442,142 +496,5 @@ impl SessionEntry {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use dfs_proto::id::BlockId;
-
-    const SESSION: SessionId = SessionId(5);
-
-    #[test]
-    fn sessions_expire_after_a_term_without_renewal() {
-        let at = Duration::from_secs;
-        let mut session_table = SessionTable::of(0, Timing::DEFAULT);
-        session_table.open(SESSION, at(10));
-        assert!(session_table.expired(at(40)).is_empty());
-        assert_eq!(session_table.expired(at(41)), [SESSION]);
-        assert!(session_table.renew(SESSION, at(41)));
-        assert!(session_table.expired(at(71)).is_empty());
-        assert_eq!(session_table.is_confirmed(SESSION), Some(true));
-        session_table.keep(SESSION, at(71));
-        session_table.renew_all(at(100));
-        assert!(session_table.expired(at(130)).is_empty());
-        session_table.end(SESSION);
-        assert!(!session_table.renew(SESSION, at(131)) && !session_table.is_open(SESSION));
-    }
-
-    #[test]
-    fn events_are_redelivered_until_acknowledged() {
-        let mut session_table = SessionTable::of(0, Timing::DEFAULT);
-        session_table.open(SESSION, Duration::ZERO);
-        let soon = |n| Event::SealSoon(BlockId(n));
-        session_table.send_event(SESSION, soon(1));
-        session_table.broadcast(&soon(2));
-        let all = EventBatch {
-            last: 2,
-            events: vec![soon(1), soon(2)],
-        };
-        assert_eq!(session_table.after(SESSION, 0), Some(all.clone()));
-        assert_eq!(session_table.after(SESSION, 0), Some(all));
-        assert_eq!(
-            session_table.after(SESSION, 1),
-            Some(EventBatch {
-                last: 2,
-                events: vec![soon(2)]
-            })
-        );
-        assert_eq!(
-            session_table.after(SESSION, 2),
-            Some(EventBatch {
-                last: 2,
-                events: vec![]
-            })
-        );
-        session_table.send_event(SESSION, Event::Roster(Vec::new()));
-        session_table.send_event(SESSION, Event::Roster(Vec::new()));
-        let sent = session_table.after(SESSION, 2).expect("there");
-        assert_eq!((sent.last, sent.events.len()), (4, 1));
-    }
-
-    #[test]
-    fn an_inherited_session_is_confirmed_after_invalidating() {
-        let mut session_table = SessionTable::of(2, Timing::DEFAULT);
-        let base = 2 << COUNTER_BITS;
-        session_table.keep(SESSION, Duration::ZERO);
-        let of = |commit, confirm| PendingSessions { commit, confirm };
-        let mut waiting = session_table.yet();
-        assert_eq!(*waiting.borrow_and_update(), of(1, 1));
-        for before in [0, 70, 1 << COUNTER_BITS | 9] {
-            let sent = session_table.after(SESSION, before).expect("there");
-            assert_eq!((sent.last, sent.events), (base + 1, vec![Event::ForgetAll]));
-            assert_eq!(session_table.is_confirmed(SESSION), Some(false));
-        }
-        session_table.committed(SESSION, 70);
-        assert!(
-            session_table.is_uncommitted(SESSION),
-            "that was another leader"
-        );
-        session_table.overtake(SESSION, InodeId(5));
-        assert!(
-            session_table.is_overtaken(SESSION, InodeId(5))
-                && !session_table.is_overtaken(SESSION, InodeId(6))
-        );
-        session_table.committed(SESSION, base + 1);
-        assert!(
-            !session_table.is_uncommitted(SESSION)
-                && !session_table.is_overtaken(SESSION, InodeId(5))
-        );
-        assert_eq!(*waiting.borrow_and_update(), of(0, 1));
-        let sent = session_table.after(SESSION, base + 1).expect("there");
-        assert_eq!((sent.last, sent.events.len()), (base + 1, 0));
-        assert_eq!(session_table.is_confirmed(SESSION), Some(true));
-        assert_eq!(*waiting.borrow_and_update(), of(0, 0));
-    }
-
-    #[test]
-    fn an_event_is_pending_until_acknowledged_or_the_lease_expires() {
-        let at = Duration::from_secs;
-        let mut session_table = SessionTable::of(0, Timing::DEFAULT);
-        session_table.open(SESSION, at(10));
-        let sent = session_table
-            .send_event(SESSION, Event::SealSoon(BlockId(1)))
-            .expect("there");
-        let Heard::NotYet(_, until) = session_table.heard(SESSION, sent, at(12)) else {
-            panic!("nothing was acknowledged");
-        };
-        assert_eq!(until, at(18) + dfs_proto::timing::CLOCK_DRIFT);
-        assert!(matches!(
-            session_table.heard(SESSION, sent, until),
-            Heard::Silent
-        ));
-        session_table.renew(SESSION, at(13));
-        assert!(matches!(
-            session_table.heard(SESSION, sent, until),
-            Heard::NotYet(..)
-        ));
-        session_table.after(SESSION, sent);
-        assert!(matches!(
-            session_table.heard(SESSION, sent, at(14)),
-            Heard::Yes
-        ));
-        let next = session_table
-            .send_event(SESSION, Event::ForgetAll)
-            .expect("there");
-        session_table.end(SESSION);
-        assert!(matches!(
-            session_table.heard(SESSION, next, at(14)),
-            Heard::Yes
-        ));
-    }
-
-    #[test]
-    fn an_overflowing_queue_becomes_one_full_invalidation() {
-        let mut session_table = SessionTable::of(0, Timing::DEFAULT);
-        session_table.open(SESSION, Duration::ZERO);
-        for n in 0..=(EVENTS_MAX as u64) {
-            session_table.send_event(SESSION, Event::SealSoon(BlockId(n)));
-        }
-        let sent = session_table.after(SESSION, 0).expect("there");
-        assert_eq!(sent.events.len(), 2);
-        assert_eq!(sent.events[0], Event::ForgetAll);
-    }
-}
+#[path = "table_tests.rs"]
+mod tests;

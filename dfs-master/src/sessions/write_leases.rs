@@ -214,7 +214,7 @@ impl Sessions {
     pub(super) async fn wait_until_heard(&self, session: SessionId, number: u64) {
         loop {
             let now = self.now();
-            let heard = self.table.lock().heard(session, number, now);
+            let heard = self.table.lock().heard_by_reader(session, number, now);
             // A silent session no longer uses its cache.
             let Heard::NotYet(mut change, until) = heard else {
                 return;

@@ -41,8 +41,9 @@ impl Schedule {
     /// Runs one tick's share.
     pub(crate) async fn step(&mut self, snapshots: &SnapshotState) -> Result<(), FsError> {
         let (now, (history, era)) = (snapshots.now(), snapshots.history_rows()?);
-        let is_due =
-            now >= self.taken.unwrap_or(snapshots.since) + snapshots.host.settings.snapshot_every;
+        let is_due = now
+            >= self.taken.unwrap_or(snapshots.host.started)
+                + snapshots.host.settings.snapshot_every;
         let is_wanted = !era.is_unchanged && history.retention != Retention::NONE;
         if is_due && is_wanted && !snapshots.are_snapshots_paused()? {
             snapshots.change_history(HistoryChange::Snapshot).await?;

@@ -13,7 +13,7 @@ use dfs_meta::{
     },
     reader::Reader,
     tables::{
-        rows::{Job, JobsRow, UndoRow},
+        rows::{Job, JobsRow, UndoRow, UndoneRow},
         txn::Rows,
     },
 };
@@ -92,9 +92,18 @@ fn answer(snapshots: &SnapshotState, token: u64) -> Result<UndoAnswer, FsError> 
             return Ok(UndoAnswer { state, notes });
         }
     }
-    let results = snapshots.results.lock();
-    let result = results.iter().find(|(of, _)| *of == token);
-    result.map_or(Ok(UndoState::Waiting.into()), |(_, result)| result.clone())
+    if let Some((_, result)) = snapshots.results.lock().iter().find(|(of, _)| *of == token) {
+        return result.clone();
+    }
+    let undone = snapshots
+        .reader
+        .view_tables()
+        .row::<UndoneRow>(())?
+        .unwrap_or_default();
+    let report = undone.reports.into_iter().find(|(of, _)| *of == token);
+    Ok(report
+        .map_or(UndoState::Waiting, |(_, report)| UndoState::Ended(report))
+        .into())
 }
 
 /// Keeps a result for a caller whose next poll comes after other undos.

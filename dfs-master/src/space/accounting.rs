@@ -69,21 +69,21 @@ impl SpaceState {
         })
     }
 
-    /// Hides the space that the master needs from minions that share its file system, so that
-    /// blocks run out before the master turns read-only.
+    /// Hides the space that the masters need from minions that share their file systems, so that
+    /// blocks run out before a master turns read-only.
     pub(crate) fn withhold_own_space(
         &self,
         disks: &mut [DiskState],
         volumes: &BTreeMap<DiskId, u64>,
     ) {
-        let Some(own) = self.host.disk.volume() else {
-            return;
-        };
+        let mut of_masters = self.host.group.peers.answering(|state| state.volume);
+        of_masters.push(self.host.disk.volume());
         let needed = 2 * low_water(self.reserve.lock().held().1);
-        for disk in disks
-            .iter_mut()
-            .filter(|d| volumes.get(&d.disk) == Some(&own))
-        {
+        for disk in disks.iter_mut().filter(|d| {
+            volumes
+                .get(&d.disk)
+                .is_some_and(|volume| of_masters.contains(&Some(*volume)))
+        }) {
             disk.bytes_free = disk.bytes_free.saturating_sub(needed);
         }
     }

@@ -19,3 +19,5 @@ pub(crate) use recount::count;
 pub use recount::count_at_once;
 pub(crate) use review::{needs_seal, review_grants, watch_disk};
 pub use state::{INODE_BYTES, SpaceState};
+
+pub use reserve::Reserve;

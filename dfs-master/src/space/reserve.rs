@@ -63,6 +63,8 @@ pub struct Reserve {
     held: u64,
     full: u64,
     read_only: bool,
+    /// In a group, whether too few voters have space. That replaces `read_only`.
+    of_group: Option<bool>,
 }
 
 impl Reserve {
@@ -77,12 +79,23 @@ impl Reserve {
             held: held.min(full),
             full,
             read_only: false,
+            of_group: None,
         })
     }
 
     /// Whether only changes that free space are accepted.
     pub fn read_only(&self) -> bool {
+        self.of_group.unwrap_or(self.read_only)
+    }
+
+    /// Whether this master's own disk is full.
+    pub fn is_full(&self) -> bool {
         self.read_only
+    }
+
+    /// Sets the verdict on the disks of all voters; `None` for a lone voter.
+    pub(super) fn set_of_group(&mut self, read_only: Option<bool>) {
+        self.of_group = read_only;
     }
 
     /// The reserve's current and full sizes.

@@ -5,7 +5,7 @@ use super::{
     state::SpaceState,
 };
 use dfs_meta::reader::BlockRow;
-use dfs_proto::{error::FsError, session::Event};
+use dfs_proto::{error::FsError, service::MemberState, session::Event};
 use std::time::Duration;
 
 /// Resizes the reserve file, and switches read-only mode on or off.
@@ -13,6 +13,8 @@ pub(crate) fn watch_disk(space: &SpaceState) -> Result<(), FsError> {
     let mut reserve = space.reserve.lock();
     let before = reserve.read_only();
     let watched = reserve.watch(&*space.host.disk);
+    let of_group = is_majority_full(space, reserve.is_full());
+    reserve.set_of_group(of_group);
     let after = reserve.read_only();
     drop(reserve);
     if after && !before {
@@ -29,6 +31,22 @@ pub(crate) fn watch_disk(space: &SpaceState) -> Result<(), FsError> {
         _ => {}
     }
     watched.map_err(|error| FsError::Unavailable(format!("the master's disk: {error}")))
+}
+
+/// Whether commits depend on a voter with a full disk; `None` for a lone voter.
+fn is_majority_full(space: &SpaceState, is_full: bool) -> Option<bool> {
+    let group = &space.host.group;
+    let membership = group.has_several_voters().then(|| group.membership())?;
+    let votes = |state: &MemberState| {
+        membership
+            .voters
+            .contains(&state.member)
+            .then_some(state.is_full)
+    };
+    let mut disks: Vec<bool> = group.peers.answering(votes).into_iter().flatten().collect();
+    disks.push(is_full);
+    let with_space = disks.iter().filter(|is_full| !**is_full).count();
+    Some(disks.contains(&true) && with_space < membership.majority())
 }
 
 /// Drops the grants of ended and dormant sessions, and recalls grants that the disks no longer cover.

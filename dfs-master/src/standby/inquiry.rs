@@ -1,4 +1,4 @@
-//! Asks minions how far their standby copies reach. This is the only link that a master opens.
+//! Asks minions how far their standby copies reach, and which masters they have followed.
 //!
 //! A replaced master must ask, because its minions poll another address.
 
@@ -7,7 +7,9 @@ use dfs_proto::{
     log::{Kept, LogReceipt, StandbyFile},
     minion::Registration,
     service::MinionClient,
-    wire::{Address, Client, Greeting, Keyring, ServiceKind, dial_as, within},
+    wire::{
+        Address, Client, GROUP_REVISION, Greeting, Keyring, Revised, ServiceKind, dial_as, within,
+    },
 };
 use dfs_trust::{Authority, IdentityId, Principal, Role};
 use std::time::Duration;
@@ -32,6 +34,33 @@ pub fn keyring_of(authority: Option<&Authority>) -> Keyring {
     credentials.map(Keyring::of).unwrap_or_default()
 }
 
+async fn dial(
+    minion: &Registration,
+    filesystem: FilesystemId,
+    keyring: &Keyring,
+    patience: Duration,
+) -> Option<(Address, Revised<MinionClient>)> {
+    let at: Address = minion.addresses.first()?.parse().ok()?;
+    let greeting = Greeting {
+        service: ServiceKind::Minion,
+        filesystem: Some(filesystem),
+    };
+    let dialed = dial_as(keyring, &at, &greeting, patience).await.ok()?;
+    Some((at, Revised::over(dialed.link)))
+}
+
+/// The lineage below which a minion ignores masters (M4); `None` if it does not say.
+pub async fn lineage_of(
+    minion: &Registration,
+    filesystem: FilesystemId,
+    keyring: &Keyring,
+    patience: Duration,
+) -> Option<u64> {
+    let (_, link) = dial(minion, filesystem, keyring, patience).await?;
+    let client = (link.revision >= GROUP_REVISION).then_some(link.client)?;
+    client.lineage(within(patience)).await.ok()?.ok()
+}
+
 impl Testimony {
     /// Asks one minion. Returns `None` if it has no intact copy or is silent for `patience`.
     pub async fn of(
@@ -40,20 +69,17 @@ impl Testimony {
         keyring: &Keyring,
         patience: Duration,
     ) -> Option<Testimony> {
-        let at: Address = minion.addresses.first()?.parse().ok()?;
-        let greeting = Greeting {
-            service: ServiceKind::Minion,
-            filesystem: Some(filesystem),
-        };
         let asking = async {
-            let dialed = dial_as(keyring, &at, &greeting, patience).await.ok()?;
-            let client = MinionClient::over(dialed.link);
+            let (at, Revised { client, .. }) = dial(minion, filesystem, keyring, patience).await?;
             let copy = client.standby(within(patience)).await.ok()?.ok()??;
             let is_intact = copy.filesystem == filesystem && copy.damage.is_none();
-            is_intact.then_some((copy.kept, client))
+            is_intact.then_some(Testimony {
+                at,
+                kept: copy.kept,
+                client,
+            })
         };
-        let (kept, client) = tokio::time::timeout(patience, asking).await.ok()??;
-        Some(Testimony { at, kept, client })
+        tokio::time::timeout(patience, asking).await.ok()?
     }
 
     /// Fetches the receipt that came with the copy, without verifying it.

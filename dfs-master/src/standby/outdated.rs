@@ -91,6 +91,13 @@ fn outdated_by(standby: &StandbyState, reached: &LogEnd) -> Result<Option<Outdat
     let is_behind = match predates_recovery(standby, reached) {
         // A master that has outgrown the copy continues: a return to the copy would lose more.
         true => is_omitted(standby, reached) && reached.index > standby.reader.applied(),
+        // The copy may be of the log of another member, which was the only voter before this one.
+        false
+            if standby.host.group.is_shared()
+                && reached.index < standby.host.group.membership().index =>
+        {
+            false
+        }
         false => {
             let kinship = standby.host.group.kinship(reached);
             kinship.map_err(|error| FsError::Unavailable(error.to_string()))? == Kinship::Stranger
@@ -126,7 +133,7 @@ fn unproven(minion: MinionId) -> FsError {
 fn stop(standby: &StandbyState, minion: MinionId, how: Outdated) -> FsError {
     let why = match how {
         Outdated::Replaced(_) => "a later master has replaced this one",
-        Outdated::RolledBack => {
+        Outdated::RolledBack | Outdated::Removed => {
             tracing::error!(%minion, "a standby copy is ahead of this master's log: the log was rolled back");
             "this master has lost a part of its log"
         }
@@ -169,7 +176,10 @@ pub async fn inquire_of_silent(standby: Arc<StandbyState>) {
 async fn inquire(standby: &StandbyState, minions: Vec<(MinionId, Registration)>) {
     let authority = standby.trust.authority();
     let is_secured = standby.trust.is_secured();
-    if minions.is_empty() || is_secured && authority.is_none() {
+    if minions.is_empty()
+        || standby.host.group.has_several_voters()
+        || is_secured && authority.is_none()
+    {
         return;
     }
     let keyring = &keyring_of(authority.as_deref());
@@ -195,7 +205,7 @@ impl StandbyState {
     /// Whether the cluster has minions on other machines, and none has confirmed this master since
     /// its start. They may follow a later master that this one cannot reach or verify.
     pub(crate) fn is_unconfirmed(&self) -> bool {
-        if self.confirmed.load(Ordering::Relaxed) {
+        if self.confirmed.load(Ordering::Relaxed) || self.host.group.has_several_voters() {
             return false;
         }
         let roster = self.minions.roster.lock();

@@ -4,21 +4,17 @@
 //! requests the parts in order, and may repeat the last request after a lost reply. An idle stream
 //! expires after a minute.
 
-use bytes::{Bytes, BytesMut};
-use dfs_host::threads;
+use crate::raft::ImageParts;
 use dfs_meta::reader::Image;
 use dfs_proto::{
     error::FsError,
     id::{COUNTER_BITS, MinionId},
-    log::{STANDBY_PART_MAX, SnapshotPart, StreamSpot},
+    log::{SnapshotPart, StreamSpot},
     payload::Payload,
 };
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
-use tokio::sync::{Semaphore, mpsc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// Parts that are read ahead.
-const AHEAD: usize = 2;
 /// A stream expires after this time without progress.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum concurrent backups.
@@ -33,14 +29,12 @@ pub enum Recipient {
     Backup(u64),
 }
 
-type Read = Result<Bytes, FsError>;
-
 /// One snapshot.
 struct Stream {
     number: u64,
     /// The snapshot's log index, and the segment that holds the next entry.
     of: (u64, u32),
-    parts: mpsc::Receiver<Read>,
+    parts: ImageParts,
     /// The offset of the next part.
     offset: u64,
     /// The previous part, cached for a retry.
@@ -52,6 +46,8 @@ struct Entry {
     used: Duration,
     /// The offset that was requested at `used`.
     offset: u64,
+    /// Whether the last part was sent. The entry then stays only for a retry.
+    is_done: bool,
     stream: Arc<tokio::sync::Mutex<Stream>>,
 }
 
@@ -88,17 +84,15 @@ impl Outgoing {
         };
         let recipient = standby_minion.map_or(Recipient::Backup(number), Recipient::StandbyMinion);
         let mut all = self.all.lock();
-        let backups = all.keys().filter(|w| matches!(w, Recipient::Backup(_)));
+        let backups = all
+            .iter()
+            .filter(|(to, entry)| matches!(to, Recipient::Backup(_)) && !entry.is_done);
         if standby_minion.is_none() && backups.count() >= BACKUPS_MAX {
             let why = "two backups are being written already; try again when one of them is done";
             return Err(FsError::Unavailable(why.to_owned()));
         }
-        // A simulation reads the whole snapshot before the first part is consumed.
-        let ahead = threads::simulated().map_or(AHEAD, |_| Semaphore::MAX_PERMITS);
-        let (sender, parts) = mpsc::channel(ahead);
         let of = (rows.position().index, oldest);
-        let reading = threads::start("snapshot-out", move || read(&rows, sender));
-        reading.map_err(|error| FsError::Unavailable(format!("starting a thread: {error}")))?;
+        let parts = ImageParts::of(rows)?;
         let stream = Stream {
             number,
             of,
@@ -110,6 +104,7 @@ impl Outgoing {
             number,
             used: now,
             offset: 0,
+            is_done: false,
             stream: Arc::new(tokio::sync::Mutex::new(stream)),
         };
         all.insert(recipient, entry);
@@ -141,8 +136,10 @@ impl Outgoing {
             Arc::clone(&entry.stream)
         };
         let part = stream.lock().await.part(at.offset).await;
-        if !matches!(part, Ok(Some(_))) {
-            self.all.lock().remove(&recipient);
+        let mut all = self.all.lock();
+        match (&part, all.get_mut(&recipient)) {
+            (Ok(Some(part)), Some(entry)) => entry.is_done |= part.last,
+            _ => drop(all.remove(&recipient)),
         }
         part
     }
@@ -162,7 +159,7 @@ impl Stream {
         if offset != self.offset {
             return Ok(None);
         }
-        let bytes = self.parts.recv().await.transpose()?;
+        let bytes = self.parts.next().await?;
         let part = SnapshotPart {
             index: self.of.0,
             oldest: self.of.1,
@@ -176,59 +173,5 @@ impl Stream {
         self.offset += part.bytes.0.len() as u64;
         self.before = Some(part.clone());
         Ok(Some(part))
-    }
-}
-
-/// Serialises the rows into parts, until the end or until the receiver is dropped.
-fn read(rows: &Image, sender: mpsc::Sender<Read>) {
-    let mut parts = Parts {
-        part: BytesMut::new(),
-        sender,
-    };
-    let written = rows.write_to(&mut parts);
-    if let Err(error) = written {
-        // Without the error, a truncated snapshot would look complete. The receiver may be gone.
-        let _ = parts.put(Err(error.into()));
-    }
-}
-
-/// A writer that splits its input into parts and sends them.
-struct Parts {
-    part: BytesMut,
-    sender: mpsc::Sender<Read>,
-}
-
-impl Parts {
-    fn send(&mut self) -> io::Result<()> {
-        let part = self.part.split().freeze();
-        self.put(Ok(part))
-    }
-
-    fn put(&self, part: Read) -> io::Result<()> {
-        let taken = match threads::simulated() {
-            Some(_) => self.sender.try_send(part).is_ok(),
-            None => self.sender.blocking_send(part).is_ok(),
-        };
-        let gone = || io::Error::other("the snapshot's receiver is gone");
-        taken.then_some(()).ok_or_else(gone)
-    }
-}
-
-impl io::Write for Parts {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let most = usize::try_from(STANDBY_PART_MAX).expect("32 bits");
-        let taken = bytes.len().min(most - self.part.len());
-        self.part.extend_from_slice(&bytes[..taken]);
-        if self.part.len() == most {
-            self.send()?;
-        }
-        Ok(taken)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        match self.part.is_empty() {
-            true => Ok(()),
-            false => self.send(),
-        }
     }
 }

@@ -81,7 +81,8 @@ impl StandbyState {
     /// reference it.
     pub async fn wait_for_standby(&self) -> bool {
         let index = self.reader.applied();
-        let has = || self.holders.lock().has(index, self.now());
+        let group = &self.host.group;
+        let has = || group.has_several_voters() || self.holders.lock().has(index, self.now());
         let waiting = async {
             loop {
                 let reported = self.progress.notified();
@@ -118,6 +119,10 @@ impl StandbyState {
 
     /// Chooses the standby minions and retains the log segments that they need.
     pub(crate) fn choose(&self, is_disk_full: bool, now: Duration) -> Result<(), FsError> {
+        self.outgoing.sweep(now);
+        if self.host.group.has_several_voters() {
+            return Ok(());
+        }
         let all = self.standby_candidates();
         self.forget_removed_copies();
         let synced = self.host.group.progress().2;
@@ -131,7 +136,6 @@ impl StandbyState {
             .host
             .group
             .hold(if is_disk_full { u32::MAX } else { hold });
-        self.outgoing.sweep(now);
         held.map_err(|error| FsError::Unavailable(error.to_string()))
     }
 }

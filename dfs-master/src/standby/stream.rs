@@ -51,7 +51,9 @@ pub(crate) async fn keep(
     {
         return Err(FsError::UnknownMinion(minion));
     }
-    if let Some(have) = &have {
+    // Several voters replace the standby copies. Those that a recovery has omitted stay.
+    let is_replaced = standby.host.group.has_several_voters();
+    if let Some(have) = have.as_ref().filter(|_| !is_replaced) {
         outdated::check(standby, minion, have, (proof, receipt))?;
     }
     let is_preserved = have.is_some_and(|have| outdated::is_preserved(standby, &have));
@@ -63,7 +65,10 @@ pub(crate) async fn keep(
     let (chosen, suffice) = {
         let mut standbys = standby.holders.lock();
         standbys.hear(minion, have, standby.now());
-        (standbys.is_chosen(minion), standbys.suffice())
+        (
+            standbys.is_chosen(minion) && !is_replaced,
+            standbys.suffice() || is_replaced,
+        )
     };
     standby.progress.notify_waiters();
     if !chosen && have.is_some() && suffice {

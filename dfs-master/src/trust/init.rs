@@ -3,7 +3,7 @@
 //! The authority is saved before the tables depend on it. A crash between any two steps leaves a
 //! state that the next start or `dfs init` completes.
 
-use super::{folders::KeyError, state::TrustState};
+use super::{folders::KeyError, secrets::current, state::TrustState};
 use dfs_meta::identity::{Newcomer, TrustChange};
 use dfs_proto::{
     error::FsError,
@@ -29,7 +29,7 @@ pub(crate) async fn init(
     let trust = &trust;
     let _changing = trust.changing.lock().await;
     check_settings(trust)?;
-    let has_port = !trust.ports.lock().is_empty();
+    let has_port = !trust.secrets.ports.lock().is_empty();
     let (awaited, listeners) = match has_port {
         true => (known_machines(trust)?, Vec::new()),
         false => (Vec::new(), bind(listen).await?),
@@ -51,7 +51,7 @@ pub(crate) async fn init(
     if let Some(authority) = missing {
         adopt(trust, authority, machine).await?;
     }
-    trust.ports.lock().extend(ports);
+    trust.secrets.ports.lock().extend(ports);
     for listener in listeners {
         let stopping = |_| FsError::Unavailable("the master is stopping".to_owned());
         opened.send(listener).await.map_err(stopping)?;
@@ -62,21 +62,23 @@ pub(crate) async fn init(
 /// Loads the secrets of a secured master. Without the authority it serves only its socket (T1).
 pub async fn resume(trust: &TrustState) -> Result<(), FsError> {
     let trust = &trust;
-    if trust.settings.insecure {
+    if trust.secrets.settings.insecure {
         tracing::warn!("`insecure` is ignored: a secured file system stays secured");
     }
-    match trust.settings.folders.load(trust.host.filesystem)? {
-        Some(authority) => {
-            let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
-            adopt(
-                trust,
-                authority,
-                name.as_deref().map_or("master", str::trim),
-            )
-            .await
-        }
+    if trust.host.group.is_replicated() {
+        trust.secrets.follow(&trust.host).await?;
+        let named = trust
+            .authority()
+            .and_then(|own| trust.admitting_since(&own));
+        let why = "this master's authority is not the one that the tables name";
+        return named
+            .map(drop)
+            .ok_or_else(|| FsError::Invalid(why.to_owned()));
+    }
+    match trust.secrets.settings.folders.load(trust.host.filesystem)? {
+        Some(authority) => adopt(trust, authority, &trust.host.name).await,
         None => {
-            trust.keyring.allow_plain(false);
+            trust.secrets.keyring.allow_plain(false);
             if let Some(alarm) = trust.lost_authority() {
                 tracing::error!("{} {}", alarm.what, alarm.remedy);
             }
@@ -86,7 +88,12 @@ pub async fn resume(trust: &TrustState) -> Result<(), FsError> {
 }
 
 fn check_settings(trust: &TrustState) -> Result<(), FsError> {
-    let why = if trust.settings.insecure && !trust.is_secured() {
+    if trust.host.group.is_replicated() && !trust.is_secured() {
+        let why = "an open file system with several masters cannot be secured: first remove all \
+                   but one with `dfs master remove`";
+        return Err(FsError::Invalid(why.to_owned()));
+    }
+    let why = if trust.secrets.settings.insecure && !trust.is_secured() {
         "the master has `insecure = true`: remove that setting"
     } else if trust.host.settings.beat_every > HEARTBEAT_MAX {
         "revocations need `beat-every` of at most 5s: lower that setting"
@@ -123,7 +130,7 @@ async fn bind(listen: &[String]) -> Result<Vec<Listener>, FsError> {
 }
 
 async fn find_or_create(trust: &TrustState, actor: &Actor) -> Result<Authority, FsError> {
-    let (folders, filesystem) = (&trust.settings.folders, trust.host.filesystem);
+    let (folders, filesystem) = (&trust.secrets.settings.folders, trust.host.filesystem);
     if let Some(authority) = folders.load(filesystem)? {
         return Ok(authority);
     }
@@ -153,7 +160,7 @@ pub(super) async fn record_authority(
 async fn adopt(trust: &TrustState, authority: Authority, machine: &str) -> Result<(), FsError> {
     let trust = &trust;
     record_authority(trust, &authority).await?;
-    let saved = match Credentials::load(&trust.settings.folders.identity) {
+    let saved = match Credentials::load(&trust.secrets.settings.folders.identity) {
         // A crash between the files of a new key leaves them mismatched.
         Err(error) if matches!(error.problem, FileProblem::Invalid(_)) => {
             tracing::warn!("the master replaces its identity: {error}");
@@ -178,17 +185,7 @@ async fn adopt(trust: &TrustState, authority: Authority, machine: &str) -> Resul
             current(saved, &authority)?
         }
     };
-    Ok(trust.install(authority, credentials)?)
-}
-
-/// Certifies the saved key again if the authority has changed since.
-pub(super) fn current(saved: Credentials, authority: &Authority) -> Result<Credentials, FsError> {
-    let certificates = authority.certify(saved.principal(), &saved.public_key());
-    if certificates.authorities == saved.certificates().authorities {
-        return Ok(saved);
-    }
-    let renewed = Credentials::new(saved.key().clone(), certificates);
-    renewed.map_err(|error| FsError::Invalid(error.to_string()))
+    Ok(trust.secrets.install(authority, credentials)?)
 }
 
 /// Gives this master a new key and identity, and revokes the `replaced` ones.

@@ -1,4 +1,4 @@
-//! Advances the number of the block keys every hour of the leader's monotonic clock (T7).
+//! Advances the number of the block keys every hour of a master's monotonic clock (T7).
 //!
 //! Minions accept the previous number too, so a capability lasts between one and two hours.
 
@@ -10,22 +10,17 @@ use std::{sync::atomic::Ordering, time::Duration};
 /// How long one key number signs capabilities.
 const PERIOD: Duration = Duration::from_secs(3600);
 
-/// The time of this leader's last rotation.
-#[derive(Debug, Default)]
-pub(crate) struct Rotation(Option<Duration>);
-
-impl Rotation {
-    /// Rotates the keys of a secured file system if they are due.
-    pub(crate) async fn step(&mut self, trust: &TrustState, now: Duration) -> Result<(), FsError> {
-        if trust.is_secured() && now >= self.0.unwrap_or(trust.since) + PERIOD {
-            trust.rotate_block_keys(1).await?;
-            self.0 = Some(now);
+impl TrustState {
+    /// Rotates the keys of a secured file system if they are due. The timer outlives a leadership.
+    pub(crate) async fn rotate_if_due(&self, now: Duration) -> Result<(), FsError> {
+        let since = self.secrets.key_number_since(self.key_number(), now);
+        if self.is_secured() && now >= since + PERIOD {
+            self.rotate_block_keys(1).await?;
+            self.secrets.key_number_since(self.key_number(), now);
         }
         Ok(())
     }
-}
 
-impl TrustState {
     /// The number of the block keys that sign capabilities now.
     pub fn key_number(&self) -> u64 {
         self.key_number.load(Ordering::Relaxed)

@@ -6,14 +6,15 @@
 //!
 //! Reports live in memory. A restarted master finds both CAs in its folder, and collects them again.
 
-use super::{folders::KeyError, init, state::TrustState, tokens::Tokens};
+use super::{group, init, secrets::current, state::TrustState, tokens::Tokens};
+use dfs_meta::identity::TrustChange;
 use dfs_proto::{
     error::FsError,
     service::{Actor, IdentityState, RENEWAL_POLL, Renewal, RenewalStep, Unrenewed},
 };
 use dfs_trust::{Authority, Certificates, Credentials, Holding, IdentityId, Principal, Role};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The longest wait for the reports of linked identities.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,7 +83,7 @@ pub(crate) async fn renew(
         let due = is_renewable(trust, principal, holding)? && !authority.is_current(holding);
         Ok(due.then(|| authority.certify(principal, &holding.key)))
     };
-    let changed = trust.keyring.changed();
+    let changed = trust.secrets.keyring.changed();
     match offer()? {
         None if wait => {
             timeout(RENEWAL_POLL, changed).await.ok();
@@ -112,9 +113,22 @@ fn is_renewable(
 /// The identities that still depend on the previous CA.
 fn unrenewed(trust: &TrustState, authority: &Authority) -> Vec<Unrenewed> {
     let reports = trust.renewed.borrow().clone();
-    let mut rows = trust.identities();
+    let (mut rows, masters) = (trust.identities(), group::other_masters(trust));
+    // An admin identity that joined with a master is certified from that master's authority by `dfs`.
+    let own = trust.secrets.keyring.principal().map(|own| own.id);
+    let of_masters = rows
+        .iter()
+        .filter(|(id, _)| masters.contains(id) || Some(*id) == own);
+    let joins: Vec<_> = of_masters
+        .map(|(_, row)| (row.machine.clone(), row.joined))
+        .collect();
     rows.retain(|(id, row)| {
-        let counts = row.state != IdentityState::Revoked && row.role != Role::Master;
+        let runs = match row.role {
+            Role::Master => masters.contains(id),
+            Role::Admin => !joins.contains(&(row.machine.clone(), row.joined)),
+            Role::Minion | Role::Client => true,
+        };
+        let counts = row.state != IdentityState::Revoked && runs;
         authority.has_previous() && counts && reports.get(id) != Some(&authority.generation())
     });
     let described = rows.into_iter().map(|(id, row)| Unrenewed {
@@ -127,7 +141,11 @@ fn unrenewed(trust: &TrustState, authority: &Authority) -> Vec<Unrenewed> {
 
 async fn await_reports(trust: &TrustState, authority: &Authority) {
     let mut reports = trust.renewed.subscribe();
-    let is_linked = |one: &Unrenewed| !one.external && trust.links(one.principal.id) > 0;
+    let is_linked = |one: &Unrenewed| {
+        let identity = one.principal.id;
+        !one.external
+            && (trust.links(identity) > 0 || group::reported(trust).contains_key(&identity))
+    };
     let reported = async {
         while unrenewed(trust, authority).iter().any(is_linked) {
             reports.changed().await.expect("the leader is borrowed");
@@ -137,27 +155,41 @@ async fn await_reports(trust: &TrustState, authority: &Authority) {
 }
 
 /// A stolen authority lay beside a master's key, which could ask for a new certificate. In that
-/// case a new identity replaces those of all masters, and the tokens that a thief may hold end.
+/// case the tokens that a thief may hold end, and so do the identities of masters that are gone.
+/// A lone master also gets a new identity; the members of a group keep their keys.
 async fn begin(
     trust: &TrustState,
     actor: &Actor,
     next: Authority,
     stolen: bool,
 ) -> Result<(), FsError> {
-    let trust = &trust;
     let own = own_credentials(trust);
-    let credentials = if stolen {
+    let (own_id, others) = (own.principal().id, group::other_masters(trust));
+    let mut gone: Vec<_> = trust.identities().iter().map(|(id, _)| *id).collect();
+    gone.retain(|id| is_master(trust, *id) && trust.is_valid(*id) && !others.contains(id));
+    if stolen {
         *trust.tokens.lock() = Tokens::default();
-        let machine = trust.identity(own.principal().id).map(|row| row.machine);
-        let mut masters: Vec<_> = trust.identities().iter().map(|(id, _)| *id).collect();
-        masters.retain(|id| is_master(trust, *id) && trust.is_valid(*id));
-        init::enrol(trust, &next, &machine.unwrap_or_default(), masters).await?
+    }
+    if trust.host.group.is_replicated() {
+        gone.retain(|id| stolen && *id != own_id);
+        if !gone.is_empty() {
+            trust
+                .change_trust(actor.clone(), TrustChange::Revoke(gone))
+                .await?;
+        }
+        group::offer(trust, &next).await?;
+        init::record_authority(trust, &next).await?;
+        trust.secrets.follow(&trust.host).await?;
     } else {
-        init::current(own, &next)?
-    };
+        let machine = trust.identity(own_id).map(|row| row.machine);
+        let credentials = match stolen {
+            true => init::enrol(trust, &next, &machine.unwrap_or_default(), gone).await?,
+            false => current(own, &next)?,
+        };
+        trust.secrets.switch(next.clone(), credentials)?;
+        init::record_authority(trust, &next).await?;
+    }
     let detail = format!("new authority {}", next.generation());
-    switch(trust, next.clone(), credentials)?;
-    init::record_authority(trust, &next).await?;
     trust.record(actor.clone(), "renew", detail).await
 }
 
@@ -167,25 +199,59 @@ async fn finish(
     authority: &Authority,
     left: usize,
 ) -> Result<(), FsError> {
-    let alone = authority.without_previous();
-    let credentials = init::current(own_credentials(trust), &alone)?;
-    switch(trust, alone, credentials)?;
     let detail = format!("the previous authority has ended; identities left behind: {left}");
+    if trust.host.group.is_shared() {
+        group::require_switched(trust, authority)?;
+        let change = TrustChange::EndPrevious(authority.key_hash(), detail);
+        trust.change_trust(actor, change).await?;
+        return trust.secrets.follow(&trust.host).await;
+    }
+    trust
+        .secrets
+        .switch_with_own_key(authority.without_previous())?;
     trust.record(actor, "renew", detail).await
 }
 
-/// The authority is durable before any machine can depend on it.
-fn switch(
-    trust: &TrustState,
-    authority: Authority,
-    credentials: Credentials,
-) -> Result<(), KeyError> {
-    authority.save(&trust.settings.folders.authority)?;
-    trust.install(authority, credentials)
+/// Records the CAs that the other masters use, and ends the previous one after the last report.
+pub(crate) async fn note_masters(trust: &TrustState) -> Result<(), FsError> {
+    let Some(authority) = trust
+        .authority()
+        .filter(|authority| authority.has_previous())
+    else {
+        return Ok(());
+    };
+    let is_news = trust.renewed.send_if_modified(|reports| {
+        let reported = group::reported(trust).into_iter();
+        let reported = reported.filter_map(|(identity, ca)| Some((identity, ca?)));
+        reported
+            .filter(|(identity, ca)| reports.insert(*identity, *ca) != Some(*ca))
+            .count()
+            > 0
+    });
+    // A step in progress waits for these reports itself.
+    if is_news && unrenewed(trust, &authority).is_empty() && trust.changing.try_lock().is_ok() {
+        advance(trust, Actor::Master, RenewalStep::Query).await?;
+    }
+    Ok(())
+}
+
+/// Completes the renewal that an earlier leader began when it revoked a master.
+pub(crate) async fn complete_forced(trust: &TrustState) -> Result<(), FsError> {
+    if group::distrusted(trust)?.is_none() {
+        return Ok(());
+    }
+    // The renewal waits only for linked identities.
+    sleep(REPORTS_TIMEOUT).await;
+    let step = match group::distrusted(trust)? {
+        None => return Ok(()),
+        Some(key) if key == trust.require_authority()?.key_hash() => RenewalStep::Force,
+        Some(_) => RenewalStep::Finish,
+    };
+    advance(trust, Actor::Master, step).await.map(drop)
 }
 
 fn own_credentials(trust: &TrustState) -> Credentials {
-    let own = trust.keyring.credentials();
+    let own = trust.secrets.keyring.credentials();
     Credentials::clone(&own.expect("installed together with the authority"))
 }
 

@@ -5,16 +5,13 @@
 
 use super::{
     access::{Access, Shared},
-    folders::{Folders, KeyError},
     identities::Identities,
     owners::Owners,
     refusals::Refusals,
+    secrets::Secrets,
     tokens::Tokens,
 };
-use crate::{
-    config::Settings,
-    leadership::{Leadership, derefs_to_leadership},
-};
+use crate::leadership::{Leadership, derefs_to_leadership};
 use dfs_meta::{
     identity,
     tables::{
@@ -26,9 +23,9 @@ use dfs_proto::{
     error::FsError,
     id::{InodeId, MinionId},
     service::{Alarm, IdentityState, Protection, Security},
-    wire::{Caller, Keyring, ServiceKind},
+    wire::{Caller, ServiceKind},
 };
-use dfs_trust::{Authority, Credentials, Generation, IdentityId};
+use dfs_trust::{Authority, Generation, IdentityId};
 use parking_lot::{Mutex, RwLock};
 use std::{
     collections::BTreeMap,
@@ -37,40 +34,12 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The settings that concern trust.
-#[derive(Clone, Debug)]
-pub struct TrustSettings {
-    /// The locations of the secrets.
-    pub folders: Folders,
-    /// Whether the operator has chosen plain TCP.
-    pub insecure: bool,
-}
-
-impl TrustSettings {
-    /// Extracts them from a master's settings.
-    pub fn of(settings: &Settings) -> TrustSettings {
-        let default = Folders::of(&settings.data);
-        let folders = Folders {
-            authority: settings.authority.clone().unwrap_or(default.authority),
-            identity: settings.identity.clone().unwrap_or(default.identity),
-        };
-        TrustSettings {
-            folders,
-            insecure: settings.insecure,
-        }
-    }
-}
-
 /// One leader's state of trust.
 pub struct TrustState {
-    /// The settings.
-    pub settings: TrustSettings,
-    /// The master's credentials, and its listeners' policy.
-    pub keyring: Keyring,
+    /// The authority, the master's credentials and its ports.
+    pub secrets: Arc<Secrets>,
     /// The issued tokens.
     pub tokens: Mutex<Tokens>,
-    /// The bound TCP addresses.
-    pub ports: Mutex<Vec<String>>,
     /// Held from the checks of an init, join, revocation or renewal until it is applied.
     pub changing: tokio::sync::Mutex<()>,
     /// The serial of the revocations that each minion enforces.
@@ -81,7 +50,6 @@ pub struct TrustState {
     pub owners: Owners,
     pub(super) key_number: AtomicU64,
     leadership: Arc<Leadership>,
-    authority: RwLock<Option<Arc<Authority>>>,
     known: RwLock<Known>,
     /// Prevents an older view of the tables from replacing a newer one.
     refreshing: Mutex<()>,
@@ -100,19 +68,19 @@ struct Known {
 
 impl TrustState {
     /// Reads the identities from the tables. The authority is installed later.
-    pub fn new(leadership: &Arc<Leadership>) -> Result<TrustState, FsError> {
+    pub fn new(
+        leadership: &Arc<Leadership>,
+        secrets: &Arc<Secrets>,
+    ) -> Result<TrustState, FsError> {
         let trust = TrustState {
             leadership: Arc::clone(leadership),
-            settings: TrustSettings::of(&leadership.host.settings),
+            secrets: Arc::clone(secrets),
             owners: Owners::load(&leadership.reader)?,
             key_number: leadership.reader.key_number()?.into(),
-            keyring: Keyring::default(),
             tokens: Mutex::default(),
-            ports: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
             enforced: watch::Sender::default(),
             renewed: watch::Sender::default(),
-            authority: RwLock::default(),
             known: RwLock::new(Known {
                 security: None,
                 identities: Identities::of(leadership.ids.epoch()),
@@ -122,6 +90,7 @@ impl TrustState {
             refusals: Mutex::default(),
         };
         trust.refresh()?;
+        secrets.key_number_since(leadership.reader.key_number()?, leadership.since);
         Ok(trust)
     }
 
@@ -138,8 +107,8 @@ impl TrustState {
             known.identities.update(identity, row);
         }
         drop(known);
-        if self.is_closed() && self.keyring.allows_plain() {
-            self.keyring.allow_plain(false);
+        if self.is_closed() && self.secrets.keyring.allows_plain() {
+            self.secrets.keyring.allow_plain(false);
         }
         Ok(())
     }
@@ -169,21 +138,15 @@ impl TrustState {
         Arc::strong_count(&self.plain) > 1
     }
 
-    /// The addresses that `dfs init` chose for a master without a TCP port.
-    pub fn chosen_ports(&self) -> Vec<String> {
-        let row = self.known.read().security.clone();
-        row.map(|row| row.listen).unwrap_or_default()
-    }
-
     /// The file system's protection.
     pub fn security(&self) -> Security {
-        let listen = self.ports.lock().clone();
+        let listen = self.secrets.ports.lock().clone();
         let row = self.known.read().security.clone();
         let protection = match &row {
             Some(row) if row.closed => Protection::Secured,
             Some(_) => Protection::Securing,
             None if listen.is_empty() => Protection::Local,
-            None if self.settings.insecure => Protection::Insecure,
+            None if self.secrets.settings.insecure => Protection::Insecure,
             None => Protection::Open,
         };
         let awaited = row.map(|row| row.awaited).unwrap_or_default();
@@ -196,7 +159,7 @@ impl TrustState {
 
     /// The authority; `None` if the file system is not secured, or the authority is lost.
     pub fn authority(&self) -> Option<Arc<Authority>> {
-        self.authority.read().clone()
+        self.secrets.authority()
     }
 
     /// A number below all identities admitted under this authority, if it is the recorded one.
@@ -210,17 +173,6 @@ impl TrustState {
         let why = "the master has no authority: run `sudo dfs init` on its machine";
         self.authority()
             .ok_or_else(|| FsError::Invalid(why.to_owned()))
-    }
-
-    /// Starts to use a saved authority, and saves the master's credentials if they are new.
-    pub fn install(&self, authority: Authority, credentials: Credentials) -> Result<(), KeyError> {
-        let folder = &self.settings.folders.identity;
-        if Credentials::load(folder).ok().flatten().as_ref() != Some(&credentials) {
-            credentials.save(folder)?;
-        }
-        *self.authority.write() = Some(Arc::new(authority));
-        self.keyring.install(credentials);
-        Ok(())
     }
 
     /// Admits a link, or gives the reason for refusing it. `uid` is a local caller's.
@@ -340,7 +292,7 @@ impl TrustState {
         (self.is_secured() && self.authority().is_none()).then(|| Alarm {
             what: format!(
                 "The authority is missing from {}: the master refuses all other machines.",
-                self.settings.folders.authority.display()
+                self.secrets.settings.folders.authority.display()
             ),
             remedy: "Put it back and restart the master, or run `sudo dfs init` for a new one \
                      and join every machine again."

@@ -4,7 +4,7 @@ use super::{query, tree};
 use crate::tables::{
     damage::Damage,
     past::Past,
-    rows::{Aim, DirentRow, HistoryRow, InodeRow, Job, JobsRow, UndoRow},
+    rows::{Aim, DirentRow, HistoryRow, InodeRow, Job, JobsRow, UndoRow, UndoneRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{
@@ -13,6 +13,9 @@ use dfs_proto::{
     name::Name,
     service::{Asker, UndoNotes, UndoReport, UndoRequest, UndoScope},
 };
+
+/// Maximum reports of earlier undos.
+const UNDONE_MAX: usize = 16;
 
 /// The most undos that can be continued.
 const UNFINISHED_MAX: usize = 16;
@@ -96,6 +99,12 @@ fn is_superseded(read: &impl Rows, job: &Job) -> Result<bool, Damage> {
 }
 
 pub(super) fn begin(txn: &mut Txn<'_>, job: &Job, planned: &UndoReport) -> Result<(), Damage> {
+    if let Some(earlier) = txn.row::<UndoRow>(())? {
+        let mut reports = txn.row::<UndoneRow>(())?.unwrap_or_default().reports;
+        reports.truncate(UNDONE_MAX - 1);
+        reports.insert(0, (earlier.request.token, earlier.report));
+        txn.put((), &UndoneRow { reports });
+    }
     let mut unfinished = txn.row::<JobsRow>(())?.unwrap_or_default().unfinished;
     unfinished.retain(|one| target(&one.asker, &one.request) != target(&job.asker, &job.request));
     let latest = Some(job.clone());

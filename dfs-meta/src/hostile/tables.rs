@@ -68,6 +68,8 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Counter(Counter::SnapshotSpace) => {
             row::<crate::tables::rows::SnapshotSpaceRow>(key, value)
         }
+        Key::Counter(Counter::Renewal) => row::<crate::tables::rows::RenewalRow>(key, value),
+        Key::Counter(Counter::Undone) => row::<crate::tables::rows::UndoneRow>(key, value),
         Key::Counter(Counter::Security) => row::<SecurityRow>(key, value),
         Key::Counter(Counter::Filesystem) => row::<FilesystemRow>(key, value),
         Key::Counter(Counter::Numbers) => row::<NumbersRow>(key, value),

@@ -5,7 +5,7 @@
 
 use super::{audit_log, query};
 use crate::tables::{
-    rows::{AuditRow, IdentityRow, SecurityRow},
+    rows::{AuditRow, IdentityRow, RenewalRow, SecurityRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{
@@ -69,6 +69,10 @@ pub enum TrustChange {
     },
     /// Records the CA key in use, and a fresh identity number. Refuses a key that was superseded.
     Authority(KeyHash, IdentityId),
+    /// Records that a CA must be replaced, because a master that holds it is being revoked.
+    Distrust(KeyHash),
+    /// Ends the predecessor of this CA. The text is for the audit log.
+    EndPrevious(KeyHash, String),
 }
 
 /// Applies a change and returns its audit entry.
@@ -81,6 +85,16 @@ pub fn apply(
     let (action, detail) = match change {
         TrustChange::Secure { awaited, listen } => ("init", secure(txn, awaited, listen)?),
         TrustChange::Authority(key, since) => ("authority", set_authority(txn, *key, *since)?),
+        TrustChange::Distrust(key) => {
+            let (row, distrusted) = (txn.row::<RenewalRow>(())?.unwrap_or_default(), Some(*key));
+            txn.put((), &RenewalRow { distrusted, ..row });
+            ("renew", format!("a revoked master holds the CA key {key}"))
+        }
+        TrustChange::EndPrevious(key, detail) => {
+            let (distrusted, alone) = (None, Some(*key));
+            txn.put((), &RenewalRow { distrusted, alone });
+            ("renew", detail.clone())
+        }
         TrustChange::Close => ("close", close(txn)?),
         TrustChange::Admit {
             machine,

@@ -42,6 +42,7 @@ pub fn begin(
         owner: None,
         ids: None,
         dormant: false,
+        has_short_leases: false,
     };
     txn.insert(session, &row);
     txn.insert(session, &ProgressRow::default());
@@ -63,6 +64,15 @@ pub fn set_dormant(txn: &mut Txn<'_>, session: SessionId, dormant: bool) -> Resu
     let row = txn.row::<SessionRow>(session)?;
     let row = row.ok_or(FsError::SessionEnded(session))?;
     txn.put(session, &SessionRow { dormant, ..row });
+    Ok(())
+}
+
+/// Sets [`SessionRow::has_short_leases`].
+pub fn shorten_leases(txn: &mut Txn<'_>, session: SessionId) -> Result<(), FsError> {
+    let row = txn.row::<SessionRow>(session)?;
+    let mut row = row.ok_or(FsError::SessionEnded(session))?;
+    row.has_short_leases = true;
+    txn.put(session, &row);
     Ok(())
 }
 

@@ -181,6 +181,10 @@ pub enum Counter {
     Jobs,
     /// `C o`: the space of old contents.
     SnapshotSpace,
+    /// The progress of a renewal of the authority in a group.
+    Renewal,
+    /// The results of earlier undos.
+    Undone,
 }
 
 impl Counter {
@@ -200,6 +204,8 @@ impl Counter {
             Counter::Undo => b'u',
             Counter::Jobs => b'j',
             Counter::SnapshotSpace => b'o',
+            Counter::Renewal => b'w',
+            Counter::Undone => b'd',
         }
     }
 }
@@ -550,6 +556,8 @@ impl<'a> Parts<'a> {
             b'i' => Counter::ReservedInodes,
             b's' => Counter::Security,
             b'k' => Counter::KeyNumber,
+            b'w' => Counter::Renewal,
+            b'd' => Counter::Undone,
             b'e' => Counter::Era,
             b'h' => Counter::History,
             b'u' => Counter::Undo,

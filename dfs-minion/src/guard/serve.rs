@@ -104,7 +104,10 @@ impl<S> Guarded<S> {
                 holds(capability, Capability::ALL_BLOCKS, &[Inspect])?;
             }
             Call::Probe { addresses, .. } => retain_tcp(addresses),
-            Call::Whoami { .. } | Call::Standby { .. } | Call::ReadStandby { .. } => {}
+            Call::Whoami { .. }
+            | Call::Standby { .. }
+            | Call::ReadStandby { .. }
+            | Call::Lineage { .. } => {}
         }
         Ok(None)
     }

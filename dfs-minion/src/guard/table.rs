@@ -12,7 +12,7 @@ pub(super) fn roles(call: &Call) -> &'static [Role] {
         Call::Append { .. } | Call::Sync { .. } | Call::Read { .. } => &[Client, Minion],
         Call::GivenUp { .. } => &[Minion],
         Call::Measure { .. } | Call::Look { .. } | Call::Held { .. } => &[Master, Admin],
-        Call::Standby { .. } | Call::ReadStandby { .. } => &[Master],
+        Call::Standby { .. } | Call::ReadStandby { .. } | Call::Lineage { .. } => &[Master],
         Call::Probe { .. } => &[Admin],
         Call::Whoami { .. } => &[Client, Minion, Master, Admin],
     }
@@ -30,6 +30,7 @@ pub(super) fn rejection(call: &Call, error: BlockError) -> Reply {
         Call::Held { .. } => Reply::Held(Err(error)),
         Call::Standby { .. } => Reply::Standby(Err(error)),
         Call::ReadStandby { .. } => Reply::ReadStandby(Err(error)),
+        Call::Lineage { .. } => Reply::Lineage(Err(error)),
         Call::Probe { .. } => Reply::Probe(Err(error.to_string())),
         Call::Whoami { .. } => Reply::Whoami(None),
     }

@@ -41,7 +41,7 @@ const SEGMENT_MAGIC: [u8; 8] = *b"dfsLog2\n";
 const UNMARKED_MAGIC: [u8; 8] = *b"dfsLog1\n";
 
 /// The type of a record.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Kind {
     /// An entry without commands, logged by a new leader.
     Blank,
@@ -100,6 +100,17 @@ impl Place {
     pub fn is_possible(&self) -> bool {
         (1..u64::MAX).contains(&self.index)
     }
+}
+
+/// A master's vote. Votes are ordered like their fields.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Vote {
+    /// The term.
+    pub term: u64,
+    /// The candidate's or leader's id.
+    pub node: u32,
+    /// Whether a majority has granted the vote.
+    pub committed: bool,
 }
 
 /// A byte position in the log: segment and offset.

@@ -16,6 +16,7 @@ use crate::{
         UndoState,
     },
     service::identity::Security,
+    service::locator::GroupStatus,
     service::space::{DirectorySpace, Eviction, SnapshotSpace},
     session::BadReplica,
     view::{Cookie, Layout, Limits, Listing, Space},
@@ -36,6 +37,8 @@ pub struct Alarm {
 impl Alarm {
     /// The opening words of the alarm that names a refused machine.
     pub const REFUSED: &str = "The master refused";
+    /// The first words of the alarm about silent voters, which the verdict always includes.
+    pub const SILENT_MASTERS: &str = "Masters answering: ";
 }
 
 /// A minion's status, for display.
@@ -343,4 +346,13 @@ pub trait Admin {
 
     /// The paths of the directories with `--snapshots none`.
     async fn exclusions() -> Result<Vec<Bytes>, FsError>;
+
+    /// Describes all masters. This and the following calls need revision 2.
+    async fn masters() -> Result<GroupStatus, FsError>;
+
+    /// Makes this member the leader. The link ends soon afterwards, unless it leads already.
+    async fn lead(member: u32) -> Result<(), FsError>;
+
+    /// Removes a member other than the leader from the group.
+    async fn remove_master(member: u32) -> Result<(), FsError>;
 }

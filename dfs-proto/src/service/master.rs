@@ -147,4 +147,10 @@ pub trait Master {
     /// Applies deferred changes in order, exactly once, and all or none. Returns the resulting
     /// attributes of each modified inode. Never waits for another session.
     async fn batch(ticket: Ticket, changes: Vec<Deferred>) -> Result<Logged<Vec<Attr>>, FsError>;
+
+    /// Promises that the session caches for at most [`Timing::short_lease`] after each renewal, so
+    /// that its loss delays other sessions less. Needs revision 2.
+    ///
+    /// [`Timing::short_lease`]: crate::timing::Timing::short_lease
+    async fn shorten_leases(session: SessionId) -> Result<(), FsError>;
 }

@@ -135,4 +135,7 @@ pub trait Minion {
 
     /// Opens a new link to another minion, as a write chain would. The error describes the failure.
     async fn probe(minion: MinionId, addresses: Vec<String>) -> Result<(), String>;
+
+    /// Revision 2. The highest lineage of a group that this minion has followed, or 0.
+    async fn lineage() -> Result<u64, BlockError>;
 }

@@ -2,10 +2,12 @@
 
 mod admin;
 mod check;
+mod consensus;
 mod control;
 mod history;
 mod identity;
 mod join;
+mod locator;
 mod master;
 mod minion;
 mod space;
@@ -21,6 +23,10 @@ pub use check::{
     BLOCKS_PER_ANSWER_MAX, BlockRecord, ReplicaRecord, Standing, TableFault, TablesCheck,
     TablesCheckRequest,
 };
+pub use consensus::{
+    AppendReply, Campaign, Consensus, ConsensusClient, ConsensusRequest, ConsensusResponse,
+    Envelope, MemberRecord, MemberState, Membership, StreamPart, VoteReply,
+};
 pub use control::{Control, ControlClient, ControlRequest, ControlResponse};
 pub use history::{
     Asker, Forgotten, Listed, NotARetention, PastEntries, PastEntry, RETAINED_MAX, Retention,
@@ -31,6 +37,10 @@ pub use identity::{
     Actor, AuditEntry, IdentityState, IdentityStatus, Protection, Rights, Security,
 };
 pub use join::{Admitted, Application, Join, JoinClient, JoinRequest, JoinResponse};
+pub use locator::{
+    GroupStatus, Located, Locator, LocatorClient, LocatorRequest, LocatorResponse, MasterRole,
+    MasterStatus,
+};
 pub use master::{Master, MasterClient, MasterRequest, MasterResponse};
 pub use minion::{Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked};
 pub use minion::{Minion, MinionClient, MinionRequest, MinionResponse};

@@ -86,7 +86,7 @@ impl Acceptor {
         None
     }
 
-    /// Returns `None` if the dialer only finds out whether this daemon runs, or how it is secured.
+    /// Returns `None` if the dialer only finds out whether this daemon runs or leads, or how it is secured.
     async fn exchange(&self, mut link: Link) -> Result<Option<Accepted>, Failed> {
         let Ok(first) = link.peek_tcp().await else {
             // A health check closes without sending a byte.
@@ -113,7 +113,10 @@ impl Acceptor {
             Ok(admitted) => admitted,
             Err(refusal) => {
                 refuse(&mut link, &refusal).await;
-                return Err(Failed::Refused(refusal));
+                return match refusal {
+                    Refusal::NotLeader(_) => Ok(None),
+                    _ => Err(Failed::Refused(refusal)),
+                };
             }
         };
         handshake::send_extended(&mut link, Kind::Welcome, &welcome, state.secured()).await?;

@@ -45,6 +45,7 @@ impl Caller {
 }
 
 type Check = dyn Fn(&Caller, ServiceKind) -> Result<(), String> + Send + Sync;
+type Redirect = dyn Fn(ServiceKind) -> Option<Vec<String>> + Send + Sync;
 type Note = dyn Fn(&str, &str) + Send + Sync;
 
 /// The rules of one listener. Its builder methods describe the fields.
@@ -53,6 +54,7 @@ pub(crate) struct Admission {
     pub(crate) offered: Vec<ServiceKind>,
     pub(crate) keyring: Keyring,
     pub(crate) joining: Option<ServiceKind>,
+    pub(crate) redirect: Option<Arc<Redirect>>,
     pub(crate) check: Option<Arc<Check>>,
     pub(crate) on_refusal: Option<Arc<Note>>,
 }
@@ -82,6 +84,9 @@ impl Admission {
         };
         if !admitted {
             return Err(Refusal::NoIdentity);
+        }
+        if let Some(masters) = self.redirect.as_ref().and_then(|to| to(service)) {
+            return Err(Refusal::NotLeader(masters));
         }
         let checked = self
             .check

@@ -2,7 +2,8 @@
 
 use super::{codec::transport, handshake::ServiceKind, transport::Link};
 use crate::service::{
-    AdminClient, ControlClient, JoinClient, MasterClient, MinionClient, TrustClient,
+    AdminClient, ConsensusClient, ControlClient, JoinClient, LocatorClient, MasterClient,
+    MinionClient, TrustClient,
 };
 
 /// An RPC client that the pool can construct.
@@ -56,3 +57,5 @@ client!(MinionClient, Minion);
 client!(AdminClient, Admin);
 client!(TrustClient, Trust);
 client!(JoinClient, Join);
+client!(ConsensusClient, Consensus);
+client!(LocatorClient, Locator);

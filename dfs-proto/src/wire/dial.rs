@@ -5,8 +5,8 @@
 use super::{
     dial_error::DialError,
     handshake::{
-        self, Authorities, Greeting, Kind, Named, NotARecord, PROTOCOL_VERSION, Record, Secured,
-        ServiceKind, Welcome,
+        self, Authorities, GROUP_REVISION, Greeting, Kind, Named, NotARecord, PROTOCOL_VERSION,
+        Record, Secured, ServiceKind, Welcome,
     },
     keyring::{Keyring, Keys},
     transport::{Address, Link, connect_memory, connect_tcp, connect_unix, tls},
@@ -125,12 +125,19 @@ impl Attempt<'_> {
     }
 
     async fn open_as(&self, keyring: &Keyring) -> Result<Dialed, DialError> {
+        // An earlier build would log the unknown service, and raise its alarm about refused links.
+        if self.greeting.service.is_of_group() && self.ask().await?.revision < GROUP_REVISION {
+            let address = self.address.clone();
+            return Err(DialError::NoGroups { address });
+        }
         let state = keyring.state();
         let to_master = self.greeting.service != ServiceKind::Minion;
         let keys = match self.greeting.filesystem {
             None if to_master => state.loaded.as_deref(),
             _ => state.keys(),
         };
+        // Masters set their own policy, and only the leader's binds other processes.
+        let follows = to_master && !self.greeting.service.is_of_group();
         let mut opened = match (self.address, keys) {
             (Address::Tcp(_), Some(keys)) => self.open_tls(&keys.connector).await,
             (Address::Tcp(_), None) if state.needs_identity => Err(DialError::NoIdentity {
@@ -140,16 +147,14 @@ impl Attempt<'_> {
             _ => self.open_plain(keys).await,
         };
         match &mut opened {
-            Ok((dialed, secured)) if to_master => {
-                keyring.follow(dialed.welcome.filesystem, *secured)
-            }
+            Ok((dialed, secured)) if follows => keyring.follow(dialed.welcome.filesystem, *secured),
             // The minion has not joined yet, and the master still allows that.
             Err(DialError::NotSecured { .. }) if !to_master && state.plain.is_some() => {
                 opened = self.open_plain(None).await;
             }
             Err(DialError::NoIdentity { problem, .. }) => {
                 *problem = keyring.problem();
-                if to_master {
+                if follows {
                     // A minion that has missed the joining must not keep its blocks open to all.
                     keyring.allow_plain(false);
                 }
@@ -235,11 +240,15 @@ impl Attempt<'_> {
 
     /// Asks in plain text for the listener's CA certificates. The answer is not authentic.
     async fn inquire(&self) -> Result<Authorities, DialError> {
+        postcard::from_bytes(&self.ask().await?.body).map_err(|error| self.damaged(&error))
+    }
+
+    /// Sends an inquiry on a link of its own, and returns the answer.
+    async fn ask(&self) -> Result<Record, DialError> {
         let mut link = self.connect().await?;
         let sent = handshake::send(&mut link, Kind::Inquiry, &()).await;
         sent.map_err(|error| DialError::of_io(self.address, &error))?;
-        let record = self.receive(&mut link, Kind::Authorities).await?;
-        postcard::from_bytes(&record.body).map_err(|error| self.damaged(&error))
+        self.receive(&mut link, Kind::Authorities).await
     }
 
     /// Exchanges greeting and welcome, and checks the peer's file system.

@@ -70,6 +70,23 @@ pub enum DialError {
         /// The requested service.
         service: ServiceKind,
     },
+    /// The peer is a master that does not lead.
+    #[error("the master at {address} does not lead")]
+    NotLeader {
+        /// The dialed address.
+        address: Address,
+        /// The masters of its group. The leader, if there is one, comes first.
+        masters: Vec<Address>,
+    },
+    /// No master of the group has announced that it leads.
+    #[error("none of the masters leads")]
+    NoLeader,
+    /// The peer's build predates groups of masters.
+    #[error("{address} runs a build without support for several masters: upgrade it first")]
+    NoGroups {
+        /// The dialed address.
+        address: Address,
+    },
     /// The peer is not the expected minion.
     #[error("minion {expected} was expected at {address}, and {} is there",
         .found.map_or("none that has registered".to_owned(), |m| format!("minion {m}")))]
@@ -231,6 +248,10 @@ impl DialError {
             Refusal::NoIdentity => DialError::NoIdentity {
                 address,
                 problem: None,
+            },
+            Refusal::NotLeader(masters) => DialError::NotLeader {
+                address,
+                masters: masters.iter().flat_map(|text| text.parse()).collect(),
             },
             Refusal::Denied(why) => DialError::Denied {
                 address,

@@ -19,8 +19,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 /// The version of the protocol after the handshake. Increment it for every incompatible change.
 pub const PROTOCOL_VERSION: u16 = 7;
 
-/// Counts the additions to this version that a listener decodes. Its welcome carries the number.
-const REVISION: u8 = 1;
+/// Counts the additions to this version that a listener decodes. Its answers carry the number.
+const REVISION: u8 = 2;
+/// The first revision with the services and calls for several masters.
+pub const GROUP_REVISION: u8 = 2;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;
@@ -42,6 +44,17 @@ pub enum ServiceKind {
     Trust,
     /// A joining machine -> master.
     Join,
+    /// Master -> master.
+    Consensus,
+    /// Any process -> any master, about the leader.
+    Locator,
+}
+
+impl ServiceKind {
+    /// Whether every master of a group offers the service. Only the leader offers the others.
+    pub fn is_of_group(self) -> bool {
+        matches!(self, ServiceKind::Consensus | ServiceKind::Locator)
+    }
 }
 
 impl fmt::Display for ServiceKind {
@@ -53,6 +66,8 @@ impl fmt::Display for ServiceKind {
             ServiceKind::Admin => "admin",
             ServiceKind::Trust => "trust",
             ServiceKind::Join => "join",
+            ServiceKind::Consensus => "consensus",
+            ServiceKind::Locator => "locator",
         })
     }
 }
@@ -124,6 +139,9 @@ pub(crate) enum Refusal {
     /// The daemon rejects this caller.
     #[error("{0}")]
     Denied(String),
+    /// This master does not lead. The addresses are those of its group, the leader's first.
+    #[error("this master does not lead")]
+    NotLeader(Vec<String>),
 }
 
 /// The type of a handshake record.
@@ -178,7 +196,10 @@ pub(crate) fn encode(version: u16, kind: Kind, body: &impl Serialize) -> Vec<u8>
     let mut bytes = Vec::with_capacity(HEAD_BYTES + body.len());
     bytes.extend_from_slice(&MAGIC);
     bytes.extend_from_slice(&version.to_le_bytes());
-    let revision = if kind == Kind::Welcome { REVISION } else { 0 };
+    let revision = match kind {
+        Kind::Welcome | Kind::Authorities => REVISION,
+        Kind::Greeting | Kind::Refusal | Kind::Inquiry => 0,
+    };
     bytes.extend_from_slice(&[kind as u8, revision]);
     bytes.extend_from_slice(&len.to_le_bytes());
     let sum = Crc32c::of_parts([&bytes[..], &body]);

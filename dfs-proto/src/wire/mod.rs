@@ -6,6 +6,7 @@
 //! - [`dial`] and [`serve`] open links and perform the handshake.
 //! - [`Framed`] turns a link into a tarpc transport.
 //! - [`Pool`] maintains links to many peers.
+//! - [`Masters`] follows the leader of a group of masters.
 //!
 //! docs/internals/protocol.md specifies the byte format.
 
@@ -34,9 +35,9 @@ pub use codec::{Framed, Incoming, Outgoing, transport, trim_buffers};
 pub use deadline::within;
 pub use dial::{Dialed, dial, dial_as, dial_to_join};
 pub use dial_error::DialError;
-pub use handshake::{Greeting, PROTOCOL_VERSION, ServiceKind, Welcome};
+pub use handshake::{GROUP_REVISION, Greeting, PROTOCOL_VERSION, ServiceKind, Welcome};
 pub use keyring::Keyring;
-pub use peers::{ExpectedMinion, Pool, PoolSettings, Renewer, probe};
+pub use peers::{ExpectedMinion, Masters, Pool, PoolSettings, Remembered, Renewer, Target, probe};
 pub use serve::{answer, channel, serve};
 pub use transport::{
     Address, ByteStream, Dialing, Link, LinkWatch, ListenError, Listener, Network, NotAnAddress,

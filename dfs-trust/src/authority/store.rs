@@ -46,6 +46,11 @@ impl Authority {
         .map_err(FileError::at(&certificates))
     }
 
+    /// Decodes the text of [`Authority::export`].
+    pub fn parse(exported: &Secret<String>) -> Result<Self, Invalid> {
+        Self::decode(&Sections::parse(exported.expose().as_bytes())?)
+    }
+
     /// Writes the folder durably. A crash leaves either this authority or the former one.
     pub fn save(&self, folder: &Path) -> Result<(), FileError> {
         let pending = folder.join(PENDING);

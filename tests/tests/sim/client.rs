@@ -442,11 +442,8 @@ impl Client {
             return;
         };
         if found == inode && self.world.book().knows(inode) {
-            let calm = [
-                Place::Master,
-                Place::Client(other),
-                Place::Client(self.number),
-            ];
+            let mut calm = self.world.masters.places();
+            calm.extend([Place::Client(other), Place::Client(self.number)]);
             let how = match calm.iter().all(|place| self.world.calm(*place) > CALM) {
                 true => Expecting::Written,
                 false => Expecting::Promised,

@@ -9,7 +9,7 @@
 
 use crate::{
     book::below,
-    machine, network,
+    machine, masters, network,
     world::{DISK_BYTES, Place, World},
 };
 use dfs_host::disk::{Crash, Disk, Fault};
@@ -137,8 +137,14 @@ impl Faults {
     }
 
     fn strike(&mut self, sim: &mut Sim<'_>) {
-        let place = self.any();
+        let place = [self.any(), self.world.masters.any()][usize::from(below(5) == 0)];
         match below(100) {
+            0..=3 if self.may_lose_folder(place) => {
+                self.take_down(sim, place, Crash::Kill);
+                self.world.machine(place).disk.clear_faults();
+                masters::empty(&*self.world.machine(place).disk);
+                tracing::info!(target: "sim", ?place, "folder lost");
+            }
             0..=18 => self.take_down(sim, place, Crash::Kill),
             19..=26 => self.take_down(sim, place, Crash::Power),
             27..=30 => self.take_down(sim, place, Crash::PowerAtWorst),
@@ -153,20 +159,26 @@ impl Faults {
         }
     }
 
+    fn may_lose_folder(&self, place: Place) -> bool {
+        matches!(place, Place::Master(_)) && self.world.masters.may_lose_folder()
+    }
+
     fn begin_outage(&mut self, sim: &mut Sim<'_>, client: Place, length: Duration) {
         let all: Vec<Place> = self.world.machines.iter().map(|m| m.place).collect();
         let is_minion = |place: &&Place| matches!(place, Place::Minion(_));
         let minions: Vec<Place> = all.iter().filter(is_minion).copied().collect();
+        let masters = self.world.masters.places();
         for place in &all {
             self.world.trouble_for(*place, length);
         }
         match below(8) {
             0 | 1 => self.separate(sim, client, all, length),
-            2 => self.separate(sim, client, vec![Place::Master], length),
+            2 => self.separate(sim, client, masters, length),
             3 => self.separate(sim, client, minions, length),
-            4 => self.separate(sim, Place::Master, all, length),
+            4 => self.separate(sim, self.world.masters.any(), all, length),
             5 => {
-                let stopped = [&minions[below(2)..], &[Place::Master]][below(2)].to_vec();
+                let stopped =
+                    [&minions[below(2)..], &masters[below(masters.len())..]][below(2)].to_vec();
                 for place in stopped {
                     if !self.down.contains(&place) {
                         self.kill(sim, place, Crash::Kill);
@@ -177,7 +189,9 @@ impl Faults {
             6 => minions
                 .into_iter()
                 .for_each(|minion| self.fill(minion, 0, length)),
-            _ => self.fill(Place::Master, 1 << 20, length),
+            _ => masters[below(masters.len())..]
+                .iter()
+                .for_each(|master| self.fill(*master, 1 << 20, length)),
         }
     }
 
@@ -353,13 +367,14 @@ impl Faults {
     }
 
     fn break_disk_of_master(&mut self) {
-        self.world.trouble(Place::Master);
+        let place = self.world.masters.any();
+        self.world.trouble(place);
         let fault = [Fault::Full, Fault::SyncError, Fault::WriteError][below(3)];
-        let disk = &self.world.machine(Place::Master).disk;
+        let disk = &self.world.machine(place).disk;
         disk.fail_after(below(20) as u64, fault);
         tracing::info!(target: "sim", ?fault, "the master's disk will fail");
         let length = ms(4_000);
-        self.later(length, Undo::RepairDisk(Place::Master));
+        self.later(length, Undo::RepairDisk(place));
     }
 
     fn step_clock(&mut self, place: Place) {

@@ -1,7 +1,7 @@
 //! Deterministic simulation of a whole cluster on one thread, with simulated disks, clocks and
 //! network.
 //!
-//! The master, minions and clients run as libraries. The same seed gives the same run.
+//! The masters, minions and clients run as libraries. The same seed gives the same run.
 //!
 //! `DFS_SEED=7 cargo test -p dfs-tests --test sim one_seed -- --ignored --nocapture` repeats a run
 //! and shows its log.
@@ -14,6 +14,7 @@ mod client;
 mod faults;
 mod invariants;
 mod machine;
+mod masters;
 mod names;
 mod network;
 mod run;
@@ -44,9 +45,18 @@ fn from_environment(name: &str) -> Option<u64> {
 const LOGGED: &str = "info,sim=debug,dfs_master=debug,dfs_minion=debug,dfs_client=debug,\
                       dfs_proto=debug,tarpc=off,openraft=error,turmoil=off";
 
+/// Odd seeds have one master and even seeds three, unless `DFS_MASTERS` names the number.
+fn masters(seed: u64) -> usize {
+    let count = from_environment("DFS_MASTERS").unwrap_or(3 - seed % 2 * 2);
+    usize::try_from(count).expect("is small")
+}
+
 /// The command that repeats a run.
 fn repeat(seed: u64) -> String {
-    format!("DFS_SEED={seed} cargo test -p dfs-tests --test sim one_seed -- --ignored --nocapture")
+    let masters = masters(seed);
+    format!(
+        "DFS_SEED={seed} DFS_MASTERS={masters} cargo test -p dfs-tests --test sim one_seed -- --ignored --nocapture"
+    )
 }
 
 /// Runs a seed in its own process, and saves its log on failure.
@@ -114,12 +124,14 @@ fn run_all(first: u64, count: u64) -> Vec<String> {
 fn one_seed() {
     let seed = from_environment("DFS_SEED").unwrap_or(1);
     // Uses a fresh thread, which has not yet read the clock or drawn random bytes.
-    let one = std::thread::spawn(move || {
-        machine::simulate(seed);
-        logs::init(logs::LogFormat::Human, LOGGED);
-        run()
-    });
-    let report = one.join().expect("see the panic above");
+    let one = std::thread::Builder::new()
+        .stack_size(16 << 20)
+        .spawn(move || {
+            machine::simulate(seed);
+            logs::init(logs::LogFormat::Human, LOGGED);
+            run(masters(seed))
+        });
+    let report = one.expect("starts").join().expect("see the panic above");
     println!("seed {seed}: {report}");
     assert!(
         report.violations.is_empty(),
@@ -131,9 +143,9 @@ fn one_seed() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let (well, summary) = run_apart(1);
+    let (well, summary) = run_apart(2);
     assert!(well, "{summary}");
-    assert_eq!(run_apart(1), (well, summary));
+    assert_eq!(run_apart(2), (well, summary));
 }
 
 /// Days since 1970.
@@ -146,8 +158,8 @@ fn today() -> u64 {
 fn storms_break_no_invariant_and_the_cluster_recovers() {
     // The long form tries different seeds each day.
     let (first, count) = match dfs_tests::long() {
-        true => (today() * 1000, 500),
-        false => (1, 10),
+        true => (today() * 1000, 1000),
+        false => (1, 6),
     };
     let first = from_environment("DFS_SEED").unwrap_or(first);
     let count = from_environment("DFS_SEEDS").unwrap_or(count);

@@ -5,7 +5,7 @@ use crate::{
     client::Client,
     faults::Faults,
     invariants::{copies, delivery, leftovers, promises, sessions::Ended, snapshots, tables},
-    machine,
+    machine, masters,
     network::Simulated,
     world::{Place, World},
 };
@@ -64,9 +64,9 @@ impl fmt::Display for Report {
 }
 
 /// Runs the simulation. Call it at most once, on a simulating thread.
-pub(crate) fn run() -> Report {
+pub(crate) fn run(masters: usize) -> Report {
     watch_panics();
-    Run::new().finish()
+    Run::new(masters).finish()
 }
 
 fn watch_panics() {
@@ -84,7 +84,7 @@ struct Run {
 }
 
 impl Run {
-    fn new() -> Run {
+    fn new(masters: usize) -> Run {
         dfs_host::threads::simulate(machine::disk_latency);
         dfs_proto::wire::simulate(Rc::new(Simulated));
         let mut sim = turmoil::Builder::new()
@@ -95,9 +95,13 @@ impl Run {
             .max_message_latency(Duration::from_millis(3))
             .tcp_capacity(1 << 16)
             .build();
-        let world = World::new(MINIONS, CLIENTS);
-        let of = Rc::clone(&world);
-        sim.host("master", move || Rc::clone(&of).master());
+        let world = World::new(masters, MINIONS, CLIENTS);
+        for number in 1..=masters {
+            let of = Rc::clone(&world);
+            sim.host(Place::Master(number).name(), move || {
+                masters::live(Rc::clone(&of), number)
+            });
+        }
         for number in 1..=MINIONS {
             let of = Rc::clone(&world);
             sim.host(Place::Minion(number).name(), move || {
@@ -215,7 +219,10 @@ async fn look(world: &Rc<World>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let wants = match copies::status().await {
-            Ok(status) => copies::wants(&status, MINIONS),
+            Ok(status) => world
+                .masters
+                .wants()
+                .unwrap_or_else(|| copies::wants(&status, MINIONS)),
             Err(error) => error,
         };
         let wants = match wants.is_empty() {

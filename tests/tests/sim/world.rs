@@ -5,6 +5,7 @@ use crate::{
     book::{Book, below},
     invariants::registers::Registers,
     machine::{self, EPOCH},
+    masters::Masters,
     names::Names,
 };
 use dfs_client::Dfs;
@@ -12,10 +13,8 @@ use dfs_host::{
     clock::Clock,
     disk::{Crash, SimulatedDisk},
 };
-use dfs_master::{daemon::Stores, leader::Leader};
-use dfs_meta::{apply::Storage, command::HistoryChange, tables::txn::MemoryTables};
 use dfs_minion::daemon::DataDisk;
-use dfs_proto::{service::Retention, time::Timestamp};
+use dfs_proto::time::Timestamp;
 use std::{
     cell::{Cell, RefCell, RefMut},
     collections::BTreeMap,
@@ -30,16 +29,14 @@ use tokio_util::sync::CancellationToken;
 
 /// The capacity of each disk.
 pub(crate) const DISK_BYTES: u64 = 8 << 30;
-/// The interval between snapshots. Shorter than most lives of the master.
-const SNAPSHOT_EVERY: Duration = Duration::from_secs(3);
 /// The restart delay of an exited daemon, modelling its systemd unit.
-const RESTART: Duration = Duration::from_secs(1);
+pub(crate) const RESTART: Duration = Duration::from_secs(1);
 
 /// Identifies a machine by its role.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub(crate) enum Place {
-    /// The master's machine.
-    Master,
+    /// A master's machine, numbered from 1.
+    Master(usize),
     /// A minion's machine, numbered from 1.
     Minion(usize),
     /// A client's machine, numbered from 1.
@@ -50,7 +47,7 @@ impl Place {
     /// Returns the host name.
     pub(crate) fn name(self) -> String {
         match self {
-            Place::Master => "master".to_owned(),
+            Place::Master(number) => format!("master-{number}"),
             Place::Minion(number) => format!("minion-{number}"),
             Place::Client(number) => format!("client-{number}"),
         }
@@ -93,13 +90,12 @@ pub(crate) struct Machine {
 
 /// The cluster's state that survives all processes.
 pub(crate) struct World {
-    /// The machines, in order: master, minions, clients.
+    /// The machines, in order: masters, minions, clients.
     pub(crate) machines: Vec<Machine>,
     /// Whether the run has long outages instead of crashes.
     pub(crate) has_outages: bool,
-    tables: Arc<MemoryTables>,
-    /// The running leader, for the invariant checks.
-    pub(crate) leader: RefCell<Option<Arc<Leader>>>,
+    /// The masters.
+    pub(crate) masters: Masters,
     book: RefCell<Book>,
     names: Vec<RefCell<Names>>,
     registers: RefCell<Registers>,
@@ -114,8 +110,9 @@ pub(crate) struct World {
 
 impl World {
     /// Creates the machines with empty disks.
-    pub(crate) fn new(minions: usize, clients: usize) -> Rc<World> {
-        let places = std::iter::once(Place::Master)
+    pub(crate) fn new(masters: usize, minions: usize, clients: usize) -> Rc<World> {
+        let places = (1..=masters)
+            .map(Place::Master)
             .chain((1..=minions).map(Place::Minion))
             // One extra client is the final verifier.
             .chain((1..=clients + 1).map(Place::Client));
@@ -127,8 +124,7 @@ impl World {
         Rc::new(World {
             machines: places.map(machine).collect(),
             has_outages: below(4) == 0,
-            tables: Arc::default(),
-            leader: RefCell::default(),
+            masters: Masters::new(masters),
             book: RefCell::default(),
             names: (0..clients).map(|_| RefCell::default()).collect(),
             registers: RefCell::default(),
@@ -159,6 +155,10 @@ impl World {
 
     /// Records a machine's power cut, which may lose unsynced data.
     pub(crate) fn cut(&self, place: Place) {
+        // A group acknowledges only what a majority has synced.
+        if matches!(place, Place::Master(_)) && self.masters.are_group() {
+            return;
+        }
         self.book().cut();
         // Data held only by one client was never visible to other clients.
         if !matches!(place, Place::Client(_)) {
@@ -258,45 +258,7 @@ impl World {
     /// Applies a crash to a machine's disk. Its process must be dead already.
     pub(crate) fn crash(&self, place: Place, how: Crash) {
         self.machine(place).disk.crash(how);
-        if place == Place::Master {
-            self.leader.take();
-        }
-    }
-
-    /// Runs the master, restarting it whenever it exits.
-    pub(crate) async fn master(self: Rc<World>) -> turmoil::Result {
-        loop {
-            let ended = self.run_master().await;
-            self.leader.take();
-            tracing::info!(?ended, "the master has ended");
-            // A disk failure loses unsynced changes, like a power cut.
-            if ended.is_err() {
-                self.cut(Place::Master);
-            }
-            tokio::time::sleep(RESTART).await;
-        }
-    }
-
-    async fn run_master(&self) -> Result<(), String> {
-        let machine = self.machine(Place::Master);
-        let listen = vec!["memory:master".to_owned()];
-        let mut settings = dfs_master::config::Settings::local("/".into(), listen);
-        settings.snapshot_every = SNAPSHOT_EVERY;
-        let stores = Stores {
-            disk: Arc::clone(&machine.disk) as _,
-            tables: Storage::Memory(Arc::clone(&self.tables)),
-        };
-        let clock = Arc::new(machine.clock.clone());
-        let life = CancellationToken::new();
-        let started = dfs_master::daemon::start_on(settings, stores, clock, life);
-        let (running, leader) = started.await.map_err(|error| error.to_string())?;
-        self.leader.replace(Some(Arc::clone(&leader)));
-        // A short retention makes snapshots expire during the storm. A failure ends the master too.
-        let retain = HistoryChange::Retain(Retention::of(6, 1, 1));
-        let _ = leader.snapshots.change_history(retain).await;
-        drop(leader);
-        let ended = running.ended.await.map_err(|error| error.to_string())?;
-        ended.map_err(|error| error.to_string())
+        self.masters.note_ended(place);
     }
 
     /// Runs a minion, restarting it whenever it exits.
@@ -310,7 +272,8 @@ impl World {
 
     async fn run_minion(&self, number: usize) -> Result<(), String> {
         let machine = self.machine(Place::Minion(number));
-        let master = vec!["memory:master".to_owned()];
+        // A minion learns the other masters.
+        let master = self.masters.addresses()[..1].to_vec();
         let mut settings = dfs_minion::settings::Settings::local(Vec::new(), master);
         settings.listen = format!("memory:{}", machine.place.name());
         settings.host = Some(format!("host-{number}"));
@@ -332,7 +295,7 @@ impl World {
     pub(crate) async fn connect(&self, number: usize) -> Dfs {
         let machine = self.machine(Place::Client(number));
         let settings = dfs_client::Settings {
-            master: vec!["memory:master".to_owned()],
+            master: self.masters.addresses(),
             host: machine.place.name(),
             purpose: machine.place.name(),
             operation_timeout: Duration::from_secs(20),

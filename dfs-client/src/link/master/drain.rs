@@ -69,7 +69,7 @@ impl Master {
     /// Whether a change that is deferred now can be expected to arrive within milliseconds.
     pub(crate) fn expects_delivery(&self, session: &Session, now: Duration) -> bool {
         // Renewals on time always leave more than a third of the lease.
-        let is_renewed = self.lease.left(now) > session.timing.lease / 4;
+        let is_renewed = self.lease.left(now) > self.lease_term(session) / 4;
         is_renewed && self.is_linked.load(Ordering::Relaxed) && !self.backlog.is_pending()
     }
 }

@@ -15,7 +15,7 @@ use dfs_proto::{
         Subject, UndoAnswer, UndoRequest, User,
     },
     view::{Cookie, Listing},
-    wire::Revised,
+    wire::{GROUP_REVISION, Revised},
 };
 use parking_lot::Mutex;
 use std::{collections::HashSet, io::ErrorKind};
@@ -86,6 +86,14 @@ impl Calls {
                 }) = &self.master =>
             {
                 To::SnapshotSpace(relayed(client.snapshot_space(context).await))
+            }
+            Call::Masters {}
+                if let Ok(Revised {
+                    client,
+                    revision: GROUP_REVISION..,
+                }) = &self.master =>
+            {
+                To::Masters(relayed(client.masters(context).await))
             }
             Call::History { subject, after } => To::History(
                 self.history(context, Asker::privileged(), subject, after)

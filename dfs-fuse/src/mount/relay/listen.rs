@@ -128,13 +128,15 @@ async fn serve_link(
 ) -> io::Result<()> {
     let peer = identify(relay.clone(), &mut stream, proves, permit.clone()).await?;
     let link = Link::other(stream, &format!("user {}", peer.user.uid));
-    let masters = relay.dfs.settings().master.iter();
-    let masters: Vec<Address> = masters.filter_map(|text| text.parse().ok()).collect();
     let pool: Pool<Revised<AdminClient>> = Pool::new(PoolSettings {
         keyring: relay.dfs.keyring().clone(),
         ..PoolSettings::default()
     });
-    let master = pool.control(&masters).await;
+    let master = async {
+        pool.control(&relay.dfs.masters().target().await?.addresses)
+            .await
+    }
+    .await;
     let master = master.map_err(|why| FsError::Unavailable(why.to_string()));
     let calls = Arc::new(Calls::new(relay.dfs.clone(), master, peer));
     let service = tarpc::server::serve(move |context, request| async move {

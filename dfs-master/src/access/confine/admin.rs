@@ -44,7 +44,7 @@ pub(crate) fn admit<'a>(
         return Ok(None);
     }
     let admitted = match request {
-        Call::Status {} | Call::Snapshots {} => Ok(()),
+        Call::Status {} | Call::Snapshots {} | Call::Masters {} => Ok(()),
         // The service still checks that the path is absolute.
         Call::Find { path } => {
             let resolved = find(bounds, path);
@@ -70,6 +70,8 @@ pub(crate) fn admit<'a>(
         | Call::SetExclusion { .. }
         | Call::Exclusions {}
         | Call::Drain { .. }
+        | Call::Lead { .. }
+        | Call::RemoveMaster { .. }
         | Call::RemoveMinion { .. }
         | Call::Blocks { .. }
         | Call::BlocksOf { .. }

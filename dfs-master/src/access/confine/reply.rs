@@ -56,7 +56,7 @@ impl Reply<'_> {
             | To::Events(Err(error))
             | To::Statfs(Err(error))
             | To::AwaitLock(Err(error)) => bounds.outward_error(error),
-            To::AwaitLock(Ok(_)) | To::ReportBad(_) | To::Committed(_) => {}
+            To::AwaitLock(Ok(_)) | To::ReportBad(_) | To::Committed(_) | To::ShortenLeases(_) => {}
         }
     }
 

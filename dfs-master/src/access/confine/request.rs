@@ -50,7 +50,9 @@ impl Bounds<'_> {
     fn admit_request(self, request: &mut MasterRequest) -> Result<Option<InodeId>, FsError> {
         use MasterRequest as Call;
         let (inode, need) = match request {
-            Call::OpenSession { .. } | Call::Committed { .. } => return Ok(None),
+            Call::OpenSession { .. } | Call::Committed { .. } | Call::ShortenLeases { .. } => {
+                return Ok(None);
+            }
             Call::Events { activity, .. } => {
                 if let Some(report) = activity {
                     let directories = &mut report.directories;

@@ -79,7 +79,7 @@ permit! { MasterRequest, MasterResponse,
     [OPEN, CLIENT] => [
         OpenSession, Events, Committed, Change, Lookup, Parent, Getattr, View, Claim, GrantSpace,
         Locate, Unsynced, Readdir, Readlink, Getxattr, Listxattr, Statfs, ReportBad, TestLock,
-        AwaitLock, Batch,
+        AwaitLock, Batch, ShortenLeases,
     ],
 }
 
@@ -93,8 +93,8 @@ permit! { AdminRequest, AdminResponse,
         SetQuota, RemoveQuota, Quotas, SetPolicy, Policies, Drain, RemoveMinion, Blocks, BlocksOf,
         PathsOf, Heal, Compare, CheckTables, Backup, Inspect, Activity, TakeSnapshot, SetRetention, Forget,
     ],
-    [OPEN, ADMIN, CLIENT] => [SnapshotSpace, Evictions, Exclusions],
-    [OPEN, ADMIN] => [SnapshotDirectories, SetSnapshotFloor, SetExclusion],
+    [OPEN, ADMIN, CLIENT] => [SnapshotSpace, Evictions, Exclusions, Masters],
+    [OPEN, ADMIN] => [SnapshotDirectories, SetSnapshotFloor, SetExclusion, Lead, RemoveMaster],
 }
 
 // A plain link never manages trust: a token or key would outlast the closing of the file system.

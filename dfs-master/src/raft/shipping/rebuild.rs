@@ -4,17 +4,17 @@
 
 use crate::raft::{
     fault::LogError,
-    log::Log,
-    segment::{Anchor, FOLDER, Vote, begin_segment, segment_name, write_anchor},
-    types::known,
+    log::{Log, Stored},
+    segment::{Anchor, FOLDER, begin_segment, segment_name, write_anchor},
+    types::{Members, decode, encode, known, stored_members},
 };
 use dfs_host::disk::{Disk, DiskFile};
-use dfs_meta::command::Position;
+use dfs_meta::command::{Command, Position};
 use dfs_proto::{
     id::FilesystemId,
-    log::record::{SEGMENT_HEADER_BYTES, SegmentHeader, Spot},
+    log::record::{Kind, Place, SEGMENT_HEADER_BYTES, SegmentHeader, Spot, Vote},
 };
-use std::{io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 /// The copied segments that have been placed in the log folder.
 #[derive(Clone, Copy, Debug)]
@@ -94,4 +94,59 @@ pub fn rebuild(
     }
     log.sync_segments()?;
     Ok(last.map_or(0, |last| last.index))
+}
+
+/// Makes `member` the only voter of a stopped master's log, unless it is alone already. `commands`
+/// receives the last index, and its result is logged first. Returns that index.
+pub fn seize(
+    disk: Arc<dyn Disk>,
+    (filesystem, member): (FilesystemId, u32),
+    at: &Position,
+    commands: impl FnOnce(u64) -> Vec<Command>,
+    segment_bytes: u32,
+) -> Result<u64, LogError> {
+    let unable = |source| LogError::io("extend", FOLDER, source);
+    let (applied, membership) = known(at).map_err(unable)?.unzip();
+    let mut log = Log::open(disk, filesystem, segment_bytes)?;
+    applied.map_or(Ok(()), |applied| log.align(applied))?;
+    let last = log.last().unwrap_or_default();
+    let members = match log.memberships.last() {
+        Some((_, bytes)) => decode::<Members>(bytes).map_err(unable)?,
+        None => stored_members(membership.flatten().as_ref())
+            .map_err(unable)?
+            .membership()
+            .clone(),
+    };
+    let commands = commands(last.index);
+    if members.nodes().all(|(id, _)| *id == member) && commands.is_empty() {
+        return Ok(last.index);
+    }
+    let own = members.get_node(&member).cloned().unwrap_or_default();
+    let alone = Members::from(BTreeMap::from([(member, own)]));
+    let term = last.term.max(log.vote().map_or(0, |vote| vote.term)) + 1;
+    log.save_vote(Vote {
+        term,
+        node: member,
+        committed: true,
+    })?;
+    let entries = [
+        (Kind::Commands, encode(&commands)),
+        (Kind::Membership, encode(&alone)),
+    ];
+    for ((kind, payload), index) in entries.into_iter().zip(last.index + 1..) {
+        let (place, payload) = (
+            Place {
+                term,
+                node: member,
+                index,
+            },
+            payload.map_err(unable)?,
+        );
+        log.append(&[Stored {
+            kind,
+            place,
+            payload,
+        }])?;
+    }
+    log.sync().map(|()| last.index)
 }

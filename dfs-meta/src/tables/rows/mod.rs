@@ -26,7 +26,7 @@ pub use counter::{
 pub use dirent::{DirentRow, ListingRow};
 pub use extent::{ExtentId, ExtentRow, TrimRow, UseId, UseRow};
 pub use history::{
-    Aim, Cause, EraRow, HistoryRow, Job, JobsRow, Snapshot, SnapshotSpaceRow, UndoRow,
+    Aim, Cause, EraRow, HistoryRow, Job, JobsRow, Snapshot, SnapshotSpaceRow, UndoRow, UndoneRow,
 };
 pub use inline::InlineRow;
 pub use inode::{Body, Exclusion, InodeRow};
@@ -35,7 +35,7 @@ pub use minion::MinionRow;
 pub use quota::{Counted, PolicyRow, QuotaRow, UncountedRow};
 pub use reply::{ProgressRow, Remembered, ReplyRow};
 pub use session::{OpenRow, SessionRow};
-pub use trust::{AuditRow, IdentityRow, SecurityRow};
+pub use trust::{AuditRow, IdentityRow, RenewalRow, SecurityRow};
 pub use xattr::XattrRow;
 
 /// Golden tests, which pin each row version's on-disk bytes.

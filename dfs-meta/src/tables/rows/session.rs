@@ -29,11 +29,13 @@ pub struct SessionRow {
     pub ids: Option<Range<u64>>,
     /// The session has been silent for a term, so no leader waits for it.
     pub dormant: bool,
+    /// The session caches only for a short lease after each renewal.
+    pub has_short_leases: bool,
 }
 
 impl Row for SessionRow {
     type Id<'a> = SessionId;
-    const VERSION: u8 = 4;
+    const VERSION: u8 = 5;
     const WHAT: &'static str = "session";
 
     fn key<'a>(id: Self::Id<'a>) -> Key<'a> {
@@ -42,9 +44,10 @@ impl Row for SessionRow {
 
     fn upgrade(version: u8, bytes: &[u8]) -> Option<Self> {
         match version {
-            1 => with_end(bytes, &[0, 0, 0]),
-            2 => with_end(bytes, &[0, 0]),
-            3 => with_end(bytes, &[0]),
+            1 => with_end(bytes, &[0, 0, 0, 0]),
+            2 => with_end(bytes, &[0, 0, 0]),
+            3 => with_end(bytes, &[0, 0]),
+            4 => with_end(bytes, &[0]),
             _ => None,
         }
     }
@@ -93,12 +96,13 @@ mod tests {
             owner: Some(IdentityId(9)),
             ids: Some(4..7),
             dormant: false,
+            has_short_leases: false,
         };
         golden::check(
             SessionId(5),
             &row,
             "530000000000000005",
-            "040168056d6f756e74000000010901040700",
+            "050168056d6f756e7400000001090104070000",
         );
         let released = SessionRow::upgrade(3, b"\x01h\x05mount\0\0\0\x01\x09\x01\x04\x07");
         assert_eq!(released.as_ref(), Some(&row));

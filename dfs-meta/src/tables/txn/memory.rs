@@ -26,6 +26,11 @@ pub struct MemoryTables {
 pub(super) struct MemoryView(Arc<Map>);
 
 impl MemoryTables {
+    /// Removes all rows, as the deletion of a file would.
+    pub fn clear(&self) {
+        *self.map.lock() = Arc::default();
+    }
+
     pub(super) fn view(&self) -> MemoryView {
         MemoryView(self.map.lock().clone())
     }

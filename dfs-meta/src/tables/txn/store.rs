@@ -66,6 +66,8 @@ struct Layers {
     active: Overlay,
     frozen: Option<Arc<Frozen>>,
     position: PositionRow,
+    /// The checksum of the changes since [`Tables::take_digest`], if that was ever called.
+    digest: Option<crc_fast::Digest>,
 }
 
 /// The state of checkpointing.
@@ -103,6 +105,7 @@ impl Tables {
                 active: Overlay::default(),
                 frozen: None,
                 position: position.clone(),
+                digest: None,
             }),
             progress: Mutex::new(Progress {
                 writing: false,
@@ -134,8 +137,23 @@ impl Tables {
         let result = change(&mut txn)?;
         let changes = txn.into_changes()?;
         drop(view);
-        self.0.layers.write().active.absorb(changes);
+        let mut layers = self.0.layers.write();
+        if let Some(digest) = &mut layers.digest {
+            for (key, slot) in changes.iter() {
+                digest.update(key);
+                digest.update(slot.value().unwrap_or(b"deleted"));
+            }
+        }
+        layers.active.absorb(changes);
         Ok(result)
+    }
+
+    /// Returns the checksum of the changes since the last call. The first call, and the first after
+    /// an image, return `None`.
+    pub fn take_digest(&self) -> Option<u32> {
+        let next = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+        let taken = self.0.layers.write().digest.replace(next)?;
+        u32::try_from(taken.finalize()).ok()
     }
 
     /// Records that the log is applied up to `position`.
@@ -294,6 +312,7 @@ impl Tables {
             active: Overlay::default(),
             frozen: None,
             position: position.clone(),
+            digest: None,
         };
         drop(layers);
         let mut progress = self.0.progress.lock();

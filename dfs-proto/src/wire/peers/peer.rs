@@ -4,14 +4,16 @@
 //! it.
 
 use super::{backoff::Backoff, expected::Expected};
-use crate::id::FilesystemId;
-use crate::wire::{
-    client::Client,
-    dial::{Dialed, dial_as},
-    dial_error::DialError,
-    handshake::{Greeting, ServiceKind},
-    keyring::Keyring,
-    transport::{Address, LinkWatch},
+use crate::{
+    id::FilesystemId,
+    wire::{
+        client::Client,
+        dial::{Dialed, dial_as},
+        dial_error::DialError,
+        handshake::{Greeting, ServiceKind},
+        keyring::Keyring,
+        transport::{Address, LinkWatch},
+    },
 };
 use dfs_trust::Credentials;
 use futures::{
@@ -256,6 +258,8 @@ impl<C: Client> Peer<C> {
             let share = end.saturating_duration_since(Instant::now()) / left;
             let dialed = dial_as(keyring, address, &greeting, share).await;
             match dialed.and_then(|dialed| self.expected.check(dialed, address)) {
+                // A master learns the address of another from their link.
+                Ok(dialed) if C::SERVICE == ServiceKind::Consensus => return Ok(dialed),
                 Ok(dialed) => {
                     let left = end.saturating_duration_since(Instant::now());
                     return Ok(dialed.nearer(keyring, later, &greeting, left).await);

@@ -113,6 +113,12 @@ impl<C: Client> Pool<C> {
         any
     }
 
+    /// Makes later calls dial a peer anew, because its open links may lead nowhere. Calls in flight
+    /// keep their links.
+    pub fn reset(&self, peer: &[Address]) {
+        self.peers.lock().remove(peer);
+    }
+
     /// Returns the bulk slot for `key`; slot 0 is the control link.
     fn slot_of(&self, key: u64) -> usize {
         let links = self.settings.bulk_links.max(1) as u64;

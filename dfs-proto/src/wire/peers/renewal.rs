@@ -3,7 +3,7 @@
 //! A process reports only credentials that it has saved. The master ends the previous CA after all
 //! identities have reported, so no restart finds outdated files.
 
-use super::{peer::PoolSettings, pool::Pool};
+use super::{masters::Masters, peer::PoolSettings, pool::Pool};
 use crate::{
     error::FsError,
     service::{RENEWAL_POLL, TrustClient},
@@ -39,12 +39,17 @@ enum Failed {
 /// Renews the credentials of one keyring, over a link of its own.
 pub struct Renewer {
     pool: Pool<TrustClient>,
-    masters: Vec<Address>,
+    masters: Masters,
 }
 
 impl Renewer {
     /// Serves the keyring of `settings`. No link is opened while the keyring is empty.
     pub fn new(settings: PoolSettings, masters: Vec<Address>) -> Renewer {
+        Renewer::following(settings, Masters::fixed(masters))
+    }
+
+    /// Like [`Renewer::new`], at the changing leader of these masters.
+    pub fn following(settings: PoolSettings, masters: Masters) -> Renewer {
         Renewer {
             pool: Pool::new(settings),
             masters,
@@ -99,9 +104,11 @@ impl Renewer {
 
     /// Returns whether the master has sent new certificates.
     async fn poll(&self, held: &Credentials, wait: bool) -> Result<bool, Failed> {
-        let master = self.pool.control(&self.masters).await?;
+        let target = self.masters.target().await?;
+        let master = self.pool.control(&target.addresses).await?;
         let context = within(ANSWER_TIMEOUT + if wait { RENEWAL_POLL } else { Duration::ZERO });
-        let Some(certificates) = master.renew(context, held.holding(), wait).await?? else {
+        let renewing = master.renew(context, held.holding(), wait);
+        let Some(certificates) = target.call(renewing).await?? else {
             return Ok(false);
         };
         let renewed = Credentials::new(held.key().clone(), certificates)?;

@@ -112,6 +112,15 @@ impl Listener {
         self
     }
 
+    /// Refuses a service if `redirect` returns addresses at which the caller may find it.
+    pub fn redirecting(
+        mut self,
+        redirect: impl Fn(ServiceKind) -> Option<Vec<String>> + Send + Sync + 'static,
+    ) -> Listener {
+        self.admission.redirect = Some(Arc::new(redirect));
+        self
+    }
+
     /// Calls `note` with the peer's address and the cause of each refusal.
     pub fn on_refusal(mut self, note: impl Fn(&str, &str) + Send + Sync + 'static) -> Listener {
         self.admission.on_refusal = Some(Arc::new(note));

@@ -26,7 +26,7 @@ pub(crate) fn url(cluster: &Cluster) -> String {
 }
 
 /// Returns a script that sends one request, and prints the reply with its headers.
-fn script(url: &str, request: &str) -> String {
+pub(crate) fn script(url: &str, request: &str) -> String {
     let host = url.trim_start_matches("http://").trim_end_matches('/');
     format!(
         r"exec 3<> /dev/tcp/{}

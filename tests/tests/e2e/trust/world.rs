@@ -362,9 +362,9 @@ async fn start_master(
     };
     let life = CancellationToken::new();
     let started = dfs_master::daemon::start_on(settings, stores, clock.clone(), life.clone());
-    let (mut running, leader) = started.await.unwrap();
+    let (mut running, services) = started.await.unwrap();
     (
-        leader,
+        services.leader().unwrap(),
         running.addresses.remove(0),
         (life.drop_guard(), running.ended),
     )

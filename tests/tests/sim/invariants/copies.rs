@@ -8,7 +8,7 @@ use dfs_proto::{
     minion::Liveness,
     service::{AdminClient, BlockRecord, Look, Looked, MinionClient, Standing, Status},
     timing::Timing,
-    wire::{Client, Greeting, ServiceKind, dial, within},
+    wire::{Address, Client, DialError, Greeting, ServiceKind, dial, within},
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,9 +26,27 @@ async fn link(to: Place, service: ServiceKind) -> Result<dfs_proto::wire::Link, 
     Ok(dialed.map_err(|error| error.to_string())?.link)
 }
 
+/// Connects to the master that leads.
+async fn admin() -> Result<AdminClient, String> {
+    let (mut to, mut redirected) = (Address::Memory(Place::Master(1).name()), false);
+    let greeting = Greeting {
+        service: ServiceKind::Admin,
+        filesystem: None,
+    };
+    loop {
+        match dial(&to, &greeting, PATIENCE).await {
+            Ok(dialed) => return Ok(AdminClient::over(dialed.link)),
+            Err(DialError::NotLeader { masters, .. }) if !redirected && !masters.is_empty() => {
+                (to, redirected) = (masters[0].clone(), true);
+            }
+            Err(error) => return Err(error.to_string()),
+        }
+    }
+}
+
 /// The state of the cluster.
 pub(crate) async fn status() -> Result<Status, String> {
-    let admin = AdminClient::over(link(Place::Master, ServiceKind::Admin).await?);
+    let admin = admin().await?;
     let status = admin.status(within(PATIENCE)).await;
     let status = status.map_err(|error| error.to_string())?;
     status.map_err(|error| error.to_string())
@@ -61,7 +79,7 @@ pub(crate) fn wants(status: &Status, minions: usize) -> String {
 
 /// All blocks.
 pub(crate) async fn blocks() -> Result<Vec<BlockRecord>, String> {
-    let admin = AdminClient::over(link(Place::Master, ServiceKind::Admin).await?);
+    let admin = admin().await?;
     let mut all: Vec<BlockRecord> = Vec::new();
     loop {
         let after = all.last().map_or(BlockId(0), |record| record.block);

@@ -32,7 +32,7 @@ pub(crate) async fn look(world: &World, minions: usize) -> Result<String, String
             ));
         }
     }
-    let leader = world.leader.borrow().clone().ok_or("no leader")?;
+    let leader = world.masters.leader().ok_or("no leader")?;
     let rows = leader.reader.has_garbage_rows();
     match rows.map_err(|error| error.to_string())? {
         true => Ok("uncollected rows remain".to_owned()),

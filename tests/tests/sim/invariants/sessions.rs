@@ -15,8 +15,7 @@ pub(crate) struct Ended {
 impl Ended {
     /// Checks all sessions.
     pub(crate) fn step(&mut self, world: &World) {
-        let leader = world.leader.borrow();
-        let Some(leader) = leader.as_ref() else {
+        let Some(leader) = world.masters.leader() else {
             // A master restart may lose unsynced session ends.
             self.fresh.clear();
             return;

@@ -23,7 +23,7 @@ type Ranges = BTreeSet<(BlockId, u32, u32)>;
 
 /// Walks all snapshots, then reads the ranges that they reference.
 pub(crate) async fn check(world: &World, minions: usize) -> Result<(), String> {
-    let leader = world.leader.borrow().clone().ok_or("no leader")?;
+    let leader = world.masters.leader().ok_or("no leader")?;
     // Expiry would otherwise free bytes between the walk and the reads.
     let _lock = leader.snapshots.lock.lock().await;
     let mut ranges = Ranges::new();

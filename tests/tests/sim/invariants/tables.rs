@@ -8,7 +8,7 @@ use dfs_meta::fsck::audit;
 
 /// Takes a checkpoint and audits all current rows.
 pub(crate) async fn check(world: &World) {
-    let leader = world.leader.borrow().clone();
+    let leader = world.masters.leader();
     let Some(leader) = leader else { return };
     for _ in 0..2 {
         if leader.host.group.checkpoint().await.is_err() {
@@ -20,7 +20,7 @@ pub(crate) async fn check(world: &World) {
 
 /// Audits all rows of the last checkpoint, regardless of concurrent changes.
 pub(crate) fn step(world: &World) {
-    let leader = world.leader.borrow().clone();
+    let leader = world.masters.leader();
     let Some(leader) = leader else { return };
     let found = leader
         .reader

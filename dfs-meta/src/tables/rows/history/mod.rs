@@ -80,6 +80,15 @@ super::counter::counter!(EraRow, Era, "era");
 super::counter::counter!(HistoryRow, History, "history");
 super::counter::counter!(UndoRow, Undo, "undo");
 
+/// The undos before the latest, for callers that repeat their request to another leader.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct UndoneRow {
+    /// The token and report of each, newest first.
+    pub reports: Vec<(u64, UndoReport)>,
+}
+
+super::counter::counter!(UndoneRow, Undone, "earlier undos");
+
 #[cfg(test)]
 mod tests {
     use super::{super::golden, *};

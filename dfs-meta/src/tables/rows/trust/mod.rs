@@ -61,6 +61,17 @@ pub struct SecurityRow {
 
 row!(SecurityRow, "security", (): () => Key::Counter(Counter::Security));
 
+/// The steps of a renewal of the authority that all masters of a group must know (M13).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RenewalRow {
+    /// A CA that a revoked master holds, until it has ended.
+    pub distrusted: Option<KeyHash>,
+    /// The latest CA whose predecessor has ended.
+    pub alone: Option<KeyHash>,
+}
+
+super::counter::counter!(RenewalRow, Renewal, "renewal");
+
 #[cfg(test)]
 mod tests {
     use super::*;

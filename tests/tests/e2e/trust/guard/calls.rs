@@ -74,6 +74,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] AwaitLock { session, inode, wish }
         [Client] Batch { ticket, changes: vec![] }
         [Client] Committed { session, number: 0 }
+        [Client] ShortenLeases { session }
         [Client] GrantSpace { session, request: SpaceRequest { held: vec![], write: None } }
     }
 }
@@ -123,6 +124,9 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] SetSnapshotFloor { bytes: 0 }
         [Admin] SetExclusion { directory: subject().directory, is_excluded: false }
         [Client, Admin] Exclusions {}
+        [Client, Admin] Masters {}
+        [Admin] Lead { member: 99 }
+        [Admin] RemoveMaster { member: 99 }
         [Client, Admin] Snapshots {}
         [Client, Admin] History { subject: subject(), after: None }
         [Client, Admin] Undo { request: UndoRequest { token: 1, subject: subject(), new_name: None, scope: UndoScope::Latest, user: None } }
@@ -202,6 +206,7 @@ pub(super) fn minion() -> Calls<MinionRequest> {
         [Master, Admin] Look { capability: none(), block, look }
         [Master, Admin] Held { capability: none(), after: block, limit: 1 }
         [Master] Standby {}
+        [Master] Lineage {}
         [Master] ReadStandby { file: StandbyFile::Snapshot, offset: 0 }
         [Admin] Probe { minion: MinionId(99), addresses: vec![] }
         [Client, Minion, Master, Admin] Whoami {}

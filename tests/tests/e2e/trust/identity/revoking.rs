@@ -112,10 +112,6 @@ async fn revoking_an_administrator_voids_its_tokens_and_names_a_silent_minion() 
         addresses: Vec::new(),
         machine: None,
     };
-    assert_refused(
-        remote.invite(soon(), invite(Role::Master)).await.unwrap(),
-        "one master",
-    );
     let token = remote
         .invite(soon(), invite(Role::Admin))
         .await

@@ -87,6 +87,7 @@ fn a_revoked_mount_is_cut_off_within_ten_seconds(
 
     laptop.ok(&alpha.ok("dfs invite client"));
     laptop.ok("grep later mnt/dfs/home/ann/notes");
+    laptop.fails("dfs invite", "admin");
 }
 
 mod as_root {
@@ -99,7 +100,7 @@ mod as_root {
         let watch = Stopwatch::start();
         let said = alpha.ok("sudo dfs init");
         let [second, third] = join_lines(&said);
-        assert!(beta.ok(second).starts_with("beta is minion 2 ("));
+        assert!(beta.ok(second).starts_with("beta is a master, minion 2 ("));
         assert!(gamma.ok(third).contains("mounted at"));
         println!("three machines took {:?}", watch.elapsed());
         alpha.until("dfs status --check");
@@ -113,7 +114,7 @@ mod as_root {
         assert!(watch.elapsed() < Duration::from_secs(60));
         assert_eq!(alpha.json("status")["security"]["protection"], "secured");
         alpha.ok("dfs check");
-        beta.fails("dfs invite", "admin");
+        beta.ok("dfs invite");
         laptop.fails(second, "beta");
 
         a_client_is_limited_to_reading_one_subtree(&alpha, &laptop);

@@ -9,7 +9,7 @@ mod as_root {
     #[test]
     fn join_replaces_only_an_empty_file_system() {
         let (_machines, [alpha, beta]) = Machines::named(["alpha", "beta"]);
-        let [ours, theirs] = [&alpha, &beta].map(|machine| machine.json("init"));
+        let [ours, theirs] = [&alpha, &beta].map(|machine| machine.json("init --masters 1"));
         let token = ours["invitations"][0]["token"].as_str().unwrap();
         let join = format!("dfs join {token}");
         alpha.fails(&join, "runs the master");
@@ -42,9 +42,8 @@ mod as_root {
     fn a_failed_join_can_be_repeated_and_preserves_settings() {
         let (_machines, [alpha, beta]) = Machines::named(["alpha", "beta"]);
         alpha.fails("dfs init --close", "no master");
-        let said = alpha.ok("dfs init --no-mount; test ! -e mnt");
+        let said = alpha.ok("dfs init --no-mount --masters 1; test ! -e mnt");
         let [first, second] = join_lines(&said);
-        alpha.fails("dfs invite master", "master");
         alpha.fails("dfs invite --read-only", "dfs invite client");
         beta.fails(&first[..first.len() - 3], "cut off");
         beta.ok("mkdir -p etc/dfs full; touch full/file; echo 'rack = r1' > etc/dfs/minion.toml");

@@ -29,7 +29,7 @@ mod as_root {
     fn a_replaced_master_acknowledges_no_change_and_stops() {
         let (_machines, [alpha, beta, gamma, delta]) =
             Machines::named(["alpha", "beta", "gamma", "delta"]);
-        let said = alpha.ok("dfs init");
+        let said = alpha.ok("dfs init --masters 1");
         let [second, third] = join_lines(&said);
         beta.ok(second);
         await_standbys(&alpha, "alpha|beta");

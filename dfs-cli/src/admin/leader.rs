@@ -1,0 +1,212 @@
+//! Finds the leading master, or describes the group if none leads.
+
+use crate::{
+    failure::{Failure, NO_LEADER},
+    place::Masters,
+    text::{Table, printable, span, thousands},
+};
+use dfs_host::paths;
+use dfs_proto::{
+    service::{GroupStatus, LocatorClient},
+    wire::{
+        Address, Client, DialError, Greeting, Keyring, Link, Remembered, ServiceKind, dial_as,
+        within,
+    },
+};
+use dfs_trust::Role;
+use futures::{StreamExt, stream::FuturesUnordered};
+use std::{collections::VecDeque, time::Duration};
+use tokio::time::{Instant, sleep, timeout};
+
+/// The wait while masters answer, but none leads.
+const ELECTION: Duration = Duration::from_secs(4);
+/// The wait for one master of a group before the next one is dialed too.
+const STAGGER: Duration = Duration::from_millis(200);
+/// The pause before all masters are dialed again.
+const RETRY: Duration = Duration::from_millis(50);
+/// Time for a master to describe its group.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The state of a search among the masters of a group.
+struct Search<'a> {
+    keyring: &'a Keyring,
+    known: Vec<Address>,
+    /// The last master that answered without leading.
+    follower: Option<Address>,
+    errors: Vec<DialError>,
+}
+
+const fn greeting(service: ServiceKind) -> Greeting {
+    Greeting {
+        service,
+        filesystem: None,
+    }
+}
+
+/// Connects to the admin service within `patience`. Also returns the time that an election has taken.
+pub(super) async fn dial(
+    masters: &Masters,
+    keyring: &Keyring,
+    patience: Duration,
+) -> Result<(Address, Link, Duration), Failure> {
+    let listed = &masters.addresses;
+    let identities: Vec<_> = keyring
+        .folder()
+        .into_iter()
+        .chain([paths::identity(Role::Client)])
+        .collect();
+    let remembered = Remembered::find(listed, &identities).map(|group| group.masters);
+    let mut search = Search {
+        keyring,
+        known: listed.clone(),
+        follower: None,
+        errors: Vec::new(),
+    };
+    search.learn(remembered.unwrap_or_default());
+    let started = Instant::now();
+    loop {
+        let until = Instant::now() + patience;
+        if let Some((address, link)) = search.round(until).await {
+            let is_group = search.follower.is_some() || search.known.len() > listed.len();
+            return Ok((
+                address,
+                link,
+                if is_group {
+                    started.elapsed()
+                } else {
+                    Duration::ZERO
+                },
+            ));
+        }
+        let is_final = search.follower.is_none() || search.errors.iter().any(DialError::is_refusal);
+        if is_final || started.elapsed() >= ELECTION {
+            return Err(search.failure(masters).await);
+        }
+        sleep(RETRY).await;
+    }
+}
+
+impl Search<'_> {
+    /// Adds addresses, and returns those that are new.
+    fn learn(&mut self, mut addresses: Vec<Address>) -> Vec<Address> {
+        addresses.retain(|address| !self.known.contains(address));
+        self.known.extend_from_slice(&addresses);
+        addresses
+    }
+
+    /// Dials each address once. A frozen master delays the others only briefly.
+    async fn round(&mut self, until: Instant) -> Option<(Address, Link)> {
+        let (mut waiting, mut dials) =
+            (VecDeque::from(self.known.clone()), FuturesUnordered::new());
+        let (keyring, greeting) = (self.keyring, &const { greeting(ServiceKind::Admin) });
+        self.errors.clear();
+        loop {
+            dials.extend(waiting.pop_front().map(|address| async move {
+                let dialed = dial_as(
+                    keyring,
+                    &address,
+                    greeting,
+                    until.duration_since(Instant::now()),
+                )
+                .await;
+                dialed.map(|dialed| (address, dialed.link))
+            }));
+            match timeout(STAGGER, dials.next()).await {
+                Err(_) => {}
+                Ok(None) => return None,
+                Ok(Some(Ok(found))) => return Some(found),
+                Ok(Some(Err(DialError::NotLeader { address, masters }))) => {
+                    self.follower = Some(address);
+                    let leader = masters.first().cloned();
+                    waiting.extend(self.learn(masters));
+                    waiting
+                        .make_contiguous()
+                        .sort_by_key(|one| Some(one) != leader.as_ref());
+                }
+                Ok(Some(Err(error))) => self.errors.push(error),
+            }
+        }
+    }
+
+    async fn failure(self, masters: &Masters) -> Failure {
+        let errors: Vec<_> = self.errors.iter().map(DialError::to_string).collect();
+        let mut why = errors.join("; ");
+        if self.errors.iter().any(DialError::is_refusal) {
+            return Failure::Untrusted(why);
+        }
+        if let Some(follower) = &self.follower {
+            why = match describe(self.keyring, follower).await {
+                Some(group) if group.leader().is_some() => why,
+                Some(group) if group.voters().1 == 0 => {
+                    format!("{why}; the master at {follower} is a spare without data")
+                }
+                Some(group) => format!(
+                    "{NO_LEADER}: {}\n{}",
+                    margin(&group),
+                    table(&group).trim_end()
+                ),
+                None => format!("{NO_LEADER}: {why}"),
+            };
+        }
+        let asked = masters.because.clone();
+        Failure::Unreachable { why, asked }
+    }
+}
+
+/// Asks any master for its view of the group.
+pub(crate) async fn describe(keyring: &Keyring, master: &Address) -> Option<GroupStatus> {
+    let dialed = dial_as(
+        keyring,
+        master,
+        &greeting(ServiceKind::Locator),
+        DESCRIBE_TIMEOUT,
+    )
+    .await;
+    let locator = LocatorClient::over(dialed.ok()?.link);
+    locator.masters(within(DESCRIBE_TIMEOUT)).await.ok()?.ok()
+}
+
+/// Says how many voters answer, and what further losses would mean.
+pub(crate) fn margin(group: &GroupStatus) -> String {
+    let (answering, all) = group.voters();
+    format!("{answering} of {all} answer; {}", group.margin())
+}
+
+/// A table of the masters.
+pub(crate) fn table(group: &GroupStatus) -> String {
+    let mut table = Table::new(&[
+        "MASTER", "ROLE", "STATE", "LAG", "SYNC", "ID", "BUILD", "ADDRESS",
+    ]);
+    for master in &group.masters {
+        let measured = |text: String| {
+            if master.silent_ms.is_none() {
+                text
+            } else {
+                "-".to_owned()
+            }
+        };
+        let cells = [
+            group.name(master),
+            master.role.word().to_owned(),
+            master.silent_ms.map_or("answers".to_owned(), |ms| {
+                format!("silent for {}", span(ms))
+            }),
+            measured(thousands(master.lag)),
+            measured(format!(
+                "{}.{} ms",
+                master.sync_us / 1000,
+                master.sync_us / 100 % 10
+            )),
+            master.member.to_string(),
+            master.build.clone(),
+            master.address.clone(),
+        ];
+        table.line(
+            cells
+                .iter()
+                .map(|cell| printable(cell.as_bytes()))
+                .collect(),
+        );
+    }
+    table.render()
+}

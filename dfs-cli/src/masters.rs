@@ -1,0 +1,119 @@
+//! `dfs master`: lists the masters, hands over the lead, and removes one.
+
+use crate::{
+    admin::{Admin, ask, leader},
+    args,
+    failure::Failure,
+    obstacle::Obstacle,
+    status::masters_json,
+    text::{print, printable, shell_word},
+};
+use dfs_proto::service::{GroupStatus, MasterRole, MasterStatus};
+use std::{io::Write, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// Time for a handover, including an election if it fails.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between checks for the new leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Runs `dfs master`.
+pub(crate) async fn run(args: &args::Masters, out: &mut dyn Write) -> Result<(), Failure> {
+    match args {
+        args::Masters::List(args) => list(args, out).await,
+        args::Masters::Lead(args) => {
+            let (admin, group, chosen) = choose(args).await?;
+            lead(admin, &chosen).await?;
+            print(
+                out,
+                printable(format!("{} leads", group.name(&chosen)).as_bytes()),
+            )
+        }
+        args::Masters::Remove(args) => remove(args, out).await,
+    }
+}
+
+async fn group_of(admin: &Admin) -> Result<GroupStatus, Failure> {
+    Ok(admin.group().await.ok_or(Obstacle::NoGroups)?)
+}
+
+async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> {
+    let group = group_of(&Admin::of(&args.master).await?).await?;
+    match args.json {
+        true => print(out, masters_json(&group)),
+        false => print(
+            out,
+            format!("{}{}", leader::table(&group), leader::margin(&group)),
+        ),
+    }
+}
+
+/// Finds a master by its name, address or id.
+async fn choose(args: &args::MasterNamed) -> Result<(Admin, GroupStatus, MasterStatus), Failure> {
+    let admin = Admin::of(&args.master).await?;
+    let group = group_of(&admin).await?;
+    let is_meant = |one: &&MasterStatus| {
+        let names = [
+            one.machine.clone(),
+            group.name(one),
+            one.address.clone(),
+            one.member.to_string(),
+        ];
+        names
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(args.name.trim()))
+    };
+    let found: Vec<_> = group.masters.iter().filter(is_meant).cloned().collect();
+    match <[MasterStatus; 1]>::try_from(found) {
+        Ok([chosen]) => Ok((admin, group, chosen)),
+        Err(_) => Err(Obstacle::UnknownMaster(args.name.clone(), leader::table(&group)).into()),
+    }
+}
+
+/// Returns a link to `chosen` once it leads.
+async fn lead(admin: Admin, chosen: &MasterStatus) -> Result<Admin, Failure> {
+    match ask!(admin, "the handover", lead(chosen.member)).await {
+        // The handover may close the link before the reply.
+        Ok(()) | Err(Failure::Unreachable { .. }) => {}
+        Err(refused) => return Err(refused),
+    }
+    let deadline = Instant::now() + HANDOVER_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Ok(admin) = Admin::reach(admin.masters.clone(), HANDOVER_TIMEOUT / 5).await
+            && let Some(group) = admin.group().await
+            && group
+                .leader()
+                .is_some_and(|leader| leader.member == chosen.member)
+        {
+            return Ok(admin);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Err(Obstacle::NotHandedOver(printable(chosen.machine.as_bytes())).into())
+}
+
+async fn remove(args: &args::MasterNamed, out: &mut dyn Write) -> Result<(), Failure> {
+    let (mut admin, group, chosen) = choose(args).await?;
+    let is_fit = |one: &&MasterStatus| one.role == MasterRole::Follower && one.silent_ms.is_none();
+    if chosen.role == MasterRole::Leader
+        && let Some(successor) = group
+            .masters
+            .iter()
+            .filter(is_fit)
+            .min_by_key(|one| one.lag)
+    {
+        admin = lead(admin, successor).await?;
+    }
+    ask!(admin, "the removal", remove_master(chosen.member)).await?;
+    print(
+        out,
+        printable(format!("{} is removed", group.name(&chosen)).as_bytes()),
+    )?;
+    if let Some(group) = admin.group().await {
+        print(out, format!("masters: {}", leader::margin(&group)))?;
+    }
+    chosen.identity.map_or(Ok(()), |_| {
+        let machine = shell_word(&chosen.machine);
+        print(out, format!("Its machine still has the authority. To cut off that whole machine: sudo dfs revoke {machine}"))
+    })
+}

@@ -1,0 +1,109 @@
+//! The parts of the connection that serve a group of masters: the changing leader, its saved
+//! addresses and short leases.
+
+use super::{Lane, Master, REPORT_MAX};
+use crate::link::session::Session;
+use dfs_host::threads;
+use dfs_proto::{
+    id::COUNTER_BITS,
+    service::MasterClient,
+    wire::{DialError, GROUP_REVISION, Masters, Revised, Target, within},
+};
+use std::{pin::pin, sync::atomic::Ordering, time::Duration};
+use tokio::time::sleep;
+
+/// Interval between checks for a session that has not yet announced its short leases.
+const SHORTEN_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Master {
+    pub(crate) fn masters(&self) -> &Masters {
+        &self.masters
+    }
+
+    /// Connects to the leader, or to its successor if one is announced meanwhile.
+    pub(super) async fn dial(
+        &self,
+        lane: Lane,
+    ) -> Result<(Target, Revised<MasterClient>), DialError> {
+        loop {
+            let target = self.masters.target().await?;
+            let dialing = async {
+                match lane {
+                    Lane::Requests => self.pool.control(&target.addresses).await,
+                    Lane::Events => self.pool.bulk(&target.addresses, 0).await,
+                }
+            };
+            let dialed = target.until_superseded(pin!(dialing)).await;
+            if let Some(client) = dialed {
+                return Ok((target, client?));
+            }
+        }
+    }
+
+    /// The term of the next renewal. A session never returns to long leases.
+    pub(crate) fn lease_term(&self, session: &Session) -> Duration {
+        let is_group = self.masters.are_several();
+        match session
+            .has_short_leases
+            .fetch_or(is_group, Ordering::AcqRel)
+            || is_group
+        {
+            true => session.timing.short_lease(),
+            false => session.timing.lease,
+        }
+    }
+
+    /// Moves an accepted position into the leader's epoch, because masters forget old epochs.
+    pub(super) fn note_accepted(&self, seen: u64, synced: u64) {
+        let begin = synced >> COUNTER_BITS << COUNTER_BITS | 1;
+        if seen < begin && begin <= synced && self.masters.are_several() {
+            let (index, order) = (&self.seen_index, Ordering::AcqRel);
+            let _ = index.compare_exchange(seen, begin, order, Ordering::Acquire);
+        }
+    }
+
+    /// Saves each membership beside the identity, for the next process. Never returns.
+    pub(crate) async fn remember_masters(&self) {
+        let mut known = None;
+        loop {
+            let group = self.masters.changed(known.as_ref()).await;
+            known = Some(group.clone());
+            if let Some(folder) = self.keyring().folder()
+                && let Ok(Err(error)) = threads::blocking(move || group.save(&folder)).await
+            {
+                tracing::warn!(
+                    "cannot save the masters' addresses beside the identity: {error}; list all of \
+                     them in the setting `master`"
+                );
+            }
+        }
+    }
+
+    /// Tells the leader of each session's short leases, once its last long one has nearly run out.
+    /// Never returns.
+    pub(crate) async fn shorten_leases(&self) {
+        self.masters.changed(None).await;
+        let mut told = None;
+        loop {
+            if let Some(session) = self.live_session().filter(|live| told != Some(live.id))
+                && session.has_short_leases.load(Ordering::Acquire)
+                && self
+                    .lease
+                    .ends_by(self.clock.monotonic() + session.timing.short_lease())
+                && let Ok((
+                    target,
+                    Revised {
+                        client,
+                        revision: GROUP_REVISION..,
+                    },
+                )) = self.dial(Lane::Requests).await
+                && let Ok(Ok(())) = target
+                    .call(client.shorten_leases(within(REPORT_MAX), session.id))
+                    .await
+            {
+                told = Some(session.id);
+            }
+            sleep(SHORTEN_INTERVAL).await;
+        }
+    }
+}

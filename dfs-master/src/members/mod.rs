@@ -1,0 +1,17 @@
+//! The group of masters: each master's knowledge of the others, and the leader's changes of the
+//! membership.
+
+mod alarms;
+mod exchange;
+mod fate;
+mod plan;
+mod review;
+mod state;
+mod status;
+mod upkeep;
+
+pub use exchange::await_leader;
+pub use fate::Fate;
+pub use review::{hand_over, remove, review, successor};
+pub use state::{Member, Watching};
+pub use upkeep::CHECKPOINT_INTERVAL;

@@ -1,0 +1,279 @@
+//! The leader's changes of the group: it admits, promotes and removes masters, and hands over.
+
+use super::{
+    plan::{self, Standing},
+    state::{FORMAT_LEVEL, Member, is_wildcard},
+};
+use crate::{
+    folder::{self, Home, MemberMark},
+    leadership::{Host, Leadership},
+    raft::{ANSWERS_FOR, MemberChange, Peer, Replication, Term},
+    space::SpaceState,
+};
+use dfs_host::threads;
+use dfs_proto::{
+    error::FsError,
+    service::{MemberRecord, MemberState},
+};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::time::timeout;
+
+/// The interval between two reviews.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// A learner replaces a voter after this much silence.
+const LOST_AFTER: Duration = Duration::from_secs(60);
+/// A sync that takes this long counts as a hanging disk.
+pub(super) const STALL: Duration = Duration::from_secs(3);
+/// A leader with a full disk hands over after this time, in which the others report theirs.
+const FULL_FOR: Duration = Duration::from_millis(1500);
+
+fn unavailable(error: impl std::fmt::Display) -> FsError {
+    FsError::Unavailable(error.to_string())
+}
+
+pub(super) fn is_stalled(state: &MemberState) -> bool {
+    Duration::from_micros(state.sync_us) >= STALL
+}
+
+fn is_healthy(state: &MemberState) -> bool {
+    !state.is_full && !is_stalled(state)
+}
+
+/// Reviews the group until the future is dropped.
+pub async fn review(member: &Member, space: &SpaceState) {
+    let (host, term) = (&member.host, &space.term);
+    let (mut had_space, mut applied) = (member.now(), host.group.applied());
+    loop {
+        let news = host.group.peers.news.notified();
+        let (now, is_full) = (member.now(), space.reserve.lock().is_full());
+        member.is_full.store(is_full, Ordering::Relaxed);
+        had_space = if is_full { had_space } else { now };
+        if (now > had_space + FULL_FOR || host.group.sync_time() >= STALL)
+            && let Some(successor) = successor(host, term)
+        {
+            tracing::warn!("the disk of this master is full or hangs: handing over");
+            return term.resign(successor);
+        }
+        let _changing = term.changing.lock().await;
+        let caught_up = std::mem::replace(&mut applied, host.group.applied());
+        match step(member, space, caught_up).await {
+            Ok(true) => continue,
+            Ok(false) => term.relax_if_alone(),
+            Err(error) => tracing::info!("a change of the masters will be retried: {error}"),
+        }
+        drop(_changing);
+        let _ = timeout(INTERVAL, news).await;
+    }
+}
+
+/// Makes the next change, if there is one. A ready learner has the entry `caught_up`.
+async fn step(member: &Member, leadership: &Leadership, caught_up: u64) -> Result<bool, FsError> {
+    let (term, replication) = (&leadership.term, leadership.term.replication());
+    let membership = &replication.membership;
+    let change = match (replication.is_committed, replication.is_joint) {
+        (false, _) => None,
+        (true, true) => Some(MemberChange::Finish),
+        (true, false) => plan::next(membership, &standings(member, &replication, caught_up)),
+    };
+    let Some(change) = change else {
+        return Ok(false);
+    };
+    if membership.members.len() == 1 {
+        share(leadership).await?;
+    }
+    term.change(membership.index, change.clone())
+        .await
+        .map_err(unavailable)?;
+    match change {
+        MemberChange::Record(id, record) => {
+            tracing::info!(
+                member = id,
+                record.machine,
+                record.address,
+                "master recorded"
+            );
+        }
+        MemberChange::Voters(voters) => tracing::info!(?voters, "the voters have changed"),
+        MemberChange::Remove(id) => tracing::info!(member = id, "a replaced master was removed"),
+        MemberChange::Finish => {}
+    }
+    Ok(true)
+}
+
+/// Prepares a lone master's folder for other members.
+async fn share(leadership: &Leadership) -> Result<(), FsError> {
+    let host = &leadership.host;
+    // A restarted member knows only its checkpoint until a leader exists.
+    leadership.checkpoint().await?;
+    host.group.share().await.map_err(unavailable)?;
+    let (disk, peers) = (Arc::clone(&host.disk), &host.group.peers);
+    let home = Home {
+        filesystem: host.filesystem,
+        made: true,
+        member: Some(MemberMark {
+            id: peers.member,
+            lineage: peers.lineage(),
+        }),
+    };
+    let marking = threads::blocking(move || folder::write(&*disk, home));
+    marking.await.map_err(unavailable)?.map_err(unavailable)
+}
+
+fn standings(
+    member: &Member,
+    replication: &Replication,
+    caught_up: u64,
+) -> BTreeMap<u32, Standing> {
+    let (peers, now) = (member.host.group.peers.all(), member.now());
+    let members = &replication.membership.members;
+    let is_applicant = |peer: &Peer| {
+        let state = &peer.state;
+        let is_revoked = state
+            .record
+            .identity
+            .is_some_and(|id| member.is_revoked(id));
+        !state.was_admitted && state.format_level >= FORMAT_LEVEL && !is_revoked
+    };
+    let applicants = peers
+        .iter()
+        .filter(|(_, peer)| is_applicant(peer))
+        .map(|(id, _)| id);
+    let standing = |id: &u32| {
+        let (peer, recorded) = (
+            peers.get(id),
+            members.get(id).map(|record| &*record.address),
+        );
+        if let Some((peer, address)) =
+            peer.and_then(|peer| Some((peer, peer.address(recorded, now)?)))
+        {
+            let record = MemberRecord {
+                address: address.to_owned(),
+                ..peer.state.record.clone()
+            };
+            let has_log = replication
+                .matched
+                .get(id)
+                .is_some_and(|matched| *matched >= caught_up);
+            // A voter must be able to lead.
+            let has_authority =
+                peer.state.authority.is_some() == member.secrets.authority().is_some();
+            let is_ready = has_log && has_authority && is_healthy(&peer.state);
+            return Standing::Answers { record, is_ready };
+        }
+        let answered = peer
+            .and_then(|peer| peer.answered_at)
+            .unwrap_or(member.host.started);
+        match recorded {
+            Some(at) if peers.values().any(|other| other.answers_at(at, now)) => {
+                Standing::Superseded
+            }
+            _ if now >= answered + LOST_AFTER => Standing::Lost,
+            _ => Standing::Silent,
+        }
+    };
+    let mut all: BTreeMap<_, _> = members
+        .keys()
+        .chain(applicants)
+        .map(|id| (*id, standing(id)))
+        .collect();
+    let record = own_record(member, members.get(&member.id()));
+    all.insert(
+        member.id(),
+        Standing::Answers {
+            record,
+            is_ready: true,
+        },
+    );
+    all
+}
+
+/// This master's record, with an address at which the others have reached it.
+fn own_record(member: &Member, recorded: Option<&MemberRecord>) -> MemberRecord {
+    let (own, now) = (member.state().record, member.now());
+    let recorded = recorded
+        .map(|record| &record.address)
+        .filter(|at| !at.is_empty());
+    let mut dialed = member.dialed.lock().clone();
+    dialed.retain(|_, at| now < *at + ANSWERS_FOR);
+    let stated = Some(&own.address).filter(|at| !is_wildcard(at));
+    let mut known = [stated, recorded].into_iter().flatten();
+    let working = known
+        .find(|at| dialed.contains_key(*at))
+        .or(dialed.keys().next());
+    let address = working.or(recorded).unwrap_or(&own.address).clone();
+    MemberRecord { address, ..own }
+}
+
+/// The healthy voter with the longest log, other than this one.
+pub fn successor(host: &Host, term: &Term) -> Option<u32> {
+    let Replication {
+        membership,
+        matched,
+        ..
+    } = term.replication();
+    let may_lead = |state: &MemberState| {
+        (membership.voters.contains(&state.member) && is_healthy(state)).then_some(state.member)
+    };
+    let candidates = host.group.peers.answering(may_lead).into_iter().flatten();
+    candidates.max_by_key(|id| matched.get(id))
+}
+
+/// Ends this leadership in favour of a voter that answers.
+pub fn hand_over(leadership: &Leadership, successor: u32) -> Result<(), FsError> {
+    let group = &leadership.host.group;
+    let why = if successor == group.peers.member {
+        return Ok(());
+    } else if !group.membership().voters.contains(&successor) {
+        "only a voter can lead; `dfs master list` shows the roles"
+    } else if !group
+        .peers
+        .answering(|state| state.member)
+        .contains(&successor)
+    {
+        "that master does not answer"
+    } else {
+        leadership.term.resign(successor);
+        return Ok(());
+    };
+    Err(FsError::Invalid(why.to_owned()))
+}
+
+/// Removes a member other than the leader. Repeating the call completes an interrupted one.
+pub async fn remove(leadership: &Leadership, id: u32) -> Result<(), FsError> {
+    let (group, term) = (&leadership.host.group, &leadership.term);
+    let refuse = |why: &str| Err(FsError::Invalid(why.to_owned()));
+    if id == group.peers.member {
+        return refuse("the leader cannot be removed: first choose another with `dfs master lead`");
+    }
+    let _changing = term.changing.lock().await;
+    loop {
+        let Replication {
+            mut membership,
+            is_joint,
+            ..
+        } = term.replication();
+        let change = if is_joint {
+            MemberChange::Finish
+        } else if membership.voters.remove(&id) {
+            let votes = group
+                .peers
+                .answering(|state| membership.voters.contains(&state.member));
+            if votes.iter().filter(|votes| **votes).count() + 1 < membership.majority() {
+                return refuse("too few of the other masters answer; start or remove those first");
+            }
+            MemberChange::Voters(membership.voters)
+        } else if membership.members.contains_key(&id) {
+            MemberChange::Remove(id)
+        } else {
+            return Ok(());
+        };
+        tracing::info!(member = id, ?change, "removing a master");
+        term.change(membership.index, change)
+            .await
+            .map_err(unavailable)?;
+    }
+}

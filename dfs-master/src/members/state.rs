@@ -1,0 +1,173 @@
+//! One master's process, whether it leads or not, and the state that it reports to the others.
+
+use super::fate::Fate;
+use crate::{
+    folder,
+    leadership::Host,
+    trust::{Secrets, TrustState},
+};
+use dfs_proto::{
+    service::{MemberRecord, MemberState},
+    wire::Remembered,
+};
+use dfs_trust::IdentityId;
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::sync::watch;
+
+/// The level of the log commands that this build applies. A build that adds a command, or changes
+/// the effect of one, raises it, and uses the change only once all members report that level (M10).
+pub(super) const FORMAT_LEVEL: u32 = 1;
+
+/// A master's process.
+pub struct Member {
+    /// Its identity, settings, disk and log.
+    pub host: Host,
+    /// Its authority and credentials.
+    pub secrets: Arc<Secrets>,
+    /// Its leadership, while it serves.
+    pub trust: watch::Sender<Option<Arc<TrustState>>>,
+    /// Set when another master shows that this one must stop.
+    pub fate: watch::Sender<Option<Fate>>,
+    /// Its address if it has no TCP port.
+    local_address: String,
+    /// The latest committed membership that names this member, as it is saved.
+    pub(super) admitted: Mutex<Option<Remembered>>,
+    /// The addresses at which other masters have reached it, each with the latest time.
+    pub(super) dialed: Mutex<BTreeMap<String, Duration>>,
+    /// The masters that the tables show as revoked.
+    pub(super) revoked: Mutex<BTreeSet<IdentityId>>,
+    pub(super) is_full: AtomicBool,
+    /// The open `Locator` links of each identity, and the time of the first.
+    pub(super) watchers: Mutex<BTreeMap<IdentityId, (usize, Duration)>>,
+}
+
+/// Counts one link of a watcher, until it is dropped.
+pub struct Watching(Arc<Member>, IdentityId);
+
+impl Drop for Watching {
+    fn drop(&mut self) {
+        self.0.watchers.lock().retain(|identity, (links, _)| {
+            *links -= usize::from(*identity == self.1);
+            *links > 0
+        });
+    }
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The address, if it is an IP address with a port.
+pub(super) fn socket_of(address: &str) -> Option<SocketAddr> {
+    address.parse().ok()
+}
+
+pub(super) fn is_wildcard(address: &str) -> bool {
+    socket_of(address).is_some_and(|at| at.ip().is_unspecified())
+}
+
+impl Member {
+    /// Reads the saved membership. `local_address` is that of the first listener.
+    pub fn new(host: Host, secrets: Arc<Secrets>, local_address: String) -> Member {
+        let admitted = folder::group(&*host.disk).filter(|saved| saved.index > 0);
+        Member {
+            host,
+            secrets,
+            trust: watch::Sender::new(None),
+            fate: watch::Sender::new(None),
+            local_address,
+            admitted: Mutex::new(admitted),
+            dialed: Mutex::default(),
+            revoked: Mutex::default(),
+            is_full: AtomicBool::new(false),
+            watchers: Mutex::default(),
+        }
+    }
+
+    /// The monotonic time.
+    pub fn now(&self) -> Duration {
+        self.host.clock.monotonic()
+    }
+
+    /// This member's id.
+    pub fn id(&self) -> u32 {
+        self.host.group.peers.member
+    }
+
+    /// Whether the tables show this master identity as revoked.
+    pub fn is_revoked(&self, identity: IdentityId) -> bool {
+        self.revoked.lock().contains(&identity)
+    }
+
+    /// Records that an identity asks this master for the leader.
+    pub fn watch(self: &Arc<Self>, identity: IdentityId) -> Watching {
+        self.watchers
+            .lock()
+            .entry(identity)
+            .or_insert((0, self.now()))
+            .0 += 1;
+        Watching(Arc::clone(self), identity)
+    }
+
+    /// The address by this master's settings, which may have a wildcard host.
+    pub(super) fn stated_address(&self) -> String {
+        let ports = self.secrets.ports.lock();
+        let is_loopback = |at: &&String| socket_of(at).is_some_and(|at| at.ip().is_loopback());
+        let advertised = self.host.settings.advertise.as_ref();
+        let stated = advertised.or_else(|| ports.iter().min_by_key(is_loopback));
+        stated.unwrap_or(&self.local_address).clone()
+    }
+
+    /// The state for other masters. Reads no table, so it also works while an image is installed.
+    pub fn state(&self) -> MemberState {
+        let (host, group) = (&self.host, &self.host.group);
+        MemberState {
+            filesystem: host.filesystem,
+            lineage: group.peers.lineage(),
+            member: self.id(),
+            process: group.peers.process,
+            pid: std::process::id(),
+            record: MemberRecord {
+                address: self.stated_address(),
+                machine: host.name.clone(),
+                identity: self.secrets.keyring.principal().map(|own| own.id),
+            },
+            build: host.build.clone(),
+            format_level: FORMAT_LEVEL,
+            now: host.clock.wall(),
+            up_ms: millis(self.now().saturating_sub(host.started)),
+            settings: host.common.clone(),
+            epoch: self.trust.borrow().as_ref().map(|trust| trust.ids.epoch()),
+            membership: group.membership(),
+            was_admitted: self.admitted.lock().is_some(),
+            applied: group.applied(),
+            synced: group.own_synced(),
+            sync_us: u64::try_from(group.sync_time().as_micros()).unwrap_or(u64::MAX),
+            is_full: self.is_full.load(Ordering::Relaxed),
+            volume: host.disk.volume(),
+            authority: self.secrets.authority().map(|own| own.generation()),
+            page: host.metrics.page.get().cloned(),
+            watchers: self.watchers.lock().keys().copied().collect(),
+            digests: group.digests(),
+        }
+    }
+
+    /// Whether this master or one that answers serves as the leader.
+    pub fn has_leader(&self) -> bool {
+        let serving = self
+            .host
+            .group
+            .peers
+            .answering(|state| state.epoch.is_some());
+        self.trust.borrow().is_some() || serving.contains(&true)
+    }
+}

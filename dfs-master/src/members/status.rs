@@ -1,0 +1,105 @@
+//! Describes the group for `dfs status`, the page and the metrics. Every master can.
+
+use super::{
+    exchange::APPLICANT_TIMEOUT,
+    state::{Member, millis},
+};
+use crate::raft::Peer;
+use dfs_proto::service::{GroupStatus, MasterRole, MasterStatus, MemberState};
+
+impl Member {
+    /// All members and spares.
+    pub fn status(&self) -> GroupStatus {
+        let (own, now) = (self.state(), self.now());
+        let (peers, mut membership) = (self.host.group.peers.all(), own.membership.clone());
+        let answering = peers.values().filter(|peer| peer.answers(now));
+        let states: Vec<&MemberState> = answering.map(|peer| &peer.state).chain([&own]).collect();
+        let leader = states
+            .iter()
+            .filter(|state| state.epoch.is_some())
+            .max_by_key(|state| state.epoch);
+        let committed = states.iter().map(|state| state.applied).max().unwrap_or(0);
+        if let Some(later) = states
+            .iter()
+            .find(|state| state.membership.index > membership.index)
+        {
+            membership = later.membership.clone();
+        }
+        let applies =
+            |peer: &Peer| !peer.state.was_admitted && now < peer.heard + APPLICANT_TIMEOUT;
+        let spares = peers
+            .iter()
+            .filter(|(_, peer)| applies(peer))
+            .map(|(id, _)| *id);
+        let mut ids: Vec<u32> = membership
+            .members
+            .keys()
+            .copied()
+            .chain(spares)
+            .chain([own.member])
+            .collect();
+        ids.sort_unstable();
+        ids.dedup();
+        let described = ids.into_iter().map(|id| {
+            let (peer, recorded) = (peers.get(&id), membership.members.get(&id));
+            let state = peer
+                .map(|peer| &peer.state)
+                .or((id == own.member).then_some(&own));
+            let stated = state.map(|state| &state.record);
+            let record = recorded.filter(|record| !record.address.is_empty());
+            let claimed = peer
+                .and_then(|peer| peer.claimed.clone())
+                .filter(|_| record.is_none());
+            let record = record.or(stated).cloned().unwrap_or_default();
+            let answered = peer
+                .and_then(|peer| peer.answered_at)
+                .unwrap_or(self.host.started);
+            let answers = states.iter().any(|state| state.member == id);
+            MasterStatus {
+                member: id,
+                machine: record.machine,
+                address: claimed.unwrap_or(record.address),
+                identity: record.identity,
+                role: match recorded {
+                    _ if leader.is_some_and(|leader| leader.member == id) => MasterRole::Leader,
+                    Some(_) if membership.voters.contains(&id) => MasterRole::Follower,
+                    Some(_) => MasterRole::Learner,
+                    None => MasterRole::Spare,
+                },
+                silent_ms: (!answers).then(|| millis(now.saturating_sub(answered))),
+                pid: state.map(|state| state.pid),
+                build: state.map(|state| state.build.clone()).unwrap_or_default(),
+                lag: self.lag(id, state.map_or(0, |state| state.synced), committed),
+                sync_us: state.map_or(0, |state| state.sync_us),
+                page: state.and_then(|state| state.page.clone()),
+            }
+        });
+        let mut masters: Vec<MasterStatus> = described.collect();
+        masters.sort_by(|a, b| (&a.machine, &a.address).cmp(&(&b.machine, &b.address)));
+        GroupStatus {
+            masters,
+            settings: own.settings.clone(),
+        }
+    }
+
+    /// The committed entries that a member lacks. The leader knows that better than from its `synced`.
+    fn lag(&self, id: u32, synced: u64, committed: u64) -> u64 {
+        let serving = self.trust.borrow();
+        let matched = serving
+            .as_ref()
+            .and_then(|trust| trust.term.replication().matched.remove(&id));
+        committed.saturating_sub(synced.max(matched.unwrap_or(0)))
+    }
+
+    /// The addresses of the group's masters, the leader's first, for a caller that needs the leader.
+    pub fn redirection(&self) -> Vec<String> {
+        let mut masters = self.status().masters;
+        masters.retain(|one| one.member != self.id() && one.role.votes());
+        masters.sort_by_key(|one| (one.role, one.silent_ms));
+        let peers = &self.host.group.peers;
+        masters
+            .iter()
+            .map(|one| peers.address(one.member, &one.address))
+            .collect()
+    }
+}

@@ -1,0 +1,212 @@
+//! The periodic work of every master, and that of a follower in place of the leader's ticks.
+
+use super::{
+    fate::{self, Fate},
+    state::Member,
+};
+use crate::{folder, raft::ELECTION_TIMEOUT_MIN, space::Reserve};
+use dfs_host::threads;
+use dfs_meta::identity;
+use dfs_proto::{
+    error::FsError,
+    service::{IdentityState, MemberState},
+    wire::Remembered,
+};
+use dfs_trust::Role;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+/// The interval between checkpoints.
+pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between two rounds.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// Election timeouts without a leader, after which slow disks may lengthen them (G9).
+const LEADERLESS_TIMEOUTS: u32 = 5;
+/// The longest election timeout.
+const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+
+/// The state carried from one round to the next.
+#[derive(Default)]
+struct Upkeep {
+    /// The reserve, while the leader's state does not have it.
+    reserve: Option<Reserve>,
+    checkpointed: Duration,
+    /// The last time at which a master served.
+    led: Duration,
+    /// The applied index at which the revocations were read.
+    revocations_at: u64,
+}
+
+fn unavailable(error: impl std::fmt::Display) -> FsError {
+    FsError::Unavailable(error.to_string())
+}
+
+impl Member {
+    /// Runs until the future is dropped.
+    pub async fn run(self: Arc<Self>) {
+        let (mut contacts, mut failure) = (BTreeMap::new(), None);
+        let mut upkeep = Upkeep {
+            led: self.now(),
+            ..Upkeep::default()
+        };
+        loop {
+            let news = self.host.group.peers.news.notified();
+            let wanted = self.contacts();
+            contacts.retain(|address, _| wanted.contains(address));
+            for address in wanted {
+                contacts.entry(address.clone()).or_insert_with(|| {
+                    AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).keep_in_touch(address)))
+                });
+            }
+            if self.host.group.is_shared() || !contacts.is_empty() {
+                let failed = upkeep.round(&self).await.err();
+                if let Some(error) = failed.as_ref().filter(|_| failed != failure) {
+                    tracing::info!("housekeeping failed and will be retried: {error}");
+                }
+                failure = failed;
+            }
+            let _ = timeout(INTERVAL, news).await;
+        }
+    }
+
+    /// Saves the latest committed membership that names this member.
+    async fn save_admission(&self, states: &[&MemberState]) -> Result<(), FsError> {
+        let saved = self.admitted.lock().as_ref().map_or(0, |saved| saved.index);
+        let naming = states
+            .iter()
+            .filter(|state| state.membership.members.contains_key(&self.id()));
+        let latest = naming.max_by_key(|state| state.membership.index);
+        let Some(state) = latest.filter(|state| state.membership.index > saved) else {
+            return Ok(());
+        };
+        let group = Remembered {
+            filesystem: state.filesystem,
+            lineage: state.lineage,
+            index: state.membership.index,
+            masters: state
+                .membership
+                .addresses()
+                .iter()
+                .flat_map(|at| at.parse())
+                .collect(),
+            origins: Vec::new(),
+        };
+        *self.admitted.lock() = Some(group.clone());
+        // A master with an emptied data folder finds the second copy, and creates no new file system.
+        let identity = self
+            .secrets
+            .keyring
+            .principal()
+            .map(|_| self.secrets.settings.folders.identity.clone());
+        let disk = Arc::clone(&self.host.disk);
+        let saving = threads::blocking(move || {
+            let beside_key = identity.map_or(Ok(()), |folder| group.save(&folder));
+            folder::save_group(&*disk, &group).and(beside_key)
+        });
+        saving.await.map_err(unavailable)?.map_err(unavailable)
+    }
+}
+
+impl Upkeep {
+    async fn round(&mut self, member: &Member) -> Result<(), FsError> {
+        let (group, now) = (&member.host.group, member.now());
+        // An image may be replacing the tables.
+        let Some(election_timeout) = group.election_timeout() else {
+            return Ok(());
+        };
+        if std::mem::replace(&mut self.revocations_at, group.applied()) != self.revocations_at {
+            let all = identity::all(&group.reader().view_tables())?.into_iter();
+            let revoked = all
+                .filter(|(_, row)| (row.role, row.state) == (Role::Master, IdentityState::Revoked));
+            *member.revoked.lock() = revoked.map(|(identity, _)| identity).collect();
+        }
+        if !group.is_shared() {
+            return Ok(());
+        }
+        let (own, peers) = (member.state(), group.peers.all());
+        let answering = peers.values().filter(|peer| peer.answers(now));
+        let mut states: Vec<&MemberState> = answering.map(|peer| &peer.state).collect();
+        if fate::is_outvoted(&own, &states) {
+            let why = "its tables differ from those of the majority";
+            member.end_with(Fate::Rejoin(why, own.membership.addresses()));
+        }
+        states.push(&own);
+        if member.has_leader() {
+            self.led = now;
+        }
+        let mut followed = Ok(());
+        if own.epoch.is_some() {
+            self.reserve = None;
+        } else if let Some(timeout) = self.next_timeout(election_timeout, &own, &states, now) {
+            tracing::info!("the election timeout follows the disks' speed: {timeout:?}");
+            let group = Arc::clone(group);
+            let reopening = tokio::spawn(async move { group.set_election_timeout(timeout).await });
+            reopening.await.map_err(unavailable)?.map_err(unavailable)?;
+        } else {
+            followed = self.follow(member, &states).await;
+        }
+        member.save_admission(&states).await.and(followed)
+    }
+
+    /// A vote takes several syncs on a majority of the disks, and must arrive within one timeout (G9).
+    fn next_timeout(
+        &self,
+        current: Duration,
+        own: &MemberState,
+        states: &[&MemberState],
+        now: Duration,
+    ) -> Option<Duration> {
+        let voters = states
+            .iter()
+            .filter(|state| own.membership.voters.contains(&state.member));
+        let mut syncs: Vec<u64> = voters.map(|state| state.sync_us).collect();
+        syncs.sort_unstable();
+        let sync = Duration::from_micros(*syncs.get(own.membership.majority() - 1)?);
+        let wanted = sync
+            .saturating_mul(4)
+            .clamp(ELECTION_TIMEOUT_MIN, ELECTION_TIMEOUT_MAX);
+        let is_too_short =
+            now > self.led + current * LEADERLESS_TIMEOUTS && wanted > current * 5 / 4;
+        let is_fast_again = wanted < current / 2 || wanted == ELECTION_TIMEOUT_MIN;
+        (is_too_short || now == self.led && wanted < current && is_fast_again).then_some(wanted)
+    }
+
+    /// The work that the leader does in its ticks.
+    async fn follow(&mut self, member: &Member, states: &[&MemberState]) -> Result<(), FsError> {
+        let (host, now) = (&member.host, member.now());
+        member
+            .secrets
+            .key_number_since(host.group.reader().key_number()?, now);
+        let reserve = match &mut self.reserve {
+            Some(reserve) => reserve,
+            none => {
+                none.insert(Reserve::open(&*host.disk, host.settings.reserve).map_err(unavailable)?)
+            }
+        };
+        let watched = reserve.watch(&*host.disk).map_err(unavailable);
+        member.is_full.store(reserve.is_full(), Ordering::Relaxed);
+        if now >= self.checkpointed + CHECKPOINT_INTERVAL {
+            self.checkpointed = now;
+            host.group.checkpoint().await.map_err(unavailable)?;
+        }
+        let leader = states
+            .iter()
+            .max_by_key(|state| state.epoch)
+            .filter(|state| state.epoch.is_some());
+        match (
+            host.group.applied(),
+            leader.and_then(|leader| leader.authority),
+        ) {
+            // A spare has no tables, and must not miss a renewal.
+            (0, Some(wanted)) => member.secrets.obtain(host, wanted).await?,
+            _ if host.group.election_timeout().is_some() => member.secrets.follow(host).await?,
+            _ => {}
+        }
+        watched
+    }
+}

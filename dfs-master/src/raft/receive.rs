@@ -1,0 +1,317 @@
+//! The receiving side of Raft's messages, with the guards that openraft lacks.
+
+use super::{
+    group::Group,
+    image::{Arriving, IMAGE},
+    log::Stored,
+    network::WireEntry,
+    types::{Entry, decode, entry, entry_id, place, raft_vote, stored_vote},
+};
+use dfs_host::{disk, threads};
+use dfs_proto::{
+    error::FsError,
+    log::record::{Place, Vote},
+    service::{AppendReply, Campaign, Envelope, StreamPart, VoteReply},
+};
+use futures::FutureExt;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
+};
+use parking_lot::Mutex;
+use std::{fmt::Display, sync::Arc};
+
+/// Maximum bytes of the entries of one append: 512 commands of the largest size.
+const APPEND_BYTES_MAX: u64 = 1 << 31;
+
+/// The incomplete entries of one link, with their stream's number.
+#[derive(Default)]
+pub struct Staged(Mutex<(u64, Vec<u8>)>);
+
+fn later(why: impl Display) -> FsError {
+    FsError::Unavailable(why.to_string())
+}
+
+fn invalid(why: &str) -> FsError {
+    FsError::Invalid(why.to_owned())
+}
+
+impl Staged {
+    /// Adds a part, and returns all bytes with the last one.
+    fn add(&self, part: StreamPart) -> Result<Option<bytes::Bytes>, FsError> {
+        if part.offset == 0 && part.is_last {
+            return Ok(Some(part.bytes.0));
+        }
+        let (stream, staged) = &mut *self.0.lock();
+        if part.offset == 0 {
+            (*stream, *staged) = (part.stream, Vec::new());
+        }
+        if (part.stream, part.offset) != (*stream, staged.len() as u64)
+            || part.offset > APPEND_BYTES_MAX
+        {
+            return Err(invalid("the part does not continue its stream"));
+        }
+        staged.extend_from_slice(&part.bytes.0);
+        Ok(part.is_last.then(|| std::mem::take(staged).into()))
+    }
+}
+
+/// Decodes entries, which must follow `previous` without a gap (G7).
+fn entries_after(previous: Option<Place>, bytes: &[u8], vote: Vote) -> Result<Vec<Entry>, FsError> {
+    let mut before = previous.unwrap_or_default();
+    let records = decode::<Vec<WireEntry>>(bytes).map_err(later)?;
+    let checked = records.into_iter().map(|(kind, place, payload)| {
+        let follows = place.index == before.index + 1 && place > before;
+        if !kind.is_entry() || !follows || is_later(place, vote) {
+            return Err(invalid("the entries do not follow the previous one"));
+        }
+        before = place;
+        let payload = payload.into();
+        entry(&Stored {
+            kind,
+            place,
+            payload,
+        })
+        .map_err(later)
+    });
+    checked.collect()
+}
+
+/// Whether an entry belongs to a later leader than the vote's.
+fn is_later(entry: Place, vote: Vote) -> bool {
+    (entry.term, entry.node) > (vote.term, vote.node)
+}
+
+impl Group {
+    /// Rejects a message of another lineage, for another member, from a clone, or about entries that
+    /// cannot exist (G6, M8).
+    fn admit(&self, envelope: &Envelope, named: &[Option<Place>]) -> Result<(), FsError> {
+        let peers = &self.peers;
+        if (envelope.lineage, envelope.to) != (peers.lineage(), peers.member) {
+            return Err(invalid("the message is for another master"));
+        }
+        if peers.is_clone(envelope.from, envelope.process) {
+            return Err(later(
+                "another process of the sender's member still answers",
+            ));
+        }
+        if !self.is_shared() {
+            return Err(invalid("this master has never been in a group"));
+        }
+        let is_wrong = |place: &Place| !place.is_possible() || is_later(*place, envelope.vote);
+        match named.iter().flatten().any(is_wrong) {
+            true => Err(invalid(
+                "the message names an entry after its sender's vote",
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Like [`Group::admit`], for a leader's message. Stops a member that has lost entries which it
+    /// acknowledged (M8).
+    fn admit_leader(&self, envelope: &Envelope, named: &[Option<Place>]) -> Result<(), FsError> {
+        self.admit(envelope, named)?;
+        self.raft().map_err(later)?;
+        if !envelope.vote.committed {
+            return Err(invalid("the sender does not lead"));
+        }
+        let is_current = Some(envelope.vote) >= *self.shared.vote.lock();
+        if is_current && envelope.acknowledged > self.own_synced() {
+            self.set_back.cancel();
+        }
+        match self.set_back.is_cancelled() {
+            true => Err(later("this master has lost a part of its log")),
+            false => Ok(()),
+        }
+    }
+
+    fn pass_on(
+        &self,
+        vote: Vote,
+        (previous, commit): (Option<Place>, Option<Place>),
+        entries: Vec<Entry>,
+    ) -> impl Future<Output = Result<AppendReply, FsError>> + use<> {
+        let request = AppendEntriesRequest {
+            vote: raft_vote(vote),
+            prev_log_id: previous.map(entry_id),
+            entries,
+            leader_commit: commit.map(entry_id),
+        };
+        let raft = self.raft();
+        async move {
+            let reply = raft.map_err(later)?.append_entries(request).await;
+            Ok(match reply.map_err(later)? {
+                AppendEntriesResponse::Success => AppendReply::Success,
+                AppendEntriesResponse::HigherVote(vote) => {
+                    AppendReply::HigherVote(stored_vote(&vote))
+                }
+                AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {
+                    AppendReply::Conflict
+                }
+            })
+        }
+    }
+
+    /// Answers a heartbeat. Under the current vote the reply does not wait for the disk (G3):
+    /// `previous` is an entry that this member has acknowledged.
+    pub async fn heartbeat(
+        &self,
+        envelope: Envelope,
+        previous: Option<Place>,
+        commit: Option<Place>,
+    ) -> Result<AppendReply, FsError> {
+        self.admit_leader(&envelope, &[previous, commit])?;
+        let passing = self.pass_on(envelope.vote, (previous, commit), Vec::new());
+        if *self.shared.vote.lock() != Some(envelope.vote) {
+            return passing.await;
+        }
+        tokio::spawn(passing.map(drop));
+        Ok(AppendReply::Success)
+    }
+
+    /// Collects a part of an append, and syncs the entries with the last one.
+    pub async fn append(
+        &self,
+        envelope: Envelope,
+        (previous, commit): (Option<Place>, Option<Place>),
+        staged: &Staged,
+        part: StreamPart,
+    ) -> Result<Option<AppendReply>, FsError> {
+        self.admit_leader(&envelope, &[previous, commit])?;
+        let Some(bytes) = staged.add(part)? else {
+            return Ok(None);
+        };
+        let entries = entries_after(previous, &bytes, envelope.vote)?;
+        let passing = self.pass_on(envelope.vote, (previous, commit), entries);
+        passing.await.map(Some)
+    }
+
+    /// Answers a candidate.
+    pub async fn vote(
+        &self,
+        envelope: Envelope,
+        last: Option<Place>,
+        campaign: Campaign,
+    ) -> Result<VoteReply, FsError> {
+        self.admit(&envelope, &[last])?;
+        if self.set_back.is_cancelled() || envelope.vote.committed {
+            return Err(later("this master grants no such vote"));
+        }
+        let request = VoteRequest {
+            vote: raft_vote(envelope.vote),
+            last_log_id: last.map(entry_id),
+            leadership_transfer: campaign == Campaign::Handover,
+        };
+        let raft = self.raft().map_err(later)?;
+        let reply = match campaign {
+            Campaign::PreVote => raft.pre_vote(request).await,
+            Campaign::Election | Campaign::Handover => raft.vote(request).await,
+        };
+        let reply = reply.map_err(later)?;
+        Ok(VoteReply {
+            vote: stored_vote(&reply.vote),
+            is_granted: reply.vote_granted,
+            last: reply.last_log_id.as_ref().map(place),
+        })
+    }
+
+    /// Follows a leader's resignation. The successor campaigns at once.
+    pub async fn take_over(
+        &self,
+        envelope: Envelope,
+        successor: u32,
+        last: Option<Place>,
+    ) -> Result<(), FsError> {
+        self.admit_leader(&envelope, &[last])?;
+        let request =
+            TransferLeaderRequest::new(raft_vote(envelope.vote), successor, last.map(entry_id));
+        let reply = self
+            .raft()
+            .map_err(later)?
+            .handle_transfer_leader(request)
+            .await;
+        reply.map_err(later)?.map_err(later)
+    }
+
+    /// Stores a part of an image, and installs the image with the last one (G2). Returns the vote.
+    pub async fn receive_image(
+        self: &Arc<Self>,
+        envelope: Envelope,
+        last: Place,
+        part: StreamPart,
+    ) -> Result<Vote, FsError> {
+        self.admit_leader(&envelope, &[Some(last)])?;
+        let voted = self.pass_on(envelope.vote, (None, None), Vec::new());
+        if let AppendReply::HigherVote(higher) = voted.await? {
+            return Ok(higher);
+        }
+        // A cancelled call must not interrupt the installation.
+        let group = Arc::clone(self);
+        let storing = tokio::spawn(async move { group.store(envelope.process, last, part).await });
+        storing.await.map_err(later)??;
+        Ok(envelope.vote)
+    }
+
+    async fn store(&self, process: u64, last: Place, part: StreamPart) -> Result<(), FsError> {
+        let (mut arriving, of) = (self.arriving.lock().await, (process, part.stream));
+        let (disk, is_last) = (Arc::clone(&self.disk), part.is_last);
+        let earlier =
+            arriving.take_if(|one| part.offset == 0 || (one.of, one.bytes) == (of, part.offset));
+        let earlier = earlier.filter(|_| part.offset > 0);
+        if earlier.is_none() && part.offset > 0 {
+            return Err(invalid("the part does not continue its stream"));
+        }
+        let writing = threads::blocking(move || {
+            let file = match earlier {
+                Some(earlier) => earlier.file,
+                None => disk::remove_if_there(&*disk, IMAGE).and_then(|()| disk.create(IMAGE))?,
+            };
+            if let Err(full) = file.write_at(&[&part.bytes.0], part.offset) {
+                return disk.remove(IMAGE).and(Err(full));
+            }
+            let bytes = part.offset + part.bytes.0.len() as u64;
+            Ok(Arriving { of, file, bytes })
+        });
+        let written = writing.await.map_err(later)?.map_err(later)?;
+        if !is_last {
+            *arriving = Some(written);
+            return Ok(());
+        }
+        let installed = self.reopen_with(Some((last, written.file))).await;
+        let _ = self.disk.remove(IMAGE);
+        installed.map_err(later)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::types::encode, *};
+    use dfs_proto::log::record::Kind;
+
+    #[test]
+    fn g7_entries_that_do_not_follow_the_previous_one_are_rejected() {
+        let at = |term, index| Place {
+            term,
+            node: 1,
+            index,
+        };
+        let vote = Vote {
+            term: 3,
+            node: 1,
+            committed: true,
+        };
+        let accepts = |places: &[Place]| {
+            let blank = |place: &Place| (Kind::Blank, *place, bytes::Bytes::new());
+            let records: Vec<WireEntry> = places.iter().map(blank).collect();
+            entries_after(Some(at(2, 7)), &encode(&records).unwrap(), vote).is_ok()
+        };
+        assert!(accepts(&[at(2, 8), at(3, 9)]));
+        for wrong in [
+            &[at(2, 9)][..],
+            &[at(2, 8), at(2, 10)],
+            &[at(1, 8)],
+            &[at(4, 8)],
+        ] {
+            assert!(!accepts(wrong), "{wrong:?}");
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The file `masters`, with which a restarted minion finds its group and refuses an outdated one (M4).
+
+use crate::store::Store;
+use dfs_host::{disk, threads};
+use dfs_proto::{
+    id::FilesystemId,
+    wire::{Masters, Remembered},
+};
+use std::sync::Arc;
+
+/// Far more than the addresses of nine masters.
+const BYTES_MAX: usize = 8192;
+
+/// Reads the latest membership on any disk. Blocking.
+pub(crate) fn load(store: &Store, ours: Option<FilesystemId>) -> Option<Remembered> {
+    let found = store.drives().iter().filter_map(|drive| {
+        let mut bytes = vec![0; BYTES_MAX];
+        let read = drive
+            .disk
+            .open(Remembered::FILE)
+            .ok()?
+            .read_at(&mut bytes, 0)
+            .ok()?;
+        Remembered::parse(str::from_utf8(&bytes[..read]).ok()?)
+    });
+    let found = found.filter(|group| Some(group.filesystem) == ours);
+    found.max_by_key(|group| (group.lineage, group.index))
+}
+
+/// Writes each membership to all disks, once the minion has `joined`. Never returns.
+pub(crate) async fn remember(masters: Masters, store: Arc<Store>, joined: impl Future) {
+    joined.await;
+    let mut known = None;
+    loop {
+        let group = masters.changed(known.as_ref()).await;
+        for drive in store
+            .drives()
+            .iter()
+            .filter(|drive| drive.failed().is_none())
+        {
+            let (drive, text) = (Arc::clone(drive), group.to_string());
+            let _ = threads::blocking(move || {
+                let saved = disk::replace(
+                    &*drive.disk,
+                    Remembered::FILE,
+                    "masters.new",
+                    &[text.as_bytes()],
+                );
+                if let Err(error) = saved {
+                    tracing::warn!("cannot write {}/{}: {error}", drive.path, Remembered::FILE);
+                }
+            })
+            .await;
+        }
+        known = Some(group);
+    }
+}

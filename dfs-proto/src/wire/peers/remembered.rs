@@ -1,0 +1,127 @@
+//! The addresses of a group of masters as a small text file, so that a restarted process finds them.
+
+use crate::{id::FilesystemId, wire::transport::Address};
+use std::{
+    fmt, fs, io,
+    path::{Path, PathBuf},
+};
+
+/// A committed membership, with the settings under which it was learned.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Remembered {
+    /// The file system.
+    pub filesystem: FilesystemId,
+    /// The epoch of the last recovery, or 0.
+    pub lineage: u64,
+    /// The log index of the membership.
+    pub index: u64,
+    /// The members' addresses.
+    pub masters: Vec<Address>,
+    /// The configured addresses that have led to this group.
+    pub origins: Vec<Address>,
+}
+
+impl Remembered {
+    /// The file's name.
+    pub const FILE: &str = "masters";
+
+    /// Parses the text that `to_string` writes. A damaged file counts as none.
+    pub fn parse(text: &str) -> Option<Remembered> {
+        let values = |key: &'static str| {
+            let pairs = text.lines().filter_map(|line| line.split_once(' '));
+            pairs.filter_map(move |(name, value)| (name == key).then_some(value))
+        };
+        let addresses = |key| values(key).flat_map(str::parse).collect();
+        text.ends_with("end\n").then_some(Remembered {
+            filesystem: values("filesystem").next()?.parse().ok()?,
+            lineage: values("lineage").next()?.parse().ok()?,
+            index: values("index").next()?.parse().ok()?,
+            masters: addresses("master"),
+            origins: addresses("origin"),
+        })
+    }
+
+    /// Reads the file in a folder. Blocking.
+    pub fn load(folder: &Path) -> Option<Remembered> {
+        Remembered::parse(&fs::read_to_string(folder.join(Remembered::FILE)).ok()?)
+    }
+
+    /// Finds the latest file for these addresses: beside a master's socket, or in an identity's
+    /// folder. Blocking.
+    pub fn find(configured: &[Address], identities: &[PathBuf]) -> Option<Remembered> {
+        let beside = configured.iter().filter_map(|address| match address {
+            Address::Unix(socket) => Remembered::load(socket.parent()?),
+            Address::Tcp(_) | Address::Memory(_) => None,
+        });
+        let saved = identities
+            .iter()
+            .filter_map(|folder| Remembered::load(folder));
+        let saved = saved.filter(|group| group.is_meant_by(configured));
+        let mut found = beside.chain(saved).peekable();
+        let filesystem = found.peek()?.filesystem;
+        let found = found.filter(|group| group.filesystem == filesystem);
+        found.max_by_key(|group| (group.lineage, group.index))
+    }
+
+    /// Replaces the file in a folder, which several processes may share. Blocking.
+    pub fn save(&self, folder: &Path) -> io::Result<()> {
+        let mut merged = self.clone();
+        let earlier = Remembered::load(folder).filter(|old| old.filesystem == self.filesystem);
+        for origin in earlier.into_iter().flat_map(|old| old.origins) {
+            if !merged.origins.contains(&origin) {
+                merged.origins.push(origin);
+            }
+        }
+        let new = folder.join(format!("{}.{}", Remembered::FILE, std::process::id()));
+        fs::write(&new, merged.to_string())?;
+        fs::File::open(&new)?.sync_all()?;
+        fs::rename(new, folder.join(Remembered::FILE))
+    }
+
+    /// Whether these addresses mean this group. A machine's identity also serves the processes of
+    /// unrelated clusters.
+    pub fn is_meant_by(&self, configured: &[Address]) -> bool {
+        let mut known = self.masters.iter().chain(&self.origins);
+        known.any(|address| configured.contains(address))
+    }
+}
+
+impl fmt::Display for Remembered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "filesystem {}", self.filesystem)?;
+        writeln!(f, "lineage {}\nindex {}", self.lineage, self.index)?;
+        for (key, addresses) in [("master", &self.masters), ("origin", &self.origins)] {
+            for address in addresses {
+                writeln!(f, "{key} {address}")?;
+            }
+        }
+        writeln!(f, "end")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn processes_that_share_a_folder_keep_all_origins_and_a_cut_file_counts_as_none() {
+        let at = |text: &str| vec![text.parse::<Address>().unwrap()];
+        let folder = tempfile::tempdir().unwrap();
+        let of = |origin| Remembered {
+            filesystem: FilesystemId(7),
+            lineage: 2,
+            index: 30,
+            masters: at("[::1]:7400"),
+            origins: at(origin),
+        };
+        of("unix:/a b/socket").save(folder.path()).unwrap();
+        of("alpha:7400").save(folder.path()).unwrap();
+        let loaded = Remembered::load(folder.path()).unwrap();
+        for meant in ["unix:/a b/socket", "alpha:7400", "[::1]:7400"] {
+            assert!(loaded.is_meant_by(&at(meant)), "{meant}");
+        }
+        assert!(!loaded.is_meant_by(&at("beta:7400")));
+        let text = loaded.to_string();
+        assert_eq!(Remembered::parse(&text[..text.len() - 9]), None);
+    }
+}
