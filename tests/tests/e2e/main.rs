@@ -15,6 +15,7 @@ mod holes;
 mod hostile_peers;
 mod kernel;
 mod load;
+mod masters;
 mod misconfigured;
 mod mount_posix;
 mod mounts;
