@@ -270,7 +270,7 @@ async fn m2_changes_apply_in_order_across_a_silence_of_the_majority() {
     let before = change(&leader, 2).await;
     // Each follower's only thread blocks until its sender is dropped.
     let frozen = [1, 2].map(|at| {
-        let (sender, thawed) = std::sync::mpsc::channel::<()>();
+        let (sender, thawed) = std::sync::mpsc::sync_channel::<()>(0);
         let runtime = &masters[at].process.as_ref().unwrap().0;
         runtime.spawn(async move { thawed.recv() });
         sender
