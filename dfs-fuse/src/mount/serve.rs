@@ -178,6 +178,7 @@ pub async fn run(
         let reports = report::serve(device, dfs.clone(), answers);
         AbortOnDropHandle::new(tokio::spawn(futures::future::join(relay, reports)))
     });
+    notify::ready();
 
     let mut left = settings.stop_timeout;
     let outcome = tokio::select! {
@@ -410,8 +411,8 @@ fn serve(session: Session<Adapter>) -> io::Result<oneshot::Receiver<io::Result<(
     Ok(receiver)
 }
 
-/// Waits until the mount point responds, sets read-ahead and signals readiness. Returns the device
-/// number as the mount table shows it.
+/// Waits until the mount point responds, and sets read-ahead. Returns the device number as the
+/// mount table shows it.
 async fn announce(settings: &Settings, dir: &Path) -> Option<String> {
     let (point, read_ahead) = (dir.to_owned(), settings.read_ahead);
     let device = tokio::task::spawn_blocking(move || {
@@ -429,7 +430,6 @@ async fn announce(settings: &Settings, dir: &Path) -> Option<String> {
         dir.display(),
         settings.master.join(", ")
     );
-    notify::ready();
     device
 }
 
