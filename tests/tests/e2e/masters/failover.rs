@@ -69,7 +69,14 @@ fn strike(all: &[Machine; 7], fault: Fault) {
     match fault {
         Fault::Killed | Fault::PowerLost => start(victim, "master"),
         Fault::Frozen => drop(victim.ok("kill -CONT $(< run/dfs/master.pid)")),
-        Fault::DiskFull => drop(victim.ok("rm var/lib/dfs/master/filler")),
+        Fault::DiskFull => {
+            // A master stops if the disk fills just as its log needs a segment. Its unit restarts it.
+            let free = "rm var/lib/dfs/master/filler
+                test -e /proc/$(< run/dfs/master.pid)/fd/1 || echo stopped";
+            if victim.ok(free).contains("stopped") {
+                start(victim, "master");
+            }
+        }
         Fault::CutOff | Fault::Handover => {}
     }
     others().take(2).for_each(until_whole);
