@@ -15,7 +15,10 @@ use crate::{
 use dfs_meta::command::{Act, Outcome};
 use dfs_proto::error::FsError;
 use futures::future::OptionFuture;
-use std::{os::unix::fs::MetadataExt, sync::Arc};
+use std::{
+    os::unix::fs::MetadataExt,
+    sync::{Arc, atomic::Ordering},
+};
 use tokio_util::sync::CancellationToken;
 
 /// Logs a new epoch, and builds the leader's state. `founded` is the marker of a new file system.
@@ -26,7 +29,7 @@ pub(super) async fn begin(
 ) -> Result<Arc<Leader>, DaemonError> {
     let (host, is_shared) = (&member.host, member.host.group.is_shared());
     // No earlier leader has renewed a lease after the election (M6).
-    let since = if is_shared {
+    let since = if is_shared || member.has_led.swap(true, Ordering::Relaxed) {
         member.now()
     } else {
         host.started

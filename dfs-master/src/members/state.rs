@@ -37,6 +37,8 @@ pub struct Member {
     pub trust: watch::Sender<Option<Arc<TrustState>>>,
     /// Set when another master shows that this one must stop.
     pub fate: watch::Sender<Option<Fate>>,
+    /// Whether this process has led before, and may have renewed leases.
+    pub has_led: AtomicBool,
     /// Its address if it has no TCP port.
     local_address: String,
     /// The latest committed membership that names this member, as it is saved.
@@ -84,6 +86,7 @@ impl Member {
             secrets,
             trust: watch::Sender::new(None),
             fate: watch::Sender::new(None),
+            has_led: AtomicBool::new(false),
             local_address,
             admitted: Mutex::new(admitted),
             dialed: Mutex::default(),
