@@ -254,7 +254,7 @@ pub const MEMBER_ENTRIES: [&str; 8] = [
     MARKER,
 ];
 
-/// What `dfs join` finds in a master's folder.
+/// The contents of a master's folder before `dfs join`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Leftover {
     /// No log.
