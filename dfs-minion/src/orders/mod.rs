@@ -1,8 +1,8 @@
 //! Executes the master's orders (seal, measure, punch, drop, copy, compaction) in background tasks.
 //!
 //! An older order for a block never runs after a newer one. The master repeats an order until it
-//! receives the result. A repeat of a running order is ignored. A finished order runs again, which
-//! is idempotent.
+//! receives the result. A repeat is ignored until the master has acknowledged the result. After that
+//! the order runs again, which is idempotent.
 
 mod compaction;
 mod copy;
@@ -314,7 +314,6 @@ impl Orders {
 
     fn finish(&self, order: &Order, outcome: Result<Option<ReplicaState>, String>) {
         tracing::debug!(?order, ?outcome, "order carried out");
-        self.under_way.lock().remove(&(order.term, order.number));
         self.finished.lock().push(Finished {
             term: order.term,
             number: order.number,
@@ -331,6 +330,9 @@ impl Orders {
 
     /// Discards the first `acknowledged` results, which the master has received.
     pub(crate) fn acknowledged(&self, acknowledged: usize) {
-        self.finished.lock().drain(..acknowledged);
+        let mut under_way = self.under_way.lock();
+        for result in self.finished.lock().drain(..acknowledged) {
+            under_way.remove(&(result.term, result.number));
+        }
     }
 }
