@@ -196,7 +196,6 @@ fn an_idle_open_block_gets_its_missing_replica() {
 fn re_replication_preserves_punched_ranges() {
     // A snapshot would keep the punched bytes live.
     let mut cluster = cluster_of(Shape {
-        minions: 4,
         snapshots: false,
         ..Shape::default()
     });
@@ -206,10 +205,9 @@ fn re_replication_preserves_punched_ranges() {
     cluster.mounts[0].remount();
     let used = |minion: &MinionStatus| minion.disks.iter().map(|d| d.bytes_used).sum::<u64>();
     let all_used = |cluster: &Cluster| cluster.status().minions.iter().map(used).sum::<u64>();
-    wait::until(REPAIRED, "heartbeats", || all_used(&cluster) >= 3 * FILE);
-    let minions = cluster.status().minions;
-    let holders: Vec<usize> = (0..4).filter(|n| used(&minions[*n]) >= FILE).collect();
-    assert_eq!(holders.len(), 3);
+    wait::until(REPAIRED, "three whole copies", || {
+        cluster.status().minions.iter().all(|one| used(one) >= FILE)
+    });
     let at = path.display();
     shell::ok(&format!(
         "sync {at}; fallocate -p -o 4MiB -l 12MiB {at}; sync {at}"
@@ -217,16 +215,15 @@ fn re_replication_preserves_punched_ranges() {
     wait::until(REPAIRED, "the space", || {
         all_used(&cluster) < 3 * (FILE - (11 << 20))
     });
-    for minion in &holders[..2] {
-        cluster.minions[*minion].kill();
+    cluster.add_minion();
+    for minion in &mut cluster.minions[..2] {
+        minion.kill();
     }
     wait::until(REPAIRED, "two copies", || {
         let status = cluster.status();
         status.under_replicated == [0, 0, status.blocks] && status.repairs.copies > 0
     });
-    let survivors = (0..4).filter(|minion| !holders[..2].contains(minion));
-    let survivors = survivors.map(|minion| cluster.minion_data(minion));
-    for data in survivors {
+    for data in [2, 3].map(|minion| cluster.minion_data(minion)) {
         let kib = shell::ok(&format!("du -sk {}/blocks | cut -f1", data.display()));
         let kib: u64 = kib.trim().parse().expect("a number");
         assert!(
