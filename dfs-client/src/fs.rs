@@ -111,7 +111,7 @@ impl Dfs {
     ) -> Result<Dfs, Error> {
         let (core, bad) = Core::new(settings, clock, cache_holder, keyring)?;
         let session = core.master.session().await?;
-        let stop = CancellationToken::new();
+        let stop = core.master.stopped.clone();
         let table = Arc::new(Table::default());
         if let Some(grant) = core.master.take_grant() {
             core.minions.learn(grant.roster);

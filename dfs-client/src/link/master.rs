@@ -97,6 +97,8 @@ pub(crate) struct Master {
     pub(crate) backlog: Backlog,
     /// Acknowledged changes that are or may be lost.
     pub(crate) lost: Losses,
+    /// Cancelled when the client stops, which ends its background work.
+    pub(crate) stopped: CancellationToken,
 }
 
 /// The outcome of one attempt.
@@ -169,6 +171,7 @@ impl Master {
             is_linked: AtomicBool::new(true),
             backlog: Backlog::default(),
             lost: Losses::default(),
+            stopped: CancellationToken::new(),
         })
     }
 

@@ -426,7 +426,8 @@ impl Blocks {
             // Retry, because an open block is never re-replicated.
             while let Err(error) = master.change(&block.session, seal.clone()).await {
                 tracing::debug!(block = %id, "sealing failed: {error}");
-                let over = block.session.ended.is_cancelled();
+                // The requests of a stopped client would prevent its session from expiring.
+                let over = block.session.ended.is_cancelled() || master.stopped.is_cancelled();
                 if over || !matches!(error, Error::TimedOut { .. }) {
                     break;
                 }
