@@ -180,6 +180,7 @@ async fn renew(
 /// invalidations. Other clients' invalidations may wait for this data, while this client waits for
 /// them.
 async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64), until: Instant) {
+    core.blocks.probe_chains();
     behind::tasks::release(session, None).await;
     let files = table.all();
     files.iter().for_each(|file| file.claim_is_over());

@@ -163,6 +163,20 @@ impl Blocks {
         }
     }
 
+    /// Ejects the silent minions of the open blocks in the background. A lost master's machine often
+    /// had one, and the next append would notice that only after the failover's pause.
+    pub(crate) fn probe_chains(&self) {
+        let all = self.all.lock();
+        for block in all.values().filter(|block| block.closed_at().is_none()) {
+            let (minions, block) = (self.minions.clone(), block.clone());
+            tokio::spawn(async move {
+                minions
+                    .laggard(&block.place.replicas, &block.risky, block.least())
+                    .await
+            });
+        }
+    }
+
     /// Syncs committed but unsynced data and reports it. Called periodically.
     pub(crate) async fn sync_and_report(&self, session: &Session) {
         let stale: Vec<_> = {

@@ -1,6 +1,6 @@
 //! The pause of two busy mounts when the leader fails or hands over.
 
-use super::{kill, leader, start, under_load, until_whole};
+use super::{kill, leader, start, three_lines, under_load, until_whole};
 use dfs_tests::{
     cluster::{Machine, Machines},
     long, wait,
@@ -8,6 +8,7 @@ use dfs_tests::{
 use std::time::Duration;
 
 const FAILOVER: Duration = Duration::from_secs(3);
+const FAILOVER_WITH_A_MOUNT: Duration = Duration::from_secs(4);
 const HANDOVER: Duration = Duration::from_millis(500);
 const NAMES: [&str; 7] = ["alpha", "beta", "gamma", "one", "two", "three", "four"];
 
@@ -84,6 +85,28 @@ fn strike(all: &[Machine; 7], fault: Fault) {
 
 mod alone_as_root {
     use super::*;
+
+    #[test]
+    #[ignore = "needs an optimized build and idle processors"]
+    fn the_loss_of_the_leader_with_its_minion_and_mount_is_a_short_pause() {
+        let (_machines, [alpha, beta, gamma]) = Machines::named(["alpha", "beta", "gamma"]);
+        three_lines([&alpha, &beta, &gamma]);
+        // Sessions that began with one master first outlast their long leases.
+        under_load([&beta], 0, || wait::last(Duration::from_secs(8)));
+        alpha.ok("dfs master lead alpha");
+        wait::stood_still();
+        let stalls = under_load([&beta], 1, || {
+            // The mount dies with read leases on the survivor's directory.
+            alpha.ok("ls -l mnt/dfs mnt/dfs/beta || true
+                tc qdisc add dev eth0 root pfifo limit 0; kill -9 $(cat run/dfs/{master,minion,mount}.pid)");
+            beta.until("dfs master list | grep ' leader ' | grep -v ^alpha");
+            beta.ok("echo later > mnt/dfs/later; sync mnt/dfs/later");
+        });
+        println!("{:?} in {}", stalls.longest, stalls.what);
+        let limit = FAILOVER_WITH_A_MOUNT + wait::stood_still();
+        assert!(stalls.longest < limit, "{stalls:?}");
+        gamma.ok("grep later mnt/dfs/later");
+    }
 
     #[test]
     fn every_failure_of_the_leader_is_a_short_pause() {
