@@ -12,15 +12,19 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
 };
+use lru::LruCache;
 use parking_lot::Mutex;
 use std::{
-    collections::{HashMap, VecDeque, hash_map::Entry},
+    collections::VecDeque,
     hash::{DefaultHasher, Hash, Hasher},
     sync::Arc,
 };
 
 /// Renames that count as recent. The bound keeps the removal of many renamed files fast.
 const RENAMED_MAX: usize = 16;
+
+/// Maximum records. The kernel caches far more inodes, but looks up an older name again before its removal.
+const FILES_MAX: usize = 400_000;
 
 /// A directory and a name in it.
 type Place<'a> = (InodeId, &'a Name);
@@ -52,12 +56,21 @@ struct Referenced {
     pin: Option<Arc<OpenFile>>,
 }
 
-/// One record for each regular file in the kernel's inode cache.
-#[derive(Debug, Default)]
+/// One record for each recently used regular file in the kernel's inode cache.
+#[derive(Debug)]
 pub(crate) struct References {
-    files: Mutex<HashMap<InodeId, Referenced>>,
+    files: Mutex<LruCache<InodeId, Referenced>>,
     /// The files renamed last, newest first.
     renamed: Mutex<VecDeque<InodeId>>,
+}
+
+impl Default for References {
+    fn default() -> References {
+        References {
+            files: Mutex::new(LruCache::unbounded()),
+            renamed: Mutex::default(),
+        }
+    }
 }
 
 impl References {
@@ -68,7 +81,13 @@ impl References {
         }
         let new = place.map_or(Aliases::None, Aliases::only);
         let mut files = self.files.lock();
-        let file = files.entry(attr.inode).or_default();
+        if files.len() >= FILES_MAX
+            && let Some((inode, oldest)) = files.pop_lru()
+            && oldest.pin.is_some()
+        {
+            files.put(inode, oldest);
+        }
+        let file = files.get_or_insert_mut(attr.inode, Referenced::default);
         file.lookups += 1;
         file.directory = place.map(|(directory, _)| directory).or(file.directory);
         file.aliases = match (file.aliases, new) {
@@ -119,15 +138,14 @@ impl References {
     /// Applies a FORGET.
     pub(crate) fn forget(&self, inode: InodeId, lookups: u64) {
         let mut files = self.files.lock();
-        let Entry::Occupied(mut entry) = files.entry(inode) else {
+        let Some(file) = files.peek_mut(&inode) else {
             return;
         };
-        let file = entry.get_mut();
         // Any FORGET unpins, so that a reply that the kernel rejected cannot leak space.
         let pin = file.pin.take();
         file.lookups = file.lookups.saturating_sub(lookups);
         if file.lookups == 0 {
-            entry.remove();
+            files.pop(&inode);
         }
         drop(files);
         drop(pin);

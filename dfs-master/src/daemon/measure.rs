@@ -121,7 +121,7 @@ fn requests(leader: &Leader, scrape: &mut Scrape<'_>) {
 fn sessions(leader: &Leader, scrape: &mut Scrape<'_>) {
     let open = leader.sessions.table.lock().len();
     let recalls = leader.sessions.table.lock().recalls();
-    let leased = leader.sessions.leases.lock().len();
+    let leased = leader.sessions.leases.lock().inodes();
     scrape.gauge("dfs_master_sessions", "Open sessions.", open);
     scrape.gauge("dfs_master_leased_inodes", "Inodes with leases.", leased);
     scrape.counter(

@@ -19,6 +19,7 @@
 //! writes. The writer also holds a read lease. Neither ages: both last until a recall, the close or
 //! the session's end. A session that uses write-behind also gets it for the inodes that it creates.
 
+use super::holders::{Holders, SHARDS, shard_of};
 use dfs_proto::{
     id::{COUNTER_BITS, InodeId, SessionId},
     name::Name,
@@ -26,17 +27,10 @@ use dfs_proto::{
     timing::LEASE_RECALLED_FOR,
 };
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, hash_map::Entry},
     time::Duration,
 };
 
-/// Soft limit of leased inodes; beyond it, sessions with many leases get no more.
-const INODES_MAX: usize = 1_000_000;
-/// Hard limit of leased inodes, for all sessions.
-const ALL_INODES_MAX: usize = 4 * INODES_MAX;
-/// Leases per session that are exempt from the soft limit, so that a full scan cannot starve other
-/// sessions.
-const FEW: usize = INODES_MAX / 16;
 /// Recalls of one inode, each within [`HEAT_GAP`] of the previous change, that make it hot. Slower
 /// changes lose less to their recalls than readers would lose without a lease.
 const HEAT_RECALLS: u8 = 4;
@@ -45,8 +39,8 @@ const HEAT_GAP: Duration = Duration::from_millis(25);
 const WHOLE_EVERY: u8 = 64;
 /// How long a directory stays hot.
 const HEAT_TIME: Duration = Duration::from_secs(2);
-/// The number of shards; each sweep covers one.
-const SHARDS: usize = 64;
+/// How long the counts of a directory's recalls outlast the last one.
+const COUNTED_FOR: Duration = Duration::from_secs(60);
 /// The owner of changes whose reply goes to no session.
 pub(super) const NO_SESSION: SessionId = SessionId(0);
 
@@ -103,10 +97,10 @@ pub struct Writer {
     pub asked: Option<u64>,
 }
 
+/// The state of an inode that is written, changing or contended.
 #[derive(Debug, Default)]
 struct Held {
     writer: Option<Writer>,
-    holders: Vec<(SessionId, Duration)>,
     /// Sessions recalled by pending changes, each with its event number once the recall is sent.
     recalled_from: Vec<(SessionId, Option<u64>)>,
     /// The sessions whose changes are under way, once for each.
@@ -114,7 +108,7 @@ struct Held {
     last_changer: Option<SessionId>,
     /// Incremented when a change begins from a different session than the previous one.
     generation: u64,
-    /// The changes that needed recalls: all, with wrapping, and those in quick succession.
+    /// A directory's changes that needed recalls: all, with wrapping, and those in quick succession.
     recalls: u8,
     quick_recalls: u8,
     recalled: Duration,
@@ -126,8 +120,7 @@ struct Held {
 pub struct Leases {
     shards: Vec<HashMap<InodeId, Held>>,
     swept: usize,
-    /// How many inodes each session held in the part that was swept last.
-    shares: HashMap<SessionId, usize>,
+    readers: Holders,
     /// Names locked by pending changes, one change per name.
     names: BTreeSet<(InodeId, Name)>,
     /// The number of the last write lease.
@@ -140,7 +133,7 @@ impl Leases {
         Leases {
             shards: (0..SHARDS).map(|_| HashMap::new()).collect(),
             swept: 0,
-            shares: HashMap::new(),
+            readers: Holders::new(),
             names: BTreeSet::new(),
             claimed: epoch << COUNTER_BITS,
         }
@@ -148,20 +141,22 @@ impl Leases {
 }
 
 impl Held {
-    fn hold(&mut self, session: SessionId, now: Duration) {
-        match self.holders.iter_mut().find(|(one, _)| *one == session) {
-            Some((_, since)) => *since = now,
-            None => {
-                // Most inodes have one holder, and a first push would allocate for four.
-                self.holders
-                    .reserve_exact(usize::from(self.holders.is_empty()));
-                self.holders.push((session, now));
-            }
-        }
+    fn is_idle(&self) -> bool {
+        self.writer.is_none() && self.changers.is_empty() && self.quick_recalls == 0
     }
 
-    fn is_idle(&self, now: Duration) -> bool {
-        self.holders.is_empty() && self.changers.is_empty() && now >= self.hot_until
+    /// Counts a change of a directory that needs recalls. Returns whether they end the leases.
+    fn heat(&mut self, now: Duration) -> bool {
+        self.quick_recalls = match now.saturating_sub(self.recalled) < HEAT_GAP {
+            true => self.quick_recalls.saturating_add(1),
+            false => 1,
+        };
+        self.recalls = self.recalls.wrapping_add(1);
+        self.recalled = now;
+        if self.quick_recalls >= HEAT_RECALLS {
+            self.hot_until = now + HEAT_TIME;
+        }
+        self.recalls.is_multiple_of(WHOLE_EVERY)
     }
 
     /// Another session that holds the write lease.
@@ -179,42 +174,30 @@ impl Held {
         let mut recalled = self.recalled_from.iter();
         recalled.any(|(one, number)| *one == session && number.is_none_or(|n| n > heard))
     }
-
-    fn holds(&self, session: SessionId) -> bool {
-        self.holders.iter().any(|(one, _)| *one == session)
-    }
-
-    /// Drops holders whose leases have expired. The writer's lease does not age.
-    fn age(&mut self, now: Duration) {
-        let writer = self.writer.map(|writer| writer.session);
-        self.holders
-            .retain(|(one, since)| !is_over(*since, now) || writer == Some(*one));
-    }
-
-    fn release(&mut self, gone: impl Fn(SessionId) -> bool) {
-        self.holders.retain(|(one, _)| !gone(*one));
-        self.writer = self.writer.filter(|writer| !gone(writer.session));
-    }
-}
-
-fn is_over(since: Duration, now: Duration) -> bool {
-    now > since + LEASE_RECALLED_FOR
 }
 
 impl Leases {
     fn shard(&mut self, inode: InodeId) -> &mut HashMap<InodeId, Held> {
-        let at = usize::try_from(inode.0 % SHARDS as u64).expect("small");
-        &mut self.shards[at]
+        &mut self.shards[shard_of(inode)]
     }
 
-    /// The number of tracked inodes.
-    pub fn len(&self) -> usize {
-        self.shards.iter().map(HashMap::len).sum()
+    fn held(&self, inode: InodeId) -> Option<&Held> {
+        self.shards[shard_of(inode)].get(&inode)
     }
 
-    /// Whether no inode is tracked.
-    pub fn is_empty(&self) -> bool {
-        self.shards.iter().all(HashMap::is_empty)
+    /// Edits the state of an inode, and drops it once it is idle.
+    fn edit(&mut self, inode: InodeId, edit: impl FnOnce(&mut Held)) {
+        if let Entry::Occupied(mut held) = self.shard(inode).entry(inode) {
+            edit(held.get_mut());
+            if held.get().is_idle() {
+                held.remove();
+            }
+        }
+    }
+
+    /// The number of inodes with a read lease.
+    pub fn inodes(&self) -> usize {
+        self.readers.inodes()
     }
 
     /// Grants `session` read leases on these inodes; `Granted` means on all of them. The
@@ -229,21 +212,10 @@ impl Leases {
         heard: Option<u64>,
         now: Duration,
     ) -> ReadLease {
-        let share = self.shares.get(&session).copied().unwrap_or(0);
-        let held = self.shards[0].len();
-        let full =
-            held > INODES_MAX / SHARDS && share > FEW / SHARDS || held > ALL_INODES_MAX / SHARDS;
-        let mut all = !full;
-        let mut written = Vec::new();
+        let mut all = self.readers.has_room(session);
+        let (mut written, quiet) = (Vec::new(), Held::default());
         for inode in inodes {
-            let shard = self.shard(inode);
-            let held = match all {
-                true => shard.entry(inode).or_default(),
-                false => match shard.get_mut(&inode) {
-                    Some(held) => held,
-                    None => continue,
-                },
-            };
+            let held = self.held(inode).unwrap_or(&quiet);
             if held.foreign_writer(session).is_some() {
                 written.push(inode);
             } else if held.is_changed_by_others(session) {
@@ -254,7 +226,7 @@ impl Leases {
             } else if now < held.hot_until {
                 all = false;
             } else if all && written.is_empty() {
-                held.hold(session, now);
+                self.readers.hold(inode, session, now);
             }
         }
         match (written.is_empty(), all) {
@@ -289,24 +261,30 @@ impl Leases {
     /// Ends a write lease after its holder has shared. The claim identifies the lease, because
     /// event numbers repeat across sessions.
     pub fn shared(&mut self, inode: InodeId, claim: u64) {
-        if let Some(held) = self.shard(inode).get_mut(&inode) {
-            held.writer = held.writer.filter(|writer| writer.claim != claim);
-        }
+        self.edit(inode, |held| {
+            _ = held.writer.take_if(|writer| writer.claim == claim)
+        });
     }
 
-    /// The sessions that hold leases on an inode.
-    pub fn holders(&mut self, inode: InodeId) -> Vec<SessionId> {
-        let held = self.shard(inode).get(&inode);
-        let holders = held.map(|held| held.holders.iter().map(|(one, _)| *one).collect());
-        holders.unwrap_or_default()
+    /// The sessions that hold leases on an inode. A writer's read lease does not age.
+    pub fn holders(&self, inode: InodeId) -> Vec<SessionId> {
+        let writer = self
+            .held(inode)
+            .and_then(|held| held.writer)
+            .map(|one| one.session);
+        let readers = self.readers.of(inode).map(|(one, _)| one);
+        readers
+            .filter(|one| Some(*one) != writer)
+            .chain(writer)
+            .collect()
     }
 
     /// Releases a session's write leases on these files, after a close or the session's end.
     pub fn closed(&mut self, session: SessionId, inodes: &[InodeId]) {
         for inode in inodes {
-            if let Some(held) = self.shard(*inode).get_mut(inode) {
-                held.writer = held.writer.filter(|writer| writer.session != session);
-            }
+            self.edit(*inode, |held| {
+                _ = held.writer.take_if(|writer| writer.session == session)
+            });
         }
     }
 
@@ -355,32 +333,21 @@ impl Leases {
             content,
         } in affected
         {
+            self.readers
+                .release(inode, |_, granted| now > granted + LEASE_RECALLED_FOR);
+            let mut others = self.holders(inode);
+            let holds = others.contains(&session);
+            others.retain(|one| *one != session);
             let held = self.shard(inode).entry(inode).or_default();
             if held.last_changer != Some(session) {
                 held.last_changer = Some(session);
                 held.generation += 1;
             }
             let foreign = held.is_changed_by_others(session);
-            answers |= foreign && content && held.holds(session);
+            answers |= foreign && content && holds;
             held.changers.push(session);
             writers.extend(held.foreign_writer(session));
-            held.age(now);
-            let others = held.holders.iter().filter(|(one, _)| *one != session);
-            let others: Vec<SessionId> = others.map(|(one, _)| *one).collect();
-            if !others.is_empty() {
-                let gone_on = now.saturating_sub(held.recalled) < HEAT_GAP;
-                held.quick_recalls = if gone_on {
-                    held.quick_recalls.saturating_add(1)
-                } else {
-                    1
-                };
-                held.recalls = held.recalls.wrapping_add(1);
-                held.recalled = now;
-                if directory && held.quick_recalls >= HEAT_RECALLS {
-                    held.hot_until = now + HEAT_TIME;
-                }
-            }
-            let is_due = !others.is_empty() && held.recalls.is_multiple_of(WHOLE_EVERY);
+            let is_due = directory && !others.is_empty() && held.heat(now);
             let whole = directory && (is_due || now < held.hot_until);
             let recall = Recall {
                 inode,
@@ -418,6 +385,7 @@ impl Leases {
         let mut recalls = Vec::new();
         for (inode, generation, _) in &mut begun.marks {
             *generation = None;
+            let holds = self.holders(*inode).contains(&session);
             let Some(held) = self.shard(*inode).get_mut(inode) else {
                 continue;
             };
@@ -427,7 +395,7 @@ impl Leases {
             }
             held.last_changer = Some(NO_SESSION);
             held.generation += 1;
-            if held.holds(session) {
+            if holds {
                 let writer = held.writer.filter(|writer| writer.session == session);
                 let recall = Recall {
                     inode: *inode,
@@ -449,7 +417,7 @@ impl Leases {
         let session = begun.session;
         let mut all = replied;
         for (inode, generation, whole) in &begun.marks {
-            let shard = self.shard(*inode);
+            let shard = &mut self.shards[shard_of(*inode)];
             let Some(held) = shard.get_mut(inode) else {
                 continue;
             };
@@ -472,17 +440,16 @@ impl Leases {
                 held.recalled = now;
             }
             if *whole {
-                held.release(recalled);
-            } else {
-                // A recalled writer has committed, and must claim the lease again.
-                held.writer = held.writer.filter(|writer| !recalled(writer.session));
+                self.readers.release(*inode, |one, _| recalled(one));
             }
+            // A recalled writer has committed, and must claim the lease again.
+            held.writer = held.writer.filter(|writer| !recalled(writer.session));
             let undisturbed = *generation == Some(held.generation) && now >= held.hot_until;
             if replied && undisturbed {
-                held.hold(session, now);
+                self.readers.hold(*inode, session, now);
             }
             all &= undisturbed;
-            if held.is_idle(now) {
+            if held.is_idle() {
                 shard.remove(inode);
             }
         }
@@ -494,11 +461,12 @@ impl Leases {
     pub fn claim(&mut self, session: SessionId, inode: InodeId) -> Option<u64> {
         self.claimed += 1;
         let claim = self.claimed;
-        let held = self.shard(inode).get_mut(&inode)?;
-        let others = held.holders.iter().any(|(one, _)| *one != session);
-        let alone = held.holds(session) && !others && !held.is_changed_by_others(session);
+        let is_changing = self
+            .held(inode)
+            .is_some_and(|held| held.is_changed_by_others(session));
+        let alone = !is_changing && self.holders(inode) == [session];
         if alone {
-            held.writer = Some(Writer {
+            self.shard(inode).entry(inode).or_default().writer = Some(Writer {
                 session,
                 claim,
                 asked: None,
@@ -509,27 +477,35 @@ impl Leases {
 
     /// Grants the write lease on an inode that no session can know yet.
     pub fn claim_new(&mut self, session: SessionId, inode: InodeId, now: Duration) {
-        let held = self.shard(inode).entry(inode).or_default();
+        let has_writer = self.held(inode).is_some_and(|held| held.writer.is_some());
         // A refused batch leaves its session as a holder, and may be sent again.
-        if held.writer.is_none() && held.holders.iter().all(|(one, _)| *one == session) {
-            held.hold(session, now);
+        if !has_writer && self.readers.of(inode).all(|(one, _)| one == session) {
+            self.readers.hold(inode, session, now);
             self.claim(session, inode);
         }
     }
 
     /// Renews the read lease that accompanies a write lease. Returns whether `session` has one.
     pub fn renew_writer(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
-        let held = self.shard(inode).get_mut(&inode);
-        let held = held.filter(|held| held.writer.is_some_and(|one| one.session == session));
-        held.map(|held| held.hold(session, now)).is_some()
+        let writes = self.writes(session, inode);
+        if writes {
+            self.readers.hold(inode, session, now);
+        }
+        writes
+    }
+
+    /// Whether `session` holds an inode's write lease.
+    pub fn writes(&self, session: SessionId, inode: InodeId) -> bool {
+        let writer = self.held(inode).and_then(|held| held.writer);
+        writer.is_some_and(|writer| writer.session == session)
     }
 
     /// Like [`Leases::claim`], but returns the session's existing write lease if it has one.
     /// Returns `None` if that lease is being recalled.
     pub fn claim_or_keep(&mut self, session: SessionId, inode: InodeId) -> Option<u64> {
-        let held = self.shard(inode).get(&inode)?;
-        match held.writer.filter(|writer| writer.session == session) {
-            Some(writer) => {
+        let written = self.held(inode).and_then(|held| Some((held, held.writer?)));
+        match written.filter(|(_, writer)| writer.session == session) {
+            Some((held, writer)) => {
                 let undisturbed = writer.asked.is_none() && !held.is_changed_by_others(session);
                 undisturbed.then_some(writer.claim)
             }
@@ -537,25 +513,23 @@ impl Leases {
         }
     }
 
-    /// Advances to the next shard and returns its lease holders.
+    /// Advances to the next shard and returns all sessions that may hold leases there.
     pub fn holders_to_sweep(&mut self) -> BTreeSet<SessionId> {
         self.swept = (self.swept + 1) % SHARDS;
         let held = self.shards[self.swept].values();
-        held.flat_map(|held| &held.holders)
-            .map(|(one, _)| *one)
-            .collect()
+        let writers = held.filter_map(|held| Some(held.writer?.session));
+        writers.chain(self.readers.sessions()).collect()
     }
 
     /// Drops the current shard's expired leases and those of ended sessions.
     pub fn sweep(&mut self, now: Duration, is_open: impl Fn(SessionId) -> bool) {
-        self.shares.clear();
+        self.readers.sweep(self.swept, now, &is_open);
         self.shards[self.swept].retain(|_, held| {
-            held.age(now);
-            held.release(|session| !is_open(session));
-            for (holder, _) in &held.holders {
-                *self.shares.entry(*holder).or_default() += 1;
+            held.writer = held.writer.filter(|writer| is_open(writer.session));
+            if now > held.recalled + COUNTED_FOR {
+                held.quick_recalls = 0;
             }
-            !held.is_idle(now)
+            !held.is_idle()
         });
     }
 }

@@ -69,16 +69,9 @@ fn a_content_change_recalls_and_ends_a_file_lease() {
 #[test]
 fn a_session_at_the_lease_limit_does_not_starve_another() {
     let mut leases = Leases::of(0);
-    let shards = SHARDS as u64;
-    let mut of_a = (1..).map(|n| InodeId(n * shards));
-    while lent(&mut leases, A, [of_a.next().unwrap()], at(0)) {
-        // Per-session lease counts are known only after a sweep.
-        if leases.len() > INODES_MAX / SHARDS && leases.shares.is_empty() {
-            (0..SHARDS).for_each(|_| drop(leases.holders_to_sweep()));
-            leases.sweep(at(0), |_| true);
-        }
-    }
-    assert!(leases.len() <= INODES_MAX / SHARDS + 1);
+    let mut of_a = (1..).map(|n| InodeId(n * 64));
+    while lent(&mut leases, A, [of_a.next().unwrap()], at(0)) {}
+    assert_eq!(leases.inodes(), crate::sessions::holders::RECORDS_MAX);
     let theirs = of_a.next().unwrap();
     assert!(lent(&mut leases, B, [theirs], at(0)));
 }
@@ -171,19 +164,20 @@ fn expired_leases_are_swept() {
         ReadLease::Granted
     );
     let unfinished = leases.begin(B, file(), at(0));
-    assert_eq!(leases.len(), 1000);
+    assert_eq!(leases.inodes(), 1000);
     for _ in 0..SHARDS {
         leases.holders_to_sweep();
         leases.sweep(at(100), |_| true);
     }
-    assert_eq!(leases.len(), 1000);
+    assert_eq!(leases.inodes(), 1000);
     for _ in 0..SHARDS {
         leases.holders_to_sweep();
         leases.sweep(at(331), |_| true);
     }
-    assert_eq!(leases.len(), 1, "a marked inode stays");
+    assert_eq!(leases.inodes(), 0);
+    assert!(leases.held(FILE).is_some(), "a marked inode stays");
     leases.end(&unfinished, false, at(331));
-    assert!(leases.is_empty());
+    assert!(leases.held(FILE).is_none());
 }
 
 /// Returns a table in which A holds the file's write lease.

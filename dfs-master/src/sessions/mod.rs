@@ -8,6 +8,7 @@ mod drain;
 mod expiry;
 mod footprint;
 mod grace;
+mod holders;
 mod leases;
 mod lock_queues;
 pub(crate) mod locks;
