@@ -1,11 +1,11 @@
 //! State shared by all files of a client: connections, caches and the dirty-byte budget.
 
 use crate::{
-    cache::{Attrs, Listings, NegativeCache, Scans},
+    cache::{Attrs, Demands, Listings, NegativeCache, Scans},
     cache_holder::CacheHolder,
     error::Error,
     link::{Master, Minions, Observer, Wait, Waits, ask},
-    read::Fetcher,
+    read::{Fetcher, Upcoming},
     settings::Settings,
     write::{Blocks, Buffers, Grants, Room},
 };
@@ -64,6 +64,15 @@ pub(crate) struct Core {
     pub(crate) lock_waits: Semaphore,
     /// Whether changes may be deferred.
     pub(crate) write_behind: AtomicBool,
+    /// The decisions to acquire inodes.
+    pub(crate) demand: Mutex<Demands>,
+    /// The acquired files, for read-ahead.
+    pub(crate) upcoming: Mutex<Upcoming>,
+    /// Held by the acquisition in progress.
+    pub(crate) acquiring: Arc<tokio::sync::Mutex<()>>,
+    /// Held shared from the choice of inodes to close until the reply, and exclusively by an
+    /// acquisition. A close would otherwise end a newer lease (W7).
+    pub(crate) closing: tokio::sync::RwLock<()>,
     /// Files with dirty bytes, and since when; oldest first.
     aging: Mutex<VecDeque<(Duration, InodeId)>>,
 }
@@ -117,6 +126,10 @@ impl Core {
             pressed: Notify::new(),
             lock_waits: Semaphore::new(LOCK_WAITS_MAX),
             write_behind: AtomicBool::new(false),
+            demand: Mutex::default(),
+            upcoming: Mutex::new(Upcoming::new(settings.read_ahead_bytes)),
+            acquiring: Arc::default(),
+            closing: tokio::sync::RwLock::default(),
             aging: Mutex::default(),
             settings,
             clock,
@@ -152,12 +165,12 @@ impl Core {
         let mut places = Vec::new();
         {
             let _no_grants = self.gate.write();
-            for recall in &mut recalls {
-                places.extend(self.attrs.recall(recall));
-                if recall.whole {
-                    recall.names = self.attrs.names_in(recall.inode);
-                }
-            }
+            places.extend(
+                recalls
+                    .iter()
+                    .filter_map(|recall| self.attrs.recall(recall)),
+            );
+            self.attrs.add_names(&mut recalls);
         }
         recalls.retain(|recall| !with_bytes.contains(&recall.inode));
         self.cache_holder.forget(recalls, places)

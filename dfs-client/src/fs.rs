@@ -4,6 +4,7 @@ pub(crate) mod directory;
 mod lifecycle;
 
 use crate::{
+    acquire,
     behind::draft,
     cache::relatime,
     cache_holder::CacheHolder,
@@ -25,6 +26,7 @@ use dfs_proto::{
     error::FsError,
     extent::FileRange,
     id::InodeId,
+    session::acquire::Intent,
     view::{Cookie, Listing, Space, View},
     wire::Keyring,
 };
@@ -130,7 +132,7 @@ impl Dfs {
         Ok(dfs)
     }
 
-    /// Lets changes below this client's new directories return before the master has applied them.
+    /// Lets changes of inodes that no other client uses return before the master has applied them.
     /// Other clients still see them at once, but a crash of this one loses up to 50 ms of work.
     ///
     /// End such a client with [`Dfs::shutdown`].
@@ -297,13 +299,19 @@ impl Dfs {
         &self,
         inode: InodeId,
         change: &Change,
-        learn: impl FnOnce(&Arc<Session>, Reply<Changed>) -> Result<T, Error>,
+        learn: impl Fn(&Arc<Session>, Reply<Changed>) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
+        let attempt = || {
+            draft::attempt(&self.core, |draft| {
+                draft.defer(change).map(|reply| learn(draft.session, reply))
+            })
+        };
+        if let Some(learned) = attempt() {
+            return learned.map(Some);
+        }
+        Box::pin(acquire::before_change(&self.core, &self.table, change)).await;
         draft::make_room(&self.core, inode).await?;
-        let learned = draft::attempt(&self.core, |draft| {
-            draft.defer(change).map(|reply| learn(draft.session, reply))
-        });
-        learned.transpose()
+        attempt().transpose()
     }
 
     /// Makes a change in the current session.
@@ -314,8 +322,14 @@ impl Dfs {
 
     /// Opens a file.
     pub async fn open(&self, inode: InodeId, how: OpenHow) -> Result<Opened, Error> {
+        if !how.truncate && self.table.get(inode).is_none() {
+            Box::pin(acquire::before_open(&self.core, &self.table, inode)).await;
+        }
         let (held, reopened) = match self.hold(inode).await? {
             Ok((file, seen)) => {
+                if file.is_unused.swap(false, Ordering::Relaxed) {
+                    self.core.demand.lock().of(Intent::Read).used(self.now());
+                }
                 let handle = self.handle((file.clone(), seen));
                 let as_it_was = !how.truncate && file.is_leased();
                 let reopen = || self.core.attrs.reopen(inode, self.now());
@@ -464,6 +478,7 @@ impl Dfs {
                 let attrs = &self.core.attrs;
                 attrs.learn_name(inode, &entry.name, named, source, now);
                 entry.attr = Some(self.learn(attr, source));
+                attrs.learn_place(entry.inode, inode, &entry.name);
             }
         }
         Ok(listing)

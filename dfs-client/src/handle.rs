@@ -177,6 +177,7 @@ impl OpenFile {
 
     /// Starts read-ahead if access is sequential, and returns whether it is.
     fn look_ahead(&self, range: FileRange) -> bool {
+        self.table.read_upcoming(&self.core, &self.file);
         let size = self.file.size();
         let reach = self.core.minions.fetched_at_once().unwrap_or(u64::MAX);
         let (ahead, sequential) = {
@@ -185,7 +186,7 @@ impl OpenFile {
             (ahead, window.is_sequential())
         };
         if let Some(ahead) = ahead {
-            self.file.read_ahead(ahead);
+            self.core.fetcher.read_ahead(self.file.units(ahead));
         }
         sequential
     }

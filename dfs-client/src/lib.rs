@@ -3,6 +3,7 @@
 //! [`Dfs`] has one method per file system call, in terms of inodes, names and bytes. It uses no
 //! FUSE types or errno values, so a mount, a gateway or a tool can build on it.
 
+mod acquire;
 mod activity;
 mod behind;
 mod cache;

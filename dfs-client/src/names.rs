@@ -76,7 +76,12 @@ impl Dfs {
         let (now, named) = (self.now(), answer.as_ref().map(|attr| attr.inode));
         let attrs = &self.core.attrs;
         attrs.learn_name(parent, name, named, source, now);
-        let found = self.learn(answer.ok_or(FsError::NotFound)?, source);
+        let Some(found) = answer else {
+            Box::pin(self.learn_names(parent)).await;
+            return Err(FsError::NotFound.into());
+        };
+        let found = self.learn(found, source);
+        attrs.learn_place(found.inode, parent, name);
         attrs.learn_parent(found.inode, parent);
         if source.stamp.is_some() {
             self.prefetch_after_miss(parent, found.inode);

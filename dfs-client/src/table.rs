@@ -6,7 +6,10 @@
 //! An inode is in `files` (open at the master), in `closing`, in `opening`, or in none. Opens wait
 //! while it is in `closing` or `opening`.
 
+mod acquired;
 pub(crate) mod journals;
+
+pub(crate) use acquired::scan_interval;
 
 use crate::{core::Core, error::Error, file::File, link::Session};
 use dfs_proto::{change::Change, id::InodeId, view::View};
@@ -40,6 +43,8 @@ pub(crate) struct Table {
     idle: Mutex<Vec<InodeId>>,
     /// The retained idle files, with the time at which each became idle.
     kept: Mutex<LruCache<InodeId, Duration>>,
+    /// The acquired files, with the time of the acquisition.
+    acquired: Mutex<LruCache<InodeId, Duration>>,
     closing: Mutex<HashSet<InodeId>>,
     opening: Mutex<HashSet<InodeId>>,
     /// Files whose close did not reach the master.
@@ -58,6 +63,7 @@ impl Default for Table {
             files: Mutex::default(),
             idle: Mutex::default(),
             kept: Mutex::new(LruCache::unbounded()),
+            acquired: Mutex::new(LruCache::unbounded()),
             closing: Mutex::default(),
             opening: Mutex::default(),
             unreported: Mutex::default(),
@@ -194,9 +200,8 @@ impl Table {
         }
     }
 
-    /// Closes the idle, flushed files that are not retained. Returns whether any files remain for
-    /// the next round.
-    pub(crate) async fn close_idle(&self, core: &Core) -> Result<bool, Error> {
+    /// Moves the files to close from `files` to `closing`. Also returns whether any remain.
+    fn take_closable(&self, core: &Core) -> (Vec<Arc<File>>, bool) {
         let mut idle = std::mem::take(&mut *self.idle.lock());
         let now = core.now();
         idle.sort_unstable();
@@ -249,11 +254,20 @@ impl Table {
                 }
             }
         }
+        self.take_unused(now, &mut gone);
+        let again = !stay.is_empty() || gone.len() >= CLOSE_MAX;
+        self.idle.lock().extend(stay);
+        (gone, again)
+    }
+
+    /// Closes the idle, flushed files that are not retained. Returns the pause before the next round,
+    /// if any files remain.
+    pub(crate) async fn close_idle(&self, core: &Core) -> Result<Option<Duration>, Error> {
+        let _no_acquisition = core.closing.read().await;
+        let (gone, again) = self.take_closable(core);
         // The kernel's pages of lost files may hold data that was never sent.
         let lost = gone.iter().filter(|file| file.check_lost().is_err());
         lost.for_each(|file| file.lose());
-        let again = !stay.is_empty() || gone.len() >= CLOSE_MAX;
-        self.idle.lock().extend(stay);
         let outcome = close(core, &gone).await;
         if outcome.is_err() {
             self.unreported.lock().extend(gone.iter().cloned());
@@ -264,7 +278,12 @@ impl Table {
         }
         drop(closing);
         self.closed.notify_waiters();
-        outcome.map(|()| again)
+        let pause = if gone.len() < CLOSE_MAX {
+            CLOSE_DELAY
+        } else {
+            Duration::ZERO
+        };
+        outcome.map(|()| again.then_some(pause))
     }
 
     /// Returns the inodes that are being closed.

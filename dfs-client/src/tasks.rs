@@ -7,12 +7,12 @@ mod resume;
 
 use self::resume::{move_files, next_session};
 use crate::{
-    behind,
+    acquire, behind,
     core::Core,
     error::Error,
     file::File,
     link::{Session, Tally},
-    table::{CLOSE_DELAY, IDLE_SCAN_INTERVAL, Table},
+    table::{CLOSE_DELAY, IDLE_SCAN_INTERVAL, Table, scan_interval},
 };
 use dfs_proto::{
     change::{ACCESSES_MAX, Change},
@@ -246,6 +246,7 @@ async fn handle_events(
     until_used(core, table, (&recalls, &shares), losses).await;
     let recalled = recalls.iter().map(|recall| recall.inode);
     let recalled: Vec<InodeId> = recalled.chain(shares.iter().map(|share| share.0)).collect();
+    acquire::yield_to_visitor(core, table, session, &recalled);
     behind::tasks::release(session, Some(&recalled)).await;
     let (mut file_recalls, with_bytes) = begin_recalls(table, &recalls, shares);
     if all {
@@ -388,22 +389,24 @@ async fn close(core: Arc<Core>, table: Arc<Table>) {
     let mut renewed = core.now();
     loop {
         // Also wake periodically to expire retained files.
-        let _ = timeout(IDLE_SCAN_INTERVAL, table.released.notified()).await;
-        loop {
-            sleep(CLOSE_DELAY).await;
+        let _ = timeout(
+            scan_interval(table.has_acquired()),
+            table.released.notified(),
+        )
+        .await;
+        let mut next = Some(CLOSE_DELAY);
+        while let Some(pause) = next {
+            sleep(pause).await;
             // Rate-limited, because it scans all files.
             if core.now() > renewed + IDLE_SCAN_INTERVAL {
                 table.renew(&core);
                 dfs_proto::wire::trim_buffers();
                 renewed = core.now();
             }
-            match table.close_idle(&core).await {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) => {
-                    tracing::warn!("could not close files at the master; retrying: {error}")
-                }
-            }
+            next = table.close_idle(&core).await.unwrap_or_else(|error| {
+                tracing::warn!("could not close files at the master; retrying: {error}");
+                Some(CLOSE_DELAY)
+            });
         }
     }
 }

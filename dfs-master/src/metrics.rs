@@ -56,6 +56,7 @@ dfs_host::operations! {
         EndSession = "end_session",
         LeaseIds = "lease_ids",
         Batch = "batch",
+        Acquire = "acquire",
     }
 }
 

@@ -118,6 +118,11 @@ impl Machine {
                         batch::apply(txn, now, ticket.session, changes)
                     });
                 }
+                Act::Hold(ticket, intent, inodes) => {
+                    return once(txn, *ticket, index, false, |txn| {
+                        open::hold_all(txn, ticket.session, *intent, inodes).map(Changed::Held)
+                    });
+                }
                 other => act(txn, now, other),
             };
             match outcome {
@@ -280,7 +285,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         Act::Trust(actor, change) => identity::apply(txn, now, actor, change).map(Outcome::Audited),
         Act::History(change) => history::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),
-        Act::Change { .. } | Act::Batch(..) => unreachable!("apply_one handles session changes"),
+        Act::Change { .. } | Act::Batch(..) | Act::Hold(..) => unreachable!("these have tickets"),
     }
 }
 

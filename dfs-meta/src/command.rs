@@ -18,7 +18,7 @@ use dfs_proto::{
     id::{BlockId, FilesystemId, InodeId, MinionId, SessionId},
     minion::Registration,
     service::{Actor, AuditEntry},
-    session::batch::Deferred,
+    session::{acquire::Intent, batch::Deferred},
     time::Timestamp,
     view::Limits,
 };
@@ -221,6 +221,8 @@ pub enum Act {
     Dormant(SessionId, bool),
     /// Records that a session uses short leases. Returns `Done`.
     ShortenLeases(SessionId),
+    /// Opens the inodes of an acquisition that still have a name. Returns `Changed` with `Held`.
+    Hold(Ticket, Intent, Vec<InodeId>),
 }
 
 /// A step of a compaction.
@@ -310,6 +312,7 @@ impl Command {
             // The next leader must wait for the leases that the session is about to get.
             Act::Dormant(_, dormant) => !dormant,
             Act::Batch(..)
+            | Act::Hold(..)
             | Act::OpenSession { .. }
             | Act::OwnSession(..)
             | Act::ShortenLeases(_)

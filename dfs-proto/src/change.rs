@@ -550,6 +550,8 @@ pub enum Changed {
     },
     /// Reply to `LeaseIds`.
     Ids(Range<u64>),
+    /// The inodes that an acquisition has opened. Only the reply cache holds this variant.
+    Held(Vec<InodeId>),
 }
 
 impl Changed {
@@ -573,7 +575,9 @@ impl Changed {
             }
             Changed::Opened(view) => vec![&view.attr],
             Changed::Committed(attrs) => attrs.iter().collect(),
-            Changed::Placed { .. } | Changed::Done | Changed::Ids(_) => Vec::new(),
+            Changed::Placed { .. } | Changed::Done | Changed::Ids(_) | Changed::Held(_) => {
+                Vec::new()
+            }
         }
     }
 }

@@ -185,7 +185,17 @@ const LAYERS: &[(&str, Layers)] = &[
             (4, &["core"]),
             (5, &["file", "behind", "replay/saved"]),
             (6, &["table"]),
-            (7, &["handle", "locks", "tasks", "behind/tasks"]),
+            (
+                7,
+                &[
+                    "handle",
+                    "locks",
+                    "tasks",
+                    "behind/tasks",
+                    "behind/send",
+                    "acquire",
+                ],
+            ),
             (8, &["fs"]),
             (9, &["names", "cache_grant", "activity"]),
             (10, &["replay"]),

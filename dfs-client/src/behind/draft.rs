@@ -7,17 +7,17 @@ use super::predict;
 use crate::{
     core::Core,
     error::Error,
-    link::{Entry, Reply, Seen, Session, Source, WindowState},
+    link::{Entry, Reply, Seen, Session, Source, Terms, WindowState},
     write::Charge,
 };
 use bytes::Bytes;
 use dfs_proto::{
-    attr::Attr,
+    attr::{Attr, FileKind},
     change::{Change, Changed, FileCommit, RenameMode},
     extent::INLINE_BYTES_MAX,
     id::InodeId,
     name::Name,
-    session::batch::Deferred,
+    session::{acquire::Intent, batch::Deferred},
     time::Timestamp,
 };
 use parking_lot::MutexGuard;
@@ -25,6 +25,12 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
+
+/// The largest file whose commit or sync is deferred: half of the window.
+pub(crate) const DEFERRED_BYTES_MAX: u64 = 4 << 20;
+
+/// The number of a deferred creation's write lease. It precedes all that the master can choose.
+pub(crate) const PREDICTED_LEASE: u64 = 1;
 
 /// The locked window of a session that has room for one more change.
 pub(crate) struct Draft<'a> {
@@ -60,7 +66,8 @@ pub(crate) fn attempt<T>(
     })
 }
 
-fn current(core: &Core) -> Option<Arc<Session>> {
+/// Returns the live session, if write-behind is on.
+pub(crate) fn current(core: &Core) -> Option<Arc<Session>> {
     let is_on = core.write_behind.load(Ordering::Relaxed);
     is_on.then(|| core.master.live_session())?
 }
@@ -77,16 +84,13 @@ pub(crate) async fn make_room(core: &Core, inode: InodeId) -> Result<(), Error> 
     }
 }
 
-/// Leases inode ids if they have run out. Only a new directory or a leased `parent` needs any.
-pub(crate) async fn lease_ids(
-    core: &Core,
-    parent: InodeId,
-    is_directory: bool,
-) -> Result<(), Error> {
+/// Leases inode ids if they have run out. Only a leased `parent` needs any, or a request that
+/// `gets_lease`.
+pub(crate) async fn lease_ids(core: &Core, parent: InodeId, gets_lease: bool) -> Result<(), Error> {
     let is_needed = |session: &Arc<Session>| {
         let window = session.window.lock();
         let is_out = window.ids.as_ref().is_some_and(|ids| ids.is_empty());
-        is_out && (is_directory || window.leases.holds(parent))
+        is_out && (gets_lease || window.leases.holds(parent))
     };
     let Some(session) = current(core).filter(is_needed) else {
         return Ok(());
@@ -99,7 +103,7 @@ pub(crate) async fn lease_ids(
                 ..
             }) => Some(ids),
             Err(error @ Error::TimedOut { .. }) => return Err(error),
-            // A limited client is refused, and continues without write-behind.
+            // A read-only client is refused, and continues without write-behind.
             Ok(_) | Err(_) => None,
         };
         session.window.lock().ids = ids;
@@ -110,8 +114,53 @@ pub(crate) async fn lease_ids(
 impl Draft<'_> {
     /// Returns an inode's current attributes, if its changes can be deferred (W1).
     pub(crate) fn leased(&self, inode: InodeId) -> Option<Attr> {
-        let index = self.window.leases.usable_from(inode)?;
-        self.core.attrs.attr_from(inode, index, self.now)
+        let index = self.window.leases.usable(inode)?.changed_at;
+        let attr = self.core.attrs.attr_from(inode, index, self.now)?;
+        (!self.is_squashed(attr.uid, attr.gid)).then_some(attr)
+    }
+
+    /// Whether an inode existed before its write lease.
+    pub(crate) fn is_acquired(&self, inode: InodeId) -> bool {
+        self.window.leases.is_acquired(inode)
+    }
+
+    fn is_squashed(&self, uid: u32, gid: u32) -> bool {
+        self.session.squash && (uid == 0 || gid == 0)
+    }
+
+    fn quota(&self, inode: InodeId) -> Option<InodeId> {
+        self.window.leases.usable(inode)?.quota
+    }
+
+    /// Whether no quota, right or earlier loss can refuse a change with this predicted reply (W5).
+    fn is_certain(&self, change: &Change, answer: &Changed) -> bool {
+        let attrs = answer.attrs();
+        let is_allowed = match (change, answer) {
+            (Change::Make { caller, .. }, Changed::Made { attr, parent }) => {
+                // No space grant covers the target of a symbolic link.
+                (attr.stored == 0 || self.quota(parent.inode).is_none())
+                    && !self.is_squashed(caller.uid, caller.gid)
+            }
+            (_, Changed::Made { attr, .. } | Changed::Renamed { attr, .. })
+                if attr.kind == FileKind::File && self.core.master.lost.has(attr.inode) =>
+            {
+                false
+            }
+            _ => attrs
+                .windows(2)
+                .all(|two| self.quota(two[0].inode) == self.quota(two[1].inode)),
+        };
+        is_allowed
+            && attrs
+                .iter()
+                .all(|attr| !self.is_squashed(attr.uid, attr.gid))
+    }
+
+    /// Whether a batch can be expected to sync a file's bytes within milliseconds.
+    fn syncs_soon(&self, file: &Attr) -> bool {
+        is_inline(file)
+            || file.stored <= DEFERRED_BYTES_MAX
+                && self.core.blocks.is_ready(self.session, file.policy)
     }
 
     /// Returns the leased inode under a name. The inner `None` means that the name is free.
@@ -188,7 +237,7 @@ impl Draft<'_> {
                 let may_move = match (mode, &other) {
                     (RenameMode::Exchange, _) | (RenameMode::NoReplace, Some(_)) => false,
                     (_, None) => true,
-                    (_, Some(other)) => other.stored == 0 || is_inline(&moved),
+                    (_, Some(other)) => other.stored == 0 || self.syncs_soon(&moved),
                 };
                 may_move.then(|| predict::rename((moved, from), (other, to), time))?
             }
@@ -199,7 +248,10 @@ impl Draft<'_> {
 
     /// Defers a change of names or attributes, if that is possible and the change would succeed.
     pub(crate) fn defer(&mut self, change: &Change) -> Option<Reply<Changed>> {
-        let answer = self.predict(change)?;
+        let answer = self
+            .predict(change)
+            .filter(|answer| self.is_certain(change, answer))?;
+        let needs_sync = matches!(&answer, Changed::Renamed { attr, other: Some(other), .. } if other.stored > 0 && !is_inline(attr));
         let (subject, replaced) = match &answer {
             Changed::Renamed { attr, other, .. } => (Seen::of(attr), other.as_ref().map(Seen::of)),
             Changed::Made { attr, .. } | Changed::Removed { attr, .. } => (Seen::of(attr), None),
@@ -207,10 +259,15 @@ impl Draft<'_> {
             _ => return None,
         };
         self.core.listings.deferred(change, &answer);
-        let mut inode = None;
-        if let (Change::Make { .. }, Changed::Made { attr, .. }) = (change, &answer) {
+        let (mut inode, mut quota) = (None, None);
+        if let (Change::Make { parent, .. }, Changed::Made { attr, .. }) = (change, &answer) {
             inode = self.window.ids.as_mut()?.next().map(InodeId);
-            self.window.leases.add(attr, 0, self.now);
+            quota = self.quota(*parent);
+            let terms = Terms {
+                quota,
+                ..Terms::default()
+            };
+            self.window.leases.add(attr, terms, self.now);
         }
         let entry = Entry {
             deferred: Deferred {
@@ -221,12 +278,15 @@ impl Draft<'_> {
             subject,
             replaced,
             content: None,
+            needs_sync,
             _space: None,
         };
         Some(Reply {
-            source: self.push(entry, &answer.attrs()),
-            // The master numbers the lease later. This number precedes all that it can choose.
-            writes: inode.map(|_| 1),
+            source: Source {
+                quota,
+                ..self.push(entry, &answer.attrs())
+            },
+            writes: inode.map(|_| PREDICTED_LEASE),
             answer,
         })
     }
@@ -257,6 +317,7 @@ impl Draft<'_> {
             subject,
             replaced: None,
             content: content.map(|bytes| (bytes, attr.policy)),
+            needs_sync: false,
             _space: Some(Arc::new(space)),
         };
         let source = self.push(entry, &[&attr]);
@@ -264,6 +325,9 @@ impl Draft<'_> {
     }
 
     fn push(&mut self, entry: Entry, attrs: &[&Attr]) -> Source {
+        if attrs.iter().any(|attr| self.is_acquired(attr.inode)) {
+            self.core.demand.lock().of(Intent::Change).used(self.now);
+        }
         Source {
             stamp: Some(self.stamp),
             deferred: self

@@ -3,33 +3,15 @@
 //! One batch is in flight at a time. If it is refused, or blocks other clients, the whole window
 //! moves to the backlog. The master thus keeps a prefix of the acknowledged changes (W3).
 
+use super::send::{RETRY_INTERVAL, Stored, send};
 use crate::{
     core::Core,
-    error::Error,
     link::{Entry, Reply, Session},
-    table::{CLOSE_DELAY, CLOSE_MAX, IDLE_SCAN_INTERVAL, Table},
-    write::{Owner, Sent},
+    table::{CLOSE_DELAY, CLOSE_MAX, Table, scan_interval},
 };
-use bytes::Bytes;
-use dfs_proto::{
-    attr::Attr,
-    change::{Change, CommitBytes, FileCommit},
-    error::FsError,
-    id::InodeId,
-    session::batch::Deferred,
-};
-use std::{sync::Arc, time::Duration};
+use dfs_proto::{attr::Attr, change::Change, id::InodeId};
+use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout};
-
-/// The pause after a failure to open a session or to reach the minions.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Maximum sends of a batch's content, while the master keeps refusing its blocks.
-const SENDS_MAX: u32 = 16;
-
-/// How long a batch tries to store its content before it may be set aside. This covers a failover
-/// to other minions, and disks that are full for a moment.
-const STORE_WAIT: Duration = Duration::from_secs(5);
 
 /// Serves the window of each session in turn.
 pub(crate) async fn run(core: &Core, table: &Table) {
@@ -97,7 +79,7 @@ pub(crate) async fn release(session: &Session, inodes: Option<&[InodeId]>) {
 async fn send_all(core: &Core, table: &Table, session: &Arc<Session>) {
     loop {
         let (batch, last) = session.window.next_batch(&*core.clock).await;
-        match send(core, session, &batch).await {
+        match send(core, table, session, &batch).await {
             Ok((reply, stored)) => {
                 let index = reply.source.index;
                 settle(core, table, (&batch, last), reply, stored);
@@ -111,110 +93,6 @@ async fn send_all(core: &Core, table: &Table, session: &Arc<Session>) {
                 core.forget_names().await;
             }
         }
-    }
-}
-
-/// The location of each file's content.
-type Stored = Vec<(InodeId, Sent)>;
-
-/// Replicates the content in a batch, then has the master apply it.
-async fn send(
-    core: &Core,
-    session: &Arc<Session>,
-    batch: &[Entry],
-) -> Result<(Reply<Vec<Attr>>, Stored), Error> {
-    let mut sends = 0;
-    loop {
-        let mut changes: Vec<Deferred> = batch.iter().map(|entry| entry.deferred.clone()).collect();
-        let stored = store(core, session, batch, &mut changes).await?;
-        sends += 1;
-        match core.master.batch(session, changes).await {
-            Err(Error::Refused(
-                FsError::BlockSealed { block, .. } | FsError::NotYourBlock(block),
-            )) if sends < SENDS_MAX => {
-                core.blocks.seal_soon(block);
-            }
-            reply => return Ok((reply?, stored)),
-        }
-    }
-}
-
-/// Appends the content of all files together, and puts the extents into their commits.
-async fn store(
-    core: &Core,
-    session: &Arc<Session>,
-    batch: &[Entry],
-    changes: &mut [Deferred],
-) -> Result<Stored, Error> {
-    let (mut commits, mut segments, mut owner) = (Vec::<&mut FileCommit>::new(), Vec::new(), None);
-    for (entry, deferred) in batch.iter().zip(changes) {
-        if let (Some((bytes, policy)), Change::Commit { files, .. }) =
-            (&entry.content, &mut deferred.change)
-            && let Some(commit) = files.first_mut()
-        {
-            owner = Some(Owner {
-                inode: commit.inode,
-                policy: *policy,
-            });
-            segments.push((commit.inode, 0, bytes.clone()));
-            commits.push(commit);
-        }
-    }
-    let Some(owner) = owner else {
-        return Ok(Vec::new());
-    };
-    let overdue = async {
-        sleep(STORE_WAIT).await;
-        session.window.overdue.notified().await;
-    };
-    let mut all = tokio::select! {
-        biased;
-        all = append(core, session, owner, &segments) => all?,
-        () = overdue => return Err(Error::TimedOut {
-            waited_for: "minions for closed files, while other clients wait".to_owned(),
-            after: session.timing.lease,
-        }),
-    };
-    let files = commits
-        .into_iter()
-        .zip(segments)
-        .map(|(commit, (inode, _, bytes))| {
-            let sent = all.split_to(bytes.len() as u64);
-            // Programs such as git and compilers soon read what was just unpacked.
-            core.fetcher.keep(&bytes, &sent.extents);
-            commit.bytes = CommitBytes::Extents {
-                extents: sent.extents.clone(),
-                from_inline: None,
-            };
-            (inode, sent)
-        });
-    Ok(files.collect())
-}
-
-/// Appends `segments`, and retries for as long as minions are missing. Cancel-safe.
-async fn append(
-    core: &Core,
-    session: &Arc<Session>,
-    owner: Owner,
-    segments: &[(InodeId, u64, Bytes)],
-) -> Result<Sent, Error> {
-    let since = Instant::now();
-    loop {
-        let (blocks, session, segments) = (core.blocks.clone(), session.clone(), segments.to_vec());
-        // A cancelled allocation would suspend the session's lease.
-        let sent = core.runtime.spawn(async move {
-            let share = blocks.shared(owner.policy);
-            blocks.send(&share, &session, owner, segments, false).await
-        });
-        match sent.await.unwrap_or(Err(Error::ShutDown)) {
-            Err(error @ Error::TimedOut { .. }) => {
-                tracing::warn!("closed files cannot be flushed; retrying: {error}");
-            }
-            Err(Error::Refused(FsError::NoSpace(_) | FsError::ReadOnly(_)))
-                if since.elapsed() < STORE_WAIT => {}
-            sent => return sent,
-        }
-        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -266,9 +144,11 @@ fn settle(
 /// Closes released and idle directories at the master, which ends their leases. Never returns.
 async fn close_released(core: &Core, session: &Session) {
     loop {
-        let _ = timeout(IDLE_SCAN_INTERVAL, session.window.closable.notified()).await;
+        let interval = scan_interval(session.window.lock().leases.has_acquired());
+        let _ = timeout(interval, session.window.closable.notified()).await;
         sleep(CLOSE_DELAY).await;
         loop {
+            let _no_acquisition = core.closing.read().await;
             let inodes = session
                 .window
                 .lock()

@@ -14,7 +14,12 @@ use crate::{
 use dfs_proto::{attr::Attr, id::InodeId, name::Name, session::Recall, timing::LEASE_USED_FOR};
 use lru::LruCache;
 use parking_lot::Mutex;
-use std::{collections::HashMap, num::NonZeroUsize, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    num::NonZeroUsize,
+    sync::Arc,
+    time::Duration,
+};
 
 /// Sized for the tree of a large project, because an eviction also invalidates the kernel's entry.
 const INODES_MAX: NonZeroUsize = NonZeroUsize::new(262_144).expect("not zero");
@@ -33,7 +38,7 @@ struct Known {
     pages: Option<u64>,
     /// The directory of the last lookup. For a leased directory, this is its only parent.
     parent: Option<InodeId>,
-    /// The name under which the cache holder last received the inode.
+    /// The name under which the cache holder last received the inode, or else any name.
     granted: Option<(InodeId, Name)>,
 }
 
@@ -160,6 +165,18 @@ impl Attrs {
         }
     }
 
+    /// Records a name of an inode for which none is known.
+    pub(crate) fn learn_place(&self, inode: InodeId, parent: InodeId, name: &Name) {
+        if let Some(known) = self.inodes.lock().peek_mut(&inode) {
+            known.granted.get_or_insert_with(|| (parent, name.clone()));
+        }
+    }
+
+    /// Returns a directory and name of an inode, even if stale.
+    pub(crate) fn place(&self, inode: InodeId) -> Option<(InodeId, Name)> {
+        self.inodes.lock().peek(&inode)?.granted.clone()
+    }
+
     /// Returns all cached inodes.
     pub(crate) fn inodes(&self) -> Vec<InodeId> {
         self.inodes.lock().iter().map(|(inode, _)| *inode).collect()
@@ -189,11 +206,19 @@ impl Attrs {
         places.collect()
     }
 
-    /// Returns the cached names of one directory.
-    pub(crate) fn names_in(&self, directory: InodeId) -> Vec<Name> {
-        let mut inside = Vec::new();
-        self.each_name(|parent, name| inside.extend((parent == directory).then(|| name.clone())));
-        inside
+    /// Adds the cached names to each recall of a whole directory, in one pass.
+    pub(crate) fn add_names(&self, recalls: &mut [Recall]) {
+        let whole = recalls.iter_mut().filter(|recall| recall.whole);
+        let mut whole: BTreeMap<_, _> = whole
+            .map(|recall| (recall.inode, &mut recall.names))
+            .collect();
+        if !whole.is_empty() {
+            self.each_name(|parent, name| {
+                if let Some(names) = whole.get_mut(&parent) {
+                    names.push(name.clone());
+                }
+            });
+        }
     }
 
     /// Whether an entry predicts an unapplied change, which the reply from `source` may lack.

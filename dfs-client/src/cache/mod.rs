@@ -2,6 +2,7 @@
 
 mod accesses;
 mod attrs;
+mod demand;
 mod evicted;
 mod layout;
 mod listings;
@@ -13,6 +14,7 @@ mod wal;
 
 pub(crate) use accesses::relatime;
 pub(crate) use attrs::Attrs;
+pub(crate) use demand::Demands;
 pub(crate) use layout::{Extents, Part};
 pub(crate) use listings::Listings;
 pub(crate) use negative_cache::NegativeCache;

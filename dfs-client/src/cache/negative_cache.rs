@@ -1,7 +1,7 @@
 //! Negative lookup cache for directories that only this client has modified.
 //!
-//! The kernel looks a name up before creating it. The client can reply locally if it created the
-//! directory and made every change since. Each reply to a change carries the directory's data
+//! The kernel looks a name up before creating it. The client can reply locally if it created or
+//! listed the directory and made every change since. Each reply to a change carries the directory's data
 //! version, which counts changes. If those versions have no gap, no other client made a change.
 //! Callers use the cache only while the directory's attributes are leased, so that the version is
 //! current.
@@ -33,6 +33,9 @@ const FILTER_HASHES: u32 = 4;
 
 /// Maximum names overall; beyond it, the least recently used directory is evicted.
 const ALL_NAMES_MAX: usize = 4 * NAMES_MAX;
+
+/// The entries of a listing that cost as much as one lookup.
+const ENTRIES_PER_LOOKUP: u64 = 256;
 
 /// Maximum out-of-order replies before a directory is dropped.
 const EARLY_MAX: usize = 128;
@@ -94,6 +97,8 @@ struct Directory {
 struct State {
     directories: LruCache<InodeId, Directory>,
     names: usize,
+    /// The lookups of absent names in untracked directories.
+    misses: LruCache<InodeId, u64>,
     /// See [`Lease::abandoned`].
     abandoned: u64,
 }
@@ -114,6 +119,7 @@ impl NegativeCache {
             state: Mutex::new(State {
                 directories: LruCache::new(DIRECTORIES_MAX),
                 names: 0,
+                misses: LruCache::new(DIRECTORIES_MAX),
                 abandoned: 0,
             }),
         }
@@ -140,15 +146,41 @@ impl NegativeCache {
         whole && !known.names.may_contain(hash)
     }
 
-    /// Starts tracking an empty directory that this client created.
-    pub(crate) fn made(&self, directory: &Attr) {
-        let fresh = Directory {
+    /// Starts tracking a directory, of which this version has exactly these names.
+    pub(crate) fn listed<'a>(&self, directory: &Attr, names: impl IntoIterator<Item = &'a Name>) {
+        let mut fresh = Directory {
             version: directory.data_version,
             ..Directory::default()
         };
+        for name in names {
+            fresh.names.insert(self.hasher.hash_one(name));
+        }
         let mut state = self.lock();
+        state.names += fresh.names.weight();
         let gone = state.directories.push(directory.inode, fresh);
         state.names -= gone.map_or(0, |(_, d)| d.names.weight());
+        state.evict();
+    }
+
+    /// Starts tracking an empty directory that this client created.
+    pub(crate) fn made(&self, directory: &Attr) {
+        self.listed(directory, []);
+    }
+
+    /// Counts a lookup of an absent name at the master. Returns whether such lookups have cost as much
+    /// as a listing of the directory, which would end them.
+    pub(crate) fn is_worth_listing(&self, directory: &Attr) -> bool {
+        let mut state = self.lock();
+        let known = state.directories.peek(&directory.inode);
+        if known.is_some_and(|known| known.version == directory.data_version)
+            || directory.size > ALL_NAMES_MAX as u64
+        {
+            return false;
+        }
+        let misses = state.misses.get_or_insert_mut(directory.inode, || 0);
+        *misses += 1;
+        *misses * ENTRIES_PER_LOOKUP >= directory.size
+            && state.misses.pop(&directory.inode).is_some()
     }
 
     /// Records a local change. `directory` holds the new attributes, and `name` the added entry, if
@@ -172,10 +204,7 @@ impl NegativeCache {
         if has_gap {
             state.forget(directory.inode);
         }
-        while state.names > ALL_NAMES_MAX {
-            let gone = state.directories.pop_lru();
-            state.names -= gone.map_or(0, |(_, d)| d.names.weight());
-        }
+        state.evict();
     }
 
     /// Stops tracking a directory that may have changed unnoticed.
@@ -192,6 +221,13 @@ impl NegativeCache {
 }
 
 impl State {
+    fn evict(&mut self) {
+        while self.names > ALL_NAMES_MAX {
+            let gone = self.directories.pop_lru();
+            self.names -= gone.map_or(0, |(_, d)| d.names.weight());
+        }
+    }
+
     fn forget(&mut self, directory: InodeId) {
         let gone = self.directories.pop(&directory);
         self.names -= gone.map_or(0, |d| d.names.weight());

@@ -1,11 +1,11 @@
-//! Defers the commit of a small new file to the write-behind window.
+//! Defers the commit of a small file to the write-behind window.
 //!
 //! The cached state shows the bytes as committed at once. Content that is too large to be inline
 //! stays in memory until its batch has put it into a block.
 
 use super::state::{Content, File, Stage, State};
 use crate::{
-    behind::draft::{self, Draft},
+    behind::draft::{self, DEFERRED_BYTES_MAX, Draft},
     cache::Extents,
     write::Sent,
 };
@@ -14,10 +14,9 @@ use dfs_proto::{
     attr::Attr,
     change::{CommitBytes, FileCommit},
     extent::INLINE_BYTES_MAX,
+    id::BlockId,
 };
-
-/// The largest file whose commit is deferred. The transfer of a larger one outweighs a round trip.
-const DEFERRED_BYTES_MAX: u64 = 256 << 10;
+use std::collections::BTreeMap;
 
 impl File {
     /// Defers the commit of all dirty data if possible. Returns whether nothing is left to flush.
@@ -28,6 +27,10 @@ impl File {
     fn defer_commit(&self, draft: &mut Draft<'_>) -> Option<()> {
         let _lane = self.lane.try_lock().ok()?;
         let file = draft.leased(self.inode).filter(|file| file.xattrs == 0)?;
+        // The truncation has destroyed the old content, so the new one must not be lost after its close.
+        if file.size == 0 && file.truncations > 0 && draft.is_acquired(self.inode) {
+            return None;
+        }
         let is_ready = self.core.blocks.is_ready(draft.session, file.policy);
         let mut state = self.state.lock();
         if !state.can_defer(&file, is_ready) {
@@ -98,6 +101,11 @@ impl File {
         state.durability.add_unsynced(sent.unsynced.clone());
     }
 
+    /// Returns the ends of this client's committed bytes that may be unsynced.
+    pub(crate) fn unsynced(&self) -> BTreeMap<BlockId, u32> {
+        self.state.lock().durability.unsynced().clone()
+    }
+
     /// Applies the attributes after the batch at log index `index`, which ends with change `last`.
     pub(crate) fn settle(&self, attr: &Attr, last: u64, index: u64) {
         let mut state = self.state.lock();
@@ -114,7 +122,9 @@ impl State {
     /// content of a small file. The latter needs a block that `is_ready`.
     fn can_defer(&self, file: &Attr, is_ready: bool) -> bool {
         let (buffer, committed) = (&self.buffer, &self.committed);
-        let is_current = !committed.stale && committed.attr.data_version == file.data_version;
+        let is_current = !committed.stale
+            && committed.attr.data_version == file.data_version
+            && self.overtaken.is_none();
         let is_alone = buffer.batches().is_empty() && !buffer.is_empty();
         let stays_inline = self.size() <= u64::from(INLINE_BYTES_MAX);
         let is_whole = file.size == 0 && buffer.dirty_bytes() == buffer.end();

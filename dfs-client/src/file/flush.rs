@@ -36,6 +36,7 @@ impl File {
         let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
         let starts_aging = buffer.start_aging();
         state.lease.note_write(now);
+        let starts_write_back = put.starts_write_back && !state.fits_a_batch();
         drop(state);
         if put.overwritten > 0 {
             self.core.give_back(put.overwritten);
@@ -43,7 +44,7 @@ impl File {
         if starts_aging {
             self.core.note_dirty(self.inode);
         }
-        if put.starts_write_back {
+        if starts_write_back {
             self.kick();
         }
         Ok(Some(offset))

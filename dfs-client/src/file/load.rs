@@ -5,7 +5,9 @@ use crate::{
     cache::{Extents, Part},
     error::Error,
     link::{Reply, ask},
-    read::{Fetcher, LOAN_READ_BYTES_MAX, Plan, Source, Span, UNIT_BYTES, Unread, gather, zeros},
+    read::{
+        Fetcher, LOAN_READ_BYTES_MAX, Plan, Source, Span, UNIT_BYTES, Unit, Unread, gather, zeros,
+    },
 };
 use bytes::Bytes;
 use dfs_proto::{
@@ -192,24 +194,18 @@ impl File {
         }
     }
 
-    /// Starts prefetching the stored parts of `range`.
-    pub(crate) fn read_ahead(&self, range: FileRange) {
-        let plan = self.state.lock().plan(range);
-        let Ok(plan) = plan else {
-            return;
-        };
-        for span in plan.spans {
-            if let Source::Stored {
+    /// Returns the fetch units of the stored parts of `range`, if its layout is cached.
+    pub(crate) fn units(&self, range: FileRange) -> impl Iterator<Item = Unit> + use<> {
+        let plan = self.state.lock().plan(range).unwrap_or_default();
+        plan.spans.into_iter().filter_map(|span| match span.source {
+            Source::Stored {
                 place,
                 offset,
                 around,
                 ..
-            } = span.source
-            {
-                let unit = unit(offset, around);
-                self.core.fetcher.read_ahead(&place, unit);
-            }
-        }
+            } => Some((place, unit(offset, around))),
+            Source::Zeros | Source::Bytes(_) => None,
+        })
     }
 
     /// Whether the cached content and size are valid under a lease.

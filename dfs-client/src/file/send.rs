@@ -62,7 +62,7 @@ impl File {
             let mut state = self.state.lock();
             let policy = state.committed.attr.policy;
             let (size, overwrites) = (state.committed.attr.size, state.durability.overwrites);
-            let session = state.session.clone();
+            let (session, fits_a_batch) = (state.session.clone(), state.fits_a_batch());
             let Some(batch) = state.buffer.batch(number) else {
                 return Ok(());
             };
@@ -70,7 +70,8 @@ impl File {
                 return Ok(());
             }
             let over = batch.segments.first().is_some_and(|(at, _)| *at < size);
-            let own = batch.bytes >= OWN_BLOCK_BYTES;
+            // The next such file can be deferred only if the shared block is open.
+            let own = batch.bytes >= OWN_BLOCK_BYTES && !fits_a_batch;
             let small = batch.bytes < OWN_BLOCK_BYTES;
             let sync = sync || (overwrites && over && small);
             let segments = batch.segments.iter();

@@ -22,4 +22,6 @@ pub(crate) use order::Order;
 pub(crate) use session::Session;
 pub use waits::Wait;
 pub(crate) use waits::Waits;
-pub(crate) use window::{Action, Entry, Observer, Replayed, Seen, Step, Steps, WindowState};
+pub(crate) use window::{
+    ACQUIRED_IDLE_MAX, Action, Entry, Observer, Replayed, Seen, Step, Steps, Terms, WindowState,
+};

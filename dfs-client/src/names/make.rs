@@ -5,7 +5,7 @@ use crate::{
     error::Error,
     fs::Dfs,
     handle::OpenFile,
-    link::{Reply, Session, Source},
+    link::{Reply, Session, Source, Terms},
 };
 use dfs_proto::{
     attr::{Attr, FileKind},
@@ -35,7 +35,9 @@ impl Dfs {
         let learn = |session: &Arc<Session>, made: Result<Reply<Changed>, Error>| {
             let writes = made.as_ref().ok().and_then(|reply| reply.writes);
             let (attr, source) = self.made(parent, name, made)?;
-            self.open_created(session, attr, source, writes)
+            let created = self.open_created(session, attr, source, writes)?;
+            self.core.attrs.learn_place(created.0.inode, parent, name);
+            Ok(created)
         };
         draft::lease_ids(&self.core, parent, false).await?;
         let deferred = self.defer(parent, &change, |session, reply| learn(session, Ok(reply)));
@@ -149,7 +151,14 @@ impl Dfs {
             let is_valid =
                 stamp.is_some_and(|stamp| self.core.attrs.keeps_claim(attr.inode, stamp));
             match is_valid && leases.generation() == generation {
-                true => leases.add(attr, reply.source.index, self.now()),
+                true => leases.add(
+                    attr,
+                    Terms {
+                        changed_at: reply.source.index,
+                        ..Terms::default()
+                    },
+                    self.now(),
+                ),
                 // The master may hold the directory open all the same.
                 false => leases.close_later([attr.inode]),
             }

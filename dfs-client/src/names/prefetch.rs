@@ -1,4 +1,4 @@
-//! Lists a directory with attributes in the background, ahead of a program that stats its entries.
+//! Lists a directory ahead of a program that stats its entries, or that creates many more.
 
 use crate::fs::Dfs;
 use dfs_proto::{id::InodeId, view::Cookie};
@@ -7,6 +7,29 @@ use dfs_proto::{id::InodeId, view::Cookie};
 const LISTINGS_AHEAD: u32 = 8;
 
 impl Dfs {
+    /// Learns all names of an acquired directory, once that pays. Creates there then need no lookup.
+    pub(super) async fn learn_names(&self, inode: InodeId) -> Option<()> {
+        let (session, names) = (self.core.master.live_session()?, &self.core.negative_cache);
+        let is_acquired = || session.window.lock().leases.is_acquired(inode);
+        let directory = self
+            .try_getattr(inode)
+            .filter(|attr| is_acquired() && names.is_worth_listing(attr))?;
+        let (mut all, mut after) = (Vec::new(), Some(0));
+        while let Some(cookie) = after {
+            let page = self.readdir(inode, cookie, u32::MAX, false).await.ok()?;
+            self.try_getattr(inode)
+                .filter(|now| is_acquired() && now.data_version == directory.data_version)?;
+            after = page
+                .entries
+                .last()
+                .filter(|_| !page.complete)
+                .map(|last| last.cookie);
+            all.extend(page.entries.into_iter().map(|entry| entry.name));
+        }
+        names.listed(&directory, &all);
+        Some(())
+    }
+
     /// Starts the listings, once enough lookups have missed in `directory`.
     pub(super) fn prefetch_after_miss(&self, directory: InodeId, missed: InodeId) {
         let Some(after) = self.core.scans.lock().missed(directory) else {

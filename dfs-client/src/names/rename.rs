@@ -117,6 +117,7 @@ impl Dfs {
         }
         let moved = self.learn(attr, source);
         attrs.learn_parent(moved.inode, new_parent);
+        attrs.note_granted(moved.inode, new_parent, new_name);
         if let Some(other) = other {
             attrs.learn_parent(other.inode, parent);
             self.core.negative_cache.doubt(other.inode);

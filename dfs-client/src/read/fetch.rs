@@ -45,6 +45,9 @@ pub(crate) struct Unread {
     too_large: bool,
 }
 
+/// A range of a block that is fetched as a whole.
+pub(crate) type Unit = (Arc<BlockPlace>, (u32, u32));
+
 type Fetched = Shared<BoxFuture<'static, Result<Arc<Run>, Unread>>>;
 
 struct Flight {
@@ -124,11 +127,21 @@ impl Fetcher {
         Ok(run.slice(start, end))
     }
 
-    /// Prefetches `unit`, unless it is cached, in flight, or over the read-ahead limit.
-    pub(crate) fn read_ahead(self: &Arc<Self>, place: &Arc<BlockPlace>, unit: (u32, u32)) {
-        let is_there = self.runs.get(place.block, unit.0, unit.1).is_some();
-        if !is_there && self.minions.may_fetch_ahead() {
-            drop(self.flight(place, unit, unit, true));
+    /// Prefetches the units that are not cached, in flight, or over the read-ahead limit. Neighbours in
+    /// a block share a fetch.
+    pub(crate) fn read_ahead(self: &Arc<Self>, units: impl Iterator<Item = Unit>) {
+        let is_missing =
+            |(place, (start, end)): &Unit| self.runs.get(place.block, *start, *end).is_none();
+        let mut units = units.filter(is_missing).peekable();
+        while let Some((place, (start, mut end))) = units.next() {
+            while let Some((_, next)) = units
+                .next_if(|(other, next)| next.0 == end && end % UNIT_BYTES != 0 && *other == place)
+            {
+                end = next.1;
+            }
+            if self.minions.may_fetch_ahead() {
+                drop(self.flight(&place, (start, end), (start, end), true));
+            }
         }
     }
 

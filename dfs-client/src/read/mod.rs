@@ -4,9 +4,11 @@ mod fetch;
 mod hedge;
 mod loans;
 mod plan;
+mod upcoming;
 mod window;
 
-pub(crate) use fetch::{Fetcher, UNIT_BYTES, Unread};
+pub(crate) use fetch::{Fetcher, UNIT_BYTES, Unit, Unread};
 pub(crate) use loans::LOAN_READ_BYTES_MAX;
 pub(crate) use plan::{Plan, Source, Span, gather, zeros};
+pub(crate) use upcoming::Upcoming;
 pub(crate) use window::Window;

@@ -10,6 +10,7 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         Asked::OpenSession { .. } | Asked::Statfs { .. } => return None,
         Asked::Change { ticket, change } => (ticket.session, verb(change)),
         Asked::Batch { ticket, .. } => (ticket.session, Verb::Batch),
+        Asked::Acquire { ticket, .. } => (ticket.session, Verb::Acquire),
         Asked::Events { session, .. } | Asked::ShortenLeases { session } => {
             (*session, Verb::Events)
         }

@@ -33,11 +33,8 @@ impl Leader {
     ) -> Result<Logged<Changed>, FsError> {
         let session = ticket.session;
         let footprint = footprint(&change);
-        self.standby.check_confirmed(&change)?;
-        self.check_space(ticket, footprint.on_full_disk)?;
-        self.space.check_border(ticket, &change)?;
-        self.space.account_before(&footprint)?;
-        self.space.await_transfer(ticket, &change).await?;
+        self.admit(ticket, &change, &footprint).await?;
+        let _pinned = footprint.read_lease.map(|file| self.sessions.pin([file]));
         let attempt = self.sessions.attempt(session, &change).await?;
         let unlocking = Unlocking::of(session, &change);
         let grant = self.complete(ticket, &change, footprint.target).await?;
@@ -89,7 +86,8 @@ impl Leader {
             Some(attempt) => attempt.keeps_locks()?,
             None => self.write_lease(session, writable, deferring, leased),
         };
-        if !closed.is_empty() {
+        // A late duplicate must not end a newer lease.
+        if !closed.is_empty() && index == entry && answer.is_ok() {
             self.sessions.leases.lock().closed(session, &closed);
         }
         let answer = answer?;
@@ -97,6 +95,31 @@ impl Leader {
             self.space.account_after(session, &answer);
         }
         self.reply(index, leased, writes, answer)
+    }
+
+    /// Checks and accounts for the space that a change needs.
+    async fn admit(
+        &self,
+        ticket: Ticket,
+        change: &Change,
+        footprint: &Footprint<'_>,
+    ) -> Result<(), FsError> {
+        self.standby.check_confirmed(change)?;
+        self.check_space(ticket, footprint.on_full_disk)?;
+        self.space.check_border(ticket, change)?;
+        self.space.account_before(footprint)?;
+        match change {
+            Change::LeaseIds => self.space.review_deferral(None).await?,
+            Change::Make { parent, .. }
+            | Change::MakeUnnamed { parent, .. }
+            | Change::Rename {
+                new_parent: parent, ..
+            } => {
+                self.space.review_deferral(Some(*parent)).await?;
+            }
+            _ => {}
+        }
+        self.space.await_transfer(ticket, change).await
     }
 
     /// Grants the write lease on a `file` that a change created or emptied, or confirms that on a

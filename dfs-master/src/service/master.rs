@@ -23,6 +23,7 @@ use dfs_proto::{
     service::Master,
     session::{
         BadReplica, Events, LockHeld, LockWish, SessionGrant, SessionHello,
+        acquire::{Acquired, Acquisition},
         batch::Deferred,
         space::{SpaceGrant, SpaceRequest},
     },
@@ -235,6 +236,17 @@ impl Master for MasterService {
         self.check(ticket.session).await?;
         let applying = tokio::spawn(async move { self.leader.batch(ticket, changes).await });
         applying.await.map_err(unfinished)?
+    }
+
+    async fn acquire(
+        self,
+        _: Context,
+        ticket: Ticket,
+        request: Acquisition,
+    ) -> Result<Logged<Vec<Acquired>>, FsError> {
+        self.check(ticket.session).await?;
+        let acquiring = tokio::spawn(async move { self.leader.acquire(ticket, &request).await });
+        acquiring.await.map_err(unfinished)?
     }
 
     async fn lookup(

@@ -1,5 +1,6 @@
 //! The RPC services for clients, minions and administration. They combine the features' calls.
 
+mod acquire;
 mod admin;
 mod alarms;
 mod change;

@@ -15,22 +15,28 @@ use dfs_proto::{
 use std::sync::Arc;
 
 impl Leader {
-    /// Whether a new directory in `parent` comes with its write lease.
+    /// Whether a new directory in `parent` comes with its write lease. Below a quota only an
+    /// acquisition grants one, because earlier clients ignore quotas in their predictions.
     pub(super) fn may_defer_in(
         &self,
         session: SessionId,
         parent: InodeId,
     ) -> Result<bool, FsError> {
+        Ok(self.may_defer(session)? && self.space.quota_of(parent)?.is_none())
+    }
+
+    /// Whether a session can get write leases for deferred changes now.
+    pub(super) fn may_defer(&self, session: SessionId) -> Result<bool, FsError> {
         // Check this before the tables, which show a rule change once it has ended.
         let rules_change = Arc::strong_count(&self.sessions.rule_changes) > 1;
-        if rules_change || self.host.group.syncs_always() {
+        if rules_change || self.host.group.syncs_always() || self.space.reserve.lock().read_only() {
             return Ok(false);
         }
         let has_ids = self
             .reader
             .session(session)?
             .is_some_and(|row| row.ids.is_some());
-        Ok(has_ids && self.space.quota_of(parent)?.is_none() && !self.reader.is_counting()?)
+        Ok(has_ids && !self.reader.is_counting()?)
     }
 
     /// Applies a batch. Not cancellation-safe.

@@ -38,8 +38,13 @@ impl Sessions {
     /// Proposes a change of a quota or policy, after all sessions have stopped deferring changes.
     pub(crate) async fn change_rule(&self, act: Act) -> Result<(), FsError> {
         let _no_new_leases = self.rule_changes.clone();
-        self.drain(|_| true, true, RELEASE_WAIT).await?;
+        self.stop_deferring().await?;
         self.act(act).await.map(drop)
+    }
+
+    /// Makes all sessions release their write leases for deferred changes, and send those changes.
+    pub(crate) async fn stop_deferring(&self) -> Result<(), FsError> {
+        self.drain(|_| true, true, RELEASE_WAIT).await
     }
 
     /// Sends [`Event::Drain`] to the sessions whose unused ids are `chosen`, and waits at most

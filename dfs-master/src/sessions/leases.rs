@@ -17,7 +17,10 @@
 //! A session may take the **write lease** if its own change leaves it as a file's only holder.
 //! Other sessions get no reply about the file until the writer has *shared*, that is, committed its
 //! writes. The writer also holds a read lease. Neither ages: both last until a recall, the close or
-//! the session's end. A session that uses write-behind also gets it for the inodes that it creates.
+//! the session's end. A session that uses write-behind also gets it for the inodes that it creates
+//! or acquires.
+
+mod acquire;
 
 use super::holders::{Holders, SHARDS, shard_of};
 use dfs_proto::{
@@ -101,6 +104,8 @@ pub struct Writer {
 #[derive(Debug, Default)]
 struct Held {
     writer: Option<Writer>,
+    /// The requests in progress that rely on the absence of a new writer.
+    pins: u32,
     /// Sessions recalled by pending changes, each with its event number once the recall is sent.
     recalled_from: Vec<(SessionId, Option<u64>)>,
     /// The sessions whose changes are under way, once for each.
@@ -142,7 +147,10 @@ impl Leases {
 
 impl Held {
     fn is_idle(&self) -> bool {
-        self.writer.is_none() && self.changers.is_empty() && self.quick_recalls == 0
+        self.writer.is_none()
+            && self.changers.is_empty()
+            && self.pins == 0
+            && self.quick_recalls == 0
     }
 
     /// Counts a change of a directory that needs recalls. Returns whether they end the leases.

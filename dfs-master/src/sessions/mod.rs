@@ -12,6 +12,7 @@ mod holders;
 mod leases;
 mod lock_queues;
 pub(crate) mod locks;
+mod pins;
 mod recall;
 mod state;
 mod table;

@@ -10,6 +10,7 @@
 use super::{
     footprint::{Footprint, Target},
     leases::{AffectedInode, Begun, NO_SESSION},
+    pins::Pinned,
     state::Sessions,
 };
 use crate::leadership::{Proposal, Proposed};
@@ -52,7 +53,7 @@ impl Sessions {
         let names: Vec<_> = names
             .map(|&(parent, name)| (parent, name.clone()))
             .collect();
-        self.share_directories(session, &names).await;
+        let _pinned = self.share_directories(session, &names).await;
         let taken = timeout(NAMES_WAIT, self.take_names(&names)).await;
         taken.map_err(|_| {
             FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
@@ -76,13 +77,15 @@ impl Sessions {
 
     /// Recalls the write leases on the directories of `names`. Until then, deferred changes may
     /// alter what the names resolve to (W2).
-    async fn share_directories(&self, session: SessionId, names: &[(InodeId, Name)]) {
+    async fn share_directories(&self, session: SessionId, names: &[(InodeId, Name)]) -> Pinned<'_> {
+        let pinned = self.pin(names.iter().map(|(directory, _)| *directory));
         for (directory, _) in names {
             if self.leases.lock().writer(*directory, session).is_some() {
                 self.all_are_confirmed_beside(session).await;
                 self.share(session, &[*directory]).await;
             }
         }
+        pinned
     }
 
     /// Applies an act of no session, after all holders have invalidated the inodes and names that
@@ -115,7 +118,7 @@ impl Sessions {
         let mut names: Vec<(InodeId, Name)> = names.collect();
         names.sort_unstable();
         names.dedup();
-        self.share_directories(NO_SESSION, &names).await;
+        let _pinned = self.share_directories(NO_SESSION, &names).await;
         let taken = timeout(NAMES_WAIT, self.take_names(&names)).await;
         taken.map_err(|_| {
             FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())

@@ -2,6 +2,7 @@
 
 mod accounting;
 mod capacity;
+mod deferral;
 mod file_bytes;
 mod grants;
 #[cfg(test)]

@@ -37,7 +37,10 @@ pub(crate) async fn set(
 /// Removes a quota. One that marks the subtree of a client only loses its limits.
 pub(crate) async fn remove(space: &SpaceState, directory: InodeId) -> Result<(), FsError> {
     let limits = space.trust.uses_subtree(directory).then(Limits::default);
-    space.act(Act::Quota { directory, limits }).await?;
+    space
+        .sessions
+        .change_rule(Act::Quota { directory, limits })
+        .await?;
     tracing::info!(%directory, "a quota was removed");
     count_at_once(space).await;
     Ok(())

@@ -7,9 +7,9 @@ use crate::{
     sessions::Sessions,
     trust::TrustState,
 };
-use dfs_proto::session::Event;
+use dfs_proto::{id::InodeId, session::Event};
 use parking_lot::Mutex;
-use std::{io, sync::Arc};
+use std::{collections::BTreeSet, io, sync::Arc};
 
 /// Bytes of the master's disk per inode and its name, for statfs.
 pub const INODE_BYTES: u64 = 300;
@@ -22,6 +22,8 @@ pub struct SpaceState {
     pub(crate) minions: Arc<Minions>,
     /// Space granted to sessions. Locked before the tables, the roster and the reserve.
     pub grants: Mutex<Grants>,
+    /// The quotas below which sessions may be deferring changes.
+    pub(super) deferring: Mutex<BTreeSet<InodeId>>,
     /// The reserve of the master's disk.
     pub reserve: Mutex<Reserve>,
 }
@@ -43,6 +45,7 @@ impl SpaceState {
             sessions: Arc::clone(&minions.sessions),
             minions: Arc::clone(minions),
             grants: Mutex::default(),
+            deferring: Mutex::default(),
             reserve: Mutex::new(reserve),
         })
     }

@@ -16,6 +16,7 @@ use dfs_proto::{
     error::FsError,
     extent::FileRange,
     id::{InodeId, SessionId},
+    session::acquire::Intent,
     time::Timestamp,
     view::View,
 };
@@ -32,6 +33,39 @@ pub fn hold(
         row.opens += 1;
     }
     Ok(())
+}
+
+/// Opens those of `inodes` that have a name, and returns them.
+pub fn hold_all(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    intent: Intent,
+    inodes: &[InodeId],
+) -> Result<Vec<InodeId>, FsError> {
+    let mut held = Vec::new();
+    for &inode in inodes {
+        let Some(mut row) = txn.row::<InodeRow>(inode)?.filter(|row| row.links > 0) else {
+            continue;
+        };
+        let deferring = intent == Intent::Change;
+        match txn.row::<OpenRow>((session, inode))? {
+            Some(open) if deferring => txn.put((session, inode), &OpenRow { deferring, ..open }),
+            Some(_) => {}
+            None => {
+                txn.insert(
+                    (session, inode),
+                    &OpenRow {
+                        deferring,
+                        overtaken: false,
+                    },
+                );
+                row.opens += 1;
+                txn.put(inode, &row);
+            }
+        }
+        held.push(inode);
+    }
+    Ok(held)
 }
 
 /// Sets or clears [`OpenRow::overtaken`]. Ignores a file that the session has closed.

@@ -1,6 +1,6 @@
 //! Applies a session's deferred changes in one transaction.
 //!
-//! A batch may use only the session's leased ids, and modify only inodes that the session created
+//! A batch may use only the session's leased ids, and modify only inodes that the session holds
 //! for write-behind. Any refusal drops the whole batch, so the tables always hold a prefix (W3).
 
 use super::operate;

@@ -10,6 +10,7 @@ use crate::{
     name::Name,
     session::{
         BadReplica, Events, LockHeld, LockWish, SessionGrant, SessionHello,
+        acquire::{Acquired, Acquisition},
         batch::Deferred,
         space::{SpaceGrant, SpaceRequest},
     },
@@ -153,4 +154,11 @@ pub trait Master {
     ///
     /// [`Timing::short_lease`]: crate::timing::Timing::short_lease
     async fn shorten_leases(session: SessionId) -> Result<(), FsError>;
+
+    /// Opens and leases inodes that the session is likely to use next, in that order. A retry returns
+    /// the same open inodes. Needs revision 3.
+    async fn acquire(
+        ticket: Ticket,
+        request: Acquisition,
+    ) -> Result<Logged<Vec<Acquired>>, FsError>;
 }

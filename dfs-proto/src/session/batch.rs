@@ -9,7 +9,7 @@ pub const BATCH_CHANGES_MAX: usize = 256;
 /// The number of inode ids in the reply to [`Change::LeaseIds`], at most.
 pub const LEASED_IDS_MAX: u64 = 1024;
 
-/// An acknowledged change. The session created every inode that it modifies, and holds its write lease.
+/// An acknowledged change. The session holds the write lease of every inode that it modifies.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Deferred {
     /// The time of the change, by the client's estimate of the master's clock.

@@ -1,5 +1,6 @@
 //! Messages of a client's session with the master: setup, events, lease recalls and file locks.
 
+pub mod acquire;
 pub mod batch;
 pub mod locks;
 pub mod space;

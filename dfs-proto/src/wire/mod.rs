@@ -35,7 +35,9 @@ pub use codec::{Framed, Incoming, Outgoing, transport, trim_buffers};
 pub use deadline::within;
 pub use dial::{Dialed, dial, dial_as, dial_to_join};
 pub use dial_error::DialError;
-pub use handshake::{GROUP_REVISION, Greeting, PROTOCOL_VERSION, ServiceKind, Welcome};
+pub use handshake::{
+    ACQUIRE_REVISION, GROUP_REVISION, Greeting, PROTOCOL_VERSION, ServiceKind, Welcome,
+};
 pub use keyring::Keyring;
 pub use peers::{ExpectedMinion, Masters, Pool, PoolSettings, Remembered, Renewer, Target, probe};
 pub use serve::{answer, channel, serve};

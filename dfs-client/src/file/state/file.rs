@@ -5,6 +5,7 @@ use super::{
     pages::KernelPages, write_lease::WriteLease,
 };
 use crate::{
+    behind::draft::{DEFERRED_BYTES_MAX, PREDICTED_LEASE},
     core::Core,
     error::Error,
     file::locks::Locks,
@@ -13,7 +14,10 @@ use crate::{
 };
 use dfs_proto::{attr::Attr, id::InodeId, view::View};
 use parking_lot::Mutex;
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64},
+};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
@@ -56,6 +60,10 @@ pub(crate) struct File {
     pub(crate) locks: Locks,
     /// The file was created without a name and has not been linked yet.
     pub(crate) unnamed: AtomicBool,
+    /// An acquisition has opened the file, and no program has since.
+    pub(crate) is_unused: AtomicBool,
+    /// The file's position among the upcoming ones until its first read, and otherwise 0.
+    pub(crate) upcoming_at: AtomicU64,
 }
 
 impl File {
@@ -81,6 +89,8 @@ impl File {
             state: Mutex::new(state),
             lane: tokio::sync::Mutex::new(()),
             unnamed: AtomicBool::new(false),
+            is_unused: AtomicBool::new(false),
+            upcoming_at: AtomicU64::new(0),
             sync_lane: tokio::sync::Mutex::new(()),
             claiming: tokio::sync::Mutex::new(()),
             progress: Notify::new(),
@@ -189,6 +199,11 @@ impl File {
             state.durability.note_fetched(index, in_log);
             state.pages.note_fetched();
         }
+    }
+
+    /// Makes the next use fetch the content.
+    pub(crate) fn doubt_content(&self) {
+        self.state.lock().committed.doubt();
     }
 
     /// Queues the file for background write-back, in case no caller waits to commit it.
@@ -377,6 +392,13 @@ impl State {
     /// Returns the size, including uncommitted writes.
     pub(in crate::file) fn size(&self) -> u64 {
         self.committed.attr.size.max(self.buffer.end())
+    }
+
+    /// Whether this is the first content of a file from a deferred creation, and would fit into a batch.
+    pub(in crate::file) fn fits_a_batch(&self) -> bool {
+        self.lease.granted() == PREDICTED_LEASE
+            && self.committed.attr.size == 0
+            && self.buffer.end() <= DEFERRED_BYTES_MAX
     }
 
     /// Whether writes may be buffered.

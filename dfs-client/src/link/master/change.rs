@@ -14,8 +14,11 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
     service::MasterClient,
-    session::batch::Deferred,
-    wire::Revised,
+    session::{
+        acquire::{Acquired, Acquisition},
+        batch::Deferred,
+    },
+    wire::{ACQUIRE_REVISION, Revised},
 };
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -143,6 +146,32 @@ impl Master {
                     self.lost.note_applied(index, &reply.answer, now);
                     return Ok(reply);
                 }
+            }
+        }
+    }
+
+    /// Requests an acquisition. Only the reply names the opened inodes, so this retries until the
+    /// session ends.
+    pub(crate) async fn acquire(
+        &self,
+        session: &Session,
+        request: &Acquisition,
+    ) -> Result<Reply<Vec<Acquired>>, Error> {
+        let stamp = self.lease.stamp();
+        let taken = session.tickets.take(false).await;
+        let send = |Revised { client, revision }: Revised<MasterClient>, context| {
+            let (ticket, request) = (taken.ticket(), request.clone());
+            async move {
+                match revision {
+                    ACQUIRE_REVISION.. => client.acquire(context, ticket, request).await,
+                    _ => Ok(Err(FsError::NotPermitted)),
+                }
+            }
+        };
+        loop {
+            match self.until_answered("leases", Some(session), &send).await {
+                Err(Error::TimedOut { .. }) => {}
+                answer => return self.outcome(session, answer, stamp),
             }
         }
     }

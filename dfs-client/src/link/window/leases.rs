@@ -1,5 +1,5 @@
-//! Tracks the inodes whose changes the client may defer: those that it created with a write lease
-//! and has not released since (W1). Pure.
+//! Tracks the inodes whose changes the client may defer: those that it created or acquired with a
+//! write lease, and has not released since (W1). Pure.
 
 use dfs_proto::{
     attr::{Attr, FileKind},
@@ -7,7 +7,7 @@ use dfs_proto::{
 };
 use lru::LruCache;
 use std::{
-    collections::{HashMap, hash_map},
+    collections::{HashMap, HashSet, hash_map},
     time::Duration,
 };
 
@@ -16,12 +16,29 @@ use std::{
 const IDLE_MAX: Duration = Duration::from_secs(30);
 const UNOPENED_MAX: usize = 16_384;
 
+/// Maximum idle time of an acquired inode. It is shorter still, because other clients know the inode.
+pub(crate) const ACQUIRED_IDLE_MAX: Duration = Duration::from_secs(2);
+
+/// The write lease of one inode.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Terms {
+    /// The log index of the grant or the last synchronous change, or 0 for a deferred creation. A
+    /// prediction needs attributes that are at least as new.
+    pub(crate) changed_at: u64,
+    /// The directory of the nearest quota that counts the inode.
+    pub(crate) quota: Option<InodeId>,
+    /// The inode existed before the lease.
+    pub(crate) is_acquired: bool,
+}
+
 /// The write leases that allow deferred changes.
 #[derive(Debug)]
 pub(crate) struct WriteLeases {
-    /// The log index of each inode's last synchronous change. A prediction needs attributes that are
-    /// at least as new.
-    changed_at: HashMap<InodeId, u64>,
+    terms: HashMap<InodeId, Terms>,
+    /// Like `unopened`, for acquired inodes.
+    acquired: LruCache<InodeId, Duration>,
+    /// During an acquisition: the inodes that were recalled or changed since its request (W7).
+    disturbed: Option<HashSet<InodeId>>,
     /// The last use of each leased directory and symbolic link. The file table closes regular files.
     unopened: LruCache<InodeId, Duration>,
     /// Released directories and symbolic links, which the master still counts as open.
@@ -35,7 +52,9 @@ pub(crate) struct WriteLeases {
 impl Default for WriteLeases {
     fn default() -> WriteLeases {
         WriteLeases {
-            changed_at: HashMap::new(),
+            terms: HashMap::new(),
+            acquired: LruCache::unbounded(),
+            disturbed: None,
             unopened: LruCache::unbounded(),
             closable: Vec::new(),
             excluded: HashMap::new(),
@@ -45,27 +64,43 @@ impl Default for WriteLeases {
 }
 
 impl WriteLeases {
-    /// Adds the lease of an inode that was created at log index `index`, or 0 if deferred.
-    pub(crate) fn add(&mut self, attr: &Attr, index: u64, now: Duration) {
-        self.changed_at.insert(attr.inode, index);
-        if attr.kind != FileKind::File {
-            self.unopened.put(attr.inode, now);
+    pub(crate) fn add(&mut self, attr: &Attr, terms: Terms, now: Duration) {
+        self.terms.insert(attr.inode, terms);
+        match (attr.kind, terms.is_acquired) {
+            (FileKind::File, _) => {}
+            (_, false) => _ = self.unopened.put(attr.inode, now),
+            (_, true) => {
+                self.closable.retain(|inode| *inode != attr.inode);
+                self.acquired.put(attr.inode, now);
+            }
         }
     }
 
     pub(crate) fn holds(&self, inode: InodeId) -> bool {
-        self.changed_at.contains_key(&inode)
+        self.terms.contains_key(&inode)
     }
 
-    /// Returns the lowest log index of usable attributes, if changes of `inode` can be deferred now.
-    pub(crate) fn usable_from(&self, inode: InodeId) -> Option<u64> {
-        let index = self.changed_at.get(&inode)?;
-        (!self.excluded.contains_key(&inode)).then_some(*index)
+    pub(crate) fn is_acquired(&self, inode: InodeId) -> bool {
+        self.terms
+            .get(&inode)
+            .is_some_and(|terms| terms.is_acquired)
+    }
+
+    /// Returns the lease of an inode, if its changes can be deferred now.
+    pub(crate) fn usable(&self, inode: InodeId) -> Option<Terms> {
+        let terms = self.terms.get(&inode)?;
+        (!self.excluded.contains_key(&inode)).then_some(*terms)
     }
 
     /// Records a deferred change of an inode. Its removal releases a directory or symbolic link.
     pub(crate) fn note_use(&mut self, attr: &Attr, now: Duration) {
-        if let Some(used) = self.unopened.get_mut(&attr.inode) {
+        let is_acquired = self.is_acquired(attr.inode);
+        let uses = if is_acquired {
+            &mut self.acquired
+        } else {
+            &mut self.unopened
+        };
+        if let Some(used) = uses.get_mut(&attr.inode) {
             *used = now;
             if attr.links == 0 {
                 self.release(attr.inode);
@@ -75,8 +110,14 @@ impl WriteLeases {
 
     /// Stops deferring changes of an inode.
     pub(crate) fn release(&mut self, inode: InodeId) {
-        self.changed_at.remove(&inode);
-        if self.unopened.pop(&inode).is_some() {
+        self.disturb(inode);
+        self.terms.remove(&inode);
+        if self
+            .unopened
+            .pop(&inode)
+            .or(self.acquired.pop(&inode))
+            .is_some()
+        {
             self.closable.push(inode);
         }
     }
@@ -84,10 +125,39 @@ impl WriteLeases {
     /// Stops deferring changes of all inodes, including those whose lease is still in flight.
     pub(crate) fn release_all(&mut self) {
         self.generation += 1;
-        self.changed_at.clear();
-        self.closable
-            .extend(self.unopened.iter().map(|(inode, _)| *inode));
-        self.unopened.clear();
+        self.terms.clear();
+        for uses in [&mut self.unopened, &mut self.acquired] {
+            self.closable.extend(uses.iter().map(|(inode, _)| *inode));
+            uses.clear();
+        }
+    }
+
+    /// Releases the acquired directories and symbolic links whose last use was no later than `until`.
+    pub(crate) fn release_acquired(&mut self, until: Duration) {
+        while let Some((&inode, &used)) = self.acquired.peek_lru()
+            && used <= until
+        {
+            self.release(inode);
+        }
+    }
+
+    pub(crate) fn has_acquired(&self) -> bool {
+        !self.acquired.is_empty()
+    }
+
+    pub(crate) fn begin_acquisition(&mut self) {
+        self.disturbed = Some(self.excluded.keys().copied().collect());
+    }
+
+    /// Returns the inodes whose write leases in the reply are void.
+    pub(crate) fn end_acquisition(&mut self) -> HashSet<InodeId> {
+        self.disturbed.take().unwrap_or_default()
+    }
+
+    fn disturb(&mut self, inode: InodeId) {
+        if let Some(disturbed) = &mut self.disturbed {
+            disturbed.insert(inode);
+        }
     }
 
     /// A lease is void if this number changed between its request and its reply.
@@ -102,6 +172,9 @@ impl WriteLeases {
 
     /// Releases idle leases, and returns up to `most` inodes to close at the master.
     pub(crate) fn take_closable(&mut self, most: usize, now: Duration) -> Vec<InodeId> {
+        if let Some(until) = now.checked_sub(ACQUIRED_IDLE_MAX) {
+            self.release_acquired(until);
+        }
         while let Some((&inode, &used)) = self.unopened.peek_lru()
             && (used + IDLE_MAX <= now || self.unopened.len() > UNOPENED_MAX)
         {
@@ -116,6 +189,7 @@ impl WriteLeases {
     }
 
     pub(super) fn exclude(&mut self, inode: InodeId) {
+        self.disturb(inode);
         *self.excluded.entry(inode).or_default() += 1;
     }
 
@@ -130,8 +204,9 @@ impl WriteLeases {
 
     /// Records a synchronous change of an inode at log index `index`.
     pub(super) fn note_changed(&mut self, inode: InodeId, index: u64) {
-        if let Some(changed_at) = self.changed_at.get_mut(&inode) {
-            *changed_at = index.max(*changed_at);
+        self.disturb(inode);
+        if let Some(terms) = self.terms.get_mut(&inode) {
+            terms.changed_at = index.max(terms.changed_at);
         }
     }
 }

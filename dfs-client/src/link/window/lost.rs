@@ -255,6 +255,11 @@ impl Losses {
         loss.is_some_and(|loss| std::mem::take(&mut loss.refuses_name) && !loss.is_reported)
     }
 
+    /// Whether changes of this inode are or may be lost.
+    pub(crate) fn has(&self, inode: InodeId) -> bool {
+        self.0.lock().losses.contains_key(&Some(inode))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.lock().losses.is_empty()
     }

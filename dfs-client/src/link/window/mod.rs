@@ -13,6 +13,7 @@ mod shared;
 mod steps;
 
 pub(crate) use backlog::Backlog;
+pub(crate) use leases::{ACQUIRED_IDLE_MAX, Terms};
 pub(crate) use lost::{Losses, Observer};
 pub(crate) use queue::Entry;
 pub(crate) use shared::{Window, WindowState, modified_by};

@@ -34,6 +34,8 @@ pub(crate) struct Entry {
     pub(crate) replaced: Option<Seen>,
     /// For a commit: the file's whole content, if it goes to a block, and the file's policy.
     pub(crate) content: Option<(Bytes, Option<Copies>)>,
+    /// For a rename: the subject replaces stored bytes, so its own must be synced first (D3).
+    pub(crate) needs_sync: bool,
     /// For a commit: the granted space, which stays held until the entry is dropped.
     pub(crate) _space: Option<Arc<dyn fmt::Debug + Send + Sync>>,
 }
@@ -163,7 +165,8 @@ impl Queue {
         let mut first_policy = None;
         let entries = self.entries.iter().map(|(_, entry)| entry);
         let fitting = entries
-            .take(BATCH_CHANGES_MAX)
+            // One more change may report synced blocks.
+            .take(BATCH_CHANGES_MAX - 1)
             .take_while(|entry| match &entry.content {
                 Some((_, policy)) => first_policy.get_or_insert(*policy) == policy,
                 None => true,
@@ -224,6 +227,7 @@ mod tests {
             },
             replaced: None,
             content: content.map(|(len, wanted)| (vec![0; len].into(), policy(wanted))),
+            needs_sync: false,
             _space: None,
         }
     }

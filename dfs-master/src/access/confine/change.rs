@@ -84,8 +84,7 @@ impl Bounds<'_> {
             }
             Change::Locks { inode, .. } => self.admit(inode, Need::Stat),
             Change::Seal { .. } | Change::Sync | Change::EndSession => Ok(()),
-            // A limited client gets no write-behind: each of its changes needs a check.
-            Change::LeaseIds => Err(FsError::NotPermitted),
+            Change::LeaseIds => self.check_writable(),
         }
     }
 

@@ -7,6 +7,7 @@
 //! replies are translated here, so clients need no option and cannot name a directory above.
 
 mod admin;
+mod batch;
 mod bounds;
 mod change;
 mod reply;

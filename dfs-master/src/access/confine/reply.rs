@@ -2,12 +2,12 @@
 
 use super::{bounds::Bounds, squash::Need};
 use dfs_proto::{
-    attr::Attr,
+    attr::{Attr, FileKind},
     change::{Changed, Logged},
     error::FsError,
     id::{BlockId, InodeId, SessionId},
     service::MasterResponse,
-    session::{Event, space::SpaceGrant},
+    session::{Event, acquire::Acquired, space::SpaceGrant},
 };
 
 /// The context of one reply.
@@ -44,13 +44,18 @@ impl Reply<'_> {
             }
             To::Unsynced(result) => self.logged(result, |ends| self.unsynced(ends)),
             To::GrantSpace(result) => self.logged(result, |grant| self.grant(grant)),
+            To::Batch(result) => {
+                self.logged(result, |all| all.iter_mut().for_each(|one| self.attr(one)))
+            }
+            To::Acquire(result) => self.logged(result, |all| {
+                all.iter_mut().for_each(|one| self.acquired(one))
+            }),
             // The root is no entry of a directory inside, so these answers need no translation.
             To::Lookup(result) => self.logged(result, |_| {}),
             To::Readdir(result) => self.logged(result, |_| {}),
             To::Locate(result) => self.logged(result, |_| {}),
             To::Readlink(result) | To::Getxattr(result) => self.logged(result, |_| {}),
             To::Listxattr(result) => self.logged(result, |_| {}),
-            To::Batch(result) => self.logged(result, |_| {}),
             To::TestLock(result) => self.logged(result, |_| {}),
             To::OpenSession(Err(error))
             | To::Events(Err(error))
@@ -81,7 +86,23 @@ impl Reply<'_> {
         self.bounds.outward(&mut attr.inode);
     }
 
+    fn acquired(self, item: &mut Acquired) {
+        self.attr(&mut item.attr);
+        item.place
+            .iter_mut()
+            .for_each(|(parent, _)| self.bounds.outward(parent));
+        item.quota
+            .iter_mut()
+            .for_each(|quota| self.bounds.outward_quota(quota));
+    }
+
     fn change(self, result: &mut Result<Logged<Changed>, FsError>) {
+        // Only clients that acquire their write leases respect these bounds in their predictions.
+        if let Ok(logged) = result
+            && matches!(&logged.answer, Changed::Made { attr, .. } if attr.kind == FileKind::Directory)
+        {
+            logged.writes = None;
+        }
         // The reply cache answers an old ticket of an open with the file's present content.
         if let Ok(logged) = result
             && let Changed::Opened(view) = &mut logged.answer
@@ -104,6 +125,7 @@ impl Reply<'_> {
             | Changed::Committed(_)
             | Changed::Done
             | Changed::Ids(_)
+            | Changed::Held(_)
             | Changed::Ranged { .. }
             | Changed::Cloned { .. } => {}
         });

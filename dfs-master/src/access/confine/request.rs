@@ -8,7 +8,10 @@ use dfs_proto::{
     error::FsError,
     id::InodeId,
     service::{MasterRequest, Rights},
-    session::space::SpaceRequest,
+    session::{
+        acquire::{Acquisition, Intent},
+        space::SpaceRequest,
+    },
 };
 
 /// Bad replicas that count in one report; a mount sends no more.
@@ -64,7 +67,10 @@ impl Bounds<'_> {
             Call::Change { ticket, change } => {
                 return self.admit_once(*ticket, change).map(|()| None);
             }
-            Call::Batch { .. } => return Err(FsError::NotPermitted),
+            Call::Batch { ticket, changes } => {
+                return self.admit_batch(*ticket, changes).map(|()| None);
+            }
+            Call::Acquire { request, .. } => return self.admit_acquisition(request).map(|()| None),
             Call::GrantSpace { request, .. } => return self.admit_space(request).map(|()| None),
             Call::ReportBad { bad, .. } => {
                 bad.truncate(BAD_REPLICAS_MAX);
@@ -105,6 +111,20 @@ impl Bounds<'_> {
             return Ok(());
         }
         admitted
+    }
+
+    /// The acquisition itself omits the inodes beyond these bounds, as it omits missing ones.
+    fn admit_acquisition(self, request: &mut Acquisition) -> Result<(), FsError> {
+        (request.root, request.squash) = (self.root(), self.rights.squash);
+        self.inward(&mut request.directory);
+        request
+            .previous
+            .iter_mut()
+            .for_each(|inode| self.inward(inode));
+        match request.intent {
+            Intent::Read => Ok(()),
+            Intent::Change => self.check_writable(),
+        }
     }
 
     fn admit_space(self, request: &mut SpaceRequest) -> Result<(), FsError> {

@@ -7,8 +7,8 @@ use dfs_proto::{
     change::Changed,
     extent::Extent,
     id::{BlockId, MinionId, SessionId},
-    service::MasterResponse as Reply,
-    view::{Content, Layout, View},
+    service::{MasterResponse as Reply, Rights},
+    view::{Content, Layout},
 };
 use std::{collections::BTreeMap, ops::Range};
 
@@ -23,13 +23,32 @@ pub(crate) fn sign_reply(
     session: SessionId,
     reply: &mut Reply,
 ) {
-    let (Some(holder), Some(blocks)) = (access.principal(), blocks_in(reply)) else {
+    let Some(holder) = access.principal() else {
         return;
     };
+    let all = match reply {
+        Reply::Acquire(Ok(acquired)) => {
+            let contents = acquired
+                .answer
+                .iter_mut()
+                .filter_map(|one| one.content.as_mut());
+            contents.filter_map(layout_of).map(Blocks::Stored).collect()
+        }
+        reply => Vec::from_iter(blocks_in(reply)),
+    };
+    if all.is_empty() {
+        return;
+    }
     let Some(mut signer) = Signer::new(trust, holder.id) else {
         return;
     };
     let rights = access.rights();
+    for blocks in all {
+        sign(&mut signer, rights, session, blocks);
+    }
+}
+
+fn sign(signer: &mut Signer<'_>, rights: Rights, session: SessionId, blocks: Blocks<'_>) {
     match blocks {
         Blocks::New(_) if rights.read_only => {}
         Blocks::New(place) => {
@@ -70,10 +89,12 @@ enum Blocks<'a> {
 fn blocks_in(reply: &mut Reply) -> Option<Blocks<'_>> {
     let layout = match reply {
         Reply::Locate(Ok(located)) => &mut located.answer,
-        Reply::View(Ok(viewed)) | Reply::Claim(Ok(viewed)) => layout_of(&mut viewed.answer)?,
+        Reply::View(Ok(viewed)) | Reply::Claim(Ok(viewed)) => {
+            layout_of(&mut viewed.answer.content)?
+        }
         Reply::Change(Ok(changed)) => match &mut changed.answer {
             Changed::Placed { place, .. } => return Some(Blocks::New(place)),
-            Changed::Opened(view) => layout_of(view)?,
+            Changed::Opened(view) => layout_of(&mut view.content)?,
             _ => return None,
         },
         _ => return None,
@@ -81,8 +102,8 @@ fn blocks_in(reply: &mut Reply) -> Option<Blocks<'_>> {
     (!layout.blocks.is_empty()).then_some(Blocks::Stored(layout))
 }
 
-fn layout_of(view: &mut View) -> Option<&mut Layout> {
-    match &mut view.content {
+fn layout_of(content: &mut Content) -> Option<&mut Layout> {
+    match content {
         Content::Extents(layout) => Some(layout),
         Content::Inline(_) => None,
     }

@@ -59,7 +59,7 @@ pub struct OpenRow {
     /// Another session wrote to the file while this one was unreachable after a master restart.
     /// Writes that this session still buffers are older, and must not be committed.
     pub overtaken: bool,
-    /// The session created the inode for write-behind, and may hold deferred changes of it.
+    /// The session created or acquired the inode for write-behind, and may hold deferred changes of it.
     pub deferring: bool,
 }
 

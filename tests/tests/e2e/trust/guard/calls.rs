@@ -20,7 +20,11 @@ use dfs_proto::{
         MasterRequest, MinionRequest, RenewalStep, Retention, Rights, Subject, TablesCheckRequest,
         TrustRequest, UndoRequest, UndoScope,
     },
-    session::{LockKind, LockWish, space::SpaceRequest},
+    session::{
+        LockKind, LockWish,
+        acquire::{Acquisition, Intent},
+        space::SpaceRequest,
+    },
     view::Limits,
 };
 use dfs_trust::{
@@ -53,6 +57,15 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         kind: LockKind::Shared,
         pid: 1,
     };
+    let request = Acquisition {
+        intent: Intent::Read,
+        directory: inode,
+        name: None,
+        previous: None,
+        most: 1,
+        root: inode,
+        squash: false,
+    };
     calls! { MasterRequest;
         [Client] OpenSession { hello: hello() }
         [Client] Events { session, after: 0, seen: 0, activity: None }
@@ -75,6 +88,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] Batch { ticket, changes: vec![] }
         [Client] Committed { session, number: 0 }
         [Client] ShortenLeases { session }
+        [Client] Acquire { ticket, request }
         [Client] GrantSpace { session, request: SpaceRequest { held: vec![], write: None } }
     }
 }

@@ -1,0 +1,126 @@
+//! Decides when to acquire inodes ahead of a program, and how many. Pure.
+//!
+//! Round trips that an acquisition could have saved earn credit, and so do uses of acquired inodes.
+//! Each acquired inode costs one. A walk over a tree thus gets ever larger acquisitions, and useless
+//! ones add little to the round trips that paid for them.
+
+use dfs_proto::{
+    id::InodeId,
+    session::acquire::{ACQUIRED_MAX, Intent},
+};
+use std::time::Duration;
+
+const MISS_CREDIT: i64 = 2;
+const USE_CREDIT: i64 = 4;
+const CREDIT_MAX: i64 = 2 * ACQUIRED_MAX as i64;
+/// The cost of the request itself, which is also the credit that it needs: eight misses.
+const REQUEST_COST: i64 = 16;
+/// The fewest inodes that a request asks for.
+const INODES_MIN: u32 = 32;
+/// The credit after an acquisition was refused or recalled.
+const CONTENDED_CREDIT: i64 = -128;
+/// The pause after which a program starts without credit.
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+
+/// The demand for acquisitions of one intent.
+#[derive(Debug, Default)]
+pub(crate) struct Demand {
+    credit: i64,
+    active: Duration,
+    /// The directories of the last miss, and of the last one elsewhere.
+    last: Option<InodeId>,
+    previous: Option<InodeId>,
+}
+
+/// The demand of each intent.
+#[derive(Debug, Default)]
+pub(crate) struct Demands {
+    read: Demand,
+    change: Demand,
+}
+
+impl Demands {
+    pub(crate) fn of(&mut self, intent: Intent) -> &mut Demand {
+        match intent {
+            Intent::Read => &mut self.read,
+            Intent::Change => &mut self.change,
+        }
+    }
+}
+
+impl Demand {
+    fn earn(&mut self, credit: i64, now: Duration) {
+        if now > self.active + PAUSE_MAX {
+            *self = Demand::default();
+        }
+        self.credit = self.credit.saturating_add(credit).min(CREDIT_MAX);
+        self.active = now;
+    }
+
+    /// Counts a use of an acquired inode.
+    pub(crate) fn used(&mut self, now: Duration) {
+        self.earn(USE_CREDIT, now);
+    }
+
+    /// Counts a miss. If an acquisition is due, returns its size and the previous directory.
+    pub(crate) fn missed(
+        &mut self,
+        directory: InodeId,
+        now: Duration,
+    ) -> Option<(u32, Option<InodeId>)> {
+        self.earn(MISS_CREDIT, now);
+        if self.last != Some(directory) {
+            self.previous = self.last.replace(directory);
+        }
+        let most = u32::try_from(self.credit)
+            .ok()?
+            .clamp(INODES_MIN, ACQUIRED_MAX);
+        (self.credit >= REQUEST_COST).then_some((most, self.previous))
+    }
+
+    /// Pays for an acquisition of so many inodes.
+    pub(crate) fn acquired(&mut self, inodes: u32) {
+        match inodes {
+            0 => self.contended(),
+            _ => self.credit -= REQUEST_COST + i64::from(inodes),
+        }
+    }
+
+    /// Backs off, because another client uses the same inodes.
+    pub(crate) fn contended(&mut self) {
+        self.credit = CONTENDED_CREDIT;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the misses and the acquired inodes of 10,000 operations, if at most `useful` inodes of
+    /// each acquisition are used.
+    fn run(useful: u32, pause: Duration) -> (u32, u32) {
+        let (mut demand, mut left, mut misses, mut acquired) = (Demand::default(), 0, 0, 0);
+        for now in (0..10_000).map(|step| pause * step) {
+            misses += u32::from(left == 0);
+            if left == 0
+                && let Some((most, _)) = demand.missed(InodeId(5), now)
+            {
+                demand.acquired(most);
+                (left, acquired) = (most.min(useful), acquired + most);
+            }
+            if left > 0 {
+                left -= 1;
+                demand.used(now);
+            }
+        }
+        (misses, acquired)
+    }
+
+    #[test]
+    fn acquisitions_grow_with_their_use_and_stay_small_without() {
+        let busy = Duration::from_millis(1);
+        assert!(run(u32::MAX, busy).0 < 40);
+        assert!(run(1, busy).1 < 15_000);
+        assert_eq!(run(u32::MAX, PAUSE_MAX * 2).1, 0);
+    }
+}

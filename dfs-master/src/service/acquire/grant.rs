@@ -1,0 +1,225 @@
+//! Opens the chosen inodes in one log entry, and then leases those that are still free.
+//!
+//! The open rows let the next leader restore the write leases. An acquisition recalls no writer.
+
+use super::walk::{self, CONTENT_BYTES_MAX, Chosen};
+use crate::{leader::Leader, leadership::unexpected, members::ACQUIRE_LEVEL};
+use dfs_meta::{
+    blocks::extents,
+    command::{Act, Outcome},
+    namespace::{directory, lookup, readdir::readdir},
+    tables::{
+        rows::{InodeRow, OpenRow},
+        txn::{Rows, View},
+    },
+};
+use dfs_proto::{
+    attr::FileKind,
+    change::{Changed, Logged, Ticket},
+    error::FsError,
+    extent::FileRange,
+    id::{InodeId, SessionId},
+    session::acquire::{ACQUIRED_MAX, Acquired, Acquisition, Intent},
+};
+use std::time::Duration;
+
+/// The age of a read lease from which its holder counts as a past visitor.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// The most entries of all listings in a reply, for each inode that the request asks for.
+const LISTED_PER_INODE: u64 = 4;
+
+impl Leader {
+    /// Serves an acquisition. Not cancellation-safe.
+    pub(crate) async fn acquire(
+        &self,
+        ticket: Ticket,
+        request: &Acquisition,
+    ) -> Result<Logged<Vec<Acquired>>, FsError> {
+        let (session, changes) = (ticket.session, request.intent == Intent::Change);
+        let levels = self.host.group.peers.answering(|state| state.format_level);
+        if levels.iter().any(|level| *level < ACQUIRE_LEVEL) {
+            return Err(FsError::NotPermitted);
+        }
+        let since = self.now().saturating_sub(IDLE_AFTER);
+        let quota = self.space.quota_of(request.directory)?;
+        let mut chosen = Vec::new();
+        if !self.reader.has_answered(ticket)? && self.may_acquire(session, changes, quota)? {
+            chosen = walk::choose(&self.sessions, session, request, since)?;
+        }
+        let _pinned = self.sessions.pin(chosen.iter().map(|one| one.inode));
+        // A second open of a written inode would keep the next leader from restoring its lease.
+        chosen.retain(|one| {
+            self.sessions
+                .leases
+                .lock()
+                .writer(one.inode, session)
+                .is_none()
+        });
+        if changes {
+            let kinds = chosen
+                .iter()
+                .map(|one| (one.inode, one.kind == FileKind::Directory));
+            self.sessions
+                .evict_readers(session, &Vec::from_iter(kinds), since)
+                .await;
+        }
+        let opened = chosen
+            .iter()
+            .filter(|one| changes || one.kind == FileKind::File);
+        let opened = opened.map(|one| one.inode).collect();
+        let (held, is_fresh) = self.hold(ticket, request.intent, opened).await?;
+        if !is_fresh {
+            let bare = |inode| Chosen {
+                inode,
+                kind: FileKind::File,
+                place: None,
+            };
+            chosen = held.into_iter().map(bare).collect();
+        }
+        let mut reply = Reply {
+            leader: self,
+            session,
+            request,
+            quota,
+            may_lease: is_fresh && self.may_acquire(session, changes, quota)?,
+            bytes: CONTENT_BYTES_MAX,
+            entries: LISTED_PER_INODE * u64::from(request.most.min(ACQUIRED_MAX)),
+        };
+        let describe = |view: &View<'_>| {
+            chosen
+                .into_iter()
+                .filter_map(|one| reply.item(view, one).transpose())
+                .collect()
+        };
+        let logged = self.reader.lent(describe, |_| true)?;
+        Ok(Logged {
+            index: self.positions.position(logged.index),
+            ..logged
+        })
+    }
+
+    fn may_acquire(
+        &self,
+        session: SessionId,
+        changes: bool,
+        quota: Option<InodeId>,
+    ) -> Result<bool, FsError> {
+        let is_settled = self.sessions.has_confirmed(session)
+            && self.sessions.unconfirmed().sessions().is_empty()
+            && !self.standby.is_unconfirmed();
+        if !is_settled || !changes {
+            return Ok(is_settled);
+        }
+        Ok(self.may_defer(session)?
+            && quota.map_or(Ok(true), |quota| self.space.admits_deferral(quota))?)
+    }
+
+    /// Logs the opens. Returns the open inodes, and whether this attempt has chosen them.
+    async fn hold(
+        &self,
+        ticket: Ticket,
+        intent: Intent,
+        inodes: Vec<InodeId>,
+    ) -> Result<(Vec<InodeId>, bool), FsError> {
+        let proposal = self
+            .proposer
+            .submit(Act::Hold(ticket, intent, inodes.clone()))
+            .await?;
+        match proposal.outcome().await? {
+            (
+                entry,
+                Outcome::Changed {
+                    index,
+                    answer: Ok(Changed::Held(held)),
+                },
+            ) => {
+                // Two attempts can share an entry.
+                let mut proposed = inodes.iter();
+                let is_own = held.iter().all(|inode| proposed.any(|one| one == inode));
+                Ok((held, index == entry && is_own))
+            }
+            (
+                _,
+                Outcome::Changed {
+                    answer: Err(error), ..
+                }
+                | Outcome::Refused(error),
+            ) => Err(error),
+            (_, other) => Err(unexpected(&other)),
+        }
+    }
+}
+
+/// A reply under construction.
+struct Reply<'a> {
+    leader: &'a Leader,
+    session: SessionId,
+    request: &'a Acquisition,
+    /// The only quota below which write leases are granted.
+    quota: Option<InodeId>,
+    may_lease: bool,
+    /// The room left for content and for listings.
+    bytes: u64,
+    entries: u64,
+}
+
+impl Reply<'_> {
+    /// Describes and leases one inode. The view keeps its rows from changing meanwhile.
+    fn item(&mut self, view: &View<'_>, chosen: Chosen) -> Result<Option<Acquired>, FsError> {
+        let (session, inode, now) = (self.session, chosen.inode, self.leader.now());
+        let Some(row) = walk::permitted(view, self.request, inode)? else {
+            return Ok(None);
+        };
+        let open = view.row::<OpenRow>((session, inode))?;
+        let mut place = chosen.place;
+        if let Some((parent, name)) = &place
+            && directory::entry(view, *parent, name)?.is_none_or(|entry| entry.inode != inode)
+        {
+            place = None;
+        }
+        // A deferred rename must be able to sync all bytes of its file (D3).
+        let may_write = self.request.intent == Intent::Change
+            && open.is_some_and(|open| open.deferring)
+            && (row.opens, row.quota) == (1, self.quota)
+            && extents::unsynced(view, &row.unsynced)?.is_empty();
+        let mut leases = self.leader.sessions.leases.lock();
+        let leased = self.may_lease && row.links > 0 && leases.try_grant(session, inode, now);
+        let mut item = Acquired {
+            attr: row.attr(inode),
+            is_open: open.is_some(),
+            leased,
+            writes: (leased && may_write)
+                .then(|| leases.acquire(session, inode, now))
+                .flatten(),
+            quota: row.quota,
+            place: place.filter(|(parent, _)| leased && leases.try_grant(session, *parent, now)),
+            content: None,
+            listing: None,
+        };
+        drop(leases);
+        if leased {
+            self.fill(view, &row, &mut item)?;
+        }
+        Ok(Some(item))
+    }
+
+    fn fill(
+        &mut self,
+        view: &View<'_>,
+        row: &InodeRow,
+        item: &mut Acquired,
+    ) -> Result<(), FsError> {
+        let inode = item.attr.inode;
+        if row.is_directory() && row.size <= self.entries {
+            self.entries -= row.size;
+            let size = usize::try_from(row.size).expect("a few thousand");
+            item.listing = Some(readdir(view, inode, 0, size, false)?).filter(|all| all.complete);
+        } else if row.kind == FileKind::File
+            && let Some(bytes) = walk::content_bytes(row).filter(|bytes| *bytes <= self.bytes)
+        {
+            self.bytes -= bytes;
+            item.content = Some(lookup::view_of(view, inode, row, FileRange::default())?.content);
+        }
+        Ok(())
+    }
+}

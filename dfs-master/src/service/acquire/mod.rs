@@ -1,0 +1,4 @@
+//! Acquisitions: `walk` chooses the inodes, and `grant` opens and leases them.
+
+mod grant;
+mod walk;

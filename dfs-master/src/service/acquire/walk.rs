@@ -1,0 +1,284 @@
+//! Chooses the inodes of an acquisition, in the order in which a program that walks the tree meets them.
+//!
+//! The walk takes the entries after the requested one, then those that follow in each ancestor. The
+//! earlier entries come last. It grants nothing, so its result may be outdated.
+
+use crate::sessions::Sessions;
+use dfs_meta::{
+    namespace::{directory, readdir::readdir},
+    quota::account,
+    tables::{
+        ancestors::ancestors,
+        rows::{Body, InodeRow, OpenRow},
+        txn::{Rows, View},
+    },
+};
+use dfs_proto::{
+    attr::FileKind,
+    error::FsError,
+    id::{InodeId, SessionId},
+    name::Name,
+    session::acquire::{ACQUIRED_MAX, Acquisition, Intent},
+    view::{Cookie, Entry},
+};
+use std::{collections::HashSet, ops::ControlFlow, time::Duration};
+
+/// The entries that a walk may examine for each inode that it may choose. It blocks the applier.
+const EXAMINED_PER_INODE: usize = 8;
+/// The entries of one read of the tables.
+const PAGE: usize = 32;
+/// The levels that a walk descends.
+const DEPTH_MAX: u32 = 32;
+/// The most extents of a file whose layout the reply carries, and the size of one with its capability.
+const EXTENTS_MAX: u32 = 8;
+const EXTENT_BYTES: u64 = 1024;
+/// The content in one reply. With names and listings, it must fit into a message of 2 MiB.
+pub(super) const CONTENT_BYTES_MAX: u64 = 1 << 20;
+
+/// An inode that the walk has chosen.
+pub(super) struct Chosen {
+    pub(super) inode: InodeId,
+    pub(super) kind: FileKind,
+    pub(super) place: Option<(InodeId, Name)>,
+}
+
+/// The size of a file's content in a reply, unless it has too many extents.
+pub(super) fn content_bytes(row: &InodeRow) -> Option<u64> {
+    match row.body {
+        Body::Inline => Some(row.stored),
+        Body::Empty | Body::Extents => {
+            (row.extents <= EXTENTS_MAX).then(|| u64::from(row.extents) * EXTENT_BYTES)
+        }
+    }
+}
+
+/// Loads an inode, if the client has all rights to it (T5).
+pub(super) fn permitted(
+    view: &View<'_>,
+    request: &Acquisition,
+    inode: InodeId,
+) -> Result<Option<InodeRow>, FsError> {
+    let Some(row) = view.row::<InodeRow>(inode)? else {
+        return Ok(None);
+    };
+    let is_inside =
+        request.root == InodeId::ROOT || account::is_within(view, row.quota, request.root)?;
+    let is_squashed = request.squash && (row.uid == 0 || row.gid == 0);
+    Ok((is_inside && !is_squashed).then_some(row))
+}
+
+/// Returns the inodes for a request. Read leases of other sessions from `since` on count as in use.
+pub(super) fn choose(
+    sessions: &Sessions,
+    session: SessionId,
+    request: &Acquisition,
+    since: Duration,
+) -> Result<Vec<Chosen>, FsError> {
+    let most = request.most.min(ACQUIRED_MAX) as usize;
+    let mut walk = Walk {
+        view: sessions.reader.view_tables(),
+        now: sessions.now(),
+        sessions,
+        session,
+        request,
+        since,
+        most,
+        examined: 0,
+        bytes: 0,
+        seen: HashSet::new(),
+        chosen: Vec::new(),
+    };
+    walk.run()?;
+    Ok(walk.chosen)
+}
+
+struct Walk<'a> {
+    view: View<'a>,
+    sessions: &'a Sessions,
+    session: SessionId,
+    request: &'a Acquisition,
+    now: Duration,
+    since: Duration,
+    most: usize,
+    examined: usize,
+    bytes: u64,
+    seen: HashSet<InodeId>,
+    chosen: Vec<Chosen>,
+}
+
+impl Walk<'_> {
+    fn run(&mut self) -> Result<(), FsError> {
+        let Acquisition {
+            directory,
+            ref name,
+            ..
+        } = *self.request;
+        // The entries of a shared directory are likely to be shared too.
+        if !self.consider(directory, None, self.since, true)? {
+            return Ok(());
+        }
+        let mut cookie = 0;
+        if let Some(name) = name
+            && let Some(first) = directory::entry(&self.view, directory, name)?
+        {
+            self.consider(
+                first.inode,
+                Some((directory, name.clone())),
+                self.since,
+                true,
+            )?;
+            cookie = first.cookie;
+        }
+        let spreads = self.request.previous.is_some() && directory != self.request.root;
+        let depth = if spreads { DEPTH_MAX } else { 0 };
+        self.entries(directory, cookie, Cookie::MAX, depth)?;
+        let (mut levels, mut below) = (vec![(directory, cookie)], directory);
+        for above in self.ancestors()? {
+            if self.is_done() || permitted(&self.view, self.request, above)?.is_none() {
+                break;
+            }
+            // Other sessions pass through an ancestor, so they retain even their idle leases.
+            self.consider(above, None, Duration::ZERO, false)?;
+            let cookie = self.cookie_of(above, below)?;
+            self.entries(above, cookie, Cookie::MAX, depth)?;
+            levels.push((above, cookie));
+            below = above;
+        }
+        let depth = if self.request.intent == Intent::Change {
+            depth
+        } else {
+            0
+        };
+        levels
+            .into_iter()
+            .try_for_each(|(directory, cookie)| self.entries(directory, 0, cookie, depth))
+    }
+
+    fn is_done(&self) -> bool {
+        self.chosen.len() >= self.most
+            || self.examined >= self.most * EXAMINED_PER_INODE
+            || self.bytes >= CONTENT_BYTES_MAX
+    }
+
+    /// A directory and its ancestors below the client's root.
+    fn path(&self, directory: InodeId) -> Result<Vec<InodeId>, FsError> {
+        let mut path = Vec::new();
+        let row = permitted(&self.view, self.request, directory)?;
+        if row.is_some_and(|row| row.is_directory() && row.links > 0) {
+            ancestors(&self.view, directory, |at| {
+                let ends = at == self.request.root || path.len() > DEPTH_MAX as usize;
+                path.extend((!ends).then_some(at));
+                Ok(if ends {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                })
+            })?;
+        }
+        Ok(path)
+    }
+
+    /// The ancestors up to the one that also contains the previous directory.
+    fn ancestors(&self) -> Result<Vec<InodeId>, FsError> {
+        let Some(previous) = self.request.previous else {
+            return Ok(Vec::new());
+        };
+        let (ours, theirs) = (self.path(self.request.directory)?, self.path(previous)?);
+        let levels = match theirs.is_empty() {
+            // `rm -r` has removed the previous directory.
+            true => usize::from(previous != self.request.root),
+            false => ours
+                .iter()
+                .position(|one| theirs.contains(one))
+                .unwrap_or(0),
+        };
+        Ok(ours.into_iter().skip(1).take(levels).collect())
+    }
+
+    /// Returns the cookie of a subdirectory, or 0 if it is not among the first entries.
+    fn cookie_of(&mut self, directory: InodeId, inode: InodeId) -> Result<Cookie, FsError> {
+        let entries = readdir(&self.view, directory, 0, self.most * 2, false)?.entries;
+        self.examined += entries.len();
+        Ok(entries
+            .iter()
+            .find(|entry| entry.inode == inode)
+            .map_or(0, |entry| entry.cookie))
+    }
+
+    /// Considers the entries between two cookies, and `depth` levels below them.
+    fn entries(
+        &mut self,
+        directory: InodeId,
+        mut after: Cookie,
+        before: Cookie,
+        depth: u32,
+    ) -> Result<(), FsError> {
+        while !self.is_done() {
+            let page = readdir(&self.view, directory, after, PAGE, false)?;
+            for Entry {
+                cookie,
+                name,
+                inode,
+                kind,
+                ..
+            } in page.entries
+            {
+                if cookie >= before || self.is_done() {
+                    return Ok(());
+                }
+                after = cookie;
+                let is_directory = kind == FileKind::Directory;
+                if (depth > 0 || !is_directory)
+                    && self.consider(inode, Some((directory, name)), self.since, false)?
+                    && is_directory
+                {
+                    self.entries(inode, 0, Cookie::MAX, depth - 1)?;
+                }
+                self.examined += 1;
+            }
+            if page.complete {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Chooses an inode that is free, and either new to the session or `is_needed`. Returns whether it
+    /// is free.
+    fn consider(
+        &mut self,
+        inode: InodeId,
+        place: Option<(InodeId, Name)>,
+        since: Duration,
+        is_needed: bool,
+    ) -> Result<bool, FsError> {
+        let row = permitted(&self.view, self.request, inode)?;
+        let Some(row) = row.filter(|row| row.links > 0 && self.seen.insert(inode)) else {
+            return Ok(false);
+        };
+        let session = self.session;
+        let own = match row.opens {
+            0 => None,
+            _ => self.view.row::<OpenRow>((session, inode))?,
+        };
+        let leases = self.sessions.leases.lock();
+        let (is_unshared, is_held) = match self.request.intent {
+            Intent::Read => (true, own.is_some()),
+            Intent::Change => (
+                row.opens == u32::from(own.is_some())
+                    && !leases.is_read_since(session, inode, since),
+                own.is_some_and(|open| open.deferring) && leases.writes(session, inode),
+            ),
+        };
+        let is_free = is_unshared && leases.is_calm(session, inode, self.now);
+        if is_free && (is_needed || !is_held) {
+            self.bytes += content_bytes(&row).unwrap_or(0);
+            self.chosen.push(Chosen {
+                inode,
+                kind: row.kind,
+                place,
+            });
+        }
+        Ok(is_free)
+    }
+}

@@ -1,0 +1,59 @@
+//! The rules by which an acquisition gets leases. It takes nothing that another session is using.
+
+use super::{Leases, ReadLease};
+use dfs_proto::id::{InodeId, SessionId};
+use std::time::Duration;
+
+impl Leases {
+    /// Keeps acquisitions off an inode's write lease, until [`Leases::unpin`].
+    pub(crate) fn pin(&mut self, inode: InodeId) {
+        self.shard(inode).entry(inode).or_default().pins += 1;
+    }
+
+    pub(crate) fn unpin(&mut self, inode: InodeId) {
+        self.edit(inode, |held| held.pins -= 1);
+    }
+
+    /// Whether an inode is neither changing nor contended, and no other session writes it.
+    pub(crate) fn is_calm(&self, session: SessionId, inode: InodeId, now: Duration) -> bool {
+        self.held(inode).is_none_or(|held| {
+            held.foreign_writer(session).is_none()
+                && held.changers.is_empty()
+                && now >= held.hot_until
+        })
+    }
+
+    /// Whether another session holds a read lease that was granted at `since` or later.
+    pub(crate) fn is_read_since(
+        &self,
+        session: SessionId,
+        inode: InodeId,
+        since: Duration,
+    ) -> bool {
+        self.readers
+            .of(inode)
+            .any(|(one, granted)| one != session && granted >= since)
+    }
+
+    /// Ends a recalled read lease, unless it was granted again at `since` or later.
+    pub(crate) fn evict(&mut self, reader: SessionId, inode: InodeId, since: Duration) {
+        self.readers
+            .release(inode, |one, granted| one == reader && granted < since);
+    }
+
+    /// Whether `session` gets a read lease at once.
+    pub(crate) fn try_grant(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
+        self.grant(session, [inode], None, now) == ReadLease::Granted
+    }
+
+    /// Grants the write lease to the only reader of an inode, if no request but its own has pinned it.
+    pub(crate) fn acquire(
+        &mut self,
+        session: SessionId,
+        inode: InodeId,
+        now: Duration,
+    ) -> Option<u64> {
+        let is_free = self.held(inode)?.pins == 1 && self.is_calm(session, inode, now);
+        is_free.then(|| self.claim_or_keep(session, inode))?
+    }
+}

@@ -1,0 +1,62 @@
+//! Acquisitions: one request that opens and leases many existing inodes, ahead of their use.
+
+use crate::{
+    attr::Attr,
+    id::InodeId,
+    name::Name,
+    view::{Content, Listing},
+};
+use serde::{Deserialize, Serialize};
+
+/// The maximum number of inodes in one acquisition.
+pub const ACQUIRED_MAX: u32 = 512;
+
+/// The purpose of an acquisition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Intent {
+    /// Open the regular files, and lease all inodes for reading.
+    Read,
+    /// Open all inodes with their write leases, for deferred changes.
+    Change,
+}
+
+/// Asks for a directory and its entries. The master omits those that other sessions are using.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Acquisition {
+    /// The purpose.
+    pub intent: Intent,
+    /// The directory in which the session works.
+    pub directory: InodeId,
+    /// The entry that it needs first.
+    pub name: Option<Name>,
+    /// Another directory in which it has just worked. The acquisition then extends to the tree that
+    /// contains both.
+    pub previous: Option<InodeId>,
+    /// The number of inodes, at most [`ACQUIRED_MAX`].
+    pub most: u32,
+    /// The client's root. The master enforces this field and the next from the client's rights.
+    pub root: InodeId,
+    /// Whether to omit the inodes of root's user and group.
+    pub squash: bool,
+}
+
+/// One inode of the reply. The session must close it if it `is_open`, even without a lease.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Acquired {
+    /// The attributes.
+    pub attr: Attr,
+    /// Whether the session now holds the inode open.
+    pub is_open: bool,
+    /// Whether the session may cache this item.
+    pub leased: bool,
+    /// The number of the write lease, if the session may defer changes.
+    pub writes: Option<u64>,
+    /// The directory of the nearest quota that counts the inode.
+    pub quota: Option<InodeId>,
+    /// A leased directory, and the inode's name there.
+    pub place: Option<(InodeId, Name)>,
+    /// The content of an open file, if it fits into the reply.
+    pub content: Option<Content>,
+    /// All entries of a directory, if they fit into the reply.
+    pub listing: Option<Listing>,
+}
