@@ -120,9 +120,6 @@ impl Fetcher {
         if let Some(bytes) = self.cached(place.block, start, end) {
             return Ok(bytes);
         }
-        if unit.1 - unit.0 <= LOAN_READ_BYTES_MAX {
-            self.loans.note_fetch(&self.minions, place, &self.runtime);
-        }
         let run = self.flight(place, (start, end), unit, false).await?;
         Ok(run.slice(start, end))
     }
@@ -204,6 +201,12 @@ impl Fetcher {
 
     /// Fetches a range, by halves where its pieces are too many for one answer.
     async fn fetch_all(&self, place: &BlockPlace, start: u32, end: u32) -> Result<Run, Unread> {
+        self.loans.note_fetch(&self.minions, place, &self.runtime);
+        if end - start > LOAN_READ_BYTES_MAX
+            && let Some(bytes) = self.loans.read_large(place.block, start, end).await
+        {
+            return Run::of(start, bytes).ok_or_else(cut_short);
+        }
         let mut bytes = BytesMut::new();
         let (mut at, mut step) = (start, end - start);
         while at < end {

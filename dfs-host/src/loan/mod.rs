@@ -7,14 +7,19 @@
 use crate::disk::{read_cached_at, receive_file, send_file};
 use bytes::{Buf, BufMut, Bytes};
 use dfs_proto::{
-    block_file::Index,
+    block_file::{Index, PIECE_HEADER_BYTES, PieceHeader},
+    checksum::Crc32c,
     id::{BlockId, FilesystemId},
     payload::Gathered,
-    wire::connect_stream,
+    wire::{Buffer, connect_stream},
+};
+use nix::{
+    fcntl::{PosixFadviseAdvice, posix_fadvise},
+    sys::uio::preadv,
 };
 use std::{
     fs::File,
-    io,
+    io::{self, IoSliceMut},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -113,6 +118,42 @@ impl Loan {
         let wanted = (start - span.start) as usize..(end - span.start) as usize;
         Ok(Gathered(payloads).joined().slice(wanted))
     }
+
+    /// Like [`Loan::read`], for a large range, and waits for the disk. The kernel separates headers from
+    /// payloads, which saves a copy. It rejects a range of more than 512 pieces.
+    pub fn read_large(&self, start: u32, end: u32) -> Result<Bytes, Miss> {
+        let span = self.index.cover(start, end).ok_or(Miss::Newer)?;
+        let starts = self.index.starts();
+        let [first, after] =
+            [span.start, span.end].map(|offset| starts.partition_point(|at| *at < offset));
+        let ends = starts[first + 1..after].iter().chain([&span.end]);
+        let mut headers = vec![[0; PIECE_HEADER_BYTES]; after - first];
+        let mut buffer = Buffer::take((span.end - span.start) as usize);
+        let (mut parts, mut rest) = (Vec::new(), buffer.bytes_mut());
+        for ((header, from), to) in headers.iter_mut().zip(&starts[first..]).zip(ends) {
+            let payload = rest
+                .split_off_mut(..(to - from) as usize)
+                .ok_or(Miss::Failed)?;
+            parts.extend([IoSliceMut::new(header), IoSliceMut::new(payload)]);
+        }
+        // The kernel's read-ahead fills large folios. Without the advice, the read is only slower.
+        let _ = posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_NORMAL);
+        let read = preadv(&self.file, &mut parts, span.position.cast_signed());
+        let is_intact = |(part, from): (&[IoSliceMut<'_>], &u32)| {
+            PieceHeader::decode(self.block, &part[0]).is_some_and(
+                |PieceHeader { piece, .. }| {
+                    (piece.block_offset, piece.len as usize, piece.crc)
+                        == (*from, part[1].len(), Crc32c::of(&part[1]))
+                },
+            )
+        };
+        if read != Ok(span.file_bytes) || !parts.chunks(2).zip(&starts[first..]).all(is_intact) {
+            return Err(Miss::Failed);
+        }
+        Ok(buffer
+            .freeze()
+            .slice((start - span.start) as usize..(end - span.start) as usize))
+    }
 }
 
 #[cfg(test)]
@@ -172,19 +213,21 @@ mod tests {
         let beside = std::env::current_exe().unwrap();
         let folder = tempfile::tempdir_in(beside.parent().unwrap()).unwrap();
         let path = folder.path().join("block");
-        assert_eq!(
-            borrowed(&path, BlockId(8)).await.read(0, 1),
-            Err(Miss::Failed)
-        );
+        for read in [Loan::read, Loan::read_large] {
+            assert_eq!(
+                read(&borrowed(&path, BlockId(8)).await, 0, 1),
+                Err(Miss::Failed)
+            );
 
-        let loan = borrowed(&path, BLOCK).await;
-        assert_eq!(loan.read(3, 8).unwrap(), "lowor");
-        assert_eq!(loan.read(9, 11), Err(Miss::Newer));
-        let file = File::options().write(true).open(&path).unwrap();
-        file.write_all_at(b"j", 128).unwrap();
-        assert_eq!(loan.read(4, 5), Err(Miss::Failed));
-        assert_eq!(loan.read(5, 10).unwrap(), "world");
-        file.set_len(200).unwrap();
-        assert_eq!(loan.read(5, 6), Err(Miss::Failed));
+            let loan = borrowed(&path, BLOCK).await;
+            assert_eq!(read(&loan, 3, 8).unwrap(), "lowor");
+            assert_eq!(read(&loan, 9, 11), Err(Miss::Newer));
+            let file = File::options().write(true).open(&path).unwrap();
+            file.write_all_at(b"j", 128).unwrap();
+            assert_eq!(read(&loan, 4, 5), Err(Miss::Failed));
+            assert_eq!(read(&loan, 5, 10).unwrap(), "world");
+            file.set_len(200).unwrap();
+            assert_eq!(read(&loan, 5, 6), Err(Miss::Failed));
+        }
     }
 }

@@ -28,10 +28,10 @@ mod transport;
 pub use accept::Accepted;
 pub use admission::Caller;
 pub use client::{Client, Revised};
+pub use codec::{Buffer, Framed, Incoming, Outgoing, transport, trim_buffers};
 pub use codec::{
     FRAME_BYTES_MAX, FrameError, MESSAGE_BYTES_MAX, PAYLOADS_BYTES_MAX, PAYLOADS_MAX, WireError,
 };
-pub use codec::{Framed, Incoming, Outgoing, transport, trim_buffers};
 pub use deadline::within;
 pub use dial::{Dialed, dial, dial_as, dial_to_join};
 pub use dial_error::DialError;

@@ -71,7 +71,7 @@ pub fn trim_buffers() {
 }
 
 /// `len` bytes to be filled.
-pub(crate) struct Buffer {
+pub struct Buffer {
     memory: Vec<u8>,
     start: usize,
     len: usize,
@@ -79,7 +79,7 @@ pub(crate) struct Buffer {
 
 impl Buffer {
     /// Returns a buffer of `len` bytes with arbitrary content.
-    pub(crate) fn take(len: usize) -> Buffer {
+    pub fn take(len: usize) -> Buffer {
         let (class, size) = class_of(len);
         let pooled = class.and_then(|class| class.lock().take());
         let memory = match pooled {
@@ -94,12 +94,12 @@ impl Buffer {
     }
 
     /// Returns the bytes to fill.
-    pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
+    pub fn bytes_mut(&mut self) -> &mut [u8] {
         &mut self.memory[self.start..][..self.len]
     }
 
     /// Converts to shared bytes. The memory returns to the pool when the last reference is dropped.
-    pub(crate) fn freeze(self) -> Bytes {
+    pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
 }

@@ -10,7 +10,7 @@ mod reader;
 mod stall;
 mod writer;
 
-pub use buffers::trim_buffers;
+pub use buffers::{Buffer, trim_buffers};
 pub use frame::{
     FRAME_BYTES_MAX, FrameError, MESSAGE_BYTES_MAX, PAYLOADS_BYTES_MAX, PAYLOADS_MAX, WireError,
 };
