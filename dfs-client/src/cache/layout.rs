@@ -57,6 +57,8 @@ pub(crate) struct Extents {
     places: HashMap<BlockId, Arc<BlockPlace>>,
     /// The offset at which the next eviction starts.
     hand: u64,
+    /// The range without holes that the last search found. Writes cannot add a hole to it.
+    dense: FileRange,
 }
 
 impl Extents {
@@ -82,6 +84,9 @@ impl Extents {
             end: layout.until,
         };
         self.clear(range);
+        if !self.dense.overlap(range).is_empty() {
+            self.dense = FileRange::default();
+        }
         for place in layout.blocks {
             if self.places.get(&place.block).map(Arc::as_ref) != Some(&place) {
                 self.places.insert(place.block, Arc::new(place));
@@ -150,6 +155,18 @@ impl Extents {
     pub(crate) fn punch(&mut self, range: FileRange) {
         self.clear(range);
         self.mark_known(range);
+        self.dense = FileRange::default();
+    }
+
+    /// Returns the end of the stored bytes that follow offset `at` without a gap.
+    pub(crate) fn stored_until(&mut self, at: u64) -> u64 {
+        if !(self.dense.start..=self.dense.end).contains(&at) {
+            self.dense = FileRange::of(at, 0);
+        }
+        while let Some((extent, _)) = self.at(self.dense.end) {
+            self.dense.end = extent.range().end;
+        }
+        self.dense.end
     }
 
     /// Returns the cached extent that contains offset `at`, and its block's place.
@@ -386,5 +403,34 @@ mod tests {
                 prop_assert_eq!(&seen, &oracle);
             }
         }
+    }
+
+    #[test]
+    fn a_search_for_a_hole_resumes_until_a_punch() {
+        let place = Arc::new(BlockPlace {
+            block: BlockId(1),
+            replicas: Vec::new(),
+            sealed: None,
+            placement: 0,
+            capability: Default::default(),
+        });
+        let extent = |file_offset| Extent {
+            file_offset,
+            len: 10,
+            block: place.block,
+            block_offset: 0,
+        };
+        let mut extents = Extents::none();
+        [0, 10, 30]
+            .into_iter()
+            .for_each(|at| extents.put(extent(at), &place));
+        assert_eq!(extents.stored_until(0), 20);
+        extents.put(extent(20), &place);
+        assert_eq!(
+            (extents.stored_until(5), extents.dense),
+            (40, FileRange::of(0, 40))
+        );
+        extents.punch(FileRange::of(12, 1));
+        assert_eq!([0, 13].map(|at| extents.stored_until(at)), [12, 40]);
     }
 }

@@ -47,19 +47,22 @@ impl File {
 }
 
 impl State {
-    fn find(&self, from: u64, what: Seek) -> Result<Option<u64>, Unplanned> {
+    fn find(&mut self, from: u64, what: Seek) -> Result<Option<u64>, Unplanned> {
         if self.committed.stale {
             return Err(Unplanned::Moved);
         }
         let size = self.size();
         let mut at = from;
         while at < size {
-            let part = match &self.committed.content {
+            let part = match &mut self.committed.content {
                 Content::Inline(bytes) => inline_part(bytes.len() as u64, at, size),
                 Content::Extents(extents) => {
                     let part = extents.part(at, size);
                     let end = part.range().end;
                     match part {
+                        Part::Stored(_) if what == Seek::Hole => {
+                            (Seek::Data, extents.stored_until(at))
+                        }
                         Part::Stored(_) => (Seek::Data, end),
                         Part::Hole(_) => (Seek::Hole, end),
                         Part::Unknown(_) => return Err(Unplanned::Unknown(at)),
