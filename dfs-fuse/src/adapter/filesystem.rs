@@ -52,7 +52,7 @@ impl Filesystem for Adapter {
         self.reader
             .callers
             .note_lookup(request.pid(), InodeId(parent.0));
-        self.look_up(parent, name, reply);
+        self.look_up(Some(request.pid()), parent, name, reply);
     }
 
     fn forget(&self, _: &Request, inode: INodeNo, lookups: u64) {

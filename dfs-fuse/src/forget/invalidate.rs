@@ -13,6 +13,7 @@ use super::drain::drain;
 use super::{
     kernel::{Entries, Kernel},
     looks::{Asks, BufferedWrite, RequestTracker, TrackedRequest},
+    replied::{APPLY_DELAY, Replied},
 };
 use crate::handoff::Handoff;
 use dfs_client::CacheHolder;
@@ -69,9 +70,6 @@ const PAGE_THREADS: usize = 4;
 /// Maximum time that a write waits for a descheduled reader of its pages.
 const READER_WAIT: Duration = Duration::from_millis(300);
 
-/// Time that the kernel is assumed to need to apply a reply. Within it, invalidation is repeated.
-const APPLY_DELAY: Duration = Duration::from_millis(10);
-
 /// Sends invalidations to the kernel. Clones share all state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Invalidator {
@@ -90,33 +88,6 @@ struct Shared {
     held: Mutex<HashMap<InodeId, u32>>,
     recent: Mutex<Replied>,
     looks: RequestTracker,
-}
-
-/// Directories and inodes named in recent replies, in two generations.
-#[derive(Debug, Default)]
-struct Replied {
-    /// Start of the current generation, which lasts at most [`APPLY_DELAY`].
-    since: Option<Instant>,
-    now: HashSet<InodeId>,
-    /// The previous generation.
-    before: HashSet<InodeId>,
-}
-
-impl Replied {
-    fn pass(&mut self, now: Instant) {
-        let Some(age) = self.since.map(|since| now.saturating_duration_since(since)) else {
-            self.since = Some(now);
-            return;
-        };
-        if age >= APPLY_DELAY {
-            std::mem::swap(&mut self.before, &mut self.now);
-            self.now.clear();
-            self.since = Some(now);
-        }
-        if age >= APPLY_DELAY * 2 {
-            self.before.clear();
-        }
-    }
 }
 
 /// Queued invalidations.
@@ -170,9 +141,19 @@ impl Invalidator {
     /// Records an entry or setattr reply for these inodes. Unlike a getattr reply, the kernel
     /// applies it even after a concurrent invalidation.
     pub(crate) fn note_reply(&self, inodes: impl IntoIterator<Item = InodeId>) {
-        let mut recent = self.shared.recent.lock();
-        recent.pass(Instant::now());
-        recent.now.extend(inodes);
+        self.note_reply_to(None, inodes);
+    }
+
+    /// Like [`Invalidator::note_reply`], for a reply that `thread` applies before it sleeps again.
+    pub(crate) fn note_reply_to(
+        &self,
+        thread: Option<u32>,
+        inodes: impl IntoIterator<Item = InodeId>,
+    ) {
+        self.shared
+            .recent
+            .lock()
+            .note(thread, inodes, Instant::now());
     }
 
     /// Tracks a getattr or read request until the guard is dropped.
@@ -392,10 +373,13 @@ fn waits_for_page(thread: &Path) -> bool {
 }
 
 impl Shared {
-    fn replied_recently(&self, mut inodes: impl Iterator<Item = InodeId>) -> bool {
-        let mut recent = self.recent.lock();
-        recent.pass(Instant::now());
-        inodes.any(|inode| recent.now.contains(&inode) || recent.before.contains(&inode))
+    /// Whether the kernel may have yet to apply a reply about these inodes. A reply wakes its thread,
+    /// which does not sleep interruptibly before it has applied the reply.
+    fn replied_recently(&self, inodes: impl Iterator<Item = InodeId>) -> bool {
+        let threads = self.recent.lock().threads(inodes, Instant::now());
+        threads
+            .into_iter()
+            .any(|thread| thread.and_then(dfs_host::procfs::state) != Some('S'))
     }
 
     /// Invalidates the recalled state and waits, except for entries in locally held directories.

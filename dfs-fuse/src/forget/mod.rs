@@ -6,6 +6,7 @@ mod invalidate;
 mod kernel;
 mod looks;
 mod references;
+mod replied;
 
 pub(crate) use invalidate::Invalidator;
 pub(crate) use looks::{Asks, BufferedWrite};
