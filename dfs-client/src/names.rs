@@ -1,8 +1,9 @@
-//! Namespace operations: lookup, link, unlink and extended attributes.
+//! Namespace operations: lookup, link and unlink.
 
 mod make;
 mod prefetch;
 mod rename;
+mod xattr;
 
 use crate::{
     error::Error,
@@ -10,10 +11,9 @@ use crate::{
     link::{Reply, Source, ask},
     table::journals,
 };
-use bytes::Bytes;
 use dfs_proto::{
     attr::{Attr, FileKind},
-    change::{Change, Changed, Remover, XattrMode},
+    change::{Change, Changed, Remover},
     error::FsError,
     id::InodeId,
     name::Name,
@@ -269,52 +269,5 @@ impl Dfs {
             self.table.note_removed(attr.inode);
         }
         Ok(self.learn(attr, source))
-    }
-
-    /// The value of an extended attribute.
-    pub async fn getxattr(&self, inode: InodeId, name: Bytes) -> Result<Bytes, Error> {
-        let master = &self.core.master;
-        let value = ask!(master, "an extended attribute", getxattr(inode, name));
-        Ok(value.await?.answer)
-    }
-
-    /// The names of all extended attributes.
-    pub async fn listxattr(&self, inode: InodeId) -> Result<Vec<Bytes>, Error> {
-        let names = ask!(self.core.master, "extended attributes", listxattr(inode));
-        Ok(names.await?.answer)
-    }
-
-    /// Sets an extended attribute. For an access-control list, `kill_set_group` means that the
-    /// caller is not in the inode's group.
-    pub async fn setxattr(
-        &self,
-        inode: InodeId,
-        name: Bytes,
-        value: Bytes,
-        mode: XattrMode,
-        kill_set_group: bool,
-    ) -> Result<(), Error> {
-        let change = Change::SetXattr {
-            inode,
-            name,
-            value,
-            mode,
-            kill_set_group,
-        };
-        self.changed_attr(change).await
-    }
-
-    /// Removes an extended attribute.
-    pub async fn removexattr(&self, inode: InodeId, name: Bytes) -> Result<(), Error> {
-        self.changed_attr(Change::RemoveXattr { inode, name }).await
-    }
-
-    async fn changed_attr(&self, change: Change) -> Result<(), Error> {
-        let Reply { source, answer, .. } = self.change(change).await?;
-        let Changed::Attr(attr) = answer else {
-            return Err(Error::Unfitting("to a change of attributes".to_owned()));
-        };
-        self.learn(attr, source);
-        Ok(())
     }
 }

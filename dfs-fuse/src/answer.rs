@@ -144,7 +144,7 @@ fn is_often_local(verb: Verb) -> bool {
     matches!(
         verb,
         Create | Link | Mkdir | Open | Rename | Rmdir | Setattr | Symlink | Unlink
-    ) || matches!(verb, Verb::Readdir | Verb::Readdirplus)
+    ) || matches!(verb, Verb::Readdir | Verb::Readdirplus | Verb::Setxattr)
 }
 
 /// Replies with the error's errno, and logs a warning if the error needs attention.

@@ -143,14 +143,16 @@ impl Dfs {
         let Changed::Made { attr, .. } = &reply.answer else {
             return;
         };
-        if attr.kind != FileKind::Directory || !self.core.write_behind.load(Ordering::Relaxed) {
+        let is_on = self.core.write_behind.load(Ordering::Relaxed);
+        // The master opens it for every session that has ever leased ids.
+        if attr.kind != FileKind::Directory || !is_on && session.window.lock().ids == Some(0..0) {
             return;
         }
         let stamp = reply.writes.and(reply.source.stamp);
         session.window.update_leases(|leases| {
             let is_valid =
                 stamp.is_some_and(|stamp| self.core.attrs.keeps_claim(attr.inode, stamp));
-            match is_valid && leases.generation() == generation {
+            match is_on && is_valid && leases.generation() == generation {
                 true => leases.add(
                     attr,
                     Terms {
