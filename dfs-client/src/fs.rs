@@ -140,6 +140,11 @@ impl Dfs {
         self.core.write_behind.store(true, Ordering::Relaxed);
     }
 
+    /// Makes later changes wait for the master again. They still follow the deferred ones.
+    pub fn disable_write_behind(&self) {
+        self.core.write_behind.store(false, Ordering::Relaxed);
+    }
+
     /// Returns the client's identity.
     pub fn keyring(&self) -> &Keyring {
         self.core.master.keyring()

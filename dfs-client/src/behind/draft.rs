@@ -74,13 +74,22 @@ pub(crate) fn current(core: &Core) -> Option<Arc<Session>> {
 
 /// Waits for room in the window, if changes of `inode` can be deferred at all.
 pub(crate) async fn make_room(core: &Core, inode: InodeId) -> Result<(), Error> {
-    let is_full = current(core).is_some_and(|session| {
+    let Some(session) = current(core) else {
+        return Ok(());
+    };
+    let oldest_if_full = || {
         let window = session.window.lock();
-        window.queue.is_full(core.now()) && window.leases.holds(inode)
-    });
-    match is_full {
-        true => core.master.drain_current().await,
-        false => Ok(()),
+        let is_full = window.queue.is_full(core.now()) && window.leases.holds(inode);
+        is_full.then(|| window.queue.applied() + 1)
+    };
+    let Some(oldest) = oldest_if_full() else {
+        return Ok(());
+    };
+    // If the first batch makes room, the caller works beside the next one.
+    match core.master.drain_until(&session, oldest).await {
+        Ok(()) if oldest_if_full().is_some() => core.master.drain_current().await,
+        Err(Error::SessionLost) => Ok(()),
+        drained => drained,
     }
 }
 

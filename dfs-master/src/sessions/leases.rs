@@ -118,6 +118,8 @@ struct Held {
     quick_recalls: u8,
     recalled: Duration,
     hot_until: Duration,
+    /// The last query or change by another session than the last changer.
+    contended: Option<Duration>,
 }
 
 /// The leases.
@@ -221,9 +223,12 @@ impl Leases {
         now: Duration,
     ) -> ReadLease {
         let mut all = self.readers.has_room(session);
-        let (mut written, quiet) = (Vec::new(), Held::default());
+        let (mut written, mut quiet) = (Vec::new(), Held::default());
         for inode in inodes {
-            let held = self.held(inode).unwrap_or(&quiet);
+            let held = self.shard(inode).get_mut(&inode).unwrap_or(&mut quiet);
+            if held.last_changer != Some(session) {
+                held.contended = Some(now);
+            }
             if held.foreign_writer(session).is_some() {
                 written.push(inode);
             } else if held.is_changed_by_others(session) {
@@ -348,7 +353,7 @@ impl Leases {
             others.retain(|one| *one != session);
             let held = self.shard(inode).entry(inode).or_default();
             if held.last_changer != Some(session) {
-                held.last_changer = Some(session);
+                held.contended = held.last_changer.replace(session).map(|_| now);
                 held.generation += 1;
             }
             let foreign = held.is_changed_by_others(session);

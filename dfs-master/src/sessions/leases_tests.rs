@@ -146,6 +146,48 @@ fn a_new_inode_regains_its_write_lease_when_its_batch_is_sent_again() {
 }
 
 #[test]
+fn an_acquisition_yields_to_readers_and_to_requests_in_progress() {
+    let mut leases = Leases::of(0);
+    leases.pin(DIR);
+    assert!(lent(&mut leases, A, [DIR], at(5)) && lent(&mut leases, B, [DIR], at(5)));
+    leases.evict(B, DIR, at(5));
+    assert_eq!(
+        leases.acquire(A, DIR, at(9)),
+        None,
+        "B has read since the recall"
+    );
+    leases.evict(B, DIR, at(6));
+    leases.pin(DIR);
+    assert_eq!(
+        leases.acquire(A, DIR, at(9)),
+        None,
+        "a request has found no writer"
+    );
+    leases.unpin(DIR);
+    assert!(leases.acquire(A, DIR, at(9)).is_some());
+}
+
+#[test]
+fn only_an_active_reader_keeps_acquisitions_off_a_hot_directory() {
+    for is_active in [false, true] {
+        let mut leases = Leases::of(0);
+        assert!(lent(&mut leases, B, [DIR], at(0)));
+        for _ in 0..HEAT_RECALLS {
+            let begun = leases.begin(A, entry("x"), at(5));
+            leases.end(&begun, true, at(5));
+        }
+        assert!(!lent(
+            &mut leases,
+            if is_active { B } else { A },
+            [DIR],
+            at(5)
+        ));
+        leases.cool(A, DIR, at(4));
+        assert_eq!(leases.is_calm(A, DIR, at(5)), !is_active);
+    }
+}
+
+#[test]
 fn names_are_changed_one_at_a_time() {
     let mut leases = Leases::of(0);
     let both = [(DIR, name("a")), (DIR, name("b"))];

@@ -27,14 +27,17 @@ use tokio::time::{Instant, timeout};
 const LATE_CHANGE_MAX: Duration = Duration::from_secs(120);
 
 /// Suspends the lease when a change times out or is cancelled. The change may still apply, and the
-/// master sends its author no recall.
-struct Unanswered<'a>(&'a Master);
+/// master sends its author no recall. The client's next session gets one.
+struct Unanswered<'a>(&'a Master, &'a Session);
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        let Unanswered(master) = self;
-        let until = master.clock.monotonic() + LATE_CHANGE_MAX;
-        master.lease.suspend(until);
+        let Unanswered(master, session) = self;
+        if !session.ended.is_cancelled() {
+            master
+                .lease
+                .suspend(master.clock.monotonic() + LATE_CHANGE_MAX);
+        }
     }
 }
 
@@ -105,7 +108,7 @@ impl Master {
             let (ticket, change) = (taken.ticket(), change.for_revision(revision));
             async move { client.change(context, ticket, change).await }
         };
-        let unanswered = Unanswered(self);
+        let unanswered = Unanswered(self, session);
         let answer = self.until_answered("a change", Some(session), send).await;
         if !matches!(answer, Err(Error::TimedOut { .. })) {
             std::mem::forget(unanswered);

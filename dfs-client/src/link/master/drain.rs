@@ -16,9 +16,14 @@ impl Master {
         session: &Session,
         about: Option<InodeId>,
     ) -> Result<(), Error> {
-        let Some(number) = session.window.unapplied(about) else {
-            return Ok(());
-        };
+        match session.window.unapplied(about) {
+            Some(number) => self.drain_until(session, number).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until the master has applied deferred change `number`.
+    pub(crate) async fn drain_until(&self, session: &Session, number: u64) -> Result<(), Error> {
         let (what, after) = ("earlier changes", self.settings.operation_timeout);
         let _row = self.waits.write(Wait::Master { what, why: None });
         let applied = session

@@ -156,7 +156,7 @@ impl Queue {
         })
     }
 
-    fn applied(&self) -> u64 {
+    pub(crate) fn applied(&self) -> u64 {
         self.last - self.entries.len() as u64
     }
 

@@ -21,7 +21,11 @@ use dfs_proto::{
     session::acquire::{ACQUIRED_MAX, Acquisition, Intent},
     view::{Cookie, Entry},
 };
-use std::{collections::HashSet, ops::ControlFlow, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    ops::ControlFlow,
+    time::Duration,
+};
 
 /// The entries that a walk may examine for each inode that it may choose. It blocks the applier.
 const EXAMINED_PER_INODE: usize = 8;
@@ -75,7 +79,10 @@ pub(super) fn choose(
     since: Duration,
 ) -> Result<Vec<Chosen>, FsError> {
     let most = request.most.min(ACQUIRED_MAX) as usize;
+    let mut ended = sessions.leases.lock().sessions();
+    ended.retain(|one| !sessions.table.lock().is_open(*one));
     let mut walk = Walk {
+        ended,
         view: sessions.reader.view_tables(),
         now: sessions.now(),
         sessions,
@@ -102,6 +109,7 @@ struct Walk<'a> {
     most: usize,
     examined: usize,
     bytes: u64,
+    ended: BTreeSet<SessionId>,
     seen: HashSet<InodeId>,
     chosen: Vec<Chosen>,
 }
@@ -228,10 +236,9 @@ impl Walk<'_> {
                 }
                 after = cookie;
                 let is_directory = kind == FileKind::Directory;
-                if (depth > 0 || !is_directory)
-                    && self.consider(inode, Some((directory, name)), self.since, false)?
-                    && is_directory
-                {
+                let is_wanted = depth > 0 || !is_directory;
+                let place = Some((directory, name));
+                if is_wanted && self.consider(inode, place, self.since, false)? && is_directory {
                     self.entries(inode, 0, Cookie::MAX, depth - 1)?;
                 }
                 self.examined += 1;
@@ -261,7 +268,9 @@ impl Walk<'_> {
             0 => None,
             _ => self.view.row::<OpenRow>((session, inode))?,
         };
-        let leases = self.sessions.leases.lock();
+        let mut leases = self.sessions.leases.lock();
+        leases.drop_ended(inode, &self.ended);
+        leases.cool(session, inode, since);
         let (is_unshared, is_held) = match self.request.intent {
             Intent::Read => (true, own.is_some()),
             Intent::Change => (

@@ -2,7 +2,7 @@
 
 use super::{Leases, ReadLease};
 use dfs_proto::id::{InodeId, SessionId};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 impl Leases {
     /// Keeps acquisitions off an inode's write lease, until [`Leases::unpin`].
@@ -12,6 +12,31 @@ impl Leases {
 
     pub(crate) fn unpin(&mut self, inode: InodeId) {
         self.edit(inode, |held| held.pins -= 1);
+    }
+
+    /// The sessions that have read leases, including ended ones until their sweep.
+    pub(crate) fn sessions(&self) -> BTreeSet<SessionId> {
+        self.readers.sessions().collect()
+    }
+
+    /// Drops the leases of `ended` sessions on one inode.
+    pub(crate) fn drop_ended(&mut self, inode: InodeId, ended: &BTreeSet<SessionId>) {
+        if !ended.is_empty() {
+            self.readers.release(inode, |one, _| ended.contains(&one));
+            self.edit(inode, |held| {
+                _ = held.writer.take_if(|one| ended.contains(&one.session))
+            });
+        }
+    }
+
+    /// Ends the heat of a directory that only `session` has used from `since` on. The recalls of idle
+    /// readers have caused that heat.
+    pub(crate) fn cool(&mut self, session: SessionId, inode: InodeId, since: Duration) {
+        self.edit(inode, |held| {
+            if held.last_changer == Some(session) && held.contended < Some(since) {
+                held.hot_until = Duration::ZERO;
+            }
+        });
     }
 
     /// Whether an inode is neither changing nor contended, and no other session writes it.
