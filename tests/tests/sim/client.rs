@@ -1,6 +1,7 @@
 //! The simulated client workload: runs random file operations and records their results in the
 //! oracles.
 
+mod old;
 mod registers;
 pub(crate) mod trees;
 
@@ -78,6 +79,7 @@ impl Client {
             } else {
                 client = client.start_over().await;
                 client.verify_names(cuts).await;
+                client.read_old(number).await;
             }
             // A run with outages lasts longer, and should cost no more.
             let pause_ms = if client.world.has_outages { 400 } else { 60 };
@@ -102,8 +104,6 @@ impl Client {
             },
         };
         world.names(number).home = Some((home, order));
-        // Only the trees get write leases: the other oracles allow no loss with a killed client.
-        dfs.enable_write_behind();
         Client {
             world,
             number,
@@ -137,10 +137,12 @@ impl Client {
         let files = self.open.len();
         match below(100) {
             _ if self.world.has_outages && below(3) == 0 => self.read_tree().await,
-            _ if self.world.has_outages && below(6) == 0 => self.fill_tree().await,
+            _ if self.world.has_outages && below(6) == 0 => self.deferring(Client::fill_tree).await,
             _ if below(5) == 0 => self.use_register().await,
-            _ if below(12) == 0 => self.fill_tree().await,
+            _ if below(12) == 0 => self.deferring(Client::fill_tree).await,
             _ if below(8) == 0 => self.read_tree().await,
+            _ if below(16) == 0 => self.deferring(Client::replace_old).await,
+            _ if below(100) == 0 => self.read_old(1 + below(self.world.clients())).await,
             _ if files == 0 => self.create().await,
             0..=7 if files < FILES => self.create().await,
             0..=7 => self.remove().await,
@@ -154,6 +156,13 @@ impl Client {
             63..=74 => self.read_others().await,
             _ => self.write().await,
         }
+    }
+
+    /// Runs `work` with write-behind. The oracles of the other work allow no loss with a killed client.
+    async fn deferring(&mut self, work: impl AsyncFnOnce(&mut Client)) {
+        self.dfs.enable_write_behind();
+        work(self).await;
+        self.dfs.disable_write_behind();
     }
 
     /// Runs an operation and records its result. A timeout is a violation.

@@ -37,6 +37,8 @@ pub(crate) struct Names {
     pub(crate) order: Order,
     /// The directories that are filled with write-behind.
     pub(crate) trees: Vec<Tree>,
+    /// The directory of the old files, once they are synced.
+    pub(crate) old: Option<InodeId>,
     /// The number of starts of the client.
     pub(crate) life: u64,
 }

@@ -2,7 +2,7 @@
 //!
 //! The daemons share the test's thread, so a change that returns without yielding was deferred.
 
-use super::{CALLER, Cluster, bytes, name};
+use super::{CALLER, Cluster, acquire::until_acquired, bytes, name};
 use dfs_client::{Dfs, Error, OpenHow};
 use dfs_proto::{
     attr::{Attr, FileKind, SetAttr, SetTime},
@@ -16,7 +16,7 @@ use futures::FutureExt;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 use std::{collections::BTreeMap, time::Duration};
 
-async fn writer(cluster: &Cluster) -> Dfs {
+pub(super) async fn writer(cluster: &Cluster) -> Dfs {
     let dfs = cluster.client().await;
     dfs.enable_write_behind();
     dfs
@@ -106,6 +106,31 @@ pub(super) async fn change(
     Ok(())
 }
 
+/// Makes a directory with a write lease, and returns it with those below. One that `is_old` gets random
+/// entries first, and its lease by an acquisition.
+pub(super) async fn random_start(
+    dfs: &Dfs,
+    text: &str,
+    is_old: bool,
+    rng: &mut SmallRng,
+) -> Vec<InodeId> {
+    if !is_old {
+        return vec![warm(dfs, text).await];
+    }
+    dfs.disable_write_behind();
+    let mut directories = vec![warm(dfs, text).await];
+    for _ in 0..15 {
+        let changed = change(dfs, rng, &mut directories).await;
+        assert!(
+            matches!(changed, Ok(()) | Err(Error::Refused(_))),
+            "{changed:?}"
+        );
+    }
+    dfs.enable_write_behind();
+    until_acquired(dfs, directories[0]).await;
+    directories
+}
+
 /// Returns the attributes under each possible name below `top`.
 async fn tree(dfs: &Dfs, top: InodeId) -> BTreeMap<(InodeId, u8), Attr> {
     let (mut found, mut directories) = (BTreeMap::new(), vec![top]);
@@ -132,10 +157,9 @@ async fn predicted_attributes_equal_those_of_the_master() {
     let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
     let mut rng = SmallRng::seed_from_u64(1);
     for round in 0..if dfs_tests::long() { 3000 } else { 60 } {
-        let top = mkdir(&ours, InodeId::ROOT, &round.to_string())
-            .await
-            .unwrap();
-        let mut directories = vec![top];
+        let mut directories =
+            random_start(&ours, &round.to_string(), round % 4 == 0, &mut rng).await;
+        let top = directories[0];
         for _ in 0..rng.random_range(1..30) {
             let changed = change(&ours, &mut rng, &mut directories).await;
             assert!(

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may stop where it is")]
 
+mod acquire;
 mod behind;
 mod faults;
 mod locks;

@@ -4,7 +4,8 @@
 
 use super::{
     CALLER, Cluster,
-    behind::{change, content, deferred, mkdir, put, warm},
+    acquire::until_acquired,
+    behind::{change, content, deferred, mkdir, put, random_start, warm},
     name,
     removers::{remover, snapshot},
 };
@@ -137,11 +138,9 @@ fn a_replay_builds_the_tree_that_the_client_has_acknowledged() {
     for round in 0..if dfs_tests::long() { 1000 } else { 15 } {
         let seed = rng.random();
         let build = async |text: String| {
-            let (top, mut rng) = (
-                warm(&world.ours, &text).await,
-                SmallRng::seed_from_u64(seed),
-            );
-            let mut directories = vec![top];
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let mut directories = random_start(&world.ours, &text, round % 3 == 0, &mut rng).await;
+            let top = directories[0];
             for _ in 0..rng.random_range(1..60) {
                 let changed = change(&world.ours, &mut rng, &mut directories).await;
                 assert!(
@@ -264,6 +263,32 @@ fn a_late_save_of_an_editor_leaves_newer_work_under_its_name() {
     world.run(ours.sync_names()).unwrap_err();
     assert!(world.files(&["top"]) == files([("/first", &[1; 5000]), ("/text", b"theirs")]));
     assert!(world.files(&["dfs-conflicts", "client-7", "top"]) == files([("/text", b"ours")]));
+}
+
+#[test]
+fn a_late_removal_of_old_files_spares_the_one_that_has_changed() {
+    let world = World::new();
+    let (ours, theirs) = (&world.ours, &world.theirs);
+    let inode = world.run(async {
+        ours.disable_write_behind();
+        let top = mkdir(ours, ROOT, "top").await.unwrap();
+        let inode = put(ours, top, "changed", b"old").await.unwrap();
+        put(ours, top, "same", b"old").await.unwrap();
+        ours.enable_write_behind();
+        until_acquired(ours, top).await;
+        for text in ["changed", "same"] {
+            deferred(ours.unlink(top, &name(text)));
+        }
+        inode
+    });
+    world.fence();
+    world.there.block_on(async {
+        let file = super::open(theirs, inode).await;
+        file.write(Some(0), b"theirs", false).await.unwrap();
+        file.fsync().await.unwrap();
+    });
+    world.run(ours.sync_names()).unwrap_err();
+    assert!(world.files(&["top"]) == files([("/changed", b"theirs")]));
 }
 
 #[test]

@@ -30,14 +30,20 @@ impl Client {
             (names.next, names.life)
         });
         let text = name(&format!("tree{number}"));
-        let made = self
-            .dfs
-            .make(self.home, &text, Make::Directory, 0o755, CALLER);
-        let Ok(directory) = self
-            .finish("mkdir of a tree", made)
-            .await
-            .map(|attr| attr.inode)
-        else {
+        let made = async {
+            // Half of the trees begin without a write lease, like old ones.
+            if below(2) == 0 {
+                self.dfs.disable_write_behind();
+            }
+            let made = self
+                .dfs
+                .make(self.home, &text, Make::Directory, 0o755, CALLER)
+                .await?;
+            self.dfs.enable_write_behind();
+            // This query delivers a deferred mkdir, whose replay would change the inode's number.
+            self.dfs.listxattr(made.inode).await.map(|_| made.inode)
+        };
+        let Ok(directory) = self.finish("mkdir of a tree", made).await else {
             return;
         };
         let at = self.world.names(self.number).trees.len();

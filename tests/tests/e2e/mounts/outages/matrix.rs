@@ -20,14 +20,15 @@ const FILES: [(&str, usize); 6] = [
     ("d/g", 9000),
 ];
 
-/// Each program moves trees into new directories until it fails, and records its exit codes.
+/// Each program moves trees into new directories, or over old trees, until it fails, and records its exit codes.
 const PROGRAMS: &str = r#"
     with_cp() { cp -r "$1" "$2" && rm -r "$1"; }
     with_mv() { mv "$1" "$2"; }
     with_rsync() { rsync -r --remove-source-files "$1/" "$2"; }
     with_tar() { mkdir "$2" && tar xf tree.tar -C "$2"; }
+    with_old() { rsync -rI --remove-source-files "$1/" "$mount/old/$round"; }
     tar cf tree.tar -C tree . && mkdir src
-    for program in cp mv rsync tar; do
+    for program in cp mv rsync tar old; do
         for round in $(seq 150); do
             [ -e stop ] && break
             name=$program-$round; cp -r tree src/$name
@@ -109,6 +110,11 @@ fn cross(outage: Outage, length: Duration, is_watched: bool) {
     for (name, len) in FILES {
         fs::write(folder.join("tree").join(name), bytes(len)).expect("is written");
     }
+    shell::ok(&format!(
+        "cd {}; mkdir -p old/{{1..20}}/d; echo old | tee old/{{1..20}}/{{a,c,d/e}}; sync old",
+        theirs.display()
+    ));
+    cluster.mounts[1].remount();
     let (here, mount) = (folder.display(), cluster.path().display());
     let programs = shell::start(&format!("cd {here}; mount={mount}; {PROGRAMS}"));
     let codes = || fs::read_to_string(folder.join("codes")).unwrap_or_default();
@@ -132,8 +138,9 @@ fn cross(outage: Outage, length: Duration, is_watched: bool) {
     );
     for (tree, code) in codes.lines().filter_map(|line| line.split_once(' ')) {
         for (name, len) in FILES {
-            let is_in = |top: &Path| fs::read(top.join(tree).join(name)).ok() == Some(bytes(len));
-            let is_safe = is_in(&theirs) || code != "0" && is_in(&folder.join("src"));
+            let is_in = |top: &Path| fs::read(top.join(name)).ok() == Some(bytes(len));
+            let is_safe = is_in(&theirs.join(tree.replace("old-", "old/")))
+                || code != "0" && is_in(&folder.join("src").join(tree));
             assert!(is_safe, "{case}: {tree}/{name}, exit code {code}\n{said}");
         }
     }

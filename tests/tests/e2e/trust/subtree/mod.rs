@@ -1,6 +1,7 @@
 //! Limited clients: one subtree (T5), read-only access and root squash.
 
 mod activity;
+mod behind;
 mod border;
 mod calls;
 mod mounted;

@@ -102,6 +102,15 @@ pub(super) struct Raw {
 }
 
 impl Raw {
+    pub(super) fn ticket(&self) -> Ticket {
+        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
+        Ticket {
+            session: self.session,
+            sequence,
+            all_below: 1,
+        }
+    }
+
     pub(super) async fn change(&self, change: Change) -> Result<Changed, FsError> {
         self.send(self.sequence.fetch_add(1, Ordering::Relaxed), change)
             .await

@@ -1,0 +1,307 @@
+//! Tests acquisitions: write-behind and read-ahead in trees that exist already.
+
+use super::{
+    Cluster,
+    behind::{content, deferred, mkdir, put, writer},
+    bytes, name,
+    tapped::Tapped,
+};
+use dfs_client::{Dfs, Error, OpenHow};
+use dfs_proto::{
+    attr::{AclKind, SetAttr},
+    change::{Change, RenameMode, XattrMode},
+    error::FsError,
+    id::InodeId,
+    service::{AdminClient, MasterRequest, MasterResponse, MinionRequest},
+    view::Limits,
+};
+use dfs_tests::wait::soon;
+use futures::FutureExt;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::time::{sleep, timeout};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Has another client make and sync directories of files. Returns each file with its place.
+async fn old_tree(
+    cluster: &Cluster,
+    directories: u64,
+    files: u64,
+) -> Vec<(InodeId, String, InodeId)> {
+    let (maker, mut made) = (writer(cluster).await, Vec::new());
+    let top = mkdir(&maker, InodeId::ROOT, "top").await.unwrap();
+    for directory in 0..directories {
+        let directory = mkdir(&maker, top, &directory.to_string()).await.unwrap();
+        for text in (0..files).map(|file| file.to_string()) {
+            let file = put(&maker, directory, &text, &bytes(made.len() as u64, 5000)).await;
+            made.push((directory, text, file.unwrap()));
+        }
+    }
+    let last = super::open(&maker, made.last().unwrap().2).await;
+    last.fsync().await.unwrap();
+    maker.shutdown(PATIENCE).await.unwrap();
+    made
+}
+
+fn mode(mode: u16) -> SetAttr {
+    SetAttr {
+        mode: Some(mode),
+        ..SetAttr::default()
+    }
+}
+
+/// Sets an inode's mode until that is deferred, and leaves the window empty.
+pub(super) async fn until_acquired(dfs: &Dfs, inode: InodeId) {
+    let set = mode(dfs.getattr(inode).await.unwrap().mode);
+    let acquired = async {
+        loop {
+            let mut change = Box::pin(dfs.setattr(inode, set.clone()));
+            if (&mut change).now_or_never().is_some() {
+                return dfs.sync_names().await.unwrap();
+            }
+            change.await.unwrap();
+        }
+    };
+    timeout(PATIENCE, acquired).await.expect("no write lease");
+}
+
+async fn until_all_are_closed(cluster: &Cluster) {
+    let closed = async {
+        while cluster
+            .status()
+            .await
+            .sessions
+            .iter()
+            .any(|session| session.open_inodes > 0)
+        {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(PATIENCE, closed).await.expect("inodes stay open");
+}
+
+#[tokio::test]
+async fn an_old_tree_is_changed_without_a_request_for_each_file_and_then_returned() {
+    let tapped = Tapped::start().await;
+    let (files, ours) = (
+        old_tree(&tapped.cluster, 100, 4).await,
+        tapped.client().await,
+    );
+    ours.enable_write_behind();
+    let requests = tapped.master.count(|request| {
+        !matches!(
+            request,
+            MasterRequest::Batch { .. } | MasterRequest::Events { .. }
+        )
+    });
+    for (directory, text, file) in &files {
+        ours.lookup(*directory, &name(text)).await.unwrap();
+        ours.setattr(*file, mode(0o600)).await.unwrap();
+    }
+    assert!(requests() < 200, "{} requests for 800 calls", requests());
+    until_all_are_closed(&tapped.cluster).await;
+    let theirs = tapped.client().await;
+    for (_, _, file) in files {
+        assert_eq!(theirs.getattr(file).await.unwrap().mode, 0o600);
+    }
+}
+
+#[tokio::test]
+async fn a_reader_of_many_files_prefetches_them_and_a_reader_of_one_does_not() {
+    let tapped = Tapped::start().await;
+    let (files, ours) = (
+        old_tree(&tapped.cluster, 10, 40).await,
+        tapped.client().await,
+    );
+    let opens = tapped.master.count(|request| {
+        matches!(
+            request,
+            MasterRequest::Acquire { .. }
+                | MasterRequest::Change {
+                    change: Change::Open { .. },
+                    ..
+                }
+        )
+    });
+    let reads = Vec::from_iter(
+        tapped
+            .minions
+            .iter()
+            .map(|one| one.count(|request| matches!(request, MinionRequest::Read { .. }))),
+    );
+    for (seed, (directory, text, file)) in (0..).zip(&files) {
+        ours.lookup(*directory, &name(text)).await.unwrap();
+        assert!(content(&ours, *file).await == bytes(seed, 5000));
+        if seed == 0 {
+            assert_eq!(tapped.cluster.status().await.sessions[0].open_inodes, 1);
+        }
+    }
+    let reads: u64 = reads.iter().map(|count| count()).sum();
+    assert!(
+        opens() < 100 && reads < 200,
+        "{} opens, {reads} reads",
+        opens()
+    );
+}
+
+#[tokio::test]
+async fn a_visitor_sees_each_deferred_change_and_write_behind_resumes_after_it() {
+    let cluster = Cluster::start().await;
+    let files = old_tree(&cluster, 1, 2).await;
+    let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
+    for (directory, text, file) in files {
+        theirs.lookup(directory, &name(&text)).await.unwrap();
+        until_acquired(&ours, directory).await;
+        ours.lookup(directory, &name(&text)).await.unwrap();
+        until_acquired(&ours, file).await;
+        deferred(ours.unlink(directory, &name(&text)));
+        assert_eq!(
+            theirs.lookup(directory, &name(&text)).await,
+            Err(FsError::NotFound.into())
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_deferred_replacement_is_synced_before_it_takes_the_name() {
+    let tapped = Tapped::start().await;
+    let (directory, text, _) = old_tree(&tapped.cluster, 1, 1).await.remove(0);
+    let (ours, large) = (tapped.client().await, bytes(1, 3 << 20));
+    ours.enable_write_behind();
+    put(&ours, directory, "first", &[1; 5000]).await.unwrap();
+    until_acquired(&ours, directory).await;
+    tapped
+        .master
+        .on_reply(|reply| !matches!(reply, MasterResponse::Batch(Err(_))));
+    let direct = tapped.master.count(|request| match request {
+        MasterRequest::Change {
+            change: Change::Commit { files, .. },
+            ..
+        } => !files.is_empty(),
+        MasterRequest::Change { change, .. } => matches!(change, Change::Rename { .. }),
+        _ => false,
+    });
+    let new = put(&ours, directory, "new", &large).await.unwrap();
+    ours.rename(
+        directory,
+        &name("new"),
+        directory,
+        &name(&text),
+        RenameMode::Replace,
+    )
+    .await
+    .unwrap();
+    let theirs = tapped.client().await;
+    assert_eq!(
+        theirs.lookup(directory, &name(&text)).await.unwrap().inode,
+        new
+    );
+    assert_eq!((direct(), tapped.unsynced(new).await), (0, Vec::new()));
+    assert!(super::whole(&theirs, new).await == large);
+}
+
+#[tokio::test]
+async fn an_acl_that_equals_a_mode_is_deferred() {
+    let cluster = Cluster::start().await;
+    let (directory, ..) = old_tree(&cluster, 1, 1).await.remove(0);
+    let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
+    until_acquired(&ours, directory).await;
+    let entries =
+        [(1, 7), (4, 5), (0x20, 1)].map(|(tag, rights)| [tag, 0, rights, 0, 255, 255, 255, 255]);
+    let acl = [&[2, 0, 0, 0], entries.as_flattened()].concat();
+    deferred(ours.setxattr(
+        directory,
+        AclKind::Access.name().into(),
+        acl.into(),
+        XattrMode::Any,
+        false,
+    ));
+    deferred(ours.removexattr(directory, AclKind::Default.name().into()));
+    let attr = theirs.getattr(directory).await.unwrap();
+    assert_eq!((attr.mode, attr.xattrs), (0o2751, 0));
+}
+
+#[tokio::test]
+async fn the_close_of_a_truncated_old_file_waits_for_the_master() {
+    let cluster = Cluster::start().await;
+    let (directory, text, file) = old_tree(&cluster, 1, 1).await.remove(0);
+    let ours = writer(&cluster).await;
+    ours.lookup(directory, &name(&text)).await.unwrap();
+    until_acquired(&ours, file).await;
+    let how = OpenHow {
+        truncate: true,
+        ..OpenHow::default()
+    };
+    let handle = ours.open(file, how).await.unwrap().file;
+    handle.write(Some(0), b"new", false).await.unwrap();
+    assert_eq!(handle.try_flush(), None);
+}
+
+#[tokio::test]
+async fn an_acquisition_whose_reply_is_lost_leaves_nothing_open() {
+    let tapped = Tapped::start().await;
+    let (directory, ..) = old_tree(&tapped.cluster, 1, 5).await.remove(0);
+    let (ours, is_lost) = (tapped.client().await, Arc::new(AtomicBool::new(false)));
+    ours.enable_write_behind();
+    let noted = is_lost.clone();
+    tapped.master.on_reply(move |reply| {
+        if matches!(reply, MasterResponse::Acquire(Ok(all)) if all.answer.len() == 6)
+            && !noted.swap(true, Ordering::SeqCst)
+        {
+            *reply = MasterResponse::Acquire(Err(FsError::Unavailable("lost".to_owned())));
+        }
+        true
+    });
+    for _ in (0..1000).take_while(|_| !is_lost.load(Ordering::SeqCst)) {
+        ours.setattr(directory, mode(0o700)).await.unwrap();
+    }
+    assert!(is_lost.load(Ordering::SeqCst));
+    until_all_are_closed(&tapped.cluster).await;
+}
+
+#[tokio::test]
+async fn deferred_creates_stop_exactly_at_a_quota() {
+    let cluster = Cluster::start().await;
+    let (directory, ..) = old_tree(&cluster, 1, 1).await.remove(0);
+    let (ours, admin) = (writer(&cluster).await, cluster.call::<AdminClient>().await);
+    let limits = Limits {
+        inodes: Some(2100),
+        bytes: None,
+    };
+    admin
+        .set_quota(soon(), directory, limits)
+        .await
+        .unwrap()
+        .unwrap();
+    until_acquired(&ours, directory).await;
+    for number in 2..2100 {
+        mkdir(&ours, directory, &number.to_string()).await.unwrap();
+    }
+    let refused = mkdir(&ours, directory, "more").await;
+    assert!(
+        matches!(refused, Err(Error::Refused(FsError::QuotaOfInodes { .. }))),
+        "{refused:?}"
+    );
+}
+
+#[tokio::test]
+async fn creates_in_a_long_old_directory_soon_need_no_lookup() {
+    let cluster = Cluster::start().await;
+    let (directory, ..) = old_tree(&cluster, 1, 300).await.remove(0);
+    let ours = writer(&cluster).await;
+    until_acquired(&ours, directory).await;
+    for text in ["a", "b"] {
+        ours.lookup(directory, &name(text)).await.unwrap_err();
+    }
+    deferred(mkdir(&ours, directory, "c"));
+    assert_eq!(
+        mkdir(&ours, directory, "299").await,
+        Err(FsError::Exists.into())
+    );
+}

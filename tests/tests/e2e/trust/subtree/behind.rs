@@ -1,0 +1,152 @@
+//! Acquisitions and batches of limited clients stay within their rights.
+
+use super::site::{ROOT_USER, Raw, Site, below, mkdir, name};
+use crate::trust::world::soon;
+use dfs_proto::{
+    attr::SetAttr,
+    change::{Caller, Change, Changed, Make},
+    error::FsError,
+    id::InodeId,
+    service::Rights,
+    session::{
+        acquire::{Acquired, Acquisition, Intent},
+        batch::Deferred,
+    },
+    time::Timestamp,
+};
+use std::time::Duration;
+
+const ROOT: InodeId = InodeId::ROOT;
+const USER: Caller = Caller {
+    uid: 7,
+    gid: 7,
+    umask: 0,
+};
+
+/// Claims to have no bounds.
+async fn acquire(
+    raw: &Raw,
+    intent: Intent,
+    directory: InodeId,
+    previous: InodeId,
+) -> Result<Vec<Acquired>, FsError> {
+    let request = Acquisition {
+        intent,
+        directory,
+        name: None,
+        previous: Some(previous),
+        most: u32::MAX,
+        root: ROOT,
+        squash: false,
+    };
+    Ok(raw
+        .master
+        .acquire(soon(), raw.ticket(), request)
+        .await
+        .unwrap()?
+        .answer)
+}
+
+async fn batch(raw: &Raw, inode: Option<u64>, change: Change) -> Result<(), FsError> {
+    let deferred = Deferred {
+        time: Timestamp::EPOCH,
+        inode: inode.map(InodeId),
+        change,
+    };
+    raw.master
+        .batch(soon(), raw.ticket(), vec![deferred])
+        .await
+        .unwrap()
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_limited_client_acquires_and_defers_only_within_its_rights() {
+    let site = Site::start().await;
+    let own = site
+        .all
+        .make(site.ann, &name("own"), Make::Directory, 0o755, USER)
+        .await
+        .unwrap()
+        .inode;
+    let roots = mkdir(&site.all, own, "roots").await;
+    site.all.shutdown(Duration::from_secs(30)).await.unwrap();
+    let limited = async |rights| site.raw(&site.world.limited(rights).await).await;
+    let raw = limited(Rights {
+        squash: true,
+        ..below(site.ann)
+    })
+    .await;
+    let Ok(Changed::Ids(ids)) = raw.change(Change::LeaseIds).await else {
+        panic!("no ids");
+    };
+    let acquired = acquire(&raw, Intent::Change, own, site.bob).await.unwrap();
+    assert_eq!(
+        Vec::from_iter(acquired.iter().map(|one| (
+            one.attr.inode,
+            one.writes.is_some(),
+            one.quota
+        ))),
+        [(own, true, Some(ROOT))]
+    );
+    let make = |parent, what, caller| Change::Make {
+        parent,
+        name: name("new"),
+        what,
+        mode: 0o755,
+        caller,
+    };
+    for (change, outcome) in [
+        (
+            make(site.bob, Make::Directory, USER),
+            Err(FsError::Stale(site.bob)),
+        ),
+        (
+            make(roots, Make::Directory, USER),
+            Err(FsError::NotPermitted),
+        ),
+        (
+            make(own, Make::Directory, ROOT_USER),
+            Err(FsError::NotPermitted),
+        ),
+        (
+            make(own, Make::BlockDevice(8), USER),
+            Err(FsError::NotPermitted),
+        ),
+        (make(own, Make::Directory, USER), Ok(())),
+    ] {
+        assert_eq!(batch(&raw, Some(ids.start), change).await, outcome);
+    }
+    let set = SetAttr {
+        uid: Some(0),
+        ..SetAttr::default()
+    };
+    assert_eq!(
+        batch(&raw, None, Change::SetAttr { inode: own, set }).await,
+        Err(FsError::NotPermitted)
+    );
+
+    let reader = limited(Rights {
+        read_only: true,
+        ..below(site.bob)
+    })
+    .await;
+    for (directory, expected) in [
+        (ROOT, vec![ROOT]),
+        (site.home, vec![]),
+        (roots, vec![]),
+        (InodeId(1 << 50), vec![]),
+    ] {
+        let acquired = acquire(&reader, Intent::Read, directory, roots)
+            .await
+            .unwrap();
+        assert_eq!(
+            Vec::from_iter(acquired.iter().map(|one| one.attr.inode)),
+            expected
+        );
+    }
+    assert!(matches!(
+        acquire(&reader, Intent::Change, ROOT, ROOT).await,
+        Err(FsError::ReadOnly(_))
+    ));
+}
