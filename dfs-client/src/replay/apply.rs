@@ -3,7 +3,10 @@
 //! A step may run twice, because the outcome of a change is unknown if its session ends. Each one
 //! therefore recognizes its own result. A step leaves the backlog only when it is on disk.
 
-use super::rescue::Rescue;
+use super::{
+    applied::{count_applied, find},
+    rescue::Rescue,
+};
 use crate::{
     cache_grant::absence,
     core::Core,
@@ -57,7 +60,7 @@ impl Replay<'_> {
     /// Applies all steps.
     pub(super) async fn run(&self) -> Result<(), Error> {
         let backlog = &self.owner.master.backlog;
-        let applied = self.count_applied().await?;
+        let applied = count_applied(self.dfs, &self.steps(|steps| steps.queue.clone())).await?;
         self.dfs.sync_names().await?;
         backlog.advance(applied, None);
         while let Some(step) = self.steps(|steps| steps.queue.front().cloned()) {
@@ -74,33 +77,6 @@ impl Replay<'_> {
 
     fn steps<T>(&self, read: impl FnOnce(&Steps) -> T) -> T {
         self.owner.master.backlog.with(|steps| read(steps))
-    }
-
-    /// Counts the steps that a batch has applied without a reply. An inode with its original id
-    /// proves that for all steps up to its creation.
-    async fn count_applied(&self) -> Result<usize, Error> {
-        let made = |(at, step): (usize, &Step)| match &step.action {
-            Action::Change(Change::Make { parent, .. }) => Some((at, *parent, step.subject.inode)),
-            _ => None,
-        };
-        let made: Vec<_> = self.steps(|s| s.queue.iter().enumerate().filter_map(made).collect());
-        if let Some((_, parent, _)) = made.first() {
-            // This fences an earlier session whose batch may still be on its way.
-            self.find(*parent).await?;
-        }
-        for (at, _, inode) in made.into_iter().rev() {
-            if self.find(inode).await?.is_some() {
-                return Ok(at + 1);
-            }
-        }
-        Ok(0)
-    }
-
-    async fn find(&self, inode: InodeId) -> Result<Option<Attr>, Error> {
-        match self.dfs.getattr(inode).await {
-            Err(Error::Refused(FsError::Stale(_) | FsError::NotFound)) => Ok(None),
-            found => Ok(Some(found?).filter(|attr| attr.links > 0)),
-        }
     }
 
     /// The state in which the replay expects an inode.
@@ -131,11 +107,16 @@ impl Replay<'_> {
         Some(attr.inode) == expected.inode && has_content
     }
 
+    /// Whether a name of `attr` may go. The last name stays if the client has seen another remain.
+    fn may_remove(&self, attr: &Attr, seen: &Seen) -> bool {
+        self.is_unchanged(attr, seen) && (seen.is_removed || attr.links > 1)
+    }
+
     /// Whether another client has locked or changed a file beside the step's, whose lock was lost.
     /// The lock on a database also covers its journal, which must then neither appear nor vanish.
     async fn is_taken_over(&self, step: &Step) -> Result<bool, Error> {
         for (locked, version) in self.steps(|steps| steps.unlocked_beside(step)) {
-            let found = self.find(locked).await?;
+            let found = find(self.dfs, locked).await?;
             if found.is_none_or(|attr| attr.data_version != version) {
                 return Ok(true);
             }
@@ -211,7 +192,7 @@ impl Replay<'_> {
         };
         let found = self.entry(parent, name).await?;
         let removed = match found.filter(|attr| Some(attr.inode) == self.expected(seen).inode) {
-            Some(attr) if !self.is_unchanged(&attr, seen) => Err(CONFLICT),
+            Some(attr) if !self.may_remove(&attr, seen) => Err(CONFLICT),
             Some(attr) if attr.kind == FileKind::Directory => {
                 self.dfs
                     .rmdir_by(self.current(parent)?, name, remover)
@@ -286,8 +267,20 @@ impl Replay<'_> {
     async fn setattr(&self, step: &Step, inode: InodeId, mut set: SetAttr) -> Result<(), Error> {
         let (attr, seen) = (self.dfs.getattr(inode).await?, &step.subject);
         let is_ours = self.steps(|steps| steps.replayed.contains_key(&seen.inode));
-        if !is_ours && (attr.mode, attr.uid, attr.gid) != (seen.mode, seen.uid, seen.gid) {
-            (set.mode, set.uid, set.gid) = (None, None, None);
+        let has_owners = is_ours || (attr.uid, attr.gid) == (seen.uid, seen.gid);
+        let has_mode = is_ours || attr.mode == seen.mode;
+        // Taking rights away is safe under any owner.
+        let mode = set
+            .mode
+            .take_if(|mode| !(has_mode && (has_owners || *mode & !attr.mode == 0)));
+        let [uid, gid] = [&mut set.uid, &mut set.gid].map(|id| id.take_if(|_| !has_owners));
+        if (
+            mode.unwrap_or(attr.mode),
+            uid.unwrap_or(attr.uid),
+            gid.unwrap_or(attr.gid),
+        ) != (attr.mode, attr.uid, attr.gid)
+        {
+            self.report(step, None);
         }
         for time in [&mut set.atime, &mut set.mtime] {
             if *time == Some(SetTime::Now) {
@@ -326,7 +319,7 @@ impl Replay<'_> {
             (Some(found), _) if found.inode == moved.inode => {
                 return self.remove((parent, name), step).await;
             }
-            (Some(found), Some(replaced)) if self.is_unchanged(&found, replaced) => {
+            (Some(found), Some(replaced)) if self.may_remove(&found, replaced) => {
                 RenameMode::Replace
             }
             _ => RenameMode::NoReplace,

@@ -6,6 +6,7 @@
 //! `task` runs the steps in order, `apply` decides each one, `rescue` stores those that meet newer
 //! work, and `saved` retains the backlog on this machine.
 
+mod applied;
 mod apply;
 mod rescue;
 pub(crate) mod saved;

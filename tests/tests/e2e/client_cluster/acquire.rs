@@ -25,6 +25,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -304,4 +305,41 @@ async fn creates_in_a_long_old_directory_soon_need_no_lookup() {
         mkdir(&ours, directory, "299").await,
         Err(FsError::Exists.into())
     );
+}
+
+#[tokio::test]
+async fn a_replay_repeats_no_step_of_a_batch_whose_reply_was_lost() {
+    for is_trace_erased in [false, true] {
+        let tapped = Tapped::start().await;
+        let (directory, text, file) = old_tree(&tapped.cluster, 1, 1).await.remove(0);
+        let (ours, first, second) = (tapped.client().await, name(&text), name("second"));
+        ours.lookup(directory, &first).await.unwrap();
+        ours.link(file, directory, &second).await.unwrap();
+        ours.enable_write_behind();
+        until_acquired(&ours, file).await;
+        let applied = CancellationToken::new();
+        let noted = applied.clone();
+        tapped.master.on_reply(move |reply| {
+            matches!(reply, MasterResponse::Batch(_))
+                .then(|| noted.cancel())
+                .is_none()
+        });
+        deferred(ours.unlink(directory, &first));
+        deferred(ours.rename(directory, &second, directory, &first, RenameMode::Replace));
+        applied.cancelled().await;
+        // The replay needs a new link.
+        let no_replay = tapped.master.gate.write().await;
+        tapped
+            .cluster
+            .end_sessions(&tapped.cluster.sessions().await)
+            .await;
+        let theirs = tapped.cluster.client().await;
+        if is_trace_erased {
+            theirs.setattr(directory, mode(0o700)).await.unwrap();
+            theirs.setattr(file, mode(0o600)).await.unwrap();
+        }
+        drop(no_replay);
+        assert_eq!(ours.sync_names().await.is_err(), is_trace_erased);
+        assert_eq!(theirs.lookup(directory, &first).await.unwrap().inode, file);
+    }
 }

@@ -292,6 +292,30 @@ fn a_late_removal_of_old_files_spares_the_one_that_has_changed() {
 }
 
 #[test]
+fn a_late_chmod_survives_a_new_group_and_reports_a_new_mode() {
+    let set = |mode, gid| SetAttr {
+        mode,
+        gid,
+        ..SetAttr::default()
+    };
+    for (newer, mode) in [(set(None, Some(3)), 0o700), (set(Some(0o775), None), 0o775)] {
+        let world = World::new();
+        let top = world.run(async {
+            let top = warm(&world.ours, "top").await;
+            deferred(world.ours.setattr(top, set(Some(0o700), None)));
+            top
+        });
+        world.fence();
+        world
+            .there
+            .block_on(world.theirs.setattr(top, newer))
+            .unwrap();
+        assert_eq!(world.run(world.ours.sync_names()).is_ok(), mode == 0o700);
+        assert_eq!(world.run(world.theirs.getattr(top)).unwrap().mode, mode);
+    }
+}
+
+#[test]
 fn a_late_directory_merges_with_another_clients_unless_it_is_private() {
     let world = World::new();
     let (ours, theirs) = (&world.ours, &world.theirs);
