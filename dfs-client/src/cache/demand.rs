@@ -19,6 +19,8 @@ const REQUEST_COST: i64 = 16;
 const INODES_MIN: u32 = 32;
 /// The credit after an acquisition was refused or recalled.
 const CONTENDED_CREDIT: i64 = -128;
+/// Misses in so many directories reveal a walk over a tree.
+const WALK_DIRECTORIES: usize = 4;
 /// The pause after which a program starts without credit.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
@@ -27,9 +29,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 pub(crate) struct Demand {
     credit: i64,
     active: Duration,
-    /// The directories of the last miss, and of the last one elsewhere.
-    last: Option<InodeId>,
-    previous: Option<InodeId>,
+    /// The last directories with a miss, newest first.
+    directories: Vec<InodeId>,
 }
 
 /// The demand of each intent.
@@ -62,20 +63,22 @@ impl Demand {
         self.earn(USE_CREDIT, now);
     }
 
-    /// Counts a miss. If an acquisition is due, returns its size and the previous directory.
+    /// Counts a miss. If an acquisition is due, returns its size, and for a walk the previous
+    /// directory.
     pub(crate) fn missed(
         &mut self,
         directory: InodeId,
         now: Duration,
     ) -> Option<(u32, Option<InodeId>)> {
         self.earn(MISS_CREDIT, now);
-        if self.last != Some(directory) {
-            self.previous = self.last.replace(directory);
-        }
+        self.directories.retain(|known| *known != directory);
+        self.directories.insert(0, directory);
+        self.directories.truncate(WALK_DIRECTORIES);
+        let previous = (self.directories.len() == WALK_DIRECTORIES).then(|| self.directories[1]);
         let most = u32::try_from(self.credit)
             .ok()?
             .clamp(INODES_MIN, ACQUIRED_MAX);
-        (self.credit >= REQUEST_COST).then_some((most, self.previous))
+        (self.credit >= REQUEST_COST).then_some((most, previous))
     }
 
     /// Pays for an acquisition of so many inodes.
@@ -114,6 +117,14 @@ mod tests {
             }
         }
         (misses, acquired)
+    }
+
+    #[test]
+    fn work_in_a_few_directories_does_not_spread_to_their_siblings() {
+        let mut demand = Demand::default();
+        let mut previous = |directory| demand.missed(InodeId(directory), Duration::ZERO)?.1;
+        assert!((0..99).all(|miss| previous(miss % 3).is_none()));
+        assert_eq!(previous(7), Some(InodeId(2)));
     }
 
     #[test]

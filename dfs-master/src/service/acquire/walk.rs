@@ -122,34 +122,30 @@ impl Walk<'_> {
             ..
         } = *self.request;
         // The entries of a shared directory are likely to be shared too.
-        if !self.consider(directory, None, self.since, true)? {
+        if !self.consider(directory, None, true)? {
             return Ok(());
         }
         let mut cookie = 0;
         if let Some(name) = name
             && let Some(first) = directory::entry(&self.view, directory, name)?
         {
-            self.consider(
-                first.inode,
-                Some((directory, name.clone())),
-                self.since,
-                true,
-            )?;
+            self.consider(first.inode, Some((directory, name.clone())), true)?;
             cookie = first.cookie;
         }
         let spreads = self.request.previous.is_some() && directory != self.request.root;
         let depth = if spreads { DEPTH_MAX } else { 0 };
         self.entries(directory, cookie, Cookie::MAX, depth)?;
-        let (mut levels, mut below) = (vec![(directory, cookie)], directory);
+        let (mut levels, mut below) = (vec![(directory, cookie, self.since)], directory);
+        // The program may never get beyond its directory, so idle readers retain their leases there.
+        self.since = Duration::ZERO;
         for above in self.ancestors()? {
             if self.is_done() || permitted(&self.view, self.request, above)?.is_none() {
                 break;
             }
-            // Other sessions pass through an ancestor, so they retain even their idle leases.
-            self.consider(above, None, Duration::ZERO, false)?;
+            self.consider(above, None, false)?;
             let cookie = self.cookie_of(above, below)?;
             self.entries(above, cookie, Cookie::MAX, depth)?;
-            levels.push((above, cookie));
+            levels.push((above, cookie, self.since));
             below = above;
         }
         let depth = if self.request.intent == Intent::Change {
@@ -157,9 +153,11 @@ impl Walk<'_> {
         } else {
             0
         };
-        levels
-            .into_iter()
-            .try_for_each(|(directory, cookie)| self.entries(directory, 0, cookie, depth))
+        for (directory, cookie, since) in levels {
+            self.since = since;
+            self.entries(directory, 0, cookie, depth)?;
+        }
+        Ok(())
     }
 
     fn is_done(&self) -> bool {
@@ -238,7 +236,7 @@ impl Walk<'_> {
                 let is_directory = kind == FileKind::Directory;
                 let is_wanted = depth > 0 || !is_directory;
                 let place = Some((directory, name));
-                if is_wanted && self.consider(inode, place, self.since, false)? && is_directory {
+                if is_wanted && self.consider(inode, place, false)? && is_directory {
                     self.entries(inode, 0, Cookie::MAX, depth - 1)?;
                 }
                 self.examined += 1;
@@ -256,14 +254,13 @@ impl Walk<'_> {
         &mut self,
         inode: InodeId,
         place: Option<(InodeId, Name)>,
-        since: Duration,
         is_needed: bool,
     ) -> Result<bool, FsError> {
         let row = permitted(&self.view, self.request, inode)?;
         let Some(row) = row.filter(|row| row.links > 0 && self.seen.insert(inode)) else {
             return Ok(false);
         };
-        let session = self.session;
+        let (session, since) = (self.session, self.since);
         let own = match row.opens {
             0 => None,
             _ => self.view.row::<OpenRow>((session, inode))?,
