@@ -310,7 +310,7 @@ impl Draft<'_> {
         space: Vec<Charge>,
     ) -> (Attr, Source) {
         commit.mtime = commit.mtime.min(self.time);
-        let subject = Seen::of(&file);
+        let (subject, needs_sync) = (Seen::of(&file), content.is_some() && file.stored > 0);
         let attr = predict::commit(file, end, commit.kill_privileges, commit.mtime);
         let change = Change::Commit {
             files: vec![commit],
@@ -326,7 +326,7 @@ impl Draft<'_> {
             subject,
             replaced: None,
             content: content.map(|bytes| (bytes, attr.policy)),
-            needs_sync: false,
+            needs_sync,
             _space: Some(Arc::new(space)),
         };
         let source = self.push(entry, &[&attr]);

@@ -172,10 +172,9 @@ async fn store(
             if bytes.len() <= CACHED_BYTES_MAX {
                 core.fetcher.keep(&bytes, &sent.extents);
             }
-            commit.bytes = CommitBytes::Extents {
-                extents: sent.extents.clone(),
-                from_inline: None,
-            };
+            if let CommitBytes::Extents { extents, .. } = &mut commit.bytes {
+                extents.clone_from(&sent.extents);
+            }
             (inode, sent)
         });
     Ok(files.collect())

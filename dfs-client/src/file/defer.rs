@@ -13,7 +13,7 @@ use bytes::Bytes;
 use dfs_proto::{
     attr::Attr,
     change::{CommitBytes, FileCommit},
-    extent::INLINE_BYTES_MAX,
+    extent::{FileRange, INLINE_BYTES_MAX},
     id::BlockId,
 };
 use std::collections::BTreeMap;
@@ -54,14 +54,15 @@ impl File {
             }
             _ => {
                 // Copying frees the large write buffer.
-                let parts: Vec<&[u8]> =
-                    batch.segments.iter().map(|(_, bytes)| &bytes[..]).collect();
+                let head = content.inline().unwrap_or_default();
+                let tail = batch.segments.iter().map(|(_, bytes)| &bytes[..]);
+                let parts: Vec<&[u8]> = [head].into_iter().chain(tail).collect();
                 let whole = Bytes::from(parts.concat());
                 *content = Content::Inline(whole.clone());
                 (
                     CommitBytes::Extents {
                         extents: Vec::new(),
-                        from_inline: None,
+                        from_inline: (file.size > 0).then_some(base),
                     },
                     Some(whole),
                 )
@@ -97,7 +98,14 @@ impl File {
             extents.put(*extent, place.expect("each extent comes with its place"));
         }
         let mut state = self.state.lock();
-        state.committed.content = Content::Extents(extents);
+        // A later deferred commit has all of these bytes, and more.
+        if sent
+            .extents
+            .last()
+            .is_some_and(|last| last.range().end == state.committed.attr.size)
+        {
+            state.committed.content = Content::Extents(extents);
+        }
         state.durability.add_unsynced(sent.unsynced.clone());
     }
 
@@ -118,8 +126,8 @@ impl File {
 }
 
 impl State {
-    /// Whether the dirty data is the only uncommitted data, and either stays inline or is the whole
-    /// content of a small file. The latter needs a block that `is_ready`.
+    /// Whether the dirty data is the only uncommitted data, and either stays inline or completes
+    /// a small file that is in memory. The latter needs a block that `is_ready`.
     fn can_defer(&self, file: &Attr, is_ready: bool) -> bool {
         let (buffer, committed) = (&self.buffer, &self.committed);
         let is_current = !committed.stale
@@ -127,7 +135,15 @@ impl State {
             && self.overtaken.is_none();
         let is_alone = buffer.batches().is_empty() && !buffer.is_empty();
         let stays_inline = self.size() <= u64::from(INLINE_BYTES_MAX);
-        let is_whole = file.size == 0 && buffer.dirty_bytes() == buffer.end();
+        // `sed -i` changes the owner, which commits, before it writes the rest.
+        let has_head = file.data_version == 1
+            && committed
+                .content
+                .inline()
+                .is_some_and(|head| head.len() as u64 == file.size);
+        let is_whole = (file.size == 0 || has_head)
+            && file.size + buffer.dirty_bytes() == buffer.end()
+            && !buffer.touches(FileRange::of(0, file.size));
         let fits = stays_inline || is_whole && is_ready && buffer.end() <= DEFERRED_BYTES_MAX;
         is_current && is_alone && fits && committed.content.is_in_log() && !self.errors.is_lost()
     }

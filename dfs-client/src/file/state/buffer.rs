@@ -193,7 +193,7 @@ impl WriteBuffer {
     }
 
     /// Whether `range` has bytes that are not committed.
-    fn touches(&self, range: FileRange) -> bool {
+    pub(crate) fn touches(&self, range: FileRange) -> bool {
         let touched = |b: &Batch| {
             let mut segments = b.segments.iter();
             segments.any(|(at, bytes)| {

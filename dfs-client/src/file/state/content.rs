@@ -51,6 +51,14 @@ impl Content {
         matches!(self, Content::Inline(_))
     }
 
+    /// Returns the bytes, unless they are in blocks.
+    pub(crate) fn inline(&self) -> Option<&[u8]> {
+        match self {
+            Content::Inline(bytes) => Some(bytes),
+            Content::Extents(_) => None,
+        }
+    }
+
     /// Applies a truncation or extension to `size`.
     pub(crate) fn resize(&mut self, size: u64) {
         if size == 0 {

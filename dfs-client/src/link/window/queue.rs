@@ -34,7 +34,7 @@ pub(crate) struct Entry {
     pub(crate) replaced: Option<Seen>,
     /// For a commit: the file's whole content, if it goes to a block, and the file's policy.
     pub(crate) content: Option<(Bytes, Option<Copies>)>,
-    /// For a rename: the subject replaces stored bytes, so its own must be synced first (D3).
+    /// The change replaces stored bytes, so those of its subject must be synced first (D3).
     pub(crate) needs_sync: bool,
     /// For a commit: the granted space, which stays held until the entry is dropped.
     pub(crate) _space: Option<Arc<dyn fmt::Debug + Send + Sync>>,

@@ -306,3 +306,25 @@ async fn a_small_clone_of_unsynced_bytes_replaces_a_file() {
     ours.sync_names().await.unwrap();
     assert_eq!(content(&ours, attr.inode).await, [4; 1000]);
 }
+
+#[tokio::test]
+async fn a_change_of_attributes_between_two_writes_leaves_the_close_deferred() {
+    let cluster = Cluster::start().await;
+    let (ours, theirs, all) = (
+        writer(&cluster).await,
+        cluster.client().await,
+        bytes(1, 14_000),
+    );
+    let top = warm(&ours, "top").await;
+    for head in [4096, 8192] {
+        let (attr, file) = deferred(ours.create(top, &name(&head.to_string()), 0o644, CALLER));
+        deferred(file.write(None, &all[..head], false));
+        deferred(ours.setattr(attr.inode, SetAttr::default()));
+        deferred(file.write(None, &all[head..], false));
+        deferred(file.flush());
+        ours.sync_names().await.unwrap();
+        assert!(
+            content(&ours, attr.inode).await == all && content(&theirs, attr.inode).await == all
+        );
+    }
+}
