@@ -244,7 +244,8 @@ fn renames_keep_the_counts(at: &Path, outside: &Path, inodes: u64) {
         at.join("2").display(),
         outside.display()
     ));
-    assert_eq!(df(at, "iused"), [inodes - 34]);
+    // A removed inode counts until the mount has closed it.
+    wait::until(SOON, "the closes", || df(at, "iused") == [inodes - 34]);
     // A directory with its own quota has a known total, so it can move.
     fs::rename(at.join("0/deep"), outside.join("deep")).expect("it moves");
     assert_eq!(df(at, "iused"), [inodes - 34 - 32]);

@@ -72,7 +72,7 @@ fn a_minion_reads_more_blocks_than_it_may_open_files() {
         r#"python3 -c 'if True:
             import os
             files = [os.open(f"m/{n}", os.O_CREAT | os.O_WRONLY) for n in range(100)]
-            for file in files: os.write(file, bytes(1_100_000))
+            for file in files: os.ftruncate(file, 1); os.write(file, bytes(1_100_000))
             for file in files: os.close(file)'
         test "$(ls data/minion-1/blocks | wc -l)" -ge 90
         dfs umount m
