@@ -125,7 +125,13 @@ async fn a_limited_client_acquires_and_defers_only_within_its_rights() {
         batch(&raw, None, Change::SetAttr { inode: own, set }).await,
         Err(FsError::NotPermitted)
     );
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_only_client_acquires_only_read_leases_in_its_subtree() {
+    let site = Site::start().await;
+    let roots = mkdir(&site.all, site.ann, "roots").await;
+    let limited = async |rights| site.raw(&site.world.limited(rights).await).await;
     let reader = limited(Rights {
         read_only: true,
         ..below(site.bob)
