@@ -142,6 +142,9 @@ fn standings(
         .iter()
         .filter(|(_, peer)| is_applicant(peer))
         .map(|(id, _)| id);
+    // The leader itself may be the successor at an address.
+    let own = members.get(&member.id()).map(|record| &*record.address);
+    let is_taken = |at| own == Some(at) || peers.values().any(|other| other.answers_at(at, now));
     let standing = |id: &u32| {
         let (peer, recorded) = (
             peers.get(id),
@@ -168,9 +171,7 @@ fn standings(
             .and_then(|peer| peer.answered_at)
             .unwrap_or(member.host.started);
         match recorded {
-            Some(at) if peers.values().any(|other| other.answers_at(at, now)) => {
-                Standing::Superseded
-            }
+            Some(at) if is_taken(at) => Standing::Superseded,
             _ if now >= answered + LOST_AFTER => Standing::Lost,
             _ => Standing::Silent,
         }
