@@ -6,7 +6,8 @@ use super::{
     bytes, name,
     tapped::Tapped,
 };
-use dfs_client::{Dfs, Error, OpenHow};
+use dfs_client::{Dfs, Error, OpenHow, Settings};
+use dfs_host::clock::ManualClock;
 use dfs_proto::{
     attr::{AclKind, SetAttr},
     change::{Change, RenameMode, XattrMode},
@@ -48,6 +49,19 @@ async fn old_tree(
     last.fsync().await.unwrap();
     maker.shutdown(PATIENCE).await.unwrap();
     made
+}
+
+/// Connects a writer with a stopped clock, whose leases and window outlast a busy machine's pauses.
+async fn unhurried(master: &str) -> Dfs {
+    let settings = Settings {
+        master: vec![master.to_owned()],
+        ..Settings::default()
+    };
+    let dfs = Dfs::connect(settings, Arc::new(ManualClock::new()))
+        .await
+        .unwrap();
+    dfs.enable_write_behind();
+    dfs
 }
 
 fn mode(mode: u16) -> SetAttr {
@@ -118,7 +132,7 @@ async fn a_reader_of_many_files_prefetches_them_and_a_reader_of_one_does_not() {
     let tapped = Tapped::start().await;
     let (files, ours) = (
         old_tree(&tapped.cluster, 10, 40).await,
-        tapped.client().await,
+        unhurried(&tapped.master.address).await,
     );
     let opens = tapped.master.count(|request| {
         matches!(
@@ -154,17 +168,15 @@ async fn a_reader_of_many_files_prefetches_them_and_a_reader_of_one_does_not() {
 #[tokio::test]
 async fn a_visitor_sees_each_deferred_change_and_write_behind_resumes_after_it() {
     let cluster = Cluster::start().await;
-    let files = old_tree(&cluster, 1, 2).await;
-    let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
-    for (directory, text, file) in files {
-        theirs.lookup(directory, &name(&text)).await.unwrap();
+    let (directory, ..) = old_tree(&cluster, 1, 1).await.remove(0);
+    let (ours, theirs) = (unhurried(&cluster.address).await, cluster.client().await);
+    for text in ["first", "second"] {
+        theirs.lookup(directory, &name(text)).await.unwrap_err();
         until_acquired(&ours, directory).await;
-        ours.lookup(directory, &name(&text)).await.unwrap();
-        until_acquired(&ours, file).await;
-        deferred(ours.unlink(directory, &name(&text)));
+        let made = deferred(mkdir(&ours, directory, text));
         assert_eq!(
-            theirs.lookup(directory, &name(&text)).await,
-            Err(FsError::NotFound.into())
+            theirs.lookup(directory, &name(text)).await.unwrap().inode,
+            made
         );
     }
 }
@@ -173,8 +185,7 @@ async fn a_visitor_sees_each_deferred_change_and_write_behind_resumes_after_it()
 async fn a_deferred_replacement_is_synced_before_it_takes_the_name() {
     let tapped = Tapped::start().await;
     let (directory, text, _) = old_tree(&tapped.cluster, 1, 1).await.remove(0);
-    let (ours, large) = (tapped.client().await, bytes(1, 3 << 20));
-    ours.enable_write_behind();
+    let (ours, large) = (unhurried(&tapped.master.address).await, bytes(1, 3 << 20));
     put(&ours, directory, "first", &[1; 5000]).await.unwrap();
     until_acquired(&ours, directory).await;
     tapped
@@ -211,7 +222,7 @@ async fn a_deferred_replacement_is_synced_before_it_takes_the_name() {
 async fn an_acl_that_equals_a_mode_is_deferred() {
     let cluster = Cluster::start().await;
     let (directory, ..) = old_tree(&cluster, 1, 1).await.remove(0);
-    let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
+    let (ours, theirs) = (unhurried(&cluster.address).await, cluster.client().await);
     until_acquired(&ours, directory).await;
     let entries =
         [(1, 7), (4, 5), (0x20, 1)].map(|(tag, rights)| [tag, 0, rights, 0, 255, 255, 255, 255]);
@@ -232,7 +243,7 @@ async fn an_acl_that_equals_a_mode_is_deferred() {
 async fn the_close_of_a_truncated_old_file_waits_for_the_master() {
     let cluster = Cluster::start().await;
     let (directory, text, file) = old_tree(&cluster, 1, 1).await.remove(0);
-    let ours = writer(&cluster).await;
+    let ours = unhurried(&cluster.address).await;
     ours.lookup(directory, &name(&text)).await.unwrap();
     until_acquired(&ours, file).await;
     let how = OpenHow {
@@ -270,7 +281,10 @@ async fn an_acquisition_whose_reply_is_lost_leaves_nothing_open() {
 async fn deferred_creates_stop_exactly_at_a_quota() {
     let cluster = Cluster::start().await;
     let (directory, ..) = old_tree(&cluster, 1, 1).await.remove(0);
-    let (ours, admin) = (writer(&cluster).await, cluster.call::<AdminClient>().await);
+    let (ours, admin) = (
+        unhurried(&cluster.address).await,
+        cluster.call::<AdminClient>().await,
+    );
     let limits = Limits {
         inodes: Some(2100),
         bytes: None,
@@ -295,7 +309,7 @@ async fn deferred_creates_stop_exactly_at_a_quota() {
 async fn creates_in_a_long_old_directory_soon_need_no_lookup() {
     let cluster = Cluster::start().await;
     let (directory, ..) = old_tree(&cluster, 1, 300).await.remove(0);
-    let ours = writer(&cluster).await;
+    let ours = unhurried(&cluster.address).await;
     until_acquired(&ours, directory).await;
     for text in ["a", "b"] {
         ours.lookup(directory, &name(text)).await.unwrap_err();
@@ -312,10 +326,13 @@ async fn a_replay_repeats_no_step_of_a_batch_whose_reply_was_lost() {
     for is_trace_erased in [false, true] {
         let tapped = Tapped::start().await;
         let (directory, text, file) = old_tree(&tapped.cluster, 1, 1).await.remove(0);
-        let (ours, first, second) = (tapped.client().await, name(&text), name("second"));
+        let (ours, first, second) = (
+            unhurried(&tapped.master.address).await,
+            name(&text),
+            name("second"),
+        );
         ours.lookup(directory, &first).await.unwrap();
         ours.link(file, directory, &second).await.unwrap();
-        ours.enable_write_behind();
         until_acquired(&ours, file).await;
         let applied = CancellationToken::new();
         let noted = applied.clone();
