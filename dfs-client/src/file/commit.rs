@@ -225,6 +225,17 @@ impl File {
             self.core.master.note_log_synced(source.index);
         }
         self.core.blocks.committed(&proposal.extents, &synced);
+        // A program's truncation recalls the write lease first. The seal of a dead writer's block does
+        // not, so the bytes that it has clipped go to the backlog (W6).
+        let is_clipped = proposal
+            .extents
+            .iter()
+            .any(|one| one.range().end > attr.size);
+        if is_clipped && !self.state.lock().is_mapped {
+            self.core.attrs.learn(&attr, source, self.core.now());
+            self.lose();
+            return Err(Error::HandleLost(self.inode));
+        }
         self.committed(proposal, &attr, source);
         Ok(())
     }

@@ -36,6 +36,7 @@ impl File {
         let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
         let starts_aging = buffer.start_aging();
         state.lease.note_write(now);
+        state.is_mapped |= !claimed;
         let starts_write_back = put.starts_write_back && !state.fits_a_batch();
         drop(state);
         if put.overwritten > 0 {

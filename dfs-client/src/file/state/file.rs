@@ -39,6 +39,8 @@ pub(in crate::file) struct State {
     /// The file on which the uncommitted data builds, if a recall could not wait for that data.
     /// Other clients may have changed or removed the file since.
     pub(in crate::file) overtaken: Option<Seen>,
+    /// Pages of a mapping were written, which no write lease protects from a truncation.
+    pub(in crate::file) is_mapped: bool,
 }
 
 /// A file that is open.
@@ -82,6 +84,7 @@ impl File {
             pages: KernelPages::default(),
             errors: Errors::default(),
             overtaken: None,
+            is_mapped: false,
         };
         File {
             inode: state.committed.attr.inode,

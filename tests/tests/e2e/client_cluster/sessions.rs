@@ -4,8 +4,13 @@ use super::{CALLER, bytes, create, name, open, read, rename, tapped::Tapped, wri
 use dfs_client::{CacheHolder, Dfs, Error};
 use dfs_host::clock::SystemClock;
 use dfs_proto::{
-    attr::SetAttr, change::Make, extent::FileRange, id::InodeId, name::Name,
-    service::MasterResponse, session::Recall,
+    attr::SetAttr,
+    change::{Change, Make},
+    extent::FileRange,
+    id::InodeId,
+    name::Name,
+    service::{MasterRequest, MasterResponse},
+    session::Recall,
 };
 use futures::{FutureExt, future::BoxFuture};
 use std::{sync::Arc, time::Duration};
@@ -228,4 +233,33 @@ async fn fsync_does_not_wait_for_later_writes_of_other_clients() {
     synced.await.expect("in time").unwrap();
     assert!(!writing.is_finished());
     writing.abort();
+}
+
+#[tokio::test]
+async fn a_commit_that_is_clipped_under_the_write_lease_fails_fsync_and_is_replayed() {
+    let tapped = Tapped::start().await;
+    let (dfs, data) = (tapped.client().await, bytes(1, 9000));
+    let inode = create(&dfs, "file").await.inode();
+    let how = dfs_client::OpenHow {
+        truncate: true,
+        kill_privileges: false,
+    };
+    let file = dfs.open(inode, how).await.unwrap().file;
+    // The commit predates a cut of the file, as after the seal of a dead writer's block.
+    let mut is_first = true;
+    tapped.master.on_request(move |request| {
+        if let MasterRequest::Change {
+            change: Change::Commit { files, .. },
+            ..
+        } = request
+            && let [commit] = &mut files[..]
+            && std::mem::take(&mut is_first)
+        {
+            commit.truncations -= 1;
+        }
+        true
+    });
+    file.write(Some(0), &data, false).await.unwrap();
+    file.fsync().await.unwrap_err();
+    assert!(super::whole(&dfs, inode).await == data);
 }
