@@ -231,6 +231,7 @@ impl Leader {
     /// Tries to grant a read lease on a file that the session opens.
     async fn lease_opened(&self, session: SessionId, inode: InodeId) -> Result<bool, FsError> {
         if !self.sessions.has_confirmed(session) {
+            self.sessions.share_briefly(session, &[inode]).await;
             return Ok(false);
         }
         self.sessions.wait_for_inherited_writes(inode).await?;

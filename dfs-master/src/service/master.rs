@@ -384,7 +384,7 @@ impl Master for MasterService {
         let leader = &self.leader;
         let may_lease = leader.sessions.has_confirmed(session);
         if !may_lease {
-            // No lease request will reveal the directory's writer, so wait for its commit.
+            // No lease reveals a writer of an earlier epoch, so wait for its commit.
             leader
                 .sessions
                 .read(session, None, |_| Ok(()), |()| [inode])
@@ -398,13 +398,17 @@ impl Master for MasterService {
             let lease = |part: &Listing| {
                 let entries = part.entries.iter().filter(|_| attrs);
                 let inodes = entries.map(|entry| entry.inode).chain([inode]);
-                match may_lease.then(|| leader.sessions.grant_read_leases(session, inodes, None)) {
-                    Some(ReadLease::Granted) => true,
-                    Some(ReadLease::Written(inodes)) => {
+                let lease = match may_lease {
+                    true => leader.sessions.grant_read_leases(session, inodes, None),
+                    false => ReadLease::Written(leader.sessions.written(session, inodes)),
+                };
+                match lease {
+                    ReadLease::Granted => true,
+                    ReadLease::Written(inodes) => {
                         written.lock().extend(inodes);
                         false
                     }
-                    Some(ReadLease::Denied | ReadLease::Changing) | None => false,
+                    ReadLease::Denied | ReadLease::Changing => false,
                 }
             };
             let listing = leader.reader.readdir(inode, after, limit, attrs, lease)?;
@@ -421,7 +425,10 @@ impl Master for MasterService {
             if written.is_empty() || rounds == SHARE_ROUNDS {
                 return Ok(self.with_position(listing));
             }
-            leader.sessions.share(session, &written).await;
+            match may_lease {
+                true => leader.sessions.share(session, &written).await,
+                false => leader.sessions.share_briefly(session, &written).await,
+            }
         }
     }
 

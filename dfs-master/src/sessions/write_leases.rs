@@ -98,6 +98,8 @@ impl Sessions {
             let answer = self.reader.lent(read, |(answer, waits)| {
                 if may_lease && !waits {
                     lease = self.grant_read_leases(session, of(answer), heard);
+                } else if !waits && shared.is_empty() {
+                    lease = ReadLease::Written(self.written(session, of(answer)));
                 }
                 lease == ReadLease::Granted
             })?;
@@ -114,6 +116,11 @@ impl Sessions {
             }
             match lease {
                 ReadLease::Granted | ReadLease::Denied => return Ok(answer),
+                ReadLease::Written(written) if written.is_empty() => return Ok(answer),
+                ReadLease::Written(written) if !may_lease => {
+                    self.share_briefly(session, &written).await;
+                    shared = written;
+                }
                 // Every write that returned before this request is committed, so the reply is valid
                 // despite a new writer. Continuous writers may never leave a gap. A data read still
                 // tries for a lease, because other processes share its pages in the kernel.
@@ -169,6 +176,22 @@ impl Sessions {
                 () = eased => {}
             }
         }
+    }
+
+    /// Those of `inodes` whose write lease another session holds.
+    pub(crate) fn written(
+        &self,
+        session: SessionId,
+        inodes: impl IntoIterator<Item = InodeId>,
+    ) -> Vec<InodeId> {
+        let mut leases = self.leases.lock();
+        let has_writer = |inode: &InodeId| leases.writer(*inode, session).is_some();
+        inodes.into_iter().filter(has_writer).collect()
+    }
+
+    /// Like [`Self::share`] for an unconfirmed session, for which the writers may be waiting.
+    pub(crate) async fn share_briefly(&self, session: SessionId, written: &[InodeId]) {
+        let _ = timeout(COMMITS_WAIT, self.share(session, written)).await;
     }
 
     /// Makes the writers of these files commit and release their write leases.
