@@ -70,7 +70,7 @@ fn the_history_of_a_moved_directory_splits_at_the_move() {
         &cluster,
         "mkdir -p home/d private; echo open > home/d/file; dfs snapshot create
         mv home/d private; echo secret | tee private/d/file > private/d/more; dfs snapshot create
-        rm -r private/d; dfs undo home/d; [ $(ls home/d) = file ]; says open cat home/d/file
+        exec 3< private/d; rm -r private/d; dfs undo home/d; exec 3<&-; [ $(ls home/d) = file ]; says open cat home/d/file
         dfs forget home; dfs undo private/d; says secret cat private/d/file; says secret cat private/d/more
         fails 'dfs history' dfs forget typo; dfs check",
     );
