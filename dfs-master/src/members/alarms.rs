@@ -181,7 +181,7 @@ fn describe(trust: &TrustState, is_meant: impl Fn(IdentityId) -> bool) -> Vec<St
             Role::Client if !trust.owners.sessions_of(id).is_empty() => "mount",
             _ => return None,
         };
-        (trust.links(id) > 0 && is_meant(id)).then(|| format!("the {kind} on {}", row.machine))
+        (trust.is_valid(id) && trust.links(id) > 0 && is_meant(id)).then(|| format!("the {kind} on {}", row.machine))
     });
     described.collect()
 }

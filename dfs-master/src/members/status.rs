@@ -12,6 +12,10 @@ impl Member {
     pub fn status(&self) -> GroupStatus {
         let (own, now) = (self.state(), self.now());
         let (peers, mut membership) = (self.host.group.peers.all(), own.membership.clone());
+        if !self.has_leader() {
+            // A restarted master applies its log only once there is a leader.
+            membership = self.host.group.latest_membership();
+        }
         let answering = peers.values().filter(|peer| peer.answers(now));
         let states: Vec<&MemberState> = answering.map(|peer| &peer.state).chain([&own]).collect();
         let leader = states

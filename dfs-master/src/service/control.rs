@@ -99,7 +99,7 @@ impl Control for ControlService {
         self.reports.lock().remove(&minion);
         tracing::info!(%minion, host, incarnation, "minion registered");
         leader.repair.start_over(minion);
-        if leader.minions.copies(None).wanted > wanted {
+        if leader.minions.copies(None).wanted > wanted && leader.reader.totals()?.blocks > 0 {
             leader.repair.replicas.survey.lock().outdate();
         }
         leader.minions.broadcast_roster();

@@ -60,6 +60,7 @@ mod as_root {
             start(&alpha, "master");
             until_whole(&beta);
         });
+        beta.until("dfs status --check");
         beta.ok("dfs check");
     }
 }
