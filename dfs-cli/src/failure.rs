@@ -37,6 +37,9 @@ pub(crate) enum Failure {
     /// The identity is missing, unusable or rejected.
     #[error("{0}")]
     Untrusted(String),
+    /// A request that cannot be served now. The text has the remedy.
+    #[error("{0}")]
+    Declined(String),
     /// The token is malformed.
     #[error(transparent)]
     Token(#[from] dfs_trust::BadToken),
@@ -273,6 +276,7 @@ impl Failure {
             | Failure::Unsent { .. }
             | Failure::NotEnded { .. }
             | Failure::Exists(_)
+            | Failure::Declined(_)
             | Failure::NotRestored => 1,
         }
     }

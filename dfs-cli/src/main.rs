@@ -94,6 +94,7 @@ fn run(line: &Line) -> Result<(), Failure> {
             Command::Restore(args) => backup::restore(args),
             Command::Mount(args) => local::mount::run(args, identity).await,
             Command::Umount(args) => local::umount::run(args).await,
+            Command::Reload(args) => mounts::reload::run(args, &mut out).await,
             Command::Bench(args) => bench::run(args, &mut out).await,
             Command::Completions(args) => complete::completions(args, &mut out),
             Command::Candidates(args) => complete::candidates(args, &mut out).await,

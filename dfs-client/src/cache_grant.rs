@@ -84,10 +84,18 @@ impl Dfs {
 }
 
 impl CacheGrant<'_> {
+    /// A successor could not invalidate what the cache holder has from this process (J3).
+    fn limit(&self, lifetime: Duration) -> Duration {
+        match self.dfs.core.is_leaving() {
+            true => Duration::ZERO,
+            false => lifetime,
+        }
+    }
+
     /// Returns an inode's attributes and their cache lifetime, if they may be cached.
     pub fn attr(&self, inode: InodeId) -> Option<(Attr, Duration)> {
         let (attr, left) = self.dfs.core.attrs.attr(inode, self.now)?;
-        Some((self.dfs.overlaid(attr), left))
+        Some((self.dfs.overlaid(attr), self.limit(left)))
     }
 
     /// Returns the leased attributes, or else `answered`, with their cache lifetime.
@@ -125,13 +133,13 @@ impl CacheGrant<'_> {
                 Some(Kept {
                     attr: Some(attr),
                     attr_for,
-                    name_for,
+                    name_for: self.limit(name_for),
                 })
             }
             Some((None, name_for)) => Some(Kept {
                 attr: None,
                 attr_for: Duration::ZERO,
-                name_for,
+                name_for: self.limit(name_for),
             }),
             None => {
                 let (directory, name_for) = attrs.attr(parent, self.now)?;
@@ -143,7 +151,7 @@ impl CacheGrant<'_> {
                     Kept {
                         attr: None,
                         attr_for: Duration::ZERO,
-                        name_for,
+                        name_for: self.limit(name_for),
                     }
                 })
             }

@@ -9,7 +9,7 @@ use crate::{
     settings::Settings,
     write::{Blocks, Buffers, Grants, Room},
 };
-use dfs_host::{board::Board, clock::Clock};
+use dfs_host::{board::Board, clock::Clock, journal::Journal};
 use dfs_proto::{
     id::InodeId,
     session::{BadReplica, Recall},
@@ -19,7 +19,10 @@ use dfs_proto::{
 use parking_lot::{Mutex, RwLock};
 use std::{
     collections::{HashSet, VecDeque},
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 use tokio::{
@@ -64,6 +67,12 @@ pub(crate) struct Core {
     pub(crate) lock_waits: Semaphore,
     /// Whether changes may be deferred.
     pub(crate) write_behind: AtomicBool,
+    /// A handover is near: the cache holder may cache no metadata, and little work may pile up.
+    pub(crate) is_leaving: AtomicBool,
+    /// The monotonic time until which the cache holder may use the replies of an earlier process.
+    pub(crate) stale_until: Mutex<Duration>,
+    /// The next number of a file or handle. No process of this client uses one twice.
+    pub(crate) numbers: AtomicU64,
     /// The decisions to acquire inodes.
     pub(crate) demand: Mutex<Demands>,
     /// The acquired files, for read-ahead.
@@ -84,6 +93,7 @@ impl Core {
         clock: Arc<dyn Clock>,
         cache_holder: Arc<dyn CacheHolder>,
         keyring: Keyring,
+        journal: Journal,
     ) -> Result<(Arc<Core>, mpsc::Receiver<BadReplica>), Error> {
         let settings = Arc::new(settings);
         let runtime = Handle::current();
@@ -93,6 +103,7 @@ impl Core {
             clock.clone(),
             waits.clone(),
             keyring.clone(),
+            journal,
         )?;
         let master = Arc::new(master);
         let known = master.filesystem();
@@ -126,6 +137,9 @@ impl Core {
             pressed: Notify::new(),
             lock_waits: Semaphore::new(LOCK_WAITS_MAX),
             write_behind: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
+            numbers: AtomicU64::new(1),
+            stale_until: Mutex::default(),
             demand: Mutex::default(),
             upcoming: Mutex::new(Upcoming::new(settings.read_ahead_bytes)),
             acquiring: Arc::default(),
@@ -190,6 +204,14 @@ impl Core {
         lost.report(inode, &mut observer.lock(), self.now())
     }
 
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn number(&self) -> u64 {
+        self.numbers.fetch_add(1, Ordering::Relaxed)
+    }
+
     /// Monotonic time.
     pub(crate) fn now(&self) -> Duration {
         self.clock.monotonic()
@@ -221,7 +243,9 @@ impl Core {
     /// Releases dirty-byte budget.
     pub(crate) fn give_back(&self, bytes: u64) {
         self.dirty.give_back(bytes);
-        if let Some(bytes) = self.minions.sent_within(Timing::DEFAULT.flush()) {
+        if self.is_leaving() {
+            self.dirty.fit(0);
+        } else if let Some(bytes) = self.minions.sent_within(Timing::DEFAULT.flush()) {
             self.dirty.fit(bytes);
         }
     }

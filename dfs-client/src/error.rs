@@ -59,3 +59,17 @@ pub enum Error {
     #[error("the file system was shut down")]
     ShutDown,
 }
+
+/// Why a session cannot pass from one process to the next.
+#[derive(Debug, thiserror::Error)]
+pub enum HandoverError {
+    /// The journal cannot be read.
+    #[error(transparent)]
+    Journal(#[from] std::io::Error),
+    /// The cluster has not stored some acknowledged changes.
+    #[error("some changes have not reached the cluster")]
+    Unsent,
+    /// A request to the master failed.
+    #[error(transparent)]
+    Cluster(#[from] Error),
+}

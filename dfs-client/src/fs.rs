@@ -1,7 +1,9 @@
 //! [`Dfs`], the client's entry point: attributes, open, readdir and statfs.
 
 pub(crate) mod directory;
+pub(crate) mod handover;
 mod lifecycle;
+pub(crate) mod succession;
 
 use crate::{
     acquire,
@@ -19,7 +21,7 @@ use crate::{
     tasks,
 };
 use bytes::Bytes;
-use dfs_host::clock::Clock;
+use dfs_host::{clock::Clock, journal::Journal};
 use dfs_proto::{
     attr::{Attr, FileKind, SetAttr},
     change::{Access, Change, Changed},
@@ -109,27 +111,29 @@ impl Dfs {
         settings: Settings,
         clock: Arc<dyn Clock>,
         cache_holder: Arc<dyn CacheHolder>,
-        keyring: Keyring,
+        (keyring, journal): (Keyring, Journal),
     ) -> Result<Dfs, Error> {
-        let (core, bad) = Core::new(settings, clock, cache_holder, keyring)?;
+        let (core, bad) = Core::new(settings, clock, cache_holder, keyring, journal)?;
         let session = core.master.session().await?;
-        let stop = core.master.stopped.clone();
-        let table = Arc::new(Table::default());
         if let Some(grant) = core.master.take_grant() {
             core.minions.learn(grant.roster);
         }
-        tasks::start(&core, &table, session, bad, &stop);
-        let dfs = Dfs {
-            core,
-            table,
-            space: Arc::default(),
-            store: Arc::default(),
-            stop: Arc::new(StopOnDrop(stop)),
-        };
+        let dfs = Dfs::around(core);
+        tasks::start(&dfs.core, &dfs.table, (session, None), bad);
         // Cache both, so that they work while the master is down.
         dfs.getattr(InodeId::ROOT).await?;
         dfs.statfs(InodeId::ROOT).await?;
         Ok(dfs)
+    }
+
+    fn around(core: Arc<Core>) -> Dfs {
+        Dfs {
+            stop: Arc::new(StopOnDrop(core.master.stopped.clone())),
+            core,
+            table: Arc::default(),
+            space: Arc::default(),
+            store: Arc::default(),
+        }
     }
 
     /// Lets changes of inodes that no other client uses return before the master has applied them.
@@ -423,7 +427,12 @@ impl Dfs {
     }
 
     fn handle(&self, held: (Arc<File>, u64)) -> Arc<OpenFile> {
-        OpenFile::new(self.core.clone(), self.table.clone(), held)
+        OpenFile::new(
+            self.core.clone(),
+            self.table.clone(),
+            held,
+            self.core.number(),
+        )
     }
 
     /// Like [`Dfs::handle`], for a newly opened file. Fails like any change if the session has

@@ -7,9 +7,11 @@ use crate::{
     file::{File, Seek, Use, Waiting},
     link::Observer,
     read::Window,
+    record::Fact,
     table::Table,
 };
 use bytes::Bytes;
+use dfs_host::journal::Recorded;
 use dfs_proto::{
     attr::{Attr, SetAttr},
     change::RangeMode,
@@ -44,6 +46,8 @@ pub struct OpenFile {
     seen: Mutex<Seen>,
     losses: Mutex<Observer>,
     released: AtomicBool,
+    pub(crate) id: u64,
+    record: Mutex<Recorded>,
     /// The handle's number in the lock table, assigned at its first lock.
     pub(crate) locks_as: OnceLock<u64>,
 }
@@ -67,6 +71,7 @@ impl OpenFile {
         core: Arc<Core>,
         table: Arc<Table>,
         (file, seen): (Arc<File>, u64),
+        id: u64,
     ) -> Arc<OpenFile> {
         let window = Window::new(core.settings.read_ahead_bytes);
         Arc::new(OpenFile {
@@ -81,7 +86,21 @@ impl OpenFile {
             }),
             released: AtomicBool::new(false),
             locks_as: OnceLock::new(),
+            id,
+            record: Mutex::default(),
         })
+    }
+
+    /// Records the handle in the journal until its release. A successor gets it with this label.
+    /// Returns its number, which no other handle has in any process of this client.
+    pub fn record(&self, label: u32) -> u64 {
+        let (number, is_unnamed) = (self.id, self.file.unnamed.load(Ordering::Relaxed));
+        *self.record.lock() = self.file.journal.write(Fact::Handle {
+            number,
+            label,
+            is_unnamed,
+        });
+        number
     }
 
     /// Returns the inode.
@@ -380,6 +399,7 @@ impl OpenFile {
         if let Some(number) = self.locks_as.get() {
             self.file.unlock_with(*number);
         }
+        *self.record.lock() = Recorded::default();
         if self.file.let_go() {
             if self.file.is_unsent() {
                 self.file.kick();

@@ -18,6 +18,7 @@ mod link;
 mod locks;
 mod names;
 mod read;
+mod record;
 mod replay;
 mod settings;
 mod table;
@@ -26,10 +27,16 @@ mod write;
 
 pub use cache_grant::{CacheGrant, FoundAcl, Kept, absence};
 pub use cache_holder::CacheHolder;
+pub use dfs_host::journal::Journal;
 pub use dfs_proto::wire::Keyring;
-pub use error::Error;
+pub use error::{Error, HandoverError};
 pub use file::{Seek, Waiting};
-pub use fs::{Dfs, OpenHow, Opened, directory::DirectoryHandle};
+pub use fs::{
+    Dfs, OpenHow, Opened,
+    directory::DirectoryHandle,
+    handover::Handover,
+    succession::{Resumed, Successor},
+};
 pub use handle::OpenFile;
 pub use link::{ActivitySource, Wait};
 pub use locks::Locked;

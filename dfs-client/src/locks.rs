@@ -34,7 +34,8 @@ pub struct Locked {
 
 impl OpenFile {
     fn number(&self) -> u64 {
-        *self.locks_as.get_or_init(|| self.file.locks.number())
+        self.file.locks.note_use();
+        *self.locks_as.get_or_init(|| self.id)
     }
 
     /// The owner of this handle's flock(2) lock. The kernel's number is not enough: it also owns the

@@ -162,6 +162,11 @@ impl Table {
         (file, seen)
     }
 
+    /// Adds a file of an earlier process. It replaces an older open of its inode.
+    pub(crate) fn inherit(&self, file: Arc<File>) {
+        self.files.lock().insert(file.inode, file);
+    }
+
     /// Renews the ageing leases of open files. The kernel may serve their cached pages without any
     /// request.
     pub(crate) fn renew(&self, core: &Core) {
@@ -336,7 +341,7 @@ impl Table {
 /// Whether an idle file could be reopened without a request.
 fn is_worth_keeping(core: &Core, inode: InodeId) -> bool {
     let known = core.attrs.attr(inode, core.now());
-    known.is_some_and(|(attr, _)| attr.links > 0)
+    !core.is_leaving() && known.is_some_and(|(attr, _)| attr.links > 0)
 }
 
 async fn close(core: &Core, gone: &[Arc<File>]) -> Result<(), Error> {

@@ -49,20 +49,54 @@ const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between pings of ejected minions.
 const VISIT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The part of the cache holder's content that came from an earlier process.
+pub(crate) struct StaleCache {
+    /// Cancelled once the cache holder takes invalidations.
+    pub(crate) attached: CancellationToken,
+    /// The monotonic time at which its names and attributes expire.
+    pub(crate) until: Duration,
+}
+
+impl StaleCache {
+    /// Invalidates the pages of open files, and outwaits the rest. No event is acknowledged before (J3).
+    async fn clear(self, core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>) {
+        self.attached.cancelled().await;
+        if session.ended.is_cancelled() {
+            return;
+        }
+        if table.all().iter().any(|file| file.is_between_sessions()) {
+            move_files(core, table, session).await;
+        }
+        handle_events(
+            core,
+            table,
+            (session, 0),
+            vec![Event::ForgetAll],
+            core.master.losses(),
+        )
+        .await;
+        let left = self
+            .until
+            .saturating_sub(core.now())
+            .min(session.timing.lease);
+        session.ended.run_until_cancelled(sleep(left)).await;
+    }
+}
+
 /// Spawns all background tasks.
 pub(crate) fn start(
     core: &Arc<Core>,
     table: &Arc<Table>,
-    session: Arc<Session>,
+    (session, stale): (Arc<Session>, Option<StaleCache>),
     bad: mpsc::Receiver<BadReplica>,
-    stop: &CancellationToken,
 ) {
+    let stop = &core.master.stopped;
     let spawn = |task: BoxFuture<'static, ()>| {
         let task = stop.clone().run_until_cancelled_owned(task);
         core.runtime.spawn(task);
     };
     let (renewer, c, t) = (core.master.renewer(), core.clone(), table.clone());
-    spawn(watch(core.clone(), table.clone(), session).boxed());
+    spawn(watch(core.clone(), table.clone(), session, stale).boxed());
     spawn(async move { renewer.run().await }.boxed());
     let master = core.master.clone();
     spawn(
@@ -84,10 +118,16 @@ pub(crate) fn start(
 }
 
 /// Long-polls the master for events, and opens a new session when the current one ends.
-async fn watch(core: Arc<Core>, table: Arc<Table>, first: Arc<Session>) {
+async fn watch(core: Arc<Core>, table: Arc<Table>, first: Arc<Session>, stale: Option<StaleCache>) {
     let mut session = first;
     let mut after = 0;
     let mut losses = core.master.losses();
+    if let Some(stale) = stale {
+        tokio::select! {
+            () = stale.clear(&core, &table, &session) => {}
+            () = renew(&core, &table, &session, after, losses.clone()) => {}
+        }
+    }
     loop {
         losses.mark_unchanged();
         if let Some(grant) = core.master.take_grant() {

@@ -17,7 +17,14 @@ use dfs_host::{
 };
 use fuser::Errno;
 use futures::FutureExt;
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 use tokio::{runtime::Handle, time::Instant};
 
 /// A reply that can be an error.
@@ -57,7 +64,9 @@ refuse!(
 #[derive(Debug, Clone)]
 pub(crate) struct Answers {
     runtime: Handle,
-    deadline: Duration,
+    pub(crate) deadline: Duration,
+    /// The number of tasks with a deadline.
+    tasks: Arc<AtomicUsize>,
     /// The pending requests.
     pub(crate) board: Arc<Board<Request>>,
     /// The counters of finished requests.
@@ -70,6 +79,7 @@ impl Answers {
         Answers {
             runtime,
             deadline,
+            tasks: Arc::default(),
             board,
             metrics: Arc::default(),
         }
@@ -78,6 +88,11 @@ impl Answers {
     /// Lists a request as pending until the row is dropped.
     pub(crate) fn unanswered(&self, request: Request) -> Row<Request> {
         self.board.write(request)
+    }
+
+    /// Whether all requests that have left their thread are complete, except lock waits.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.tasks.load(Ordering::Acquire) == 0
     }
 
     /// Fails a request without starting a task.
@@ -117,7 +132,8 @@ impl Answers {
                 };
             }
         }
-        let row = self.unanswered(request);
+        let (row, tasks) = (self.unanswered(request), self.tasks.clone());
+        tasks.fetch_add(1, Ordering::Relaxed);
         self.runtime.spawn(async move {
             let outcome = tokio::time::timeout(deadline, &mut work).await;
             metrics.record(request, since.elapsed());
@@ -134,6 +150,7 @@ impl Answers {
                     let _ = work.await;
                 }
             }
+            tasks.fetch_sub(1, Ordering::Release);
         });
     }
 }

@@ -19,6 +19,7 @@ mod listing;
 mod metrics;
 pub mod mount;
 mod reading;
+mod record;
 mod removers;
 mod replier;
 mod root;

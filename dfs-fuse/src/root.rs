@@ -63,6 +63,32 @@ impl Root {
         })
     }
 
+    /// Like [`Root::learn`] for a successor, whose programs must not wait for a listing.
+    pub(crate) async fn inherit(dfs: &Dfs) -> Result<Root, Error> {
+        let listing = Listing {
+            entries: Vec::new(),
+            complete: false,
+            next: Cookie::MAX,
+        };
+        Ok(Root {
+            attr: Mutex::new(dfs.getattr(InodeId::ROOT).await?),
+            listing: Mutex::new((listing, None)),
+            access: Mutex::default(),
+            default: Mutex::default(),
+            silent: Mutex::default(),
+        })
+    }
+
+    /// Fetches the rest after [`Root::inherit`].
+    pub(crate) async fn complete(&self, dfs: &Dfs) -> Result<(), Error> {
+        dfs.statfs(InodeId::ROOT).await?;
+        let learned = Root::learn(dfs).await?;
+        *self.listing.lock() = learned.listing.into_inner();
+        *self.access.lock() = learned.access.into_inner();
+        *self.default.lock() = learned.default.into_inner();
+        Ok(())
+    }
+
     /// Returns an inode's attributes. The root falls back to its last known ones.
     pub(crate) async fn getattr(&self, dfs: &Dfs, inode: InodeId) -> Result<Attr, Error> {
         if inode != InodeId::ROOT {

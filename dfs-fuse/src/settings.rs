@@ -72,7 +72,8 @@ pub struct Settings {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub task_threads: Option<u16>,
 
-    /// Give each request thread (--threads) its own queue (for machines with many cores)
+    /// Give each request thread (--threads) its own queue (for machines with many cores). Such a mount
+    /// survives no reload and no crash
     #[arg(long)]
     pub clone_fd: bool,
 
@@ -97,6 +98,10 @@ pub struct Settings {
     /// [default: 127.0.0.1:7482 if free; off with Unix sockets only]
     #[arg(long, value_name = "ADDRESS")]
     pub metrics: Option<MetricsAddress>,
+
+    /// For tests: recovers from a crash as on kernels before Linux 6.9
+    #[arg(long, hide = true)]
+    pub no_resend: bool,
 
     /// Log settings
     #[command(flatten)]

@@ -8,6 +8,7 @@ pub mod buffers;
 pub mod clock;
 pub mod disk;
 pub mod folder;
+pub mod journal;
 pub mod limits;
 pub mod loan;
 pub mod logs;

@@ -194,7 +194,7 @@ fn identity(file: impl AsFd) -> Option<String> {
 }
 
 /// Opens the log file again under its original path. Returns false if stderr is not a file.
-pub(crate) fn reopen() -> io::Result<bool> {
+pub fn reopen() -> io::Result<bool> {
     let Some(path) = LOG_FILE.get() else {
         return Ok(false);
     };

@@ -93,6 +93,7 @@ pub fn operate(
         }
         Change::LeaseIds => lease_ids(txn, session, grant),
         Change::Sync => Ok(Changed::Done),
+        Change::Reset { locks } => session::reset(txn, now, session, locks).map(|()| Changed::Done),
         Change::EndSession => session::end(txn, now, session).map(|()| Changed::Done),
         Change::Fallocate { .. } | Change::CloneRange { .. } => ranges(txn, now, session, change),
         Change::Lock { .. } | Change::Unlock { .. } | Change::Locks { .. } => {

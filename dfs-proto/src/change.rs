@@ -446,6 +446,12 @@ pub enum Change {
         /// The command.
         remover: Remover,
     },
+    /// Passes the session to another process. Its open blocks, space grants, leased ids and write
+    /// leases end; open inodes and read leases stay. Returns `Done`. Needs revision 4.
+    Reset {
+        /// The locks that replace all of the session's.
+        locks: Vec<(InodeId, LockWish)>,
+    },
 }
 
 impl Change {

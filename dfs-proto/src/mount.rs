@@ -18,6 +18,45 @@ pub struct MountReport {
     pub requests_total: u64,
     /// The mount's own waits, longest first; truncated if there are many.
     pub waits: Vec<Pending>,
+    /// The earlier processes of this mount. Absent in releases without a supervisor.
+    #[serde(default)]
+    pub lineage: Lineage,
+}
+
+/// The processes that have served a mount.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    /// The process that starts the others.
+    pub supervisor: Option<u32>,
+    /// The number of reloads.
+    pub handovers: u64,
+    /// The number of processes that ended unexpectedly.
+    pub crashes: u64,
+    /// The number of files that lost written bytes in those crashes.
+    pub lost_files: u64,
+    /// The inodes of the last such files.
+    pub lost_inodes: Vec<u64>,
+}
+
+/// The result of a reload.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Reloaded {
+    /// The version before.
+    pub from: String,
+    /// The version now.
+    pub to: String,
+    /// How long programs waited.
+    pub paused_seconds: f64,
+    /// The handles that stayed open.
+    pub open_files: u64,
+    /// The ranges that stayed locked.
+    pub locks: u64,
+}
+
+/// Returns the prefix of the abstract socket name of a mount's supervisor; the process id follows. A
+/// connection requests a reload, and gets `Result<Reloaded, String>` as JSON.
+pub fn reload_names(device: &str) -> String {
+    format!("dfs/reload/{device}/")
 }
 
 /// An operation in flight.

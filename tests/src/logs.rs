@@ -196,7 +196,8 @@ fn is_excused(line: &str, announced: &[String]) -> bool {
     let record = serde_json::from_str::<Value>(line).unwrap_or_default();
     let (Some(message), Some(module)) = (record["message"].as_str(), record["target"].as_str())
     else {
-        return false;
+        // An error in the settings precedes the choice of a format.
+        return line.starts_with("error: ") && announced.iter().any(|word| line.contains(word));
     };
     let matches = |word: &String| message.contains(word) || module == word;
     is_late(message) || announced.iter().any(matches)

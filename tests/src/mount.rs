@@ -110,7 +110,7 @@ impl Drop for Mount {
         let mut abort = abort_file(&self.point);
         if self.daemon.runs() {
             self.daemon.thaw();
-            let _ = kernel::signal(self.daemon.pid(), libc::SIGTERM);
+            let _ = kernel::signal(self.daemon.first_pid(), libc::SIGTERM);
             wait::poll(Duration::from_secs(5), || {
                 (!self.daemon.runs()).then_some(())
             });

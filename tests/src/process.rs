@@ -91,8 +91,19 @@ impl Daemon {
         self.child = Some(child);
     }
 
-    /// Its process id. It must have been started.
+    /// The id of the working process: for a mount, the supervisor's child. It must have been started.
     pub fn pid(&self) -> u32 {
+        self.serving().unwrap_or_else(|| self.first_pid())
+    }
+
+    fn serving(&self) -> Option<u32> {
+        self.program
+            .ends_with("dfs-fuse")
+            .then(|| child_of(self.child.as_ref()?.id()))?
+    }
+
+    /// The id of the process that was started.
+    pub fn first_pid(&self) -> u32 {
         self.child
             .as_ref()
             .unwrap_or_else(|| panic!("{} does not run", self.name))
@@ -122,8 +133,11 @@ impl Daemon {
         }
     }
 
-    /// Sends SIGKILL, and waits for the exit.
+    /// Sends SIGKILL to all its processes, and waits for the exit.
     pub fn kill(&mut self) {
+        if self.runs() && self.serving().is_some() {
+            kill_mount(self.first_pid());
+        }
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
             let _ = child.wait();
@@ -132,7 +146,7 @@ impl Daemon {
 
     /// Sends SIGTERM, and returns the exit code. On timeout, kills the daemon and panics.
     pub fn terminate(&mut self, timeout: Duration) -> Option<i32> {
-        let pid = self.pid();
+        let pid = self.first_pid();
         kernel::signal(pid, libc::SIGTERM).expect("a child of ours");
         self.wait_end(timeout)
     }
@@ -160,7 +174,8 @@ impl Daemon {
 
     /// Sends SIGCONT.
     pub fn thaw(&self) {
-        kernel::signal(self.pid(), libc::SIGCONT).expect("a child of ours");
+        // A mount's child may have just ended.
+        let _ = kernel::signal(self.pid(), libc::SIGCONT);
     }
 
     /// The log file, which spans all restarts.
@@ -186,6 +201,36 @@ impl Drop for Daemon {
         self.kill();
         logs::assert_no_panic(&self.log);
     }
+}
+
+/// The oldest living child of a process.
+pub fn child_of(parent: u32) -> Option<u32> {
+    let mut all = processes().into_iter();
+    all.find(|p| p.parent == parent && p.state != 'Z')
+        .map(|p| p.pid)
+}
+
+/// Ends both processes of a mount at one moment, as a crash of its machine does. A dead mount stays.
+pub fn kill_mount(supervisor: u32) {
+    let files = fs::read_dir(format!("/proc/{supervisor}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let abort = files
+        .map(|file| file.path())
+        .find(|file| fs::read_link(file).is_ok_and(|to| to.ends_with("abort")));
+    let abort = abort.and_then(|file| fs::File::options().write(true).open(file).ok());
+    let _ = kernel::signal(supervisor, libc::SIGSTOP);
+    let child = child_of(supervisor);
+    for pid in child.into_iter().chain([supervisor]) {
+        let _ = kernel::signal(pid, libc::SIGKILL);
+    }
+    let _ = abort.map(|mut abort| abort.write_all(b"1"));
+    let threads = |pid| fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+    let is_gone = |pid| threads(pid) <= 1 && process(pid).is_none_or(|p| p.state == 'Z');
+    wait::poll(Duration::from_secs(20), || {
+        child.is_none_or(is_gone).then_some(())
+    });
 }
 
 /// Aborts the test when product code in its own process panics. A runtime would otherwise end only
@@ -236,6 +281,7 @@ pub fn has_stuck_thread(pid: u32) -> bool {
 struct Process {
     pid: u32,
     state: char,
+    parent: u32,
     group: u32,
     command: String,
 }
@@ -250,12 +296,14 @@ fn process(pid: u32) -> Option<Process> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     let state = fields.next()?.chars().next()?;
-    let group = fields.nth(1)?.parse().ok()?;
+    let parent = fields.next()?.parse().ok()?;
+    let group = fields.next()?.parse().ok()?;
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let command = String::from_utf8_lossy(&line).replace('\0', " ");
     Some(Process {
         pid,
         state,
+        parent,
         group,
         command,
     })

@@ -102,7 +102,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "buffers", "folder", "procfs", "progress", "threads", "version",
                 ],
             ),
-            (1, &["board", "loan", "monitor", "report"]),
+            (1, &["board", "journal", "loan", "monitor", "report"]),
             (2, &["lib"]),
         ],
     ),
@@ -177,7 +177,7 @@ const LAYERS: &[(&str, Layers)] = &[
         &[
             (
                 0,
-                &["cache_holder", "config", "settings", "metrics", "error"],
+                &["cache_holder", "config", "settings", "metrics", "error", "record"],
             ),
             (1, &["link"]),
             (2, &["cache"]),
@@ -205,7 +205,7 @@ const LAYERS: &[(&str, Layers)] = &[
     (
         "dfs-fuse",
         &[
-            (0, &["settings", "errno", "attr", "accesses"]),
+            (0, &["settings", "errno", "attr", "accesses", "record"]),
             (
                 1,
                 &[

@@ -6,7 +6,7 @@ use std::fmt::Write;
 /// Each heading with its commands. Every visible command is in exactly one group.
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Start a cluster", &["up", "down", "init", "join", "master"]),
-    ("Mount", &["mount", "umount", "mounts"]),
+    ("Mount", &["mount", "umount", "mounts", "reload"]),
     ("Inspect", &["status", "top", "why", "ls", "stat", "locate"]),
     ("Undo", &["undo", "history", "snapshot", "forget"]),
     ("Manage space", &["quota", "policy", "minion"]),

@@ -56,3 +56,12 @@ pub(crate) struct Mounts {
     #[arg(long)]
     pub(crate) json: bool,
 }
+
+#[derive(Debug, Args)]
+pub(crate) struct Reload {
+    /// The mount point [default: every mount of this machine]
+    pub(crate) dir: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}

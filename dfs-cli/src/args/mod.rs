@@ -20,7 +20,7 @@ pub(crate) use files::{
     Limit, Ls, Named, Policy, PolicyList, PolicySet, Quota, QuotaList, QuotaSet,
 };
 pub(crate) use history::{History, Snapshot, Undo};
-pub(crate) use local::{Mount, Mounts, Umount};
+pub(crate) use local::{Mount, Mounts, Reload, Umount};
 pub(crate) use master::Master;
 pub(crate) use masters::{MasterNamed, Masters};
 pub(crate) use tools::{Bench, Candidates, Completions, Manual, Shell};
@@ -156,6 +156,10 @@ pub(crate) enum Command {
     Umount(Umount),
     /// List the mounts on this machine and their blocked operations
     Mounts(Mounts),
+    /// Replace a mount's program and reread its settings; open files and locks stay
+    ///
+    /// Programs pause for a moment. A refusal names its reason, and the mount works as before.
+    Reload(Reload),
     /// Measure the speed of a directory for about a minute, and compare it with normal figures
     ///
     /// The tests cover large and small files, names and fsync. They write at most 4.5 GiB and less

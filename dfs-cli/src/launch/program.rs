@@ -30,7 +30,7 @@ pub(crate) fn run_as_daemon() -> Option<ExitCode> {
         "dfs-master" => dfs_master::program::main,
         "dfs-minion" => dfs_minion::program::main,
         "dfs-fuse" => dfs_fuse::program::main,
-        _ => return dfs_fuse::mount::run_as_guard(),
+        _ => return None,
     };
     // The kernel names a process after its file. A daemon also works if these calls fail.
     let _ = prctl::set_name(&CString::new(name).ok()?);

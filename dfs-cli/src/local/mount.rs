@@ -231,7 +231,7 @@ async fn outcome(dir: &Path, child: &mut Child) -> io::Result<Option<ExitStatus>
         if let Some(mount) = mount_of(dir).filter(|mount| mount.point == dir)
             && mount.fstype != AUTOFS
             && let State::Serves(report) = mounts::ask(&mount).await
-            && report.pid == child.id()
+            && report.lineage.supervisor == Some(child.id())
         {
             return Ok(None);
         }

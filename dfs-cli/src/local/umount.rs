@@ -45,12 +45,20 @@ const OUTCOME_BYTES_MAX: u64 = 1 << 20;
 /// Runs `dfs umount`.
 pub(crate) async fn run(args: &args::Umount) -> Result<(), Failure> {
     let (mount, first) = mount(&args.dir)?;
-    let daemon = mounts::ask(&mount).await.pid();
+    let state = mounts::ask(&mount).await;
+    let daemon = state.pid();
     let outcome = match daemon {
         Some(pid) => listen_to(&mount, pid).await,
         None => None,
     };
     take_down(args, &mount, first.as_deref(), daemon).await?;
+    if let mounts::State::Serves(report) = state
+        && let Some(supervisor) = report.lineage.supervisor
+        && !lives(report.pid)
+    {
+        // It ends a moment after its child. Until then, `dfs up` would take the mount for running.
+        let _ = timeout(DETACH_TIMEOUT, gone(supervisor)).await;
+    }
     let mut why = Vec::new();
     if let Some(outcome) = outcome.filter(|_| !daemon.is_some_and(lives)) {
         // A clean end resets the connection.

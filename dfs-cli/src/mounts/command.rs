@@ -11,7 +11,7 @@ use crate::{
 };
 use dfs_proto::{
     id::InodeId,
-    mount::{MountReport, Pending},
+    mount::{Lineage, MountReport, Pending},
 };
 use serde_json::{Value, json};
 use std::{fmt::Write as _, io::Write, os::unix::ffi::OsStrExt, path::Path, time::Duration};
@@ -128,6 +128,29 @@ fn queue(waiting: Option<u64>) -> String {
 }
 
 fn serving(text: &mut String, report: &MountReport) {
+    let Lineage {
+        handovers,
+        crashes,
+        lost_files,
+        ref lost_inodes,
+        ..
+    } = report.lineage;
+    if handovers + crashes > 0 {
+        let version = printable(report.version.as_bytes());
+        line(
+            text,
+            format_args!("  runs {version}; reloads: {handovers}, crashes: {crashes}"),
+        );
+    }
+    if lost_files > 0 {
+        line(
+            text,
+            format_args!(
+                "  {} lost unflushed writes; `find -inum` names the inodes {lost_inodes:?}",
+                count(lost_files, "file")
+            ),
+        );
+    }
     for request in &report.requests {
         let inode = request.inode.map(|inode| format!(" of inode {inode}"));
         let what = printable(request.what.as_bytes());
@@ -177,6 +200,7 @@ fn value(mount: &Mount, state: &State) -> Value {
             "requests_total": report.requests_total,
             "requests": report.requests,
             "waits": report.waits,
+            "lineage": report.lineage,
         }),
         State::Frozen { pid, waiting } | State::Silent { pid, waiting, .. } => {
             json!({ "pid": pid, "kernel_waiting": waiting })
@@ -213,6 +237,7 @@ mod tests {
             seconds,
         };
         State::Serves(MountReport {
+            lineage: Lineage::default(),
             pid: 17,
             version: "1".to_owned(),
             metrics: None,

@@ -7,6 +7,7 @@ pub(crate) mod clusters;
 mod command;
 pub(crate) mod daemon;
 pub(crate) mod relay;
+pub(crate) mod reload;
 
 pub(crate) use {
     ask::{State, ask},

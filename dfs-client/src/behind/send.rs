@@ -40,7 +40,7 @@ pub(super) async fn send(
     core: &Core,
     table: &Table,
     session: &Arc<Session>,
-    batch: &[Entry],
+    (batch, last): (&[Entry], u64),
 ) -> Result<(Reply<Vec<Attr>>, Stored), Error> {
     let replacing = batch.iter().filter(|entry| entry.needs_sync);
     let replacing: Vec<InodeId> = replacing.map(|entry| entry.subject.inode).collect();
@@ -76,7 +76,7 @@ pub(super) async fn send(
             );
         }
         sends += 1;
-        match core.master.batch(session, changes).await {
+        match core.master.batch(session, (changes, last)).await {
             Err(Error::Refused(
                 FsError::BlockSealed { block, .. } | FsError::NotYourBlock(block),
             )) if sends < SENDS_MAX => {

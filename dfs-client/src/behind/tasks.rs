@@ -75,11 +75,30 @@ pub(crate) async fn release(session: &Session, inodes: Option<&[InodeId]>) {
     }
 }
 
+/// Applies the changes that an earlier process has deferred, under its write leases.
+pub(crate) async fn send_inherited(
+    core: &Core,
+    table: &Table,
+    session: &Arc<Session>,
+    entries: Vec<Entry>,
+) -> Result<(), crate::error::Error> {
+    let window = &session.window;
+    for entry in entries {
+        window.push(&mut window.lock(), entry, &[], std::time::Duration::ZERO);
+    }
+    while window.unapplied(None).is_some() {
+        let (batch, last) = window.next_batch(&*core.clock).await;
+        let (reply, _) = send(core, table, session, (&batch, last)).await?;
+        window.note_applied(last, reply.source.index);
+    }
+    Ok(())
+}
+
 /// Sends batches until the session ends.
 async fn send_all(core: &Core, table: &Table, session: &Arc<Session>) {
     loop {
         let (batch, last) = session.window.next_batch(&*core.clock).await;
-        match send(core, table, session, &batch).await {
+        match send(core, table, session, (&batch, last)).await {
             Ok((reply, stored)) => {
                 let index = reply.source.index;
                 settle(core, table, (&batch, last), reply, stored);

@@ -247,6 +247,7 @@ impl File {
         state.buffer.overlay(&mut reported);
         let base = state.committed.attr.data_version;
         let done = state.buffer.pop_committed(proposal.upto);
+        state.note_sent();
         let is_unsent = !state.buffer.is_empty();
         state.overtaken.take_if(|_| !is_unsent);
         if let Some(overtaken) = &mut state.overtaken {

@@ -79,6 +79,7 @@ impl File {
         let (attr, source) = draft.defer_commit((file, end), commit, whole, space);
         state.committed.attr.clone_from(&attr);
         state.committed.deferred = source.deferred;
+        state.note_sent();
         self.core
             .attrs
             .learn_own(&attr, base, source, self.core.now());

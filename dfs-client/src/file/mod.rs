@@ -9,6 +9,7 @@ mod commit;
 mod copy;
 mod defer;
 mod flush;
+mod inherit;
 mod lease;
 mod load;
 mod locks;

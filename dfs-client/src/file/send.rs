@@ -106,6 +106,7 @@ impl File {
         let Some(gone) = state.buffer.remove(number) else {
             return;
         };
+        state.note_sent();
         let is_unsent = !state.buffer.is_empty();
         state.overtaken.take_if(|_| !is_unsent);
         drop(state);

@@ -8,7 +8,7 @@ use crate::{
     replay,
     settings::Settings,
 };
-use dfs_host::clock::Clock;
+use dfs_host::{clock::Clock, journal::Journal};
 use dfs_proto::wire::Keyring;
 use futures::future::join_all;
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -45,10 +45,33 @@ impl Dfs {
         cache_holder: Arc<dyn CacheHolder>,
         keyring: Keyring,
     ) -> Result<Dfs, Error> {
-        let dfs = Dfs::start(settings, clock, cache_holder, keyring).await?;
-        let replay = replay::run(dfs.core.clone(), dfs.table.clone(), dfs.store.clone());
-        dfs.spawn(replay);
+        Dfs::connect_with_journal(settings, clock, cache_holder, keyring, Journal::default()).await
+    }
+
+    /// Like [`Dfs::connect_for_as`], for a client whose session a [`crate::Successor`] may continue.
+    pub async fn connect_with_journal(
+        settings: Settings,
+        clock: Arc<dyn Clock>,
+        cache_holder: Arc<dyn CacheHolder>,
+        keyring: Keyring,
+        journal: Journal,
+    ) -> Result<Dfs, Error> {
+        let dfs = Dfs::start(settings, clock, cache_holder, (keyring, journal)).await?;
+        dfs.start_replay();
         Ok(dfs)
+    }
+
+    /// Returns the client's journal.
+    pub fn journal(&self) -> &Journal {
+        &self.core.master.journal
+    }
+
+    pub(super) fn start_replay(&self) {
+        self.spawn(replay::run(
+            self.core.clone(),
+            self.table.clone(),
+            self.store.clone(),
+        ));
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {

@@ -5,6 +5,7 @@ mod change;
 mod clock;
 mod drain;
 mod group;
+mod succession;
 
 pub(crate) use clock::MasterClock;
 
@@ -17,7 +18,10 @@ use super::{
     window::{Backlog, Losses, Window},
 };
 use crate::{error::Error, settings::Settings};
-use dfs_host::clock::Clock;
+use dfs_host::{
+    clock::Clock,
+    journal::{Journal, Recorded},
+};
 use dfs_proto::{
     change::Logged,
     error::FsError,
@@ -99,6 +103,9 @@ pub(crate) struct Master {
     pub(crate) lost: Losses,
     /// Cancelled when the client stops, which ends its background work.
     pub(crate) stopped: CancellationToken,
+    pub(crate) journal: Journal,
+    /// The session in the journal.
+    recorded: Mutex<Option<(crate::record::SessionRecord, Recorded)>>,
 }
 
 /// The outcome of one attempt.
@@ -130,6 +137,7 @@ impl Master {
         clock: Arc<dyn Clock>,
         waits: Waits,
         keyring: Keyring,
+        journal: Journal,
     ) -> Result<Master, Error> {
         let parse = |text: &String| {
             text.parse()
@@ -169,8 +177,10 @@ impl Master {
             losses: watch::Sender::new(0),
             grant: Mutex::new(None),
             is_linked: AtomicBool::new(true),
-            backlog: Backlog::default(),
-            lost: Losses::default(),
+            backlog: Backlog::new(journal.clone()),
+            lost: Losses::new(journal.clone()),
+            journal,
+            recorded: Mutex::default(),
             stopped: CancellationToken::new(),
         })
     }
@@ -241,19 +251,19 @@ impl Master {
                 lease: Duration::from_millis(u64::from(grant.lease_ms)),
             },
             ended: CancellationToken::new(),
-            window: Window::after(self.lease.abandoned()),
-            tickets: Tickets::new(grant.session),
+            window: Window::after(self.lease.abandoned(), self.journal.clone()),
+            tickets: Tickets::new(grant.session, 1),
             synced: AtomicU64::new(0),
             has_short_leases: AtomicBool::new(false),
         });
         tracing::info!(session = %session.id, "opened a session");
         // Leases do not carry over from an earlier session.
         self.lease.forget_all();
-        self.renew_lease(&session, sent);
         self.heard.store(0, Ordering::Release);
         *self.withheld.lock() = None;
         let unsynced = self.lost.begin(session.id, self.clock.monotonic());
         self.seen_index.store(unsynced, Ordering::Release);
+        self.renew_lease(&session, sent);
         *self.grant.lock() = Some(grant);
         *self.session.write() = Some(session.clone());
         Ok(session)
@@ -282,6 +292,7 @@ impl Master {
         self.is_linked.store(reply.is_ok(), Ordering::Relaxed);
         match reply {
             Ok(Ok(events)) => {
+                self.note_log_synced(events.synced_index);
                 match events.events.contains(&Event::ForgetAll) {
                     // The master does not wait for this invalidation, so the renewal must not
                     // extend the stale cache.
@@ -289,7 +300,6 @@ impl Master {
                     false => self.renew_lease(session, sent),
                 }
                 self.time.sample(events.now, sent, self.clock.monotonic());
-                self.note_log_synced(events.synced_index);
                 self.note_accepted(seen, events.synced_index);
                 Ok(events)
             }
@@ -373,11 +383,6 @@ impl Master {
             async move { client.view(context, session, inode, part, heard).await }
         };
         self.ask("a view of a file", inode, view).await
-    }
-
-    fn renew_lease(&self, session: &Session, sent: Duration) {
-        let now = self.clock.monotonic();
-        self.lease.renew(sent, self.lease_term(session), now);
     }
 
     /// Marks the events up to `number` as processed. The next view request or poll reports that.
@@ -477,6 +482,7 @@ impl Master {
             let void = |last| self.lease.abandon(last);
             session.window.set_aside(&self.backlog, void);
             session.ended.cancel();
+            self.record(session, |record| record.has_ended = true);
         }
     }
 

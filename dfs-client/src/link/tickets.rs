@@ -54,9 +54,9 @@ pub(crate) struct Tickets {
 }
 
 impl Tickets {
-    pub(crate) fn new(session: SessionId) -> Tickets {
+    pub(crate) fn new(session: SessionId, next: u64) -> Tickets {
         let outstanding = Outstanding {
-            next: 1,
+            next,
             unanswered: BTreeSet::new(),
         };
         Tickets {

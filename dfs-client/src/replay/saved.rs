@@ -48,6 +48,8 @@ struct Folder {
     shelved: Vec<File>,
     /// The last search failed, which is logged once.
     is_unreadable: bool,
+    /// Set while the file has changes. A successor would apply them twice.
+    mark: Option<dfs_host::journal::Recorded>,
 }
 
 fn encode(steps: &Steps) -> io::Result<Vec<u8>> {
@@ -145,8 +147,14 @@ impl Folder {
             if let Some((path, lock)) = self.own.take() {
                 spawn_blocking(move || (remove(&path), lock)).await?;
             }
+            self.mark = None;
             return Ok(None);
         }
+        self.mark = Some(
+            core.master
+                .journal
+                .write(&crate::record::Record::Unrecorded),
+        );
         let path = match &self.own {
             Some((path, _)) => path.clone(),
             None => {
@@ -241,6 +249,7 @@ impl Store {
             saved: None,
             shelved: Vec::new(),
             is_unreadable: false,
+            mark: None,
         });
         folder.search(core).await;
         true

@@ -63,7 +63,13 @@ async fn attempt(core: &Core) -> Result<(), Error> {
         ..Settings::clone(&core.settings)
     };
     let keyring = core.master.keyring().clone();
-    let dfs = Dfs::start(settings, core.clock.clone(), Arc::new(NoCache), keyring).await?;
+    let dfs = Dfs::start(
+        settings,
+        core.clock.clone(),
+        Arc::new(NoCache),
+        (keyring, Default::default()),
+    )
+    .await?;
     let outcome = match (
         core.master.filesystem().get(),
         dfs.core.master.filesystem().get(),

@@ -175,7 +175,7 @@ impl Adapter {
                     flushes: !flags.contains(FopenFlags::FOPEN_NOFLUSH),
                     begins: AtomicBool::new(!keeps),
                 };
-                reply.opened(files.insert(held), flags);
+                reply.opened(files.hold(held), flags);
             });
     }
 
@@ -213,7 +213,7 @@ impl Adapter {
         };
         self.answers
             .later(asked, reply, work, move |reply, (attr, file)| {
-                let handle = files.insert(HeldFile {
+                let handle = files.hold(HeldFile {
                     file,
                     synced,
                     direct,

@@ -5,45 +5,32 @@ use super::{
     files::Write,
     locks::Wanted,
     names,
-    shared::{
-        ACL_CAPABILITIES, Adapter, BACKGROUND, CAPABILITIES, REQUEST_BYTES, asked, caller, done,
-        named,
-    },
+    shared::{Adapter, RESENT, asked, caller, done, named},
 };
 use crate::{attr, metrics::Verb};
 use bytes::Bytes;
 use dfs_proto::{attr::AclKind, change::Make, extent::FileRange, id::InodeId};
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier,
-    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
-    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx,
-    ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags,
+    BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo, IoctlFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite,
+    ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags,
 };
 use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::Path, time::SystemTime};
 
+/// Fails a change that a crashed process may have applied already.
+macro_rules! once {
+    ($request:ident, $reply:ident $(, if $changes:expr)?) => {
+        if $request.request_id().0 & RESENT != 0 $(&& $changes)? {
+            return $reply.error(Errno::EIO);
+        }
+    };
+}
+
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // Without the descriptor, only the kernel can choose listings without attributes.
-        let guesses = self
-            .device
-            .is_none()
-            .then_some(InitFlags::FUSE_READDIRPLUS_AUTO);
-        for capability in CAPABILITIES.into_iter().chain(guesses) {
-            if config.add_capabilities(capability).is_err() {
-                tracing::debug!("the kernel does not offer {capability:?}");
-            }
-        }
-        self.invalidator.entries().negotiate(config.capabilities());
-        // Page invalidation on direct writes came in the same kernel release as this capability.
-        let direct = InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
-        self.drops_pages = config.capabilities().contains(direct);
-        let kills = InitFlags::FUSE_HANDLE_KILLPRIV_V2;
-        self.reports_kills = config.capabilities().contains(kills);
-        self.acls = config.add_capabilities(ACL_CAPABILITIES).is_ok();
-        // The mount also works if either value is rejected.
-        let _ = config.set_max_write(REQUEST_BYTES);
-        let _ = config.set_max_background(BACKGROUND);
+        self.negotiate(config);
         Ok(())
     }
 
@@ -55,7 +42,8 @@ impl Filesystem for Adapter {
         self.look_up(Some(request.pid()), parent, name, reply);
     }
 
-    fn forget(&self, _: &Request, inode: INodeNo, lookups: u64) {
+    fn forget(&self, request: &Request, inode: INodeNo, lookups: u64) {
+        self.note(request);
         self.replier.references.forget(InodeId(inode.0), lookups);
     }
 
@@ -96,18 +84,20 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        once!(request, reply);
         let _turn = self.turn(request);
         let set = attr::to_set((mode, uid, gid, size), atime, mtime, kill_suid_gid);
         self.set_attributes(request, inode, handle, set, reply);
     }
 
-    fn readlink(&self, _: &Request, inode: INodeNo, reply: ReplyData) {
+    fn readlink(&self, request: &Request, inode: INodeNo, reply: ReplyData) {
+        self.note(request);
         self.read_link(inode, reply);
     }
 
     fn mknod(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -116,6 +106,8 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
+        once!(request, reply);
+        self.note(request);
         let (asked, caller) = (asked(Verb::Mknod, parent), caller(owner, umask));
         match names::special(mode, rdev) {
             Some(what) => self.make(asked, name, what, mode, caller, reply),
@@ -133,6 +125,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
+        once!(request, reply);
         let _turn = self.turn(request);
         let (asked, caller) = (asked(Verb::Mkdir, parent), caller(owner, umask));
         self.make(asked, name, Make::Directory, mode, caller, reply);
@@ -147,6 +140,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
+        once!(request, reply);
         let _turn = self.turn(request);
         let what = Make::Symlink(Bytes::copy_from_slice(target.as_os_str().as_bytes()));
         let asked = asked(Verb::Symlink, parent);
@@ -154,12 +148,14 @@ impl Filesystem for Adapter {
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        once!(request, reply);
         let _turn = self.turn(request);
         let asked = asked(Verb::Unlink, parent);
         self.remove_name(asked, name, self.remover(request), reply);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        once!(request, reply);
         let _turn = self.turn(request);
         let asked = asked(Verb::Rmdir, parent);
         self.remove_name(asked, name, self.remover(request), reply);
@@ -176,6 +172,7 @@ impl Filesystem for Adapter {
         _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
+        once!(request, reply);
         let _turn = self.turn(request);
         self.rename_name((parent, name), (new_parent, new_name), flags, reply);
     }
@@ -188,6 +185,7 @@ impl Filesystem for Adapter {
         new_name: &OsStr,
         reply: ReplyEntry,
     ) {
+        once!(request, reply);
         let _turn = self.turn(request);
         self.link_name(inode, new_parent, new_name, reply);
     }
@@ -200,6 +198,7 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
+        once!(request, reply, if flags.0 & libc::O_TRUNC != 0);
         let _turn = self.turn(request);
         let kill = kill_suid_gid || !self.reports_kills && request.uid() != Some(0);
         self.open_file(request, inode, flags, kill, reply);
@@ -217,6 +216,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
+        once!(request, reply);
         let _turn = self.turn(request);
         if let Some((name, reply)) = named(name, reply) {
             self.note_writer(request);
@@ -236,6 +236,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
+        self.note(request);
         self.note_writer(request);
         self.create_file(parent, None, (mode, caller(owner, umask)), flags, reply);
     }
@@ -269,6 +270,7 @@ impl Filesystem for Adapter {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        once!(request, reply, if !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE));
         let _turn = self.data_turn(request, flags, 0);
         let write = Write {
             inode,
@@ -373,12 +375,13 @@ impl Filesystem for Adapter {
 
     fn fsyncdir(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         handle: FileHandle,
         _data_only: bool,
         reply: ReplyEmpty,
     ) {
+        self.note(request);
         let asked = asked(Verb::Fsyncdir, inode);
         let Some(directory) = self.directories.get(handle) else {
             return reply.error(Errno::EBADF);
@@ -388,7 +391,8 @@ impl Filesystem for Adapter {
         self.answers.later(asked, reply, work, done);
     }
 
-    fn statfs(&self, _: &Request, inode: INodeNo, reply: ReplyStatfs) {
+    fn statfs(&self, request: &Request, inode: INodeNo, reply: ReplyStatfs) {
+        let _turn = self.turn(request);
         self.space(inode, reply);
     }
 
@@ -402,6 +406,8 @@ impl Filesystem for Adapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
+        once!(request, reply);
+        self.note(request);
         match AclKind::of(name.as_bytes()) {
             Some(kind) => self.set_acl(request, inode, kind, value, reply),
             None => self.set_xattr(inode, name, value, flags, reply),
@@ -424,10 +430,13 @@ impl Filesystem for Adapter {
     }
 
     fn listxattr(&self, request: &Request, inode: INodeNo, size: u32, reply: ReplyXattr) {
+        self.note(request);
         self.list_xattrs(request, inode, size, reply);
     }
 
-    fn removexattr(&self, _: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn removexattr(&self, request: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        once!(request, reply);
+        self.note(request);
         let asked = asked(Verb::Removexattr, inode);
         let name = Bytes::copy_from_slice(name.as_bytes());
         let dfs = self.dfs.clone();
@@ -437,7 +446,7 @@ impl Filesystem for Adapter {
 
     fn getlk(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         handle: FileHandle,
         owner: LockOwner,
@@ -447,6 +456,7 @@ impl Filesystem for Adapter {
         pid: u32,
         reply: ReplyLock,
     ) {
+        self.note(request);
         let wanted = Wanted::of(owner, (start, end), typ, pid);
         self.test_lock(inode, handle, wanted, reply);
     }
@@ -464,6 +474,7 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
+        self.note(request);
         let wanted = Wanted::of(owner, (start, end), typ, pid);
         let waits = sleep.then(|| request.request_id());
         self.set_lock(inode, handle, wanted, waits, reply);
@@ -480,6 +491,7 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
+        self.note(request);
         let held = self.files.get(handle);
         let wanted = held.and_then(|held| Wanted::flock(&held, owner, typ, pid));
         let waits = sleep.then(|| request.request_id());
@@ -501,19 +513,22 @@ impl Filesystem for Adapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
+        once!(request, reply);
+        self.note(request);
         let range = FileRange::of(offset, length);
         self.fallocate_range(request, (inode, handle), range, mode, reply);
     }
 
     fn lseek(
         &self,
-        _: &Request,
+        request: &Request,
         inode: INodeNo,
         handle: FileHandle,
         offset: i64,
         whence: i32,
         reply: ReplyLseek,
     ) {
+        self.note(request);
         self.seek(inode, handle, offset, whence, reply);
     }
 
@@ -530,6 +545,8 @@ impl Filesystem for Adapter {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
+        once!(request, reply);
+        self.note(request);
         let from = (inode_in, handle_in, offset_in);
         let to = (inode_out, handle_out, offset_out);
         self.copy_range(request, from, to, len, reply);
@@ -537,7 +554,7 @@ impl Filesystem for Adapter {
 
     fn ioctl(
         &self,
-        _: &Request,
+        request: &Request,
         _: INodeNo,
         _: FileHandle,
         _flags: IoctlFlags,
@@ -546,6 +563,7 @@ impl Filesystem for Adapter {
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
+        self.note(request);
         reply.error(Errno::ENOTTY);
     }
 

@@ -10,6 +10,7 @@ use crate::{
     answer::{self, Request as Asked},
     forget::Invalidator,
     metrics::Verb,
+    record::Record,
 };
 use dfs_client::{Error, Locked, OpenFile};
 use dfs_proto::{
@@ -18,6 +19,7 @@ use dfs_proto::{
 };
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock, RequestId};
 use std::sync::Arc;
+use tokio::sync::{RwLock, RwLockReadGuard};
 
 /// A decoded lock request.
 pub(super) enum Wanted {
@@ -108,7 +110,7 @@ impl Adapter {
         };
         match wanted {
             Some(Wanted::Lock(wish)) => {
-                self.lock(asked(Verb::Lock, inode), held, wish, waits, reply)
+                self.lock(asked(Verb::Lock, inode), (handle, held), wish, waits, reply)
             }
             Some(Wanted::Unlock(owner, range)) => {
                 let asked = asked(Verb::Unlock, inode);
@@ -126,7 +128,7 @@ impl Adapter {
     fn lock(
         &self,
         asked: Asked,
-        held: Arc<HeldFile>,
+        (handle, held): (FileHandle, Arc<HeldFile>),
         wish: LockWish,
         waits: Option<RequestId>,
         reply: ReplyEmpty,
@@ -154,12 +156,20 @@ impl Adapter {
         let row = self.answers.unanswered(asked);
         let metrics = self.answers.metrics.clone();
         metrics.untimed(asked);
+        let attempts = self.lock_attempts.clone();
+        let record = self.dfs.journal().write(&Record::LockWait {
+            request: request.0,
+            inode: asked.inode,
+            handle: handle.0,
+            wish,
+        });
         self.answers.spawn_unbounded(async move {
             let _row = row;
-            match lock_or_wait(&held.file, wish, &caller).await {
-                Ok(Some(locked)) => {
+            match lock_or_wait(&held.file, wish, &caller, &attempts).await {
+                Ok(Some((locked, _attempt))) => {
                     invalidate(asked, invalidator, locked).await;
                     reply.ok();
+                    drop(record);
                 }
                 Ok(None) => reply.error(Errno::EINTR),
                 Err(error) => answer::refuse(&metrics, asked, reply, &error),
@@ -169,21 +179,28 @@ impl Adapter {
 }
 
 /// Waits until the lock is granted; `None` if a signal interrupts the caller.
-async fn lock_or_wait(
+async fn lock_or_wait<'a>(
     file: &OpenFile,
     wish: LockWish,
     caller: &Interruptible,
-) -> Result<Option<Locked>, Error> {
+    attempts: &'a RwLock<()>,
+) -> Result<Option<(Locked, RwLockReadGuard<'a, ()>)>, Error> {
     loop {
+        let attempt = tokio::select! {
+            biased;
+            attempt = attempts.read() => attempt,
+            () = caller.interrupted() => return Ok(None),
+        };
         // An attempt is never cancelled, so an interrupted caller gains no lock.
         match file.lock(wish).await {
             Err(error) if OpenFile::is_locked(&error) => {}
-            locked => return locked.map(Some),
+            locked => return locked.map(|locked| Some((locked, attempt))),
         }
         // As on a local disk, a flock conversion drops the old lock, so two upgrades cannot deadlock.
         if wish.range == FLOCK_RANGE && file.may_hold(wish.owner) {
             file.unlock(wish.owner, FLOCK_RANGE).await?;
         }
+        drop(attempt);
         tokio::select! {
             waited = file.wait_for_lock(wish) => waited?,
             () = caller.interrupted() => return Ok(None),

@@ -5,6 +5,7 @@
 
 mod acls;
 mod attrs;
+mod connection;
 mod files;
 mod filesystem;
 mod interrupts;

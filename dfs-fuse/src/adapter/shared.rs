@@ -11,12 +11,13 @@ use crate::{
     listing::OpenDirectory,
     metrics::Verb,
     reading::Reader,
+    record::Terms,
     removers::{Procfs, Removers},
     replier::Replier,
     root::Root,
 };
 use dfs_client::{Dfs, OpenFile};
-use dfs_host::clock::Clock;
+use dfs_host::{clock::Clock, journal::Recorded};
 use dfs_proto::{
     change::{Caller, Remover},
     id::InodeId,
@@ -27,7 +28,10 @@ use std::{
     ffi::OsStr,
     fs,
     os::unix::ffi::OsStrExt,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
 };
 
 /// Maximum request size in bytes, which is the kernel's default limit.
@@ -60,13 +64,16 @@ pub(super) const CAPABILITIES: [InitFlags; 10] = [
 pub(super) const ACL_CAPABILITIES: InitFlags =
     InitFlags::FUSE_POSIX_ACL.union(InitFlags::FUSE_DONT_MASK);
 
+/// Set in the number of a request that a crashed process had read.
+pub(super) const RESENT: u64 = 1 << 63;
+
 /// The FUSE request handler of a mount.
 pub(crate) struct Adapter {
     pub(super) dfs: Dfs,
     pub(super) answers: Answers,
     pub(super) handoff: Arc<Handoff>,
     pub(super) reader: Reader,
-    pub(super) root: Arc<Root>,
+    pub(crate) root: Arc<Root>,
     pub(super) files: Arc<Handles<HeldFile>>,
     pub(super) directories: Arc<Handles<OpenDirectory>>,
     pub(super) replier: Replier,
@@ -85,6 +92,13 @@ pub(crate) struct Adapter {
     pub(super) acls: bool,
     /// Whether the kernel uses SELinux labels.
     pub(super) labels: bool,
+    /// The number of the next open directory.
+    pub(super) next_directory: AtomicU64,
+    /// Held shared by a lock wait from each attempt until its reply, and exclusively by a handover.
+    pub(crate) lock_attempts: Arc<tokio::sync::RwLock<()>>,
+    /// The terms of the connection. Before the handshake, `requested` limits the request.
+    pub(crate) terms: Terms,
+    pub(super) terms_record: Recorded,
 }
 
 /// A file that the kernel holds open.
@@ -136,6 +150,13 @@ impl Adapter {
             invalidator: invalidator.clone(),
         };
         Adapter {
+            next_directory: dfs.journal().first_number().into(),
+            lock_attempts: Arc::default(),
+            terms: Terms {
+                requested: u64::MAX,
+                ..Terms::default()
+            },
+            terms_record: Recorded::default(),
             dfs,
             answers,
             handoff,
@@ -158,7 +179,15 @@ impl Adapter {
 
     /// Begins a request that is usually short.
     pub(super) fn turn(&self, request: &Request) -> Turn<'_> {
+        self.note(request);
         self.handoff.turn(request.pid())
+    }
+
+    /// Records how far the kernel's requests have been read.
+    pub(super) fn note(&self, request: &Request) {
+        if let Some(cursor) = self.dfs.journal().cursor() {
+            cursor.fetch_max(request.request_id().0 & !RESENT, Ordering::Relaxed);
+        }
     }
 
     /// Begins a read or write. Read-ahead and direct I/O may run beside their caller, and several at

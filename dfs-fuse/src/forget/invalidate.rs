@@ -98,6 +98,8 @@ struct Work {
     names: VecDeque<Names>,
     /// Number of threads that are invalidating entries in held directories.
     held_up: usize,
+    /// Number of threads that are invalidating entries.
+    busy: usize,
     stopped: bool,
 }
 
@@ -116,8 +118,7 @@ pub(crate) struct Holds {
 }
 
 impl Invalidator {
-    /// Attaches the notifier and starts the threads. The kernel has cached nothing before this
-    /// call.
+    /// Attaches the notifier and starts the threads.
     pub(crate) fn start(&self, notifier: Notifier, handoff: Arc<Handoff>) -> io::Result<()> {
         self.shared.handoff.get_or_init(|| handoff);
         let kernel = Kernel { notifier };
@@ -270,6 +271,12 @@ impl Invalidator {
             shared: self.shared.clone(),
             directories,
         }
+    }
+
+    /// Whether all entry invalidations so far are complete.
+    pub(crate) fn has_no_names(&self) -> bool {
+        let work = self.shared.work.lock();
+        work.names.is_empty() && work.busy == 0
     }
 
     /// Stops the threads.
@@ -469,7 +476,7 @@ impl Shared {
                 continue;
             }
             let next = work.names.remove(free.unwrap_or(0));
-            work.held_up += held;
+            (work.held_up, work.busy) = (work.held_up + held, work.busy + 1);
             drop(work);
             let (Some(next), Some(kernel)) = (next, self.kernel.get()) else {
                 continue;
@@ -482,7 +489,8 @@ impl Shared {
             }
             // The receiver may have timed out.
             let _ = next.done.send(());
-            self.work.lock().held_up -= held;
+            let mut work = self.work.lock();
+            (work.held_up, work.busy) = (work.held_up - held, work.busy - 1);
         }
     }
 

@@ -131,8 +131,17 @@ impl References {
         if let Some(pin) = pin
             && let Some(file) = self.files.lock().get_mut(&pin.inode())
         {
+            pin.record(crate::record::PIN);
             file.pin = Some(pin);
         }
+    }
+
+    /// Holds the pin of an earlier process.
+    pub(crate) fn inherit(&self, pin: Arc<OpenFile>) {
+        self.files
+            .lock()
+            .get_or_insert(pin.inode(), Referenced::default);
+        self.keep(Some(pin));
     }
 
     /// Applies a FORGET.

@@ -40,6 +40,9 @@ struct State {
     finished: u64,
     budget: Budget,
     is_stopped: bool,
+    /// Whether threads must stop after their request, and how many have.
+    is_halting: bool,
+    halted: u16,
 }
 
 /// The roles of a mount's request threads.
@@ -133,6 +136,18 @@ impl Handoff {
         pause
     }
 
+    /// Makes each thread stop after its next request, or lets all continue.
+    pub(crate) fn set_halting(&self, is_halting: bool) {
+        let mut state = self.state.lock();
+        state.is_halting = is_halting;
+        self.end_streak(&mut state);
+    }
+
+    /// The number of threads that may still read a request.
+    pub(crate) fn running(&self) -> u16 {
+        self.threads - self.state.lock().halted
+    }
+
     fn end_streak(&self, state: &mut State) {
         (state.streak, state.lead) = (Streak::default(), None);
         self.streak_ended.notify_all();
@@ -140,6 +155,10 @@ impl Handoff {
 
     fn finish(&self, caller: u32, has_waited: bool) {
         let mut state = self.state.lock();
+        state.halted += 1;
+        self.streak_ended
+            .wait_while(&mut state, |state| state.is_halting);
+        state.halted -= 1;
         let had_streak = state.streak.caller().is_some();
         state.finished += 1;
         if Arc::strong_count(&self.pauses) == 1 {

@@ -49,6 +49,8 @@ pub(crate) struct OpenDirectory {
     pub(crate) counted: bool,
     /// The handle for fsync; absent only in tests.
     pub(crate) handle: Option<DirectoryHandle>,
+    /// The handle in the journal.
+    pub(crate) record: dfs_host::journal::Recorded,
     window: Mutex<Window>,
 }
 
@@ -86,6 +88,7 @@ impl OpenDirectory {
             kept,
             counted,
             handle: None,
+            record: Default::default(),
             window: Mutex::new(Window {
                 after: 0,
                 entries: Vec::new(),

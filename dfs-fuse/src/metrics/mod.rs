@@ -17,6 +17,8 @@ use std::{sync::OnceLock, time::Duration};
 pub(crate) struct Metrics {
     /// The URL at which the metrics are served.
     pub(crate) url: OnceLock<String>,
+    /// The earlier processes of this mount.
+    pub(crate) lineage: OnceLock<dfs_proto::mount::Lineage>,
     /// The work since the last activity report.
     pub(crate) directories: Directories,
     hits: Counters<Verb>,

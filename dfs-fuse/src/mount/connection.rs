@@ -51,6 +51,15 @@ impl Connection {
         Some(Connection { folder, abort })
     }
 
+    /// The connection of an earlier process, with its [`Connection::abort_file`].
+    pub(super) fn inherit(device: &str, abort: File) -> Option<Connection> {
+        let folder = Path::new(CONNECTIONS).join(device.split_once(':')?.1);
+        Some(Connection {
+            folder,
+            abort: Ok(abort),
+        })
+    }
+
     /// Returns the number of pending requests, or 0 if it is unavailable.
     pub(super) fn waiting(&self) -> u64 {
         let shown = fs::read_to_string(self.folder.join("waiting")).unwrap_or_default();

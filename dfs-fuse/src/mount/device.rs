@@ -27,7 +27,7 @@ const FUSERMOUNT: &str = "fusermount3";
 
 /// Why mounting failed.
 #[derive(Debug, thiserror::Error)]
-pub enum AttachError {
+pub(crate) enum AttachError {
     /// The kernel has no FUSE.
     #[error("{DEVICE} is not there: load the kernel's module (modprobe fuse)")]
     NoDevice,

@@ -1,19 +1,19 @@
-//! Mount lifecycle: checks the mount point, mounts, serves and unmounts.
+//! Mount lifecycle: a supervisor, and its children that mount, serve, hand over and unmount.
 
 mod activity;
+mod channel;
 mod connection;
 mod device;
-mod guard;
+mod error;
+mod handover;
 mod monitor;
 mod options;
 mod point;
 pub mod program;
 mod relay;
 mod report;
+mod requests;
 mod serve;
-
-pub use device::AttachError;
-pub use guard::run_as_guard;
-pub use options::UnknownOption;
-pub use point::PointError;
-pub use serve::{MountError, run};
+mod start;
+mod succeed;
+mod supervisor;

@@ -45,6 +45,33 @@ struct Monitor {
 impl Site for Monitor {
     fn measure(&self, scrape: &mut Scrape<'_>) {
         self.answers.metrics.measure(scrape);
+        let lineage = self
+            .answers
+            .metrics
+            .lineage
+            .get()
+            .cloned()
+            .unwrap_or_default();
+        scrape.counter(
+            "dfs_mount_handovers",
+            "Reloads of the mount's program.",
+            lineage.handovers,
+        );
+        scrape.counter(
+            "dfs_mount_crashes",
+            "Unexpected ends of the serving process.",
+            lineage.crashes,
+        );
+        scrape.counter(
+            "dfs_mount_lost_files",
+            "Files that lost written bytes in a crash.",
+            lineage.lost_files,
+        );
+        scrape.gauge(
+            "dfs_mount_journal_valid",
+            "1 if the mount can survive a reload or a crash.",
+            u64::from(self.dfs.journal().is_valid()),
+        );
         let pending = self.answers.board.read(usize::MAX);
         let oldest = pending
             .iter()

@@ -22,6 +22,11 @@ pub(crate) struct MountOptions {
 }
 
 impl MountOptions {
+    /// The options that only a new mount can change.
+    pub(crate) fn fixed(&self) -> (u64, bool) {
+        (self.flags.bits(), self.private)
+    }
+
     /// Whether changes may return before the master has applied them.
     pub(crate) fn write_behind(&self) -> bool {
         !self
@@ -33,7 +38,7 @@ impl MountOptions {
 /// An unknown mount option.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the mount option {0:?} is not known; `dfs-fuse --help` lists those that are")]
-pub struct UnknownOption(pub String);
+pub(crate) struct UnknownOption(pub String);
 
 /// Options that user space handles, or that restate a default.
 const IGNORED: &[&str] = &[

@@ -21,7 +21,7 @@ const SIGN_OF_LIFE: Duration = Duration::from_secs(2);
 
 /// Why a directory cannot be mounted on.
 #[derive(Debug, thiserror::Error)]
-pub enum PointError {
+pub(crate) enum PointError {
     /// The path does not exist.
     #[error("{0} does not exist: make it first (mkdir -p {0})")]
     Missing(PathBuf),

@@ -117,5 +117,6 @@ fn report(dfs: &Dfs, answers: &Answers) -> MountReport {
         requests: requests.collect(),
         requests_total: answers.board.len() as u64,
         waits: waits.collect(),
+        lineage: answers.metrics.lineage.get().cloned().unwrap_or_default(),
     }
 }

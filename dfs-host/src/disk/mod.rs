@@ -20,9 +20,9 @@ pub use broken::{is_broken, is_scarce};
 pub use real::RealDisk;
 #[cfg(any(test, fuzzing, feature = "simulation"))]
 pub use simulated::{Crash, Fault, SimulatedDisk};
-pub use syscalls::{page_bytes, peer_groups, receive_file, send_file};
+pub use syscalls::{page_bytes, peer_groups, receive_file, redirect, send_file};
 
-pub(crate) use real::read_cached_at;
+pub(crate) use {real::read_cached_at, syscalls::SharedWords};
 
 use std::{fs::File, io, sync::Arc};
 

@@ -8,17 +8,23 @@
 )]
 
 use super::DiskSpace;
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use nix::sys::{
+    mman::{MapFlags, ProtFlags, mmap, munmap},
+    socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg},
+};
 use std::{
     ffi::CString,
     fs::File,
     io::{self, IoSlice, IoSliceMut},
     mem::MaybeUninit,
+    num::NonZeroUsize,
     os::{
         fd::{AsRawFd, FromRawFd, RawFd},
         unix::ffi::OsStrExt,
     },
     path::Path,
+    ptr::NonNull,
+    sync::atomic::AtomicU64,
 };
 
 /// The maximum number of buffers in one vectored call (IOV_MAX on Linux).
@@ -147,6 +153,47 @@ pub fn receive_file(socket: &impl AsRawFd) -> io::Result<Option<File>> {
         }
     }
     Ok(files.into_iter().next())
+}
+
+/// Makes descriptor `number`, which another owner holds open, refer to `file` from now on.
+pub fn redirect(number: RawFd, file: &File) -> io::Result<()> {
+    // SAFETY: the call touches no memory, and `number` stays open and has the same owner.
+    counted(unsafe { libc::dup3(file.as_raw_fd(), number, libc::O_CLOEXEC) } as libc::ssize_t)
+        .map(drop)
+}
+
+/// A shared mapping of a whole file, which must not shrink.
+#[derive(Debug)]
+pub(crate) struct SharedWords(NonNull<libc::c_void>, usize);
+
+// SAFETY: the memory is accessed only through atomics.
+unsafe impl Send for SharedWords {}
+// SAFETY: as above.
+unsafe impl Sync for SharedWords {}
+
+impl SharedWords {
+    pub(crate) fn map(file: &File) -> io::Result<SharedWords> {
+        let bytes = usize::try_from(file.metadata()?.len())
+            .ok()
+            .and_then(NonZeroUsize::new);
+        let bytes = bytes.ok_or(io::ErrorKind::InvalidData)?;
+        let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
+        // SAFETY: the kernel chooses the address, so no existing mapping changes.
+        let start = unsafe { mmap(None, bytes, access, MapFlags::MAP_SHARED, file, 0) }?;
+        Ok(SharedWords(start, bytes.get()))
+    }
+
+    pub(crate) fn get(&self) -> &[AtomicU64] {
+        // SAFETY: the mapping is aligned to a page, lives as long as `self`, and any bits are valid.
+        unsafe { std::slice::from_raw_parts(self.0.as_ptr().cast(), self.1 / size_of::<u64>()) }
+    }
+}
+
+impl Drop for SharedWords {
+    fn drop(&mut self) {
+        // SAFETY: no borrow of the words outlives `self`.
+        let _ = unsafe { munmap(self.0, self.1) };
+    }
 }
 
 /// The supplementary groups that a Unix socket's peer had when it connected.

@@ -37,7 +37,30 @@ struct Loaded<T> {
 ///
 /// Ends the process if the settings are invalid, and after `--check-config`.
 pub fn load<T: Parser>(review: impl FnOnce(&T) -> Vec<Finding>) -> (T, Warnings) {
-    let mut loaded = fill::<T>(std::env::args_os(), None).unwrap_or_else(|error| error.exit());
+    load_pinned(&mut None, review)
+}
+
+/// The path and text of a settings file at one moment, without its comment lines.
+pub type Pinned = Option<(OsString, String)>;
+
+/// Like [`load`], but uses `pinned` in place of the file. If it is `None`, it gets the file.
+pub fn load_pinned<T: Parser>(
+    pinned: &mut Pinned,
+    review: impl FnOnce(&T) -> Vec<Finding>,
+) -> (T, Warnings) {
+    let mut loaded = fill::<T>(std::env::args_os(), pinned).unwrap_or_else(|error| error.exit());
+    if let Some((_, text)) = pinned {
+        let lines = text.split_inclusive('\n');
+        *text = lines
+            .map(|line| {
+                if line.starts_with('#') && !line.trim_end().contains('\r') {
+                    "\n"
+                } else {
+                    line
+                }
+            })
+            .collect();
+    }
     loaded.findings.extend(review(&loaded.settings));
     let fatal = loaded.findings.iter().any(|finding| finding.fatal);
     let message = |finding: &Finding| finding.message(&loaded.origins);
@@ -58,7 +81,7 @@ pub fn load<T: Parser>(review: impl FnOnce(&T) -> Vec<Finding>) -> (T, Warnings)
 
 /// Loads settings from `args`, the environment and the configured file.
 pub fn try_load<T: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<T, SettingsError> {
-    fill(args, None).map(|loaded| loaded.settings)
+    fill(args, &mut None).map(|loaded| loaded.settings)
 }
 
 /// Like [`try_load`], but uses `text` as the file at `path`. A file named in `args` is not read.
@@ -67,22 +90,24 @@ pub fn try_load_text<T: Parser>(
     path: &Path,
     text: &str,
 ) -> Result<T, SettingsError> {
-    fill(args, Some(file::parse(path, text)?)).map(|loaded| loaded.settings)
+    fill(args, &mut Some((path.into(), text.to_owned()))).map(|loaded| loaded.settings)
 }
 
 fn fill<T: Parser>(
     args: impl IntoIterator<Item = OsString>,
-    of_file: Option<Vec<Setting>>,
+    pinned: &mut Pinned,
 ) -> Result<Loaded<T>, SettingsError> {
     let args: Vec<OsString> = args.into_iter().collect();
     let mut command = with_variables(T::command());
     let flags = flags_alone(&command, &args)?;
     let path = flags.get_one::<PathBuf>(CHECK).or(flags.get_one(CONFIG));
-    let mut settings = match (of_file, path) {
-        (Some(settings), _) => settings,
-        (None, Some(path)) => file::parse(path, &file::read(path)?)?,
-        (None, None) => Vec::new(),
-    };
+    if let (None, Some(path)) = (&pinned, path) {
+        *pinned = Some((path.into(), file::read(path)?));
+    }
+    let of_file = pinned
+        .as_ref()
+        .map(|(path, text)| file::parse(Path::new(path), text));
+    let mut settings = of_file.transpose()?.unwrap_or_default();
     settings.extend(settings_of(&command).filter_map(of_variable));
     let (mut origins, mut findings) = (Origins::new(), Vec::new());
     let mut accepted = Vec::new();

@@ -17,7 +17,9 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         Asked::Committed { session, .. } => (*session, Verb::Committed),
         Asked::Lookup { session, .. } => (*session, Verb::Lookup),
         Asked::Parent { session, .. } => (*session, Verb::Parent),
-        Asked::Getattr { session, .. } => (*session, Verb::Getattr),
+        Asked::Getattr { session, .. } | Asked::Holdings { session, .. } => {
+            (*session, Verb::Getattr)
+        }
         Asked::View { session, .. } => (*session, Verb::View),
         Asked::Claim { session, .. } => (*session, Verb::Claim),
         Asked::GrantSpace { session, .. } => (*session, Verb::GrantSpace),
@@ -60,6 +62,6 @@ fn verb(change: &Change) -> Verb {
         Change::Locks { .. } => Verb::Locks,
         Change::LeaseIds => Verb::LeaseIds,
         Change::Sync => Verb::Sync,
-        Change::EndSession => Verb::EndSession,
+        Change::EndSession | Change::Reset { .. } => Verb::EndSession,
     }
 }

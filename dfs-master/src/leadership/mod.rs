@@ -2,12 +2,14 @@
 
 mod host;
 mod ids;
+mod level;
 pub(crate) mod paths;
 mod positions;
 mod proposer;
 mod state;
 
 pub use host::Host;
+pub(crate) use level::{ACQUIRE_LEVEL, MACHINES_LEVEL};
 pub use positions::LogPositions;
 pub use proposer::{Proposal, Proposed, Proposer};
 pub(crate) use state::derefs_to_leadership;

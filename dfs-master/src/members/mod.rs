@@ -13,6 +13,5 @@ mod upkeep;
 pub use exchange::await_leader;
 pub use fate::Fate;
 pub use review::{hand_over, remove, review, successor};
-pub(crate) use state::ACQUIRE_LEVEL;
 pub use state::{Member, Watching};
 pub use upkeep::CHECKPOINT_INTERVAL;

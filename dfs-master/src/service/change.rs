@@ -3,6 +3,7 @@
 
 use crate::{
     leader::Leader,
+    leadership::MACHINES_LEVEL,
     leadership::unexpected,
     minions::{Wish, choose},
     sessions::{Footprint, OnFullDisk, ReadLease, Target, Unlocking, footprint},
@@ -57,6 +58,7 @@ impl Leader {
         }
         let writable = footprint.write_lease_on(new);
         let (closed, ends) = (footprint.closes.to_vec(), footprint.ends_session);
+        let resets = matches!(change, Change::Reset { .. });
         let act = Act::Change {
             ticket,
             change,
@@ -86,15 +88,26 @@ impl Leader {
             Some(attempt) => attempt.keeps_locks()?,
             None => self.write_lease(session, writable, deferring, leased),
         };
-        // A late duplicate must not end a newer lease.
-        if !closed.is_empty() && index == entry && answer.is_ok() {
-            self.sessions.leases.lock().closed(session, &closed);
-        }
         let answer = answer?;
+        // A late duplicate must not end a newer lease.
+        if index == entry {
+            self.release(session, &closed, resets)?;
+        }
         if fresh {
             self.space.account_after(session, &answer);
         }
         self.reply(index, leased, writes, answer)
+    }
+
+    /// Ends the write leases of closed inodes. A reset ends all of them, and the space grants.
+    fn release(&self, session: SessionId, closed: &[InodeId], resets: bool) -> Result<(), FsError> {
+        if resets {
+            self.space.grants.lock().report(session, Vec::new());
+            self.sessions.note_reset(session)?;
+        } else if !closed.is_empty() {
+            self.sessions.leases.lock().closed(session, closed);
+        }
+        Ok(())
     }
 
     /// Checks and accounts for the space that a change needs.
@@ -109,6 +122,7 @@ impl Leader {
         self.space.check_border(ticket, change)?;
         self.space.account_before(footprint)?;
         match change {
+            Change::Reset { .. } => self.require_level(MACHINES_LEVEL)?,
             Change::LeaseIds => self.space.review_deferral(None).await?,
             Change::Make { parent, .. }
             | Change::MakeUnnamed { parent, .. }

@@ -2,6 +2,7 @@
 
 use crate::{
     leader::Leader,
+    leadership::MACHINES_LEVEL,
     minions::limits,
     sessions::{ReadLease, locks},
 };
@@ -22,7 +23,7 @@ use dfs_proto::{
     name::Name,
     service::Master,
     session::{
-        BadReplica, Events, LockHeld, LockWish, SessionGrant, SessionHello,
+        BadReplica, Events, Holdings, LockHeld, LockWish, SessionGrant, SessionHello,
         acquire::{Acquired, Acquisition},
         batch::Deferred,
         space::{SpaceGrant, SpaceRequest},
@@ -39,6 +40,8 @@ use tokio_util::sync::CancellationToken;
 const KNOWN_WAIT: Duration = Duration::from_secs(5);
 /// Maximum attempts of a listing whose files have active writers.
 const SHARE_ROUNDS: u32 = 3;
+/// Maximum inodes in one page of holdings.
+const HOLDINGS_MAX: usize = 4096;
 
 /// The service that clients call.
 #[derive(Clone)]
@@ -247,6 +250,28 @@ impl Master for MasterService {
         self.check(ticket.session).await?;
         let acquiring = tokio::spawn(async move { self.leader.acquire(ticket, &request).await });
         acquiring.await.map_err(unfinished)?
+    }
+
+    async fn holdings(
+        self,
+        _: Context,
+        session: SessionId,
+        after: InodeId,
+    ) -> Result<Logged<Holdings>, FsError> {
+        self.check(session).await?;
+        self.leader.require_level(MACHINES_LEVEL)?;
+        let open = self.leader.reader.opens(session, after, HOLDINGS_MAX)?;
+        let roster = self.leader.minions.roster_entries();
+        let read = |view: &TablesView<'_>| {
+            let attrs = open.iter().map(|inode| lookup::getattr(view, *inode));
+            let attrs = attrs.filter(|attr| !matches!(attr, Err(FsError::Stale(_))));
+            Ok(Holdings {
+                open: attrs.collect::<Result<_, _>>()?,
+                next: open.get(HOLDINGS_MAX - 1).copied(),
+                roster: roster.clone(),
+            })
+        };
+        Ok(self.with_position(self.leader.reader.lent(read, |_| false)?))
     }
 
     async fn lookup(

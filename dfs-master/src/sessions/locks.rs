@@ -333,7 +333,7 @@ impl Unlocking {
                 Unlocking::Inodes(vec![*inode])
             }
             Change::Close { inodes } => Unlocking::Inodes(inodes.clone()),
-            Change::EndSession => Unlocking::Session(session),
+            Change::EndSession | Change::Reset { .. } => Unlocking::Session(session),
             _ => Unlocking::Nothing,
         }
     }

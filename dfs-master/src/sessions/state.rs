@@ -12,13 +12,13 @@ use dfs_meta::{
     reader::Reader,
     tables::{
         key::{Key, all},
-        rows::{InodeRow, OpenRow},
+        rows::{AbandonedRow, InodeRow, OpenRow},
         txn::{Direction, Rows},
     },
 };
 use dfs_proto::{
     error::FsError,
-    id::{InodeId, SessionId},
+    id::{BlockId, InodeId, SessionId},
 };
 use parking_lot::Mutex;
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
@@ -112,6 +112,23 @@ impl Sessions {
             tracing::info!(%session, "dormant session resumed");
         }
         Ok(())
+    }
+
+    /// Ends the write leases of a session's earlier process.
+    pub(crate) fn note_reset(&self, session: SessionId) -> Result<(), FsError> {
+        let open = self.reader.opens(session, InodeId(0), usize::MAX)?;
+        self.leases.lock().closed(session, &open);
+        Ok(())
+    }
+
+    /// Whether an earlier process of this session wrote the block.
+    pub(crate) fn has_abandoned(
+        &self,
+        session: SessionId,
+        block: BlockId,
+    ) -> Result<bool, FsError> {
+        let last = self.reader.view_tables().row::<AbandonedRow>(session)?;
+        Ok(last.is_some_and(|last| block <= last.0))
     }
 
     /// Whether a session caches nothing from earlier epochs.

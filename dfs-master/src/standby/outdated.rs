@@ -233,6 +233,7 @@ impl StandbyState {
                 | Change::Locks { .. }
                 | Change::Unlock { .. }
                 | Change::LeaseIds
+                | Change::Reset { .. }
                 | Change::EndSession
         );
         match is_for_reading || !self.is_unconfirmed() {

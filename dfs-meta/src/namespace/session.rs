@@ -8,13 +8,14 @@ use crate::{
     namespace::open,
     tables::{
         key::{Key, all},
-        rows::{OpenRow, ProgressRow, ReplyRow, SessionRow},
+        rows::{AbandonedRow, OpenRow, ProgressRow, ReplyRow, SessionRow, WritingRow},
         txn::{Direction, Read, Rows, Txn},
     },
 };
 use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
+    session::LockWish,
     time::Timestamp,
 };
 use dfs_trust::IdentityId;
@@ -95,6 +96,34 @@ pub fn is_alive(read: &impl Rows, session: SessionId) -> Result<bool, FsError> {
     Ok(row.is_some_and(|row| !row.ended))
 }
 
+/// Passes a session to another process, which holds exactly the locks in `held`.
+pub fn reset(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    session: SessionId,
+    held: &[(InodeId, LockWish)],
+) -> Result<(), FsError> {
+    locks::release_all(txn, session)?;
+    for (inode, wish) in held {
+        locks::lock(txn, session, *inode, wish)?;
+    }
+    replace_ids(txn, session, None)?;
+    seal::by_end_of_session(txn, now, session)?;
+    let mut last = None;
+    txn.each(
+        all::written_by(session).prefix(),
+        Direction::Up,
+        |key, _: WritingRow| {
+            if let Key::Writing { block, .. } = key {
+                last = Some(AbandonedRow(block));
+            }
+            ControlFlow::Continue(())
+        },
+    )?;
+    last.inspect(|row| txn.put(session, row));
+    Ok(())
+}
+
 /// Ends a session. Ignores an unknown one.
 pub fn end(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsError> {
     let Some(mut row) = txn.row::<SessionRow>(session)? else {
@@ -109,6 +138,9 @@ pub fn end(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), 
         totals.sessions = totals.sessions.saturating_sub(1);
     })?;
     seal::by_end_of_session(txn, now, session)?;
+    if txn.has::<AbandonedRow>(session)? {
+        txn.delete::<AbandonedRow>(session);
+    }
     // Release all locks at once, regardless of the budget: other sessions may be waiting.
     locks::release_all(txn, session)?;
     clear(txn, now, session, ROWS_AT_ONCE_MAX)?;

@@ -90,6 +90,8 @@ pub enum Key<'a> {
     Holes(BlockId),
     /// `S session`: a session.
     Session(SessionId),
+    /// `a session`: the blocks of the session's earlier processes.
+    Abandoned(SessionId),
     /// `O session inode`: an inode that a session holds open.
     Open {
         /// The session.
@@ -389,6 +391,7 @@ impl Key<'_> {
             Key::Unused(block) => of(b'G').u64(block.0),
             Key::Fragmented(block) => of(b'Y').u64(block.0),
             Key::Holes(block) => of(b'H').u64(block.0),
+            Key::Abandoned(session) => of(b'a').u64(session.0),
             Key::Session(session) => of(b'S').u64(session.0),
             Key::Open { session, inode } => of(b'O').u64(session.0).u64(inode.0),
             Key::Lock {
@@ -446,6 +449,7 @@ impl Key<'_> {
             b'G' => parts.u64().map(|block| Key::Unused(BlockId(block))),
             b'Y' => parts.u64().map(|block| Key::Fragmented(BlockId(block))),
             b'H' => parts.u64().map(|block| Key::Holes(BlockId(block))),
+            b'a' => parts.u64().map(|id| Key::Abandoned(SessionId(id))),
             b'S' => parts.u64().map(|session| Key::Session(SessionId(session))),
             b'O' => parts.pair().map(|(session, inode)| Key::Open {
                 session: SessionId(session),

@@ -9,7 +9,7 @@ use crate::{
     id::{BlockId, InodeId, SessionId},
     name::Name,
     session::{
-        BadReplica, Events, LockHeld, LockWish, SessionGrant, SessionHello,
+        BadReplica, Events, Holdings, LockHeld, LockWish, SessionGrant, SessionHello,
         acquire::{Acquired, Acquisition},
         batch::Deferred,
         space::{SpaceGrant, SpaceRequest},
@@ -161,4 +161,8 @@ pub trait Master {
         ticket: Ticket,
         request: Acquisition,
     ) -> Result<Logged<Vec<Acquired>>, FsError>;
+
+    /// Lists the session's open inodes above `after`, for a process that resumes the session. Grants
+    /// no lease, and waits for no writer. Needs revision 4.
+    async fn holdings(session: SessionId, after: InodeId) -> Result<Logged<Holdings>, FsError>;
 }

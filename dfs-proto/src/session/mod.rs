@@ -140,6 +140,17 @@ pub struct LockOwner {
     pub number: u64,
 }
 
+/// A page of a session's open inodes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Holdings {
+    /// The inodes.
+    pub open: Vec<crate::attr::Attr>,
+    /// The inode after which the next page begins, if there is one.
+    pub next: Option<InodeId>,
+    /// The minions.
+    pub roster: Vec<MinionEntry>,
+}
+
 /// A lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LockWish {

@@ -342,7 +342,7 @@ mod alone {
 
         // A frozen daemon does not delay the unmount.
         mount();
-        let line = format!("pgrep -f 'dfs-fuse {at} '");
+        let line = format!("pgrep -nf 'dfs-fuse {at} '");
         let pid: u32 = shell::ok(&line).trim().parse().expect("one daemon");
         shell::ok(&format!("kill -STOP {pid}"));
         let listed = dfs("mounts");
@@ -357,7 +357,8 @@ mod alone {
         // Neither does a dead daemon, or a frozen one that `--force` must terminate.
         mount();
         let pid: u32 = shell::ok(&line).trim().parse().expect("one daemon");
-        shell::ok(&format!("kill -KILL {pid}"));
+        let supervisor = shell::ok(&format!("ps -o ppid= {pid}"));
+        dfs_tests::process::kill_mount(supervisor.trim().parse().expect("a number"));
         wait::until(AT_ONCE * 10, "the mount to be dead", || {
             dfs("mounts").output.contains("dead: no process serves it")
         });
@@ -369,7 +370,9 @@ mod alone {
         let forced = dfs(&format!("umount --force {at}"));
         forced.assert_success();
         assert!(forced.took < AT_ONCE * 2, "{:?}", forced.took);
-        assert!(!shell::run(&line).status.success(), "{pid} runs on");
+        wait::until(AT_ONCE, "both to end", || {
+            !shell::run(&line).status.success()
+        });
         assert!(!mounted(&second));
         assert_eq!(fs::read(quick.dir().join("file")).expect("reads"), b"text");
     }

@@ -15,7 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 
 /// Returns a crate's binary, pinned to the version that the lists below assume. Installs it if
 /// needed, unoptimized because it is I/O-bound.
-fn tool(name: &str, version: &str) -> PathBuf {
+pub(crate) fn tool(name: &str, version: &str) -> PathBuf {
     let home = std::env::var_os("HOME").map(PathBuf::from).expect("is set");
     let cache = std::env::var_os("XDG_CACHE_HOME").map_or(home.join(".cache"), PathBuf::from);
     let tools = cache.join("dfs-tools");

@@ -5,9 +5,14 @@
 //! is local, and the client hands the held locks back at the end. The table therefore tracks locks
 //! at all times.
 
+mod records;
+
+use crate::record::{Fact, FileJournal};
+use dfs_host::journal::Recorded;
 use dfs_proto::{
     change::KEPT_LOCKS_MAX,
     extent::FileRange,
+    id::SessionId,
     session::{
         LockWish,
         locks::{self, Span, conflict},
@@ -29,6 +34,8 @@ struct Owner {
     asking: u32,
     /// Whether all of the owner's locks are being released.
     leaving: bool,
+    /// The handles and ranges in the journal.
+    records: Vec<(Fact, Recorded)>,
 }
 
 /// The side that decides a file's locks.
@@ -66,7 +73,7 @@ pub(super) enum Begun {
 /// The lock owners of a file and their ranges.
 #[derive(Debug, Default)]
 pub(super) struct Book {
-    pub(super) last_handle: u64,
+    pub(super) journal: Option<(FileJournal, SessionId)>,
     owners: BTreeMap<u64, Owner>,
     /// Handles that an application may have closed, although they are not released yet.
     pub(super) maybe_closed: BTreeSet<u64>,
@@ -139,6 +146,7 @@ impl Book {
         entry.holds = true;
         entry.handles.insert(handle);
         self.authority = Authority::Here { moved: true };
+        self.record(wish.owner, |_| {});
         Some(true)
     }
 
@@ -244,6 +252,8 @@ impl Book {
         match self.owners.get_mut(&owner) {
             Some(entry) if entry.holds && !entry.leaving => {
                 entry.leaving = true;
+                // A crash in between must leave no range without its handle.
+                while entry.records.pop().is_some() {}
                 true
             }
             _ => false,
@@ -284,6 +294,7 @@ impl Book {
         if self.owners.get(&owner).is_some_and(gone) {
             self.owners.remove(&owner);
         }
+        self.record(owner, |_| {});
     }
 
     /// Accepts a delegation, provided that the held locks are known exactly.

@@ -11,9 +11,12 @@ use dfs_proto::{
     change::{Change, Changed},
     error::FsError,
     extent::FileRange,
-    session::{FLOCK_RANGE, LOCK_END_MAX, LockWish},
+    session::{FLOCK_RANGE, LOCK_END_MAX, LockWish, locks},
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
 
 /// Every byte that can be locked.
@@ -48,6 +51,7 @@ impl File {
                 },
                 _ => return Err(self.gave_up("an unlock before a lock")),
             }
+            self.locks.book.lock().record_downgrade(&wish);
             let leave = self.locks.leaving();
             let session = self.session();
             let lock = Change::Lock {
@@ -152,7 +156,9 @@ impl File {
 
     /// Unlocks all that an owner holds.
     async fn unlock_all(&self, owner: u64) -> Result<(), Error> {
-        self.check_lost()?;
+        if !self.locks.outlast_loss.load(Ordering::Relaxed) {
+            self.check_lost()?;
+        }
         if !self.locks.book.lock().leave(owner) {
             return Ok(());
         }
@@ -230,6 +236,10 @@ impl File {
             }
             self.hand_locks_over().await?;
         }
+        self.locks
+            .book
+            .lock()
+            .record(owner, |spans| locks::unlock(spans, range));
         let inode = self.inode;
         let unlock = Change::Unlock {
             inode,

@@ -5,7 +5,8 @@
 //! - A file with locks does not move to a new session, because the locks ended with the old one.
 
 use super::book::{Begun, Book};
-use dfs_proto::session::LockWish;
+use crate::record::{Fact, FileJournal};
+use dfs_proto::{id::SessionId, session::LockWish};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use tokio::{sync::Notify, time::Instant};
@@ -22,6 +23,8 @@ pub(crate) struct Locks {
     /// Lock order: after the file's state, or alone.
     pub(super) book: Mutex<Book>,
     left: Notify,
+    /// The file lost its data in a crash, and the master still has its locks (J4).
+    pub(super) outlast_loss: AtomicBool,
     /// The exclusive locks that the master has granted.
     granted: AtomicU32,
     /// The file's write count at the last unlock that waited for the master.
@@ -31,12 +34,24 @@ pub(crate) struct Locks {
 }
 
 impl Locks {
-    /// Allocates a number for a handle's first lock.
-    pub(crate) fn number(&self) -> u64 {
-        self.ever.store(true, Ordering::Release);
+    pub(crate) fn new(journal: FileJournal, session: SessionId) -> Locks {
+        let locks = Locks::default();
+        locks.book.lock().journal = Some((journal, session));
+        locks
+    }
+
+    /// Takes the locks of an earlier process, which the master has.
+    pub(crate) fn inherit(&self, facts: &[Fact]) {
         let mut book = self.book.lock();
-        book.last_handle += 1;
-        book.last_handle
+        book.inherit(facts);
+        self.ever.store(book.any(), Ordering::Release);
+        self.outlast_loss
+            .store(facts.contains(&Fact::Unsent), Ordering::Relaxed);
+    }
+
+    /// Notes that a handle is about to request a lock.
+    pub(crate) fn note_use(&self) {
+        self.ever.store(true, Ordering::Release);
     }
 
     /// Counts an exclusive lock that the master has granted. Returns whether to seek a delegation.
@@ -86,8 +101,10 @@ impl Locks {
     }
 
     /// Ends the delegation after its session ended with no locks held.
-    pub(crate) fn are_of_another_session(&self) {
-        self.book.lock().note_handed_over();
+    pub(crate) fn move_to(&self, session: SessionId) {
+        let mut book = self.book.lock();
+        book.note_handed_over();
+        book.journal.iter_mut().for_each(|(_, own)| *own = session);
     }
 
     /// Starts a lock request once the owner has no release in progress. Returns `None` on timeout.

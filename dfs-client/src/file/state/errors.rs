@@ -1,6 +1,10 @@
 //! Records a file's write-back errors, so that each handle reports them once. Pure.
 
-use crate::error::Error;
+use crate::{
+    error::Error,
+    record::{Fact, FileJournal},
+};
+use dfs_host::journal::Recorded;
 use dfs_proto::id::InodeId;
 
 /// The write-back errors of a file.
@@ -8,35 +12,46 @@ use dfs_proto::id::InodeId;
 pub(crate) struct Errors {
     count: u64,
     last: Option<Error>,
-    lost: bool,
+    lost: Option<Recorded>,
+    unreported: Option<Recorded>,
+    journal: FileJournal,
 }
 
 impl Errors {
+    pub(crate) fn new(journal: FileJournal) -> Errors {
+        Errors {
+            journal,
+            ..Errors::default()
+        }
+    }
+
     pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
     /// Whether the file was lost with its session. Its handles are unusable until closed.
     pub(crate) fn is_lost(&self) -> bool {
-        self.lost
+        self.lost.is_some()
     }
 
     pub(crate) fn lose(&mut self) {
-        self.lost = true;
+        self.lost = Some(self.journal.write(Fact::Lost));
     }
 
     pub(crate) fn record(&mut self, error: Error) {
         self.count += 1;
+        self.unreported = Some(self.journal.write(Fact::Failed));
         self.last = Some(error);
     }
 
     /// Returns the last error if there are more than `seen`, and advances `seen`.
-    pub(crate) fn check(&self, inode: InodeId, seen: &mut u64) -> Result<(), Error> {
-        if self.lost {
+    pub(crate) fn check(&mut self, inode: InodeId, seen: &mut u64) -> Result<(), Error> {
+        if self.is_lost() {
             return Err(Error::HandleLost(inode));
         }
         if *seen < self.count {
             *seen = self.count;
+            self.unreported = None;
             return Err(self.last.clone().unwrap_or(Error::ShutDown));
         }
         Ok(())

@@ -10,8 +10,10 @@ use crate::{
     error::Error,
     file::locks::Locks,
     link::{Action, Seen, Session, Source, Step, Steps, Wait},
+    record::{FileId, FileJournal},
     write::{Account, Share},
 };
+use dfs_host::journal::Recorded;
 use dfs_proto::{attr::Attr, id::InodeId, view::View};
 use parking_lot::Mutex;
 use std::sync::{
@@ -41,11 +43,14 @@ pub(in crate::file) struct State {
     pub(in crate::file) overtaken: Option<Seen>,
     /// Pages of a mapping were written, which no write lease protects from a truncation.
     pub(in crate::file) is_mapped: bool,
+    /// The journal's mark of uncommitted data.
+    pub(in crate::file) unsent: Option<Recorded>,
 }
 
 /// A file that is open.
 pub(crate) struct File {
     pub(crate) inode: InodeId,
+    pub(crate) journal: FileJournal,
     pub(in crate::file) core: Arc<Core>,
     pub(in crate::file) state: Mutex<State>,
     /// Serialises changes to the inode at the master.
@@ -70,6 +75,12 @@ pub(crate) struct File {
 
 impl File {
     pub(crate) fn new(core: Arc<Core>, session: Arc<Session>, view: View, index: u64) -> File {
+        let id = FileId {
+            number: core.number(),
+            inode: view.attr.inode,
+        };
+        let journal = FileJournal::new(&core.master.journal, id);
+        let locks = Locks::new(journal.clone(), session.id);
         let committed = Committed::new(view, index);
         let mut durability = Durability::default();
         durability.note_fetched(index, committed.content.is_in_log());
@@ -82,9 +93,10 @@ impl File {
             durability,
             lease: WriteLease::default(),
             pages: KernelPages::default(),
-            errors: Errors::default(),
+            errors: Errors::new(journal.clone()),
             overtaken: None,
             is_mapped: false,
+            unsent: None,
         };
         File {
             inode: state.committed.attr.inode,
@@ -98,7 +110,8 @@ impl File {
             claiming: tokio::sync::Mutex::new(()),
             progress: Notify::new(),
             stream: Share::default(),
-            locks: Locks::default(),
+            locks,
+            journal,
         }
     }
 
@@ -286,6 +299,7 @@ impl File {
         }
         self.core.master.backlog.append(steps);
         let bytes = state.buffer.clear();
+        state.note_sent();
         drop(state);
         // The kernel's pages hold data that will never be committed.
         self.core.attrs.doubt_pages(self.inode);
@@ -307,7 +321,7 @@ impl File {
         }
         state.session = session;
         state.lease.end();
-        self.locks.are_of_another_session();
+        self.locks.move_to(state.session.id);
         state.committed.index = 0;
         state.committed.stale = true;
         drop(state);
@@ -387,6 +401,11 @@ impl File {
 }
 
 impl State {
+    /// Removes the journal's mark if no uncommitted data is left.
+    pub(in crate::file) fn note_sent(&mut self) {
+        self.unsent.take_if(|_| self.buffer.is_empty());
+    }
+
     /// Moves all dirty data into batches and returns their numbers.
     pub(in crate::file) fn take(&mut self) -> Vec<u64> {
         self.buffer.take(&self.committed)

@@ -122,14 +122,18 @@ impl Master {
         Ok(reply)
     }
 
-    /// Applies deferred changes. They are acknowledged, so this retries until the session ends.
+    /// Applies the deferred changes up to number `last`. They are acknowledged, so this retries until the session ends.
     pub(crate) async fn batch(
         &self,
         session: &Session,
-        changes: Vec<Deferred>,
+        (changes, last): (Vec<Deferred>, u64),
     ) -> Result<Reply<Vec<Attr>>, Error> {
         let stamp = self.lease.stamp();
         let taken = session.tickets.take(true).await;
+        let sequence = taken.ticket().sequence;
+        let _in_flight = self
+            .journal
+            .write(&crate::record::Record::Batch { sequence, last });
         let send = |Revised { client, revision }: Revised<MasterClient>, context| {
             let revised = changes.iter().map(|deferred| Deferred {
                 change: deferred.change.for_revision(revision),
@@ -147,6 +151,7 @@ impl Master {
                     let reply = self.outcome(session, answer, stamp)?;
                     let (index, now) = (reply.source.index, self.clock.monotonic());
                     self.lost.note_applied(index, &reply.answer, now);
+                    session.window.lock().queue.drop_records(last);
                     return Ok(reply);
                 }
             }

@@ -1,6 +1,8 @@
 //! [`Backlog`]: acknowledged changes that wait for their replay, and the waits for them.
 
 use super::steps::{Replayed, Step, Steps};
+use crate::record::Record;
+use dfs_host::journal::{Journal, Recorded};
 use dfs_proto::id::InodeId;
 use parking_lot::Mutex;
 use std::{
@@ -22,6 +24,8 @@ struct State {
     /// The inodes that the steps modify.
     affected: HashSet<InodeId>,
     progressed: Instant,
+    /// Set while there are steps, which the journal does not have.
+    mark: Option<Recorded>,
 }
 
 /// The changes that left a session's window or a file's buffer without being applied. Lock order:
@@ -29,26 +33,27 @@ struct State {
 #[derive(Debug)]
 pub(crate) struct Backlog {
     state: Mutex<State>,
+    journal: Journal,
     is_pending: AtomicBool,
     /// Counts the changes of the state.
     revision: watch::Sender<u64>,
 }
 
-impl Default for Backlog {
-    fn default() -> Backlog {
+impl Backlog {
+    pub(crate) fn new(journal: Journal) -> Backlog {
         Backlog {
+            journal,
             state: Mutex::new(State {
                 steps: Steps::default(),
                 affected: HashSet::new(),
                 progressed: Instant::now(),
+                mark: None,
             }),
             is_pending: AtomicBool::new(false),
             revision: watch::Sender::new(0),
         }
     }
-}
 
-impl Backlog {
     pub(crate) fn is_pending(&self) -> bool {
         self.is_pending.load(Ordering::Acquire)
     }
@@ -68,6 +73,8 @@ impl Backlog {
             state.progressed = Instant::now();
         }
         let result = update(&mut state);
+        state.mark =
+            (!state.steps.queue.is_empty()).then(|| self.journal.write(&Record::Unrecorded));
         let is_pending = !state.steps.queue.is_empty() || !state.steps.unlocked.is_empty();
         if !is_pending {
             (state.steps, state.affected) = Default::default();

@@ -3,11 +3,14 @@
 //! Each handle that is open at a loss reports it once. So does each later handle, until one of them
 //! has reported it. A loss outlives the handles, because programs often reopen a file to sync it.
 
-use crate::error::Error;
+use crate::{
+    error::Error,
+    record::{Fingerprint, Record},
+};
+use dfs_host::journal::{Journal, Recorded};
 use dfs_proto::{
     attr::Attr,
     id::{COUNTER_BITS, InodeId, SessionId},
-    time::Timestamp,
 };
 use parking_lot::Mutex;
 use std::{
@@ -21,14 +24,6 @@ const INODES_MAX: usize = 262_144;
 /// Handles that are opened this soon after the end of a session also report its losses. Several
 /// programs resume at that moment, and each may be about to open and sync the same directory.
 const RESUME_TIME: Duration = Duration::from_secs(5);
-
-/// Identifies the state of an inode after a change.
-#[derive(Debug, Clone, Copy)]
-struct Fingerprint {
-    version: u64,
-    /// The change time, link count and mode, unless only bytes are in doubt.
-    attributes: Option<(Timestamp, u32, u16)>,
-}
 
 impl Fingerprint {
     fn of(attr: &Attr) -> Fingerprint {
@@ -56,6 +51,8 @@ struct Loss {
     refuses_name: bool,
     /// The change has survived if the inode is in this state.
     unless: Option<Fingerprint>,
+    /// The loss in the journal, until it is reported.
+    record: Recorded,
 }
 
 /// One handle's position among the losses.
@@ -88,6 +85,7 @@ struct State {
     last: u64,
     /// A loss has occurred since the last [`Losses::report_any`].
     is_any: bool,
+    journal: Journal,
 }
 
 impl State {
@@ -108,10 +106,26 @@ impl State {
             !loss.is_reported && (loss.unless.is_none() || loss.opened_until != until)
         };
         let unless = unless.filter(|_| !self.losses.get(&key).is_some_and(is_certain));
+        let refuses_name = !matches!(error, Error::Refused(_));
+        self.insert(key, error, until, (unless, refuses_name));
+    }
+
+    fn insert(
+        &mut self,
+        key: Option<InodeId>,
+        error: Error,
+        until: Duration,
+        (unless, refuses_name): (Option<Fingerprint>, bool),
+    ) {
         self.last += 1;
         let loss = Loss {
+            record: self.journal.write(&Record::Loss {
+                inode: key,
+                unless,
+                refuses_name,
+            }),
             number: self.last,
-            refuses_name: !matches!(error, Error::Refused(_)),
+            refuses_name,
             error,
             opened_until: until,
             is_reported: false,
@@ -145,6 +159,24 @@ impl State {
 pub(crate) struct Losses(Mutex<State>);
 
 impl Losses {
+    pub(crate) fn new(journal: Journal) -> Losses {
+        Losses(Mutex::new(State {
+            journal,
+            ..State::default()
+        }))
+    }
+
+    /// Records a loss that an earlier process has not reported; see [`Record::Loss`].
+    pub(crate) fn inherit(
+        &self,
+        inode: Option<InodeId>,
+        terms: (Option<Fingerprint>, bool),
+        now: Duration,
+    ) {
+        let error = inode.map_or(Error::SessionLost, Error::HandleLost);
+        self.0.lock().insert(inode, error, now, terms);
+    }
+
     /// Notes a change at log position `index` that left these attributes.
     pub(crate) fn note_applied<'a>(
         &self,
@@ -276,6 +308,7 @@ impl Losses {
         for key in [None, Some(inode)] {
             if let Some(loss) = state.losses.get_mut(&key).filter(|l| l.concerns(observer)) {
                 if !std::mem::replace(&mut loss.is_reported, true) {
+                    loss.record = Recorded::default();
                     loss.opened_until = loss.opened_until.max(now);
                 }
                 outcome = Err(loss.error.clone());

@@ -1,7 +1,9 @@
 //! The deferred changes of a session in order, with the bounds of the window and of a batch. Pure.
 
 use super::steps::{Action, Seen, Step, Steps};
+use crate::record::Record;
 use bytes::Bytes;
+use dfs_host::journal::{Journal, Recorded};
 use dfs_proto::{
     block::Copies,
     change::{Change, CommitBytes},
@@ -41,6 +43,16 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    fn record(&self, number: u64) -> Record {
+        Record::Deferred {
+            number,
+            inode: self.subject.inode,
+            deferred: self.deferred.clone(),
+            content: self.content.clone(),
+            needs_sync: self.needs_sync,
+        }
+    }
+
     fn step(&self) -> Step {
         let (action, time) = match &self.deferred.change {
             Change::Commit { files, .. } if let [commit] = &files[..] => {
@@ -93,12 +105,16 @@ pub(crate) struct Queue {
     last: u64,
     /// The newest unapplied change of each inode.
     by_inode: HashMap<InodeId, u64>,
+    journal: Journal,
+    /// The records of the newest changes.
+    records: VecDeque<Recorded>,
 }
 
 impl Queue {
     /// Creates a queue whose first change follows number `last`.
-    pub(super) fn after(last: u64) -> Queue {
+    pub(super) fn after(last: u64, journal: Journal) -> Queue {
         Queue {
+            journal,
             last,
             ..Queue::default()
         }
@@ -126,6 +142,8 @@ impl Queue {
         let had_batch = self.has_batch();
         self.last += 1;
         self.bytes += entry.bytes();
+        self.records
+            .push_back(self.journal.write(&entry.record(self.last)));
         self.entries.push_back((now, entry));
         self.by_inode
             .extend(inodes.into_iter().map(|inode| (inode, self.last)));
@@ -176,8 +194,16 @@ impl Queue {
         (batch, last)
     }
 
+    /// Removes the changes up to number `last` from the journal.
+    pub(crate) fn drop_records(&mut self, last: u64) {
+        while self.records.len() as u64 > self.last.saturating_sub(last) {
+            self.records.pop_front();
+        }
+    }
+
     /// Removes the changes up to number `last`.
     pub(super) fn remove(&mut self, last: u64) {
+        self.drop_records(last);
         while self.applied() < last
             && let Some((_, entry)) = self.entries.pop_front()
         {
@@ -234,7 +260,7 @@ mod tests {
 
     #[test]
     fn the_window_is_full_by_age_count_or_bytes() {
-        let mut queue = Queue::after(10);
+        let mut queue = Queue::after(10, Journal::default());
         queue.push(entry(None), [], MS);
         assert!(!queue.is_full(AGE_MAX) && queue.is_full(AGE_MAX + MS));
         let (last, is_due) = queue.push(entry(Some((BYTES_MAX, 1))), [], MS);
@@ -249,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_batch_has_one_policy_and_is_due_at_once_if_awaited() {
-        let (mut queue, file) = (Queue::after(10), InodeId(7));
+        let (mut queue, file) = (Queue::after(10, Journal::default()), InodeId(7));
         for content in [None, Some((1, 2)), Some((1, 2)), Some((1, 3))] {
             queue.push(entry(content), [file], MS);
         }

@@ -5,7 +5,7 @@ use super::{
     leases::WriteLeases,
     queue::{Entry, Queue},
 };
-use dfs_host::clock::Clock;
+use dfs_host::{clock::Clock, journal::Journal};
 use dfs_proto::{
     attr::Attr,
     change::{Change, Changed},
@@ -49,10 +49,10 @@ pub(crate) struct Window {
 
 impl Window {
     /// Creates a window whose first change follows number `last`.
-    pub(crate) fn after(last: u64) -> Window {
+    pub(crate) fn after(last: u64, journal: Journal) -> Window {
         Window {
             state: Mutex::new(WindowState {
-                queue: Queue::after(last),
+                queue: Queue::after(last, journal),
                 leases: WriteLeases::default(),
                 ids: Some(0..0),
                 applied_at: 0,
@@ -242,6 +242,7 @@ pub(crate) fn modified_by(change: &Change) -> Vec<InodeId> {
         | Change::Seal { .. }
         | Change::Sync
         | Change::EndSession
+        | Change::Reset { .. }
         | Change::Unlock { .. }
         | Change::Locks { .. }
         | Change::Access { .. }

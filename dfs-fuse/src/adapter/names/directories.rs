@@ -4,11 +4,13 @@ use crate::{
     adapter::shared::Adapter,
     listing::{BareReply, Names, OpenDirectory},
     reading::Page,
+    record::Record,
 };
 use dfs_proto::id::InodeId;
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, OpenFlags, ReplyDirectoryPlus, ReplyOpen, Request,
 };
+use std::sync::atomic::Ordering;
 
 impl Adapter {
     /// Opens a directory, and chooses whether the kernel caches its listing.
@@ -25,9 +27,30 @@ impl Adapter {
             Names::Kept => FopenFlags::FOPEN_CACHE_DIR,
             Names::Known => FopenFlags::FOPEN_CACHE_DIR | FopenFlags::FOPEN_KEEP_CACHE,
         };
-        let mut directory = OpenDirectory::new(inode, !flags.is_empty(), counted);
+        let handle = self.next_directory.fetch_add(1, Ordering::Relaxed);
+        reply.opened(
+            self.hold_directory(handle, inode, !flags.is_empty(), counted),
+            flags,
+        );
+    }
+
+    /// Stores an open directory, also in the journal.
+    pub(in crate::adapter) fn hold_directory(
+        &self,
+        handle: u64,
+        inode: InodeId,
+        kept: bool,
+        counted: bool,
+    ) -> FileHandle {
+        let mut directory = OpenDirectory::new(inode, kept, counted);
         directory.handle = Some(self.dfs.open_directory(inode));
-        reply.opened(self.directories.insert(directory), flags);
+        directory.record = self.dfs.journal().write(&Record::Directory {
+            handle,
+            inode,
+            kept,
+            counted,
+        });
+        self.directories.insert(handle, directory)
     }
 
     /// Replies with the entries from `offset`.

@@ -83,6 +83,10 @@ impl Bounds<'_> {
                 Ok(())
             }
             Change::Locks { inode, .. } => self.admit(inode, Need::Stat),
+            Change::Reset { locks } => {
+                locks.retain_mut(|(inode, _)| self.admit(inode, Need::Stat).is_ok());
+                Ok(())
+            }
             Change::Seal { .. } | Change::Sync | Change::EndSession => Ok(()),
             Change::LeaseIds => self.check_writable(),
         }

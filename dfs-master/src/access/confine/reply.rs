@@ -50,6 +50,10 @@ impl Reply<'_> {
             To::Acquire(result) => self.logged(result, |all| {
                 all.iter_mut().for_each(|one| self.acquired(one))
             }),
+            To::Holdings(result) => self.logged(result, |page| {
+                page.open.retain(|attr| bounds.row(attr.inode).is_ok());
+                page.open.iter_mut().for_each(|one| self.attr(one));
+            }),
             // The root is no entry of a directory inside, so these answers need no translation.
             To::Lookup(result) => self.logged(result, |_| {}),
             To::Readdir(result) => self.logged(result, |_| {}),

@@ -53,7 +53,10 @@ impl Bounds<'_> {
     fn admit_request(self, request: &mut MasterRequest) -> Result<Option<InodeId>, FsError> {
         use MasterRequest as Call;
         let (inode, need) = match request {
-            Call::OpenSession { .. } | Call::Committed { .. } | Call::ShortenLeases { .. } => {
+            Call::OpenSession { .. }
+            | Call::Committed { .. }
+            | Call::ShortenLeases { .. }
+            | Call::Holdings { .. } => {
                 return Ok(None);
             }
             Call::Events { activity, .. } => {

@@ -77,7 +77,9 @@ impl Sealing {
                 };
                 // A dormant writer continues in new blocks when it resumes.
                 let is_open = repair.sessions.table.lock().is_open(session);
-                let gone = (!is_open || dormant.contains(&session))
+                let gone = (!is_open
+                    || dormant.contains(&session)
+                    || repair.sessions.has_abandoned(session, block)?)
                     && !repair.jobs.lock().is_compaction_target(block);
                 if gone && row.state == BlockState::Open {
                     round.found.waiting.push(block);

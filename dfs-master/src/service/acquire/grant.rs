@@ -3,7 +3,10 @@
 //! The open rows let the next leader restore the write leases. An acquisition recalls no writer.
 
 use super::walk::{self, CONTENT_BYTES_MAX, Chosen};
-use crate::{leader::Leader, leadership::unexpected, members::ACQUIRE_LEVEL};
+use crate::{
+    leader::Leader,
+    leadership::{ACQUIRE_LEVEL, unexpected},
+};
 use dfs_meta::{
     blocks::extents,
     command::{Act, Outcome},
@@ -36,10 +39,8 @@ impl Leader {
         request: &Acquisition,
     ) -> Result<Logged<Vec<Acquired>>, FsError> {
         let (session, changes) = (ticket.session, request.intent == Intent::Change);
-        let levels = self.host.group.peers.answering(|state| state.format_level);
-        if levels.iter().any(|level| *level < ACQUIRE_LEVEL) {
-            return Err(FsError::NotPermitted);
-        }
+        self.require_level(ACQUIRE_LEVEL)
+            .or(Err(FsError::NotPermitted))?;
         let since = self.now().saturating_sub(IDLE_AFTER);
         let quota = self.space.quota_of(request.directory)?;
         let mut chosen = Vec::new();

@@ -34,7 +34,7 @@ pub use lock::{LockRow, LockedRow};
 pub use minion::MinionRow;
 pub use quota::{Counted, PolicyRow, QuotaRow, UncountedRow};
 pub use reply::{ProgressRow, Remembered, ReplyRow};
-pub use session::{OpenRow, SessionRow};
+pub use session::{AbandonedRow, OpenRow, SessionRow};
 pub use trust::{AuditRow, IdentityRow, RenewalRow, SecurityRow};
 pub use xattr::XattrRow;
 

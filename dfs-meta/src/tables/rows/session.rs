@@ -2,10 +2,10 @@
 
 use crate::tables::{
     key::Key,
-    row::{Row, with_end},
+    row::{Row, row, with_end},
 };
 use dfs_proto::{
-    id::{InodeId, SessionId},
+    id::{BlockId, InodeId, SessionId},
     time::Timestamp,
 };
 use dfs_trust::IdentityId;
@@ -52,6 +52,12 @@ impl Row for SessionRow {
         }
     }
 }
+
+/// The open blocks of a session up to this one have lost their writer to a reset.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AbandonedRow(pub BlockId);
+
+row!(AbandonedRow, "abandoned blocks", session: SessionId => Key::Abandoned(session));
 
 /// Records that a session holds an inode open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

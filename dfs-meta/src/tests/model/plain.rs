@@ -467,6 +467,7 @@ impl Plain {
             Change::MakeUnnamed { .. }
             | Change::LinkUnnamed { .. }
             | Change::LeaseIds
+            | Change::Reset { .. }
             | Change::Remove { .. } => {
                 unreachable!("not driven")
             }

@@ -21,13 +21,16 @@ exec setpriv --reuid=$OWNER --regid=$OWNER --clear-groups \
 const FUNCTIONS: &str = r#"
 DATA=$HOME/.local/state/dfs/-run-home-dfs; export DFS_TIMEOUT=20s
 refuses() { if dfs "${@:2}" 2> said; then false; else cat said; grep -qF -- "$1" said; fi; }
-crash() { for pid in $(cat "$@"); do kill -9 $pid; while [ -e /proc/$pid/fd/1 ]; do sleep 0.01; done; done; }
+crash() { for pid in $(cat "$@"); do
+    kill -STOP $pid
+    for one in $(pgrep -P $pid) $pid; do kill -9 $one; while [ -e /proc/$one/fd/1 ]; do sleep 0.01; done; done
+done; }
 all_stopped() { ! pgrep -r R,S,D,T 'dfs-(m|fuse$)' && ! grep "$HOME.* fuse.dfs" /proc/mounts; }
 set -x
 "#;
 
 pub(crate) const ROOT: u32 = 0;
-const NOBODY: u32 = 65534;
+pub(crate) const NOBODY: u32 = 65534;
 
 /// Runs a script as `user`, in an empty home directory.
 pub(crate) fn on_a_machine(dfs: &Path, user: u32, script: &str) {
@@ -122,7 +125,7 @@ mod as_root {
             for name in dfs-{master,minion,fuse}; do ln -s /run/bin/dfs $name; ./$name --version | grep ^$name; done
             ip address add 10.0.0.1/32 dev lo
             DFS_ROOT=$PWD dfs init --advertise 10.0.0.1; seq 10000 > mnt/dfs/file
-            timeout 30 sh -c 'until pgrep -x dfs-fuse-guard; do sleep 0.01; done'
+            timeout 30 sh -c 'until pgrep -x dfs-fuse-serve; do sleep 0.01; done'
             dfs down | grep 'no running cluster'; dfs umount mnt/dfs"#;
         on_a_machine(&binary("dfs"), ROOT, script);
     }

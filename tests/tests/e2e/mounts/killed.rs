@@ -14,11 +14,11 @@ const BYTES: u64 = 8 << 20;
 const RELEASED: Duration = Duration::from_secs(5);
 
 /// A mount thread waits in the kernel for a page under read, and that read waits for the mount. No
-/// signal breaks this deadlock: the FUSE connection must be aborted.
+/// signal breaks this deadlock: a successor must answer the read.
 #[test]
 fn killing_a_mount_during_invalidation_releases_blocked_readers() {
     let mut cluster = Cluster::with_mounts(2);
-    cluster.announce(&[logs::MINION_DOWN, logs::MOUNT_DOWN].concat());
+    cluster.announce(&[logs::MINION_DOWN, logs::MOUNT_DOWN, &["has crashed"]].concat());
     let [here, there] = [0, 1].map(|n: usize| cluster.mounts[n].path().join("file"));
     pattern::write(&there, 1, BYTES).expect("is written");
 
@@ -36,14 +36,14 @@ fn killing_a_mount_during_invalidation_releases_blocked_readers() {
         process::has_stuck_thread(pid)
     });
     kernel::signal(pid, libc::SIGKILL).expect("it runs");
-    wait::until(RELEASED, "the reader to be released", || {
-        reads.is_finished()
-    });
-    let read = reads.join().expect("ends");
-    read.expect_err("the mount is dead");
     cluster.minions.iter().for_each(|minion| minion.thaw());
+    wait::until(
+        wait::PATIENCE,
+        "the reader and the dead process to be released",
+        || reads.is_finished() && !process::has_stuck_thread(pid),
+    );
+    assert_eq!(reads.join().expect("ends").expect("is read"), 4096);
     writes.join().expect("ends").expect("is written");
-    cluster.mounts[0].restart();
     let found = fs::read(&here).expect("is read");
     assert_eq!(&found[100..105], b"other");
     cluster.end();

@@ -8,6 +8,7 @@ mod coherence;
 mod contention;
 mod fenced;
 mod handoff;
+mod handover;
 mod killed;
 mod locks;
 mod outages;

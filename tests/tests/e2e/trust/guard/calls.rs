@@ -88,6 +88,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] Batch { ticket, changes: vec![] }
         [Client] Committed { session, number: 0 }
         [Client] ShortenLeases { session }
+        [Client] Holdings { session, after: InodeId(0) }
         [Client] Acquire { ticket, request }
         [Client] GrantSpace { session, request: SpaceRequest { held: vec![], write: None } }
     }

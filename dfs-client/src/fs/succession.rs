@@ -1,0 +1,429 @@
+//! The successor's side of a handover or crash: continues the session in a journal.
+
+use super::Dfs;
+use crate::{
+    behind,
+    cache_holder::CacheHolder,
+    core::Core,
+    error::{Error, HandoverError},
+    file::File,
+    handle::OpenFile,
+    link::{Entry, Seen, Session},
+    record::{Fact, FileId, Fingerprint, Record, SessionRecord},
+    settings::Settings,
+    table::CLOSE_MAX,
+    tasks::{self, StaleCache},
+};
+use dfs_host::{clock::Clock, journal::Journal};
+use dfs_proto::{
+    attr::{Acls, Attr, FileKind},
+    change::Change,
+    error::FsError,
+    id::{COUNTER_BITS, InodeId, SessionId},
+    session::{BadReplica, LockWish},
+    time::Timestamp,
+    wire::Keyring,
+};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Interval between renewals until the client's own tasks run.
+const RENEWAL: Duration = Duration::from_millis(200);
+
+/// Attempts to read the journal while the predecessor writes it.
+const READS_MAX: usize = 100;
+
+/// No inode is above this one, so its page of holdings has only the minions.
+const LAST_INODE: InodeId = InodeId(u64::MAX);
+
+/// The open inodes at the master, each with the log position of its attributes.
+type Held = BTreeMap<InodeId, (Attr, u64)>;
+
+/// The content of a journal.
+pub(super) struct Inheritance {
+    session: SessionRecord,
+    files: BTreeMap<FileId, Vec<Fact>>,
+    losses: Vec<(Option<InodeId>, Option<Fingerprint>, bool)>,
+    deferred: BTreeMap<u64, Entry>,
+    /// The ticket and the last change of the batch in flight.
+    batch: Option<(u64, u64)>,
+}
+
+fn session_in(journal: &Journal) -> io::Result<SessionRecord> {
+    let newest = journal.read()?.into_iter().max();
+    newest.ok_or_else(|| io::Error::other("the journal has no session"))
+}
+
+/// Stands in for the attributes of a file that is not open at the master.
+fn unknown(inode: InodeId) -> Attr {
+    let time = Timestamp::default();
+    Attr {
+        inode,
+        kind: FileKind::File,
+        mode: 0,
+        uid: 0,
+        gid: 0,
+        links: 1,
+        size: 0,
+        stored: 0,
+        rdev: 0,
+        atime: time,
+        mtime: time,
+        ctime: time,
+        btime: time,
+        xattrs: 0,
+        acls: Acls::default(),
+        data_version: 0,
+        truncations: 0,
+        policy: None,
+    }
+}
+
+impl Inheritance {
+    pub(super) fn read(journal: &Journal) -> Result<Inheritance, HandoverError> {
+        let (files, losses, deferred, batch) = Default::default();
+        let mut all = Inheritance {
+            session: session_in(journal)?,
+            files,
+            losses,
+            deferred,
+            batch,
+        };
+        for record in journal.read()? {
+            match record {
+                Record::File(file, Fact::Lock(session, _)) if session != all.session.id => {
+                    all.files.entry(file).or_default().push(Fact::Lost);
+                }
+                Record::File(file, fact) => all.files.entry(file).or_default().push(fact),
+                Record::Loss {
+                    inode,
+                    unless,
+                    refuses_name,
+                } => all.losses.push((inode, unless, refuses_name)),
+                Record::Deferred {
+                    number,
+                    inode,
+                    deferred,
+                    content,
+                    needs_sync,
+                } => {
+                    let subject = Seen::of(&unknown(inode));
+                    all.deferred.insert(
+                        number,
+                        Entry {
+                            deferred,
+                            subject,
+                            replaced: None,
+                            content,
+                            needs_sync,
+                            _space: None,
+                        },
+                    );
+                }
+                Record::Batch { sequence, last } => all.batch = Some((sequence, last)),
+                Record::Unrecorded => return Err(HandoverError::Unsent),
+            }
+        }
+        Ok(all)
+    }
+
+    /// The files whose written bytes are only in the memory of the journal's writer.
+    fn unsent(&self) -> Vec<InodeId> {
+        let marked = self
+            .files
+            .iter()
+            .filter(|(_, facts)| facts.contains(&Fact::Unsent));
+        marked.map(|(file, _)| file.inode).collect()
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.deferred.is_empty() || !self.unsent().is_empty()
+    }
+
+    pub(super) fn locks(&self) -> Vec<(InodeId, LockWish)> {
+        let usable = self
+            .files
+            .iter()
+            .filter(|(_, facts)| !facts.contains(&Fact::Lost));
+        let facts = usable.flat_map(|(file, facts)| facts.iter().map(|fact| (file.inode, *fact)));
+        facts
+            .filter_map(|(inode, fact)| match fact {
+                Fact::Lock(_, wish) => Some((inode, wish)),
+                _ => None,
+            })
+            .collect()
+    }
+}
+
+/// A client that will continue the session of another process.
+#[derive(Debug)]
+pub struct Successor {
+    dfs: Dfs,
+    bad: mpsc::Receiver<BadReplica>,
+}
+
+/// A client that continues a session. Record the handles again, then commit the journal.
+#[derive(Debug)]
+pub struct Resumed {
+    /// The client.
+    pub dfs: Dfs,
+    /// The predecessor's handles, with their labels.
+    pub handles: Vec<(Arc<OpenFile>, u32)>,
+    /// The number of locked ranges.
+    pub locks: usize,
+    /// The files whose written bytes ended with the predecessor. Their handles fail.
+    pub lost: Vec<InodeId>,
+    /// Whether the predecessor had finished a handover.
+    pub was_handed_over: bool,
+    /// Drop this once the cache holder takes invalidations. Other clients wait until then.
+    pub detached: DropGuard,
+}
+
+impl Successor {
+    /// Prepares a client for the journal of [`Dfs::connect_with_journal`]. Changes nothing.
+    pub fn new(
+        settings: Settings,
+        clock: Arc<dyn Clock>,
+        cache_holder: Arc<dyn CacheHolder>,
+        keyring: Keyring,
+        journal: Journal,
+    ) -> Result<Successor, Error> {
+        let (core, bad) = Core::new(settings, clock, cache_holder, keyring, journal)?;
+        Ok(Successor {
+            dfs: Dfs::around(core),
+            bad,
+        })
+    }
+
+    /// Checks, beside the running predecessor, that the master lets this client use the session.
+    pub async fn check(&self) -> Result<(), HandoverError> {
+        let master = &self.dfs.core.master;
+        let read = || {
+            master
+                .journal
+                .read::<Record>()
+                .and_then(|_| session_in(&master.journal))
+        };
+        let session = (1..READS_MAX)
+            .find_map(|_| read().ok())
+            .map_or_else(read, Ok)?;
+        master.filesystem().get_or_init(|| session.filesystem);
+        master.holdings(session.id, LAST_INODE).await?;
+        Ok(())
+    }
+
+    /// Continues after the predecessor has stopped (J1). Waits for the master up to the operation
+    /// timeout. If the session is over, the files move to a new one as after any other end (J8).
+    pub async fn resume(self) -> Result<Resumed, HandoverError> {
+        let (core, master) = (&self.dfs.core, &self.dfs.core.master);
+        let mut inheritance = Inheritance::read(&master.journal)?;
+        master.journal.begin();
+        core.numbers
+            .store(master.journal.first_number(), Ordering::Relaxed);
+        let (record, had_deferred) = (inheritance.session, !inheritance.deferred.is_empty());
+        let session = master.inherit(&record);
+        let held = match self
+            .renewing(&session, self.reset(&session, &mut inheritance))
+            .await
+        {
+            Ok(held) => held,
+            Err(error) if had_deferred || matches!(error, Error::TimedOut { .. }) => {
+                return Err(error.into());
+            }
+            Err(error) => {
+                tracing::warn!("the session of the previous process cannot be continued: {error}");
+                // A session that does not end becomes dormant.
+                let _ = master.change(&session, Change::EndSession).await;
+                master.end(&session);
+                inheritance
+                    .losses
+                    .extend((!record.is_handed_over).then_some((None, None, false)));
+                Held::new()
+            }
+        };
+        let lost = inheritance.unsent();
+        inheritance
+            .losses
+            .extend(lost.iter().map(|inode| (Some(*inode), None, true)));
+        for &(inode, unless, refuses_name) in &inheritance.losses {
+            master
+                .lost
+                .inherit(inode, (unless, refuses_name), core.now());
+        }
+        let handles = self.reopen(&session, &inheritance, &held);
+        self.renewing(&session, self.close_unused(&session, &held))
+            .await?;
+        let (attached, until) = (CancellationToken::new(), record.cached_until);
+        let detached = attached.clone().drop_guard();
+        *core.stale_until.lock() = until;
+        let locks = if held.is_empty() {
+            0
+        } else {
+            inheritance.locks().len()
+        };
+        tasks::start(
+            core,
+            &self.dfs.table,
+            (session, Some(StaleCache { attached, until })),
+            self.bad,
+        );
+        self.dfs.start_replay();
+        Ok(Resumed {
+            dfs: self.dfs,
+            handles,
+            locks,
+            lost,
+            was_handed_over: record.is_handed_over,
+            detached,
+        })
+    }
+
+    /// Runs `work` with a deadline, and renews the session meanwhile without acknowledging an event.
+    async fn renewing<T>(
+        &self,
+        session: &Session,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let after = self.dfs.core.settings.operation_timeout;
+        let renew = async {
+            loop {
+                // `work` meets the same errors.
+                let _ = self.dfs.core.master.events(session, 0).await;
+                sleep(RENEWAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            done = work => done,
+            _ = timeout(after, renew) => Err(Error::TimedOut { waited_for: "the cluster".to_owned(), after }),
+        }
+    }
+
+    /// Sends the deferred changes, resets the session, and returns its open inodes.
+    async fn reset(
+        &self,
+        session: &Arc<Session>,
+        inheritance: &mut Inheritance,
+    ) -> Result<Held, Error> {
+        let (core, master, record) = (&self.dfs.core, &self.dfs.core.master, inheritance.session);
+        let first = master.holdings(session.id, LAST_INODE).await?;
+        core.minions.learn(first.answer.roster);
+        // The first renewal gives the lease and the master's time.
+        while let Err(Error::TimedOut { .. } | Error::Refused(FsError::Unavailable(_))) =
+            master.events(session, 0).await
+        {
+            sleep(RENEWAL).await;
+        }
+        // A lone master's restart may have lost changes, and the journal lacks the last positions.
+        let is_synced = record.is_handed_over || record.has_short_leases;
+        if record.has_ended || !is_synced && first.source.index >> COUNTER_BITS != record.epoch {
+            return Err(Error::SessionLost);
+        }
+        let mut deferred = std::mem::take(&mut inheritance.deferred);
+        if let Some((sequence, last)) = inheritance.batch.filter(|_| !deferred.is_empty())
+            && master.has_applied(session.id, sequence).await?
+        {
+            deferred = deferred.split_off(&(last + 1));
+            master.journal.invalidate();
+        }
+        if !deferred.is_empty() {
+            master.journal.invalidate();
+            behind::tasks::send_inherited(
+                core,
+                &self.dfs.table,
+                session,
+                deferred.into_values().collect(),
+            )
+            .await?;
+            core.blocks.abandon();
+        }
+        master
+            .change(
+                session,
+                Change::Reset {
+                    locks: inheritance.locks(),
+                },
+            )
+            .await?;
+        let (mut held, mut next) = (Held::new(), Some(InodeId(0)));
+        while let Some(after) = next {
+            let page = master.holdings(session.id, after).await?;
+            held.extend(
+                page.answer
+                    .open
+                    .into_iter()
+                    .map(|attr| (attr.inode, (attr, page.source.index))),
+            );
+            next = page.answer.next;
+        }
+        Ok(held)
+    }
+
+    /// Rebuilds the files that have handles. Those that are not `held` begin in an ended session.
+    fn reopen(
+        &self,
+        session: &Arc<Session>,
+        inheritance: &Inheritance,
+        held: &Held,
+    ) -> Vec<(Arc<OpenFile>, u32)> {
+        let Dfs { core, table, .. } = &self.dfs;
+        let ended = core.master.session_of(&SessionRecord {
+            id: SessionId(0),
+            ..inheritance.session
+        });
+        ended.ended.cancel();
+        let mut handles = Vec::new();
+        for (FileId { inode, .. }, facts) in &inheritance.files {
+            let file = Arc::new(match held.get(inode) {
+                Some(attr) => File::inherit(core, session, attr.clone(), facts),
+                None => File::inherit(core, &ended, (unknown(*inode), 0), facts),
+            });
+            for fact in facts {
+                let Fact::Handle { number, label, .. } = *fact else {
+                    continue;
+                };
+                file.hold();
+                table.inherit(file.clone());
+                let handle = OpenFile::new(core.clone(), table.clone(), (file.clone(), 0), number);
+                if file.locks.ever() {
+                    handle.locks_as.get_or_init(|| number);
+                }
+                handles.push((handle, label));
+            }
+        }
+        handles
+    }
+
+    async fn close_unused(&self, session: &Session, held: &Held) -> Result<(), Error> {
+        let unused = held
+            .keys()
+            .filter(|inode| self.dfs.table.get(**inode).is_none());
+        for part in unused.copied().collect::<Vec<_>>().chunks(CLOSE_MAX) {
+            match self
+                .dfs
+                .core
+                .master
+                .change(
+                    session,
+                    Change::Close {
+                        inodes: part.to_vec(),
+                    },
+                )
+                .await
+            {
+                Ok(_) | Err(Error::SessionLost) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}

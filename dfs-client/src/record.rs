@@ -1,0 +1,123 @@
+//! The client's records in the journal. They are a format: add variants at the end, and change none.
+//!
+//! A record exists before the call that needs it returns, and until the master has made it needless (J2).
+
+use bytes::Bytes;
+use dfs_host::journal::{Journal, Topic};
+use dfs_proto::{
+    block::Copies,
+    id::{FilesystemId, InodeId, SessionId},
+    session::{LockWish, batch::Deferred},
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The session at its last renewal. Of two records, the greater one is valid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct SessionRecord {
+    pub(crate) id: SessionId,
+    pub(crate) has_ended: bool,
+    /// All changes are synced, and the cache holder has no name and no attribute.
+    pub(crate) is_handed_over: bool,
+    /// The monotonic time at which the cache holder's timeouts end.
+    pub(crate) cached_until: Duration,
+    /// The highest log position in a reply, and the master's epoch.
+    pub(crate) seen: u64,
+    pub(crate) epoch: u64,
+    pub(crate) filesystem: FilesystemId,
+    pub(crate) session_term: Duration,
+    pub(crate) lease_term: Duration,
+    pub(crate) has_short_leases: bool,
+    pub(crate) read_only: bool,
+    pub(crate) squash: bool,
+}
+
+impl Topic for SessionRecord {
+    const LETTER: u8 = b's';
+}
+
+/// One open of an inode at the master. The handles of a lost one may outlast the next one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct FileId {
+    pub(crate) number: u64,
+    pub(crate) inode: InodeId,
+}
+
+/// A fact about an open file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Fact {
+    /// A handle, with the label of its user.
+    Handle {
+        number: u64,
+        label: u32,
+        is_unnamed: bool,
+    },
+    /// A lock that this session holds.
+    Lock(SessionId, LockWish),
+    /// The release of this handle ends the owner's locks.
+    Locker { owner: u64, handle: u64 },
+    /// Written bytes are not committed.
+    Unsent,
+    /// No handle has reported the last error.
+    Failed,
+    /// The handles are unusable.
+    Lost,
+}
+
+/// Identifies the state of an inode after a change.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Fingerprint {
+    pub(crate) version: u64,
+    /// The change time, link count and mode, unless only bytes are in doubt.
+    pub(crate) attributes: Option<(Timestamp, u32, u16)>,
+}
+
+/// Everything but the session.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Record {
+    File(FileId, Fact),
+    /// An unreported loss of one inode or of all, unless the inode is in this state.
+    Loss {
+        inode: Option<InodeId>,
+        unless: Option<Fingerprint>,
+        refuses_name: bool,
+    },
+    /// An unapplied change, with its position in the window and its subject.
+    Deferred {
+        number: u64,
+        inode: InodeId,
+        deferred: Deferred,
+        content: Option<(Bytes, Option<Copies>)>,
+        needs_sync: bool,
+    },
+    /// The ticket of the batch that ends with change `last`.
+    Batch {
+        sequence: u64,
+        last: u64,
+    },
+    /// Acknowledged changes are neither at the master nor in the journal (J5).
+    Unrecorded,
+}
+
+impl Topic for Record {
+    const LETTER: u8 = b'c';
+}
+
+/// Writes the facts of one file. The default one writes nothing.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct FileJournal(Option<(Journal, FileId)>);
+
+impl FileJournal {
+    pub(crate) fn new(journal: &Journal, file: FileId) -> FileJournal {
+        FileJournal(journal.file().map(|_| (journal.clone(), file)))
+    }
+
+    pub(crate) fn write(&self, fact: Fact) -> dfs_host::journal::Recorded {
+        let written = self
+            .0
+            .as_ref()
+            .map(|(journal, file)| journal.write(&Record::File(*file, fact)));
+        written.unwrap_or_default()
+    }
+}

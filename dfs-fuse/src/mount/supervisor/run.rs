@@ -1,0 +1,199 @@
+//! The supervisor's loop: passes signals and states on, and replaces a child that has crashed.
+
+use super::{
+    child::{WATCH_INTERVAL, first_readable},
+    state::{Phase, Supervisor},
+};
+use crate::mount::{
+    channel::{Point, Said, Task},
+    device,
+};
+use dfs_host::{
+    clock::{Clock, SystemClock},
+    logs, notify,
+    procfs::mounts,
+};
+use dfs_proto::mount::reload_names;
+use nix::{
+    poll::{PollFd, PollFlags, poll},
+    sys::signal::Signal,
+};
+use std::{
+    fs::File,
+    io::{self, Write},
+    os::{
+        fd::AsFd,
+        linux::net::SocketAddrExt,
+        unix::net::{SocketAddr, UnixListener},
+    },
+    process::{self, ExitCode},
+    time::Duration,
+};
+
+/// The connection is aborted after this many crashes within this time. A request may cause them (J7).
+const CRASHES_MAX: (usize, Duration) = (3, Duration::from_secs(60));
+
+/// How long an aborted mount stays dead, so that running programs notice its end (J5).
+const DEAD_TIME: Duration = Duration::from_secs(1);
+
+/// The exit code of a shell's child that SIGINT has ended.
+const INTERRUPTED: u8 = 130;
+
+fn is_on_top(point: &Point) -> bool {
+    mounts::at(point.dir()).is_ok_and(|top| top.is_some_and(|top| top.device == point.device))
+}
+
+impl Supervisor {
+    /// Runs until the mount has ended, and returns the last child's exit code.
+    pub(in crate::mount) fn run(mut self) -> io::Result<ExitCode> {
+        let code = self.watch();
+        self.abort();
+        code.map(ExitCode::from)
+    }
+
+    fn watch(&mut self) -> io::Result<u8> {
+        loop {
+            let mut sources = vec![self.child.channel.as_fd(), self.signals.as_fd()];
+            sources.extend(self.listener.iter().map(UnixListener::as_fd));
+            match first_readable(&sources, WATCH_INTERVAL) {
+                Some(0) => self
+                    .child
+                    .next(Duration::ZERO)
+                    .into_iter()
+                    .for_each(|said| self.hear(said)),
+                Some(1) if self.pass_signal()? => return Ok(INTERRUPTED),
+                Some(2) => self.accept(),
+                _ => self.child.reap(true),
+            }
+            if self.child.has_ended()
+                && let Some(code) = self.replace_child()?
+            {
+                return Ok(code);
+            }
+        }
+    }
+
+    fn hear(&mut self, (said, files): (Said, Vec<File>)) {
+        match said {
+            Said::Ready => notify::ready(),
+            Said::Status(line) => notify::status(&line),
+            Said::Mounted(point) => {
+                let name = format!("{}{}", reload_names(&point.device), process::id());
+                let listener = SocketAddr::from_abstract_name(name)
+                    .and_then(|name| UnixListener::bind_addr(&name));
+                let failed =
+                    |error: &_| tracing::warn!("cannot open the socket for `dfs reload`: {error}");
+                self.listener = listener.inspect_err(failed).ok();
+                (self.state.point, self.files) = (Some(point), files);
+            }
+            Said::Serving(resumption) => {
+                resumption.add_to(&mut self.state.lineage);
+                self.phase = Phase::Serving;
+                notify::ready();
+            }
+            Said::Stopping => {
+                (self.phase, self.listener) = (Phase::Stopping, None);
+                notify::stopping();
+            }
+            Said::Checked(..) | Said::Refused(_) | Said::HandedOver(_) => {}
+        }
+    }
+
+    /// Passes a signal to the child. Returns whether the supervisor must end at once.
+    fn pass_signal(&mut self) -> io::Result<bool> {
+        let signal = self
+            .signals
+            .read_signal()?
+            .map(|signal| signal.ssi_signo.cast_signed());
+        match signal {
+            Some(libc::SIGHUP) => {
+                // The child logs the outcome.
+                let _ = logs::reopen();
+                self.child.signal(Signal::SIGHUP);
+            }
+            Some(libc::SIGINT) if self.is_stopped => {
+                tracing::warn!("SIGINT again: ending at once");
+                self.child.signal(Signal::SIGKILL);
+                return Ok(true);
+            }
+            _ => {
+                self.is_stopped = true;
+                self.child.signal(Signal::SIGTERM);
+                self.child.signal(Signal::SIGCONT);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Fails all pending and future requests.
+    fn abort(&mut self) {
+        if let [_, _, abort] = &mut std::mem::take(&mut self.files)[..] {
+            // Closing the device has the same effect, unless a child is stuck.
+            let _ = abort.write_all(b"1");
+        }
+        self.listener = None;
+    }
+
+    fn is_connected(&self) -> bool {
+        self.files.first().is_some_and(|device| {
+            poll(&mut [PollFd::new(device.as_fd(), PollFlags::empty())], 0u8) == Ok(0)
+        })
+    }
+
+    /// Starts a successor of the ended child, or a new mount. Returns an exit code if neither is due.
+    fn replace_child(&mut self) -> io::Result<Option<u8>> {
+        let is_over = self.child.end();
+        let is_wanted = matches!(self.phase, Phase::Resuming | Phase::Serving)
+            && !self.is_stopped
+            && self.is_connected();
+        let Some(point) = self.state.point.clone().filter(|_| is_wanted) else {
+            let left = self
+                .state
+                .point
+                .clone()
+                .filter(|point| self.is_stopped && self.is_connected() && is_on_top(point));
+            self.abort();
+            left.map_or(Ok(()), |point| device::detach(point.dir()))
+                .map_err(io::Error::other)?;
+            return Ok(Some(self.child.code(true).unwrap_or(1)));
+        };
+        let (now, has_refused) = (
+            SystemClock.monotonic(),
+            self.phase == Phase::Resuming && self.child.code(false).is_some(),
+        );
+        self.crashes.retain(|at| *at + CRASHES_MAX.1 > now);
+        if !has_refused {
+            self.crashes.push(now);
+            self.state.lineage.crashes += 1;
+            tracing::error!(
+                pid = self.child.pid.as_raw(),
+                "the process that serves {} has crashed",
+                point.dir().display()
+            );
+        }
+        if is_over && !has_refused && self.crashes.len() <= CRASHES_MAX.0 {
+            let task = Task::Succeed {
+                point,
+                predecessor: Some(self.child.pid.as_raw()),
+                checks: false,
+            };
+            (self.child, self.phase) = (self.state.spawn(task, &self.files)?, Phase::Resuming);
+            return Ok(None);
+        }
+        tracing::error!(
+            "{} cannot continue: open files get ENOTCONN, and it is mounted anew",
+            point.dir().display()
+        );
+        self.abort();
+        self.crashes.clear();
+        first_readable(&[], DEAD_TIME);
+        if !is_on_top(&point) {
+            return Ok(Some(1));
+        }
+        (self.child, self.phase) = (
+            self.state.spawn(Task::Mount(Some(point)), &[])?,
+            Phase::Mounting,
+        );
+        Ok(None)
+    }
+}

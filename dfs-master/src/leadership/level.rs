@@ -1,0 +1,22 @@
+//! Format levels: a leader logs a command only when all masters can apply it.
+
+use super::state::Leadership;
+use dfs_proto::error::FsError;
+
+/// The first level with acquisitions.
+pub(crate) const ACQUIRE_LEVEL: u32 = 2;
+/// The first level with resumed sessions, machines and the event log.
+pub(crate) const MACHINES_LEVEL: u32 = 3;
+
+impl Leadership {
+    /// Fails while a master that answers has a lower level.
+    pub(crate) fn require_level(&self, level: u32) -> Result<(), FsError> {
+        let levels = self.host.group.peers.answering(|state| state.format_level);
+        match levels.iter().all(|theirs| *theirs >= level) {
+            true => Ok(()),
+            false => Err(FsError::Invalid(
+                "a master runs an earlier release; upgrade all masters first".to_owned(),
+            )),
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Tests kill -9 of the process that serves a mount, and of its supervisor.
+
+use super::{all_state_survives, await_requests, await_successor, crash, kill, reload, report};
+use dfs_tests::{cluster::Cluster, kernel, logs, long, mount, shell, wait};
+use std::{
+    fs::{self, File},
+    io::Write,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    thread,
+};
+
+/// The settings for Linux 6.9 and newer, and for earlier kernels.
+const KERNELS: [&[&str]; 2] = [&[], &["--no-resend"]];
+
+fn two_mounts(settings: &[&str]) -> Cluster {
+    let mut cluster = Cluster::with_mounts(0);
+    (0..2).for_each(|_| cluster.add_mount_with(settings));
+    cluster
+}
+
+#[test]
+fn files_locks_waiters_mappings_and_listings_survive_a_crash() {
+    for settings in KERNELS {
+        let mut cluster = two_mounts(settings);
+        all_state_survives(&mut cluster, crash);
+        cluster.end();
+    }
+}
+
+#[test]
+fn a_change_in_flight_fails_and_the_successor_waits_for_the_master() {
+    for settings in KERNELS {
+        let mut cluster = two_mounts(settings);
+        cluster.announce(logs::MASTER_DOWN);
+        let file = File::create(cluster.path().join("file")).unwrap();
+        cluster.master.freeze();
+        let truncation = thread::spawn(move || file.set_len(5));
+        await_requests(&cluster, 1);
+        let pid = kill(&mut cluster);
+        cluster.master.thaw();
+        await_successor(&cluster, pid);
+        assert_eq!(
+            truncation.join().unwrap().unwrap_err().raw_os_error(),
+            Some(libc::EIO)
+        );
+        cluster.end();
+    }
+}
+
+#[test]
+fn a_file_with_unflushed_writes_fails_and_retains_its_lock_until_the_close() {
+    let mut cluster = two_mounts(&[]);
+    cluster.announce(&[logs::MINION_DOWN, logs::CALLS_FAIL, &["lost in the crash"]].concat());
+    let [here, there] = cluster.paths();
+    let [mut lost, mut clean] =
+        ["lost", "clean"].map(|name| File::create(here.join(name)).unwrap());
+    lost.lock().unwrap();
+    cluster.minions.iter().for_each(|minion| minion.freeze());
+    lost.write_all(&[7; 100_000]).unwrap();
+    crash(&mut cluster);
+    cluster.minions.iter().for_each(|minion| minion.thaw());
+    clean
+        .write_all(b"on")
+        .and_then(|()| clean.sync_all())
+        .unwrap();
+    assert!(lost.write_all(b"more").is_err());
+    let other = File::open(there.join("lost")).unwrap();
+    assert!(other.try_lock().is_err());
+    assert!(kernel::close(lost).is_err());
+    assert!(fs::rename(here.join("lost"), here.join("clean")).is_err());
+    other.lock().unwrap();
+    assert_eq!(report(&cluster)["lineage"]["lost_files"], 1);
+    drop((clean, other));
+    cluster.end();
+}
+
+#[test]
+fn each_closed_file_survives_crashes_amid_deferred_changes() {
+    let mut cluster = two_mounts(&[]);
+    cluster.announce(&[logs::CALLS_FAIL, logs::MOUNT_DOWN, &["lost in the crash"]].concat());
+    let [here, there] = cluster.paths();
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    static STOP: AtomicBool = AtomicBool::new(false);
+    let content = |n: u64| {
+        n.to_string()
+            .repeat(usize::try_from(n % 4 * 700 + 1).unwrap())
+    };
+    let writer = thread::spawn(move || {
+        let write = |n: u64| {
+            let folder = here.join((n / 200).to_string());
+            fs::create_dir_all(&folder)?;
+            let mut file = File::create(folder.join(format!("{n}.new")))?;
+            file.write_all(content(n).as_bytes())?;
+            kernel::close(file)?;
+            fs::rename(folder.join(format!("{n}.new")), folder.join(n.to_string()))
+        };
+        let numbers = std::iter::repeat_with(|| COUNT.fetch_add(1, Ordering::Relaxed));
+        let numbers = numbers.take_while(|_| !STOP.load(Ordering::Relaxed));
+        numbers.filter(|n| write(*n).is_ok()).collect::<Vec<_>>()
+    });
+    let held = File::open(cluster.path()).unwrap();
+    for _ in 0..if long() { 100 } else { 5 } {
+        let goal = COUNT.load(Ordering::Relaxed) / 200 * 200 + 460;
+        wait::until(wait::PATIENCE, "more files", || {
+            COUNT.load(Ordering::Relaxed) > goal
+        });
+        crash(&mut cluster);
+        // A reload resets the supervisor's count of crashes.
+        reload(cluster.path()).assert_success();
+    }
+    STOP.store(true, Ordering::Relaxed);
+    let written = writer.join().unwrap();
+    assert!(written.len() as u64 > COUNT.load(Ordering::Relaxed) / 2);
+    for n in written {
+        assert_eq!(
+            fs::read_to_string(there.join(format!("{}/{n}", n / 200))).unwrap(),
+            content(n)
+        );
+    }
+    held.sync_all().and(kernel::close(held)).unwrap();
+    shell::ok(&cluster.dfs("check"));
+    cluster.end();
+}
+
+#[test]
+fn after_a_restart_of_the_master_only_locked_files_fail() {
+    let mut cluster = two_mounts(&[]);
+    cluster.announce(
+        &[
+            logs::MASTER_DOWN,
+            logs::SESSION_LOST,
+            &["cannot be continued"],
+        ]
+        .concat(),
+    );
+    let [mut locked, mut plain] =
+        ["locked", "plain"].map(|name| File::create(cluster.path().join(name)).unwrap());
+    locked.lock().and_then(|()| locked.sync_all()).unwrap();
+    cluster.master.kill();
+    let pid = kill(&mut cluster);
+    cluster.start_master();
+    await_successor(&cluster, pid);
+    assert!(locked.write_all(b"late").is_err());
+    plain.write_all(b"on").unwrap();
+    assert!(plain.sync_all().is_err() && plain.sync_all().is_ok());
+    assert_eq!(
+        fs::read(cluster.mounts[1].path().join("plain")).unwrap(),
+        b"on"
+    );
+    drop((locked, plain));
+    cluster.end();
+}
+
+#[test]
+fn the_fourth_crash_in_a_minute_ends_the_connection_and_mounts_anew() {
+    let mut cluster = Cluster::start();
+    cluster.announce(&["mounted anew"]);
+    let file = File::create(cluster.path().join("file")).unwrap();
+    for _ in 0..4 {
+        file.sync_all().unwrap();
+        crash(&mut cluster);
+    }
+    assert_eq!(
+        file.sync_all().unwrap_err().raw_os_error(),
+        Some(libc::ENOTCONN)
+    );
+    fs::write(cluster.path().join("other"), "anew").unwrap();
+    cluster.end();
+}
+
+#[test]
+fn the_child_of_a_killed_supervisor_flushes_and_unmounts() {
+    let mut cluster = two_mounts(&[]);
+    cluster.announce(&["the supervisor has ended"]);
+    let [here, there] = cluster.paths();
+    let mut file = File::create(here.join("file")).unwrap();
+    file.write_all(b"unflushed").unwrap();
+    kernel::signal(cluster.mounts[0].daemon().first_pid(), libc::SIGKILL).unwrap();
+    wait::until(wait::PATIENCE, "the unmount", || {
+        mount::connection(&here).is_none()
+    });
+    assert_eq!(fs::read(there.join("file")).unwrap(), b"unflushed");
+    cluster.mounts[0].restart();
+    cluster.end();
+}
