@@ -10,6 +10,7 @@ use crate::{
     place::{self, Masters, Place},
     text::printable,
 };
+use dfs_proto::service::Hindrances;
 use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
@@ -17,6 +18,11 @@ use dfs_proto::{
     service::{AdminClient, GroupStatus, POLICIES_PER_ANSWER_MAX, PolicyStatus, Status},
     wire::{Address, Client, GROUP_REVISION, Keyring, Revised, within},
 };
+use dfs_proto::{
+    service::{Fleet, MachineStatus},
+    wire::MACHINES_REVISION,
+};
+use futures::future::OptionFuture;
 use nix::{
     errno::Errno,
     unistd::{AccessFlags, access},
@@ -27,6 +33,9 @@ use tokio::time::Instant;
 
 /// Timeout for one page of a listing, once the master has responded.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for a scan of all blocks.
+pub(crate) const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Maximum number of symbolic links followed in one path.
 const LINKS_MAX: u32 = 40;
@@ -105,13 +114,12 @@ impl Admin {
     /// Connects to the first master that responds within `timeout`.
     pub(crate) async fn reach(masters: Masters, timeout: Duration) -> Result<Admin, Failure> {
         let first = Instant::now() + timeout;
-        // A dial without a key would raise an alarm at the master.
+        // A dial without a key would be logged as refused at the master.
         if let (Some(point), [address, ..]) = (&masters.mount, &masters.addresses[..])
             && lacks_key(address)
             && let Some(Revised { client, revision }) = relay(point).await
         {
-            let why =
-                "this request needs an identity: run it with sudo, or name one with --identity";
+            let why = "this request needs an identity: run it with sudo on a master's machine, or name one with --identity";
             let (address, relayed) = (address.clone(), Some(why.to_owned()));
             return Ok(Admin {
                 client,
@@ -124,7 +132,7 @@ impl Admin {
         }
         let keyring = masters.addresses.first().map_or_else(keyring, keyring_for);
         let (address, link, delay) = 'dialed: {
-            // A dial with outdated certificates would raise the alarm about refused links.
+            // A dial with outdated certificates would be logged as refused.
             if let Some(renewed) = recertified() {
                 match leader::dial(&masters, &Keyring::of(renewed.clone()), timeout).await {
                     Ok(dialed) => break 'dialed keyring.replace(renewed).map(|()| dialed)?,
@@ -152,6 +160,55 @@ impl Admin {
         let is_known = self.relayed.is_some() || self.revision >= GROUP_REVISION;
         let asked = is_known.then(|| self.client.masters(within(PAGE_TIMEOUT)))?;
         asked.await.ok()?.ok()
+    }
+
+    /// Rejects the calls of revision 4 for an earlier master, which would close the link.
+    pub(crate) fn require_machines(&self) -> Result<(), Failure> {
+        let why = "the leading master runs an earlier build; upgrade it first";
+        (self.revision >= MACHINES_REVISION || self.relayed.is_some())
+            .then_some(())
+            .ok_or_else(|| Failure::Declined(why.to_owned()))
+    }
+
+    /// The machines.
+    pub(crate) async fn fleet(&self) -> Result<Fleet, Failure> {
+        self.require_machines()?;
+        // A relay of an earlier build closes the link, so this call gets its own.
+        let own = OptionFuture::from(
+            self.relayed
+                .as_ref()
+                .and(self.masters.mount.as_deref())
+                .map(relay),
+        )
+        .await
+        .flatten();
+        let client = own.as_ref().map_or(&self.client, |own| &own.client);
+        self.call("the machines", client.fleet(within(PAGE_TIMEOUT)))
+            .await
+    }
+
+    /// The reasons against stopping a machine now.
+    pub(crate) async fn hindrances(&self, name: &str) -> Result<Hindrances, Failure> {
+        ask!(
+            self,
+            "the machine",
+            hindrances(name.to_owned()),
+            SCAN_TIMEOUT
+        )
+        .await
+    }
+
+    /// The machine with this name. Case and a domain matter only where they tell two apart.
+    pub(crate) async fn machine(&self, name: &str) -> Result<MachineStatus, Failure> {
+        let mut all = self.fleet().await?.machines;
+        let names: Vec<_> = all.iter().map(|one| one.name.as_str()).collect();
+        match crate::network::named(&names, name)[..] {
+            [at] => Ok(all.swap_remove(at)),
+            _ => Err(Failure::Declined(format!(
+                "no one machine is named {name:?}; there are: {}",
+                printable(names.join(", ").as_bytes())
+            ))),
+        }
     }
 
     /// Rejects the calls of revision 1 for an earlier master, which would close the link.

@@ -40,6 +40,9 @@ pub(crate) enum Failure {
     /// A request that cannot be served now. The text has the remedy.
     #[error("{0}")]
     Declined(String),
+    /// The cluster needs a machine or disk now.
+    #[error("{0}")]
+    Needed(String),
     /// The token is malformed.
     #[error(transparent)]
     Token(#[from] dfs_trust::BadToken),
@@ -245,7 +248,7 @@ impl Failure {
             Failure::Unreachable { .. }
             | Failure::TokenUnreachable(_)
             | Failure::SeveralClusters(_) => 3,
-            Failure::NeedsAttention => 4,
+            Failure::Needed(_) | Failure::NeedsAttention => 4,
             Failure::Interrupted(_) => 130,
             Failure::Found { code, .. } => *code,
             Failure::Unchecked(why) => match why.code() {

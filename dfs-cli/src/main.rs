@@ -12,6 +12,7 @@ mod history;
 mod keyring;
 mod launch;
 mod local;
+mod machine;
 mod manual;
 mod masters;
 mod minion;
@@ -88,6 +89,9 @@ fn run(line: &Line) -> Result<(), Failure> {
             Command::Check(args) => check::run(args, &mut out).await,
             Command::Quota(args) => files::quota::run(args, &mut out).await,
             Command::Policy(args) => files::policy::run(args, &mut out).await,
+            Command::Machine(args) => machine::run(args, &mut out).await,
+            Command::Disk(args) => setup::disk::run(args, &mut out).await,
+            Command::Events(args) => machine::events(args, &mut out).await,
             Command::Minion(args) => minion::run(args, &mut out).await,
             Command::Master(args) => masters::run(args, &mut out).await,
             Command::Backup(args) => backup::backup(args, &mut out).await,

@@ -92,18 +92,31 @@ async fn lead(admin: Admin, chosen: &MasterStatus) -> Result<Admin, Failure> {
     Err(Obstacle::NotHandedOver(printable(chosen.machine.as_bytes())).into())
 }
 
-async fn remove(args: &args::MasterNamed, out: &mut dyn Write) -> Result<(), Failure> {
-    let (mut admin, group, chosen) = choose(args).await?;
-    let is_fit = |one: &&MasterStatus| one.role == MasterRole::Follower && one.silent_ms.is_none();
-    if chosen.role == MasterRole::Leader
-        && let Some(successor) = group
-            .masters
-            .iter()
-            .filter(is_fit)
-            .min_by_key(|one| one.lag)
+/// Moves the lead away from the masters that are leaving, if another can take it.
+pub(crate) async fn relieve(
+    admin: Admin,
+    group: &GroupStatus,
+    leaves: impl Fn(u32) -> bool,
+) -> Result<Admin, Failure> {
+    let is_fit = |one: &&MasterStatus| {
+        one.role == MasterRole::Follower && one.silent_ms.is_none() && !leaves(one.member)
+    };
+    match group
+        .masters
+        .iter()
+        .filter(is_fit)
+        .min_by_key(|one| one.lag)
     {
-        admin = lead(admin, successor).await?;
+        Some(successor) if group.leader().is_some_and(|one| leaves(one.member)) => {
+            lead(admin, successor).await
+        }
+        _ => Ok(admin),
     }
+}
+
+async fn remove(args: &args::MasterNamed, out: &mut dyn Write) -> Result<(), Failure> {
+    let (admin, group, chosen) = choose(args).await?;
+    let admin = relieve(admin, &group, |member| member == chosen.member).await?;
     ask!(admin, "the removal", remove_master(chosen.member)).await?;
     print(
         out,

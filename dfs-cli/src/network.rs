@@ -6,6 +6,31 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket},
 };
 
+/// The positions of the host names that match best: exactly, in any case, or without a domain.
+pub(crate) fn named(hosts: &[&str], typed: &str) -> Vec<usize> {
+    let typed = typed.trim();
+    let is_short_of = |short: &str, long: &str| {
+        long.split('.')
+            .next()
+            .is_some_and(|first| first.eq_ignore_ascii_case(short))
+    };
+    let rank = |host: &str| {
+        (
+            host == typed,
+            host.eq_ignore_ascii_case(typed),
+            is_short_of(host, typed) || is_short_of(typed, host),
+        )
+    };
+    let best = hosts
+        .iter()
+        .map(|host| rank(host))
+        .max()
+        .filter(|best| best.1 || best.2);
+    (0..hosts.len())
+        .filter(|at| Some(rank(hosts[*at])) == best)
+        .collect()
+}
+
 /// The default port of a master.
 pub(crate) const MASTER_PORT: u16 = 7400;
 /// The default port of a minion.

@@ -136,6 +136,17 @@ fn is_local(path: &Path) -> bool {
 }
 
 /// A path from the root of the masters' file system.
+/// Refuses a folder inside a dfs mount for data that the file system itself depends on.
+pub(crate) fn refuse_mounted(folder: &Path) -> Result<(), Failure> {
+    let all = mounts::all().unwrap_or_default();
+    match mounts::enter(folder, &all, |at| std::fs::read_link(at).ok()) {
+        Some(_) => Err(Failure::Declined(format!(
+            "{folder:?} is inside a dfs mount; name a folder on another disk"
+        ))),
+        None => Ok(()),
+    }
+}
+
 fn rooted(masters: Masters, path: &Path) -> Result<Place, Failure> {
     if !path.is_absolute() {
         return Err(Failure::NotAbsolute(path.to_owned()));

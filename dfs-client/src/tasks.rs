@@ -111,10 +111,26 @@ pub(crate) fn start(
     spawn(close(core.clone(), table.clone()).boxed());
     spawn(async move { behind::tasks::run(&c, &t).await }.boxed());
     spawn(sync(core.clone()).boxed());
+    spawn(seek_master(core.clone()).boxed());
     spawn(visit(core.clone()).boxed());
     spawn(access(core.clone()).boxed());
     spawn(report(core.clone(), bad).boxed());
     spawn(return_space(core.clone()).boxed());
+}
+
+/// Learns from the minions that a lone master was recovered elsewhere, or has a new address.
+async fn seek_master(core: Arc<Core>) {
+    for turn in (0..=u16::MAX).cycle() {
+        sleep(VISIT_INTERVAL).await;
+        if core.master.may_have_moved()
+            && let Some(address) = core
+                .minions
+                .ask_for_master(turn.into(), VISIT_INTERVAL)
+                .await
+        {
+            core.master.masters().hint(&address);
+        }
+    }
 }
 
 /// Long-polls the master for events, and opens a new session when the current one ends.

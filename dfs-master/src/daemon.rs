@@ -10,6 +10,7 @@ mod listen;
 mod measure;
 mod monitor;
 mod open;
+mod watch;
 
 pub use error::DaemonError;
 pub use listen::Services;

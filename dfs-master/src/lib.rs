@@ -3,7 +3,7 @@
 //! Each feature has one folder with its state, its periodic work and its calls. A folder imports only
 //! from those before it: `config`, `folder`, `metrics`, `raft`, `leadership`, `trust`, `sessions`,
 //! `minions`, `standby`, `space`, `repair`, `snapshots`, `fsck`, `activity`, `members`,
-//! `leader`, `service`,
+//! `leader`, `machines`, `service`,
 //! `access`, `page`, `daemon`, `recover`.
 
 pub mod access;
@@ -16,6 +16,7 @@ pub mod fsck;
 pub mod hostile;
 pub mod leader;
 pub mod leadership;
+pub mod machines;
 pub mod members;
 pub mod metrics;
 pub mod minions;

@@ -4,6 +4,7 @@
 //! machine and in every run (N1). A refused command leaves only its reply. Checkpoints start only
 //! between entries, where the tables are consistent.
 
+use crate::machines;
 pub use crate::tables::{
     damage::Damage,
     txn::{MemoryTables, Settings, Storage},
@@ -282,6 +283,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             step,
         } => compaction(txn, now, (*session, *block), step),
         Act::Overtaken(opens, mark) => each(opens, |one| open::set_overtaken(txn, *one, *mark)),
+        Act::Machines(change) => machines::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Trust(actor, change) => identity::apply(txn, now, actor, change).map(Outcome::Audited),
         Act::History(change) => history::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),

@@ -9,6 +9,7 @@ pub use crate::{
     fsck::Fix,
     history::HistoryChange,
     identity::TrustChange,
+    machines::MachinesChange,
     tables::rows::{PositionRow as Position, Wants},
 };
 use dfs_proto::{
@@ -223,6 +224,8 @@ pub enum Act {
     ShortenLeases(SessionId),
     /// Opens the inodes of an acquisition that still have a name. Returns `Changed` with `Held`.
     Hold(Ticket, Intent, Vec<InodeId>),
+    /// Changes absences, stored tokens, schedules or the event log.
+    Machines(MachinesChange),
 }
 
 /// A step of a compaction.
@@ -301,6 +304,7 @@ impl Command {
             | Act::Quota { .. }
             | Act::Policy { .. }
             | Act::Trust(..)
+            | Act::Machines(_)
             | Act::Fix(_) => true,
             Act::Change { change, .. } => {
                 matches!(change, Change::Sync | Change::Commit { durable: true, .. })

@@ -14,6 +14,7 @@ pub mod history;
 pub mod hostile;
 pub mod identity;
 pub mod locks;
+pub mod machines;
 pub mod namespace;
 pub mod operate;
 pub mod oracle;

@@ -203,6 +203,7 @@ struct Parts {
     catalog: Arc<Catalog>,
     pace: Arc<Pace>,
     flights: Flights,
+    whereabouts: Arc<masters::Whereabouts>,
     pools: PoolSettings,
 }
 
@@ -247,6 +248,7 @@ impl Parts {
             catalog: Arc::new(catalog),
             pace: Arc::new(Pace::new(settings.background_rate)),
             flights,
+            whereabouts: Arc::default(),
             pools,
         }
     }
@@ -295,11 +297,17 @@ impl Parts {
                 addresses,
                 host,
                 rack: settings.rack.clone(),
-                accept_new_disks: settings.accept_new_disks,
+                accept_new_disks: settings.accept_new_disks
+                    || self
+                        .store
+                        .drives()
+                        .iter()
+                        .all(|drive| !drive.is_marked() && disks::is_accepted(&*drive.disk)),
                 build: build(),
             },
             reporter: Reporter::new(self.gate.now()),
             lost: Vec::new(),
+            whereabouts: Arc::clone(&self.whereabouts),
             failed: vec![false; self.store.drives().len()],
         };
         Ok((heartbeats, follower))
@@ -319,6 +327,7 @@ impl Parts {
             catalog: Arc::clone(&self.catalog),
             pace: Arc::clone(&self.pace),
             flights: self.flights.clone(),
+            whereabouts: Arc::clone(&self.whereabouts),
             reads: Arc::new(Semaphore::new(0)),
         };
         let gate = Arc::clone(&self.gate);

@@ -3,6 +3,7 @@
 //! One task retries indefinitely. If a heartbeat gets no reply, the next one repeats its updates.
 //! The minion serves without a master, but accepts capabilities only for a limited time (T6).
 
+use crate::masters::Whereabouts;
 use crate::{
     append::Fenced,
     guard::{Gate, secured},
@@ -81,6 +82,7 @@ pub(crate) struct Introduction {
 /// The state of the heartbeat loop.
 pub(crate) struct HeartbeatLoop {
     pub(crate) masters: Masters,
+    pub(crate) whereabouts: Arc<Whereabouts>,
     pub(crate) control: Pool<ControlClient>,
     pub(crate) store: Arc<Store>,
     pub(crate) scrub: Arc<Late>,
@@ -147,6 +149,15 @@ impl HeartbeatLoop {
     pub(crate) async fn run(mut self) -> HeartbeatError {
         let mut outage = Outage::new();
         for turn in 0.. {
+            if let Some(master) = self
+                .whereabouts
+                .summoned
+                .lock()
+                .take()
+                .filter(|_| !self.masters.are_several())
+            {
+                self.masters.hint(&master);
+            }
             let Ok(target) = self.masters.target().await else {
                 if outage.is_new(&Address::Memory(String::new()), "") {
                     tracing::warn!("none of the masters leads; waiting");
@@ -220,15 +231,8 @@ impl HeartbeatLoop {
         if self.control.keyring().principal().is_some() {
             secured::record(&self.store);
         }
-        let minion = registered.minion;
-        tracing::info!(master = %master.address, %minion, filesystem = %registered.filesystem, "registered");
         *outage = Outage::new();
-        self.registered.send_replace(Some(Master {
-            address: master.address.clone(),
-            filesystem: registered.filesystem,
-            minion,
-            incarnation: registered.incarnation,
-        }));
+        self.announce(master, &registered);
         let interval = Duration::from_millis(u64::from(registered.heartbeat_interval_ms.max(10)));
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -255,6 +259,7 @@ impl HeartbeatLoop {
                 // `dfs revoke` waits for the confirmation.
                 ticks.reset_immediately();
             }
+            self.whereabouts.summoned.lock().take();
             trim_buffers();
             self.fenced.set(&answer.fenced);
             self.orders.carry_out(answer.orders);
@@ -262,6 +267,22 @@ impl HeartbeatLoop {
                 self.report(master, &client, &registered).await?;
             }
         }
+    }
+
+    /// Tells the log and the other tasks of a registration.
+    fn announce(&self, master: &Chosen, registered: &Registered) {
+        let minion = registered.minion;
+        tracing::info!(master = %master.address, %minion, filesystem = %registered.filesystem, "registered");
+        *self.whereabouts.registered.lock() = self
+            .masters
+            .remembered()
+            .map(|_| master.address.to_string());
+        self.registered.send_replace(Some(Master {
+            address: master.address.clone(),
+            filesystem: registered.filesystem,
+            minion,
+            incarnation: registered.incarnation,
+        }));
     }
 
     async fn register(&self, master: &Chosen, client: &ControlClient) -> Result<Registered, Ended> {

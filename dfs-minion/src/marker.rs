@@ -92,7 +92,7 @@ pub enum MarkerError {
     /// A directory is empty while a known disk is missing.
     #[error(
         "{path} is empty and disk {missing} of this minion is missing. If it is not mounted, mount \
-         it; if {path} replaces it, start once with --accept-new-disks"
+         it; if {path} replaces it, run `sudo dfs disk add {path}`, or start once with --accept-new-disks"
     )]
     Unmounted {
         /// The empty directory.

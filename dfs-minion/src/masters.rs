@@ -6,6 +6,7 @@ use dfs_proto::{
     id::FilesystemId,
     wire::{Masters, Remembered},
 };
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// Far more than the addresses of nine masters.
@@ -54,4 +55,13 @@ pub(crate) async fn remember(masters: Masters, store: Arc<Store>, joined: impl F
         }
         known = Some(group);
     }
+}
+
+/// Connects the heartbeats with the callers that know or seek a moved master.
+#[derive(Debug, Default)]
+pub(crate) struct Whereabouts {
+    /// The address of a master that has called since the last heartbeat.
+    pub(crate) summoned: Mutex<Option<String>>,
+    /// The address of the last registration, unless it is that of a lone master in the settings.
+    pub(crate) registered: Mutex<Option<String>>,
 }

@@ -40,6 +40,7 @@ pub(crate) struct Service {
     pub(crate) store: Arc<Store>,
     pub(crate) appender: Arc<Appender>,
     pub(crate) own_identity: SharedIdentity,
+    pub(crate) whereabouts: Arc<masters::Whereabouts>,
     pub(crate) catalog: Arc<Catalog>,
     /// Throttles background work while requests arrive.
     pub(crate) pace: Arc<Pace>,
@@ -207,6 +208,16 @@ impl Minion for Service {
         )
         .await;
         link.map(drop).map_err(|error| error.to_string())
+    }
+
+    async fn summon(self, _: Context, master: String) -> Result<(), BlockError> {
+        let can_verify = self.appender.minions.keyring().principal().is_some();
+        *self.whereabouts.summoned.lock() = can_verify.then_some(master);
+        Ok(())
+    }
+
+    async fn master(self, _: Context) -> Result<Option<String>, BlockError> {
+        Ok(self.whereabouts.registered.lock().clone())
     }
 
     async fn whoami(self, _: Context) -> Option<MinionId> {

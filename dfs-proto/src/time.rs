@@ -1,6 +1,7 @@
 //! File timestamps with nanosecond precision. Callers supply the time; this module reads no clock.
 
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Nanoseconds in a second.
 pub const NANOS_PER_SECOND: u32 = 1_000_000_000;
@@ -17,6 +18,17 @@ pub struct Timestamp {
 }
 
 impl Timestamp {
+    /// The moment that follows this one by `time`.
+    pub fn after(self, time: Duration) -> Timestamp {
+        Timestamp::from_nanos(self.as_nanos() + time.as_nanos().cast_signed())
+    }
+
+    /// The milliseconds since an earlier moment, or 0.
+    pub fn millis_since(self, earlier: Timestamp) -> u64 {
+        let millis = (self.as_nanos() - earlier.as_nanos()).max(0) / 1_000_000;
+        u64::try_from(millis).unwrap_or(u64::MAX)
+    }
+
     /// Midnight of 1970-01-01 (UTC).
     pub const EPOCH: Timestamp = Timestamp {
         seconds: 0,

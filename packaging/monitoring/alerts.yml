@@ -4,7 +4,7 @@ groups:
   - name: dfs
     rules:
       - alert: DfsDaemonDown
-        expr: up{job=~"dfs.*"} == 0
+        expr: up{job=~"dfs.*"} == 0 unless on () dfs_master_maintenance == 1
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -20,12 +20,12 @@ groups:
           description: "Start a majority of the masters, and check their network. `dfs status` lists those that answer."
 
       - alert: DfsMasterDown
-        expr: dfs_master_member_up == 0 and on (job, instance) dfs_master_leader == 1
+        expr: dfs_master_member_up == 0 and on (job, instance) dfs_master_leader == 1 unless on (job) dfs_master_maintenance == 1
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "Master {{ $labels.master }} does not answer the leader."
-          description: "Start it again, or replace it with `dfs invite master` and `dfs master remove`."
+          description: "Start it again, or replace it with `dfs invite all` and `dfs machine retire`."
 
       # A lone master tolerates no loss either, but has no follower.
       - alert: DfsMastersAtBareMajority
@@ -33,6 +33,7 @@ groups:
           dfs_master_tolerated_losses == 0
           and on (job, instance) dfs_master_leader == 1
           and on (job, instance) dfs_master_member_up{role="follower"}
+          unless on (job) dfs_master_maintenance == 1
         for: 10m
         labels: { severity: critical }
         annotations:
@@ -55,7 +56,7 @@ groups:
           description: "Start the missing minions. `dfs check` names the affected files."
 
       - alert: DfsBlocksAtLastCopy
-        expr: dfs_master_under_replicated_blocks{copies_left="1"} > 0
+        expr: dfs_master_under_replicated_blocks{copies_left="1"} > 0 unless on (job) dfs_master_maintenance == 1
         for: 10m
         labels: { severity: critical }
         annotations:
@@ -63,7 +64,7 @@ groups:
           description: "Start the missing minions or add one. Stop no other minion."
 
       - alert: DfsRepairStalled
-        expr: sum without (copies_left) (dfs_master_under_replicated_blocks) > 0 and increase(dfs_master_repairs_total[15m]) == 0
+        expr: sum without (copies_left) (dfs_master_under_replicated_blocks) > 0 and increase(dfs_master_repairs_total[15m]) == 0 unless on (job) dfs_master_maintenance == 1
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -71,19 +72,19 @@ groups:
           description: "Start the missing minions, or add minions or disks."
 
       - alert: DfsMinionDown
-        expr: dfs_master_minion_up == 0
+        expr: dfs_master_minion_up == 0 unless on (job) dfs_master_maintenance == 1
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "Minion {{ $labels.minion }} on {{ $labels.host }} sends no heartbeats."
-          description: "Start it again, or remove it with `dfs minion remove`."
+          description: "Start it again, or retire its machine with `dfs machine retire`."
 
       - alert: DfsDiskFailed
         expr: dfs_master_minion_failed_disks > 0
         labels: { severity: warning }
         annotations:
           summary: "Minion {{ $labels.minion }} on {{ $labels.host }} has a disk out of service."
-          description: "Replace the disk that `dfs status` names, and restart the minion."
+          description: "Replace the disk that `dfs status` names, and run `dfs disk add DIR` there."
 
       - alert: DfsReplicasDamaged
         expr: increase(dfs_minion_damaged_replicas_total[1h]) > 0
@@ -116,7 +117,7 @@ groups:
           description: "Move the master's data to a faster disk, or move other load off that disk."
 
       - alert: DfsStandbyBehind
-        expr: dfs_master_standby_lag_seconds > 60
+        expr: dfs_master_standby_lag_seconds > 60 unless on (job) dfs_master_maintenance == 1
         for: 5m
         labels: { severity: warning }
         annotations:

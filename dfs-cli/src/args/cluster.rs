@@ -85,8 +85,8 @@ pub(crate) struct MinionNamed {
     #[command(flatten)]
     pub(crate) master: Master,
 
-    /// The minion's number, as `dfs minion list` shows it
-    pub(crate) minion: u32,
+    /// The minion's host name or number, as `dfs minion list` shows them
+    pub(crate) minion: String,
 }
 
 #[derive(Debug, Args)]
@@ -114,8 +114,25 @@ pub(crate) struct Backup {
     #[command(flatten)]
     pub(crate) master: Master,
 
-    /// The backup file to create; must not exist
-    pub(crate) file: PathBuf,
+    /// The backup file to create, which must not exist; with --every, a folder
+    #[arg(required_unless_present = "unschedule")]
+    pub(crate) file: Option<PathBuf>,
+
+    /// Repeat with a systemd timer on this machine; twice this time without a backup raises an alarm
+    #[arg(long, value_name = "TIME", value_parser = parse_period)]
+    pub(crate) every: Option<Duration>,
+
+    /// The number of scheduled backups to retain
+    #[arg(long, value_name = "N", default_value = "14", requires = "every")]
+    pub(crate) keep: NonZeroUsize,
+
+    /// Install no timer: another scheduler repeats this command
+    #[arg(long, requires = "every")]
+    pub(crate) no_timer: bool,
+
+    /// Remove this machine's timer, and the alarm
+    #[arg(long, conflicts_with_all = ["file", "every"])]
+    pub(crate) unschedule: bool,
 }
 
 #[derive(Debug, Args)]

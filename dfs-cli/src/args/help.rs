@@ -4,12 +4,16 @@ use clap::{Command, builder::StyledStr};
 use std::fmt::Write;
 
 /// Each heading with its commands. Every visible command is in exactly one group.
-const GROUPS: [(&str, &[&str]); 8] = [
-    ("Start a cluster", &["up", "down", "init", "join", "master"]),
+const GROUPS: [(&str, &[&str]); 9] = [
+    ("Start a cluster", &["up", "down", "init", "join"]),
+    ("Maintain", &["machine", "disk", "master", "minion"]),
     ("Mount", &["mount", "umount", "mounts", "reload"]),
-    ("Inspect", &["status", "top", "why", "ls", "stat", "locate"]),
+    (
+        "Inspect",
+        &["status", "events", "top", "why", "ls", "stat", "locate"],
+    ),
     ("Undo", &["undo", "history", "snapshot", "forget"]),
-    ("Manage space", &["quota", "policy", "minion"]),
+    ("Manage space", &["quota", "policy"]),
     ("Check and recover", &["check", "backup", "restore"]),
     (
         "Control access",

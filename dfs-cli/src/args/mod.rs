@@ -6,6 +6,7 @@ mod files;
 mod help;
 mod history;
 mod local;
+mod machines;
 mod master;
 mod masters;
 mod tools;
@@ -21,6 +22,7 @@ pub(crate) use files::{
 };
 pub(crate) use history::{History, Snapshot, Undo};
 pub(crate) use local::{Mount, Mounts, Reload, Umount};
+pub(crate) use machines::{Away, CanStop, Disk, DiskNamed, Events, MachineNamed, Machines, Retire};
 pub(crate) use master::Master;
 pub(crate) use masters::{MasterNamed, Masters};
 pub(crate) use tools::{Bench, Candidates, Completions, Manual, Shell};
@@ -92,6 +94,10 @@ pub(crate) enum Command {
     /// Create a secure file system on this machine, or secure the one whose master runs here
     Init(Init),
     /// Add this machine to a file system, with a token from `dfs init` or `dfs invite`
+    ///
+    /// The command verifies the master, stores the identities, completes the settings in /etc/dfs, and
+    /// starts the daemons. A machine that already has the token's roles stays unchanged. A reinstalled
+    /// machine takes the place of the silent one with its name.
     Join(Join),
     /// Print the command that admits one more machine
     Invite(Invite),
@@ -140,6 +146,14 @@ pub(crate) enum Command {
     /// Set the number of copies for a directory tree
     #[command(subcommand)]
     Policy(Policy),
+    /// List the machines, prepare one for maintenance, or retire one
+    #[command(subcommand)]
+    Machine(Machines),
+    /// Add or remove a data directory of this machine
+    #[command(subcommand)]
+    Disk(Disk),
+    /// Print what has happened to machines, masters, disks, repairs and alarms
+    Events(Events),
     /// List minions, or decommission one: drain it, stop it, remove it
     #[command(subcommand)]
     Minion(Minion),
@@ -149,6 +163,9 @@ pub(crate) enum Command {
     /// Write an image of the master's metadata to a file; block data is not included
     Backup(Backup),
     /// Create a master's data folder from a backup
+    ///
+    /// Changes since the backup are lost. While minions have standby copies, `dfs-master recover` loses
+    /// less. After the master's start, run `dfs identity confirm --all`.
     Restore(Restore),
     /// Mount the file system on a directory
     Mount(Mount),

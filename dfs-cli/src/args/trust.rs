@@ -61,6 +61,10 @@ pub(crate) struct Join {
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
+
+    /// Replace the identities that this machine already has; its daemons restart
+    #[arg(long)]
+    pub(crate) new_keys: bool,
 }
 
 /// The purpose of an invited machine.
@@ -109,6 +113,18 @@ pub(crate) struct Invite {
 
     #[command(flatten)]
     pub(crate) rights: Rights,
+
+    /// Admit this many machines with one token, for cloud-init or Ansible [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub(crate) machines: Option<u32>,
+
+    /// The token's lifetime [default: 1h]
+    #[arg(long = "for", value_name = "TIME", value_parser = dfs_host::settings::parse_period)]
+    pub(crate) lifetime: Option<std::time::Duration>,
+
+    /// Void all tokens instead; admitted machines stay
+    #[arg(long, conflicts_with_all = ["role", "machines", "lifetime"])]
+    pub(crate) cancel: bool,
 
     /// Name or IP address under which the invited machine reaches the master [default: detected]
     #[arg(long, value_name = "HOST", value_parser = parse_host)]

@@ -22,13 +22,16 @@ use std::{
 /// Timeout for one part of a backup. The first part waits for a checkpoint.
 const PART_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Runs `dfs backup`.
-pub(crate) async fn run(args: &args::Backup, out: &mut dyn Write) -> Result<(), Failure> {
-    let file = std::path::absolute(&args.file).map_err(machine("name the file"))?;
+/// Writes one backup to a new file, whose path is absolute.
+pub(super) async fn once(
+    master: &args::Master,
+    file: PathBuf,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
     if file.exists() {
         return Err(Failure::Exists(file));
     }
-    let admin = Admin::of(&args.master).await?;
+    let admin = Admin::of(master).await?;
     let part = part_of(&file);
     let written = write(&admin, &part).await;
     let named = match written {
@@ -56,7 +59,7 @@ fn part_of(file: &Path) -> PathBuf {
 
 /// Writes all parts. Returns the snapshot's log index and its size in bytes.
 async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
-    let mut file = folder::create_file(to).map_err(machine("write the file"))?;
+    let mut file = folder::create_file(to).map_err(machine(format!("write {}", to.display())))?;
     let mut sum = SelfSummed::default();
     let mut at: Option<StreamSpot> = None;
     // The master streams the snapshot, so its size is unknown until the end.
@@ -65,7 +68,8 @@ async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
         let reply = ask!(admin, "the backup", backup(at), PART_TIMEOUT).await?;
         let part = reply.part;
         let bytes = &part.bytes.0;
-        file.write_all(bytes).map_err(machine("write the file"))?;
+        file.write_all(bytes)
+            .map_err(machine(format!("write {}", to.display())))?;
         sum.take(bytes);
         let next = part.at.offset + bytes.len() as u64;
         progress.at(next);
@@ -74,7 +78,8 @@ async fn write(admin: &Admin, to: &Path) -> Result<(u64, u64), Failure> {
             if !sum.is_whole() {
                 return Err(machine("back up")(io::Error::other(damaged)));
             }
-            file.sync_all().map_err(machine("write the file"))?;
+            file.sync_all()
+                .map_err(machine(format!("write {}", to.display())))?;
             return Ok((part.index, next));
         }
         at = Some(StreamSpot {

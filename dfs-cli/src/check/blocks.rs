@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{admin::ask, failure::Failure};
 use dfs_host::progress::{Progress, Unit};
+use dfs_proto::id::COUNTER_BITS;
 use dfs_proto::{
     block::ReplicaState,
     id::{BlockId, MinionId},
@@ -235,8 +236,15 @@ async fn compare(
             .iter()
             .find(|record: &&BlockRecord| record.block == block)
     };
+    let spares_before = match records.len() < held.len() {
+        true => asker.admin.fleet().await.unwrap_or_default().spares_before,
+        false => 0,
+    };
     let faults = held
         .iter()
+        .filter(|replica| {
+            of(replica.block).is_some() || replica.block.0 >> COUNTER_BITS >= spares_before
+        })
         .filter_map(|replica| judge::held(minion, replica, of(replica.block)));
     Ok(faults.collect())
 }

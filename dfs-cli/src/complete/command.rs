@@ -89,6 +89,7 @@ fn with_sources(command: Command, master: &Arc<args::Master>) -> Command {
 fn source_of(command: &str, arg: &Arg) -> Option<Source> {
     Some(match (command, arg.get_id().as_str()) {
         (_, "minion") => Source::Minions,
+        (_, "machine") => Source::Machines,
         ("set", "name") | (_, "names") => Source::Identities,
         ("umount" | "down", "dir") => Source::MountPoints,
         (_, "path" | "below") => Source::ClusterPaths,

@@ -23,6 +23,7 @@ use std::{
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Minions,
+    Machines,
     Identities,
     MountPoints,
     /// Paths of this machine.
@@ -43,6 +44,10 @@ pub(super) async fn find(
     let mounts = mounts::all().unwrap_or_default();
     let mut found = match source {
         Source::Minions => minions(master).await?,
+        Source::Machines => {
+            let all = Admin::of(master).await?.fleet().await?.machines;
+            all.into_iter().map(|one| one.name.into()).collect()
+        }
         Source::Identities => identities(master).await?,
         Source::MountPoints if typed.is_empty() || typed.starts_with('/') => {
             let ours = mounts.iter().filter(|mount| mount.master.is_some());

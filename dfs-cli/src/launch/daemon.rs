@@ -43,6 +43,17 @@ impl Daemon {
         }
     }
 
+    /// Stops the daemon if it runs, and starts it.
+    pub(crate) async fn restart(&self) -> Result<(), Failure> {
+        match self {
+            Daemon::Unit(unit) => systemctl(&["restart"], unit),
+            Daemon::Detached(daemon) => {
+                daemon.stop().await?;
+                daemon.start().await
+            }
+        }
+    }
+
     /// Tells an operator where to find the log.
     pub(crate) fn log(&self) -> String {
         match self {

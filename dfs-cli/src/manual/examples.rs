@@ -114,8 +114,37 @@ pub(super) const EXAMPLES: &[Example] = &[
         "Save the metadata while the cluster runs.",
     ),
     (
-        "dfs restore /var/backups/dfs-metadata --data /srv/master",
+        "dfs restore /var/backups/dfs-metadata --data /srv/master --authority /root/dfs-authority",
         "Create a new data folder for the master.",
+    ),
+    (
+        "sudo dfs backup /var/backups/dfs --every 6h",
+        "Back up now and four times a day.",
+    ),
+    (
+        "sudo dfs reload",
+        "Move all mounts of this machine to the installed program.",
+    ),
+    ("dfs machine list", "Show each machine's state."),
+    (
+        "sudo dfs machine can-stop --wait",
+        "Wait until this machine can be rebooted.",
+    ),
+    (
+        "sudo dfs machine away store3 --for 2h",
+        "Prepare a longer maintenance.",
+    ),
+    ("sudo dfs machine back store3", "Cancel a maintenance."),
+    (
+        "sudo dfs machine retire store3",
+        "Take a machine out of the cluster.",
+    ),
+    ("sudo dfs disk add /disk2/dfs", "Use a second disk."),
+    ("sudo dfs disk remove /disk2/dfs", "Stop using a disk."),
+    ("sudo dfs events -n 200", "Show the last 200 events."),
+    (
+        "sudo dfs invite --machines 20 --for 7d",
+        "Print one line for twenty machines.",
     ),
     (
         "dfs mount /mnt/dfs --master 10.0.0.1:7400 -o ro",

@@ -1,5 +1,6 @@
 //! `dfs minion`: lists, drains and removes minions.
 
+use crate::network;
 use crate::{
     admin::{Admin, ask},
     args,
@@ -21,7 +22,7 @@ use tokio::time::{Instant, sleep};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest master outage that `drain --wait` tolerates: the start timeout of dfs-master.service.
-const OUTAGE_MAX: Duration = Duration::from_secs(600);
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(600);
 
 /// Runs `dfs minion`.
 pub(crate) async fn run(args: &args::Minion, out: &mut dyn Write) -> Result<(), Failure> {
@@ -40,21 +41,51 @@ async fn list(args: &args::MinionList, out: &mut dyn Write) -> Result<(), Failur
 }
 
 async fn drain(args: &args::MinionDrain, out: &mut dyn Write) -> Result<(), Failure> {
-    let minion = MinionId(args.one.minion);
     // Select the masters once: during an outage, discovery could find another cluster.
-    let masters = place::masters(&args.one.master)?;
-    let connect = || Admin::reach(masters.clone(), args.one.master.timeout);
-    set_draining(&connect().await?, minion, true).await?;
+    let admin = Admin::of(&args.one.master).await?;
+    let minion = choose(&admin, &args.one.minion).await?;
+    set_draining(&admin, minion, true).await?;
+    if args.wait {
+        await_drained(&admin.masters, args.one.master.timeout, minion, out).await?;
+    }
+    let state = match args.wait {
+        true => "drained: it may be stopped, and removed",
+        false => {
+            "gets no more blocks, and its replicas move to other minions; `dfs minion list` shows when it is drained"
+        }
+    };
+    writeln!(out, "minion {minion}: {state}").map_err(machine("print"))
+}
+
+/// Finds a minion by its number or host name.
+async fn choose(admin: &Admin, name: &str) -> Result<MinionId, Failure> {
+    if let Ok(number) = name.trim().parse() {
+        return Ok(MinionId(number));
+    }
+    let status = admin.status().await?;
+    let hosts: Vec<_> = status.minions.iter().map(|one| one.host.as_str()).collect();
+    match network::named(&hosts, name)[..] {
+        [at] => Ok(status.minions[at].minion),
+        ref found => Err(Failure::Declined(format!(
+            "{name:?} has {} minions; name one by its number:\n{}",
+            found.len(),
+            minions(&status).trim_end()
+        ))),
+    }
+}
+
+/// Shows the progress of a drain until its end.
+pub(crate) async fn await_drained(
+    masters: &place::Masters,
+    timeout: Duration,
+    minion: MinionId,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let connect = || Admin::reach(masters.clone(), timeout);
     let mut say = |what: &str| {
         let said = writeln!(out, "minion {minion}: {what}").and_then(|()| out.flush());
         said.map_err(machine("print"))
     };
-    if !args.wait {
-        return say(
-            "gets no more blocks, and its replicas move to other minions; `dfs minion list` \
-             shows when it is drained",
-        );
-    }
     let (mut printed, mut progress) = (None, None);
     loop {
         // Reconnect for each poll, because the master may have been replaced.
@@ -64,8 +95,7 @@ async fn drain(args: &args::MinionDrain, out: &mut dyn Write) -> Result<(), Fail
             return Err(Failure::NotDrained(minion));
         };
         if is_drained(one, &status) {
-            drop(progress);
-            return say("drained: it may be stopped, and removed");
+            return Ok(());
         }
         let left = status.surveyed.then_some(one.replicas);
         if let Some(left) = left.filter(|left| printed != Some(*left)) {
@@ -83,7 +113,7 @@ async fn drain(args: &args::MinionDrain, out: &mut dyn Write) -> Result<(), Fail
 }
 
 /// Retries `poll` while the master is unavailable, for at most `timeout`.
-async fn through_outage<T>(
+pub(crate) async fn through_outage<T>(
     timeout: Duration,
     mut poll: impl AsyncFnMut() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
@@ -111,19 +141,24 @@ fn is_outage(failure: &Failure) -> bool {
     )
 }
 
-async fn set_draining(admin: &Admin, minion: MinionId, drains: bool) -> Result<(), Failure> {
+pub(crate) async fn set_draining(
+    admin: &Admin,
+    minion: MinionId,
+    drains: bool,
+) -> Result<(), Failure> {
     ask!(admin, &format!("minion {minion}"), drain(minion, drains)).await
 }
 
 async fn undrain(args: &args::MinionNamed, out: &mut dyn Write) -> Result<(), Failure> {
-    let minion = MinionId(args.minion);
-    set_draining(&Admin::of(&args.master).await?, minion, false).await?;
+    let admin = Admin::of(&args.master).await?;
+    let minion = choose(&admin, &args.minion).await?;
+    set_draining(&admin, minion, false).await?;
     writeln!(out, "minion {minion}: is no longer draining").map_err(machine("print"))
 }
 
 async fn remove(args: &args::MinionRemove, out: &mut dyn Write) -> Result<(), Failure> {
-    let minion = MinionId(args.one.minion);
     let admin = Admin::of(&args.one.master).await?;
+    let minion = choose(&admin, &args.one.minion).await?;
     let what = format!("minion {minion}");
     ask!(admin, &what, remove_minion(minion, args.lose_blocks)).await?;
     writeln!(out, "minion {minion}: removed").map_err(machine("print"))

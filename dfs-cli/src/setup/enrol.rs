@@ -49,6 +49,11 @@ impl Slot {
         self.folder.join(format!("joining-{}.key", self.role))
     }
 
+    /// Whether a join with this slot is unfinished.
+    pub(super) fn is_pending(&self) -> bool {
+        self.pending_key().exists()
+    }
+
     /// Removes the offered key, so that the next join has a new one.
     pub(super) fn finish(&self) -> Result<(), Failure> {
         disks::remove(&self.pending_key())?;

@@ -130,6 +130,7 @@ async fn of_quickstart(folder: &Path, args: &args::Machine) -> Result<(Founder, 
         founder,
         Member {
             name,
+            is_changed: true,
             master: None,
             minions,
             mount,
@@ -146,7 +147,7 @@ async fn of_installation(
         Some(address) => socket_of(address).await?,
         None => start_master(&mut site, args.close).await?,
     };
-    let (name, was_mounted) = (site.name(), site.mount.daemon.runs());
+    let (name, was_mounted) = (super::own_name(), site.mount.daemon.runs());
     let founder = Founder::secure(socket, &name, &args.machine).await?;
     let status = founder.trust.admin.status_again().await?;
     founder
@@ -169,6 +170,7 @@ async fn of_installation(
         founder,
         Member {
             name,
+            is_changed: true,
             master: None,
             minions,
             mount,

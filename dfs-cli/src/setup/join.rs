@@ -2,6 +2,7 @@
 //!
 //! The command changes no identity, setting or data before the master has accepted the token.
 
+use super::rejoin;
 use super::{
     enrol::{Granted, Slot, group_of, redeem},
     master, replace,
@@ -24,6 +25,7 @@ use dfs_proto::{
     id::FilesystemId,
     wire::{DialError, Dialed, ServiceKind, dial_to_join},
 };
+use dfs_trust::Credentials;
 use dfs_trust::{BadToken, Role, Token};
 use serde_json::json;
 use std::{
@@ -59,11 +61,12 @@ pub(crate) async fn run(
     };
     let (member, granted) = match &personal {
         Some(slots) => as_person(slots, &token, master, filesystem).await?,
-        None => as_machine(&args.machine, &token, master, filesystem).await?,
+        None => as_machine((&args.machine, args.new_keys), &token, master, filesystem).await?,
     };
     let mut principals = granted.identities.iter().map(|one| one.principal());
     if args.json {
         let mut report = member.as_json(filesystem);
+        report["changed"] = member.is_changed.into();
         report["masters"] = member.master.as_ref().map(masters_json).into();
         report["identities"] = principals
             .map(|one| json!({ "identity": one.id.to_string(), "role": one.role.as_str() }))
@@ -183,10 +186,11 @@ async fn as_person(
     check_memberships(site::membership(&slots[0].folder), filesystem)?;
     let name = network::host_name();
     let granted = redeem(master, token, &name, slots, Vec::new()).await;
-    let granted = granted.inspect_err(|_| {
-        if slots.iter().all(|slot| slot.role == Role::Admin) {
-            eprintln!("dfs: without sudo or --identity DIR, only an admin's token can be used");
-        }
+    let granted = granted.map_err(|failure| match failure {
+        Failure::Refused { source: FsError::Invalid(_), .. } if slots.len() == 1 => Failure::Declined(
+            "without sudo or --identity DIR, only an admin's token can be used; this one is unused, so repeat the command with sudo".to_owned(),
+        ),
+        other => other,
     })?;
     store(slots, &granted)?;
     folder::note_addresses(
@@ -197,6 +201,7 @@ async fn as_person(
     Ok((
         Member {
             name,
+            is_changed: true,
             master: None,
             minions: Vec::new(),
             mount: None,
@@ -206,13 +211,15 @@ async fn as_person(
 }
 
 async fn as_machine(
-    args: &args::Machine,
+    (args, new_keys): (&args::Machine, bool),
     token: &Token,
     master: Dialed,
     filesystem: FilesystemId,
 ) -> Result<(Member, Granted), Failure> {
     let mut site = Installation::open(&args.data)?;
-    if site.mastered() == Some(filesystem) && master::leads(&site).await {
+    let is_founder = site.master.settings.list("join").is_empty();
+    if (is_founder || new_keys) && site.mastered() == Some(filesystem) && master::leads(&site).await
+    {
         return Err(Obstacle::OwnToken.into());
     }
     let replaces = replace::is_unused(&site).await;
@@ -229,20 +236,88 @@ async fn as_machine(
             .ok_or(Obstacle::NoAddress)?,
         overrides: args.advertise.is_some() || replaces,
     };
-    let slots = [
+    let mut slots = vec![
         site.minion.slot(Role::Minion),
         Slot::new(Role::Client, &site.mount.identity),
         Slot::new(Role::Admin, &paths::identity(Role::Admin)),
         site.master.slot(Role::Master),
     ];
+    let mut held = rejoin::held(&slots, token).await;
+    if !new_keys {
+        keep_held(&site, &mut slots, token, &mut held).await?;
+    }
+    let mut granted = match slots.is_empty() {
+        true => Granted {
+            identities: Vec::new(),
+            rights: Default::default(),
+        },
+        false => apply(&site, (master, token), &slots, replaces).await?,
+    };
+    if replaces {
+        match replace::discard(&site).await? {
+            true => eprintln!("dfs: removed this machine's own empty file system"),
+            false => check_memberships(site.memberships(), filesystem)?,
+        }
+    }
+    retire(&site, &slots, &granted, &held).await?;
+    store(&slots, &granted)?;
+    let is_changed = !slots.is_empty();
+    if !is_changed {
+        eprintln!("dfs: this machine is already a member, and its identities stay");
+        granted.identities = held;
+    }
+    route.masters = all_masters(token, &granted).await;
+    let member = start_daemons(&mut site, (&granted, is_changed), &route, args)
+        .await
+        .inspect_err(|_| {
+            eprintln!(
+                "dfs: this machine is admitted; remedy the following, and repeat the command"
+            );
+        })?;
+    slots.iter().try_for_each(Slot::finish)?;
+    Ok((member, granted))
+}
+
+/// Drops the slots that the token has nothing new for.
+async fn keep_held(
+    site: &Installation,
+    slots: &mut Vec<Slot>,
+    token: &Token,
+    held: &mut Vec<Credentials>,
+) -> Result<(), Failure> {
+    // A daemon whose data is gone needs a new identity.
+    held.retain(|own| match own.principal().role {
+        Role::Minion => site.minion.disks().next().is_some(),
+        Role::Master => site.mastered().is_some(),
+        Role::Client | Role::Admin => true,
+    });
+    if slots.iter().any(Slot::is_pending) && !held.is_empty() {
+        slots.retain(|slot| held.iter().all(|own| own.principal().role != slot.role));
+    } else if !held.is_empty()
+        && let Some(missing) =
+            rejoin::missing_roles(verify(&mut token.clone()).await?.0, token, held).await?
+    {
+        slots.retain(|slot| missing.contains(&slot.role));
+    }
+    Ok(())
+}
+
+/// Spends the token. With `replaces`, the machine's disks are of a file system that it discards.
+async fn apply(
+    site: &Installation,
+    (master, token): (Dialed, &Token),
+    slots: &[Slot],
+    replaces: bool,
+) -> Result<Granted, Failure> {
     let disks: Vec<_> = site
         .minion
         .disks()
         .filter(|_| !replaces)
         .map(|disk| disk.id)
         .collect();
-    let apply = async |master| redeem(master, token, &site.name(), &slots, disks.clone()).await;
-    let granted = match apply(master).await {
+    let apply =
+        async |master| redeem(master, token, &super::own_name(), slots, disks.clone()).await;
+    Ok(match apply(master).await {
         // The token is valid, but a running minion's number cannot pass to a new identity.
         Err(Failure::Refused {
             source: FsError::Invalid(_),
@@ -256,29 +331,16 @@ async fn as_machine(
             granted?
         }
         other => other?,
-    };
-    if replaces {
-        match replace::discard(&site).await? {
-            true => eprintln!("dfs: removed this machine's own empty file system"),
-            false => check_memberships(site.memberships(), filesystem)?,
-        }
-    }
-    retire(&site, &slots, &granted).await?;
-    store(&slots, &granted)?;
-    route.masters = all_masters(token, &granted).await;
-    let member = start_daemons(&mut site, &granted, &route, args)
-        .await
-        .inspect_err(|_| {
-            eprintln!(
-                "dfs: this machine is admitted; remedy the following, and repeat the command"
-            );
-        })?;
-    slots.iter().try_for_each(Slot::finish)?;
-    Ok((member, granted))
+    })
 }
 
 /// Stops the daemons whose identities change: sessions and minion numbers belong to an identity.
-async fn retire(site: &Installation, slots: &[Slot], granted: &Granted) -> Result<(), Failure> {
+async fn retire(
+    site: &Installation,
+    slots: &[Slot],
+    granted: &Granted,
+    held: &[Credentials],
+) -> Result<(), Failure> {
     for slot in slots {
         let Some((old, new)) = slot.load().zip(granted.of(slot.role)) else {
             continue;
@@ -291,9 +353,11 @@ async fn retire(site: &Installation, slots: &[Slot], granted: &Granted) -> Resul
             Role::Master => site.master.daemon.stop().await?,
             Role::Admin => {}
         }
-        if matches!(slot.role, Role::Client | Role::Admin) {
+        if matches!(slot.role, Role::Client | Role::Admin)
+            && held.iter().any(|own| own.principal() == old)
+        {
             eprintln!(
-                "dfs: {old} is replaced; if it is still active, end it: dfs revoke {}",
+                "dfs: {old} is replaced; end it on a master's machine: sudo dfs revoke {}",
                 old.id
             );
         }
@@ -309,11 +373,15 @@ fn store(slots: &[Slot], granted: &Granted) -> Result<(), Failure> {
 
 async fn start_daemons(
     site: &mut Installation,
-    granted: &Granted,
+    (granted, is_changed): (&Granted, bool),
     route: &Route,
     args: &args::Machine,
 ) -> Result<Member, Failure> {
     let master = match granted.of(Role::Master) {
+        Some(identity) if !is_changed => {
+            site.master.daemon.start().await?;
+            group_of(identity, &route.masters).await
+        }
         Some(identity) => Some(master::start(&mut site.master, identity, route).await?),
         None => None,
     };
@@ -330,7 +398,8 @@ async fn start_daemons(
         mount = start::mount(&mut site.mount, identity, route, wanted).await?;
     }
     Ok(Member {
-        name: site.name(),
+        name: super::own_name(),
+        is_changed,
         master,
         minions,
         mount,

@@ -3,13 +3,17 @@
 //! Both commands can be repeated after a failure. They restart a running daemon only if its
 //! settings or its identity change.
 
+pub(crate) mod disk;
 mod disks;
 mod enrol;
 mod founder;
 pub(crate) mod init;
 pub(crate) mod join;
 mod master;
+mod rejoin;
 mod replace;
 mod report;
 mod site;
 mod start;
+
+pub(crate) use site::{own_name, speak_for_minion};

@@ -31,7 +31,7 @@ pub(super) async fn is_unused(site: &Installation) -> bool {
 async fn is_empty(site: &Installation) -> Result<bool, Failure> {
     let trust = Trust::at(site.master_socket()).await?;
     let (status, identities) = (trust.admin.status_again().await?, trust.identities().await?);
-    let name = site.name();
+    let name = super::own_name();
     Ok(status.space.inodes_used <= 1
         && status.minions.len() <= 1
         && status.minions.iter().all(|one| one.host == name)

@@ -19,6 +19,8 @@ pub(super) struct Storage {
 /// The part that this machine plays in a file system.
 pub(super) struct Member {
     pub(super) name: String,
+    /// False if a join has added no identity.
+    pub(super) is_changed: bool,
     /// The group, if this command has added a master to it.
     pub(super) master: Option<GroupStatus>,
     pub(super) minions: Vec<Storage>,

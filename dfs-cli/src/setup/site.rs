@@ -4,6 +4,7 @@ use super::{
     disks::{self, Disk, Owner},
     enrol::Slot,
 };
+use crate::keyring;
 use crate::{
     failure::{Failure, machine},
     launch::{Daemon, Detached, has_units},
@@ -44,6 +45,32 @@ pub(super) fn may_install() -> bool {
     geteuid().is_root() || paths::root().is_some()
 }
 
+/// The name under which the daemons report this machine.
+pub(crate) fn own_name() -> String {
+    let named = |role| Part::installed(role, false).ok()?.settings.get("host");
+    named(Role::Minion)
+        .or_else(|| named(Role::Client))
+        .unwrap_or_else(network::host_name)
+}
+
+/// Makes this command use the minion's identity, unless it has an administrator's.
+pub(crate) fn speak_for_minion() {
+    let admins = paths::personal_identity()
+        .into_iter()
+        .chain([paths::identity(Role::Admin)]);
+    if keyring::selected().is_none()
+        && admins
+            .flat_map(|folder| membership(&folder))
+            .next()
+            .is_none()
+        && let Ok(minion) = Part::installed(Role::Minion, false)
+        && membership(&minion.identity).is_some()
+    {
+        // The default identity then explains the refusal.
+        let _ = keyring::select(&minion.identity);
+    }
+}
+
 impl Installation {
     /// Reads the settings. `data` replaces those of the minion's folders that are still unused.
     pub(super) fn open(data: &[PathBuf]) -> Result<Installation, Failure> {
@@ -72,14 +99,6 @@ impl Installation {
                 .try_for_each(|new| disks::check_for_unit(new))?;
         }
         Ok(site)
-    }
-
-    /// The name under which the daemons report this machine.
-    pub(super) fn name(&self) -> String {
-        let named = self.minion.settings.get("host");
-        named
-            .or_else(|| self.mount.settings.get("host"))
-            .unwrap_or_else(network::host_name)
     }
 
     /// The file system in the master's data folder.
@@ -120,7 +139,7 @@ pub(super) fn membership(folder: &Path) -> Option<(PathBuf, FilesystemId)> {
 }
 
 impl Part {
-    fn installed(role: Role, units: bool) -> Result<Part, Failure> {
+    pub(super) fn installed(role: Role, units: bool) -> Result<Part, Failure> {
         let (name, program, unit, folder) = match role {
             Role::Master => ("master", "dfs-master", "dfs-master", paths::master_data()),
             Role::Minion => ("minion", "dfs-minion", "dfs-minion", paths::minion_data()),
@@ -196,9 +215,14 @@ impl Part {
                 self.data.push(folder);
             }
         }
+        self.note_folders();
+        Ok(())
+    }
+
+    /// Puts the data folders into the settings.
+    pub(super) fn note_folders(&mut self) {
         let folders = self.data.iter().map(|folder| folder.display().to_string());
         self.settings.set("data", folders.collect::<Vec<_>>());
-        Ok(())
     }
 
     pub(super) fn disks(&self) -> impl Iterator<Item = Disk> {

@@ -21,19 +21,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
     let mut status = admin.status().await?;
-    let reach = check_reach(&admin, &mut status).await;
-    let (health, sentence) = health(&status, &reach);
+    let fleet = check_reach(&admin, &mut status).await;
+    let (health, sentence) = health(&status, &fleet);
     let snapshots = Summary::of(&admin).await;
     let group = admin.group().await.unwrap_or_default();
     let text = match args.json {
-        true => json::render(&status, &group, health, &sentence, snapshots.as_ref()),
-        false => page::render(
+        true => json::render(
             &status,
-            &group,
-            &admin.address.to_string(),
+            (&group, &fleet),
+            health,
             &sentence,
             snapshots.as_ref(),
         ),
+        false => {
+            page::render(
+                &status,
+                &group,
+                &admin.address.to_string(),
+                &sentence,
+                snapshots.as_ref(),
+            ) + &page::advice("NOTE", &fleet.notes)
+        }
     };
     writeln!(out, "{}", text.trim_end()).map_err(machine("print"))?;
     match args.check && health != Health::Well {
@@ -54,8 +62,8 @@ pub(crate) async fn after_start(
         poll.tick().await;
         let mut status = admin.status_again().await?;
         let voters = admin.group().await.map_or(1, |group| group.voters().0);
-        let reach = check_reach(&admin, &mut status).await;
-        let (health, sentence) = health(&status, &reach);
+        let fleet = check_reach(&admin, &mut status).await;
+        let (health, sentence) = health(&status, &fleet);
         // A single copy raises a permanent alarm.
         let expected = if status.copies == 1 {
             Health::Weakened

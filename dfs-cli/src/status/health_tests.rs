@@ -1,11 +1,11 @@
 //! Tests the verdict of `dfs status`, on an example cluster that other tests share.
 
-use dfs_host::report::{Health, Reach, health};
+use dfs_host::report::{Health, health};
 use dfs_proto::{
     id::{DiskId, FilesystemId, MinionId, SessionId},
     log::StandbyStatus,
     minion::{DiskState, Liveness},
-    service::{Alarm, MinionStatus, SessionStatus, Status},
+    service::{Alarm, Fleet, MinionStatus, SessionStatus, Status},
     view::Space,
 };
 
@@ -115,7 +115,7 @@ fn the_worst_comes_first() {
     assert_eq!(
         sentence,
         "failing: 2 blocks cannot be read: no good copy is in reach; 30 blocks with only one \
-             good copy left; minion 2 of 3 is dead."
+             good copy left; minion 2 on host2 is dead."
     );
 }
 
@@ -126,7 +126,7 @@ fn each_cause_of_degradation_is_named() {
         (
             |s| s.minions[0].liveness = Liveness::Suspect,
             Health::Weakened,
-            "minion 1 of 3 is suspect",
+            "minion 1 on host1 is suspect",
         ),
         (
             |s| s.minions[0].disks[0].failed = Some("EIO".into()),
@@ -180,14 +180,15 @@ fn unverified_state_is_not_healthy() {
 
 #[test]
 fn writes_need_a_link_between_two_minions() {
-    let mut reach = Reach::default();
-    reach
+    let mut fleet = Fleet::default();
+    fleet
+        .reach
         .from_peer
         .insert(MinionId(1), (MinionId(2), "refused".into()));
-    assert_eq!(health(&cluster(), &reach).0, Health::Failing);
-    reach.any_chain = true;
+    assert_eq!(health(&cluster(), &fleet).0, Health::Failing);
+    fleet.reach.any_chain = true;
     assert_eq!(
-        health(&cluster(), &reach).1,
-        "weakened: minion 1 of 3 is unreachable from another minion."
+        health(&cluster(), &fleet).1,
+        "weakened: minion 1 on host1 is unreachable from another minion."
     );
 }

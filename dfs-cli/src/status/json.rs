@@ -3,6 +3,7 @@
 
 use crate::history::space::Summary;
 use dfs_host::report::{Health, minion_state};
+use dfs_proto::service::{Alarm, Fleet};
 use dfs_proto::{
     log::StandbyStatus,
     minion::DiskState,
@@ -13,13 +14,12 @@ use serde_json::{Value, json};
 /// The whole status as one object.
 pub(crate) fn render(
     status: &Status,
-    group: &GroupStatus,
+    (group, fleet): (&GroupStatus, &Fleet),
     health: Health,
     sentence: &str,
     snapshots: Option<&Summary>,
 ) -> String {
-    let alarms = status.alarms.iter();
-    let alarms = alarms.map(|alarm| json!({ "what": alarm.what, "remedy": alarm.remedy }));
+    let advice = |one: &Alarm| json!({ "what": one.what, "remedy": one.remedy });
     let (last, applied, synced) = status.log;
     let value = json!({
         "health": health.word(),
@@ -57,7 +57,8 @@ pub(crate) fn render(
         "surveyed": status.surveyed,
         "log": { "last": last, "applied": applied, "synced": synced },
         "keepsakes": status.standby_copies.iter().map(standby).collect::<Vec<_>>(),
-        "alarms": alarms.collect::<Vec<_>>(),
+        "alarms": status.alarms.iter().map(advice).collect::<Value>(),
+        "notes": fleet.notes.iter().map(advice).collect::<Value>(),
     });
     format!("{value:#}")
 }
@@ -157,7 +158,13 @@ mod tests {
     fn json_has_the_stable_keys() {
         let status = cluster();
         let (health, sentence) = health(&status, &Default::default());
-        let text = render(&status, &GroupStatus::default(), health, &sentence, None);
+        let text = render(
+            &status,
+            (&GroupStatus::default(), &Fleet::default()),
+            health,
+            &sentence,
+            None,
+        );
         let value: Value = serde_json::from_str(&text).expect("is JSON");
         assert_eq!(value["health"], "healthy");
         assert_eq!(value["filesystem"], "00000000000000000000000000000abc");

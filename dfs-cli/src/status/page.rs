@@ -6,6 +6,7 @@ use crate::{
     text::{Table, count, printable, span, thousands},
 };
 use dfs_host::{report::minion_state, settings::show_bytes};
+use dfs_proto::service::Alarm;
 use dfs_proto::{
     log::StandbyStatus,
     service::{GroupStatus, MinionStatus, Status},
@@ -49,7 +50,7 @@ pub(crate) fn render(
         section(standby_copies(status));
     }
     section(sessions(status));
-    section(alarms(status));
+    section(advice("ALARM", &status.alarms));
     page
 }
 
@@ -171,7 +172,7 @@ pub(crate) fn failed_disks(status: &Status) -> String {
                 writeln!(
                     text,
                     "disk {path} of minion {minion} is out of service: {why}; repair it or \
-                     replace it with an empty disk, then restart the minion"
+                     replace it with an empty disk, then run `sudo dfs disk add {path}` there"
                 )
                 .expect("writes to a String succeed");
             }
@@ -278,17 +279,19 @@ fn sessions(status: &Status) -> String {
     }
     match status.sessions.is_empty() {
         true if status.security.protection == dfs_proto::service::Protection::Secured => {
-            "no sessions listed: nothing is mounted, or the caller is no administrator".to_owned()
+            "no sessions listed: only an administrator sees them; `dfs mounts` shows this machine's"
+                .to_owned()
         }
         true => "no sessions: nothing is mounted".to_owned(),
         false => table.render(),
     }
 }
 
-fn alarms(status: &Status) -> String {
+/// Alarms or notes, each with its remedy.
+pub(super) fn advice(label: &str, alarms: &[Alarm]) -> String {
     let mut text = String::new();
-    for alarm in &status.alarms {
-        writeln!(text, "ALARM  {}\n       {}", alarm.what, alarm.remedy)
+    for alarm in alarms {
+        writeln!(text, "{label:7}{}\n       {}", alarm.what, alarm.remedy)
             .expect("writes to a String succeed");
     }
     text

@@ -1,103 +1,28 @@
-//! Tries the links that a write needs: from this machine to each minion, and between minions.
-//!
-//! A heartbeat proves only that a minion reaches the master. A firewall or a wrong `advertise` can
-//! still block every connection to that minion.
+//! Adds this machine's probes of the minions to the leader's.
 
 use crate::{admin::Admin, keyring::keyring};
-use dfs_host::report::Reach;
-use dfs_proto::{
-    minion::Liveness,
-    service::{Alarm, MinionStatus, Status},
-    wire::{DialError, probe, within},
-};
-use dfs_trust::Role;
-use futures::{StreamExt, future::join_all, stream};
-use std::time::Duration;
+use dfs_host::report::{probe_all, reach_alarm};
+use dfs_proto::service::{Fleet, Status};
 
-/// Peers that each minion dials, so that the cost grows linearly with the cluster.
-const PEERS_MAX: usize = 8;
-/// Minions that are probed concurrently.
-const AT_ONCE: usize = 128;
-/// Deadline of a minion's probe of a peer; the dial itself takes at most one second.
-const PEER_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Probes the minions that send heartbeats, and adds an alarm for each unreachable one.
-pub(crate) async fn check_reach(admin: &Admin, status: &mut Status) -> Reach {
+/// Fetches the leader's findings, and adds an alarm for each further minion that is out of reach.
+pub(crate) async fn check_reach(admin: &Admin, status: &mut Status) -> Fleet {
+    let mut fleet = admin.fleet().await.unwrap_or_default();
     // A user without a key cannot dial the minions.
     if admin.relayed.is_some() {
-        return Reach::default();
+        return fleet;
     }
-    let reach = probe_all(status).await;
-    let alarms = status.minions.iter().filter_map(|one| alarm(&reach, one));
-    status.alarms.extend(alarms);
-    reach
-}
-
-async fn probe_all(status: &Status) -> Reach {
-    let mut reach = Reach::default();
-    let alive = status
+    let own = probe_all(keyring(), status).await;
+    let further = status
         .minions
         .iter()
-        .filter(|one| one.liveness == Liveness::Alive && one.confirmed);
-    let dials = stream::iter(alive).map(|one| async move {
-        (
-            one,
-            probe(
-                keyring(),
-                Some(status.filesystem),
-                one.minion,
-                &one.addresses,
-            )
-            .await,
-        )
-    });
-    let mut reached = Vec::new();
-    for (one, link) in dials.buffered(AT_ONCE).collect::<Vec<_>>().await {
-        match link {
-            Ok(client) => reached.push((one, client)),
-            // The minion has replied, and this user has no key.
-            Err(DialError::NoIdentity { .. }) => {}
-            Err(error) => drop(reach.from_here.insert(one.minion, error.to_string())),
-        }
+        .filter(|one| reach_alarm(&fleet.reach, "", one).is_none() && !fleet.is_away(&one.host));
+    status
+        .alarms
+        .extend(further.filter_map(|one| reach_alarm(&own, "this machine", one)));
+    if !own.from_peer.is_empty() {
+        fleet.reach.any_chain = own.any_chain;
     }
-    let own = keyring()
-        .credentials()
-        .filter(|own| own.filesystem() == status.filesystem.0);
-    if own.is_some_and(|own| own.principal().role != Role::Admin) {
-        // Only an administrator may make a minion dial.
-        return reach;
-    }
-    let pairs = reached.iter().enumerate().flat_map(|(at, from)| {
-        let peers = reached[at + 1..].iter().chain(&reached[..at]);
-        peers.take(PEERS_MAX).map(move |(to, _)| (from, *to))
-    });
-    let probes = pairs.map(|((from, client), to)| async move {
-        let answer = client.probe(within(PEER_TIMEOUT), to.minion, to.addresses.clone());
-        (from.minion, to.minion, answer.await)
-    });
-    for (from, to, answer) in join_all(probes).await {
-        match answer {
-            Ok(Ok(())) => reach.any_chain = true,
-            Ok(Err(why)) => drop(reach.from_peer.insert(to, (from, why))),
-            Err(error) => drop(reach.from_here.insert(from, error.to_string())),
-        }
-    }
-    reach
-}
-
-fn alarm(reach: &Reach, one: &MinionStatus) -> Option<Alarm> {
-    let (minion, host) = (one.minion, &one.host);
-    let (from, why) = match (reach.from_here.get(&minion), reach.from_peer.get(&minion)) {
-        (Some(why), _) => ("this machine".to_owned(), why),
-        (None, Some((peer, why))) => (format!("minion {peer}"), why),
-        (None, None) => return None,
-    };
-    let remedy = match one.addresses.iter().all(|at| at.starts_with("unix:")) {
-        true => "Start the minion; `dfs up` does that for a cluster of its own.",
-        false => "Check that the minion runs, its `listen` and `advertise`, and the firewall.",
-    };
-    Some(Alarm {
-        what: format!("Minion {minion} on {host} is unreachable from {from}: {why}."),
-        remedy: remedy.to_owned(),
-    })
+    fleet.reach.from_here.extend(own.from_here);
+    fleet.reach.from_peer.extend(own.from_peer);
+    fleet
 }

@@ -10,10 +10,16 @@ use crate::{
     obstacle::Obstacle,
     text::print,
 };
+use dfs_host::report::{count, span};
+use dfs_proto::service::MasterRole;
 use dfs_proto::service::{Invite, Rights, Status};
 use dfs_trust::{Role, Secret};
 use serde_json::json;
 use std::io::{IsTerminal, Write};
+use std::time::Duration;
+
+/// The lifetime of a token by default.
+const LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Runs `dfs invite`.
 pub(crate) async fn run(args: &args::Invite, out: &mut dyn Write) -> Result<(), Failure> {
@@ -22,26 +28,63 @@ pub(crate) async fn run(args: &args::Invite, out: &mut dyn Write) -> Result<(), 
         return Err(Obstacle::RightsNeedClient.into());
     }
     let trust = Trust::of(&args.master).await?;
+    let is_stored = args.machines.is_some() || args.lifetime.is_some();
+    if is_stored || args.cancel {
+        trust.admin.require_machines()?;
+    }
+    if args.cancel {
+        trust
+            .call("invite", trust.client.cancel_invites(after_marking()))
+            .await?;
+        return print(out, "all tokens are void");
+    }
     let status = trust.admin.status_again().await?;
     let dialed = trust.admin.address.to_string();
     let rights = Rights {
         squash: is_client,
         ..Rights::default()
     };
-    let invite = Invite {
+    let mut invite = Invite {
         roles: roles(args.role),
         rights: trust.amend(rights, &args.rights).await?,
         addresses: vec![master_address(&status, &dialed, args.advertise.as_deref())?],
         machine: None,
     };
-    let token = trust
-        .call("invite", trust.client.invite(after_marking(), invite))
-        .await?;
+    let (machines, lifetime) = (
+        args.machines.unwrap_or(1),
+        args.lifetime.unwrap_or(LIFETIME),
+    );
+    let token = if is_stored {
+        // The token must outlast its first master.
+        let followers = trust
+            .admin
+            .group()
+            .await
+            .unwrap_or_default()
+            .masters
+            .into_iter();
+        invite.addresses.extend(
+            followers
+                .filter(|one| one.role == MasterRole::Follower)
+                .map(|one| one.address),
+        );
+        trust
+            .client
+            .invite_many(after_marking(), invite, machines, lifetime)
+            .await
+    } else {
+        trust.client.invite(after_marking(), invite).await
+    };
+    let token = trust.admin.answer("invite", token)?;
     if args.json {
         return print(out, json!({ "token": token.expose() }));
     }
     if std::io::stdout().is_terminal() {
-        eprintln!("On one machine, within 1 h:");
+        eprintln!(
+            "On {}, within {}:",
+            count(machines.into(), "machine"),
+            span(lifetime.as_secs().saturating_mul(1000))
+        );
     }
     print(out, join_line(&token))
 }

@@ -75,7 +75,8 @@ impl Trust {
         Trust::beside(Admin::reach(masters, DIAL_TIMEOUT).await?).await
     }
 
-    async fn beside(admin: Admin) -> Result<Trust, Failure> {
+    /// Connects to the master of this link.
+    pub(crate) async fn beside(admin: Admin) -> Result<Trust, Failure> {
         let admin = direct(admin)?;
         let greeting = Greeting {
             service: ServiceKind::Trust,
@@ -105,7 +106,7 @@ impl Trust {
             answer = call => answer,
             () = renewer.run() => unreachable!("a renewer never returns"),
         };
-        // An exit amid a handshake would raise the master's alarm about refused links.
+        // An exit amid a handshake would be logged as a refused link.
         catch_up(&renewer, DIAL_TIMEOUT).await;
         answer
     }

@@ -14,6 +14,8 @@ use super::{
 };
 use crate::settings::Settings;
 use dfs_host::clock::Clock;
+use dfs_proto::wire::Client;
+use dfs_proto::wire::{Greeting, MACHINES_REVISION, Revised, ServiceKind, dial_as};
 use dfs_proto::{
     block::BlockPlace,
     error::BlockError,
@@ -205,6 +207,29 @@ impl Minions {
             };
             peers.insert(peer.entry.minion, peer);
         }
+    }
+
+    /// Asks one minion, in turns, for the address of a moved master.
+    pub(crate) async fn ask_for_master(&self, turn: usize, patience: Duration) -> Option<String> {
+        let address = self
+            .peers
+            .read()
+            .values()
+            .cycle()
+            .nth(turn)?
+            .addresses
+            .first()?
+            .clone();
+        let greeting = Greeting {
+            service: ServiceKind::Minion,
+            filesystem: None,
+        };
+        let dialed = dial_as(self.pool.keyring(), &address, &greeting, patience)
+            .await
+            .ok()?;
+        let link = Some(Revised::<MinionClient>::over(dialed.link))
+            .filter(|link| link.revision >= MACHINES_REVISION)?;
+        link.client.master(within(patience)).await.ok()?.ok()?
     }
 
     /// Returns the minions that failed recently or are ejected.

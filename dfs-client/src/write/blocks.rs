@@ -124,6 +124,8 @@ pub(crate) struct Blocks {
     pub(super) all: Mutex<HashMap<BlockId, Arc<OpenBlock>>>,
     pieces: AtomicU64,
     turn: AtomicU64,
+    /// The last block whose failure is logged. Each of its appends meets that failure.
+    logged: AtomicU64,
     /// The master refused the last allocation for lack of minions or space.
     is_starved: AtomicBool,
 }
@@ -148,6 +150,7 @@ impl Blocks {
             all: Mutex::default(),
             pieces: AtomicU64::new(1),
             turn: AtomicU64::new(0),
+            logged: AtomicU64::new(0),
             is_starved: AtomicBool::new(false),
         })
     }
@@ -243,7 +246,9 @@ impl Blocks {
             } else if failure.as_ref().is_some_and(MinionFailure::is_unauthorized) {
                 tracing::debug!(block = %block.id(), "capability expired; moving on to a new block");
             } else if let Some(failure) = &failure {
-                tracing::warn!(block = %block.id(), "moving on to another block: {failure}");
+                if self.logged.swap(block.id().0, Ordering::Relaxed) != block.id().0 {
+                    tracing::warn!(block = %block.id(), "moving on to another block: {failure}");
+                }
                 avoid.extend(culprit(failure).or(match failure.failure {
                     Failure::Refused(_) => Some(failure.minion),
                     _ => None,

@@ -14,7 +14,7 @@ use crate::{
     root::Root,
     settings::Settings,
 };
-use dfs_client::{Dfs, HandoverError, Journal, Successor};
+use dfs_client::{Dfs, HandoverError, Journal, Resumed, Successor};
 use dfs_host::{settings::Pinned, version};
 use fuser::{Session, SessionACL};
 use std::{
@@ -126,21 +126,8 @@ impl<'a> Heir<'a> {
         let settings = &process.settings;
         let records: Vec<Record> = journal.read().map_err(HandoverError::from)?;
         let resumed = self.client.resume().await?;
+        let resumption = summarize(&resumed);
         let (dfs, options) = (resumed.dfs, options::read(&settings.options)?);
-        for inode in &resumed.lost {
-            tracing::error!(%inode, "unflushed writes were lost in the crash: the file's handles fail until they are closed");
-        }
-        let resumption = Resumption {
-            open_files: resumed.handles.len() as u64,
-            locks: resumed.locks as u64,
-            lost_files: resumed.lost.len() as u64,
-            lost_inodes: resumed
-                .lost
-                .iter()
-                .take(LOST_MAX)
-                .map(|inode| inode.0)
-                .collect(),
-        };
         let (mut parts, mut adapter) =
             Parts::new(process, &dfs, Root::inherit(&dfs).await?, &options);
         (adapter.terms, adapter.device) = (terms, Some(Arc::new(device.try_clone()?)));
@@ -193,6 +180,24 @@ impl<'a> Heir<'a> {
             ended,
             resumption,
         })
+    }
+}
+
+/// Logs and counts what a successor has found.
+fn summarize(resumed: &Resumed) -> Resumption {
+    for inode in &resumed.lost {
+        tracing::error!(%inode, "unflushed writes were lost in the crash: the file's handles fail until they are closed");
+    }
+    Resumption {
+        open_files: resumed.handles.len() as u64,
+        locks: resumed.locks as u64,
+        lost_files: resumed.lost.len() as u64,
+        lost_inodes: resumed
+            .lost
+            .iter()
+            .take(LOST_MAX)
+            .map(|inode| inode.0)
+            .collect(),
     }
 }
 

@@ -1,27 +1,15 @@
 //! Summarizes cluster health as a level and one sentence, with the worst problem first.
 
-use super::text::count;
+use super::text::{count, span};
 use dfs_proto::{
     extent::BLOCK_BYTES_MAX,
-    id::MinionId,
     minion::{DiskState, Liveness},
-    service::{Alarm, MinionStatus, Status},
+    service::{Alarm, Fleet, MinionStatus, Presence, Reach, Status},
 };
 use std::collections::BTreeMap;
 
 /// The state of a minion that can still be the first of a write chain.
 const PARTITIONED: &str = "unreachable from another minion";
-
-/// The results of probing the links to minions. The default stands for no probes.
-#[derive(Default)]
-pub struct Reach {
-    /// Minions that this machine cannot reach, with the error.
-    pub from_here: BTreeMap<MinionId, String>,
-    /// Further minions that a peer cannot reach, with one such peer and its error.
-    pub from_peer: BTreeMap<MinionId, (MinionId, String)>,
-    /// Whether any link between two minions works.
-    pub any_chain: bool,
-}
 
 /// The health level of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -46,9 +34,21 @@ impl Health {
 }
 
 /// Returns the health level and its summary sentence.
-pub fn health(status: &Status, reach: &Reach) -> (Health, String) {
+pub fn health(status: &Status, fleet: &Fleet) -> (Health, String) {
     let mut found = Vec::new();
     let mut say = |health: Health, what: String| found.push((health, what));
+    for one in fleet
+        .machines
+        .iter()
+        .filter(|one| one.presence != Presence::Up)
+    {
+        if let Some(left) = one.away_ms {
+            say(
+                Health::Weakened,
+                format!("{} is away for at most {}", one.name, span(left)),
+            );
+        }
+    }
     for alarm in &status.alarms {
         if let Some(rest) = alarm.what.strip_prefix(Alarm::SILENT_MASTERS) {
             let (answering, rest) = rest.split_once(';').unwrap_or((rest, ""));
@@ -59,7 +59,7 @@ pub fn health(status: &Status, reach: &Reach) -> (Health, String) {
         }
     }
     bytes(status, &mut say);
-    minions(status, reach, &mut say);
+    minions(status, fleet, &mut say);
     // Most alarms repeat the findings above, and all are printed separately anyway.
     if let (true, [first, rest @ ..]) = (found.is_empty(), status.alarms.as_slice()) {
         let what = first.what.trim_end_matches('.');
@@ -134,17 +134,15 @@ fn trouble(minion: &MinionStatus, reach: &Reach) -> Option<&'static str> {
         Liveness::Dead => Some("dead"),
         Liveness::Suspect => Some("suspect"),
         Liveness::Alive if !minion.confirmed => Some("not yet connected to this master"),
-        Liveness::Alive if reach.from_here.contains_key(&minion.minion) => {
-            Some("unreachable from this machine")
-        }
+        Liveness::Alive if reach.from_here.contains_key(&minion.minion) => Some("unreachable"),
         Liveness::Alive if reach.from_peer.contains_key(&minion.minion) => Some(PARTITIONED),
         Liveness::Alive => None,
     }
 }
 
-fn minions(status: &Status, reach: &Reach, say: &mut dyn FnMut(Health, String)) {
-    let all = status.minions.len();
-    if all == 0 {
+fn minions(status: &Status, fleet: &Fleet, say: &mut dyn FnMut(Health, String)) {
+    let reach = &fleet.reach;
+    if status.minions.is_empty() {
         let what = "no minion has registered, so there is no space for files";
         return say(Health::Failing, what.to_owned());
     }
@@ -164,21 +162,25 @@ fn minions(status: &Status, reach: &Reach, say: &mut dyn FnMut(Health, String)) 
         say(Health::Failing, what.to_owned());
     }
     let mut troubled: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for minion in &status.minions {
+    for minion in status
+        .minions
+        .iter()
+        .filter(|one| !fleet.is_away(&one.host))
+    {
         if let Some(word) = trouble(minion, reach) {
             troubled
                 .entry(word)
                 .or_default()
-                .push(minion.minion.to_string());
+                .push(format!("{} on {}", minion.minion, minion.host));
         }
     }
     for (word, ids) in troubled {
         match ids.as_slice() {
             [] => {}
-            [one] => say(Health::Weakened, format!("minion {one} of {all} is {word}")),
+            [one] => say(Health::Weakened, format!("minion {one} is {word}")),
             many => say(
                 Health::Weakened,
-                format!("minions {} of {all} are {word}", many.join(", ")),
+                format!("minions {} are {word}", many.join(", ")),
             ),
         }
     }

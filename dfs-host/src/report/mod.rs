@@ -2,8 +2,12 @@
 
 mod eviction;
 mod health;
+mod machine;
+mod reach;
 mod text;
 
 pub use eviction::evicted;
-pub use health::{Health, Reach, health, is_drained, is_full, minion_state};
+pub use health::{Health, health, is_drained, is_full, minion_state};
+pub use machine::machine_cells;
+pub use reach::{probe_all, reach_alarm};
 pub use text::{count, moment, span, thousands};

@@ -1,5 +1,6 @@
 //! Describes the administrative calls that belong in the audit log.
 
+use dfs_proto::service::Leave;
 use dfs_proto::{
     service::{AdminRequest as Call, AdminResponse as Reply},
     view::Limits,
@@ -53,6 +54,10 @@ pub(crate) fn audited(call: &Call) -> Option<(&'static str, String)> {
             let name = name.as_deref().unwrap_or("all names");
             ("forget", format!("inode {}: {name}", subject.directory))
         }
+        Call::Leave {
+            machine,
+            leave: Leave::Planned(time) | Leave::IfSafe(time),
+        } => ("away", format!("{machine}: {} s", time.as_secs())),
         Call::Backup { at: None } => ("backup", "started".to_owned()),
         _ => return None,
     })
@@ -74,5 +79,6 @@ pub(crate) fn took_effect(reply: &Reply) -> bool {
             | Reply::Forget(Ok(_))
             | Reply::ForgetAs(Ok(_))
             | Reply::Backup(Ok(_))
+            | Reply::Leave(Ok(()))
     )
 }

@@ -1,10 +1,12 @@
 //! Dispatches the calls of the trust and join services.
 
 use super::{external, join, revoke, rights};
+use super::{rejoin, revoke::Terms};
 use crate::{
     leader::Leader,
     trust::{Access, init, renewal},
 };
+use dfs_meta::command::MachinesChange;
 use dfs_meta::identity::{TrustChange, audit_log};
 use dfs_proto::{
     error::FsError,
@@ -15,7 +17,9 @@ use dfs_proto::{
     wire::Listener,
 };
 use dfs_trust::{Certificates, Holding, IdentityId, Issuer, Principal, Secret};
+use dfs_trust::{JoinSecret, Role};
 use std::sync::Arc;
+use std::time::Duration;
 use tarpc::context::Context;
 use tokio::sync::mpsc;
 
@@ -39,6 +43,17 @@ async fn to_the_end<T: Send + 'static>(
 }
 
 impl TrustService {
+    async fn cut_off(
+        self,
+        identities: Vec<IdentityId>,
+        terms: Terms,
+    ) -> Result<Revocation, FsError> {
+        to_the_end(async move {
+            revoke::revoke(&self.leader, self.access.actor(), &identities, terms).await
+        })
+        .await
+    }
+
     async fn change(self, change: TrustChange) -> Result<(), FsError> {
         to_the_end(async move {
             self.leader
@@ -80,7 +95,7 @@ impl Trust for TrustService {
     }
 
     async fn invite(self, _: Context, invite: Invite) -> Result<Secret<String>, FsError> {
-        rights::invite(&self.leader, &self.access, invite).await
+        rights::invite(&self.leader, &self.access, invite, None).await
     }
 
     async fn identities(self, _: Context) -> Result<Vec<IdentityStatus>, FsError> {
@@ -103,11 +118,61 @@ impl Trust for TrustService {
         identities: Vec<IdentityId>,
         lose_blocks: bool,
     ) -> Result<Revocation, FsError> {
-        let actor = self.access.actor();
-        to_the_end(
-            async move { revoke::revoke(&self.leader, actor, &identities, lose_blocks).await },
+        self.cut_off(
+            identities,
+            Terms {
+                lose_blocks,
+                is_suspected: true,
+            },
         )
         .await
+    }
+
+    async fn retire(
+        self,
+        _: Context,
+        identities: Vec<IdentityId>,
+        lose_blocks: bool,
+    ) -> Result<Revocation, FsError> {
+        self.leader.sessions.drain_all().await?;
+        self.cut_off(
+            identities,
+            Terms {
+                lose_blocks,
+                is_suspected: false,
+            },
+        )
+        .await
+    }
+
+    async fn invite_many(
+        self,
+        _: Context,
+        invite: Invite,
+        machines: u32,
+        lifetime: Duration,
+    ) -> Result<Secret<String>, FsError> {
+        rights::invite(
+            &self.leader,
+            &self.access,
+            invite,
+            Some((machines, lifetime)),
+        )
+        .await
+    }
+
+    async fn cancel_invites(self, _: Context) -> Result<(), FsError> {
+        let trust = &self.leader.trust;
+        let _changing = trust.changing.lock().await;
+        *trust.tokens.lock() = Default::default();
+        trust.change_machines(MachinesChange::VoidTokens).await?;
+        trust
+            .record(
+                self.access.actor(),
+                "invite",
+                "all tokens are void".to_owned(),
+            )
+            .await
     }
 
     async fn confirm(self, _: Context, identities: Vec<IdentityId>) -> Result<(), FsError> {
@@ -177,5 +242,15 @@ pub struct JoinService {
 impl Join for JoinService {
     async fn join(self, _: Context, application: Application) -> Result<Admitted, FsError> {
         to_the_end(async move { join::join(&self.leader, &self.access, &application).await }).await
+    }
+
+    async fn missing_roles(
+        self,
+        _: Context,
+        secret: JoinSecret,
+        machine: String,
+        held: Vec<IdentityId>,
+    ) -> Result<Vec<Role>, FsError> {
+        rejoin::missing_roles(&self.leader, &secret, &machine, &held)
     }
 }

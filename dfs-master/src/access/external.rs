@@ -4,6 +4,7 @@
 
 use super::{join::machine_name, rights::prepare_rights};
 use crate::leader::Leader;
+use dfs_meta::command::MachinesChange;
 use dfs_meta::identity::{Newcomer, TrustChange};
 use dfs_proto::{
     error::FsError,
@@ -15,6 +16,10 @@ pub(super) async fn export(leader: &Leader, actor: Actor) -> Result<Secret<Strin
     let authority = leader.trust.require_authority()?;
     let detail = format!("authority {}", authority.generation());
     leader.trust.record(actor, "export", detail).await?;
+    // Only a lone master needs this record, and only a group can refuse it.
+    let _ = leader
+        .change_machines(MachinesChange::Exported(authority.key_hash()))
+        .await;
     Ok(authority.export())
 }
 

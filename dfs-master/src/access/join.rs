@@ -3,6 +3,7 @@
 //! One synced command records the machine's keys. The answer is derived from the recorded keys
 //! alone, so a machine that missed it can ask any later leader again.
 
+use super::rejoin;
 use crate::{leader::Leader, trust::Access};
 use dfs_meta::{
     identity::{Newcomer, TrustChange},
@@ -11,7 +12,6 @@ use dfs_meta::{
 use dfs_proto::{
     error::FsError,
     id::{DiskId, MinionId},
-    minion::Liveness,
     service::{Admitted, Application, IdentityState, Invite, Rights},
 };
 use dfs_trust::{Authority, IdentityId, Principal, PublicKey, Role};
@@ -32,11 +32,12 @@ pub(super) async fn join(
     let keys = proven(application)?;
     let _changing = trust.changing.lock().await;
     let authority = trust.require_authority()?;
-    let invite = trust
-        .tokens
-        .lock()
-        .invite(&application.secret, leader.now());
-    if let Ok(invite) = &invite {
+    let invite = trust.invite_of(&application.secret);
+    let is_repeated = trust.stored_token(&application.secret).is_some()
+        && !answer(leader, &authority, &keys).certificates.is_empty();
+    if let Ok(invite) = &invite
+        && !is_repeated
+    {
         admit(leader, access, application, invite, keys.clone()).await?;
     }
     let admitted = answer(leader, &authority, &keys);
@@ -116,6 +117,15 @@ async fn admit(
         awaited_as.push(host);
         inherited = Some(minion);
     }
+    rejoin::end_former(
+        leader,
+        access,
+        &machine,
+        |role| keys.contains_key(&role),
+        inherited,
+    )
+    .await?;
+    leader.trust.count_use(&application.secret).await?;
     let newcomer = |(&role, key): (&Role, &&PublicKey)| Newcomer {
         principal: Principal {
             id: leader.ids.identity(),
@@ -157,13 +167,8 @@ fn predecessor(leader: &Leader, disks: &[DiskId]) -> Result<Option<(MinionId, St
         .iter()
         .find_map(|(minion, member)| {
             let known = &member.registration;
-            let closed = member
-                .link
-                .as_ref()
-                .is_some_and(|link| link.strong_count() == 0);
-            let runs = !closed && member.liveness == Liveness::Alive;
             let shares = known.disks.iter().any(|one| disks.contains(&one.disk));
-            shares.then(|| (minion, known.host.clone(), runs))
+            shares.then(|| (minion, known.host.clone(), member.runs()))
         });
     let Some((minion, host, runs)) = found else {
         return Ok(None);

@@ -9,6 +9,7 @@ mod counted;
 mod external;
 mod guard;
 mod join;
+mod rejoin;
 mod revoke;
 mod rights;
 

@@ -29,32 +29,73 @@ const LIVENESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Blocks examined between two yields.
 const PAGE: usize = 1024;
 
+/// The manner of a revocation.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Terms {
+    /// The last copies of blocks may leave with a minion.
+    pub(super) lose_blocks: bool,
+    /// A master's copy of the authority must stop counting.
+    pub(super) is_suspected: bool,
+}
+
 pub(super) async fn revoke(
     leader: &Leader,
     actor: Actor,
     identities: &[IdentityId],
-    lose_blocks: bool,
+    terms: Terms,
 ) -> Result<Revocation, FsError> {
     let began = leader.now();
     let changing = leader.trust.changing.lock().await;
     check(leader, &actor, identities).map_err(|why| FsError::Invalid(why.to_owned()))?;
+    let has_master = terms.is_suspected
+        && identities
+            .iter()
+            .any(|id| renewal::is_master(&leader.trust, *id));
+    let terms = Terms {
+        is_suspected: has_master,
+        ..terms
+    };
+    let sessions = cut_off(leader, &actor, identities, terms).await?;
+    drop(changing);
+    let renewal = match has_master {
+        true => Some(renewal::advance(&leader.trust, actor, RenewalStep::Force).await?),
+        false => None,
+    };
+    // A master recovered from a standby copy must know of the revocation.
+    leader.standby.wait_for_standby().await;
+    let (confirmed, unconfirmed) = confirmations(leader).await;
+    let took = leader.now().saturating_sub(began);
+    Ok(Revocation {
+        renewal,
+        sessions,
+        confirmed: confirmed.into_keys().collect(),
+        unconfirmed: unconfirmed.into_iter().collect(),
+        took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+    })
+}
+
+/// Removes the daemons of these identities, and returns the number of ended sessions. The caller holds
+/// the lock for changes of trust.
+pub(super) async fn cut_off(
+    leader: &Leader,
+    actor: &Actor,
+    identities: &[IdentityId],
+    terms: Terms,
+) -> Result<u32, FsError> {
     let mut leaving: Vec<_> = identities
         .iter()
         .flat_map(|id| leader.trust.owners.minions_of(*id))
         .collect();
     leaving.retain(|minion| leader.minions.roster.lock().get(*minion).is_some());
-    if !lose_blocks && !leaving.is_empty() {
+    if !terms.lose_blocks && !leaving.is_empty() {
         require_other_copies(leader, &leaving).await?;
     }
-    let has_master = identities
-        .iter()
-        .any(|id| renewal::is_master(&leader.trust, *id));
     for (member, record) in leader.host.group.membership().members {
         if record.identity.is_some_and(|id| identities.contains(&id)) {
             members::remove(leader, member).await?;
         }
     }
-    if has_master && leader.host.group.is_shared() {
+    if terms.is_suspected && leader.host.group.is_shared() {
         group::distrust(&leader.trust, actor.clone()).await?;
     }
     leader
@@ -72,22 +113,7 @@ pub(super) async fn revoke(
     for minion in leaving {
         retire::forget(&leader.repair, minion).await?;
     }
-    drop(changing);
-    let renewal = match has_master {
-        true => Some(renewal::advance(&leader.trust, actor, RenewalStep::Force).await?),
-        false => None,
-    };
-    // A master recovered from a standby copy must know of the revocation.
-    leader.standby.wait_for_standby().await;
-    let (confirmed, unconfirmed) = confirmations(leader).await;
-    let took = leader.now().saturating_sub(began);
-    Ok(Revocation {
-        renewal,
-        sessions,
-        confirmed: confirmed.into_keys().collect(),
-        unconfirmed: unconfirmed.into_iter().collect(),
-        took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
-    })
+    Ok(sessions)
 }
 
 fn check(leader: &Leader, actor: &Actor, identities: &[IdentityId]) -> Result<(), &'static str> {
@@ -110,7 +136,10 @@ fn check(leader: &Leader, actor: &Actor, identities: &[IdentityId]) -> Result<()
 }
 
 /// Fails if the leaving minions hold the last usable copy of a block that a file references.
-async fn require_other_copies(leader: &Leader, leaving: &[MinionId]) -> Result<(), FsError> {
+pub(super) async fn require_other_copies(
+    leader: &Leader,
+    leaving: &[MinionId],
+) -> Result<(), FsError> {
     let (mut after, mut lost) = (BlockId(0), 0_u64);
     loop {
         let page = leader.reader.blocks(after, PAGE)?;

@@ -2,17 +2,20 @@
 
 use crate::{leader::Leader, leadership::paths, trust::Access};
 use dfs_meta::identity::TrustChange;
+use dfs_meta::tables::rows::StoredToken;
 use dfs_proto::{
     error::FsError,
     service::{Actor, IdentityStatus, Invite, Rights},
 };
 use dfs_trust::{IdentityId, Principal, Role, Secret, Token};
+use std::time::Duration;
 
 /// Issues a token and returns its text.
 pub(super) async fn invite(
     leader: &Leader,
     access: &Access,
     mut invite: Invite,
+    many: Option<(u32, Duration)>,
 ) -> Result<Secret<String>, FsError> {
     let trust = &leader.trust;
     let authority = trust.require_authority()?;
@@ -25,12 +28,32 @@ pub(super) async fn invite(
     }
     invite.rights = prepare_rights(leader, invite.rights).await?;
     let roles: Vec<_> = invite.roles.iter().map(|role| role.as_str()).collect();
-    let detail = format!("{}: {}", roles.join(", "), invite.rights);
+    let extent = many.map(|(machines, lifetime)| {
+        format!("; machines: {machines}, within {} s", lifetime.as_secs())
+    });
+    let detail = format!(
+        "{}: {}{}",
+        roles.join(", "),
+        invite.rights,
+        extent.unwrap_or_default()
+    );
     leader
         .trust
         .record(access.actor(), "invite", detail)
         .await?;
     let token = Token::new(invite.addresses.clone(), &authority);
+    if let Some((machines, lifetime)) = many {
+        let until = leader.host.clock.wall().after(lifetime);
+        let stored = StoredToken {
+            invite,
+            by: access.actor(),
+            authority: authority.key_hash(),
+            until,
+            machines,
+        };
+        trust.store_token(&token.secret, stored).await?;
+        return Ok(Secret::new(token.reveal()));
+    }
     let mut tokens = trust.tokens.lock();
     if access.closed().is_cancelled() {
         return Err(FsError::Denied("the caller is revoked".to_owned()));

@@ -172,7 +172,7 @@ async fn serve(
         };
         let inquiring = OptionFuture::from(inquires.then(|| inquire_of_silent(Arc::clone(&own.standby))));
         let (undoing, reviewing) = (resume_undo(Arc::clone(&own.snapshots)), members::review(&own.member, &own.space));
-        tokio::join!(renewing, inquiring, undoing, reviewing);
+        tokio::join!(renewing, inquiring, undoing, reviewing, super::watch::watch(&own, inquires));
     }));
     let mut outdated = leader.standby.outdated.subscribe();
     let how = outdated

@@ -234,6 +234,13 @@ impl Serving {
         let Ok(access) = leader.trust.admit(caller, service, &from, link.uid()) else {
             return;
         };
+        if let Some(ip) = link
+            .local_ip()
+            .map(|ip| ip.to_canonical())
+            .filter(|ip| !ip.is_loopback())
+        {
+            *leader.own_ip.lock() = Some(ip);
+        }
         let held = access.clone();
         let guard = Guard {
             leader: Arc::clone(&leader),
@@ -252,7 +259,7 @@ impl Serving {
                 answer(channel(link).execute(service), ending).boxed()
             }
             ServiceKind::Control => {
-                let service = self.confirmed(guard.around(self.control.for_link()));
+                let service = self.confirmed(guard.around(self.control.for_link(&from)));
                 answer(channel(link).execute(service), ending).boxed()
             }
             ServiceKind::Admin => {

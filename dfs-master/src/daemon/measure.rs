@@ -78,10 +78,34 @@ pub(super) fn leader(leader: &Arc<Leader>, scrape: &mut Scrape<'_>) {
         read_only,
     );
     if let Ok(status) = status {
+        machines(leader, &status, scrape);
         contents(&status, scrape);
         repair(&status, scrape);
         minions(&status, scrape);
     }
+}
+
+fn machines(leader: &Leader, status: &Status, scrape: &mut Scrape<'_>) {
+    let fleet = crate::machines::fleet(leader).unwrap_or_default();
+    let level = dfs_host::report::health(status, &fleet).0 as u32;
+    scrape.gauge(
+        "dfs_master_health",
+        "The verdict of `dfs status`: 0 healthy, 1 weakened, 2 failing.",
+        level,
+    );
+    let is_expected =
+        status.alarms.is_empty() && fleet.machines.iter().any(|one| one.away_ms.is_some());
+    scrape.gauge(
+        "dfs_master_maintenance",
+        "1 while a machine is away and there is no alarm.",
+        u32::from(is_expected),
+    );
+    let last = fleet.backed_up.map_or(0, |at| at.seconds);
+    scrape.gauge(
+        "dfs_master_backup_timestamp_seconds",
+        "Time of the last scheduled backup, or 0.",
+        last,
+    );
 }
 
 fn requests(leader: &Leader, scrape: &mut Scrape<'_>) {

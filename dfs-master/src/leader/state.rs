@@ -17,6 +17,7 @@ use crate::{
     trust::TrustState,
 };
 use dfs_meta::history::space::USEFUL_BYTES_MIN;
+use dfs_proto::service::Reach;
 use dfs_proto::{block::Copies, error::FsError, view::Space};
 use std::sync::Arc;
 
@@ -43,6 +44,12 @@ pub struct Leader {
     pub activity: Activity,
     /// Checks of the tables.
     pub checks: Runs,
+    /// The links to minions that have failed twice in a row.
+    pub reach: parking_lot::Mutex<Reach>,
+    /// The IP address at which another machine has last reached this one.
+    pub own_ip: parking_lot::Mutex<Option<std::net::IpAddr>>,
+    /// Held from the reading of an absence until its change is logged.
+    pub absences: tokio::sync::Mutex<()>,
 }
 
 derefs_to_leadership!(Leader);
@@ -72,6 +79,9 @@ impl Leader {
             snapshots: Arc::new(SnapshotState::new(&repair)),
             activity: Activity::new(leadership.now()),
             checks: Runs::default(),
+            reach: Default::default(),
+            own_ip: Default::default(),
+            absences: Default::default(),
             leadership,
             member: Arc::clone(member),
             trust,

@@ -3,6 +3,7 @@
 mod host;
 mod ids;
 mod level;
+mod machines;
 pub(crate) mod paths;
 mod positions;
 mod proposer;

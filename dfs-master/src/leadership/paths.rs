@@ -35,6 +35,19 @@ pub(crate) async fn of(
             "too many inodes at once: the limit is {INODES_PER_QUESTION_MAX}"
         )));
     }
+    let is_directory = |inode: &InodeId| {
+        leadership
+            .reader
+            .getattr(*inode)
+            .map_or(true, |found| found.answer.kind == FileKind::Directory)
+    };
+    // A directory knows its parent, which saves the scan of all names.
+    if inodes.iter().all(is_directory) {
+        return Ok(of_directories(leadership, inodes)
+            .await?
+            .into_iter()
+            .collect());
+    }
     let asked: BTreeSet<InodeId> = inodes.into_iter().collect();
     let clock = Arc::clone(&leadership.host.clock);
     scan(leadership, move |reader| {

@@ -22,7 +22,7 @@ fn alarm(what: String, remedy: &str) -> Alarm {
 }
 
 /// The alarms about missing masters, and about a group that a single loss can stop.
-fn of_availability(status: &GroupStatus) -> Vec<Alarm> {
+fn of_availability(status: &GroupStatus, away: &BTreeSet<String>) -> Vec<Alarm> {
     let ((answering, voters), mut alarms) = (status.voters(), Vec::new());
     let silence = |one: &MasterStatus| {
         Some(format!(
@@ -33,11 +33,16 @@ fn of_availability(status: &GroupStatus) -> Vec<Alarm> {
     };
     let of_voters = status.masters.iter().filter(|one| one.role.votes());
     let silent: Vec<String> = of_voters.clone().filter_map(silence).collect();
-    if !silent.is_empty() {
+    let is_missed = |one: &MasterStatus| one.silent_ms.is_some() && !away.contains(&one.machine);
+    if of_voters.clone().any(is_missed) {
         let (silent, margin) = (silent.join(", "), status.margin());
         alarms.push(alarm(
-            format!("{}{answering} of {voters}; {silent}; {margin}.", Alarm::SILENT_MASTERS),
-            "Start that master. If its machine is lost, run `dfs invite master` and its line on another.",
+            format!(
+                "{}{answering} of {voters}; {silent}; {margin}.",
+                Alarm::SILENT_MASTERS
+            ),
+            "Start that master. If its machine is lost, run `sudo dfs invite all` on another \
+             master, and paste that line on a new machine.",
         ));
     } else if voters == 2 {
         let what = "Two masters vote, so the loss of either stops the file system.".to_owned();
@@ -49,7 +54,7 @@ fn of_availability(status: &GroupStatus) -> Vec<Alarm> {
     for one in status
         .masters
         .iter()
-        .filter(|one| !one.role.votes() && one.silent_ms.is_some())
+        .filter(|one| !one.role.votes() && is_missed(one))
     {
         let name = status.name(one);
         alarms.push(match one.role {
@@ -87,7 +92,7 @@ impl Member {
     /// The alarms, worst first.
     pub fn alarms(&self, trust: &TrustState) -> Vec<Alarm> {
         let (status, peers) = (self.status(), self.host.group.peers.all());
-        let mut alarms = of_availability(&status);
+        let mut alarms = of_availability(&status, &trust.away());
         for one in status.masters.iter().filter(|one| one.silent_ms.is_none()) {
             if let Some(peer) = peers.get(&one.member) {
                 self.of_peer(peer, &status.name(one), &mut alarms);
@@ -181,7 +186,8 @@ fn describe(trust: &TrustState, is_meant: impl Fn(IdentityId) -> bool) -> Vec<St
             Role::Client if !trust.owners.sessions_of(id).is_empty() => "mount",
             _ => return None,
         };
-        (trust.is_valid(id) && trust.links(id) > 0 && is_meant(id)).then(|| format!("the {kind} on {}", row.machine))
+        (trust.is_valid(id) && trust.links(id) > 0 && is_meant(id))
+            .then(|| format!("the {kind} on {}", row.machine))
     });
     described.collect()
 }

@@ -15,6 +15,7 @@ use dfs_proto::{
     error::FsError,
     service::{MemberRecord, MemberState},
 };
+use std::collections::BTreeSet;
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
@@ -77,7 +78,10 @@ async fn step(member: &Member, leadership: &Leadership, caught_up: u64) -> Resul
     let change = match (replication.is_committed, replication.is_joint) {
         (false, _) => None,
         (true, true) => Some(MemberChange::Finish),
-        (true, false) => plan::next(membership, &standings(member, &replication, caught_up)),
+        (true, false) => plan::next(
+            membership,
+            &standings(member, &replication, caught_up, &leadership.away()),
+        ),
     };
     let Some(change) = change else {
         return Ok(false);
@@ -127,6 +131,7 @@ fn standings(
     member: &Member,
     replication: &Replication,
     caught_up: u64,
+    away: &BTreeSet<String>,
 ) -> BTreeMap<u32, Standing> {
     let (peers, now) = (member.host.group.peers.all(), member.now());
     let members = &replication.membership.members;
@@ -172,6 +177,12 @@ fn standings(
             .unwrap_or(member.host.started);
         match recorded {
             Some(at) if is_taken(at) => Standing::Superseded,
+            _ if members
+                .get(id)
+                .is_some_and(|record| away.contains(&record.machine)) =>
+            {
+                Standing::Silent
+            }
             _ if now >= answered + LOST_AFTER => Standing::Lost,
             _ => Standing::Silent,
         }

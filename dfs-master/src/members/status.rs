@@ -5,17 +5,14 @@ use super::{
     state::{Member, millis},
 };
 use crate::raft::Peer;
+use dfs_proto::service::Membership;
 use dfs_proto::service::{GroupStatus, MasterRole, MasterStatus, MemberState};
 
 impl Member {
     /// All members and spares.
     pub fn status(&self) -> GroupStatus {
         let (own, now) = (self.state(), self.now());
-        let (peers, mut membership) = (self.host.group.peers.all(), own.membership.clone());
-        if !self.has_leader() {
-            // A restarted master applies its log only once there is a leader.
-            membership = self.host.group.latest_membership();
-        }
+        let (peers, mut membership) = (self.host.group.peers.all(), self.known_membership());
         let answering = peers.values().filter(|peer| peer.answers(now));
         let states: Vec<&MemberState> = answering.map(|peer| &peer.state).chain([&own]).collect();
         let leader = states
@@ -83,6 +80,14 @@ impl Member {
         GroupStatus {
             masters,
             settings: own.settings.clone(),
+        }
+    }
+
+    /// A restarted master applies its log only once there is a leader.
+    fn known_membership(&self) -> Membership {
+        match self.has_leader() {
+            true => self.host.group.membership(),
+            false => self.host.group.latest_membership(),
         }
     }
 

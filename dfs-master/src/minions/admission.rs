@@ -4,10 +4,7 @@
 //! process still sends heartbeats, so the newcomer retries until the master knows that.
 
 use super::roster::{Member, Roster};
-use dfs_proto::{
-    id::MinionId,
-    minion::{Liveness, Registration},
-};
+use dfs_proto::{id::MinionId, minion::Registration};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
@@ -31,7 +28,7 @@ pub enum Rejection {
     /// A data directory of a known minion is empty.
     #[error(
         "{2} is empty, but was a disk of minion {0} on {1}. If the disk is not mounted, mount it; \
-         if it was replaced, start once with --accept-new-disks, or run `dfs minion remove {0}`"
+         if it was replaced, run `sudo dfs disk add {2}`, or start once with --accept-new-disks"
     )]
     Unmounted(MinionId, String, String),
 }
@@ -113,11 +110,7 @@ impl Admission {
 
     /// Whether the member's process still runs, or `Undecided`.
     fn runs(&mut self, minion: MinionId, member: &Member) -> Result<bool, Rejection> {
-        let closed = member
-            .link
-            .as_ref()
-            .is_some_and(|link| link.strong_count() == 0);
-        if closed || member.liveness != Liveness::Alive {
+        if !member.runs() {
             return Ok(false);
         }
         let now = (member.incarnation, member.heartbeats);

@@ -5,6 +5,7 @@ use dfs_proto::{
     id::{DiskId, MinionId},
     minion::{DiskState, Liveness, MinionEntry, Registration},
 };
+use std::net::IpAddr;
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
 /// The roster entry of a minion.
@@ -34,9 +35,25 @@ pub struct Member {
     pub heartbeats: u64,
     /// The link of the registration, alive while it is open. `None` if the entry is from the tables.
     pub link: Option<Weak<()>>,
+    /// The first address that the minion has stated, and the IP address of that link.
+    pub origin: (String, Option<IpAddr>),
 }
 
 impl Member {
+    /// Whether the minion may still run: it is alive, and has not closed its link.
+    pub fn runs(&self) -> bool {
+        self.liveness == Liveness::Alive
+            && self
+                .link
+                .as_ref()
+                .is_none_or(|link| link.strong_count() > 0)
+    }
+
+    /// Whether it runs, and has reported its blocks to this leader.
+    pub fn serves(&self) -> bool {
+        self.runs() && !self.report_wanted
+    }
+
     /// Free bytes on all working disks.
     pub fn free(&self) -> u64 {
         self.disks
@@ -95,6 +112,7 @@ impl Roster {
             report_wanted: true,
             heartbeats: 0,
             link: None,
+            origin: Default::default(),
             drains: self.get(minion).is_some_and(|known| known.drains),
         };
         self.members.insert(minion, member);

@@ -2,6 +2,7 @@
 //!
 //! Each section keeps its position in every state, because the script patches the page by position.
 
+use super::machines;
 use super::{
     history::history,
     masters::masters,
@@ -10,9 +11,10 @@ use super::{
     tables::{minions, mounts},
     verdict::{alarms, banner, next_step},
 };
+use crate::machines::fleet;
 use crate::{leader::Leader, members::Member};
 use dfs_host::{
-    report::{Health, Reach, count, health, moment, span, thousands},
+    report::{Health, count, health, moment, span, thousands},
     settings::show_bytes,
 };
 use dfs_proto::{error::FsError, minion::Liveness, service::Status, time::Timestamp};
@@ -22,20 +24,24 @@ use maud::{DOCTYPE, Markup, html};
 pub(super) fn document(status: &Status, leader: &Leader) -> Markup {
     let (activity, now) = (&leader.activity, leader.now());
     let read_only = leader.space.reserve.lock().read_only();
-    // Only `dfs status` probes the minions.
-    let (health, sentence) = health(status, &Reach::default());
+    let fleet = fleet(leader).unwrap_or_default();
+    let (health, sentence) = health(status, &fleet);
     let content = html! {
-        (banner(health, &sentence, next_step(status, read_only)))
+        (banner(health, &sentence, next_step(status, &fleet, read_only)))
         (figures(status, leader.snapshots.held().unwrap_or(0)))
         (alarms(status))
+        (machines::notes(&fleet))
+        (section("Machines", machines::table(&fleet)))
         (masters(&leader.member.status()))
         (section("Replication", replication(status, leader.host.group.has_several_voters())))
         (section("Activity", history(&activity.history(now))))
         (section("Minions", minions(status, activity, now)))
         (section("Mounts", mounts(status, activity, now)))
+        (section("Events", machines::events(leader)))
         p.about {
             "Master up " (span(status.up_ms)) " · " (status.build)
             " · file system " (status.filesystem)
+            @if let Some(at) = fleet.backed_up { " · last backup " (moment(at)) " UTC" }
         }
     };
     frame(health, leader.host.clock.wall(), content)
@@ -99,7 +105,7 @@ fn frame(health: Health, taken: Timestamp, content: Markup) -> Markup {
                 header {
                     p.brand { img src="icon.svg" alt="" width="22" height="22"; "dfs" }
                     nav aria-label="Sections" {
-                        @for title in ["Replication", "Activity", "Minions", "Mounts"] {
+                        @for title in ["Replication", "Activity", "Minions", "Mounts", "Events"] {
                             a href={ "#" (title.to_lowercase()) } { (title) }
                         }
                     }

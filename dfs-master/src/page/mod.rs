@@ -6,6 +6,7 @@
 
 mod document;
 mod history;
+mod machines;
 mod masters;
 mod parts;
 mod plot;

@@ -2,6 +2,7 @@
 
 use super::parts::with_commands;
 use dfs_host::report::{Health, count, is_full};
+use dfs_proto::service::Fleet;
 use dfs_proto::{
     minion::Liveness,
     service::{Alarm, Status},
@@ -15,14 +16,14 @@ const ALARMS_SHOWN: usize = 3;
 pub(super) fn banner(health: Health, sentence: &str, next_step: &str) -> Markup {
     html! {
         div class={ "verdict " (health.word()) } {
-            h1 { (sentence) }
+            h1 { (with_commands(sentence)) }
             p { (with_commands(next_step)) }
         }
     }
 }
 
 /// Returns the remedy for the most urgent cause.
-pub(super) fn next_step(status: &Status, read_only: bool) -> &str {
+pub(super) fn next_step<'a>(status: &'a Status, fleet: &Fleet, read_only: bool) -> &'a str {
     let minions = || status.minions.iter();
     let disks = || minions().flat_map(|minion| &minion.disks);
     let lacking = status.under_replicated.iter().any(|blocks| *blocks > 0);
@@ -34,14 +35,16 @@ pub(super) fn next_step(status: &Status, read_only: bool) -> &str {
         .find(|one| one.what.starts_with(Alarm::SILENT_MASTERS))
     {
         &alarm.remedy
+    } else if status.alarms.is_empty() && fleet.machines.iter().any(|one| one.away_ms.is_some()) {
+        "Finish the maintenance. Ask `dfs machine can-stop` before you stop another machine."
     } else if status.minions.is_empty() {
         "Start a minion, or add a machine with `dfs invite`."
     } else if minions().any(|one| one.liveness == Liveness::Dead) {
-        "Start each dead minion again. If one is lost for good, run `dfs minion remove`."
+        "Start each dead minion again. If one is lost for good, run `dfs machine retire NAME`."
     } else if minions().any(|one| one.liveness == Liveness::Suspect || !one.confirmed) {
         "Check that each silent minion runs and reaches the master."
     } else if disks().any(|disk| disk.failed.is_some()) {
-        "Repair or replace each failed disk, then restart its minion."
+        "Repair or replace each failed disk, then run `dfs disk add DIR` on its machine."
     } else if status
         .under_replicated
         .first()
@@ -74,7 +77,7 @@ pub(super) fn alarms(status: &Status) -> Markup {
     let items = |alarms: &[Alarm]| {
         html! {
             @for alarm in alarms {
-                li { strong { (alarm.what) } p { (with_commands(&alarm.remedy)) } }
+                li { strong { (with_commands(&alarm.what)) } p { (with_commands(&alarm.remedy)) } }
             }
         }
     };

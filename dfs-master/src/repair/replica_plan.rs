@@ -33,6 +33,8 @@ pub(super) struct RepairMinion {
     pub liveness: Liveness,
     /// The time since its last heartbeat.
     pub silence: Duration,
+    /// Its machine has announced an absence, so its whole replicas still count.
+    pub is_away: bool,
     /// Whether it has a working disk.
     pub has_disk: bool,
     /// The largest free space on any one of its disks, in bytes.
@@ -143,6 +145,9 @@ pub(super) fn replica_plan(
             }
             // The replica is being sealed.
             (ReplicaHealth::Writing, Liveness::Alive) => return ReplicaPlan::Nothing,
+            (_, Liveness::Dead) if one.is_away && !one.leaves && !damaged(*minion) => {
+                late.push(one)
+            }
             // A suspect minion may never seal its replica, and an fsync may be waiting for copies.
             (_, Liveness::Dead) | (ReplicaHealth::Writing, Liveness::Suspect) => gone.push(one),
             _ if damaged(*minion) => bad.push(one),

@@ -30,6 +30,7 @@ fn minion(number: u32) -> RepairMinion {
         fill: number,
         share: 0,
         leaves: false,
+        is_away: false,
     }
 }
 

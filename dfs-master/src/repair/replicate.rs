@@ -34,7 +34,7 @@ pub(super) struct Found {
 pub(super) fn repair_minions(repair: &Repair) -> (Vec<RepairMinion>, Wanted) {
     let copies = repair.minions.copies(None);
     let count = |copies: u32| usize::try_from(copies).unwrap_or(usize::MAX);
-    let now = repair.now();
+    let (now, away) = (repair.now(), repair.away());
     let roster = repair.minions.roster.lock();
     let repair_minion = |(minion, member): (MinionId, &crate::minions::Member)| RepairMinion {
         minion,
@@ -52,6 +52,7 @@ pub(super) fn repair_minions(repair: &Repair) -> (Vec<RepairMinion>, Wanted) {
         fill: member.thousandths(member.room() - member.free()),
         share: member.thousandths(u64::from(BLOCK_BYTES_MAX)),
         leaves: member.drains,
+        is_away: away.contains(&member.registration.host),
     };
     let wanted = Wanted {
         copies: count(copies.wanted),
@@ -233,7 +234,12 @@ pub(crate) async fn survey(repair: &Repair) -> Result<(), FsError> {
             let alive = liveness.get(&minion) == Some(&Liveness::Alive);
             alive && !repair.replicas.is_damaged(block, minion)
         };
-        repair.replicas.survey.lock().page(&page, copies, there);
+        let is_used = |block| repair.reader.is_used(block).unwrap_or(true);
+        repair
+            .replicas
+            .survey
+            .lock()
+            .page(&page, copies, there, is_used);
         found.look(repair, &page, &repair_minions);
         if page.is_empty() {
             break;

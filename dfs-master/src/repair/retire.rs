@@ -157,8 +157,13 @@ mod tests {
             outgrown: false,
         };
         let mut survey = Survey::default();
-        survey.page(&[(BlockId(1), row)], (2, 3), |_, of| roster.is_alive(of));
-        survey.page(&[], (2, 3), |_, of| roster.is_alive(of));
+        survey.page(
+            &[(BlockId(1), row)],
+            (2, 3),
+            |_, of| roster.is_alive(of),
+            |_| true,
+        );
+        survey.page(&[], (2, 3), |_, of| roster.is_alive(of), |_| true);
         survey
     }
 

@@ -17,12 +17,13 @@ pub struct Tally {
 
 impl Tally {
     /// Counts a block. `usual` is the default number of copies, and `minions` the cluster size. A
-    /// replica is good if it is not lost and `there` accepts it.
+    /// replica is good if it is not lost and `there` accepts it. A block that no file uses lacks nothing.
     pub fn count(
         &mut self,
         (block, row): &(BlockId, BlockRow),
         (usual, minions): (usize, usize),
         there: impl Fn(BlockId, MinionId) -> bool,
+        is_used: impl Fn(BlockId) -> bool,
     ) {
         if row.state == BlockState::Collecting {
             return;
@@ -36,7 +37,7 @@ impl Tally {
             *self.replicas.entry(*minion).or_default() += 1;
             good += usize::from(there(*block, *minion));
         }
-        if good < row.wants.copies(usual, minions) {
+        if good < row.wants.copies(usual, minions) && is_used(*block) {
             if self.under_replicated.len() <= good {
                 self.under_replicated.resize(good + 1, 0);
             }
@@ -88,12 +89,13 @@ impl Survey {
         page: &[(BlockId, BlockRow)],
         copies: (usize, usize),
         there: impl Fn(BlockId, MinionId) -> bool,
+        is_used: impl Fn(BlockId) -> bool,
     ) {
         for one in page {
             if self.wrapped && self.from.is_none_or(|from| one.0 > from) {
                 self.end();
             }
-            self.tally.count(one, copies, &there);
+            self.tally.count(one, copies, &there, &is_used);
         }
         self.after = page.last().map(|(block, _)| *block);
         if page.is_empty() {
@@ -143,28 +145,28 @@ mod tests {
         ];
         let dead = |_, of| of != MinionId(3);
         let mut survey = Survey::default();
-        survey.page(&page, (3, 3), dead);
+        survey.page(&page, (3, 3), dead, |_| true);
         assert_eq!((survey.last(), survey.after), (None, Some(BlockId(3))));
-        survey.page(&[], (3, 3), dead);
+        survey.page(&[], (3, 3), dead, |_| true);
         let tally = survey.last().expect("a round");
         assert_eq!(tally.under_replicated, [1, 1, 1]);
         assert_eq!((tally.blocks, tally.replicas[&MinionId(3)]), (3, 3));
         survey.restart();
-        survey.page(&page[..2], (2, 3), |_, _| true);
-        survey.page(&[], (2, 3), |_, _| true);
+        survey.page(&page[..2], (2, 3), |_, _| true, |_| true);
+        survey.page(&[], (2, 3), |_, _| true, |_| true);
         assert_eq!(survey.last().expect("a round").under_replicated, [0u64; 0]);
         // A round restarted after the second block wraps around to that block.
-        survey.page(&page[..2], (3, 3), dead);
+        survey.page(&page[..2], (3, 3), dead, |_| true);
         survey.restart();
-        survey.page(&page[2..], (3, 3), dead);
-        survey.page(&[], (3, 3), dead);
+        survey.page(&page[2..], (3, 3), dead, |_| true);
+        survey.page(&[], (3, 3), dead, |_| true);
         assert_eq!(
             survey.last().expect("a round").blocks,
             2,
             "the previous round"
         );
-        survey.page(&page[..2], (3, 3), dead);
-        survey.page(&page[2..], (3, 3), dead);
+        survey.page(&page[..2], (3, 3), dead, |_| true);
+        survey.page(&page[2..], (3, 3), dead, |_| true);
         let tally = survey.last().expect("a round");
         assert_eq!(
             (tally.blocks, &tally.under_replicated[..]),

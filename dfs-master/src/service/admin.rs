@@ -1,6 +1,7 @@
 //! The master's admin RPC service, called by the `dfs` command.
 
 use super::alarms::{Health, alarms};
+use crate::machines::{self, absence, duties};
 use crate::{
     activity::overview,
     fsck::{blocks, tables},
@@ -13,7 +14,9 @@ use crate::{
     standby::stream,
 };
 use bytes::Bytes;
+use dfs_host::report::reach_alarm;
 use dfs_meta::history::space::SpaceChange;
+use dfs_meta::machines::{MachinesChange, events};
 use dfs_proto::{
     activity::Overview,
     attr::Attr,
@@ -30,6 +33,10 @@ use dfs_proto::{
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
+};
+use dfs_proto::{
+    minion::Liveness,
+    service::{Alarm, ClusterEvent, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances, Leave},
 };
 use std::{sync::Arc, time::Duration};
 use tarpc::context::Context;
@@ -142,6 +149,23 @@ impl AdminService {
         (standbys.status(&all, durable, now), missing)
     }
 
+    fn alarms(&self, health: &Health<'_>) -> Result<Vec<Alarm>, FsError> {
+        let leader = &self.leader;
+        let mut all = leader.trust.alarms();
+        all.extend(leader.member.alarms(&leader.trust));
+        all.extend(alarms(health));
+        let reach = leader.reach.lock().clone();
+        let present = health
+            .minions
+            .iter()
+            .filter(|one| one.liveness == Liveness::Alive && !health.away.contains(&one.host));
+        all.extend(present.filter_map(|one| reach_alarm(&reach, "the leader", one)));
+        all.extend(paths::conflicts_alarm(leader));
+        all.extend(requests::alarm(&leader.snapshots)?);
+        all.extend(duties::alarms(leader));
+        Ok(all)
+    }
+
     /// The state of the cluster without the sessions, which are costly to list.
     pub fn overview(&self) -> Result<Status, FsError> {
         let leader = &self.leader;
@@ -161,8 +185,9 @@ impl AdminService {
         let (standby_copies, missing_standbys) = self.standbys(log.2, now);
         let damaged_replicas = leader.repair.replicas.damaged.lock().len() as u64;
         let unwritable = policies::unwritable(&leader.repair)?;
-        let waiting = leader.repair.replicas.unsettled.lock().waiting.len();
-        let spared = leader.repair.replicas.spared.lock().len() as u64;
+        let mut waiting = leader.repair.replicas.unsettled.lock().waiting.clone();
+        let away = leader.away();
+        waiting.retain(|block| away.is_empty() && leader.reader.is_used(*block).unwrap_or(true));
         let read_only = leader.space.reserve.lock().read_only();
         let reserve = leader.space.reserve.lock().held();
         let preserved = leader.standby.preserved.lock().iter().copied().collect();
@@ -171,7 +196,7 @@ impl AdminService {
             minions: &minions,
             damaged_replicas,
             under_replicated: &under_replicated,
-            waiting,
+            waiting: waiting.len(),
             read_only,
             is_group: leader.host.group.has_several_voters(),
             reserve,
@@ -179,18 +204,14 @@ impl AdminService {
             unconfirmed: leader.standby.is_unconfirmed(),
             preserved,
             unwritable,
-            spared,
+            away,
             checkpoint_failure: leader
                 .reader
                 .checkpoint_failure()
                 .map(|why| why.to_string()),
         };
-        let mut all = leader.trust.alarms(now);
-        all.extend(leader.member.alarms(&leader.trust));
-        all.extend(alarms(&health));
-        all.extend(paths::conflicts_alarm(leader));
-        all.extend(requests::alarm(&leader.snapshots)?);
         Ok(Status {
+            alarms: self.alarms(&health)?,
             filesystem: leader.host.filesystem,
             build: leader.host.build.clone(),
             up_ms: millis(now.saturating_sub(leader.since)),
@@ -204,7 +225,6 @@ impl AdminService {
             damaged_replicas,
             surveyed,
             log,
-            alarms: all,
             minions,
             standby_copies,
             security: leader.trust.security(),
@@ -509,5 +529,36 @@ impl Admin for AdminService {
 
     async fn exclusions(self, _: Context) -> Result<Vec<Bytes>, FsError> {
         usage::excluded(&self.leader.snapshots).await
+    }
+
+    async fn fleet(self, _: Context) -> Result<Fleet, FsError> {
+        machines::fleet(&self.leader)
+    }
+
+    async fn leave(self, _: Context, machine: String, leave: Leave) -> Result<(), FsError> {
+        absence::announce(&self.leader, machine, leave).await
+    }
+
+    async fn hindrances(self, _: Context, machine: String) -> Result<Hindrances, FsError> {
+        machines::hindrances(&self.leader, &machine).await
+    }
+
+    async fn events(
+        self,
+        _: Context,
+        before: u64,
+        limit: u32,
+    ) -> Result<Vec<ClusterEvent>, FsError> {
+        events(
+            &self.leader.reader.view_tables(),
+            before,
+            limit.min(EVENTS_PER_ANSWER_MAX) as usize,
+        )
+    }
+
+    async fn expect_backup(self, _: Context, within: Option<Duration>) -> Result<(), FsError> {
+        self.leader
+            .change_machines(MachinesChange::Backup(within))
+            .await
     }
 }

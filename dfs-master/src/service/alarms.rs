@@ -1,5 +1,6 @@
 //! Derives the alarms of `dfs status` from the leader's state. Pure.
 
+use dfs_host::report::count;
 use dfs_host::report::is_full;
 use dfs_proto::{
     block::Copies,
@@ -7,6 +8,7 @@ use dfs_proto::{
     minion::Liveness,
     service::{Alarm, MinionStatus},
 };
+use std::collections::BTreeSet;
 
 /// The state from which alarms are derived.
 pub(super) struct Health<'a> {
@@ -34,8 +36,8 @@ pub(super) struct Health<'a> {
     pub(super) preserved: Vec<MinionId>,
     /// Directories whose policy demands more copies than there are minions for.
     pub(super) unwritable: usize,
-    /// Replicas of unknown blocks, spared since this master's recovery.
-    pub(super) spared: u64,
+    /// The machines whose silence is announced.
+    pub(super) away: BTreeSet<String>,
     /// Why the last checkpoint failed, if it did.
     pub(super) checkpoint_failure: Option<String>,
 }
@@ -77,7 +79,7 @@ fn of_master(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
             "Make space on the disk with the master's data.",
         ));
     }
-    if health.missing_standbys > 0 {
+    if health.missing_standbys > health.away.len() {
         let what = format!(
             "{} of the minions that should keep a copy of the master's log {}.",
             health.missing_standbys,
@@ -90,17 +92,6 @@ fn of_master(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
         alarms.push(alarm(
             what,
             "Check the minions' logs and the free space on their disks.",
-        ));
-    }
-    if health.spared > 0 {
-        let what = format!(
-            "{} replicas belong to blocks that are unknown since this master was recovered.",
-            health.spared
-        );
-        alarms.push(alarm(
-            what,
-            "They may hold the last writes before the old master was lost; they are dropped \
-             after --spare-unknown-for.",
         ));
     }
     if let Some(why) = &health.checkpoint_failure {
@@ -162,13 +153,14 @@ fn of_minions(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
         ));
     }
     for minion in health.minions {
-        of_minion(minion, alarms);
+        of_minion(minion, health.away.contains(&minion.host), alarms);
     }
 }
 
-fn of_minion(minion: &MinionStatus, alarms: &mut Vec<Alarm>) {
+fn of_minion(minion: &MinionStatus, is_away: bool, alarms: &mut Vec<Alarm>) {
     match minion.liveness {
         Liveness::Alive => {}
+_ if is_away => {}
         Liveness::Suspect => alarms.push(alarm(
             format!(
                 "Minion {} on {} has been silent for some seconds.",
@@ -178,7 +170,7 @@ fn of_minion(minion: &MinionStatus, alarms: &mut Vec<Alarm>) {
         )),
         Liveness::Dead => alarms.push(alarm(
             format!("Minion {} on {} is dead.", minion.minion, minion.host),
-            "Start it again, or remove it with `dfs minion remove`.",
+            &format!("Start it again. If its machine is lost, run `sudo dfs machine retire {}` on a master's machine.", minion.host),
         )),
     }
     let days = minion.scrub_late_ms / (24 * 3_600_000);
@@ -198,9 +190,8 @@ fn of_minion(minion: &MinionStatus, alarms: &mut Vec<Alarm>) {
         match &disk.failed {
             Some(why) => alarms.push(alarm(
                 format!("Disk {at} is out of service: {why}."),
-                "Its blocks are re-replicated from other minions. Repair it or replace it \
-                 with an empty disk (--accept-new-disks), and restart the minion; or take \
-                 it out of --data.",
+                &format!("Its blocks are copied from other minions. On {}, mount the repaired or a new disk \
+                     and run `sudo dfs disk add {path}`, or run `sudo dfs disk remove {path}`.", minion.host, path = disk.path),
             )),
             None if is_full(disk) => {
                 let remedy = "Delete files, or add disks or minions.";
@@ -214,8 +205,8 @@ fn of_minion(minion: &MinionStatus, alarms: &mut Vec<Alarm>) {
 fn of_blocks(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
     if health.damaged_replicas > 0 {
         let what = format!(
-            "{} replicas are damaged; reads use the others.",
-            health.damaged_replicas
+            "Reads avoid {}.",
+            count(health.damaged_replicas, "damaged replica")
         );
         alarms.push(alarm(
             what,
@@ -223,13 +214,13 @@ fn of_blocks(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
         ));
     }
     if let Some(lost) = health.under_replicated.first().filter(|lost| **lost > 0) {
-        let what = format!("{lost} blocks have no copy on a live minion.");
+        let what = format!("No live minion has a copy of {}.", count(*lost, "block"));
         alarms.push(alarm(what, "Start the minions that have them."));
     }
     if health.waiting > 0 {
         let what = format!(
-            "{} blocks without a writer cannot be sealed until their minions respond.",
-            health.waiting
+            "{} without a writer cannot be sealed until the minions respond.",
+            count(health.waiting as u64, "block")
         );
         alarms.push(alarm(what, "Start the missing minions."));
     }
@@ -274,13 +265,13 @@ mod tests {
             unconfirmed: true,
             preserved: vec![MinionId(2)],
             unwritable: 1,
-            spared: 3,
+            away: BTreeSet::new(),
             checkpoint_failure: Some("no".to_owned()),
         };
         let alarms = alarms(&health);
         let whats: Vec<&str> = alarms.iter().map(|alarm| alarm.what.as_str()).collect();
         assert!(whats[0].contains("read-only"));
-        assert_eq!(whats.len(), 12, "{whats:#?}");
+        assert_eq!(whats.len(), 11, "{whats:#?}");
         assert!(alarms.iter().all(|alarm| !alarm.remedy.is_empty()));
     }
 }

@@ -16,6 +16,7 @@ use dfs_proto::{
     service::Control,
 };
 use parking_lot::Mutex;
+use std::net::{IpAddr, SocketAddr};
 use std::{collections::HashMap, sync::Arc};
 use tarpc::context::Context;
 
@@ -27,6 +28,8 @@ pub struct ControlService {
     /// Each minion's report cursor: the next page number and the last block listed.
     pub reports: Arc<Mutex<HashMap<MinionId, (u32, BlockId)>>>,
     admission: Arc<Mutex<Admission>>,
+    /// The caller's IP address.
+    from: Option<IpAddr>,
 }
 
 impl ControlService {
@@ -35,14 +38,19 @@ impl ControlService {
         ControlService {
             leader,
             reports: Arc::default(),
+            from: None,
             admission: Arc::default(),
         }
     }
 
     /// The service for a new link.
-    pub fn for_link(&self) -> ControlService {
+    pub fn for_link(&self, from: &str) -> ControlService {
         ControlService {
             admission: Arc::default(),
+            from: from
+                .parse()
+                .ok()
+                .map(|at: SocketAddr| at.ip().to_canonical()),
             ..self.clone()
         }
     }
@@ -77,6 +85,15 @@ impl Control for ControlService {
         }
         limits::registration(&mut registration)?;
         self.admit(&registration, accept_new_disks)?;
+        let stated = registration.addresses.first().cloned().unwrap_or_default();
+        let moved = registration
+            .minion
+            .and_then(|minion| leader.machines().moved.remove(&minion));
+        if let Some(((was, working), first)) = moved.zip(registration.addresses.first_mut())
+            && was == stated
+        {
+            *first = working;
+        }
         let outcome = leader
             .act(Act::RegisterMinion(registration.clone()))
             .await?;
@@ -94,6 +111,7 @@ impl Control for ControlService {
             roster.register(minion, registration, incarnation, leader.now());
             if let Some(member) = roster.current(minion, incarnation) {
                 member.link = Some(self.admission.lock().link());
+                member.origin = (stated, self.from);
             }
         }
         self.reports.lock().remove(&minion);
@@ -225,7 +243,11 @@ impl Control for ControlService {
             .repair
             .find_missing(minion, from, to, &replicas, &mut news)
             .await?;
+        let has_lost = news.iter().any(|(.., news)| *news == ReplicaNews::Lost);
         leader.repair.log_news(news).await?;
+        if has_lost {
+            leader.repair.replicas.survey.lock().outdate();
+        }
         if last {
             self.reports.lock().remove(&minion);
             if let Some(member) = leader.minions.roster.lock().current(minion, incarnation) {

@@ -2,6 +2,7 @@
 //!
 //! A replaced master must ask, because its minions poll another address.
 
+use dfs_proto::wire::MACHINES_REVISION;
 use dfs_proto::{
     id::FilesystemId,
     log::{Kept, LogReceipt, StandbyFile},
@@ -12,6 +13,7 @@ use dfs_proto::{
     },
 };
 use dfs_trust::{Authority, IdentityId, Principal, Role};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// A minion's description of its standby copy.
@@ -89,4 +91,30 @@ impl Testimony {
             .read_standby(within(patience), StandbyFile::Receipt, 0);
         LogReceipt::decode(&read.await.ok()?.ok()?.0)
     }
+}
+
+/// Tells a silent minion the address from which this master reaches it, with the master's port.
+pub(super) async fn summon(
+    minion: &Registration,
+    filesystem: FilesystemId,
+    keyring: &Keyring,
+    (port, patience): (u16, Duration),
+) -> Option<()> {
+    let greeting = Greeting {
+        service: ServiceKind::Minion,
+        filesystem: Some(filesystem),
+    };
+    let link = dial_as(
+        keyring,
+        &minion.addresses.first()?.parse().ok()?,
+        &greeting,
+        patience,
+    )
+    .await
+    .ok()?
+    .link;
+    let own = SocketAddr::new(link.local_ip()?.to_canonical(), port).to_string();
+    let link = Some(Revised::<MinionClient>::over(link))
+        .filter(|link| link.revision >= MACHINES_REVISION)?;
+    link.client.summon(within(patience), own).await.ok()?.ok()
 }

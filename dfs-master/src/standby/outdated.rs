@@ -3,6 +3,7 @@
 //! The evidence is a standby copy with entries that this log lacks. A minion presents its copy when
 //! it polls. The master also asks, at its start and while a minion is silent.
 
+use super::inquiry::summon;
 use super::{
     inquiry::{Testimony, keyring_of},
     state::StandbyState,
@@ -199,6 +200,22 @@ async fn inquire(standby: &StandbyState, minions: Vec<(MinionId, Registration)>)
         Some(())
     });
     join_all(asking).await;
+    // A restored master takes no minions until its identities are confirmed: it may be a drill.
+    let is_current =
+        is_secured && standby.outdated.borrow().is_none() && standby.trust.alarms().is_empty();
+    let port = standby
+        .trust
+        .secrets
+        .ports
+        .lock()
+        .iter()
+        .find_map(|at| at.rsplit(':').next()?.parse().ok());
+    if let Some(port) = port.filter(|_| is_current) {
+        let calls = minions
+            .iter()
+            .map(|(_, minion)| summon(minion, standby.host.filesystem, keyring, (port, PATIENCE)));
+        join_all(calls).await;
+    }
 }
 
 impl StandbyState {

@@ -13,6 +13,7 @@ mod refusals;
 pub(crate) mod renewal;
 mod secrets;
 mod state;
+mod stored;
 mod tokens;
 
 pub use access::Access;

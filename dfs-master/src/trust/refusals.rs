@@ -1,9 +1,9 @@
-//! Recent refusals by peer, for an alarm and for at most one log line a minute. Pure.
+//! Recent refusals by peer, for a note and for at most one log line a minute. Pure.
 
 use dfs_proto::service::Alarm;
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-/// The interval between two log lines about one peer, and the lifetime of the alarm.
+/// The interval between two log lines about one peer, and the lifetime of the note.
 const PERIOD: Duration = Duration::from_secs(60);
 /// The maximum number of peers logged in one period.
 const PEERS_MAX: usize = 256;
@@ -41,8 +41,8 @@ impl Refusals {
         let (at, peer, why) = self.latest.as_ref()?;
         (now < *at + PERIOD).then(|| Alarm {
             what: format!("{} {peer} within the last minute: {why}.", Alarm::REFUSED),
-            remedy: "Stop that machine's daemons or invite it; the master's log names all \
-                     refused peers."
+            remedy: "If this repeats, stop that machine's daemons or invite it; the master's log \
+                     names all refused peers."
                 .to_owned(),
         })
     }

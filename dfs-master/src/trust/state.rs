@@ -246,7 +246,10 @@ impl TrustState {
 
     /// Whether a valid identity or a usable token is limited to this directory.
     pub fn uses_subtree(&self, directory: InodeId) -> bool {
-        let invited = self.tokens.lock().uses_subtree(directory, self.now());
+        let invited = self.tokens.lock().uses_subtree(directory, self.now())
+            || self.machines().tokens.values().any(|token| {
+                token.invite.rights.below == Some(directory) && token.until > self.host.clock.wall()
+            });
         let uses = |row: &IdentityRow| {
             row.state != IdentityState::Revoked && row.rights.below == Some(directory)
         };
@@ -271,14 +274,14 @@ impl TrustState {
             .send_if_modified(|all| all.insert(minion, serial) != Some(serial));
     }
 
-    /// Raises the alarm for a refused link, which the listener has logged.
+    /// Notes a refused link, which the listener has logged.
     pub fn refused_link(&self, from: &str, why: &str) {
         if self.is_secured() {
             self.refusals.lock().note(from, why, self.now());
         }
     }
 
-    /// Raises the alarm for a refused call, and logs one line a minute for each peer.
+    /// Notes a refused call, and logs one line a minute for each peer.
     pub fn refused(&self, from: &str, why: &str, now: Duration) {
         let mut refusals = self.refusals.lock();
         refusals.note(from, why, now);
@@ -300,8 +303,13 @@ impl TrustState {
         })
     }
 
+    /// The note about a recently refused peer.
+    pub fn refusal(&self) -> Option<Alarm> {
+        self.refusals.lock().alarm(self.now())
+    }
+
     /// The alarms about trust, worst first.
-    pub fn alarms(&self, now: Duration) -> Vec<Alarm> {
+    pub fn alarms(&self) -> Vec<Alarm> {
         let mut waiting = self.identities();
         waiting.retain(|(_, row)| row.state == IdentityState::Unconfirmed);
         let unconfirmed = (!waiting.is_empty()).then(|| Alarm {
@@ -313,8 +321,7 @@ impl TrustState {
                      run `dfs identity confirm --all`."
                 .to_owned(),
         });
-        let refused = self.refusals.lock().alarm(now);
-        [self.lost_authority(), unconfirmed, refused]
+        [self.lost_authority(), unconfirmed]
             .into_iter()
             .flatten()
             .collect()

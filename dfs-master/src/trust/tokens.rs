@@ -23,8 +23,8 @@ pub enum TokenError {
          `dfs invite`"
     )]
     Unknown,
-    /// The token's hour has passed.
-    #[error("the token has expired after 1 h; get a new one with `dfs invite`")]
+    /// The token's time has passed.
+    #[error("the token has expired; get a new one with `dfs invite`")]
     Expired,
     /// The token has admitted this machine.
     #[error(
@@ -32,6 +32,11 @@ pub enum TokenError {
          `dfs revoke`; get a new token with `dfs invite`"
     )]
     Used(String),
+    /// The token has admitted its number of machines.
+    #[error(
+        "the token has admitted all its machines, which `dfs audit` lists; get a new one with `dfs invite`"
+    )]
+    Spent,
 }
 
 #[derive(Debug)]

@@ -58,6 +58,9 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Policy(_) => row::<PolicyRow>(key, value),
         Key::Ample(_) => row::<AmpleRow>(key, value),
         Key::Identity(_) => row::<IdentityRow>(key, value),
+        Key::Event(_) => row::<crate::tables::rows::EventRow>(key, value),
+        Key::Counter(Counter::Machines) => row::<crate::tables::rows::MachinesRow>(key, value),
+        Key::Counter(Counter::Facts) => row::<crate::tables::rows::FactsRow>(key, value),
         Key::Audit(_) => row::<AuditRow>(key, value),
         Key::Version { .. } => Version::decode(key, value)
             .map(drop)

@@ -4,6 +4,7 @@
 //! undoes a revocation (T6).
 
 use super::{audit_log, query};
+use crate::machines::{self, MachinesChange};
 use crate::tables::{
     rows::{AuditRow, IdentityRow, RenewalRow, SecurityRow},
     txn::{Rows, Txn},
@@ -120,6 +121,7 @@ pub fn apply(
             ("revoke", "all identities of the lost authority".to_owned())
         }
         TrustChange::Suspend => {
+            machines::apply(txn, now, &MachinesChange::VoidTokens)?;
             set_all(txn, IdentityState::Unconfirmed)?;
             ("restore", "all identities await confirmation".to_owned())
         }

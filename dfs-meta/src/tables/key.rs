@@ -92,6 +92,8 @@ pub enum Key<'a> {
     Session(SessionId),
     /// `a session`: the blocks of the session's earlier processes.
     Abandoned(SessionId),
+    /// `e number`: an entry of the event log.
+    Event(u64),
     /// `O session inode`: an inode that a session holds open.
     Open {
         /// The session.
@@ -187,6 +189,10 @@ pub enum Counter {
     Renewal,
     /// The results of earlier undos.
     Undone,
+    /// `C m`: absences, tokens and schedules.
+    Machines,
+    /// `C l`: the state that the event log has reached.
+    Facts,
 }
 
 impl Counter {
@@ -208,6 +214,8 @@ impl Counter {
             Counter::SnapshotSpace => b'o',
             Counter::Renewal => b'w',
             Counter::Undone => b'd',
+            Counter::Machines => b'm',
+            Counter::Facts => b'l',
         }
     }
 }
@@ -408,6 +416,7 @@ impl Key<'_> {
             Key::Policy(directory) => of(b'P').u64(directory.0),
             Key::Ample(block) => of(b'J').u64(block.0),
             Key::Identity(identity) => of(b'V').u64(identity.0),
+            Key::Event(number) => of(b'e').u64(number),
             Key::Audit(number) => of(b'A').u64(number),
             Key::Version { of: row, until } => of(b'v').then(row).then(&[0]).u32(until),
             Key::Counter(counter) => of(b'C').then(&[counter.letter()]),
@@ -471,6 +480,7 @@ impl Key<'_> {
             b'P' => parts.u64().map(|inode| Key::Policy(InodeId(inode))),
             b'J' => parts.u64().map(|block| Key::Ample(BlockId(block))),
             b'V' => parts.u64().map(|id| Key::Identity(IdentityId(id))),
+            b'e' => parts.u64().map(Key::Event),
             b'A' => parts.u64().map(Key::Audit),
             b'v' => parts.version(),
             b'C' => parts.counter(),
@@ -562,6 +572,8 @@ impl<'a> Parts<'a> {
             b'k' => Counter::KeyNumber,
             b'w' => Counter::Renewal,
             b'd' => Counter::Undone,
+            b'm' => Counter::Machines,
+            b'l' => Counter::Facts,
             b'e' => Counter::Era,
             b'h' => Counter::History,
             b'u' => Counter::Undo,

@@ -67,7 +67,11 @@ pub(super) fn lock(paths: &[PathBuf]) -> Result<Locked<'_>, DaemonError> {
 
 fn lock_one(path: &Path) -> Result<(FolderLock, Arc<dyn Disk>), DaemonError> {
     let lock = folder::lock(path)?;
-    folder::restrict(path, "marker", &["blocks", "keepsake", "scrubbed"]);
+    folder::restrict(
+        path,
+        "marker",
+        &["blocks", "keepsake", "scrubbed", "accepted"],
+    );
     let unopened = |why| machine(format!("cannot open {}", path.display()), why);
     Ok((lock, RealDisk::open(path).map_err(unopened)?))
 }
@@ -93,6 +97,7 @@ pub(super) fn open(
     let mut drives = Vec::new();
     for (DataDisk { path, disk }, seen) in disks.into_iter().zip(sightings) {
         let mut new_id = || DiskId(random.random());
+        let unmounted = unmounted.filter(|_| !is_accepted(&*disk));
         let (id, is_new, failure) = match (seen.map(|seen| seen.marker), unmounted) {
             (Ok(Some(marker)), _) => (marker.disk, false, None),
             (Ok(None), None) => (new_id(), true, None),
@@ -131,6 +136,11 @@ pub(super) fn open(
     let catalog = Catalog::open(store.drives(), filesystem);
     let catalog = catalog.map_err(|why| machine("cannot open the standby copy".into(), why))?;
     Ok((store, catalog, owner))
+}
+
+/// Whether `dfs disk add` has declared the directory a new disk, as opposed to a bare mount point.
+pub(super) fn is_accepted(disk: &dyn Disk) -> bool {
+    disk.open("accepted").is_ok()
 }
 
 fn look(DataDisk { path, disk }: &DataDisk) -> Result<Sighting, DaemonError> {

@@ -107,6 +107,8 @@ impl<S> Guarded<S> {
             Call::Whoami { .. }
             | Call::Standby { .. }
             | Call::ReadStandby { .. }
+            | Call::Summon { .. }
+            | Call::Master { .. }
             | Call::Lineage { .. } => {}
         }
         Ok(None)

@@ -13,6 +13,8 @@ pub(super) fn roles(call: &Call) -> &'static [Role] {
         Call::GivenUp { .. } => &[Minion],
         Call::Measure { .. } | Call::Look { .. } | Call::Held { .. } => &[Master, Admin],
         Call::Standby { .. } | Call::ReadStandby { .. } | Call::Lineage { .. } => &[Master],
+        Call::Summon { .. } => &[Master],
+        Call::Master { .. } => &[Client],
         Call::Probe { .. } => &[Admin],
         Call::Whoami { .. } => &[Client, Minion, Master, Admin],
     }
@@ -32,6 +34,8 @@ pub(super) fn rejection(call: &Call, error: BlockError) -> Reply {
         Call::ReadStandby { .. } => Reply::ReadStandby(Err(error)),
         Call::Lineage { .. } => Reply::Lineage(Err(error)),
         Call::Probe { .. } => Reply::Probe(Err(error.to_string())),
+        Call::Summon { .. } => Reply::Summon(Err(error)),
+        Call::Master { .. } => Reply::Master(Err(error)),
         Call::Whoami { .. } => Reply::Whoami(None),
     }
 }

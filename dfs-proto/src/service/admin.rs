@@ -1,6 +1,7 @@
 //! The master's admin RPC service, used by `dfs`: status, quotas, policies, drains, checks and
 //! backups.
 
+use super::{ClusterEvent, Fleet, Hindrances, Leave};
 use crate::{
     activity::Overview,
     attr::Attr,
@@ -24,6 +25,7 @@ use crate::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// A problem that needs an operator's attention.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -35,7 +37,7 @@ pub struct Alarm {
 }
 
 impl Alarm {
-    /// The opening words of the alarm that names a refused machine.
+    /// The opening words of the note that names a refused machine.
     pub const REFUSED: &str = "The master refused";
     /// The first words of the alarm about silent voters, which the verdict always includes.
     pub const SILENT_MASTERS: &str = "Masters answering: ";
@@ -355,4 +357,19 @@ pub trait Admin {
 
     /// Removes a member other than the leader from the group.
     async fn remove_master(member: u32) -> Result<(), FsError>;
+
+    /// Describes all machines. This and the following calls need revision 4.
+    async fn fleet() -> Result<Fleet, FsError>;
+
+    /// Begins or ends a machine's absence. A minion may do that for its own machine, for up to an hour.
+    async fn leave(machine: String, leave: Leave) -> Result<(), FsError>;
+
+    /// The reasons against stopping a machine now. Scans all blocks.
+    async fn hindrances(machine: String) -> Result<Hindrances, FsError>;
+
+    /// At most `limit` events before number `before`, newest first.
+    async fn events(before: u64, limit: u32) -> Result<Vec<ClusterEvent>, FsError>;
+
+    /// Records a complete backup and the time until the next; `None` ends the schedule.
+    async fn expect_backup(within: Option<Duration>) -> Result<(), FsError>;
 }

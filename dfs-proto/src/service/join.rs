@@ -5,6 +5,7 @@ use crate::{
     id::{DiskId, FilesystemId, MinionId},
     service::identity::Rights,
 };
+use dfs_trust::IdentityId;
 use dfs_trust::{Certificates, JoinSecret, KeyRequest, Principal, Role};
 use serde::{Deserialize, Serialize};
 
@@ -39,4 +40,11 @@ pub struct Admitted {
 pub trait Join {
     /// Uses up a token. The same keys may ask again, also of a later leader.
     async fn join(application: Application) -> Result<Admitted, FsError>;
+
+    /// The token's roles that a machine with these identities lacks. Needs revision 4.
+    async fn missing_roles(
+        secret: JoinSecret,
+        machine: String,
+        held: Vec<IdentityId>,
+    ) -> Result<Vec<Role>, FsError>;
 }

@@ -138,4 +138,11 @@ pub trait Minion {
 
     /// Revision 2. The highest lineage of a group that this minion has followed, or 0.
     async fn lineage() -> Result<u64, BlockError>;
+
+    /// Names the caller's address to a minion that has lost its master. This and the next call need
+    /// revision 4.
+    async fn summon(master: String) -> Result<(), BlockError>;
+
+    /// The address of the master that this minion follows, if it has moved.
+    async fn master() -> Result<Option<String>, BlockError>;
 }

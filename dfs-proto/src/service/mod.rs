@@ -8,6 +8,7 @@ mod history;
 mod identity;
 mod join;
 mod locator;
+mod machines;
 mod master;
 mod minion;
 mod space;
@@ -40,6 +41,9 @@ pub use join::{Admitted, Application, Join, JoinClient, JoinRequest, JoinRespons
 pub use locator::{
     GroupStatus, Located, Locator, LocatorClient, LocatorRequest, LocatorResponse, MasterRole,
     MasterStatus,
+};
+pub use machines::{
+    ClusterEvent, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances, Leave, MachineStatus, Presence, Reach,
 };
 pub use master::{Master, MasterClient, MasterRequest, MasterResponse};
 pub use minion::{Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked};

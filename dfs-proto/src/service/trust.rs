@@ -124,4 +124,18 @@ pub trait Trust {
 
     /// Admits a client whose certificates come from an external issuer. Idempotent.
     async fn add_client(name: String, rights: Rights) -> Result<Principal, FsError>;
+
+    /// Issues a token for several machines, which later leaders accept too. This and the following
+    /// calls need revision 4.
+    async fn invite_many(
+        invite: Invite,
+        machines: u32,
+        lifetime: Duration,
+    ) -> Result<Secret<String>, FsError>;
+
+    /// Voids all tokens.
+    async fn cancel_invites() -> Result<(), FsError>;
+
+    /// Like `revoke`, for a machine that is not suspected: the authority stays.
+    async fn retire(identities: Vec<IdentityId>, lose_blocks: bool) -> Result<Revocation, FsError>;
 }

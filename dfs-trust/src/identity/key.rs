@@ -26,6 +26,12 @@ const P256_PREFIX: &[u8] = b"\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x0
 pub struct KeyHash(pub [u8; 32]);
 
 impl KeyHash {
+    /// The hash of a key, or of a token's secret.
+    pub fn of(bytes: &[u8]) -> KeyHash {
+        let hash = digest::digest(&digest::SHA256, bytes);
+        KeyHash(hash.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }
+
     pub(crate) fn prefix<const N: usize>(&self) -> [u8; N] {
         std::array::from_fn(|index| self.0[index])
     }
@@ -50,8 +56,7 @@ pub struct PublicKey(pub(crate) Vec<u8>);
 impl PublicKey {
     /// The hash that the master records for an identity.
     pub fn hash(&self) -> KeyHash {
-        let hash = digest::digest(&digest::SHA256, &self.0);
-        KeyHash(hash.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+        KeyHash::of(&self.0)
     }
 
     /// The curve point, if this is a P-256 key.

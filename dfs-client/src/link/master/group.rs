@@ -20,6 +20,13 @@ impl Master {
         &self.masters
     }
 
+    /// Whether a lone master is silent, and this client could verify one at another address.
+    pub(crate) fn may_have_moved(&self) -> bool {
+        self.lease.ends_by(self.clock.monotonic())
+            && !self.masters.are_several()
+            && self.keyring().principal().is_some()
+    }
+
     /// Connects to the leader, or to its successor if one is announced meanwhile.
     pub(super) async fn dial(
         &self,

@@ -17,6 +17,7 @@ use dfs_proto::{
     view::{Cookie, Listing},
     wire::{GROUP_REVISION, Revised},
 };
+use dfs_proto::{service::Fleet, wire::MACHINES_REVISION};
 use parking_lot::Mutex;
 use std::{collections::HashSet, io::ErrorKind};
 use tarpc::{ServerError, client::RpcError, context::Context};
@@ -58,6 +59,7 @@ impl Calls {
         request: AdminRequest,
     ) -> Result<AdminResponse, ServerError> {
         use {AdminRequest as Call, AdminResponse as To};
+        let root = Asker::privileged();
         Ok(match request {
             Call::Status {} => To::Status(self.status(context).await),
             Call::Find { path } => To::Find(self.find(context, path).await),
@@ -95,19 +97,17 @@ impl Calls {
             {
                 To::Masters(relayed(client.masters(context).await))
             }
-            Call::History { subject, after } => To::History(
-                self.history(context, Asker::privileged(), subject, after)
-                    .await,
-            ),
+            Call::Fleet {} => To::Fleet(self.fleet(context).await),
+            Call::History { subject, after } => {
+                To::History(self.history(context, root, subject, after).await)
+            }
             Call::HistoryAs {
                 asker,
                 subject,
                 after,
             } => To::HistoryAs(self.history(context, asker, subject, after).await),
             Call::Undo { request } => {
-                let answer = self
-                    .undo(context, Asker::privileged(), request, false)
-                    .await;
+                let answer = self.undo(context, root, request, false).await;
                 To::Undo(answer.map(|answer| answer.state))
             }
             Call::UndoAs {
@@ -139,6 +139,17 @@ impl Calls {
         let mut status = relayed(self.master()?.status(context).await)?;
         status.reduce_to_health();
         Ok(status)
+    }
+
+    async fn fleet(&self, context: Context) -> Result<Fleet, FsError> {
+        if self.revised()?.revision < MACHINES_REVISION {
+            return Err(FsError::Invalid(
+                "the master runs an earlier build".to_owned(),
+            ));
+        }
+        let mut fleet = relayed(self.master()?.fleet(context).await)?;
+        fleet.reduce_to_health();
+        Ok(fleet)
     }
 
     async fn snapshots(&self, context: Context) -> Result<Snapshots, FsError> {

@@ -44,7 +44,7 @@ pub(crate) fn admit<'a>(
         return Ok(None);
     }
     let admitted = match request {
-        Call::Status {} | Call::Snapshots {} | Call::Masters {} => Ok(()),
+        Call::Status {} | Call::Snapshots {} | Call::Masters {} | Call::Fleet {} => Ok(()),
         // The service still checks that the path is absolute.
         Call::Find { path } => {
             let resolved = find(bounds, path);
@@ -71,6 +71,10 @@ pub(crate) fn admit<'a>(
         | Call::Exclusions {}
         | Call::Drain { .. }
         | Call::Lead { .. }
+        | Call::Leave { .. }
+        | Call::Hindrances { .. }
+        | Call::Events { .. }
+        | Call::ExpectBackup { .. }
         | Call::RemoveMaster { .. }
         | Call::RemoveMinion { .. }
         | Call::Blocks { .. }

@@ -1,5 +1,6 @@
 //! Guards the services of the `dfs` command: administration, trust and joining.
 
+use super::Guard;
 use super::{link::Guarded, table::Call};
 use crate::{
     access::{
@@ -14,8 +15,33 @@ use dfs_proto::service::{
     Admin, AdminRequest, AdminResponse, Join, JoinRequest, JoinResponse, Trust, TrustRequest,
     TrustResponse,
 };
+use dfs_proto::{error::FsError, service::Leave};
 use dfs_trust::Role;
+use std::time::Duration;
 use tarpc::{ServerError, context::Context, server::Serve};
+
+/// The longest absence that a machine may announce without an administrator.
+const OWN_LEAVE_MAX: Duration = Duration::from_secs(3600);
+
+impl Guard {
+    /// Lets a minion announce only short absences of its own machine.
+    fn limit_leave(&self, request: &AdminRequest) -> Result<(), FsError> {
+        let minion = self.identity(Role::Minion).filter(|_| self.is_certified());
+        let (Some(identity), AdminRequest::Leave { machine, leave }) = (minion, request) else {
+            return Ok(());
+        };
+        let is_own = self
+            .leader
+            .trust
+            .identity(identity)
+            .is_some_and(|row| row.machine.eq_ignore_ascii_case(machine));
+        let is_long = matches!(leave, Leave::Planned(time) | Leave::IfSafe(time) | Leave::Now(time) if *time > OWN_LEAVE_MAX);
+        match is_own && !is_long {
+            true => Ok(()),
+            false => Err(FsError::Denied("this machine may mark only itself, for at most 1 h; run the command on a master's machine".to_owned())),
+        }
+    }
+}
 
 impl Serve for Guarded<AdminService> {
     type Req = AdminRequest;
@@ -27,7 +53,10 @@ impl Serve for Guarded<AdminService> {
         mut request: Self::Req,
     ) -> Result<Self::Resp, ServerError> {
         let Guarded { guard, service } = self;
-        if let Err(error) = guard.permit(&request) {
+        if let Err(error) = guard
+            .permit(&request)
+            .and_then(|()| guard.limit_leave(&request))
+        {
             return Ok(request.refuse(error));
         }
         // A caller on the socket may do everything, unless it names an identity with another root.
@@ -68,10 +97,11 @@ impl Serve for Guarded<AdminService> {
         if let Some(confined) = confined {
             confined.translate(&mut reply);
         }
-        if guard.is_certified() && guard.identity(Role::Client).is_some() {
+        if guard.is_certified() && guard.identity(Role::Admin).is_none() {
             match &mut reply {
                 AdminResponse::Status(Ok(status)) => status.reduce_to_health(),
-                // `dfs status` and `dfs policy show` ask for these, and a refusal raises an alarm.
+                AdminResponse::Fleet(Ok(fleet)) => fleet.reduce_to_health(),
+                // `dfs status` and `dfs policy show` ask for these, and a refusal would be logged.
                 AdminResponse::Evictions(Ok(evictions)) => evictions.clear(),
                 AdminResponse::Exclusions(Ok(paths)) => paths.clear(),
                 _ => {}

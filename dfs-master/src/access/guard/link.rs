@@ -60,16 +60,19 @@ impl Guard {
             Class::Certified(role) => Some(*role),
             Class::Open | Class::Anonymous => None,
         });
-        let local = "run `sudo dfs` on the master's machine";
+        let local = "run `sudo dfs` on a master's machine";
         let remedy = match role {
             None => local.to_owned(),
             Some(Role::Admin) => format!("{local}, or join with a token of `dfs invite admin`"),
             Some(role) => format!("it needs the identity of a {role}"),
         };
-        Err(self.deny(format!("{caller} may not call {}; {remedy}", call.name())))
+        self.deny(format!("{caller} may not call {}", call.name()));
+        Err(FsError::Denied(format!(
+            "{caller} may not do this; {remedy}"
+        )))
     }
 
-    /// Records a refusal for the alarm and the log, and returns its error.
+    /// Records a refusal for `dfs status` and the log, and returns its error.
     pub(super) fn deny(&self, why: String) -> FsError {
         let leader = &self.leader;
         leader.trust.refused(self.access.from(), &why, leader.now());

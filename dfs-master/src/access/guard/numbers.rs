@@ -83,7 +83,8 @@ impl Guard {
 fn unmounted(minion: MinionId) -> FsError {
     FsError::Invalid(format!(
         "the data directories are empty, but this identity belongs to minion {minion}. If a disk \
-         is not mounted, mount it; if it was replaced, start once with --accept-new-disks. Another \
+         is not mounted, mount it; if it was replaced, run `sudo dfs disk add DIR`, or start \
+         once with --accept-new-disks. Another \
          minion needs its own identity, from `dfs invite minion`"
     ))
 }

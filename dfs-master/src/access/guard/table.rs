@@ -95,6 +95,9 @@ permit! { AdminRequest, AdminResponse,
     ],
     [OPEN, ADMIN, CLIENT] => [SnapshotSpace, Evictions, Exclusions, Masters],
     [OPEN, ADMIN] => [SnapshotDirectories, SetSnapshotFloor, SetExclusion, Lead, RemoveMaster],
+    [OPEN, ADMIN, CLIENT, MINION] => [Fleet, Hindrances],
+    [OPEN, ADMIN, MINION] => [Leave],
+    [OPEN, ADMIN] => [Events, ExpectBackup],
 }
 
 // A plain link never manages trust: a token or key would outlast the closing of the file system.
@@ -102,11 +105,12 @@ permit! { TrustRequest, TrustResponse,
     [] => [Init, ExportAuthority, Issuer],
     [ADMIN] => [
         Close, Invite, Identities, SetRights, Revoke, Confirm, Audit, RenewAuthority, AddClient,
+        InviteMany, CancelInvites, Retire,
     ],
     [CLIENT, MINION, MASTER, ADMIN] => [Renew],
 }
 
 // The token authorizes this call.
 permit! { JoinRequest, JoinResponse,
-    [ANONYMOUS, CLIENT, MINION, MASTER, ADMIN] => [Join],
+    [ANONYMOUS, CLIENT, MINION, MASTER, ADMIN] => [Join, MissingRoles],
 }

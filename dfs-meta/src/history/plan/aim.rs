@@ -127,7 +127,9 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
         for (directory, during) in places {
             let (read, last) = (&(self.view)(), during.end.saturating_sub(1));
             for one in tree::removals(read, (history, last), *directory, name)? {
-                let is_gone = read.row::<InodeRow>(one.inode)?.is_none_or(|row| row.links == 0);
+                let is_gone = read
+                    .row::<InodeRow>(one.inode)?
+                    .is_none_or(|row| row.links == 0);
                 if during.contains(&one.snapshot.number)
                     && one.time.seconds >= since
                     && (is_gone || one.is_loss(read, history)?)

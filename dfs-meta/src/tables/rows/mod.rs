@@ -8,6 +8,7 @@ mod history;
 mod inline;
 mod inode;
 mod lock;
+mod machines;
 mod minion;
 mod quota;
 mod reply;
@@ -31,6 +32,7 @@ pub use history::{
 pub use inline::InlineRow;
 pub use inode::{Body, Exclusion, InodeRow};
 pub use lock::{LockRow, LockedRow};
+pub use machines::{Absence, EventRow, Fact, FactsRow, MachinesRow, StoredToken};
 pub use minion::MinionRow;
 pub use quota::{Counted, PolicyRow, QuotaRow, UncountedRow};
 pub use reply::{ProgressRow, Remembered, ReplyRow};

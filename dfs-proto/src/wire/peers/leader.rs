@@ -23,6 +23,8 @@ pub(super) struct Knowledge {
     /// The latest membership, once there has been a group.
     pub(super) group: Option<Remembered>,
     leader: Option<Announced>,
+    /// An address to which a lone master may have moved.
+    pub(super) hint: Option<Address>,
     /// The configured addresses whose first poll has not ended.
     untried: BTreeSet<Address>,
     /// Cancelled when another leader of the group is announced.
@@ -36,6 +38,7 @@ impl Knowledge {
             configured,
             group,
             leader: None,
+            hint: None,
             superseded: CancellationToken::new(),
         }
     }
@@ -50,7 +53,12 @@ impl Knowledge {
     /// The addresses to poll.
     pub(super) fn polled(&self) -> BTreeSet<Address> {
         let learned = self.group.iter().flat_map(|group| &group.masters);
-        self.configured.iter().chain(learned).cloned().collect()
+        self.configured
+            .iter()
+            .chain(learned)
+            .chain(&self.hint)
+            .cloned()
+            .collect()
     }
 
     /// The addresses to dial for requests; `None` while the polls have not decided that.
@@ -82,8 +90,24 @@ impl Knowledge {
         }) {
             return false;
         }
-        if known.is_some() || located.addresses.len() > 1 {
-            self.learn(located);
+        let is_hinted = self.hint.as_ref() == Some(address);
+        let latest = self
+            .leader
+            .as_ref()
+            .map_or((0, 0), |one| (one.lineage, one.epoch));
+        if is_hinted
+            && located
+                .epoch
+                .is_none_or(|epoch| (located.lineage, epoch) < latest)
+        {
+            return false;
+        }
+        if known.is_some() || located.addresses.len() > 1 || is_hinted {
+            self.learn(located, address);
+        }
+        if is_hinted {
+            self.hint = None;
+            self.leader.iter_mut().for_each(|old| old.answers = false);
         }
         let Some(epoch) = located.epoch else {
             return true;
@@ -106,12 +130,18 @@ impl Knowledge {
         true
     }
 
-    fn learn(&mut self, located: &Located) {
+    fn learn(&mut self, located: &Located, from: &Address) {
         let mut masters: Vec<Address> =
             located.addresses.iter().flat_map(|at| at.parse()).collect();
         // A restored master names no address, and is found at one of the earlier ones.
         if let Some(earlier) = self.group.take().filter(|_| masters.is_empty()) {
             masters = earlier.masters;
+        }
+        if located.addresses.len() <= 1
+            && !self.configured.contains(from)
+            && !masters.contains(from)
+        {
+            masters = vec![from.clone()];
         }
         self.group = Some(Remembered {
             filesystem: located.filesystem,

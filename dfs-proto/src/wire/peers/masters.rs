@@ -115,6 +115,17 @@ impl Masters {
         })
     }
 
+    /// Also polls this address, and follows a master there unless it is outdated. Only a process with an
+    /// identity can verify that master.
+    pub fn hint(&self, address: &str) {
+        self.knowledge.send_if_modified(|knowledge| {
+            let is_new =
+                |at: &Address| matches!(at, Address::Tcp(_)) && !knowledge.polled().contains(at);
+            let new = address.parse().ok().filter(is_new);
+            new.map(|new| knowledge.hint = Some(new)).is_some()
+        });
+    }
+
     /// Waits between two attempts. Returns early when another leader is announced.
     pub async fn pause(&self, time: Duration) {
         let superseded = self.knowledge.borrow().superseded.clone();

@@ -1,6 +1,7 @@
 //! Groups of masters: failovers, changes of the members, and the loss of a majority.
 
 mod failover;
+mod machines;
 mod members;
 mod private;
 mod upgrade;

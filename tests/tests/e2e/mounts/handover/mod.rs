@@ -18,7 +18,8 @@ fn reload(point: &Path) -> shell::Ended {
 /// The first mount's entry of `dfs mounts --json`.
 fn report(cluster: &Cluster) -> serde_json::Value {
     let all: Vec<serde_json::Value> =
-        serde_json::from_str(&shell::ok(&format!("{:?} mounts --json", binary("dfs")))).unwrap();
+        serde_json::from_str(&shell::ok(&format!("{:?} mounts --json", binary("dfs"))))
+            .expect("succeeds");
     all.into_iter()
         .find(|mount| mount["point"].as_str() == cluster.path().to_str())
         .unwrap_or_default()
@@ -34,7 +35,7 @@ fn await_requests(cluster: &Cluster, count: u64) {
 fn kill(cluster: &mut Cluster) -> u32 {
     cluster.announce(&["has crashed", "connection closed"]);
     let pid = cluster.mounts[0].daemon().pid();
-    kernel::signal(pid, libc::SIGKILL).unwrap();
+    kernel::signal(pid, libc::SIGKILL).expect("succeeds");
     pid
 }
 
@@ -50,6 +51,14 @@ fn crash(cluster: &mut Cluster) {
     await_successor(cluster, pid);
 }
 
+fn path(file: &File) -> String {
+    format!(
+        "/proc/{}/fd/{}",
+        std::process::id(),
+        std::os::fd::AsRawFd::as_raw_fd(file)
+    )
+}
+
 /// Holds one of each kind of kernel state on the first of two mounts across `replace`.
 fn all_state_survives(cluster: &mut Cluster, replace: fn(&mut Cluster)) {
     let [here, there] = cluster.paths();
@@ -61,14 +70,14 @@ fn all_state_survives(cluster: &mut Cluster, replace: fn(&mut Cluster)) {
             .read(true)
             .write(true)
             .open(here.join(name))
-            .unwrap()
+            .expect("succeeds")
     };
     let flagged = |name, flags| {
         File::options()
             .write(true)
             .custom_flags(flags)
             .open(here.join(name))
-            .unwrap()
+            .expect("succeeds")
     };
     let [mut removed, mapped, cached, lock] = ["removed", "mapped", "cached", "lock"].map(open);
     let (pinned, mut unnamed) = (
@@ -78,10 +87,10 @@ fn all_state_survives(cluster: &mut Cluster, replace: fn(&mut Cluster)) {
     shell::ok(&format!(
         "cd {here:?}; cat pinned cached > /dev/null; rm removed pinned"
     ));
-    let mut mapping = kernel::Mapping::new(&mapped, 4096).unwrap();
-    let mut listing = fs::read_dir(here.join("many")).unwrap();
-    listing.next().unwrap().unwrap();
-    lock.lock().unwrap();
+    let mut mapping = kernel::Mapping::new(&mapped, 4096).expect("succeeds");
+    let mut listing = fs::read_dir(here.join("many")).expect("succeeds");
+    listing.next().expect("succeeds").expect("succeeds");
+    lock.lock().expect("succeeds");
     let pid_file = cluster.folder().join("pid");
     let mut waiter = shell::start(&format!(
         "cd {here:?}; ./sh -c 'flock lock ls many/7; echo done'"
@@ -97,26 +106,28 @@ fn all_state_survives(cluster: &mut Cluster, replace: fn(&mut Cluster)) {
     await_requests(cluster, 2);
     shell::ok(&format!("kill $(cat {pid_file:?})"));
     interrupted.end(wait::PATIENCE).assert_failure();
-    assert!(File::open(there.join("lock")).unwrap().try_lock().is_err() && waiter.runs());
+    assert!(
+        File::open(there.join("lock"))
+            .expect("succeeds")
+            .try_lock()
+            .is_err()
+            && waiter.runs()
+    );
     drop(lock);
     waiter.end(wait::PATIENCE).assert_says("many/7\ndone");
     assert_eq!(listing.map(Result::unwrap).collect::<Vec<_>>().len(), 1999);
-    assert_eq!(removed.read_to_end(&mut Vec::new()).unwrap(), 48_888);
-    let path = |file| {
-        format!(
-            "/proc/{}/fd/{}",
-            std::process::id(),
-            std::os::fd::AsRawFd::as_raw_fd(file)
-        )
-    };
-    assert_eq!(fs::read(path(&pinned)).unwrap().len(), 48_888);
-    unnamed.write_all(b"named").unwrap();
-    mapping.sync().unwrap();
+    assert_eq!(
+        removed.read_to_end(&mut Vec::new()).expect("succeeds"),
+        48_888
+    );
+    assert_eq!(fs::read(path(&pinned)).expect("succeeds").len(), 48_888);
+    unnamed.write_all(b"named").expect("succeeds");
+    mapping.sync().expect("succeeds");
     shell::ok(&format!(
         "ln -L {} {here:?}/named; cd {there:?}; grep named named; grep ^dirty mapped; echo new 1<> cached; mv sh moved",
         path(&unnamed)
     ));
     let mut bytes = [0; 3];
-    cached.read_exact_at(&mut bytes, 0).unwrap();
+    cached.read_exact_at(&mut bytes, 0).expect("succeeds");
     assert_eq!((&bytes, here.join("sh").exists()), (b"new", false));
 }

@@ -142,6 +142,11 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Client, Admin] Masters {}
         [Admin] Lead { member: 99 }
         [Admin] RemoveMaster { member: 99 }
+        [Client, Minion, Admin] Fleet {}
+        [Client, Minion, Admin] Hindrances { machine: "none".to_owned() }
+        [Admin] Leave { machine: "none".to_owned(), leave: dfs_proto::service::Leave::Cancelled }
+        [Admin] Events { before: 1, limit: 1 }
+        [Admin] ExpectBackup { within: None }
         [Client, Admin] Snapshots {}
         [Client, Admin] History { subject: subject(), after: None }
         [Client, Admin] Undo { request: UndoRequest { token: 1, subject: subject(), new_name: None, scope: UndoScope::Latest, user: None } }
@@ -181,6 +186,9 @@ pub(super) fn trust() -> Calls<TrustRequest> {
         [Admin] AddClient { name: "web".to_owned(), rights }
         [] ExportAuthority {}
         [] Issuer {}
+        [Admin] InviteMany { invite: Invite { roles: vec![], rights, addresses: vec![], machine: None }, machines: 1, lifetime: Default::default() }
+        [Admin] CancelInvites {}
+        [Admin] Retire { identities: vec![], lose_blocks: false }
     }
 }
 
@@ -193,6 +201,7 @@ pub(super) fn join() -> Calls<JoinRequest> {
     };
     calls! { JoinRequest;
         [Client, Minion, Master, Admin] Join { application }
+        [Client, Minion, Master, Admin] MissingRoles { secret: JoinSecret::random(), machine: String::new(), held: vec![] }
     }
 }
 
@@ -222,6 +231,8 @@ pub(super) fn minion() -> Calls<MinionRequest> {
         [Master, Admin] Held { capability: none(), after: block, limit: 1 }
         [Master] Standby {}
         [Master] Lineage {}
+        [Master] Summon { master: String::new() }
+        [Client] Master {}
         [Master] ReadStandby { file: StandbyFile::Snapshot, offset: 0 }
         [Admin] Probe { minion: MinionId(99), addresses: vec![] }
         [Client, Minion, Master, Admin] Whoami {}

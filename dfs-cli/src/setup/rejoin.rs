@@ -1,0 +1,60 @@
+//! Finds the identities that a joining machine already has, so that a second join changes nothing.
+
+use super::enrol::{Slot, group_of, is_accepted};
+use crate::{failure::Failure, trust::link::soon};
+use dfs_proto::wire::Client;
+use dfs_proto::{
+    error::FsError,
+    service::JoinClient,
+    wire::{Dialed, MACHINES_REVISION, Revised},
+};
+use dfs_trust::{Credentials, Role, Token};
+
+/// The identities in these slots that the cluster accepts. A master's must also be in the group.
+pub(super) async fn held(slots: &[Slot], token: &Token) -> Vec<Credentials> {
+    let mut held = Vec::new();
+    // An interrupted join must offer its keys again.
+    for own in slots
+        .iter()
+        .filter(|slot| !slot.is_pending())
+        .flat_map(Slot::load)
+    {
+        let (principal, masters) = (own.principal(), &token.addresses);
+        if is_accepted(&own, &masters.join(",")).await
+            && (principal.role != Role::Master
+                || group_of(&own, masters).await.is_some_and(|group| {
+                    group
+                        .masters
+                        .iter()
+                        .any(|one| one.identity == Some(principal.id))
+                }))
+        {
+            held.push(own);
+        }
+    }
+    held
+}
+
+/// The roles that the token would add or change; `None` if the master is too old to say.
+pub(super) async fn missing_roles(
+    master: Dialed,
+    token: &Token,
+    held: &[Credentials],
+) -> Result<Option<Vec<Role>>, Failure> {
+    let Revised { client, revision } = Revised::<JoinClient>::over(master.link);
+    if revision < MACHINES_REVISION {
+        return Ok(None);
+    }
+    let held = held.iter().map(|own| own.principal().id).collect();
+    let answer = client
+        .missing_roles(soon(), token.secret.clone(), super::own_name(), held)
+        .await;
+    match answer.map_err(|error| Failure::NotJoined(format!("{error}; repeat the command")))? {
+        Ok(roles) => Ok(Some(roles)),
+        Err(FsError::Denied(_)) => {
+            eprintln!("dfs: the token is used or has expired, so it adds no role");
+            Ok(Some(Vec::new()))
+        }
+        Err(error) => Err(Failure::NotJoined(error.to_string())),
+    }
+}

@@ -1,0 +1,49 @@
+//! Reads and changes the stored state of routine administration, which several features consult.
+
+use super::{Leadership, MACHINES_LEVEL};
+use dfs_meta::{
+    command::{Act, MachinesChange},
+    tables::{rows::MachinesRow, txn::Rows},
+};
+use dfs_proto::error::FsError;
+use std::collections::BTreeSet;
+
+impl Leadership {
+    /// The row. A damaged one reads as empty, so that it prevents no repair.
+    pub(crate) fn machines(&self) -> MachinesRow {
+        self.reader
+            .view_tables()
+            .row(())
+            .ok()
+            .flatten()
+            .unwrap_or_default()
+    }
+
+    /// The names of the machines that are away.
+    pub(crate) fn away(&self) -> BTreeSet<String> {
+        let (all, now) = (self.machines().away.into_iter(), self.host.clock.wall());
+        all.filter(|(_, absence)| absence.until > now)
+            .map(|(name, _)| name)
+            .collect()
+    }
+
+    /// Logs a change. The first one waits until each member has shown that it can apply it (M10).
+    pub(crate) async fn change_machines(&self, change: MachinesChange) -> Result<(), FsError> {
+        let (group, peers) = (&self.host.group, self.host.group.peers.all());
+        let is_able = |id: &u32| {
+            *id == group.peers.member
+                || peers
+                    .get(id)
+                    .is_some_and(|peer| peer.state.format_level >= MACHINES_LEVEL)
+        };
+        if !self.reader.view_tables().has::<MachinesRow>(())?
+            && !group.membership().members.keys().all(is_able)
+        {
+            return Err(FsError::Invalid(
+                "a master is silent or runs an earlier release; upgrade all masters first"
+                    .to_owned(),
+            ));
+        }
+        self.act(Act::Machines(change)).await.map(drop)
+    }
+}

@@ -1,0 +1,189 @@
+//! Writes the event log: describes the cluster as facts, and logs each difference from the stored ones.
+//!
+//! A new leader therefore continues the log, and repeats nothing.
+
+use super::duties;
+use crate::leader::Leader;
+use dfs_host::report::moment;
+use dfs_meta::{
+    command::MachinesChange,
+    machines::News,
+    tables::{
+        rows::{Fact, FactsRow},
+        txn::Rows,
+    },
+};
+use dfs_proto::{
+    error::FsError,
+    minion::Liveness,
+    service::{IdentityState, MasterRole, Status},
+};
+use std::collections::BTreeMap;
+
+/// The facts by kind and subject.
+#[derive(Default)]
+struct Facts(BTreeMap<(String, String), Fact>);
+
+impl Facts {
+    fn add(&mut self, kind: &str, subject: impl ToString, text: String, end: String) {
+        self.0
+            .insert((kind.to_owned(), subject.to_string()), Fact { text, end });
+    }
+
+    fn of_machines(&mut self, leader: &Leader) {
+        for (_, row) in leader
+            .trust
+            .identities()
+            .into_iter()
+            .filter(|(_, row)| row.state != IdentityState::Revoked)
+        {
+            let name = row.machine;
+            self.add(
+                "machine",
+                &name,
+                format!("{name} is a member"),
+                format!("{name} is no longer a member"),
+            );
+        }
+        for (name, absence) in leader.machines().away {
+            let text = format!("{name} is away until {} UTC at most", moment(absence.until));
+            self.add(
+                "machine",
+                format!("{name}\taway"),
+                text,
+                format!("the absence of {name} has ended"),
+            );
+        }
+        let group = leader.member.status();
+        for one in &group.masters {
+            let (name, place) = (
+                group.name(one),
+                format!("at {}, build {}", one.address, one.build),
+            );
+            let state = match (one.silent_ms, one.role) {
+                (Some(_), _) => "is silent".to_owned(),
+                (None, MasterRole::Leader) => {
+                    format!("leads in epoch {} {place}", leader.ids.epoch())
+                }
+                (None, role) => format!("is a {} {place}", role.word()),
+            };
+            self.add(
+                "master",
+                one.member,
+                format!("master {name} {state}"),
+                format!("master {name} is removed"),
+            );
+        }
+    }
+
+    fn of_minions(&mut self, status: &Status) {
+        for one in &status.minions {
+            let name = format!("minion {} on {}", one.minion, one.host);
+            let state = match (one.liveness, one.drains) {
+                (Liveness::Alive, false) => format!(
+                    "is alive at {}, build {}",
+                    one.addresses.first().map_or("", |at| at),
+                    one.build
+                ),
+                (Liveness::Alive, true) => "drains".to_owned(),
+                _ => "is silent".to_owned(),
+            };
+            self.add(
+                "minion",
+                one.minion,
+                format!("{name} {state}"),
+                format!("{name} is removed"),
+            );
+            for disk in &one.disks {
+                let name = format!("disk {} of {name}", disk.path);
+                let state = disk.failed.as_ref().map_or("in", |_| "out of");
+                self.add(
+                    "disk",
+                    &name,
+                    format!("{name} is {state} service"),
+                    format!("{name} is removed"),
+                );
+            }
+        }
+        if status.repairs.wanting > 0 {
+            self.add(
+                "repair",
+                "",
+                "missing copies are being made".to_owned(),
+                "the repair has ended".to_owned(),
+            );
+        }
+    }
+}
+
+/// An alarm's words without its numbers and their units, which change while it lasts.
+fn subject(what: &str) -> String {
+    let mut follows_number = false;
+    let words = what.split(' ').filter(|word| {
+        let is_number = word.starts_with(|first: char| first.is_ascii_digit());
+        !(std::mem::replace(&mut follows_number, is_number) || is_number)
+    });
+    words.collect()
+}
+
+/// Logs the changes since the last call of any leader.
+pub(crate) async fn record(leader: &Leader, status: &Status) -> Result<(), FsError> {
+    let mut now = Facts::default();
+    now.of_machines(leader);
+    now.of_minions(status);
+    for alarm in &status.alarms {
+        now.add(
+            "alarm",
+            subject(&alarm.what),
+            alarm.what.clone(),
+            format!("ended: {}", alarm.what),
+        );
+    }
+    if let Some(note) = duties::unexported(leader) {
+        now.add(
+            duties::UNEXPORTED.0,
+            duties::UNEXPORTED.1,
+            note.what,
+            String::new(),
+        );
+    }
+    let mut stored = leader
+        .reader
+        .view_tables()
+        .row::<FactsRow>(())?
+        .unwrap_or_default()
+        .facts;
+    let mut news = News::new();
+    for (key, fact) in now.0 {
+        if stored
+            .remove(&key)
+            .is_none_or(|(known, _)| known != fact && key.0 != "alarm")
+        {
+            news.push((key, Some(fact)));
+        }
+    }
+    news.splice(..0, stored.into_keys().map(|key| (key, None)));
+    // Causes come before their effects.
+    news.sort_by_key(|((kind, _), _)| (kind == "alarm", kind == "disk"));
+    match news.is_empty() {
+        true => Ok(()),
+        false => leader.change_machines(MachinesChange::Facts(news)).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::subject;
+
+    #[test]
+    fn an_alarm_stays_the_same_while_its_figures_change() {
+        assert_eq!(
+            subject("b1 is silent for 59 s; 1 block"),
+            subject("b1 is silent for 1 min; 2 blocks")
+        );
+        assert_ne!(
+            subject("Minion 1 on b1 is dead."),
+            subject("Minion 2 on b2 is dead.")
+        );
+    }
+}

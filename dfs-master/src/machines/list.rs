@@ -1,0 +1,124 @@
+//! Groups masters, minions, sessions and identities by host name.
+
+use super::duties;
+use crate::leader::Leader;
+use dfs_proto::{
+    error::FsError,
+    id::{BlockId, SessionId},
+    service::{Fleet, IdentityState, MachineStatus, Presence},
+};
+use dfs_trust::Role;
+use std::{collections::BTreeMap, time::Duration};
+
+/// Maximum sessions examined.
+const SESSIONS_MAX: usize = 1000;
+
+/// A session counts as a live mount for this long after a renewal.
+const MOUNT_SILENCE: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+struct Machines(BTreeMap<String, MachineStatus>);
+
+impl Machines {
+    fn with(&mut self, name: &str, role: Role) -> &mut MachineStatus {
+        let machine = self.0.entry(name.to_owned()).or_default();
+        machine.name = name.to_owned();
+        machine.roles.insert(role);
+        machine
+    }
+}
+
+fn add_daemon(
+    machine: &mut MachineStatus,
+    address: Option<&String>,
+    build: &str,
+    presence: Presence,
+) {
+    machine.addresses.extend(address.cloned());
+    machine
+        .builds
+        .extend((!build.is_empty()).then(|| build.to_owned()));
+    machine.presence = match (machine.presence, presence) {
+        (Presence::Idle, only) => only,
+        (earlier, new) if earlier == new => new,
+        (Presence::Up | Presence::Starting, Presence::Up | Presence::Starting) => {
+            Presence::Starting
+        }
+        _ => Presence::Partial,
+    };
+}
+
+fn list(leader: &Leader) -> Result<Vec<MachineStatus>, FsError> {
+    let mut all = Machines::default();
+    for one in leader.member.status().masters {
+        let machine = all.with(&one.machine, Role::Master);
+        machine.masters.insert(one.member, one.role);
+        add_daemon(
+            machine,
+            Some(&one.address),
+            &one.build,
+            one.silent_ms.map_or(Presence::Up, |_| Presence::Down),
+        );
+    }
+    for (minion, member) in leader.minions.roster.lock().iter() {
+        let (known, presence) = (
+            &member.registration,
+            match (member.serves(), member.runs()) {
+                (true, _) => Presence::Up,
+                (_, true) => Presence::Starting,
+                _ => Presence::Down,
+            },
+        );
+        let machine = all.with(&known.host, Role::Minion);
+        machine.minions.push(minion);
+        add_daemon(machine, known.addresses.first(), &known.build, presence);
+    }
+    for (session, row) in leader.reader.sessions(SessionId(0), SESSIONS_MAX)? {
+        let silence = leader.sessions.table.lock().silence(session, leader.now());
+        if !row.ended && silence.is_some_and(|silence| silence < MOUNT_SILENCE) {
+            let machine = all.with(&row.host, Role::Client);
+            machine.mounts += 1;
+            if machine.presence == Presence::Idle {
+                machine.presence = Presence::Up;
+            }
+        }
+    }
+    for (_, row) in leader.trust.identities() {
+        if row.state != IdentityState::Revoked {
+            all.with(&row.machine, row.role);
+        }
+    }
+    let now = leader.host.clock.wall();
+    for (name, absence) in leader.machines().away {
+        let left = Some(absence.until.millis_since(now)).filter(|left| *left > 0);
+        all.0
+            .entry(name)
+            .and_modify(|machine| machine.away_ms = left);
+    }
+    Ok(all.0.into_values().collect())
+}
+
+/// The machine with this name.
+pub(crate) fn find(leader: &Leader, name: &str) -> Result<MachineStatus, FsError> {
+    let found = list(leader)?.into_iter().find(|one| one.name == name);
+    found.ok_or_else(|| {
+        FsError::Invalid(format!(
+            "no machine is named {name:?}; see `dfs machine list`"
+        ))
+    })
+}
+
+/// The machines, with the findings that the status has no field for.
+pub(crate) fn fleet(leader: &Leader) -> Result<Fleet, FsError> {
+    let recovered = leader
+        .recovered
+        .filter(|_| leader.repair.may_be_lost(BlockId(0)));
+    let reach = leader.reach.lock().clone();
+    Ok(Fleet {
+        machines: list(leader)?,
+        reach,
+        notes: duties::notes(leader),
+        backed_up: leader.machines().backup.map(|(at, _)| at),
+        spares_before: recovered.map_or(0, |recovered| recovered.epoch),
+    })
+}

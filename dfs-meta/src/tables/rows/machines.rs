@@ -1,0 +1,91 @@
+//! The rows of routine administration: absences, stored tokens, schedules and the event log.
+
+use super::counter::counter;
+use crate::tables::{
+    key::{Counter, Key},
+    row::row,
+};
+use dfs_proto::{
+    id::MinionId,
+    service::{Actor, Invite},
+    time::Timestamp,
+};
+use dfs_trust::KeyHash;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, time::Duration};
+
+/// The announced absence of a machine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Absence {
+    /// The time of the announcement.
+    pub since: Timestamp,
+    /// Its latest end.
+    pub until: Timestamp,
+    /// The machine has stopped since, so its return ends the absence.
+    pub has_left: bool,
+}
+
+/// A token that outlives its leader.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StoredToken {
+    /// Its terms.
+    pub invite: Invite,
+    /// Its issuer.
+    pub by: Actor,
+    /// The authority under which it was issued.
+    pub authority: KeyHash,
+    /// Its end.
+    pub until: Timestamp,
+    /// The number of machines that it still admits.
+    pub machines: u32,
+}
+
+/// The state of routine administration.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct MachinesRow {
+    /// The absences, by host name.
+    pub away: BTreeMap<String, Absence>,
+    /// For each moved minion, the address that it states and the one that works.
+    pub moved: BTreeMap<MinionId, (String, String)>,
+    /// The tokens, by the hash of their secret.
+    pub tokens: BTreeMap<KeyHash, StoredToken>,
+    /// The authority of the last export.
+    pub exported: Option<KeyHash>,
+    /// The last scheduled backup, and the interval.
+    pub backup: Option<(Timestamp, Duration)>,
+}
+
+counter!(MachinesRow, Machines, "machines");
+
+/// A statement about the cluster. Its beginning, changes and end are events.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Fact {
+    /// The event's text while the fact holds.
+    pub text: String,
+    /// The text at its end; empty for no event.
+    pub end: String,
+}
+
+/// The state that the event log has reached.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct FactsRow {
+    /// The facts by kind and subject, each with its beginning.
+    pub facts: BTreeMap<(String, String), (Fact, Timestamp)>,
+    /// The number of the last event.
+    pub last: u64,
+}
+
+counter!(FactsRow, Facts, "facts");
+
+/// An entry of the event log.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EventRow {
+    /// The leader's time.
+    pub at: Timestamp,
+    /// The kind of its fact.
+    pub kind: String,
+    /// One sentence.
+    pub text: String,
+}
+
+row!(EventRow, "event log", number: u64 => Key::Event(number));

@@ -1,0 +1,212 @@
+//! Tests routine administration by host names: maintenance, retirement, disks, addresses and fleets.
+
+mod waiting_as_root {
+    use super::super::{kill, start, three_lines, until_whole};
+    use dfs_tests::cluster::{Machine, Machines};
+
+    const WRITE: &str = "seq 100000 > mnt/dfs/numbers; sync mnt/dfs/numbers";
+    const READ: &str = "seq 100000 | cmp - mnt/dfs/numbers";
+    const HEALTHY: &str = "dfs status --check";
+
+    /// Gives the first machine the only master, and each a minion and a mount.
+    fn one_master(machines: &[&Machine]) {
+        machines[0].ok("dfs init --masters 1");
+        for other in &machines[1..] {
+            other.ok(&machines[0].ok("dfs invite"));
+        }
+    }
+
+    fn reinstall(machine: &Machine, daemons: &[&str], witness: &Machine) {
+        machine.ok("dfs umount mnt/dfs");
+        daemons.iter().for_each(|daemon| kill(machine, daemon));
+        machine.ok("rm -r etc run; mv var/lib old");
+        witness.until("dfs machine list | grep '  down'");
+    }
+
+    #[test]
+    fn a_machine_that_is_away_raises_no_alarm_holds_back_the_others_and_is_logged() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        a.ok(&format!(
+            "{WRITE}; dfs master lead a; dfs machine away C.example --for 1h --wait"
+        ));
+        b.fails(
+            "dfs machine can-stop",
+            "needs 2 masters, and 1 would be left",
+        );
+        a.fails("dfs machine away b", "--force");
+        ["minion", "master"]
+            .iter()
+            .for_each(|daemon| kill(&c, daemon));
+        a.until("dfs events | grep 'minion 3 on c is silent'");
+        let status = b.json("status");
+        assert_eq!(status["alarms"], serde_json::json!([]));
+        assert!(
+            status["sentence"]
+                .to_string()
+                .contains("weakened: c is away"),
+            "{status}"
+        );
+        // The block of this open file has only two copies, and must get its third.
+        let writer = a.start("exec 3> mnt/dfs/open; seq 100000 >&3; sync mnt/dfs/open; touch written; exec sleep inf");
+        a.until("test -e written");
+        ["master", "minion"]
+            .iter()
+            .for_each(|daemon| start(&c, daemon));
+        a.until("dfs machine can-stop b");
+        a.ok("dfs master lead b");
+        c.until("dfs events | grep 'master b leads'");
+        c.ok(
+            "test $(dfs events | grep -c 'c is a member\\|c is away\\|absence of c has ended') = 3",
+        );
+        drop(writer);
+    }
+
+    #[test]
+    fn repair_waits_for_the_end_of_an_absence() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        one_master(&[&a, &b, &c]);
+        a.ok("dfs policy set mnt/dfs --copies 2");
+        c.ok(&format!("{WRITE}; dfs umount mnt/dfs"));
+        a.until("dfs locate mnt/dfs/numbers | grep sealed; dfs check");
+        c.fails("dfs machine away b", "only itself");
+        c.fails("dfs machine away --for 2h", "at most 1 h");
+        a.fails("dfs machine can-stop --wait", "needs 1 master");
+        c.ok("dfs machine away --at-shutdown");
+        kill(&c, "minion");
+        a.until("dfs minion list | grep -E 'dead +3[4-9]'");
+        let status = a.json("status");
+        assert_eq!(
+            (&status["healing"]["copies"], &status["endangered"][1]),
+            (&0.into(), &1.into())
+        );
+        a.ok("dfs machine back c");
+        a.until("dfs status | grep 'under-replicated blocks: none'");
+        a.ok("dfs status > said; $(grep -o 'dfs machine retire c' said)");
+        a.fails("dfs machine can-stop c", "there are: a, b");
+    }
+
+    #[test]
+    fn the_leaders_machine_retires_with_its_only_copy_and_a_reinstalled_one_returns() {
+        let (_machines, [a, b, c, d]) = Machines::named(["a", "b", "c", "d"]);
+        three_lines([&a, &b, &c]);
+        d.ok(&a.ok("dfs invite all"));
+        reinstall(&c, &["minion", "master"], &a);
+        c.ok(&a.ok("dfs invite all"));
+        a.ok(&format!(
+            "dfs master lead a; dfs policy set mnt/dfs --copies 1; {WRITE}"
+        ));
+        b.fails("dfs machine can-stop a --wait", "only copy of 1 block");
+        a.fails("dfs machine retire a", "cannot retire itself");
+        b.ok("dfs machine retire a");
+        until_whole(&b);
+        c.until(HEALTHY);
+        c.ok(READ);
+        let identities = b.json("identity list");
+        let active = identities
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|one| one["state"] == "active");
+        assert_eq!(active.count(), 12, "{identities}");
+    }
+
+    #[test]
+    fn a_reinstalled_machine_gives_up_no_last_copy() {
+        let (_machines, [a, b]) = Machines::named(["a", "b"]);
+        one_master(&[&a, &b]);
+        a.ok("dfs policy set mnt/dfs --copies 1");
+        b.ok(WRITE);
+        reinstall(&b, &["minion"], &a);
+        let line = a.ok("dfs invite");
+        b.fails(&line, "only copy");
+        b.ok(&format!("{} --data old/dfs/minion; {READ}", line.trim()));
+    }
+
+    #[test]
+    fn a_disk_is_added_removed_and_replaced_with_one_command_each() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        one_master(&[&a, &b, &c]);
+        a.ok("dfs policy set mnt/dfs --copies 1");
+        c.ok(WRITE);
+        c.fails("dfs disk remove var/lib/dfs/minion", "last disk");
+        c.fails("dfs disk add mnt/dfs/inside", "inside a dfs mount");
+        c.ok("dfs disk add 'second disk/'; dfs disk add './second disk'");
+        c.fails("dfs disk remove var/lib/dfs/minion", "only copy");
+        a.ok("dfs policy remove mnt/dfs");
+        c.until("dfs disk remove var/lib/dfs/minion");
+        let has_copy = "find 'second disk/blocks' -type f | grep .; dfs status --check";
+        c.until(has_copy);
+        kill(&c, "minion");
+        c.ok("rm -r 'second disk'; dfs disk add 'second disk'");
+        c.until(has_copy);
+        a.ok("dfs minion drain c | grep 'minion 3'");
+    }
+
+    #[test]
+    fn new_addresses_of_a_minion_and_of_a_lone_master_are_followed() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        one_master(&[&a, &b, &c]);
+        for (machine, last) in [(&c, 33), (&a, 11)] {
+            machine.ok(&format!(
+                "old=$(ip -o -4 address show eth0 | awk '{{ print $4 }}'); ip address del $old dev eth0
+                 ip address add ${{old%.*}}.{last}/24 dev eth0"
+            ));
+            a.until(&format!("dfs minion list | grep 'alive.*[.]{last}:7500'"));
+        }
+        b.ok(WRITE);
+        b.until(HEALTHY);
+        kill(&c, "minion");
+        start(&c, "minion");
+        a.until("dfs machine list | grep '^c  *up .*[.]33 '");
+    }
+
+    #[test]
+    fn one_token_admits_its_machines_across_a_failover_and_a_second_join_changes_nothing() {
+        let (_machines, [a, b, c, d, e, f]) = Machines::named(["a", "b", "c", "d", "e", "f"]);
+        three_lines([&a, &b, &c]);
+        let [line, void] = [(); 2].map(|()| a.ok("dfs invite --machines 2 --for 7d"));
+        a.ok("dfs master lead b");
+        d.ok(&line);
+        let state = "cat run/dfs/*.pid etc/dfs/* var/lib/dfs/identity/*/tls.crt";
+        let before = [&b, &d].map(|machine| machine.ok(state));
+        b.ok(&a.ok("dfs invite all"));
+        kill(&a, "master");
+        [&d, &e, &d]
+            .iter()
+            .for_each(|machine| _ = machine.ok(&line));
+        assert_eq!(before, [&b, &d].map(|machine| machine.ok(state)));
+        f.fails(&line, "all its machines");
+        let brief = b.ok("dfs invite --for 1s");
+        dfs_tests::wait::last(std::time::Duration::from_secs(1));
+        f.fails(&brief, "expired");
+        b.ok("dfs invite --cancel");
+        f.fails(&void, "unknown");
+    }
+
+    #[test]
+    fn notes_leave_the_verdict_alone_and_a_late_backup_is_an_alarm() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        one_master(&[&a, &b, &c]);
+        a.until(HEALTHY);
+        b.fails("dfs top -n 1", "master's machine");
+        let said = a.ok(HEALTHY);
+        assert!(
+            said.contains("NOTE   The master refused") && said.contains("no current export"),
+            "{said}"
+        );
+        assert!(
+            !a.ok("dfs authority export saved; dfs status")
+                .contains("no current export")
+        );
+        a.ok("dfs authority renew; dfs status | grep 'no current export'");
+        a.ok("mkdir backups; touch backups/other");
+        a.until(
+            "dfs backup backups --every 1s --keep 2 --no-timer >> made; test $(wc -l < made) = 3",
+        );
+        a.ok("test $(ls backups | wc -l) = 3; test -e backups/other");
+        b.until("dfs status | grep '^weakened: The last scheduled backup'");
+        a.ok("dfs backup --unschedule");
+        b.until(HEALTHY);
+    }
+}
