@@ -198,7 +198,7 @@ impl Admin {
         .await
     }
 
-    /// The machine with this name. Case and a domain matter only where they tell two apart.
+    /// The machine with this name. Case and a domain matter only where they distinguish two.
     pub(crate) async fn machine(&self, name: &str) -> Result<MachineStatus, Failure> {
         let mut all = self.fleet().await?.machines;
         let names: Vec<_> = all.iter().map(|one| one.name.as_str()).collect();

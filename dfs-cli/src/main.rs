@@ -90,6 +90,7 @@ fn run(line: &Line) -> Result<(), Failure> {
             Command::Quota(args) => files::quota::run(args, &mut out).await,
             Command::Policy(args) => files::policy::run(args, &mut out).await,
             Command::Machine(args) => machine::run(args, &mut out).await,
+            Command::Kubernetes(args) => setup::kubernetes::run(args, &mut out).await,
             Command::Disk(args) => setup::disk::run(args, &mut out).await,
             Command::Events(args) => machine::events(args, &mut out).await,
             Command::Minion(args) => minion::run(args, &mut out).await,

@@ -103,6 +103,10 @@ pub struct Settings {
     #[arg(long, hide = true)]
     pub no_resend: bool,
 
+    /// For Kubernetes: the socket of a process that holds the mount between two supervisors
+    #[arg(long, hide = true)]
+    pub fd_store: Option<PathBuf>,
+
     /// Log settings
     #[command(flatten)]
     pub logs: LogSettings,

@@ -7,6 +7,7 @@ pub mod board;
 pub mod buffers;
 pub mod clock;
 pub mod disk;
+pub mod fdstore;
 pub mod folder;
 pub mod journal;
 pub mod limits;

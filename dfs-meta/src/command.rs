@@ -224,7 +224,7 @@ pub enum Act {
     ShortenLeases(SessionId),
     /// Opens the inodes of an acquisition that still have a name. Returns `Changed` with `Held`.
     Hold(Ticket, Intent, Vec<InodeId>),
-    /// Changes absences, stored tokens, schedules or the event log.
+    /// Changes maintenance times, stored tokens, schedules or the event log.
     Machines(MachinesChange),
 }
 

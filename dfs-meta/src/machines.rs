@@ -5,7 +5,7 @@ use crate::tables::{
     txn::{Rows, Txn},
 };
 use dfs_proto::{error::FsError, id::MinionId, service::ClusterEvent, time::Timestamp};
-use dfs_trust::KeyHash;
+use dfs_trust::{IdentityId, KeyHash};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ pub enum MachinesChange {
     Backup(Option<Duration>),
     /// Logs an event for each.
     Facts(News),
+    /// Lets a client manage its subtree.
+    Managing(IdentityId),
 }
 
 /// Applies a change.
@@ -52,6 +54,7 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &MachinesChange) -> Resu
         MachinesChange::VoidTokens => row.tokens.clear(),
         MachinesChange::Exported(authority) => row.exported = Some(authority),
         MachinesChange::Backup(every) => row.backup = every.map(|every| (now, every)),
+        MachinesChange::Managing(client) => _ = row.managing.insert(client),
         MachinesChange::Facts(news) => record(txn, now, news)?,
     }
     txn.put((), &row);

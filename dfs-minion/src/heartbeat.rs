@@ -269,7 +269,7 @@ impl HeartbeatLoop {
         }
     }
 
-    /// Tells the log and the other tasks of a registration.
+    /// Logs and publishes a registration.
     fn announce(&self, master: &Chosen, registered: &Registered) {
         let minion = registered.minion;
         tracing::info!(master = %master.address, %minion, filesystem = %registered.filesystem, "registered");

@@ -22,6 +22,10 @@ const BELOW: &[(&str, &[&str])] = &[
         "dfs-master",
         &["dfs-trust", "dfs-proto", "dfs-host", "dfs-meta"],
     ),
+    (
+        "dfs-kubernetes",
+        &["dfs-trust", "dfs-proto", "dfs-host", "dfs-client"],
+    ),
     ("dfs-client", &["dfs-trust", "dfs-proto", "dfs-host"]),
     (
         "dfs-fuse",
@@ -48,6 +52,15 @@ type Layers = &'static [(u32, &'static [&'static str])];
 /// the longest match wins. Every new module needs an entry.
 const LAYERS: &[(&str, Layers)] = &[
     ("dfs-commit", &[(0, &["lib"])]),
+    (
+        "dfs-kubernetes",
+        &[
+            (0, &["error"]),
+            (1, &["cluster"]),
+            (2, &["fdstore", "node", "provisioner"]),
+            (3, &["main"]),
+        ],
+    ),
     (
         "dfs-trust",
         &[
@@ -102,7 +115,10 @@ const LAYERS: &[(&str, Layers)] = &[
                     "buffers", "folder", "procfs", "progress", "threads", "version",
                 ],
             ),
-            (1, &["board", "journal", "loan", "monitor", "report"]),
+            (
+                1,
+                &["board", "fdstore", "journal", "loan", "monitor", "report"],
+            ),
             (2, &["lib"]),
         ],
     ),

@@ -7,7 +7,10 @@ use std::fmt::Write;
 const GROUPS: [(&str, &[&str]); 9] = [
     ("Start a cluster", &["up", "down", "init", "join"]),
     ("Maintain", &["machine", "disk", "master", "minion"]),
-    ("Mount", &["mount", "umount", "mounts", "reload"]),
+    (
+        "Mount",
+        &["mount", "umount", "mounts", "reload", "kubernetes"],
+    ),
     (
         "Inspect",
         &["status", "events", "top", "why", "ls", "stat", "locate"],

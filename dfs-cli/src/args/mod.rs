@@ -5,6 +5,7 @@ mod cluster;
 mod files;
 mod help;
 mod history;
+mod kubernetes;
 mod local;
 mod machines;
 mod master;
@@ -21,6 +22,7 @@ pub(crate) use files::{
     Limit, Ls, Named, Policy, PolicyList, PolicySet, Quota, QuotaList, QuotaSet,
 };
 pub(crate) use history::{History, Snapshot, Undo};
+pub(crate) use kubernetes::Kubernetes;
 pub(crate) use local::{Mount, Mounts, Reload, Umount};
 pub(crate) use machines::{Away, CanStop, Disk, DiskNamed, Events, MachineNamed, Machines, Retire};
 pub(crate) use master::Master;
@@ -177,6 +179,11 @@ pub(crate) enum Command {
     ///
     /// Programs pause for a moment. A refusal names its reason, and the mount works as before.
     Reload(Reload),
+    /// Print the manifests of the Kubernetes driver, for `kubectl apply -f -`
+    ///
+    /// The first run creates the directory of the volumes, and two identities that are limited to it.
+    /// Repeat it on the same machine to upgrade the driver.
+    Kubernetes(Kubernetes),
     /// Measure the speed of a directory for about a minute, and compare it with normal figures
     ///
     /// The tests cover large and small files, names and fsync. They write at most 4.5 GiB and less

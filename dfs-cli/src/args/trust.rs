@@ -220,7 +220,7 @@ pub(crate) struct Revoke {
 }
 
 /// Accepts a host without a port, and puts an IPv6 address in brackets.
-fn parse_host(text: &str) -> Result<String, &'static str> {
+pub(super) fn parse_host(text: &str) -> Result<String, &'static str> {
     let host = text.trim().trim_matches(['[', ']']);
     let of_name = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
     match host.parse::<IpAddr>() {

@@ -125,6 +125,10 @@ pub(super) const EXAMPLES: &[Example] = &[
         "sudo dfs reload",
         "Move all mounts of this machine to the installed program.",
     ),
+    (
+        "sudo dfs kubernetes --image registry.example/dfs:0.2.0",
+        "Print the driver's manifests.",
+    ),
     ("dfs machine list", "Show each machine's state."),
     (
         "sudo dfs machine can-stop --wait",

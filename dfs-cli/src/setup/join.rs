@@ -220,7 +220,13 @@ async fn as_machine(
     let is_founder = site.master.settings.list("join").is_empty();
     if (is_founder || new_keys) && site.mastered() == Some(filesystem) && master::leads(&site).await
     {
-        return Err(Obstacle::OwnToken.into());
+        let why =
+            "this machine's master leads: first choose another with `sudo dfs master lead NAME`";
+        return Err(if is_founder {
+            Obstacle::OwnToken.into()
+        } else {
+            Failure::Declined(why.to_owned())
+        });
     }
     let replaces = replace::is_unused(&site).await;
     if !replaces {

@@ -34,7 +34,11 @@ pub(super) struct Route {
 /// Points a daemon at the master, unless its settings already do.
 async fn direct(part: &mut Part, identity: &Credentials, route: &Route) {
     let masters = part.settings.get("master").unwrap_or_default();
-    if !is_accepted(identity, &masters).await {
+    // The installed default is the socket of this machine's master, which may be a spare or get removed.
+    let is_local = |list: &str| list.split(',').all(|at| at.trim().starts_with("unix:"));
+    if is_local(&masters) && !is_local(&route.masters.join(","))
+        || !is_accepted(identity, &masters).await
+    {
         part.settings.set("master", route.masters.clone());
     }
 }
@@ -117,6 +121,17 @@ pub(super) async fn mount(
     // A dead mount fails the check, and the daemon detaches it.
     if let Ok(false) = point.try_exists() {
         fs::create_dir_all(point).map_err(machine(format!("create {}", point.display())))?;
+    }
+    let is_bare = mounts::all().is_ok_and(|all| all.iter().all(|mount| mount.point != *point));
+    let hides = part
+        .settings
+        .get("options")
+        .is_some_and(|options| options.contains("nonempty"));
+    if is_bare && !hides && disks::entries(point).next().is_some() {
+        return Err(Failure::Declined(format!(
+            "{} is not empty: move its files away",
+            point.display()
+        )));
     }
     part.apply().await?;
     Ok(Some(point.clone()))

@@ -53,6 +53,10 @@ fn run_child(supervisor: Channel) -> io::Result<ExitCode> {
     let (mut start, files): (Start, _) = supervisor.receive()?;
     let (mut settings, _) = settings::load_pinned(&mut start.settings, review);
     settings.logs.init();
+    if settings.fd_store.is_some() {
+        // The store gives the mount to the next supervisor as soon as this one has ended (J1).
+        prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)?;
+    }
     settings.retry |= matches!(start.task, Task::Mount(Some(_)));
     let threads = settings.task_threads;
     let child = async {

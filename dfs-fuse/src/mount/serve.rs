@@ -215,6 +215,10 @@ async fn obey(process: &Process, parts: &Parts, dir: &Path) {
         let why = predecessor.hand_over(process.settings.stop_timeout).await;
         process.supervisor.say(&Said::Refused(why));
     }
+    if process.settings.fd_store.is_some() {
+        // The next supervisor continues from the journal.
+        std::process::exit(1);
+    }
     tracing::warn!("the supervisor has ended: unmounting");
 }
 

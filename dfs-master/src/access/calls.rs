@@ -161,6 +161,31 @@ impl Trust for TrustService {
         .await
     }
 
+    async fn let_manage(self, _: Context, client: IdentityId) -> Result<(), FsError> {
+        let trust = &self.leader.trust;
+        if trust
+            .identity(client)
+            .is_none_or(|row| row.rights.below.is_none())
+        {
+            return Err(FsError::Invalid(format!(
+                "identity {client} has no subtree to manage"
+            )));
+        }
+        if !trust.machines().managing.contains(&client) {
+            trust
+                .record(
+                    self.access.actor(),
+                    "rights",
+                    format!("client {client} manages its subtree"),
+                )
+                .await?;
+            trust
+                .change_machines(MachinesChange::Managing(client))
+                .await?;
+        }
+        Ok(())
+    }
+
     async fn cancel_invites(self, _: Context) -> Result<(), FsError> {
         let trust = &self.leader.trust;
         let _changing = trust.changing.lock().await;

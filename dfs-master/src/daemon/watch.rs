@@ -1,4 +1,4 @@
-//! The leader's periodic look at the machines: absences, events and probes.
+//! The leader's periodic look at the machines: maintenance times, events and probes.
 
 use crate::{
     leader::Leader,

@@ -49,7 +49,7 @@ pub struct Leader {
     /// The IP address at which another machine has last reached this one.
     pub own_ip: parking_lot::Mutex<Option<std::net::IpAddr>>,
     /// Held from the reading of an absence until its change is logged.
-    pub absences: tokio::sync::Mutex<()>,
+    pub announcing: tokio::sync::Mutex<()>,
 }
 
 derefs_to_leadership!(Leader);
@@ -81,7 +81,7 @@ impl Leader {
             checks: Runs::default(),
             reach: Default::default(),
             own_ip: Default::default(),
-            absences: Default::default(),
+            announcing: Default::default(),
             leadership,
             member: Arc::clone(member),
             trust,

@@ -13,7 +13,7 @@ use std::time::Duration;
 const ABSENCE_MAX: Duration = Duration::from_secs(7 * 86_400);
 
 pub(crate) async fn announce(leader: &Leader, name: String, leave: Leave) -> Result<(), FsError> {
-    let _changing = leader.absences.lock().await;
+    let _changing = leader.announcing.lock().await;
     let (machine, since) = (find(leader, &name)?, leader.host.clock.wall());
     let planned = leader
         .machines()
@@ -72,7 +72,7 @@ fn has_started(leader: &Leader, machine: &MachineStatus, within_ms: u64) -> bool
 
 /// Records departures and returns.
 pub(crate) async fn review(leader: &Leader) -> Result<(), FsError> {
-    let _changing = leader.absences.lock().await;
+    let _changing = leader.announcing.lock().await;
     let now = leader.host.clock.wall();
     for (name, absence) in leader.machines().away {
         let changed = match find(leader, &name).ok().filter(|_| absence.until > now) {

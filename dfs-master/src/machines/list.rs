@@ -37,7 +37,7 @@ fn add_daemon(
     machine.addresses.extend(address.cloned());
     machine
         .builds
-        .extend((!build.is_empty()).then(|| build.to_owned()));
+        .extend((!build.is_empty()).then(|| build.trim_start_matches("dfs ").to_owned()));
     machine.presence = match (machine.presence, presence) {
         (Presence::Idle, only) => only,
         (earlier, new) if earlier == new => new,

@@ -1,4 +1,4 @@
-//! The cluster by host names: the list of machines, their absences and addresses, and the event log.
+//! The cluster by host names: the list of machines, their maintenance times and addresses, and the event log.
 
 pub(crate) mod absence;
 pub(crate) mod duties;

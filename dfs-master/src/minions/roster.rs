@@ -33,7 +33,7 @@ pub struct Member {
     pub drains: bool,
     /// Heartbeats that this master has received since the registration.
     pub heartbeats: u64,
-    /// The link of the registration, alive while it is open. `None` if the entry is from the tables.
+    /// The link of the last heartbeat, alive while it is open. `None` if the entry is from the tables.
     pub link: Option<Weak<()>>,
     /// The first address that the minion has stated, and the IP address of that link.
     pub origin: (String, Option<IpAddr>),

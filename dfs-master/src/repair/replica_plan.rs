@@ -119,13 +119,9 @@ pub(super) fn replica_plan(
     }
     let wanted = wanted.of(row, minions);
     let of = |minion: MinionId| minions.iter().find(|one| one.minion == minion);
-    let mut good: Vec<&RepairMinion> = Vec::new();
-    let mut late: Vec<&RepairMinion> = Vec::new();
-    let mut bad: Vec<&RepairMinion> = Vec::new();
-    let mut gone: Vec<&RepairMinion> = Vec::new();
-    let mut leaving: Vec<&RepairMinion> = Vec::new();
-    let mut remains: Vec<MinionId> = Vec::new();
-    let mut surplus: Vec<MinionId> = Vec::new();
+    let [mut good, mut late, mut bad, mut gone, mut leaving]: [Vec<&RepairMinion>; 5] =
+        Default::default();
+    let [mut remains, mut surplus]: [Vec<MinionId>; 2] = Default::default();
     for (minion, health) in &row.replicas {
         let Some(one) = of(*minion) else {
             // Its minion was removed.

@@ -187,7 +187,10 @@ impl AdminService {
         let unwritable = policies::unwritable(&leader.repair)?;
         let mut waiting = leader.repair.replicas.unsettled.lock().waiting.clone();
         let away = leader.away();
-        waiting.retain(|block| away.is_empty() && leader.reader.is_used(*block).unwrap_or(true));
+        let is_any_missed = minions
+            .iter()
+            .any(|one| one.liveness != Liveness::Alive && !away.contains(&one.host));
+        waiting.retain(|block| is_any_missed && leader.reader.is_used(*block).unwrap_or(true));
         let read_only = leader.space.reserve.lock().read_only();
         let reserve = leader.space.reserve.lock().held();
         let preserved = leader.standby.preserved.lock().iter().copied().collect();

@@ -158,6 +158,8 @@ impl Control for ControlService {
             if let Some(member) = roster.current(minion, incarnation) {
                 member.scrub_late_ms = scrub_late_ms;
                 member.volumes = volumes;
+                // A minion with new certificates continues on another link.
+                member.link = Some(self.admission.lock().link());
             }
             roster.heartbeat(minion, incarnation, disks, leader.now())
         };

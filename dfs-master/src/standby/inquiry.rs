@@ -93,7 +93,7 @@ impl Testimony {
     }
 }
 
-/// Tells a silent minion the address from which this master reaches it, with the master's port.
+/// Sends a silent minion the address from which this master reaches it, with the master's port.
 pub(super) async fn summon(
     minion: &Registration,
     filesystem: FilesystemId,

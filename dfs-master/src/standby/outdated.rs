@@ -171,6 +171,7 @@ pub async fn inquire_of_silent(standby: Arc<StandbyState>) {
                 .collect()
         };
         inquire(&standby, silent).await;
+        summon_silent(&standby).await;
     }
 }
 
@@ -200,22 +201,42 @@ async fn inquire(standby: &StandbyState, minions: Vec<(MinionId, Registration)>)
         Some(())
     });
     join_all(asking).await;
+}
+
+/// Sends the silent minions the address of a lone master, which may have moved.
+async fn summon_silent(standby: &StandbyState) -> Option<()> {
+    let roster = standby.minions.roster.lock().clone();
+    let silent: Vec<_> = roster
+        .iter()
+        .map(|(_, member)| member)
+        .filter(|member| member.liveness != Liveness::Alive)
+        .collect();
     // A restored master takes no minions until its identities are confirmed: it may be a drill.
-    let is_current =
-        is_secured && standby.outdated.borrow().is_none() && standby.trust.alarms().is_empty();
+    if silent.is_empty()
+        || standby.host.group.has_several_voters()
+        || standby.outdated.borrow().is_some()
+        || !standby.trust.alarms().is_empty()
+    {
+        return None;
+    }
+    let keyring = keyring_of(Some(&*standby.trust.authority()?));
     let port = standby
         .trust
         .secrets
         .ports
         .lock()
         .iter()
-        .find_map(|at| at.rsplit(':').next()?.parse().ok());
-    if let Some(port) = port.filter(|_| is_current) {
-        let calls = minions
-            .iter()
-            .map(|(_, minion)| summon(minion, standby.host.filesystem, keyring, (port, PATIENCE)));
-        join_all(calls).await;
-    }
+        .find_map(|at| at.rsplit(':').next()?.parse().ok())?;
+    let calls = silent.iter().map(|member| {
+        summon(
+            &member.registration,
+            standby.host.filesystem,
+            &keyring,
+            (port, PATIENCE),
+        )
+    });
+    join_all(calls).await;
+    Some(())
 }
 
 impl StandbyState {

@@ -189,7 +189,7 @@ pub enum Counter {
     Renewal,
     /// The results of earlier undos.
     Undone,
-    /// `C m`: absences, tokens and schedules.
+    /// `C m`: maintenance times, tokens and schedules.
     Machines,
     /// `C l`: the state that the event log has reached.
     Facts,

@@ -1,7 +1,7 @@
 //! The master's admin RPC service, used by `dfs`: status, quotas, policies, drains, checks and
 //! backups.
 
-use super::{ClusterEvent, Fleet, Hindrances, Leave};
+use super::{Alarm, ClusterEvent, Fleet, Hindrances, Leave};
 use crate::{
     activity::Overview,
     attr::Attr,
@@ -26,22 +26,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// A problem that needs an operator's attention.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Alarm {
-    /// The problem, in one sentence.
-    pub what: String,
-    /// The remedy, in one sentence.
-    pub remedy: String,
-}
-
-impl Alarm {
-    /// The opening words of the note that names a refused machine.
-    pub const REFUSED: &str = "The master refused";
-    /// The first words of the alarm about silent voters, which the verdict always includes.
-    pub const SILENT_MASTERS: &str = "Masters answering: ";
-}
 
 /// A minion's status, for display.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

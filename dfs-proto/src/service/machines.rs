@@ -1,4 +1,4 @@
-//! The cluster by host names: machines, their absences, and the event log.
+//! The cluster by host names: machines, their maintenance times, and the event log.
 
 use super::{Alarm, MasterRole};
 use crate::{id::MinionId, time::Timestamp};

@@ -1,6 +1,7 @@
 //! The tarpc services of a cluster, one file each.
 
 mod admin;
+mod alarm;
 mod check;
 mod consensus;
 mod control;
@@ -17,9 +18,10 @@ mod user;
 
 pub use admin::{Admin, AdminClient, AdminRequest, AdminResponse};
 pub use admin::{
-    Alarm, INODES_PER_QUESTION_MAX, MinionStatus, POLICIES_PER_ANSWER_MAX, PolicyStatus,
+    INODES_PER_QUESTION_MAX, MinionStatus, POLICIES_PER_ANSWER_MAX, PolicyStatus,
     QUOTAS_PER_ANSWER_MAX, QuotaStatus, RepairProgress, SessionStatus, Status,
 };
+pub use alarm::Alarm;
 pub use check::{
     BLOCKS_PER_ANSWER_MAX, BlockRecord, ReplicaRecord, Standing, TableFault, TablesCheck,
     TablesCheckRequest,

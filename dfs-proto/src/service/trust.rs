@@ -138,4 +138,7 @@ pub trait Trust {
 
     /// Like `revoke`, for a machine that is not suspected: the authority stays.
     async fn retire(identities: Vec<IdentityId>, lose_blocks: bool) -> Result<Revocation, FsError>;
+
+    /// Lets a client set quotas and policies strictly below its subtree, and take snapshots.
+    async fn let_manage(client: IdentityId) -> Result<(), FsError>;
 }

@@ -77,6 +77,7 @@ impl Master {
             known = Some(group.clone());
             if let Some(folder) = self.keyring().folder()
                 && let Ok(Err(error)) = threads::blocking(move || group.save(&folder)).await
+                && error.kind() != std::io::ErrorKind::ReadOnlyFilesystem
             {
                 tracing::warn!(
                     "cannot save the masters' addresses beside the identity: {error}; list all of \

@@ -3,6 +3,7 @@
 use super::{
     child::{WATCH_INTERVAL, first_readable},
     state::{Phase, Supervisor},
+    store::is_connected,
 };
 use crate::mount::{
     channel::{Point, Said, Task},
@@ -14,10 +15,7 @@ use dfs_host::{
     procfs::mounts,
 };
 use dfs_proto::mount::reload_names;
-use nix::{
-    poll::{PollFd, PollFlags, poll},
-    sys::signal::Signal,
-};
+use nix::sys::signal::Signal;
 use std::{
     fs::File,
     io::{self, Write},
@@ -65,6 +63,10 @@ impl Supervisor {
                 Some(2) => self.accept(),
                 _ => self.child.reap(true),
             }
+            if self.tend_store() {
+                (self.files, self.store) = (Vec::new(), None);
+                return Ok(0);
+            }
             if self.child.has_ended()
                 && let Some(code) = self.replace_child()?
             {
@@ -73,7 +75,7 @@ impl Supervisor {
         }
     }
 
-    fn hear(&mut self, (said, files): (Said, Vec<File>)) {
+    pub(super) fn hear(&mut self, (said, files): (Said, Vec<File>)) {
         match said {
             Said::Ready => notify::ready(),
             Said::Status(line) => notify::status(&line),
@@ -85,6 +87,7 @@ impl Supervisor {
                     |error: &_| tracing::warn!("cannot open the socket for `dfs reload`: {error}");
                 self.listener = listener.inspect_err(failed).ok();
                 (self.state.point, self.files) = (Some(point), files);
+                self.put();
             }
             Said::Serving(resumption) => {
                 resumption.add_to(&mut self.state.lineage);
@@ -116,13 +119,19 @@ impl Supervisor {
                 self.child.signal(Signal::SIGKILL);
                 return Ok(true);
             }
-            _ => {
-                self.is_stopped = true;
-                self.child.signal(Signal::SIGTERM);
-                self.child.signal(Signal::SIGCONT);
+            _ if self.settings.fd_store.is_some() => {
+                _ = self.leaving.get_or_insert(SystemClock.monotonic())
             }
+            _ => self.stop(),
         }
         Ok(false)
+    }
+
+    /// Has the child flush and unmount.
+    pub(super) fn stop(&mut self) {
+        self.is_stopped = true;
+        self.child.signal(Signal::SIGTERM);
+        self.child.signal(Signal::SIGCONT);
     }
 
     /// Fails all pending and future requests.
@@ -132,12 +141,7 @@ impl Supervisor {
             let _ = abort.write_all(b"1");
         }
         self.listener = None;
-    }
-
-    fn is_connected(&self) -> bool {
-        self.files.first().is_some_and(|device| {
-            poll(&mut [PollFd::new(device.as_fd(), PollFlags::empty())], 0u8) == Ok(0)
-        })
+        self.put();
     }
 
     /// Starts a successor of the ended child, or a new mount. Returns an exit code if neither is due.
@@ -145,13 +149,12 @@ impl Supervisor {
         let is_over = self.child.end();
         let is_wanted = matches!(self.phase, Phase::Resuming | Phase::Serving)
             && !self.is_stopped
-            && self.is_connected();
+            && is_connected(&self.files);
         let Some(point) = self.state.point.clone().filter(|_| is_wanted) else {
-            let left = self
-                .state
-                .point
-                .clone()
-                .filter(|point| self.is_stopped && self.is_connected() && is_on_top(point));
+            let left =
+                self.state.point.clone().filter(|point| {
+                    self.is_stopped && is_connected(&self.files) && is_on_top(point)
+                });
             self.abort();
             left.map_or(Ok(()), |point| device::detach(point.dir()))
                 .map_err(io::Error::other)?;

@@ -2,7 +2,7 @@
 
 use super::child::{Child, same_line};
 use crate::{
-    mount::channel::{Channel, Point, ROLE, SUPERVISE, Start, Task},
+    mount::channel::{Channel, Point, ROLE, SUPERVISE, Said, Start, Task},
     settings::Settings,
 };
 use dfs_host::settings::Pinned;
@@ -107,6 +107,10 @@ pub(in crate::mount) struct Supervisor {
     pub(super) listener: Option<UnixListener>,
     /// The monotonic times of the recent crashes.
     pub(super) crashes: Vec<Duration>,
+    /// The link to the descriptor store.
+    pub(super) store: Option<UnixStream>,
+    /// The monotonic time of a stop signal that leaves the mount to that store.
+    pub(super) leaving: Option<Duration>,
 }
 
 /// Answers `dfs reload`, which may have ended.
@@ -123,6 +127,10 @@ impl Supervisor {
     ) -> io::Result<Supervisor> {
         signals().thread_block()?;
         let signals = SignalFd::with_flags(&signals(), SfdFlags::SFD_CLOEXEC)?;
+        let (store, left) = match state.reloaded {
+            None => super::store::take(&settings, &signals)?,
+            Some(_) => (None, None),
+        };
         let (child, phase, listener) = match (state.reloaded.take(), [(); 3].map(|()| files.pop()))
         {
             (Some((pid, reloaded)), [Some(caller), Some(channel), Some(listener)]) => {
@@ -133,9 +141,17 @@ impl Supervisor {
                     Some(OwnedFd::from(listener).into()),
                 )
             }
+            _ if let Some((point, files)) = &left => {
+                let task = Task::Succeed {
+                    point: point.clone(),
+                    predecessor: None,
+                    checks: false,
+                };
+                (state.spawn(task, files)?, Phase::Resuming, None)
+            }
             _ => (state.spawn(Task::Mount(None), &[])?, Phase::Mounting, None),
         };
-        Ok(Supervisor {
+        let mut supervisor = Supervisor {
             settings,
             state,
             files,
@@ -145,7 +161,13 @@ impl Supervisor {
             is_stopped: false,
             listener,
             crashes: Vec::new(),
-        })
+            store,
+            leaving: None,
+        };
+        if let Some((point, files)) = left {
+            supervisor.hear((Said::Mounted(point), files));
+        }
+        Ok(supervisor)
     }
 
     /// Replaces this process's program with that of the child, so that a crash restarts the same one.

@@ -98,6 +98,12 @@ pub(crate) fn admit<'a>(
     Ok(Some(AdminReply { bounds, found }))
 }
 
+/// Whether a directory is inside a client's subtree, and is not its root.
+pub(crate) fn is_strictly_below(leader: &Leader, rights: Rights, directory: InodeId) -> bool {
+    rights.below.is_some_and(|root| root != directory)
+        && Bounds { leader, rights }.contains(directory)
+}
+
 /// Applies the client's root and root squash to the caller of a request about the past.
 fn limit(bounds: Bounds<'_>, asker: &mut Asker) -> Result<(), FsError> {
     let path_bytes: usize = asker

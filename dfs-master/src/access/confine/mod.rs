@@ -15,4 +15,5 @@ mod request;
 mod squash;
 
 pub(super) use admin::admit as admit_admin;
+pub(crate) use admin::is_strictly_below;
 pub(super) use request::admit as admit_master;

@@ -23,8 +23,38 @@ use tarpc::{ServerError, context::Context, server::Serve};
 /// The longest absence that a machine may announce without an administrator.
 const OWN_LEAVE_MAX: Duration = Duration::from_secs(3600);
 
+/// Removes what only an administrator may see.
+fn reduce_to_health(reply: &mut AdminResponse) {
+    match reply {
+        AdminResponse::Status(Ok(status)) => status.reduce_to_health(),
+        AdminResponse::Fleet(Ok(fleet)) => fleet.reduce_to_health(),
+        // `dfs status` and `dfs policy show` ask for these, and a refusal would be logged.
+        AdminResponse::Evictions(Ok(evictions)) => evictions.clear(),
+        AdminResponse::Exclusions(Ok(paths)) => paths.clear(),
+        _ => {}
+    }
+}
+
 impl Guard {
-    /// Lets a minion announce only short absences of its own machine.
+    /// Whether the request is within a client's right to manage its subtree.
+    fn manages(&self, request: &AdminRequest) -> bool {
+        let rights = self.access.rights();
+        let is_within = match request {
+            AdminRequest::SetQuota { directory, .. }
+            | AdminRequest::SetPolicy { directory, .. } => {
+                confine::is_strictly_below(&self.leader, rights, *directory)
+            }
+            AdminRequest::TakeSnapshot {} => true,
+            _ => false,
+        };
+        is_within
+            && !rights.read_only
+            && self
+                .identity(Role::Client)
+                .is_some_and(|client| self.leader.machines().managing.contains(&client))
+    }
+
+    /// Lets a minion announce only a short absence of its own machine.
     fn limit_leave(&self, request: &AdminRequest) -> Result<(), FsError> {
         let minion = self.identity(Role::Minion).filter(|_| self.is_certified());
         let (Some(identity), AdminRequest::Leave { machine, leave }) = (minion, request) else {
@@ -53,9 +83,11 @@ impl Serve for Guarded<AdminService> {
         mut request: Self::Req,
     ) -> Result<Self::Resp, ServerError> {
         let Guarded { guard, service } = self;
-        if let Err(error) = guard
-            .permit(&request)
-            .and_then(|()| guard.limit_leave(&request))
+        let manages = guard.manages(&request);
+        if !manages
+            && let Err(error) = guard
+                .permit(&request)
+                .and_then(|()| guard.limit_leave(&request))
         {
             return Ok(request.refuse(error));
         }
@@ -68,7 +100,7 @@ impl Serve for Guarded<AdminService> {
                 | AdminRequest::UndoAs { .. }
                 | AdminRequest::ForgetAs { .. }
         );
-        let rights = Some(guard.access.rights());
+        let rights = (!manages).then(|| guard.access.rights());
         let rights =
             rights.filter(|rights| guard.is_certified() || is_past || rights.below.is_some());
         let confined =
@@ -98,14 +130,7 @@ impl Serve for Guarded<AdminService> {
             confined.translate(&mut reply);
         }
         if guard.is_certified() && guard.identity(Role::Admin).is_none() {
-            match &mut reply {
-                AdminResponse::Status(Ok(status)) => status.reduce_to_health(),
-                AdminResponse::Fleet(Ok(fleet)) => fleet.reduce_to_health(),
-                // `dfs status` and `dfs policy show` ask for these, and a refusal would be logged.
-                AdminResponse::Evictions(Ok(evictions)) => evictions.clear(),
-                AdminResponse::Exclusions(Ok(paths)) => paths.clear(),
-                _ => {}
-            }
+            reduce_to_health(&mut reply);
         }
         Ok(reply)
     }

@@ -105,7 +105,7 @@ permit! { TrustRequest, TrustResponse,
     [] => [Init, ExportAuthority, Issuer],
     [ADMIN] => [
         Close, Invite, Identities, SetRights, Revoke, Confirm, Audit, RenewAuthority, AddClient,
-        InviteMany, CancelInvites, Retire,
+        InviteMany, CancelInvites, Retire, LetManage,
     ],
     [CLIENT, MINION, MASTER, ADMIN] => [Renew],
 }

@@ -1,4 +1,4 @@
-//! The rows of routine administration: absences, stored tokens, schedules and the event log.
+//! The rows of routine administration: maintenance times, stored tokens, schedules and the event log.
 
 use super::counter::counter;
 use crate::tables::{
@@ -10,9 +10,12 @@ use dfs_proto::{
     service::{Actor, Invite},
     time::Timestamp,
 };
-use dfs_trust::KeyHash;
+use dfs_trust::{IdentityId, KeyHash};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// The announced absence of a machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -43,7 +46,7 @@ pub struct StoredToken {
 /// The state of routine administration.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct MachinesRow {
-    /// The absences, by host name.
+    /// Each absence, by host name.
     pub away: BTreeMap<String, Absence>,
     /// For each moved minion, the address that it states and the one that works.
     pub moved: BTreeMap<MinionId, (String, String)>,
@@ -53,6 +56,8 @@ pub struct MachinesRow {
     pub exported: Option<KeyHash>,
     /// The last scheduled backup, and the interval.
     pub backup: Option<(Timestamp, Duration)>,
+    /// The clients that may set quotas and policies strictly below their subtree, and take snapshots.
+    pub managing: BTreeSet<IdentityId>,
 }
 
 counter!(MachinesRow, Machines, "machines");

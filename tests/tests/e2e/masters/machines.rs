@@ -162,6 +162,64 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn minions_and_mounts_follow_a_master_that_is_recovered_on_a_members_machine() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        one_master(&[&a, &b, &c]);
+        a.ok("dfs authority export ../b/saved");
+        a.until("test $(dfs status | grep -c 'on [bc]: up to date') = 2");
+        ["master", "minion"]
+            .iter()
+            .for_each(|daemon| kill(&a, daemon));
+        b.ok("dfs-master recover --from 127.0.0.1:7500 --data $PWD/var/lib/dfs/master --authority saved; echo 'listen = []' > etc/dfs/master.toml");
+        start(&b, "master");
+        c.until(WRITE);
+        b.until(READ);
+    }
+
+    #[test]
+    fn the_provisioner_of_kubernetes_manages_only_strictly_below_its_subtree() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        one_master(&[&a]);
+        let manifests = a.ok("dfs kubernetes --image i --below /k/8s");
+        assert_eq!(manifests, a.ok("dfs kubernetes --image i"));
+        assert!(
+            manifests.contains("PRIVATE KEY")
+                && !a
+                    .ok("dfs kubernetes --image i --no-secrets")
+                    .contains("KEY")
+        );
+        a.fails("dfs kubernetes --image i --below /other", "omit --below");
+        a.ok("mkdir mnt/dfs/k/8s/volume");
+        let quota = |part, path| {
+            format!(
+                "dfs quota set {path} --bytes 1GiB --master 127.0.0.1:7400 --identity var/lib/dfs/kubernetes/*/{part}"
+            )
+        };
+        a.ok(&quota("provisioner", "/volume"));
+        a.fails(&quota("provisioner", "/"), "may not");
+        a.fails(&quota("provisioner", "/../../k"), "no such");
+        a.fails(&quota("node", "/volume"), "may not");
+    }
+
+    #[test]
+    fn a_spare_joins_with_installed_settings_and_stays_up_through_renewals_and_reloads() {
+        let (_machines, [a, b]) = Machines::named(["a", "b"]);
+        one_master(&[&a]);
+        b.ok(r#"mkdir -p etc/dfs mnt/dfs/early; echo "master = 'unix:$PWD/var/lib/dfs/master/socket'" | tee etc/dfs/{minion,mount}.toml"#);
+        let line = a.ok("dfs invite all");
+        b.fails(&line, "move its files away");
+        b.ok(&format!("rmdir mnt/dfs/early; {line}"));
+        a.ok("dfs authority renew --now");
+        a.until("dfs events | grep 'b is a member'");
+        for _ in 0..3 {
+            b.ok(&format!("{WRITE}; dfs reload mnt/dfs"));
+            a.until("dfs status >> seen; dfs locate mnt/dfs/numbers | grep sealed");
+        }
+        a.until("dfs machine list | grep '^b  *up'");
+        assert!(!a.ok("cat seen").contains("cannot be sealed"));
+    }
+
+    #[test]
     fn one_token_admits_its_machines_across_a_failover_and_a_second_join_changes_nothing() {
         let (_machines, [a, b, c, d, e, f]) = Machines::named(["a", "b", "c", "d", "e", "f"]);
         three_lines([&a, &b, &c]);

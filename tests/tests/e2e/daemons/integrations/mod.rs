@@ -5,6 +5,7 @@
 
 mod browser;
 mod cargo_install;
+mod kubernetes;
 mod package;
 mod prometheus;
 mod sharing;

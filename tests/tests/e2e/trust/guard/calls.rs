@@ -188,6 +188,7 @@ pub(super) fn trust() -> Calls<TrustRequest> {
         [] Issuer {}
         [Admin] InviteMany { invite: Invite { roles: vec![], rights, addresses: vec![], machine: None }, machines: 1, lifetime: Default::default() }
         [Admin] CancelInvites {}
+        [Admin] LetManage { client: IdentityId(99) }
         [Admin] Retire { identities: vec![], lose_blocks: false }
     }
 }

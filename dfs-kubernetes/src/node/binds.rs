@@ -1,0 +1,244 @@
+//! Binds directories of the node's mount into pods. The mount table is the only state (K3).
+//!
+//! Only the calls that wait for dfs leave the runtime's one thread, so changes of mounts never overlap.
+
+use super::Settings;
+use crate::error::{Error, refuse};
+use dfs_host::procfs::mounts::{self, FSTYPE, Mount};
+use nix::{
+    errno::Errno,
+    fcntl::{OFlag, open, openat},
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sys::{
+        stat::Mode,
+        statfs::{FUSE_SUPER_MAGIC, fstatfs},
+        statvfs::{Statvfs, fstatvfs},
+    },
+    unistd::mkdir,
+};
+use std::{
+    fs, io,
+    os::fd::{AsRawFd, OwnedFd},
+    path::{Component, Path},
+    time::Duration,
+};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+
+/// The longest wait for dfs in a call of the kubelet, which repeats it.
+const DEADLINE: Duration = Duration::from_secs(15);
+
+/// The interval between checks for a new mount.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A directory of this container alone. A bind gets its flags there, because a remount does not propagate.
+const STAGE: &str = "/stage";
+
+const DIRECTORY: OFlag = OFlag::O_PATH
+    .union(OFlag::O_DIRECTORY)
+    .union(OFlag::O_NOFOLLOW)
+    .union(OFlag::O_CLOEXEC);
+
+const UNAVAILABLE: &str =
+    "dfs does not answer on this node: see `dfs status`, and the log of its pod dfs-node";
+
+pub(super) struct Binds(pub(super) Settings);
+
+pub(super) async fn in_time<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    timeout(DEADLINE, spawn_blocking(work))
+        .await
+        .or_else(|_| refuse(UNAVAILABLE))??
+}
+
+pub(super) fn open_path(path: &Path) -> Result<OwnedFd, Error> {
+    open(path, DIRECTORY, Mode::empty()).or_else(|_| refuse(UNAVAILABLE))
+}
+
+/// Fails unless the directory is in a live FUSE mount (K1).
+pub(super) fn space(directory: &OwnedFd) -> Result<Statvfs, Error> {
+    match fstatfs(directory).is_ok_and(|found| found.filesystem_type() == FUSE_SUPER_MAGIC) {
+        true => Ok(fstatvfs(directory)?),
+        false => refuse(UNAVAILABLE),
+    }
+}
+
+/// Opens a directory strictly below `root`, and follows no link.
+fn descend(root: OwnedFd, handle: &str) -> Result<OwnedFd, Error> {
+    let wrong = |why: &str| {
+        refuse(format!(
+            "volumeHandle {handle:?} {why}; name a directory below the driver's subtree, which is /kubernetes by default"
+        ))
+    };
+    let path = Path::new(handle.trim_start_matches('/'));
+    if path.file_name().is_none() || path.components().any(|part| part == Component::ParentDir) {
+        return wrong("is the root or contains `..`");
+    }
+    match path
+        .iter()
+        .try_fold(root, |at, name| openat(at, name, DIRECTORY, Mode::empty()))
+    {
+        Ok(directory) => Ok(directory),
+        Err(Errno::ENOENT | Errno::ENAMETOOLONG) => wrong("does not exist"),
+        Err(Errno::ENOTDIR | Errno::ELOOP) => wrong("leads through a file or a symbolic link"),
+        Err(why) => refuse(format!("{UNAVAILABLE} ({why})")),
+    }
+}
+
+fn bind(directory: &OwnedFd, target: &Path, flags: MsFlags) -> Result<(), Error> {
+    let change =
+        |from: Option<&str>, to: &Path, flags| mount(from, to, None::<&str>, flags, None::<&str>);
+    let stage = Path::new(STAGE);
+    for folder in [stage, target] {
+        // The mount reports a missing directory.
+        let _ = mkdir(folder, Mode::empty());
+    }
+    change(
+        Some(&format!("/proc/self/fd/{}", directory.as_raw_fd())),
+        stage,
+        MsFlags::MS_BIND,
+    )?;
+    let flags =
+        flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    let bound = change(None, stage, MsFlags::MS_PRIVATE)
+        .and_then(|()| change(None, stage, flags))
+        .and_then(|()| change(Some(STAGE), target, MsFlags::MS_BIND));
+    Ok(umount2(stage, MntFlags::MNT_DETACH).and(bound)?)
+}
+
+/// Needs no answer from dfs, and deletes no data (K2).
+pub(super) fn unpublish(target: &Path) -> Result<(), Error> {
+    while umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
+    match fs::remove_dir(target) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+impl Binds {
+    /// The device number of the node's mount.
+    fn device(&self) -> Option<String> {
+        Some(mounts::at(&self.0.own("mnt")).ok()??.device)
+    }
+
+    async fn open(&self, handle: &str) -> Result<OwnedFd, Error> {
+        let (point, handle) = (self.0.own("mnt"), handle.to_owned());
+        in_time(move || {
+            let root = open_path(&point)?;
+            space(&root)?;
+            descend(root, &handle)
+        })
+        .await
+    }
+
+    /// A dead bind is covered, so that the target is never a bare directory of the node.
+    pub(super) async fn publish(
+        &self,
+        handle: &str,
+        target: &Path,
+        flags: MsFlags,
+    ) -> Result<(), Error> {
+        let directory = self.open(handle).await?;
+        match mounts::at(target)? {
+            Some(bound) if Some(&bound.device) == self.device().as_ref() => Ok(()),
+            _ => bind(&directory, target, flags),
+        }
+    }
+
+    /// Renews the binds of each lost connection (K6). Never returns.
+    pub(super) async fn keep_alive(&self) {
+        let mut renewed = None;
+        loop {
+            if let Some(device) = self.device().filter(|now| renewed.as_ref() != Some(now)) {
+                renewed = self.renew(&device).await.ok().map(|()| device);
+            }
+            sleep(RENEWAL_INTERVAL).await;
+        }
+    }
+
+    /// The volume's handle in the kubelet's record of a bind, if this driver has made it.
+    fn handle_of(&self, bound: &Mount) -> Option<String> {
+        let record = fs::read(bound.point.with_file_name("vol_data.json")).ok()?;
+        let record: serde_json::Value = serde_json::from_slice(&record).ok()?;
+        let handle = record["volumeHandle"].as_str()?;
+        (record["driverName"] == self.0.cluster.name).then(|| handle.to_owned())
+    }
+
+    async fn renew(&self, device: &str) -> Result<(), Error> {
+        let (mut dead, mut outcome) = (mounts::all()?, Ok(()));
+        dead.retain(|one| {
+            one.fstype == FSTYPE
+                && one.device != device
+                && one.point.starts_with(self.0.kubelet.join("pods"))
+        });
+        for (bound, handle) in dead
+            .iter()
+            .filter_map(|one| Some((one, self.handle_of(one)?)))
+        {
+            let opened = self.open(&handle).await;
+            if mounts::at(&bound.point)?.as_ref() != Some(bound) {
+                continue;
+            }
+            let Ok(directory) = opened.map_err(|why| outcome = Err(why)) else {
+                continue;
+            };
+            // The target is POD/volumes/PLUGIN/VOLUME/mount. The kubelet binds a missing subPath again.
+            let parts = bound
+                .point
+                .ancestors()
+                .nth(4)
+                .unwrap_or(&bound.point)
+                .join("volume-subpaths");
+            for part in dead
+                .iter()
+                .filter(|one| one.device == bound.device && one.point.starts_with(&parts))
+            {
+                let _ = umount2(
+                    &part.point,
+                    MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW,
+                );
+            }
+            bind(&directory, &bound.point, flags_at(&bound.point)?)?;
+            tracing::warn!(target = ?bound.point, handle, "a volume had lost its connection: restart the containers of this pod");
+        }
+        outcome
+    }
+}
+
+/// The flags of a mount, from the table: a dead one does not answer.
+fn flags_at(point: &Path) -> Result<MsFlags, Error> {
+    let table = fs::read("/proc/self/mountinfo")?;
+    let line = table
+        .rsplit(|byte| *byte == b'\n')
+        .find(|line| mounts::parse(line).iter().any(|one| one.point == point));
+    let options = line
+        .and_then(|line| line.split(|byte| *byte == b' ').nth(5))
+        .unwrap_or_default();
+    Ok(String::from_utf8_lossy(options)
+        .split(',')
+        .flat_map(|option| crate::cluster::mount_flags(&[option.to_owned()]))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handle_names_only_a_real_directory_below_the_root() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(root.path().join("a/b")).unwrap();
+        std::os::unix::fs::symlink("a", root.path().join("link")).unwrap();
+        let opens = |handle| descend(open_path(root.path()).unwrap(), handle).is_ok();
+        assert!(["a", "/a/b/", "./a//b"].into_iter().all(opens));
+        assert!(
+            !["", "/", ".", "..", "a/../a", "link", "link/b", "c"]
+                .into_iter()
+                .any(opens)
+        );
+        assert!(space(&open_path(Path::new("/proc")).unwrap()).is_err());
+    }
+}

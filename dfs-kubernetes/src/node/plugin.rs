@@ -1,0 +1,210 @@
+//! Serves the kubelet's gRPC calls: registration, and the CSI services `Identity` and `Node`.
+
+use super::{
+    binds::{self, Binds},
+    messages::{
+        Capabilities, Capability, Kind, Plugin, Publish, Published, Registered, Registration,
+        Usage, Usages,
+    },
+};
+use crate::{
+    cluster::mount_flags,
+    error::{Error, refuse},
+};
+use futures::future::BoxFuture;
+use hyper::{Request, Response, body::Incoming, server::conn::http2, service::service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use nix::mount::MsFlags;
+use prost::Message;
+use std::{convert::Infallible, fs, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
+use tokio::{net::UnixListener, task::JoinSet, time::timeout};
+use tonic::{
+    Status,
+    body::Body,
+    server::{Grpc, UnaryService},
+};
+use tonic_prost::ProstCodec;
+
+/// The interval between checks that the socket still exists.
+const REBIND_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Values of CSI's enumerations.
+const GET_VOLUME_STATS: i32 = 2;
+const BYTES: i32 = 1;
+const INODES: i32 = 2;
+
+/// Listens until the future is dropped. Each new socket makes the kubelet register the plugin.
+pub(super) async fn serve(binds: Arc<Binds>) -> Result<(), Error> {
+    let (socket, mut links) = (binds.0.socket(), JoinSet::new());
+    loop {
+        let _ = fs::remove_file(&socket);
+        let listener = UnixListener::bind(&socket)?;
+        fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))?;
+        while socket.exists() {
+            while links.try_join_next().is_some() {}
+            if let Ok(accepted) = timeout(REBIND_INTERVAL, listener.accept()).await {
+                let binds = Arc::clone(&binds);
+                let service = service_fn(move |request| route(Arc::clone(&binds), request));
+                links.spawn(
+                    http2::Builder::new(TokioExecutor::new())
+                        .serve_connection(TokioIo::new(accepted?.0), service),
+                );
+            }
+        }
+    }
+}
+
+/// The function behind one call.
+struct Once<F>(Option<F>);
+
+impl<In, Out, F: FnOnce(In) -> Work, Work: Future<Output = Result<Out, Error>> + Send + 'static>
+    UnaryService<In> for Once<F>
+{
+    type Response = Out;
+    type Future = BoxFuture<'static, Result<tonic::Response<Out>, Status>>;
+
+    fn call(&mut self, request: tonic::Request<In>) -> Self::Future {
+        let work = self.0.take().expect("a unary call has one request")(request.into_inner());
+        Box::pin(async {
+            work.await
+                .map(tonic::Response::new)
+                .map_err(|why| Status::failed_precondition(why.to_string()))
+        })
+    }
+}
+
+async fn unary<
+    In: Message + Default + 'static,
+    Out: Message + 'static,
+    Work: Future<Output = Result<Out, Error>> + Send + 'static,
+>(
+    request: Request<Incoming>,
+    work: impl FnOnce(In) -> Work,
+) -> Response<Body> {
+    Grpc::new(ProstCodec::default())
+        .unary(Once(Some(work)), request)
+        .await
+}
+
+async fn constant(request: Request<Incoming>, reply: impl Message + 'static) -> Response<Body> {
+    unary(request, |()| std::future::ready(Ok(reply))).await
+}
+
+async fn route(
+    binds: Arc<Binds>,
+    request: Request<Incoming>,
+) -> Result<Response<Body>, Infallible> {
+    let name = binds.0.cluster.name.clone();
+    Ok(match request.uri().path() {
+        "/pluginregistration.Registration/GetInfo" => {
+            let (kind, versions) = ("CSIPlugin".to_owned(), vec!["1.0.0".to_owned()]);
+            constant(
+                request,
+                Registration {
+                    kind,
+                    name,
+                    versions,
+                },
+            )
+            .await
+        }
+        "/pluginregistration.Registration/NotifyRegistrationStatus" => {
+            unary(request, |status| registered(binds, status)).await
+        }
+        "/csi.v1.Identity/GetPluginInfo" => {
+            constant(
+                request,
+                Plugin {
+                    name,
+                    version: dfs_host::version::get().to_owned(),
+                },
+            )
+            .await
+        }
+        "/csi.v1.Identity/GetPluginCapabilities" | "/csi.v1.Identity/Probe" => {
+            constant(request, ()).await
+        }
+        "/csi.v1.Node/NodeGetInfo" => constant(request, binds.0.node.clone()).await,
+        "/csi.v1.Node/NodeGetCapabilities" => {
+            let rpc = Some(Kind {
+                value: GET_VOLUME_STATS,
+            });
+            constant(
+                request,
+                Capabilities {
+                    all: vec![Capability { rpc }],
+                },
+            )
+            .await
+        }
+        "/csi.v1.Node/NodePublishVolume" => unary(request, |wish| publish(binds, wish)).await,
+        "/csi.v1.Node/NodeUnpublishVolume" => {
+            unary(request, |one: Published| async move {
+                binds::unpublish(one.target.as_ref())
+            })
+            .await
+        }
+        "/csi.v1.Node/NodeGetVolumeStats" => unary(request, usage).await,
+        other => Status::unimplemented(other).into_http(),
+    })
+}
+
+async fn registered(binds: Arc<Binds>, status: Registered) -> Result<(), Error> {
+    if !status.is_registered {
+        tracing::warn!(
+            status.error,
+            "the kubelet has not registered the driver; trying again"
+        );
+        fs::remove_file(binds.0.socket())?;
+    }
+    Ok(())
+}
+
+async fn publish(binds: Arc<Binds>, wish: Publish) -> Result<(), Error> {
+    let Some(mount) = wish.access.and_then(|access| access.mount) else {
+        return refuse("dfs has no block volumes: use volumeMode: Filesystem");
+    };
+    if let Some(key) = wish.attributes.keys().find(|key| !key.contains('/')) {
+        return refuse(format!(
+            "remove {key:?} from volumeAttributes: volumeHandle alone names the directory"
+        ));
+    }
+    let mut flags = mount_flags(&mount.flags)?;
+    flags.extend(wish.is_read_only.then_some(MsFlags::MS_RDONLY));
+    binds
+        .publish(&wish.handle, wish.target.as_ref(), flags)
+        .await
+}
+
+async fn usage(one: Published) -> Result<Usages, Error> {
+    let space =
+        binds::in_time(move || binds::space(&binds::open_path(one.target.as_ref())?)).await?;
+    let of = |unit, size: u64, [total, free, available]: [u64; 3]| {
+        let scaled = |count: u64| count.saturating_mul(size).min(i64::MAX.cast_unsigned());
+        Usage {
+            available: scaled(available),
+            total: scaled(total),
+            used: scaled(total.saturating_sub(free)),
+            unit,
+        }
+    };
+    let bytes = of(
+        BYTES,
+        space.fragment_size(),
+        [
+            space.blocks(),
+            space.blocks_free(),
+            space.blocks_available(),
+        ],
+    );
+    Ok(Usages {
+        all: vec![
+            bytes,
+            of(
+                INODES,
+                1,
+                [space.files(), space.files_free(), space.files_available()],
+            ),
+        ],
+    })
+}

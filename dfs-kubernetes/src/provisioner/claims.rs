@@ -1,0 +1,190 @@
+//! Gives a new claim its volume, and a larger claim its quota.
+
+use super::{
+    directories::Source,
+    state::{FINALIZER, PROVISIONED_BY, Provisioner, is_kept, keeping, patch},
+    terms::{self, Terms},
+};
+use crate::error::{Error, refuse};
+use dfs_proto::name::Name;
+use k8s_openapi::{
+    api::{core::v1::PersistentVolumeClaim as Claim, storage::v1::StorageClass},
+    apimachinery::pkg::api::resource::Quantity,
+};
+use kube::{Api, Resource, ResourceExt, api::Patch};
+use serde_json::json;
+
+/// Kubernetes sets this annotation once a claim needs a new volume.
+const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+
+fn request(claim: &Claim) -> Option<&Quantity> {
+    claim
+        .spec
+        .as_ref()?
+        .resources
+        .as_ref()?
+        .requests
+        .as_ref()?
+        .get("storage")
+}
+
+fn capacity(claim: &Claim) -> Option<&Quantity> {
+    claim.status.as_ref()?.capacity.as_ref()?.get("storage")
+}
+
+fn bytes(size: Option<&Quantity>) -> Result<u64, Error> {
+    size.map_or(Ok(0), |size| terms::quantity(&size.0))
+}
+
+fn volume_name(claim: &Claim) -> Option<&str> {
+    claim.spec.as_ref()?.volume_name.as_deref()
+}
+
+impl Provisioner {
+    pub(super) async fn settle_claim(&self, seen: &Claim) -> Result<(), Error> {
+        let is_ours = |claim: &Claim| claim.annotations().get(PROVISIONER) == Some(&self.name);
+        if !is_ours(seen) || request(seen) == capacity(seen) && !is_kept(seen) {
+            return Ok(());
+        }
+        // The watch may lag behind this process's own changes.
+        let namespace = seen.namespace().unwrap_or_default();
+        let api = Api::<Claim>::namespaced(self.client.clone(), &namespace);
+        let Some(claim) = api.get_opt(&seen.name_any()).await?.filter(is_ours) else {
+            return Ok(());
+        };
+        let uid = claim.uid().unwrap_or_default();
+        let (name, volume) = (
+            terms::directory(&namespace, &claim.name_any(), &uid)?,
+            format!("pvc-{uid}"),
+        );
+        if volume_name(&claim) != Some(&volume) && self.volumes().get_opt(&volume).await?.is_none()
+        {
+            self.lock.fsync().await?;
+            if claim.meta().deletion_timestamp.is_none() && volume_name(&claim).is_none() {
+                self.provide(&api, &claim, &name, &volume).await?;
+            } else if is_kept(&claim) {
+                self.directories.discard(&name).await?;
+            }
+        }
+        // The patch that adds the finalizer causes another call.
+        if is_kept(&claim) {
+            patch(&api, &claim, keeping(false)).await?;
+        }
+        self.enlarge(&api, &claim).await
+    }
+
+    async fn provide(
+        &self,
+        api: &Api<Claim>,
+        claim: &Claim,
+        name: &Name,
+        volume: &str,
+    ) -> Result<(), Error> {
+        let spec = claim.spec.clone().unwrap_or_default();
+        if spec.volume_mode.as_deref() == Some("Block")
+            || spec.selector.is_some()
+            || spec.volume_attributes_class_name.is_some()
+        {
+            return refuse(
+                "create the claim again without volumeMode: Block, selector and volumeAttributesClassName",
+            );
+        }
+        let legacy = claim
+            .annotations()
+            .get("volume.beta.kubernetes.io/storage-class")
+            .cloned();
+        let class = legacy.or(spec.storage_class_name).unwrap_or_default();
+        let class = Api::<StorageClass>::all(self.client.clone())
+            .get(&class)
+            .await?;
+        let (terms, size) = (Terms::of(&class)?, bytes(request(claim))?);
+        let source = self.source(api, claim).await?;
+        patch(api, claim, keeping(true)).await?;
+        self.directories.make(name, size, &terms, source).await?;
+        let volume = json!({
+            "metadata": { "name": volume, "annotations": { PROVISIONED_BY: self.name }, "finalizers": [FINALIZER] },
+            "spec": {
+                "accessModes": spec.access_modes,
+                "capacity": { "storage": request(claim) },
+                "claimRef": claim.object_ref(&()),
+                "csi": { "driver": self.name, "volumeHandle": name.to_string() },
+                "mountOptions": class.mount_options,
+                "persistentVolumeReclaimPolicy": class.reclaim_policy,
+                "storageClassName": class.metadata.name,
+            },
+        });
+        self.volumes()
+            .create(&Default::default(), &serde_json::from_value(volume)?)
+            .await?;
+        tracing::info!(%name, size, "created a volume");
+        Ok(())
+    }
+
+    async fn source(&self, api: &Api<Claim>, claim: &Claim) -> Result<Option<Source>, Error> {
+        let at = claim
+            .annotations()
+            .get("dfs/at")
+            .map(|text| terms::moment(text, self.directories.dfs.master_time()))
+            .transpose()?;
+        let Some(named) = claim
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.data_source_ref.as_ref())
+        else {
+            return at.map_or(Ok(None), |_| {
+                refuse("the annotation dfs/at needs a dataSource; remove it for an empty volume")
+            });
+        };
+        let is_claim = named.kind == "PersistentVolumeClaim"
+            && (named.namespace.is_none() || named.namespace == claim.namespace());
+        let source = api
+            .get_opt(&named.name)
+            .await?
+            .filter(|_| is_claim)
+            .unwrap_or_default();
+        let volume = match volume_name(&source).filter(|_| capacity(&source).is_some()) {
+            Some(name) => self.volumes().get(name).await?,
+            None => {
+                return refuse(
+                    "dataSource must name a bound PersistentVolumeClaim of this namespace",
+                );
+            }
+        };
+        let Some(name) = self
+            .handle(&volume)
+            .and_then(|handle| Name::new(handle.as_bytes()).ok())
+        else {
+            return refuse(
+                "dataSource must be a volume directly below this driver's subtree; copy others in a pod",
+            );
+        };
+        match capacity(&source) {
+            Some(least) if bytes(Some(least))? > bytes(request(claim))? => refuse(format!(
+                "create the claim again with the size of its source, {}, or more",
+                least.0
+            )),
+            _ => Ok(Some((name, at))),
+        }
+    }
+
+    async fn enlarge(&self, api: &Api<Claim>, claim: &Claim) -> Result<(), Error> {
+        let (wanted, present) = (bytes(request(claim))?, bytes(capacity(claim))?);
+        let Some(volume) = volume_name(claim).filter(|_| 0 < present && present < wanted) else {
+            return Ok(());
+        };
+        let volume = self.volumes().get(volume).await?;
+        let Some(name) = self.made(&volume) else {
+            return refuse(
+                "this volume was not made for this claim; change its size with `dfs quota set`",
+            );
+        };
+        self.directories.enlarge(&name, wanted).await?;
+        let size = json!({ "capacity": { "storage": request(claim) } });
+        patch(&self.volumes(), &volume, json!({ "spec": size })).await?;
+        let status = Patch::Merge(json!({ "status": size }));
+        Ok(api
+            .patch_status(&claim.name_any(), &Default::default(), &status)
+            .await
+            .map(drop)?)
+    }
+}

@@ -1,0 +1,34 @@
+//! Runs the Kubernetes driver on two real kubelets, with the code blocks of docs/guides/kubernetes.md.
+//!
+//! Each scenario is a shell script in this folder. `up` fetches Kubernetes at its first run.
+
+use dfs_tests::{process::binary, shell};
+use std::time::Duration;
+
+fn run(scenario: &str) {
+    let (tests, dfs) = (env!("CARGO_MANIFEST_DIR"), binary("dfs"));
+    let script = format!(
+        "ulimit -S -v unlimited; bash {tests:?}/tests/e2e/daemons/integrations/kubernetes/run.sh {scenario} $(dirname {dfs:?})"
+    );
+    let ended = shell::start(&script).end(Duration::from_secs(1800));
+    print!("{}", ended.output);
+    ended.assert_success();
+}
+
+#[test]
+#[ignore = "needs Kubernetes: scripts/test --integrations"]
+fn volumes_work_as_documented_and_wrong_ones_get_an_event() {
+    run("volumes");
+}
+
+#[test]
+#[ignore = "needs Kubernetes: scripts/test --integrations"]
+fn pods_survive_the_replacement_of_each_part() {
+    run("replacements");
+}
+
+#[test]
+#[ignore = "needs Kubernetes: scripts/test --integrations"]
+fn a_hundred_volumes_survive_killed_provisioners_and_share_one_mount() {
+    run("many");
+}
