@@ -1,6 +1,7 @@
 //! Finds this machine's name, address and free ports. No function here sends a packet.
 
 use dfs_host::{paths, settings::SettingsFile};
+use dfs_proto::service::Status;
 use std::{
     fs,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket},
@@ -86,6 +87,25 @@ pub(crate) fn own_host() -> Option<String> {
     let advertised = minion.and_then(|file| Some(split(&file.get("advertise")?)?.0.to_owned()));
     advertised
         .filter(|host| !is_wildcard(host))
+        .or_else(detected_host)
+}
+
+/// Like [`own_host`], without an IP address that neither this machine nor any minion still has.
+pub(crate) fn current_host(status: &Status) -> Option<String> {
+    let addresses = || {
+        status
+            .minions
+            .iter()
+            .flat_map(|one| &one.addresses)
+            .flat_map(|at| split(at))
+    };
+    let is_gone = |host: &String| {
+        ip_of(host).is_some_and(|ip| UdpSocket::bind((ip, 0)).is_err())
+            && !status.minions.is_empty()
+            && addresses().all(|(other, _)| other != host)
+    };
+    own_host()
+        .filter(|host| !is_gone(host))
         .or_else(detected_host)
 }
 

@@ -54,7 +54,7 @@ pub trait CacheHolder: Send + Sync + fmt::Debug {
 
 /// A cache holder that caches nothing.
 #[derive(Debug)]
-pub(crate) struct NoCache;
+pub struct NoCache;
 
 impl CacheHolder for NoCache {
     fn forget(&self, _: Vec<Recall>, _: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()> {

@@ -26,7 +26,7 @@ mod tasks;
 mod write;
 
 pub use cache_grant::{CacheGrant, FoundAcl, Kept, absence};
-pub use cache_holder::CacheHolder;
+pub use cache_holder::{CacheHolder, NoCache};
 pub use dfs_host::journal::Journal;
 pub use dfs_proto::wire::Keyring;
 pub use error::{Error, HandoverError};

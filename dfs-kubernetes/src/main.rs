@@ -1,7 +1,7 @@
 //! The Kubernetes driver of dfs. `dfs kubernetes` prints the manifests that run its three parts.
 //!
 //! A volume is a directory with a quota. A node has one mount, and each pod gets a bind mount.
-//! docs/internals/kubernetes.md has the invariants K1 to K8.
+//! docs/internals/kubernetes.md has the invariants K1 to K9.
 
 mod cluster;
 mod error;
@@ -42,7 +42,10 @@ fn main() -> ExitCode {
     version::set(version::describe!());
     limits::no_core_dumps();
     let line = Line::parse();
-    line.logs.init();
+    // The output of a check becomes an event, and equal ones are merged.
+    if !matches!(line.part, Part::Check(_)) {
+        line.logs.init();
+    }
     let part = async {
         let stop = signals::shutdown().cancelled_owned();
         match line.part {

@@ -59,6 +59,9 @@ fn parse_path(text: &str) -> Result<String, &'static str> {
 
 fn parse_name(text: &str) -> Result<String, &'static str> {
     let name = text.trim();
+    if name == "kube" {
+        return Err("the namespace kube-system belongs to Kubernetes");
+    }
     let is_part = |part: &str| {
         !part.is_empty()
             && part

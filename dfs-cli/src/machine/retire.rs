@@ -11,7 +11,7 @@ use crate::{
 };
 use dfs_proto::{
     minion::Liveness,
-    service::{GroupStatus, IdentityState, MachineStatus, Presence},
+    service::{GroupStatus, MachineStatus, Presence},
 };
 use dfs_trust::{IdentityId, Role};
 use std::io::Write;
@@ -20,18 +20,7 @@ pub(super) async fn run(args: &args::Retire, out: &mut dyn Write) -> Result<(), 
     let admin = Admin::of(&args.master).await?;
     let (machine, masters) = (admin.machine(&args.machine).await?, admin.masters.clone());
     let connect = || Admin::reach(masters.clone(), args.master.timeout);
-    let mut identities: Vec<IdentityId> = Vec::new();
-    let status = admin.status_again().await?;
-    if status.security.notice().is_none() {
-        let all = Trust::beside(connect().await?)
-            .await?
-            .identities()
-            .await?
-            .into_iter();
-        let own =
-            all.filter(|one| one.machine == machine.name && one.state != IdentityState::Revoked);
-        identities.extend(own.map(|one| one.principal.id));
-    }
+    let (identities, status) = (machine.identities.clone(), admin.status_again().await?);
     let name = printable(machine.name.as_bytes());
     check(
         &machine,
@@ -94,6 +83,9 @@ fn check(
         .principal()
         .is_some_and(|own| identities.contains(&own.id));
     match answering.first() {
+        _ if identities.is_empty() && machine.minions.is_empty() => {
+            Err("has no minion and no identity of its own; just stop it".to_owned())
+        }
         None => Err(
             "has the only working master; first add two with `sudo dfs invite master`".to_owned(),
         ),

@@ -7,7 +7,7 @@ use super::{
     speak_for_minion,
 };
 use crate::{
-    admin::Admin,
+    admin::{Admin, SCAN_TIMEOUT, ask},
     args,
     failure::{Failure, machine},
     launch::{Daemon, has_units},
@@ -16,7 +16,10 @@ use crate::{
     text::{print, shell_word},
 };
 use dfs_host::settings::{paths, show_bytes};
-use dfs_proto::service::Presence;
+use dfs_proto::{
+    error::FsError,
+    service::{Leave, Presence},
+};
 use dfs_trust::Role;
 use nix::sys::{
     stat::{Mode, umask},
@@ -33,6 +36,9 @@ use tokio::time::{Instant, sleep};
 
 /// Time for a started minion to register and report its blocks.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The absence for a restart. It ends earlier, with the minion's report.
+const RESTART_MAX: Duration = Duration::from_secs(600);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -116,7 +122,7 @@ fn check_new(minion: &Part, dir: &Path) -> Result<(), Failure> {
 async fn add(minion: &mut Part, dir: &Path, named: &args::DiskNamed) -> Result<String, Failure> {
     check_new(minion, dir)?;
     Admin::of(&named.master).await?.require_machines()?;
-    disks::hand_over(dir, minion.owner())?;
+    disks::adopt(dir, minion.owner())?;
     if Disk::at(dir).is_none() && !dir.join("accepted").exists() {
         let (user, group) = minion.owner().unzip();
         let accepted =
@@ -163,18 +169,29 @@ async fn remove(minion: &mut Part, dir: &Path, named: &args::DiskNamed) -> Resul
     }
     let admin = Admin::of(&named.master).await?;
     let name = admin.machine(&own_name()).await?.name;
-    if let Some(why) = admin
-        .hindrances(&name)
-        .await?
-        .copies
-        .filter(|_| has_files(&dir.join("blocks")))
-    {
-        return Err(Failure::Needed(format!(
-            "{shown} stays, because this machine is needed: {why}"
-        )));
+    // Until its minion has reported the loss, this machine is away, and no other one gets permission.
+    if has_files(&dir.join("blocks")) {
+        match ask!(
+            admin,
+            &shown,
+            leave(name, Leave::IfCopied(RESTART_MAX)),
+            SCAN_TIMEOUT
+        )
+        .await
+        {
+            Err(Failure::Refused {
+                source: FsError::Invalid(why),
+                ..
+            }) => {
+                return Err(Failure::Needed(format!(
+                    "{shown} stays, because this machine is needed: {why}"
+                )));
+            }
+            other => other?,
+        }
     }
     restart(minion, folders, named).await?;
-    Ok("is out of use, and its blocks are copied from other machines. Erase it once `dfs status` is healthy".to_owned())
+    Ok("is out of use, and other machines now restore its copies. Do not erase it before `dfs status` is healthy".to_owned())
 }
 
 fn has_files(folder: &Path) -> bool {

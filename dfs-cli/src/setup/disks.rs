@@ -128,6 +128,40 @@ pub(super) fn hand_over(path: &Path, owner: Option<Owner>) -> Result<(), Failure
     handed.map_err(machine(format!("prepare {}", path.display())))
 }
 
+/// Gives a data folder to the minion's user, whose number may differ from that of an earlier system.
+pub(super) fn adopt(path: &Path, owner: Option<Owner>) -> Result<(), Failure> {
+    let Ok(earlier) = path
+        .join("marker")
+        .symlink_metadata()
+        .map(|marker| marker.uid())
+    else {
+        return hand_over(path, owner);
+    };
+    let Some((user, group)) = owner.filter(|(user, _)| *user != earlier) else {
+        return Ok(());
+    };
+    hand_over(path, owner)?;
+    let mut chown = Command::new("chown");
+    chown.args([
+        "-Rh",
+        &format!("--from={earlier}"),
+        &format!("{user}:{group}"),
+    ]);
+    chown.args(
+        MINION_ENTRIES
+            .iter()
+            .map(|name| path.join(name))
+            .filter(|entry| entry.exists()),
+    );
+    let ended = chown.status().and_then(|status| {
+        status
+            .success()
+            .then_some(())
+            .ok_or(io::Error::other("chown has failed"))
+    });
+    ended.map_err(machine(format!("prepare {}", path.display())))
+}
+
 /// Creates and opens a folder. Follows only the links of root and the caller: with its own link, a
 /// daemon's user could obtain any folder.
 fn open_folder(path: &Path) -> io::Result<File> {
@@ -167,5 +201,23 @@ pub(super) fn remove(path: &Path) -> Result<(), Failure> {
     match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other.map_err(machine(format!("remove {}", path.display()))),
+    }
+}
+
+#[cfg(test)]
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn the_disk_of_an_earlier_system_passes_to_the_new_user() {
+        let disk = tempfile::tempdir().unwrap();
+        fs::create_dir(disk.path().join("blocks")).unwrap();
+        let files = ["marker", "blocks/1", "other"]
+            .map(|name| File::create(disk.path().join(name)).unwrap());
+        adopt(disk.path(), Some((77, 77))).unwrap();
+        assert_eq!(
+            files.map(|file| file.metadata().unwrap().uid()),
+            [77, 77, 0]
+        );
     }
 }

@@ -273,6 +273,7 @@ async fn as_machine(
         granted.identities = held;
     }
     route.masters = all_masters(token, &granted).await;
+    rejoin::drop_revoked(&site, &route.masters).await?;
     let member = start_daemons(&mut site, (&granted, is_changed), &route, args)
         .await
         .inspect_err(|_| {

@@ -152,14 +152,21 @@ impl Driver<'_> {
             .iter()
             .rfind(|one| one.machine == format!("{}-provisioner", self.name));
         let path = named.unwrap_or("/kubernetes");
+        let overlaps =
+            |other: &str| Path::new(other).starts_with(path) || Path::new(path).starts_with(other);
         match own.map(|own| String::from_utf8_lossy(&own.path).into_owned()) {
             Some(earlier) if named.is_none() || earlier == path => Ok(earlier),
             Some(earlier) => Err(failed(format!(
                 "the volumes of this driver are below {earlier:?}; omit --below, or add a driver with --name"
             ))),
-            None if all.iter().any(|other| other.path == path) => Err(failed(format!(
-                "another driver has {path}; choose a directory with --below"
-            ))),
+            None if all
+                .iter()
+                .any(|other| overlaps(&String::from_utf8_lossy(&other.path))) =>
+            {
+                Err(failed(format!(
+                    "{path} overlaps the directory of another driver; choose one with --below"
+                )))
+            }
             None => Ok(path.to_owned()),
         }
     }
@@ -191,7 +198,15 @@ impl Driver<'_> {
                     return slot.store(&own).and_then(|()| slot.finish()).map(|()| own);
                 }
                 Err(error) if error.is_refusal() => {
-                    eprintln!("dfs: {} is refused, and gets a successor", old.principal())
+                    eprintln!(
+                        "dfs: {} is refused and gets a successor; restart the pods with volumes afterwards",
+                        old.principal()
+                    );
+                    // A restored master may not know it.
+                    let _ = trust
+                        .client
+                        .revoke(soon(), vec![old.principal().id], false)
+                        .await;
                 }
                 Err(error) => return Err(failed(error)),
             }

@@ -1,8 +1,12 @@
 //! Finds the identities that a joining machine already has, so that a second join changes nothing.
 
 use super::enrol::{Slot, group_of, is_accepted};
+use super::{disks, site::Installation};
+use crate::trust::link::DIAL_TIMEOUT;
 use crate::{failure::Failure, trust::link::soon};
+use dfs_host::settings::paths;
 use dfs_proto::wire::Client;
+use dfs_proto::wire::{Greeting, Keyring, ServiceKind, dial_as};
 use dfs_proto::{
     error::FsError,
     service::JoinClient,
@@ -56,5 +60,34 @@ pub(super) async fn missing_roles(
             Ok(Some(Vec::new()))
         }
         Err(error) => Err(Failure::NotJoined(error.to_string())),
+    }
+}
+
+/// Stops the revoked master of a returning machine, and removes its revoked admin identity, which `dfs`
+/// would prefer to the new ones.
+pub(super) async fn drop_revoked(site: &Installation, masters: &[String]) -> Result<(), Failure> {
+    let is_revoked = async |slot: &Slot| {
+        let (keyring, greeting) = (
+            Keyring::of(slot.load()?),
+            Greeting {
+                service: ServiceKind::Admin,
+                filesystem: None,
+            },
+        );
+        for address in masters.iter().flat_map(|text| text.parse()) {
+            match dial_as(&keyring, &address, &greeting, DIAL_TIMEOUT).await {
+                Err(error) if !error.is_refusal() => {}
+                dialed => return Some(dialed.err()?.to_string().contains("is revoked")),
+            }
+        }
+        None
+    };
+    if is_revoked(&site.master.slot(Role::Master)).await == Some(true) {
+        site.master.daemon.stop().await?;
+    }
+    let admin = Slot::new(Role::Admin, &paths::identity(Role::Admin));
+    match is_revoked(&admin).await {
+        Some(true) => disks::remove(&admin.folder),
+        _ => Ok(()),
     }
 }

@@ -1,11 +1,6 @@
 //! Completes the settings of a minion and a mount, and starts them. Settings that work stay.
 
-use super::{
-    disks::{self, Disk},
-    enrol::is_accepted,
-    report::Storage,
-    site::Part,
-};
+use super::{disks, enrol::is_accepted, report::Storage, site::Part};
 use crate::{
     failure::{Failure, machine},
     mounts::{self, State, clusters},
@@ -52,8 +47,8 @@ pub(super) async fn minion(
     if !part.runs_unmanaged() {
         direct(part, identity, route).await;
         expose(part, route).await?;
-        for folder in part.data.iter().filter(|folder| Disk::at(folder).is_none()) {
-            disks::hand_over(folder, part.owner())?;
+        for folder in &part.data {
+            disks::adopt(folder, part.owner())?;
         }
         part.apply().await?;
     }

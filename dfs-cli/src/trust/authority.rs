@@ -179,6 +179,9 @@ pub(super) fn as_text(renewal: &Renewal) -> String {
     for one in &renewal.unrenewed {
         let remedy = match (one.external, renewal.previous_counts) {
             (true, _) => "needs a certificate from a new `dfs authority issuer`",
+            _ if ["dfs-node", "dfs-provisioner"].contains(&&*one.machine) => {
+                "needs the output of `dfs kubernetes` applied again"
+            }
             (false, true) => "changes when it next connects, if its folder is writable",
             (false, false) if one.principal.role == Role::Master => {
                 "must join again (`dfs invite all`)"

@@ -124,7 +124,7 @@ pub(crate) fn master_address(
     let (host, port) = best.ok_or(Obstacle::NotSecured)?;
     let host = match advertise {
         Some(named) => named.to_owned(),
-        None if is_wildcard(host) => network::own_host().ok_or(Obstacle::NoAddress)?,
+        None if is_wildcard(host) => network::current_host(status).ok_or(Obstacle::NoAddress)?,
         None => host.to_owned(),
     };
     Ok(format!("{host}:{port}"))

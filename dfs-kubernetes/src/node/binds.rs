@@ -70,7 +70,7 @@ pub(super) fn space(directory: &OwnedFd) -> Result<Statvfs, Error> {
 fn descend(root: OwnedFd, handle: &str) -> Result<OwnedFd, Error> {
     let wrong = |why: &str| {
         refuse(format!(
-            "volumeHandle {handle:?} {why}; name a directory below the driver's subtree, which is /kubernetes by default"
+            "volumeHandle {handle:?} {why}; name a directory relative to the driver's subtree: \"a\" for /kubernetes/a"
         ))
     };
     let path = Path::new(handle.trim_start_matches('/'));

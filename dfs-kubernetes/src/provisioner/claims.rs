@@ -2,13 +2,17 @@
 
 use super::{
     directories::Source,
-    state::{FINALIZER, PROVISIONED_BY, Provisioner, is_kept, keeping, patch},
+    released::is_due,
+    state::{FINALIZER, PROVISIONED_BY, Provisioner, REMOVING, is_kept, keeping, patch},
     terms::{self, Terms},
 };
 use crate::error::{Error, refuse};
 use dfs_proto::name::Name;
 use k8s_openapi::{
-    api::{core::v1::PersistentVolumeClaim as Claim, storage::v1::StorageClass},
+    api::{
+        core::v1::{PersistentVolume, PersistentVolumeClaim as Claim},
+        storage::v1::StorageClass,
+    },
     apimachinery::pkg::api::resource::Quantity,
 };
 use kube::{Api, Resource, ResourceExt, api::Patch};
@@ -101,6 +105,13 @@ impl Provisioner {
         let source = self.source(api, claim).await?;
         patch(api, claim, keeping(true)).await?;
         self.directories.make(name, size, &terms, source).await?;
+        let mut options = class.mount_options.unwrap_or_default();
+        options.extend(
+            spec.access_modes
+                .as_ref()
+                .filter(|modes| *modes == &["ReadOnlyMany"])
+                .map(|_| "ro".to_owned()),
+        );
         let volume = json!({
             "metadata": { "name": volume, "annotations": { PROVISIONED_BY: self.name }, "finalizers": [FINALIZER] },
             "spec": {
@@ -108,7 +119,7 @@ impl Provisioner {
                 "capacity": { "storage": request(claim) },
                 "claimRef": claim.object_ref(&()),
                 "csi": { "driver": self.name, "volumeHandle": name.to_string() },
-                "mountOptions": class.mount_options,
+                "mountOptions": options,
                 "persistentVolumeReclaimPolicy": class.reclaim_policy,
                 "storageClassName": class.metadata.name,
             },
@@ -137,18 +148,14 @@ impl Provisioner {
         };
         let is_claim = named.kind == "PersistentVolumeClaim"
             && (named.namespace.is_none() || named.namespace == claim.namespace());
-        let source = api
-            .get_opt(&named.name)
+        let Some(volume) = self
+            .volume_of(api, &named.name, claim)
             .await?
             .filter(|_| is_claim)
-            .unwrap_or_default();
-        let volume = match volume_name(&source).filter(|_| capacity(&source).is_some()) {
-            Some(name) => self.volumes().get(name).await?,
-            None => {
-                return refuse(
-                    "dataSource must name a bound PersistentVolumeClaim of this namespace",
-                );
-            }
+        else {
+            return refuse(
+                "dataSource must name a bound PersistentVolumeClaim of this namespace; `dfs undo` restores a deleted one",
+            );
         };
         let Some(name) = self
             .handle(&volume)
@@ -158,13 +165,49 @@ impl Provisioner {
                 "dataSource must be a volume directly below this driver's subtree; copy others in a pod",
             );
         };
-        match capacity(&source) {
+        match volume
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.capacity.as_ref()?.get("storage"))
+        {
             Some(least) if bytes(Some(least))? > bytes(request(claim))? => refuse(format!(
                 "create the claim again with the size of its source, {}, or more",
                 least.0
             )),
             _ => Ok(Some((name, at))),
         }
+    }
+
+    /// The volume of a clone's source. That of a deleted claim counts until its removal begins.
+    async fn volume_of(
+        &self,
+        api: &Api<Claim>,
+        source: &str,
+        clone: &Claim,
+    ) -> Result<Option<PersistentVolume>, Error> {
+        let present = api.get_opt(source).await?;
+        let is_meant = |volume: &PersistentVolume| {
+            let of = volume
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.claim_ref.clone())
+                .unwrap_or_default();
+            let is_whole = !is_due(volume) || !volume.annotations().contains_key(REMOVING);
+            is_whole
+                && match &present {
+                    Some(claim) => of.uid == claim.uid(),
+                    None => {
+                        is_due(volume)
+                            && of.name.as_deref() == Some(source)
+                            && of.namespace == clone.namespace()
+                    }
+                }
+        };
+        let all = self.volumes().list(&Default::default()).await?;
+        Ok(all
+            .into_iter()
+            .filter(is_meant)
+            .max_by_key(ResourceExt::creation_timestamp))
     }
 
     async fn enlarge(&self, api: &Api<Claim>, claim: &Claim) -> Result<(), Error> {

@@ -198,7 +198,7 @@ impl Directories {
                 "it has too many files; copy them in a pod".to_owned()
             }
             _ => {
-                "no snapshot of that time has it; choose dfs/at from `dfs snapshot list`".to_owned()
+                "no snapshot of that time has it; see `dfs snapshot list`, and give dfs/at its time zone".to_owned()
             }
         };
         refuse(format!("the source cannot be cloned: {why}"))

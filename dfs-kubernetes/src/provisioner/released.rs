@@ -1,15 +1,16 @@
 //! Removes the directory of a released volume, and only one that this driver has made (K8).
 
-use super::state::{Provisioner, is_kept, keeping, patch};
+use super::state::{Provisioner, REMOVING, is_kept, keeping, patch};
 use crate::error::{Error, refuse};
-use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::{Resource, ResourceExt};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::{Api, Resource, ResourceExt};
+use serde_json::json;
 
 fn phase(volume: &PersistentVolume) -> Option<&str> {
     volume.status.as_ref()?.phase.as_deref()
 }
 
-fn is_due(volume: &PersistentVolume) -> bool {
+pub(super) fn is_due(volume: &PersistentVolume) -> bool {
     let policy = volume
         .spec
         .as_ref()
@@ -22,6 +23,38 @@ fn is_leaving(volume: &PersistentVolume) -> bool {
 }
 
 impl Provisioner {
+    async fn require_no_clone(&self, volume: &PersistentVolume) -> Result<(), Error> {
+        let source = volume
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.claim_ref.clone())
+            .unwrap_or_default();
+        let claims = Api::<PersistentVolumeClaim>::namespaced(
+            self.client.clone(),
+            &source.namespace.unwrap_or_default(),
+        );
+        let is_clone = |claim: &PersistentVolumeClaim| {
+            let pending = claim
+                .spec
+                .as_ref()
+                .filter(|spec| spec.volume_name.is_none());
+            pending.and_then(|spec| Some(&spec.data_source_ref.as_ref()?.name))
+                == source.name.as_ref()
+        };
+        match claims
+            .list(&Default::default())
+            .await?
+            .into_iter()
+            .find(is_clone)
+        {
+            Some(clone) => refuse(format!(
+                "the directory stays until its clone {} is bound or deleted",
+                clone.name_any()
+            )),
+            None => Ok(()),
+        }
+    }
+
     pub(super) async fn settle_volume(&self, seen: &PersistentVolume) -> Result<(), Error> {
         if self.handle(seen).is_none() || !is_due(seen) && !is_leaving(seen) {
             return Ok(());
@@ -30,6 +63,15 @@ impl Provisioner {
             && let Some(name) = self.made(seen)
             && self.directories.find(&name).await?.is_some()
         {
+            self.require_no_clone(seen).await?;
+            if !seen.annotations().contains_key(REMOVING) {
+                return patch(
+                    &self.volumes(),
+                    seen,
+                    json!({ "metadata": { "annotations": { REMOVING: "true" } } }),
+                )
+                .await;
+            }
             self.directories.take_snapshot().await?;
         }
         // The decision rests on the present state. A changed volume causes another call.

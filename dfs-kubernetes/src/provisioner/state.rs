@@ -17,6 +17,10 @@ use std::{fmt::Debug, sync::Arc};
 /// Keeps a claim while its directory has no volume, and a volume until its directory is removed.
 pub(super) const FINALIZER: &str = "dfs/directory";
 
+/// Marks a volume whose directory may be partly removed. A removal sets it and then looks for clones; a
+/// clone's claim exists before it looks for the mark. So one of them sees the other (K9).
+pub(super) const REMOVING: &str = "dfs/removing";
+
 pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 
 pub(super) struct Provisioner {

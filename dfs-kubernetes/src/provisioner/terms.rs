@@ -4,9 +4,13 @@ use crate::{
     cluster::mount_flags,
     error::{Error, refuse},
 };
-use dfs_proto::{block::Copies, name::Name, time::Timestamp};
+use dfs_proto::{
+    block::{COPIES_MAX, Copies},
+    name::Name,
+    time::Timestamp,
+};
 use k8s_openapi::api::storage::v1::StorageClass;
-use std::num::{NonZeroU8, NonZeroU64};
+use std::num::NonZeroU64;
 
 /// The parameters of a class.
 #[derive(Debug, Default, PartialEq)]
@@ -29,10 +33,11 @@ impl Terms {
             match (key.as_str(), value.trim()) {
                 ("copies", count) => {
                     let wanted = count
-                        .parse::<NonZeroU8>()
-                        .map_err(|_| wrong("with a number such as \"2\""))?
-                        .get()
-                        .into();
+                        .parse()
+                        .ok()
+                        .filter(|count| (1..=COPIES_MAX).contains(count));
+                    let wanted = wanted
+                        .ok_or_else(|| wrong(&format!("with a number from 1 to {COPIES_MAX}")))?;
                     terms.copies = Some(Copies {
                         wanted,
                         least: wanted.min(2),
@@ -163,7 +168,7 @@ mod tests {
         assert_eq!(read("mode", " 2770").unwrap().mode, Some(0o2770));
         for (key, value) in [
             ("mode", "999"),
-            ("copies", "0"),
+            ("copies", "99"),
             ("inodes", "many"),
             ("replicas", "2"),
         ] {

@@ -58,12 +58,7 @@ pub(super) async fn end_former(
         role == Role::Minion && inherited.is_some() || role == Role::Client && down.mounts > 0
     };
     let mut former = leader.trust.identities();
-    former.retain(|(_, row)| {
-        row.machine == name
-            && row.state != IdentityState::Revoked
-            && gets(row.role)
-            && !stays(row.role)
-    });
+    former.retain(|(id, row)| down.identities.contains(id) && gets(row.role) && !stays(row.role));
     let former: Vec<_> = former.into_iter().map(|(id, _)| id).collect();
     if former.is_empty() {
         return Ok(());

@@ -155,8 +155,8 @@ pub(super) async fn require_other_copies(
     match lost {
         0 => Ok(()),
         _ => Err(FsError::Invalid(format!(
-            "nothing was revoked: blocks without a copy on another running minion: {lost}. Run \
-             `dfs minion drain` first, or accept their loss with --lose-blocks"
+            "nothing was revoked: blocks without a copy on another running minion: {lost}. Start that \
+             minion and run `dfs minion drain`, or see their files in `dfs check --quick` and accept their loss with --lose-blocks"
         ))),
     }
 }

@@ -23,7 +23,7 @@ pub(super) async fn invite(
         invite.addresses = trust.secrets.ports.lock().clone();
     }
     check(&invite).map_err(|why| FsError::Invalid(why.to_owned()))?;
-    if invite.roles.contains(&Role::Master) {
+    if invite.roles.contains(&Role::Master) && !leader.host.group.has_several_voters() {
         check_growth(leader).map_err(FsError::Invalid)?;
     }
     invite.rights = prepare_rights(leader, invite.rights).await?;

@@ -26,7 +26,9 @@ pub(crate) async fn announce(leader: &Leader, name: String, leave: Leave) -> Res
         _ if machine.masters.is_empty() && machine.minions.is_empty() => {
             return refuse("it has no master and no minion, and can stop at any time");
         }
-        Leave::Planned(time) | Leave::IfSafe(time) | Leave::Now(time) if time > ABSENCE_MAX => {
+        Leave::Planned(time) | Leave::IfSafe(time) | Leave::IfCopied(time) | Leave::Now(time)
+            if time > ABSENCE_MAX =>
+        {
             return refuse("the limit is 7d; for longer, use `dfs machine retire`");
         }
         Leave::IfSafe(_)
@@ -40,7 +42,10 @@ pub(crate) async fn announce(leader: &Leader, name: String, leave: Leave) -> Res
             until: since.after(time),
             has_left: false,
         }),
-        Leave::Now(time) => Some(Absence {
+        Leave::IfCopied(_) if let Some(why) = hindrances(leader, &name).await?.copies => {
+            return refuse(&why);
+        }
+        Leave::Now(time) | Leave::IfCopied(time) => Some(Absence {
             since,
             until: since.after(time).max(planned),
             has_left: true,

@@ -16,6 +16,9 @@ const SESSIONS_MAX: usize = 1000;
 /// A session counts as a live mount for this long after a renewal.
 const MOUNT_SILENCE: Duration = Duration::from_secs(10);
 
+/// The identities of one `dfs init` or `dfs join` are admitted within this time.
+const JOIN_TIME: Duration = Duration::from_secs(10);
+
 #[derive(Default)]
 struct Machines(BTreeMap<String, MachineStatus>);
 
@@ -48,6 +51,45 @@ fn add_daemon(
     };
 }
 
+/// An identity belongs to the present host of its daemon, or of those that joined with it.
+fn add_identities(leader: &Leader, all: &mut Machines) {
+    let masters = leader.member.status().masters.into_iter();
+    let mut hosts: BTreeMap<_, _> = masters
+        .filter_map(|one| Some((one.identity?, one.machine)))
+        .collect();
+    for machine in all.0.values() {
+        let owners = machine
+            .minions
+            .iter()
+            .flat_map(|minion| leader.trust.owners.of_minion(*minion));
+        hosts.extend(owners.map(|owner| (owner, machine.name.clone())));
+    }
+    let mut valid = leader.trust.identities();
+    valid.retain(|(_, row)| row.state != IdentityState::Revoked);
+    let daemons: Vec<_> = valid
+        .iter()
+        .filter_map(|(id, row)| Some((row, hosts.get(id)?)))
+        .collect();
+    for (id, row) in &valid {
+        let namesakes = daemons
+            .iter()
+            .filter(|(other, _)| other.machine == row.machine);
+        let gaps = namesakes.map(|(other, host)| {
+            (
+                other.joined.as_nanos().abs_diff(row.joined.as_nanos()),
+                *host,
+            )
+        });
+        let sibling = gaps
+            .min()
+            .filter(|(gap, _)| *gap < JOIN_TIME.as_nanos())
+            .map(|(_, host)| host);
+        all.with(hosts.get(id).or(sibling).unwrap_or(&row.machine), row.role)
+            .identities
+            .push(*id);
+    }
+}
+
 fn list(leader: &Leader) -> Result<Vec<MachineStatus>, FsError> {
     let mut all = Machines::default();
     for one in leader.member.status().masters {
@@ -71,6 +113,7 @@ fn list(leader: &Leader) -> Result<Vec<MachineStatus>, FsError> {
         );
         let machine = all.with(&known.host, Role::Minion);
         machine.minions.push(minion);
+        machine.drains |= member.drains;
         add_daemon(machine, known.addresses.first(), &known.build, presence);
     }
     for (session, row) in leader.reader.sessions(SessionId(0), SESSIONS_MAX)? {
@@ -83,11 +126,7 @@ fn list(leader: &Leader) -> Result<Vec<MachineStatus>, FsError> {
             }
         }
     }
-    for (_, row) in leader.trust.identities() {
-        if row.state != IdentityState::Revoked {
-            all.with(&row.machine, row.role);
-        }
-    }
+    add_identities(leader, &mut all);
     let now = leader.host.clock.wall();
     for (name, absence) in leader.machines().away {
         let left = Some(absence.until.millis_since(now)).filter(|left| *left > 0);

@@ -215,7 +215,10 @@ fn of_blocks(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
     }
     if let Some(lost) = health.under_replicated.first().filter(|lost| **lost > 0) {
         let what = format!("No live minion has a copy of {}.", count(*lost, "block"));
-        alarms.push(alarm(what, "Start the minions that have them."));
+        alarms.push(alarm(
+            what,
+            "Start the minions that have them, or return a removed disk with `dfs disk add DIR`.",
+        ));
     }
     if health.waiting > 0 {
         let what = format!(
@@ -236,7 +239,10 @@ fn of_blocks(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
             "New blocks get {} copies instead of {wanted}.",
             possible.wanted
         );
-        alarms.push(alarm(what, "Add minions."));
+        alarms.push(alarm(
+            what,
+            "Add minions, or end a drain with `dfs minion undrain NAME`.",
+        ));
     }
 }
 

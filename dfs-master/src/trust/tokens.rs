@@ -19,7 +19,7 @@ const TOKENS_MAX: usize = 4096;
 pub enum TokenError {
     /// The token was never issued, or was issued by an earlier leader.
     #[error(
-        "the token is unknown: it is mistyped, or the master has restarted; get a new one with \
+        "the token is unknown: it is mistyped or void, or the master has restarted; get a new one with \
          `dfs invite`"
     )]
     Unknown,

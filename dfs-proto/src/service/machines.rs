@@ -2,7 +2,7 @@
 
 use super::{Alarm, MasterRole};
 use crate::{id::MinionId, time::Timestamp};
-use dfs_trust::Role;
+use dfs_trust::{IdentityId, Role};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,6 +35,8 @@ pub struct MachineStatus {
     pub name: String,
     /// The roles of its daemons and valid identities.
     pub roles: BTreeSet<Role>,
+    /// Its valid identities, which may have joined under an earlier name.
+    pub identities: Vec<IdentityId>,
     /// Its masters, by member id.
     pub masters: BTreeMap<u32, MasterRole>,
     /// Its minions.
@@ -47,6 +49,8 @@ pub struct MachineStatus {
     pub builds: BTreeSet<String>,
     /// Whether they answer.
     pub presence: Presence,
+    /// Whether one of its minions drains.
+    pub drains: bool,
     /// The rest of its announced absence.
     pub away_ms: Option<u64>,
 }
@@ -57,6 +61,7 @@ impl MachineStatus {
         match self.presence {
             _ if self.away_ms.is_some() => "away",
             Presence::Idle => "idle",
+            Presence::Up if self.drains => "draining",
             Presence::Up => "up",
             Presence::Starting => "starting",
             Presence::Partial => "partly down",
@@ -115,6 +120,8 @@ pub enum Leave {
     Planned(Duration),
     /// The same, but it fails with `Unavailable` while the machine cannot be stopped.
     IfSafe(Duration),
+    /// It is about to give up a disk. Fails with `Invalid` while data would have too few copies.
+    IfCopied(Duration),
     /// It is shutting down, and may return within this time.
     Now(Duration),
     /// Its absence is over.

@@ -25,7 +25,7 @@ fn units_are_clean() {
     let said = shell::ok(&format!(
         "cd {}/packaging/systemd
          for unit in *.service; do
-             sed 's|/usr/bin/dfs-[a-z]*|/bin/true|' $unit > {at}/${{unit/@/@mnt-dfs}}
+             sed 's|/usr/bin/dfs[-a-z]*|/bin/true|' $unit > {at}/${{unit/@/@mnt-dfs}}
          done
          cd {at} && systemd-analyze verify --recursive-errors=one ./*.service",
         top().display()
@@ -66,7 +66,7 @@ fn examples<T: CommandFactory + clap::Parser>(name: &str) {
     let example = text(&format!("packaging/examples/{name}.toml"));
     let keys: BTreeSet<String> = T::command()
         .get_arguments()
-        .filter(|arg| arg.get_id() != "session_term")
+        .filter(|arg| !["session_term", "no_resend", "fd_store"].contains(&arg.get_id().as_str()))
         .map(|arg| arg.get_long().unwrap_or(arg.get_id().as_str()).to_owned())
         .collect();
     let settings = example.lines().filter_map(|line| {

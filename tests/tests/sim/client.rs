@@ -130,6 +130,7 @@ impl Client {
             world.names(number).life += 1;
         }
         drop(dfs);
+        world.journals.borrow_mut().remove(&number);
         Client::settle(world, number).await
     }
 
@@ -138,6 +139,7 @@ impl Client {
         match below(100) {
             _ if self.world.has_outages && below(3) == 0 => self.read_tree().await,
             _ if self.world.has_outages && below(6) == 0 => self.deferring(Client::fill_tree).await,
+            _ if below(100) == 0 => self.hand_over().await,
             _ if below(5) == 0 => self.use_register().await,
             _ if below(12) == 0 => self.deferring(Client::fill_tree).await,
             _ if below(8) == 0 => self.read_tree().await,
@@ -155,6 +157,19 @@ impl Client {
             45..=62 => self.read_own().await,
             63..=74 => self.read_others().await,
             _ => self.write().await,
+        }
+    }
+
+    /// Passes the session to a new client, unless a fault prevents it.
+    async fn hand_over(&mut self) {
+        let handover = self.dfs.prepare_handover().await;
+        let synced = tokio::time::timeout(PATIENCE, handover.sync()).await;
+        if synced == Ok(Ok(())) && self.unsent.is_empty() && handover.finish().await.is_ok() {
+            // The successor closes these files, whose flushes may have failed.
+            for open in self.open.drain(..) {
+                self.world.book().failed(open.inode);
+            }
+            self.dfs = self.world.connect(self.number).await;
         }
     }
 

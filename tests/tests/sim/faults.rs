@@ -212,6 +212,11 @@ impl Faults {
             self.link(sim);
             self.world.cut(place);
         }
+        if let Place::Client(number) = place {
+            let mut journals = self.world.journals.borrow_mut();
+            journals.get(&number).inspect(|journal| journal.freeze());
+            journals.retain(|of, _| *of != number || how == Crash::Kill);
+        }
         sim.crash(place.name());
         self.world.crash(place, how);
         self.down.insert(place);

@@ -8,7 +8,7 @@ use crate::{
     masters::Masters,
     names::Names,
 };
-use dfs_client::Dfs;
+use dfs_client::{Dfs, Journal, NoCache, Successor};
 use dfs_host::{
     clock::Clock,
     disk::{Crash, SimulatedDisk},
@@ -90,6 +90,8 @@ pub(crate) struct Machine {
 
 /// The cluster's state that survives all processes.
 pub(crate) struct World {
+    /// The journal of each client whose next process may continue its session.
+    pub(crate) journals: RefCell<BTreeMap<usize, Journal>>,
     /// The machines, in order: masters, minions, clients.
     pub(crate) machines: Vec<Machine>,
     /// Whether the run has long outages instead of crashes.
@@ -122,6 +124,7 @@ impl World {
             clock: MachineClock::default(),
         };
         Rc::new(World {
+            journals: RefCell::default(),
             machines: places.map(machine).collect(),
             has_outages: below(4) == 0,
             masters: Masters::new(masters),
@@ -291,7 +294,7 @@ impl World {
         ended.map_err(|error| error.to_string())
     }
 
-    /// Opens a new session for a client, retrying until it succeeds.
+    /// Continues a client's session or opens a new one, retrying until it succeeds.
     pub(crate) async fn connect(&self, number: usize) -> Dfs {
         let machine = self.machine(Place::Client(number));
         let settings = dfs_client::Settings {
@@ -301,9 +304,37 @@ impl World {
             operation_timeout: Duration::from_secs(20),
             ..dfs_client::Settings::default()
         };
+        let clock = Arc::new(machine.clock.clone());
+        let left = self.journals.borrow_mut().remove(&number);
+        if let Some(file) = left.and_then(|journal| journal.file()?.try_clone().ok()) {
+            let journal = Journal::open(file).expect("is a journal");
+            self.journals.borrow_mut().insert(number, journal.clone());
+            let successor = Successor::new(
+                settings.clone(),
+                clock.clone(),
+                Arc::new(NoCache),
+                Default::default(),
+                journal.clone(),
+            );
+            let resumed = successor.expect("has addresses").resume().await;
+            self.book().note("succession", resumed.is_ok());
+            if let Ok(resumed) = resumed {
+                journal.commit();
+                return resumed.dfs;
+            }
+        }
         loop {
-            let clock = Arc::new(machine.clock.clone());
-            match Dfs::connect(settings.clone(), clock).await {
+            let journal = Journal::create().expect("has memory");
+            self.journals.borrow_mut().insert(number, journal.clone());
+            match Dfs::connect_with_journal(
+                settings.clone(),
+                clock.clone(),
+                Arc::new(NoCache),
+                Default::default(),
+                journal,
+            )
+            .await
+            {
                 Ok(dfs) => return dfs,
                 Err(error) => tracing::info!(%error, number, "no session"),
             }

@@ -60,12 +60,9 @@ impl Guard {
         let (Some(identity), AdminRequest::Leave { machine, leave }) = (minion, request) else {
             return Ok(());
         };
-        let is_own = self
-            .leader
-            .trust
-            .identity(identity)
-            .is_some_and(|row| row.machine.eq_ignore_ascii_case(machine));
-        let is_long = matches!(leave, Leave::Planned(time) | Leave::IfSafe(time) | Leave::Now(time) if *time > OWN_LEAVE_MAX);
+        let is_own = crate::machines::find(&self.leader, machine)
+            .is_ok_and(|found| found.identities.contains(&identity));
+        let is_long = matches!(leave, Leave::Planned(time) | Leave::IfSafe(time) | Leave::IfCopied(time) | Leave::Now(time) if *time > OWN_LEAVE_MAX);
         match is_own && !is_long {
             true => Ok(()),
             false => Err(FsError::Denied("this machine may mark only itself, for at most 1 h; run the command on a master's machine".to_owned())),

@@ -103,7 +103,7 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
     let weakened = page_with(
         &cluster,
         &[
-            " of 3 is dead",
+            "<h1>weakened: ",
             &alarm,
             "Start each dead minion",
             "2 copies left",

@@ -154,6 +154,7 @@ mod waiting_as_root {
             ));
             a.until(&format!("dfs minion list | grep 'alive.*[.]{last}:7500'"));
         }
+        a.ok("dfs invite | grep [.]11:7400");
         b.ok(WRITE);
         b.until(HEALTHY);
         kill(&c, "minion");
@@ -189,6 +190,11 @@ mod waiting_as_root {
                     .contains("KEY")
         );
         a.fails("dfs kubernetes --image i --below /other", "omit --below");
+        a.fails(
+            "dfs kubernetes --image i --name two --below /k/8s/two",
+            "overlaps",
+        );
+        a.fails("dfs kubernetes --image i --name kube", "kube-system");
         a.ok("mkdir mnt/dfs/k/8s/volume");
         let quota = |part, path| {
             format!(
@@ -217,6 +223,45 @@ mod waiting_as_root {
         }
         a.until("dfs machine list | grep '^b  *up'");
         assert!(!a.ok("cat seen").contains("cannot be sealed"));
+    }
+
+    #[test]
+    fn disks_that_are_removed_at_once_leave_a_copy() {
+        let (_machines, all) = Machines::named(["a", "b", "c"]);
+        one_master(&all.each_ref());
+        all[0].ok(WRITE);
+        all.iter().for_each(|one| _ = one.ok("dfs disk add second"));
+        all[0].until(HEALTHY);
+        let removals = all
+            .each_ref()
+            .map(|one| one.start("dfs disk remove var/lib/dfs/minion"));
+        let ended = removals.map(|removal| removal.end(dfs_tests::shell::PATIENCE));
+        assert!(ended.iter().any(|one| one.status.success()), "{ended:?}");
+        all[1].until(&format!("{HEALTHY}; {READ}"));
+    }
+
+    #[test]
+    fn a_cut_off_master_is_replaced_at_once_and_returns_as_a_plain_member() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        c.ok("ip link set eth0 down");
+        a.until("dfs machine list | grep '^c  *down'");
+        a.ok("dfs invite all; dfs machine retire c");
+        c.ok("ip link set eth0 up; dfs umount --force mnt/dfs");
+        c.until(&a.ok("dfs invite"));
+        c.ok("dfs status");
+    }
+
+    #[test]
+    fn a_renamed_machine_takes_its_identities_along() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        one_master(&[&a, &b, &c]);
+        c.ok("dfs umount mnt/dfs; echo 'host = \"new\"' >> etc/dfs/minion.toml");
+        kill(&c, "minion");
+        start(&c, "minion");
+        a.until("dfs machine list | grep '^new  *up'");
+        a.fails("dfs machine retire c", "there are: a, b, new");
+        a.ok("dfs machine retire new; test $(dfs identity list | grep -c revoked) = 2");
     }
 
     #[test]

@@ -31,8 +31,10 @@ fn start(machine: &Machine, daemon: &str) {
 
 /// Kills an installed daemon, and waits until it has released its folder.
 fn kill(machine: &Machine, daemon: &str) {
-    machine.ok(&format!("kill -9 $(< run/dfs/{daemon}.pid)"));
-    machine.until(&format!("! test -e /proc/$(< run/dfs/{daemon}.pid)/fd/1"));
+    let pids = machine.ok(&format!("pid=$(< run/dfs/{daemon}.pid); kill -STOP $pid; set -- $(pgrep -P $pid) $pid; kill -9 $@; echo $@"));
+    for pid in pids.split_whitespace() {
+        machine.until(&format!("! test -e /proc/{pid}/fd/1"));
+    }
 }
 
 /// The masters, as `dfs` on this machine lists them once a master leads.

@@ -38,16 +38,14 @@ fn works(folder: &Path, name: &str) -> bool {
     file().is_ok()
 }
 
-/// Asserts that unknown blocks raise an alarm, survive the grace period, and are then dropped.
+/// Asserts that unknown blocks get a note, survive the grace period, and are then dropped.
 fn assert_unknown_blocks_expire(cluster: &Cluster, others: &[usize], holds: &[BTreeSet<OsString>]) {
-    let alarm = || {
-        let status = cluster.status();
-        let whats = status.alarms.iter().map(|alarm| alarm.what.as_str());
-        whats
-            .filter(|what| what.contains("blocks that are unknown"))
+    let notes = || {
+        dfs_tests::shell::ok(&cluster.dfs("status"))
+            .matches("NOTE   The minions spare")
             .count()
     };
-    wait::until(CATCH_UP, "the alarm", || alarm() == 1);
+    wait::until(CATCH_UP, "the note", || notes() == 1);
     for (one, holds) in others.iter().zip(holds) {
         assert!(
             blocks(cluster, *one).len() >= holds.len(),
@@ -58,7 +56,7 @@ fn assert_unknown_blocks_expire(cluster: &Cluster, others: &[usize], holds: &[BT
         // New blocks may have arrived meanwhile.
         let mut held = others.iter().zip(holds);
         let goes = held.any(|(one, holds)| !holds.is_subset(&blocks(cluster, *one)));
-        goes && alarm() == 0
+        goes && notes() == 0
     });
 }
 

@@ -111,7 +111,7 @@ fn survives(cluster: &mut Cluster, fail: impl FnOnce(&Cluster, usize)) -> (usize
     );
     let said = shell::ok(&format!("{:?} why {:?}", binary("dfs"), paths[0]));
     assert!(
-        said.contains("out of service") && said.contains("restart the minion"),
+        said.contains("out of service") && said.contains("dfs disk add"),
         "{said}"
     );
 

@@ -22,8 +22,8 @@ mod as_root {
         alpha.ok("dfs authority export - | cmp - saved");
         alpha.fails("dfs authority export saved", "it exists");
         alpha.fails("dfs authority export mnt/dfs/saved", "choose a local disk");
-        laptop.fails("dfs authority export saved", "on the master's machine");
-        beta.fails("dfs authority renew", "may not call");
+        laptop.fails("dfs authority export saved", "on a master's machine");
+        beta.fails("dfs authority renew", "may not do");
         let exported = Authority::import(&alpha.root().join("saved")).unwrap();
         assert_eq!(
             laptop.json("authority status")["authority"],

@@ -144,7 +144,7 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] RemoveMaster { member: 99 }
         [Client, Minion, Admin] Fleet {}
         [Client, Minion, Admin] Hindrances { machine: "none".to_owned() }
-        [Admin] Leave { machine: "none".to_owned(), leave: dfs_proto::service::Leave::Cancelled }
+        [Minion, Admin] Leave { machine: "none".to_owned(), leave: dfs_proto::service::Leave::Cancelled }
         [Admin] Events { before: 1, limit: 1 }
         [Admin] ExpectBackup { within: None }
         [Client, Admin] Snapshots {}

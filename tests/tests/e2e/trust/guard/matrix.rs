@@ -59,7 +59,11 @@ services! {
 
 /// Whether a reply refuses the caller's role, as opposed to its arguments.
 fn is_refusal(reply: &str) -> bool {
-    reply.contains("(Err(") && reply.contains("may not call") || reply == "Whoami(None)"
+    reply.contains("(Err(")
+        && ["may not call", "may not do"]
+            .iter()
+            .any(|words| reply.contains(words))
+        || reply == "Whoami(None)"
 }
 
 /// The TCP address and the socket of the daemon with a service.
@@ -99,15 +103,21 @@ async fn without_a_certificate_only_join_and_the_socket_are_served() {
         let anonymous = dial_to_join(&address.parse().unwrap(), &token, service, PATIENCE).await;
         assert_eq!(anonymous.is_ok(), service == ServiceKind::Join, "{service}");
         let local = world.link(socket, &none, service).await.unwrap();
-        for link in anonymous
-            .map(|dialed| dialed.link)
-            .into_iter()
-            .chain([local])
-        {
-            for (reply, _) in send_all(link, service).await {
-                assert!(!is_refusal(&reply), "{reply}");
-            }
+        for (reply, _) in send_all(local, service).await {
+            assert!(!is_refusal(&reply), "{reply}");
         }
+    }
+    // An anonymous link carries one request.
+    for call in calls::join() {
+        let dialed = dial_to_join(
+            &world.address.parse().unwrap(),
+            &token,
+            ServiceKind::Join,
+            PATIENCE,
+        )
+        .await;
+        let replies = send::<_, JoinResponse>(dialed.unwrap().link, vec![call]).await;
+        assert!(!is_refusal(&replies[0].0), "{replies:?}");
     }
 }
 
@@ -144,7 +154,14 @@ async fn a_client_sees_the_health_but_no_other_client() {
         let status = admin.status(soon()).await.unwrap().unwrap();
         assert_eq!(status.sessions.len(), usize::from(sees_all));
         assert_eq!(status.minions[0].disks[0].disk != DiskId(0), sees_all);
-        let has = |words| status.alarms.iter().any(|alarm| alarm.what.contains(words));
+        let notes = admin.fleet(soon()).await.unwrap().unwrap().notes;
+        let has = |words| {
+            status
+                .alarms
+                .iter()
+                .chain(&notes)
+                .any(|alarm| alarm.what.contains(words))
+        };
         assert_eq!((has("single copy"), has("refused")), (true, sees_all));
     }
 }

@@ -86,10 +86,10 @@ async fn a_claim_without_a_matching_receipt_does_not_stop_the_master() {
     };
     liar.keep(Some(huge), None).await.unwrap();
     let admin: AdminClient = world.local().await;
-    let status = admin.status(soon()).await.unwrap().unwrap();
+    let status = admin.fleet(soon()).await.unwrap().unwrap();
     assert!(
         status
-            .alarms
+            .notes
             .iter()
             .any(|alarm| alarm.what.contains("refused")),
         "{status:?}"

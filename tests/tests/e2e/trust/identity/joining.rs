@@ -1,6 +1,6 @@
 //! Tokens, repeated joins, the takeover of a minion number, and the audit log.
 
-use super::steps::{Applicant, CONTENT, assert_refused, assert_shut_out, await_report, has_alarm};
+use super::steps::{Applicant, CONTENT, assert_refused, assert_shut_out, await_report, has_note};
 use crate::trust::world::{Member, World, read, soon, until, write};
 use dfs_proto::{
     id::InodeId,
@@ -34,10 +34,10 @@ async fn a_token_admits_one_machine_for_one_hour_and_names_a_thief() {
         .unwrap();
     let honest = Applicant::new("laptop", Role::Client);
     assert_refused(honest.present(&token).await, "used by thief at 127.0.0.");
-    assert!(has_alarm(&world, "used by thief").await);
+    assert!(has_note(&world, "used by thief").await);
 
     world.clock.skip(Duration::from_secs(3600));
-    assert!(!has_alarm(&world, "used by thief").await);
+    assert!(!has_note(&world, "used by thief").await);
     assert_refused(honest.present(&late).await, "expired");
 }
 

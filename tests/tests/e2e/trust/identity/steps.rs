@@ -85,6 +85,12 @@ pub(super) async fn status(world: &World) -> Status {
     admin.status(soon()).await.unwrap().unwrap()
 }
 
+pub(super) async fn has_note(world: &World, words: &str) -> bool {
+    let admin: AdminClient = world.local().await;
+    let notes = admin.fleet(soon()).await.unwrap().unwrap().notes;
+    notes.iter().any(|note| note.what.contains(words))
+}
+
 pub(super) async fn has_alarm(world: &World, words: &str) -> bool {
     status(world)
         .await

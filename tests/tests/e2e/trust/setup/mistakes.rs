@@ -62,7 +62,7 @@ mod as_root {
         let key = "cat var/lib/dfs/identity/minion/tls.key";
         let before = beta.ok(key);
         let again = beta.ok(&format!(
-            r"printf '{second}\r\n' | iconv -t UTF-16 | dfs join -"
+            r"printf '{second}\r\n' | iconv -t UTF-16 | dfs join - --new-keys"
         ));
         assert!(
             again.contains("beta is minion 2 (") && again.contains("disk 1"),

@@ -27,6 +27,20 @@ pod back a restored
 ready back
 says last inside back 'cat /data/last; ln -s /etc /data/link'
 
+# The provisioner learns of a clone only after the deletion of its source.
+from() { echo "dataSource: {kind: PersistentVolumeClaim, name: $1}"; }
+claim source dfs "$(from shared)" | apply
+bound source
+driver scale deployment/dfs-provisioner --replicas 0
+await says 'No resources' driver get pods -l app=dfs-provisioner
+claim heir dfs "$(from source)" | apply
+gone=$(directory source)
+kubectl delete pvc source
+driver scale deployment/dfs-provisioner --replicas 1
+bound heir
+await says 'no such' dfs stat "/kubernetes/$gone"
+dfs stat "/kubernetes/$(directory heir)/part/numbers"
+
 before=$(dfs ls /kubernetes)
 class() { # NAME FIELD
     printf -- '---\napiVersion: storage.k8s.io/v1\nkind: StorageClass\nmetadata: {name: %s}\nprovisioner: dfs\n%s\n' "$@"
@@ -58,8 +72,11 @@ event 'the directory stays'
 [ "$before" = "$(dfs ls /kubernetes)" ]
 inside back 'test -s /data/part/numbers'
 
-class small 'parameters: {copies: "1", inodes: "5", mode: "0750"}' | apply
+class small 'parameters: {copies: "1", inodes: "5", mode: "0750"}' | sed s/ReadWriteMany/ReadOnlyMany/ | apply
 bound small
+pod small a small
+ready small
+says '/data fuse.dfs ro,' inside small 'cat /proc/mounts'
 says 750 dfs stat "/kubernetes/$(directory small)"
 says default.small dfs policy list
 kubectl delete pods --all
