@@ -60,7 +60,9 @@ impl Quick {
 
     fn kill_all(&self) {
         for (_, pid) in self.daemons() {
-            shell::ok(&format!("kill -9 {pid}"));
+            shell::ok(&format!(
+                "kill -STOP {pid}; kill -9 $(pgrep -P {pid}) {pid}"
+            ));
             wait::until(AT_ONCE * 10, "the end of a daemon", || !alive(pid));
         }
     }
@@ -151,7 +153,9 @@ fn a_cluster_comes_back_with_its_files() {
     // Only the master and one minion die. The mount resumes when they return.
     for (name, pid) in quick.daemons() {
         if name == "master" || name == "minion-2" {
-            shell::ok(&format!("kill -9 {pid}"));
+            shell::ok(&format!(
+                "kill -STOP {pid}; kill -9 $(pgrep -P {pid}) {pid}"
+            ));
             wait::until(AT_ONCE * 10, "the end of a daemon", || !alive(pid));
         }
     }

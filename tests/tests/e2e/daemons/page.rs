@@ -69,7 +69,8 @@ fn has_the_verdict_of_dfs_status(cluster: &Cluster) {
         let sentence = status
             .lines()
             .nth(2)
-            .expect("follows the notice of an open cluster");
+            .expect("follows the notice of an open cluster")
+            .replace(HOSTILE, ESCAPED);
         ask(cluster, "GET /").contains(&format!("<h1>{sentence}</h1>"))
     });
 }

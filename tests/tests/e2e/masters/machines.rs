@@ -66,9 +66,11 @@ mod waiting_as_root {
     fn repair_waits_for_the_end_of_an_absence() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         one_master(&[&a, &b, &c]);
-        a.ok("dfs policy set mnt/dfs --copies 2");
+        a.ok("dfs policy set mnt/dfs --copies 1");
         c.ok(&format!("{WRITE}; dfs umount mnt/dfs"));
-        a.until("dfs locate mnt/dfs/numbers | grep sealed; dfs check");
+        // A block is copied only once its first replica is known to be whole.
+        a.ok("dfs policy set mnt/dfs --copies 2");
+        a.until("dfs locate mnt/dfs/numbers | grep 'sealed  *2 '");
         c.fails("dfs machine away b", "only itself");
         c.fails("dfs machine away --for 2h", "at most 1 h");
         a.fails("dfs machine can-stop --wait", "needs 1 master");
@@ -78,7 +80,7 @@ mod waiting_as_root {
         let status = a.json("status");
         assert_eq!(
             (&status["healing"]["copies"], &status["endangered"][1]),
-            (&0.into(), &1.into())
+            (&1.into(), &1.into())
         );
         a.ok("dfs machine back c");
         a.until("dfs status | grep 'under-replicated blocks: none'");
@@ -205,6 +207,7 @@ mod waiting_as_root {
         a.fails(&quota("provisioner", "/"), "may not");
         a.fails(&quota("provisioner", "/../../k"), "no such");
         a.fails(&quota("node", "/volume"), "may not");
+        a.ok("dfs authority renew --now | grep 'dfs kubernetes'; dfs kubernetes --image i; dfs revoke dfs-node");
     }
 
     #[test]
@@ -247,7 +250,8 @@ mod waiting_as_root {
         c.ok("ip link set eth0 down");
         a.until("dfs machine list | grep '^c  *down'");
         a.ok("dfs invite all; dfs machine retire c");
-        c.ok("ip link set eth0 up; dfs umount --force mnt/dfs");
+        c.ok("ip link set eth0 up");
+        kill(&c, "mount");
         c.until(&a.ok("dfs invite"));
         c.ok("dfs status");
     }

@@ -70,6 +70,10 @@ mod as_root {
         );
         assert_ne!(beta.ok(key), before);
         beta.ok("seq 50000 | dd of=mnt/dfs/file conv=fsync");
+        beta.ok(&format!(
+            "{} --identity namesake",
+            alpha.ok("dfs invite client").trim()
+        ));
         alpha.fails("dfs revoke beta", "choose by number");
 
         let line = alpha.ok("dfs invite admin");

@@ -81,4 +81,5 @@ says 750 dfs stat "/kubernetes/$(directory small)"
 says default.small dfs policy list
 kubectl delete pods --all
 example 6
+for node in a b; do [[ $(on $node cat /proc/mounts) != *fuse.dfs* ]]; done
 dfs stat /kubernetes/restored/last
