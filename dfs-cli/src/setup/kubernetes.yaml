@@ -114,7 +114,7 @@ spec:
       priorityClassName: system-node-critical
       tolerations: [{operator: Exists}]
       # Time for a handover that fails, and for saving the unsent changes afterwards.
-      terminationGracePeriodSeconds: 180
+      terminationGracePeriodSeconds: 330
       containers:
         - name: node
           image: "$IMAGE"

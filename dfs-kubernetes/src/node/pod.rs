@@ -38,7 +38,7 @@ pub(crate) async fn check(settings: &Settings) -> Result<(), Error> {
     let store = UnixStream::connect(settings.store()).await;
     store.map(drop).or_else(|why| {
         refuse(format!(
-            "the pod dfs-fdstore of this node does not run: {why}. If its image is wrong, run: \
+            "the pod dfs-fdstore of this node is out of reach: {why}. After a wrong --image or --kubelet-dir, run: \
              kubectl -n {}-system delete pod -l app=dfs-fdstore",
             settings.cluster.name
         ))

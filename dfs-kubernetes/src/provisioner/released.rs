@@ -93,11 +93,12 @@ impl Provisioner {
                     ));
                 }
                 self.lock.fsync().await?;
-                self.directories.remove_tree(&name).await?;
-                tracing::info!(%name, "removed a volume");
+                // No claim can bind it from now on. Its finalizer keeps it until the end.
                 if volume.meta().deletion_timestamp.is_none() {
                     api.delete(&volume.name_any(), &Default::default()).await?;
                 }
+                self.directories.remove_tree(&name).await?;
+                tracing::info!(%name, "removed a volume");
             }
             None if volume.meta().deletion_timestamp.is_some() => {}
             None => {

@@ -14,6 +14,9 @@ use std::{os::fd::AsFd, time::Duration};
 /// How long a stopped supervisor waits for its store and its child before it unmounts.
 const LEAVE_WAIT: Duration = Duration::from_secs(20);
 
+/// How long it repeats a refused handover. Programs have had errors long before.
+const HANDOVER_WAIT: Duration = Duration::from_secs(170);
+
 impl Supervisor {
     /// Gives the store the present files.
     pub(super) fn put(&mut self) {
@@ -36,6 +39,7 @@ impl Supervisor {
         let why = match (self.phase, &self.store) {
             (Phase::Serving, Some(_)) => match self.hand_over() {
                 Ok(_) => return true,
+                Err(_) if SystemClock.monotonic() < since + HANDOVER_WAIT => return false,
                 Err(why) => why,
             },
             // The journal is still the predecessor's.

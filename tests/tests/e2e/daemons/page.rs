@@ -111,7 +111,7 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
         ],
     );
     has_the_verdict_of_dfs_status(&cluster);
-    let first_row = weakened
+    let first_row = weakened[weakened.find("id=\"minions\"").unwrap()..]
         .split("<tbody>")
         .nth(1)
         .and_then(|rows| rows.split("</tr>").next());

@@ -44,6 +44,17 @@ inside second 'touch /data/stop'
 wait $load || { cat load; false; }
 cat load
 
+# The first attempt at a handover gives up after 60 s.
+on control kill -STOP "$(< 1/run/dfs/minion.pid)"
+inside first 'seq 100000 > /data/stalled' &
+await inside first 'test -s /data/stalled'
+driver delete pod -l app=dfs-node --wait=false
+sleep 65
+on control kill -CONT "$(< 1/run/dfs/minion.pid)"
+wait $!
+await has_settled
+inside first 'seq 100000 | cmp - /data/stalled'
+
 kill_on_a kubelet
 pod third a shared
 ready third
