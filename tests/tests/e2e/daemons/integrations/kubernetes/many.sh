@@ -1,4 +1,5 @@
 # Makes and deletes volumes while two provisioners are killed, and mounts 100 on one node.
+# shellcheck shell=bash disable=SC2016 # other shells expand the quoted scripts
 driver scale deployment/dfs-provisioner --replicas 2
 directories() { dfs ls /kubernetes | grep -o 'default[.].*' | sort || true; }
 agrees() { # COUNT: each directory has a volume, and each volume a directory
@@ -9,7 +10,7 @@ has_between() { local count; count=$(directories | wc -l); (($1 <= count && coun
 kill_provisioners() { on control pkill -KILL -f '^dfs-kubernetes provisioner'; }
 
 # Concurrent claims are at different steps at each kill.
-for n in {1..120}; do claim v$n dfs; done | apply &
+for n in {1..120}; do claim "v$n" dfs; done | apply &
 await has_between 10 120
 kill_provisioners
 wait $!

@@ -1,4 +1,5 @@
 # Replaces and kills each part of the driver and a master, beside SQLite and a held lock.
+# shellcheck shell=bash
 example 2
 # The pods borrow this machine's Python.
 mounts="" volumes=""
@@ -10,7 +11,7 @@ bound shared
 pod first a shared "$mounts {name: data, mountPath: /part, subPath: part}" "$volumes"
 pod second b shared "$mounts" "$volumes"
 ready first second
-kubectl exec first -- python3 -c "$(< "$here/load.py")" >> load 2>&1 &
+kubectl exec first -- python3 -c "$(< "${here:?}/load.py")" >> load 2>&1 &
 load=$!
 await inside second 'test -s /data/db'
 has_settled() { [ "$(driver get pods --no-headers | awk '{ print $2, $3 }' | uniq -c | xargs)" = '5 1/1 Running' ]; }

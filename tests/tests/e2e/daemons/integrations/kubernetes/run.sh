@@ -1,4 +1,5 @@
 # run.sh SCENARIO BIN: starts Kubernetes and a secured dfs, installs the driver, and runs SCENARIO.sh.
+# shellcheck shell=bash
 set -Eeuo pipefail
 here=$(dirname "$(realpath "$0")") bin=$(realpath "$2") work=$(mktemp -d)
 top=$here/../../../../../..
@@ -63,5 +64,6 @@ for n in 2 3; do dfs invite master --advertise 127.0.0.1 | machine=$n dfs join -
 await says '3 of 3 answer' dfs master list
 example 1
 await says 'this provisioner acts' driver logs deployment/dfs-provisioner
+# shellcheck source=/dev/null
 . "$here/$1.sh"
 echo passed

@@ -1,4 +1,5 @@
 # The life of a volume, and each kind of wrong request.
+# shellcheck shell=bash disable=SC2016 # other shells expand the quoted scripts
 time { example 2; bound shared; }
 pod first a shared '{name: data, mountPath: /part, subPath: part}'
 pod second b shared '{name: data, mountPath: /view, readOnly: true}'
