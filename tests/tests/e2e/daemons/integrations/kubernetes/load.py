@@ -4,7 +4,7 @@ import os
 import sqlite3
 import time
 
-lock = open("/data/lock", "w")
+lock = os.open("/data/lock", os.O_WRONLY | os.O_CREAT, 0o666)
 fcntl.flock(lock, fcntl.LOCK_EX)
 database = sqlite3.connect("/data/db", isolation_level=None)
 database.execute("create table t(n)")
