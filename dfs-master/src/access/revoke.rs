@@ -90,11 +90,7 @@ pub(super) async fn cut_off(
     if !terms.lose_blocks && !leaving.is_empty() {
         require_other_copies(leader, &leaving).await?;
     }
-    for (member, record) in leader.host.group.membership().members {
-        if record.identity.is_some_and(|id| identities.contains(&id)) {
-            members::remove(leader, member).await?;
-        }
-    }
+    let no_admission = members::expel(leader, identities).await?;
     if terms.is_suspected && leader.host.group.is_shared() {
         group::distrust(&leader.trust, actor.clone()).await?;
     }
@@ -102,6 +98,7 @@ pub(super) async fn cut_off(
         .trust
         .change_trust(actor.clone(), TrustChange::Revoke(identities.to_vec()))
         .await?;
+    drop(no_admission);
     let mut sessions = 0;
     for &identity in identities {
         leader.trust.tokens.lock().void(&Actor::Identity(identity));

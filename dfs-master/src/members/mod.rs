@@ -12,6 +12,6 @@ mod upkeep;
 
 pub use exchange::await_leader;
 pub use fate::Fate;
-pub use review::{hand_over, remove, review, successor};
+pub use review::{expel, hand_over, remove, review, successor};
 pub use state::{Member, Watching};
 pub use upkeep::CHECKPOINT_INTERVAL;

@@ -15,13 +15,13 @@ use dfs_proto::{
     error::FsError,
     service::{MemberRecord, MemberState},
 };
-use std::collections::BTreeSet;
+use dfs_trust::IdentityId;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::timeout;
+use tokio::{sync::MutexGuard, time::timeout};
 
 /// The interval between two reviews.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -256,12 +256,31 @@ pub fn hand_over(leadership: &Leadership, successor: u32) -> Result<(), FsError>
 
 /// Removes a member other than the leader. Repeating the call completes an interrupted one.
 pub async fn remove(leadership: &Leadership, id: u32) -> Result<(), FsError> {
+    let _changing = leadership.term.changing.lock().await;
+    remove_held(leadership, id).await
+}
+
+/// Removes the members with these identities. The leader admits no master until the guard is dropped:
+/// a removed one that has not yet learned of its admission still applies.
+pub async fn expel<'a>(
+    leadership: &'a Leadership,
+    identities: &[IdentityId],
+) -> Result<MutexGuard<'a, ()>, FsError> {
+    let changing = leadership.term.changing.lock().await;
+    for (id, record) in leadership.term.replication().membership.members {
+        if record.identity.is_some_and(|own| identities.contains(&own)) {
+            remove_held(leadership, id).await?;
+        }
+    }
+    Ok(changing)
+}
+
+async fn remove_held(leadership: &Leadership, id: u32) -> Result<(), FsError> {
     let (group, term) = (&leadership.host.group, &leadership.term);
     let refuse = |why: &str| Err(FsError::Invalid(why.to_owned()));
     if id == group.peers.member {
         return refuse("the leader cannot be removed: first choose another with `dfs master lead`");
     }
-    let _changing = term.changing.lock().await;
     loop {
         let Replication {
             mut membership,

@@ -7,7 +7,7 @@ use crate::{
     trust::{Secrets, TrustState},
 };
 use dfs_proto::{
-    service::{MemberRecord, MemberState},
+    service::{IdentityState, MemberRecord, MemberState},
     wire::Remembered,
 };
 use dfs_trust::IdentityId;
@@ -108,7 +108,11 @@ impl Member {
 
     /// Whether the tables show this master identity as revoked.
     pub fn is_revoked(&self, identity: IdentityId) -> bool {
-        self.revoked.lock().contains(&identity)
+        // The upkeep's copy lags behind a leader's own revocations.
+        let leading = self.trust.borrow().clone();
+        let row = leading.and_then(|trust| trust.identity(identity));
+        row.is_some_and(|row| row.state == IdentityState::Revoked)
+            || self.revoked.lock().contains(&identity)
     }
 
     /// Records that an identity asks this master for the leader.

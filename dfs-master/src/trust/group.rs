@@ -44,14 +44,15 @@ fn require_majority(trust: &TrustState, others: Vec<u32>) -> Result<(), FsError>
     }
 }
 
-/// Stores the next authority on a majority of the masters.
+/// Stores the next authority on a majority of the masters, and on no revoked one (T9).
 pub(super) async fn offer(trust: &TrustState, next: &Authority) -> Result<(), FsError> {
     trust.secrets.store_offer(next)?;
     let (peers, membership) = (&trust.host.group.peers, trust.host.group.membership());
     let others = membership
         .members
         .iter()
-        .filter(|(id, _)| **id != peers.member);
+        .filter(|(id, _)| **id != peers.member)
+        .filter(|(_, record)| record.identity.is_none_or(|id| trust.is_valid(id)));
     let offers = others.map(|(id, record)| async move {
         let link = peers
             .link(&peers.address(*id, &record.address))

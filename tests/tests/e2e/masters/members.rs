@@ -3,6 +3,7 @@
 use super::{kill, leader, masters, start, three_lines, under_load, until_whole};
 use crate::daemons::page::script;
 use dfs_tests::cluster::{Machine, Machines};
+use serde_json::Value;
 
 fn lose(machine: &Machine) {
     ["master", "minion", "mount"]
@@ -45,7 +46,18 @@ mod waiting_as_root {
         assert!(said.matches("revoked ").count() > 3, "{said}");
         assert!(!said.contains("must join again"), "{said}");
         let status = gamma.ok("dfs status; dfs status");
-        assert!(!status.contains("refused"), "{status}");
+        // Only alpha's master, which still runs, may be refused.
+        let others = status.replace(
+            &format!("The master refused {} ", alpha.host().address()),
+            "",
+        );
+        assert!(!others.contains("The master refused"), "{status}");
+        // That master may not know of its admission yet, and then still applies (T9).
+        let is_member = |one: &Value| one["machine"] == "alpha" && one["role"] != "spare";
+        assert_eq!(masters(&gamma).into_iter().find(is_member), None);
+        let latest = delta.ok("grep -o 'using authority .*' var/log/dfs/master.log | tail -n 1");
+        let log = alpha.ok("cat var/log/dfs/master.log");
+        assert!(!log.contains(latest.trim()), "{log}");
     }
 
     #[test]
