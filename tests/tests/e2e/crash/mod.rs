@@ -12,6 +12,8 @@ use dfs_tests::{
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use std::{
+    fs::File,
+    io::Write,
     path::Path,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
@@ -153,17 +155,19 @@ fn tar_goes_on_while_the_master_is_killed() {
         source.display()
     ));
     let copy = cluster.path().join("copy");
-    let unpack = format!(
-        "mkdir {0}; tar xf {1} -C {0}",
-        copy.display(),
-        archive.display()
-    );
-    let mut tar = shell::start(&unpack);
-    for _ in 0..3 {
-        wait::last(Duration::from_millis(300));
-        cluster.restart_master();
+    let pipe = cluster.folder().join("pipe");
+    shell::ok(&format!("mkfifo {pipe:?}; mkdir {copy:?}"));
+    let tar = shell::start(&format!("tar xBf {pipe:?} -C {copy:?}"));
+    // Each kill meets tar with the pipe's content still to unpack, however fast the machine is.
+    let mut pipe = File::options().write(true).open(pipe).unwrap();
+    let archive = std::fs::read(archive).unwrap();
+    for (number, quarter) in archive.chunks(archive.len().div_ceil(4)).enumerate() {
+        if number > 0 {
+            cluster.restart_master();
+        }
+        pipe.write_all(quarter).expect("tar reads on");
     }
-    assert!(tar.runs() || long(), "the master died while tar ran");
+    drop(pipe);
     let ended = tar.end(shell::PATIENCE);
     println!("tar took {:?}", ended.took);
     ended.assert_success();

@@ -24,6 +24,8 @@ refuses() { if dfs "${@:2}" 2> said; then false; else cat said; grep -qF -- "$1"
 crash() { for pid in $(cat "$@"); do
     kill -STOP $pid
     for one in $(pgrep -P $pid) $pid; do kill -9 $one; while [ -e /proc/$one/fd/1 ]; do sleep 0.01; done; done
+    # The last thread releases the folder's lock.
+    while grep -qs '^State:.[^ZX]' /proc/$pid/task/*/status; do sleep 0.01; done
 done; }
 all_stopped() { ! pgrep -r R,S,D,T 'dfs-(m|fuse$)' && ! grep "$HOME.* fuse.dfs" /proc/mounts; }
 set -x

@@ -35,6 +35,10 @@ fn kill(machine: &Machine, daemon: &str) {
     for pid in pids.split_whitespace() {
         machine.until(&format!("! test -e /proc/{pid}/fd/1"));
     }
+    // The last thread releases the folder's lock.
+    machine.until(&format!(
+        "! grep -qs '^State:.[^ZX]' /proc/$(< run/dfs/{daemon}.pid)/task/*/status"
+    ));
 }
 
 /// The masters, as `dfs` on this machine lists them once a master leads.
