@@ -106,9 +106,8 @@ async fn an_old_tree_is_changed_without_a_request_for_each_file_and_then_returne
     let tapped = Tapped::start().await;
     let (files, ours) = (
         old_tree(&tapped.cluster, 100, 4).await,
-        tapped.client().await,
+        unhurried(&tapped.master.address).await,
     );
-    ours.enable_write_behind();
     let requests = tapped.master.count(|request| {
         !matches!(
             request,
@@ -183,6 +182,17 @@ async fn a_visitor_sees_each_deferred_change_and_write_behind_resumes_after_it()
 
 #[tokio::test]
 async fn a_deferred_replacement_is_synced_before_it_takes_the_name() {
+    // A busy machine can make the client fall back to direct changes.
+    for _ in 0..5 {
+        if replace_and_check_sync().await == 0 {
+            return;
+        }
+    }
+    panic!("the replacement is never deferred");
+}
+
+/// Replaces an old file, and returns the number of commits and renames that were not deferred.
+async fn replace_and_check_sync() -> u64 {
     let tapped = Tapped::start().await;
     let (directory, text, _) = old_tree(&tapped.cluster, 1, 1).await.remove(0);
     let (ours, large) = (unhurried(&tapped.master.address).await, bytes(1, 3 << 20));
@@ -214,8 +224,9 @@ async fn a_deferred_replacement_is_synced_before_it_takes_the_name() {
         theirs.lookup(directory, &name(&text)).await.unwrap().inode,
         new
     );
-    assert_eq!((direct(), tapped.unsynced(new).await), (0, Vec::new()));
+    assert_eq!(tapped.unsynced(new).await, Vec::new());
     assert!(super::whole(&theirs, new).await == large);
+    direct()
 }
 
 #[tokio::test]

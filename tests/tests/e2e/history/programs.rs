@@ -15,7 +15,7 @@ const PROGRAMS: &str = r#"export GIT_{AUTHOR,COMMITTER}_{NAME=test,EMAIL=test@ex
             for _ in 1 2 3 4 5 6; do echo "begin; delete from t where rowid % 3 = 0;
                 insert into t select hex(randomblob(300)) from generate_series(1, 40);
                 update n set rows = (select count(*) from t); commit;"; done; } | sqlite3 -bail tree/$1/db > /dev/null ;;
-        repo) (cd tree/repo; find .git \( -name '*.lock' -o -name gc.pid \) -delete
+        repo) (cd tree/repo; find .git \( -name '*.lock' -o -name packed-refs.new -o -name gc.pid \) -delete
             for n in 1 2; do echo $RANDOM $SRANDOM > $n; git add $n; git commit -qm $n; done; git gc -q --prune=now) ;;
         store) (cd tree/store; [ ! -e next ] || rm -r next; cp -al packages next; mv -T next env-$SRANDOM
             ls -dt env-* | tail -n +3 | xargs -r rm -r) ;;
