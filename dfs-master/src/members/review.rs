@@ -59,7 +59,10 @@ pub async fn review(member: &Member, space: &SpaceState) {
             tracing::warn!("the disk of this master is full or hangs: handing over");
             return term.resign(successor);
         }
-        let _changing = term.changing.lock().await;
+        // A revocation holds the lock while it waits for the log, whose disk may hang.
+        let Ok(_changing) = timeout(INTERVAL, term.changing.lock()).await else {
+            continue;
+        };
         let caught_up = std::mem::replace(&mut applied, host.group.applied());
         match step(member, space, caught_up).await {
             Ok(true) => continue,
