@@ -1,6 +1,6 @@
 //! The pause of two busy mounts when the leader fails or hands over.
 
-use super::{kill, leader, start, three_lines, under_load, until_whole};
+use super::{kill, leader, masters, start, three_lines, under_load, until_whole};
 use dfs_tests::{
     cluster::{Machine, Machines},
     long, wait,
@@ -36,6 +36,18 @@ fn build(all: &[Machine; 7]) {
     all[0].until("dfs status --check");
 }
 
+/// Fills the leader's disk until it resigns. It may first regain space by dropping a log segment.
+fn fill_disk(victim: &Machine, name: &str, witness: &Machine) {
+    let successor = || {
+        let mut all = masters(witness).into_iter();
+        all.find(|one| one["role"] == "leader" && one["machine"] != name)
+    };
+    wait::until(wait::PATIENCE, "a handover for a full disk", || {
+        victim.ok("cat /dev/zero >> var/lib/dfs/master/filler || true");
+        wait::poll(FAILOVER, successor).is_some()
+    });
+}
+
 fn strike(all: &[Machine; 7], fault: Fault) {
     let name = leader(&all[0]);
     let at = NAMES
@@ -52,7 +64,7 @@ fn strike(all: &[Machine; 7], fault: Fault) {
     match fault {
         Fault::Killed | Fault::PowerLost => kill(victim, "master"),
         Fault::Frozen => drop(victim.ok("kill -STOP $(< run/dfs/master.pid)")),
-        Fault::DiskFull => drop(victim.ok("cat /dev/zero > var/lib/dfs/master/filler || true")),
+        Fault::DiskFull => fill_disk(victim, &name, witness),
         Fault::Handover => drop(witness.ok(&format!("dfs master lead {}", NAMES[(at + 1) % 3]))),
         Fault::CutOff => {}
     }
