@@ -118,10 +118,15 @@ impl Child {
         procfs::state(self.pid).filter(|_| own.as_os_str() == &*process::id().to_string())
     }
 
-    /// Whether the child has ended or is ending, and has no unread message.
-    pub(super) fn has_ended(&mut self) -> bool {
+    /// Whether the child has ended or is ending.
+    pub(super) fn is_gone(&mut self) -> bool {
         self.reap(false);
-        let is_gone = self.exit.is_some() || self.state() == Some('Z');
+        self.exit.is_some() || self.state() == Some('Z')
+    }
+
+    /// Like [`Child::is_gone`], once the child has no unread message.
+    pub(super) fn has_ended(&mut self) -> bool {
+        let is_gone = self.is_gone();
         self.is_disconnected
             || is_gone && first_readable(&[self.channel.as_fd()], Duration::ZERO).is_none()
     }

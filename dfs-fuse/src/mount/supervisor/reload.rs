@@ -1,7 +1,7 @@
 //! Serves `dfs reload`: has a new program check the mount, and then take it over.
 
 use super::{
-    child::{Child, EXIT_WAIT, same_line},
+    child::{Child, EXIT_WAIT, WATCH_INTERVAL, same_line},
     state::{Phase, Supervisor, answer},
 };
 use crate::mount::channel::{Order, Said, Start, Task};
@@ -19,6 +19,8 @@ use std::{process::Stdio, time::Duration};
 
 /// A child's time beyond its own deadline.
 const MARGIN: Duration = Duration::from_secs(15);
+
+const CRASHED: &str = "its process has crashed or does not answer; see `dfs mounts`";
 
 impl Supervisor {
     /// Serves one caller. After a reload, the supervisor's new program answers.
@@ -101,9 +103,18 @@ impl Supervisor {
     }
 
     /// Returns the version and the settings of a successor that is ready.
-    fn check(&self, successor: &mut Child) -> Result<(String, Pinned), String> {
+    fn check(&mut self, successor: &mut Child) -> Result<(String, Pinned), String> {
+        let until = SystemClock.monotonic() + self.settings.wait + MARGIN;
+        let mut said = None;
+        while said.is_none() && !successor.has_ended() && SystemClock.monotonic() < until {
+            // Programs wait from now on, until the loop has replaced the child.
+            if self.child.is_gone() {
+                return Err(CRASHED.to_owned());
+            }
+            said = successor.next(WATCH_INTERVAL);
+        }
         let program = &self.state.program;
-        match successor.next(self.settings.wait + MARGIN) {
+        match said {
             Some((Said::Checked(version, settings), _)) => Ok((version, settings)),
             Some((Said::Refused(why), _)) => Err(why),
             _ if successor.end() && successor.code(false) == Some(WRONG) => {
@@ -134,7 +145,7 @@ impl Supervisor {
                 (self.phase, self.listener) = (Phase::Stopping, None);
                 Err("it is being unmounted".to_owned())
             }
-            _ => Err("its process has crashed or does not answer; see `dfs mounts`".to_owned()),
+            _ => Err(CRASHED.to_owned()),
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Tests `dfs reload`: under load, and each kind of refusal.
 
 use super::{all_state_survives, crash, reload, report};
-use dfs_tests::{cluster::Cluster, logs, long, process::binary, shell};
+use dfs_tests::{cluster::Cluster, kernel, logs, long, process::binary, shell, wait};
 use std::{
     fs::{self, File},
     io::Write,
+    thread,
 };
 
 #[test]
@@ -86,6 +87,28 @@ fn a_refused_reload_names_its_reason_and_the_mount_goes_on() {
     file.sync_all().unwrap();
     assert_eq!(fs::read(cluster.path().join("file")).unwrap(), [7; 100_000]);
     drop(file);
+    cluster.end();
+}
+
+#[test]
+fn a_crash_ends_the_wait_for_a_new_program() {
+    let mut cluster = Cluster::start();
+    cluster.announce(&[logs::MASTER_DOWN, &["no reload"]].concat());
+    let (point, supervisor) = (
+        cluster.path().to_owned(),
+        cluster.mounts[0].daemon().first_pid(),
+    );
+    let serving = cluster.mounts[0].daemon().pid();
+    cluster.master.freeze();
+    let reloading = thread::spawn(move || reload(&point));
+    wait::until(wait::PATIENCE, "the new program", || {
+        shell::ok(&format!("pgrep -cP {supervisor}")).trim() == "2"
+    });
+    cluster.announce(&["has crashed", "connection closed"]);
+    kernel::signal(serving, libc::SIGKILL).unwrap();
+    reloading.join().unwrap().assert_says("has crashed");
+    cluster.master.thaw();
+    super::await_successor(&cluster, serving);
     cluster.end();
 }
 
