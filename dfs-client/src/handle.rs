@@ -103,6 +103,11 @@ impl OpenFile {
         number
     }
 
+    /// Has the journal record the bytes of each later write to the file, so that a crash loses none.
+    pub fn record_writes(&self) {
+        self.file.record_writes();
+    }
+
     /// Returns the inode.
     pub fn inode(&self) -> InodeId {
         self.file.inode

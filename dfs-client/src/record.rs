@@ -3,15 +3,15 @@
 //! A record exists before the call that needs it returns, and until the master has made it needless (J2).
 
 use bytes::Bytes;
-use dfs_host::journal::{Journal, Topic};
+use dfs_host::journal::{Journal, Recorded, Topic};
 use dfs_proto::{
     block::Copies,
     id::{FilesystemId, InodeId, SessionId},
     session::{LockWish, batch::Deferred},
     time::Timestamp,
 };
-use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use serde::{Deserialize, Serialize, Serializer};
+use std::{borrow::Cow, time::Duration};
 
 /// The session at its last renewal. Of two records, the greater one is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ pub(crate) enum Fact {
     Lock(SessionId, LockWish),
     /// The release of this handle ends the owner's locks.
     Locker { owner: u64, handle: u64 },
-    /// Written bytes are not committed.
+    /// Written bytes are neither committed nor recorded as [`Written`].
     Unsent,
     /// No handle has reported the last error.
     Failed,
@@ -104,6 +104,27 @@ impl Topic for Record {
     const LETTER: u8 = b'c';
 }
 
+/// An uncommitted write.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Written<'a> {
+    /// The position among the writes of its file.
+    pub(crate) number: u64,
+    pub(crate) inode: InodeId,
+    pub(crate) offset: u64,
+    pub(crate) kill_privileges: bool,
+    #[serde(serialize_with = "in_one_piece")]
+    pub(crate) bytes: Cow<'a, [u8]>,
+}
+
+impl Topic for Written<'_> {
+    const LETTER: u8 = b'w';
+}
+
+/// Gives the encoding of a sequence, without a call for each byte.
+fn in_one_piece<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_bytes(bytes)
+}
+
 /// Writes the facts of one file. The default one writes nothing.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FileJournal(Option<(Journal, FileId)>);
@@ -113,7 +134,7 @@ impl FileJournal {
         FileJournal(journal.file().map(|_| (journal.clone(), file)))
     }
 
-    pub(crate) fn write(&self, fact: Fact) -> dfs_host::journal::Recorded {
+    pub(crate) fn write(&self, fact: Fact) -> Recorded {
         let written = self
             .0
             .as_ref()

@@ -74,6 +74,11 @@ struct Writer {
 #[must_use]
 pub struct Recorded(Option<(Arc<Mapped>, usize)>);
 
+impl Recorded {
+    /// The memory that the shortest record takes.
+    pub const BYTES_MIN: usize = SLOT_WORDS * 8;
+}
+
 impl Drop for Recorded {
     fn drop(&mut self) {
         let Some((mapped, first)) = &self.0 else {
@@ -245,6 +250,14 @@ impl Journal {
         self.0.as_ref().map(|mapped| mapped.header(CURSOR))
     }
 
+    /// Whether records take a quarter of the journal. The rest is for those that cannot be left out.
+    pub fn is_crowded(&self) -> bool {
+        self.0.as_ref().is_some_and(|mapped| {
+            let free = mapped.writer.lock().free.len();
+            (mapped.used() - free) * SLOT_WORDS > mapped.words.get().len() / 4
+        })
+    }
+
     /// Adds a record. A full journal becomes invalid for good.
     pub fn write<T: Topic>(&self, record: &T) -> Recorded {
         let Some(mapped) = &self.0 else {
@@ -318,8 +331,10 @@ mod tests {
     fn slots_are_reused_and_a_full_journal_stays_invalid() {
         let (journal, half) = (Journal::with_size(4096).unwrap(), "x".repeat(2000));
         (0..100).for_each(|_| drop(journal.write(&half)));
-        assert!(journal.is_valid());
-        drop((journal.write(&half), journal.write(&half)));
+        assert!(journal.is_valid() && !journal.is_crowded());
+        let first = journal.write(&half);
+        assert!(journal.is_crowded());
+        drop((first, journal.write(&half)));
         journal.commit();
         assert!(journal.read::<String>().is_err());
     }

@@ -4,7 +4,7 @@
 //! to its caller, because the write-back continues.
 
 use super::state::File;
-use crate::{error::Error, record::Fact, write::Charge};
+use crate::{error::Error, write::Charge};
 use futures::future::join_all;
 use std::sync::Arc;
 
@@ -36,11 +36,9 @@ impl File {
         let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
         let starts_aging = buffer.start_aging();
         state.lease.note_write(now);
-        if state.unsent.is_none() && !state.buffer.is_empty() {
-            state.unsent = Some(self.journal.write(Fact::Unsent));
-        }
+        let has_many_records = self.record_write(&mut state, offset, data, kill_privileges);
         state.is_mapped |= !claimed;
-        let starts_write_back = put.starts_write_back && !state.fits_a_batch();
+        let starts_write_back = has_many_records || put.starts_write_back && !state.fits_a_batch();
         drop(state);
         if put.overwritten > 0 {
             self.core.give_back(put.overwritten);

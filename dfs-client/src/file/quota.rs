@@ -33,6 +33,7 @@ impl File {
         self.core.grants.recall();
         let size = state.committed.attr.size;
         let bytes = state.buffer.drop_growth(size, upto);
+        state.note_sent();
         drop(state);
         tracing::debug!(inode = %self.inode, bytes, "written bytes dropped: {error}");
         self.core.give_back(bytes);

@@ -9,7 +9,7 @@ use crate::{
     file::File,
     handle::OpenFile,
     link::{Entry, Seen, Session},
-    record::{Fact, FileId, Fingerprint, Record, SessionRecord},
+    record::{Fact, FileId, Fingerprint, Record, SessionRecord, Written},
     settings::Settings,
     table::CLOSE_MAX,
     tasks::{self, StaleCache},
@@ -54,6 +54,7 @@ pub(super) struct Inheritance {
     files: BTreeMap<FileId, Vec<Fact>>,
     losses: Vec<(Option<InodeId>, Option<Fingerprint>, bool)>,
     deferred: BTreeMap<u64, Entry>,
+    written: BTreeMap<InodeId, Vec<Written<'static>>>,
     /// The ticket and the last change of the batch in flight.
     batch: Option<(u64, u64)>,
 }
@@ -90,14 +91,18 @@ fn unknown(inode: InodeId) -> Attr {
 
 impl Inheritance {
     pub(super) fn read(journal: &Journal) -> Result<Inheritance, HandoverError> {
-        let (files, losses, deferred, batch) = Default::default();
+        let (files, losses, deferred, written, batch) = Default::default();
         let mut all = Inheritance {
             session: session_in(journal)?,
             files,
             losses,
             deferred,
+            written,
             batch,
         };
+        for write in journal.read::<Written<'_>>()? {
+            all.written.entry(write.inode).or_default().push(write);
+        }
         for record in journal.read()? {
             match record {
                 Record::File(file, Fact::Lock(session, _)) if session != all.session.id => {
@@ -145,8 +150,13 @@ impl Inheritance {
         marked.map(|(file, _)| file.inode).collect()
     }
 
+    /// Whether a successor must send changes.
+    fn has_changes(&self) -> bool {
+        !self.deferred.is_empty() || !self.written.is_empty()
+    }
+
     pub(super) fn has_unsent(&self) -> bool {
-        !self.deferred.is_empty() || !self.unsent().is_empty()
+        self.has_changes() || !self.unsent().is_empty()
     }
 
     pub(super) fn locks(&self) -> Vec<(InodeId, LockWish)> {
@@ -229,14 +239,14 @@ impl Successor {
         master.journal.begin();
         core.numbers
             .store(master.journal.first_number(), Ordering::Relaxed);
-        let (record, had_deferred) = (inheritance.session, !inheritance.deferred.is_empty());
+        let (record, had_changes) = (inheritance.session, inheritance.has_changes());
         let session = master.inherit(&record);
         let held = match self
             .renewing(&session, self.reset(&session, &mut inheritance))
             .await
         {
             Ok(held) => held,
-            Err(error) if had_deferred || matches!(error, Error::TimedOut { .. }) => {
+            Err(error) if had_changes || matches!(error, Error::TimedOut { .. }) => {
                 return Err(error.into());
             }
             Err(error) => {
@@ -308,7 +318,7 @@ impl Successor {
         }
     }
 
-    /// Sends the deferred changes, resets the session, and returns its open inodes.
+    /// Sends the recorded changes, resets the session, and returns its open inodes.
     async fn reset(
         &self,
         session: &Arc<Session>,
@@ -328,24 +338,7 @@ impl Successor {
         if record.has_ended || !is_synced && first.source.index >> COUNTER_BITS != record.epoch {
             return Err(Error::SessionLost);
         }
-        let mut deferred = std::mem::take(&mut inheritance.deferred);
-        if let Some((sequence, last)) = inheritance.batch.filter(|_| !deferred.is_empty())
-            && master.has_applied(session.id, sequence).await?
-        {
-            deferred = deferred.split_off(&(last + 1));
-            master.journal.invalidate();
-        }
-        if !deferred.is_empty() {
-            master.journal.invalidate();
-            behind::tasks::send_inherited(
-                core,
-                &self.dfs.table,
-                session,
-                deferred.into_values().collect(),
-            )
-            .await?;
-            core.blocks.abandon();
-        }
+        self.send_changes(session, inheritance).await?;
         master
             .change(
                 session,
@@ -366,6 +359,40 @@ impl Successor {
             next = page.answer.next;
         }
         Ok(held)
+    }
+
+    /// Sends the deferred changes, and then the writes. A second attempt could replace newer work.
+    async fn send_changes(
+        &self,
+        session: &Arc<Session>,
+        inheritance: &mut Inheritance,
+    ) -> Result<(), Error> {
+        let (core, master) = (&self.dfs.core, &self.dfs.core.master);
+        let mut deferred = std::mem::take(&mut inheritance.deferred);
+        if let Some((sequence, last)) = inheritance.batch.filter(|_| !deferred.is_empty())
+            && master.has_applied(session.id, sequence).await?
+        {
+            deferred = deferred.split_off(&(last + 1));
+            master.journal.invalidate();
+        }
+        if !deferred.is_empty() {
+            master.journal.invalidate();
+            behind::tasks::send_inherited(
+                core,
+                &self.dfs.table,
+                session,
+                deferred.into_values().collect(),
+            )
+            .await?;
+        }
+        for (inode, writes) in std::mem::take(&mut inheritance.written) {
+            master.journal.invalidate();
+            File::send_inherited(core, session, inode, writes).await?;
+        }
+        // The reset ends these blocks and leases.
+        core.blocks.abandon();
+        core.attrs.forget_all();
+        Ok(())
     }
 
     /// Rebuilds the files that have handles. Those that are not `held` begin in an ended session.

@@ -12,6 +12,9 @@ use std::sync::Arc;
 impl Handles<HeldFile> {
     /// Stores an open file, also in the journal.
     pub(super) fn hold(&self, held: HeldFile) -> FileHandle {
+        if held.updates {
+            held.file.record_writes();
+        }
         let bits = [
             held.synced,
             held.direct,
@@ -19,6 +22,7 @@ impl Handles<HeldFile> {
             held.runs,
             held.writes,
             held.flushes,
+            held.updates,
         ];
         let label = bits
             .iter()
@@ -61,7 +65,7 @@ impl Adapter {
     /// Takes the files, pins and directories of the predecessor.
     pub(crate) fn inherit(&self, handles: Vec<(Arc<OpenFile>, u32)>, records: &[Record]) {
         for (file, label) in handles {
-            let [synced, direct, counted, runs, writes, flushes] =
+            let [synced, direct, counted, runs, writes, flushes, updates] =
                 std::array::from_fn(|bit| label >> bit & 1 == 1);
             if label == PIN {
                 self.replier.references.inherit(file);
@@ -74,6 +78,7 @@ impl Adapter {
                     runs,
                     writes,
                     flushes,
+                    updates,
                     begins: false.into(),
                 });
             }

@@ -172,6 +172,7 @@ impl Adapter {
                     counted,
                     runs,
                     writes,
+                    updates: is_updated(how_opened),
                     flushes: !flags.contains(FopenFlags::FOPEN_NOFLUSH),
                     begins: AtomicBool::new(!keeps),
                 };
@@ -220,6 +221,7 @@ impl Adapter {
                     counted,
                     runs: false,
                     writes: true,
+                    updates: is_updated(flags),
                     flushes: true,
                     begins: AtomicBool::new(false),
                 });
@@ -464,6 +466,10 @@ async fn revalidate_on_open(invalidator: &Invalidator, opened: &Opened) -> bool 
 /// data.
 fn bypasses_page_cache(flags: i32) -> bool {
     flags & (libc::O_APPEND | libc::O_DIRECT) != 0 && flags & libc::O_ACCMODE != libc::O_RDONLY
+}
+
+fn is_updated(flags: i32) -> bool {
+    flags & libc::O_ACCMODE == libc::O_RDWR
 }
 
 /// Whether writes must be synced. O_SYNC includes the O_DSYNC bit.

@@ -117,6 +117,8 @@ pub(crate) struct HeldFile {
     pub(super) runs: bool,
     /// Whether the file was created, or opened for writing.
     pub(super) writes: bool,
+    /// Whether the file was opened for reading and writing, as databases do (J9).
+    pub(super) updates: bool,
     /// Whether the kernel sends FLUSH for each close.
     pub(super) flushes: bool,
     /// Whether the open reply invalidates all pages, and the kernel may not have processed it yet.

@@ -82,6 +82,7 @@ impl File {
         let mut state = self.state.lock();
         if state.overtaken.is_none() && !state.buffer.is_empty() {
             state.overtaken = Some(Seen::of(&state.committed.attr));
+            self.mark_unsent(&mut state);
         }
     }
 

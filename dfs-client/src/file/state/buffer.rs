@@ -6,6 +6,7 @@ use crate::{
     write::{Buffers, Charge, Dirty, Sent},
 };
 use bytes::Bytes;
+use dfs_host::journal::Recorded;
 use dfs_proto::{attr::Attr, extent::FileRange, id::BlockId, time::Timestamp};
 use std::{collections::VecDeque, sync::Arc};
 
@@ -17,6 +18,9 @@ const SEGMENTS_MAX: usize = 4096;
 
 /// Contiguous dirty bytes that trigger write-back.
 const STREAM_BYTES: usize = 1 << 20;
+
+/// The size of the dirty data's records that triggers write-back. Overwrites add records, but no data.
+const RECORDED_BYTES_MAX: usize = 16 << 20;
 
 /// The progress of a batch.
 #[derive(Debug)]
@@ -42,6 +46,8 @@ pub(crate) struct Batch {
     pub(crate) writes: u64,
     /// Granted space, held until the batch is committed or dropped.
     pub(crate) charges: Vec<Charge>,
+    /// The writes in the journal, oldest first.
+    records: Vec<Recorded>,
 }
 
 impl Batch {
@@ -103,6 +109,9 @@ pub(crate) struct WriteBuffer {
     kill_privileges: bool,
     /// The granted space that `dirty` occupies.
     charges: Vec<Charge>,
+    /// The writes of `dirty` in the journal, oldest first, and their size.
+    records: Vec<Recorded>,
+    recorded_bytes: usize,
     /// Whether the file is queued for background write-back.
     aging: bool,
     batches: VecDeque<Batch>,
@@ -117,6 +126,8 @@ impl WriteBuffer {
             dirty_mtime: mtime,
             kill_privileges: false,
             charges: Vec::new(),
+            records: Vec::new(),
+            recorded_bytes: 0,
             aging: false,
             batches: VecDeque::new(),
             next_batch: 0,
@@ -229,6 +240,13 @@ impl WriteBuffer {
         }
     }
 
+    /// Retains the record of the last write until its commit. Returns whether to start write-back.
+    pub(crate) fn add_record(&mut self, record: Recorded, bytes: usize) -> bool {
+        self.records.push(record);
+        self.recorded_bytes += bytes + Recorded::BYTES_MIN;
+        self.recorded_bytes >= RECORDED_BYTES_MAX
+    }
+
     /// Marks the file as queued for background write-back. Returns false if it already was.
     pub(crate) fn start_aging(&mut self) -> bool {
         !std::mem::replace(&mut self.aging, true)
@@ -269,11 +287,15 @@ impl WriteBuffer {
                 stage: if small { Stage::Inline } else { Stage::Sending },
                 writes: self.writes,
                 charges: Vec::new(),
+                records: Vec::new(),
             });
         }
         let charges = std::mem::take(&mut self.charges);
+        let records = std::mem::take(&mut self.records);
+        self.recorded_bytes = 0;
         if let Some(last) = self.batches.back_mut() {
             last.charges.extend(charges);
+            last.records.extend(records);
         }
         numbers
     }
@@ -308,7 +330,10 @@ impl WriteBuffer {
     /// Removes and returns the batches up to `upto`.
     pub(crate) fn pop_committed(&mut self, upto: u64) -> Vec<Batch> {
         let count = self.batches.partition_point(|b| b.number <= upto);
-        self.batches.drain(..count).collect()
+        let mut done: Vec<Batch> = self.batches.drain(..count).collect();
+        // A recall may end now, and a repeated write would then replace another client's.
+        done.iter_mut().for_each(|batch| batch.records.clear());
+        done
     }
 
     pub(crate) fn remove(&mut self, number: u64) -> Option<Batch> {
@@ -334,6 +359,7 @@ impl WriteBuffer {
         }
         if self.dirty.is_empty() {
             self.charges.clear();
+            self.records.clear();
         }
         before - self.in_flight() + dirty
     }
@@ -341,6 +367,7 @@ impl WriteBuffer {
     /// Drops all data. Returns the bytes dropped.
     pub(crate) fn clear(&mut self) -> u64 {
         self.charges.clear();
+        self.records.clear();
         self.dirty.cut(0) + self.batches.drain(..).map(|b| b.bytes).sum::<u64>()
     }
 }

@@ -43,7 +43,9 @@ pub(in crate::file) struct State {
     pub(in crate::file) overtaken: Option<Seen>,
     /// Pages of a mapping were written, which no write lease protects from a truncation.
     pub(in crate::file) is_mapped: bool,
-    /// The journal's mark of uncommitted data.
+    /// The journal gets the bytes of each write (J9).
+    pub(in crate::file) records_writes: bool,
+    /// The journal's mark of uncommitted data that a successor cannot send.
     pub(in crate::file) unsent: Option<Recorded>,
 }
 
@@ -96,6 +98,7 @@ impl File {
             errors: Errors::new(journal.clone()),
             overtaken: None,
             is_mapped: false,
+            records_writes: false,
             unsent: None,
         };
         File {

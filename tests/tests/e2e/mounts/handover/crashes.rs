@@ -5,6 +5,8 @@ use dfs_tests::{cluster::Cluster, kernel, logs, long, mount, shell, wait};
 use std::{
     fs::{self, File},
     io::Write,
+    os::unix::fs::FileExt,
+    path::Path,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     thread,
 };
@@ -71,6 +73,94 @@ fn a_file_with_unflushed_writes_fails_and_retains_its_lock_until_the_close() {
     other.lock().unwrap();
     assert_eq!(report(&cluster)["lineage"]["lost_files"], 1);
     drop((clean, other));
+    cluster.end();
+}
+
+fn open_for_update(path: &Path) -> File {
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false);
+    options.open(path).expect("succeeds")
+}
+
+#[test]
+fn unflushed_writes_through_read_write_handles_survive_each_crash() {
+    let mut cluster = two_mounts(&[]);
+    cluster.announce(logs::MINION_DOWN);
+    let [here, there] = cluster.paths();
+    shell::ok(&format!("cd {here:?}; truncate -s 1M old; sync old"));
+    let files = ["old", "new", "removed"].map(|name| open_for_update(&here.join(name)));
+    fs::remove_file(here.join("removed")).unwrap();
+    let mut expected = Vec::new();
+    for round in 1..=2 {
+        cluster.minions.iter().for_each(|minion| minion.freeze());
+        expected = [vec![round; 9000], vec![round + 10; 50], vec![round; 90_950]].concat();
+        for file in &files {
+            file.write_all_at(&vec![round; 100_000], 0).unwrap();
+            file.write_all_at(&[round + 10; 50], 9000).unwrap();
+        }
+        let pid = kill(&mut cluster);
+        cluster.minions.iter().for_each(|minion| minion.thaw());
+        await_successor(&cluster, pid);
+        for name in ["old", "new"] {
+            assert!(fs::read(there.join(name)).unwrap()[..100_000] == expected);
+        }
+    }
+    assert!(fs::read(super::path(&files[2])).unwrap() == expected);
+    for file in files {
+        file.sync_all().and(kernel::close(file)).unwrap();
+    }
+    assert_eq!(report(&cluster)["lineage"]["lost_files"], 0);
+    shell::ok(&cluster.dfs("check"));
+    cluster.end();
+}
+
+#[test]
+fn a_second_sqlite_connection_finds_the_unsynced_commits_after_a_crash() {
+    let mut cluster = Cluster::start();
+    cluster.announce(&["has crashed", "connection closed"]);
+    let (pid, here) = (cluster.mounts[0].daemon().pid(), cluster.path());
+    // The index in shared memory outlives the crash, and names the unsynced frames.
+    let said = shell::ok(&format!(
+        "cd {here:?}; sqlite3 db 'pragma journal_mode = wal' \
+            'create table t as select value, hex(randomblob(100)) v from generate_series(1, 200)' > /dev/null
+        sqlite3 db 'pragma synchronous = normal' 'update t set v = 1 where value % 20 = 0' \
+            'update t set v = 1 where value = 1' '.shell kill -9 {pid}; tail --pid {pid} -f /dev/null' \
+            '.shell until sqlite3 db pragma\\ wal_checkpoint; do :; done > /dev/null'
+        sqlite3 db 'pragma integrity_check' 'select count(*), sum(v = 1) from t'"
+    ));
+    assert_eq!(said.trim(), "ok\n200|11");
+    cluster.end();
+}
+
+#[test]
+fn a_crash_ends_the_mount_if_another_mount_has_overtaken_such_writes() {
+    let mut cluster = two_mounts(&[]);
+    let expected = [
+        "mounted anew",
+        "could not be flushed",
+        "have not reached the cluster",
+    ];
+    cluster.announce(
+        &[
+            logs::MINION_DOWN,
+            logs::MOUNT_DOWN,
+            logs::SESSION_LOST,
+            &expected,
+        ]
+        .concat(),
+    );
+    let [here, there] = cluster.paths();
+    let file = open_for_update(&here.join("file"));
+    file.sync_all().unwrap();
+    cluster.minions.iter().for_each(|minion| minion.freeze());
+    file.write_all_at(&[7; 100_000], 0).unwrap();
+    shell::ok(&format!("echo newer > {there:?}/file"));
+    let pid = kill(&mut cluster);
+    cluster.minions.iter().for_each(|minion| minion.thaw());
+    await_successor(&cluster, pid);
+    let error = file.sync_all().unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(libc::ENOTCONN));
+    assert_eq!(fs::read(here.join("file")).unwrap(), b"newer\n");
     cluster.end();
 }
 
