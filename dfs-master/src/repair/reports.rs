@@ -61,6 +61,13 @@ impl Repair {
         }
     }
 
+    /// Counts the damaged replicas, and drops the marks that a late report has set on removed ones.
+    pub(crate) fn count_damaged(&self) -> u64 {
+        let mut damaged = self.replicas.damaged.lock();
+        damaged.retain(|(block, minion)| self.is_listed(*block, *minion));
+        damaged.len() as u64
+    }
+
     /// Whether the block's row lists the minion. No repair clears the damage of an unlisted replica.
     fn is_listed(&self, block: BlockId, minion: MinionId) -> bool {
         let row = self.reader.block(block).ok().flatten();

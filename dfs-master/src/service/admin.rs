@@ -183,7 +183,7 @@ impl AdminService {
         let minions = self.minions(now);
         let log = leader.host.group.progress();
         let (standby_copies, missing_standbys) = self.standbys(log.2, now);
-        let damaged_replicas = leader.repair.replicas.damaged.lock().len() as u64;
+        let damaged_replicas = leader.repair.count_damaged();
         let unwritable = policies::unwritable(&leader.repair)?;
         let mut waiting = leader.repair.replicas.unsettled.lock().waiting.clone();
         let away = leader.away();

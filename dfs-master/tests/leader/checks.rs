@@ -304,6 +304,9 @@ async fn blocks_are_listed_and_bad_replicas_handled() {
         .heal(within(SOON), vec![bad(true)])
         .await;
     replicated.expect("accepted");
+    // A report that arrives after the removal of its replica.
+    let unlisted = MinionId(99);
+    world.leader.repair.replicas.note_damaged(block, unlisted);
     let status = world
         .admin
         .clone()
