@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use dfs_host::journal::{Journal, Recorded, Topic};
 use dfs_proto::{
+    attr::Attr,
     block::Copies,
     id::{FilesystemId, InodeId, SessionId},
     session::{LockWish, batch::Deferred},
@@ -73,6 +74,34 @@ pub(crate) struct Fingerprint {
     pub(crate) attributes: Option<(Timestamp, u32, u16)>,
 }
 
+/// An inode as a change found it. A difference at the replay is the work of another client.
+/// It is also part of the format of saved changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Seen {
+    pub(crate) inode: InodeId,
+    pub(crate) version: u64,
+    pub(crate) truncations: u32,
+    pub(crate) mode: u16,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    /// The change removed the inode's last name.
+    pub(crate) is_removed: bool,
+}
+
+impl Seen {
+    pub(crate) fn of(attr: &Attr) -> Seen {
+        Seen {
+            inode: attr.inode,
+            version: attr.data_version,
+            truncations: attr.truncations,
+            mode: attr.mode,
+            uid: attr.uid,
+            gid: attr.gid,
+            is_removed: attr.links == 0,
+        }
+    }
+}
+
 /// Everything but the session.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Record {
@@ -86,7 +115,8 @@ pub(crate) enum Record {
     /// An unapplied change, with its position in the window and its subject.
     Deferred {
         number: u64,
-        inode: InodeId,
+        subject: Seen,
+        replaced: Option<Seen>,
         deferred: Deferred,
         content: Option<(Bytes, Option<Copies>)>,
         needs_sync: bool,

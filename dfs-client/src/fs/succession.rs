@@ -8,8 +8,9 @@ use crate::{
     error::{Error, HandoverError},
     file::File,
     handle::OpenFile,
-    link::{Entry, Seen, Session},
+    link::{Entry, Session, Steps},
     record::{Fact, FileId, Fingerprint, Record, SessionRecord, Written},
+    replay::saved::Inherited,
     settings::Settings,
     table::CLOSE_MAX,
     tasks::{self, StaleCache},
@@ -27,6 +28,7 @@ use dfs_proto::{
 use std::{
     collections::BTreeMap,
     io,
+    path::PathBuf,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -116,18 +118,18 @@ impl Inheritance {
                 } => all.losses.push((inode, unless, refuses_name)),
                 Record::Deferred {
                     number,
-                    inode,
+                    subject,
+                    replaced,
                     deferred,
                     content,
                     needs_sync,
                 } => {
-                    let subject = Seen::of(&unknown(inode));
                     all.deferred.insert(
                         number,
                         Entry {
                             deferred,
                             subject,
-                            replaced: None,
+                            replaced,
                             content,
                             needs_sync,
                             _space: None,
@@ -148,6 +150,14 @@ impl Inheritance {
             .iter()
             .filter(|(_, facts)| facts.contains(&Fact::Unsent));
         marked.map(|(file, _)| file.inode).collect()
+    }
+
+    fn steps(&self) -> Steps {
+        let mut steps = Steps::default();
+        self.deferred
+            .values()
+            .for_each(|entry| steps.push(entry.step()));
+        steps
     }
 
     /// Whether a successor must send changes.
@@ -233,7 +243,8 @@ impl Successor {
 
     /// Continues after the predecessor has stopped (J1). Waits for the master up to the operation
     /// timeout. If the session is over, the files move to a new one as after any other end (J8).
-    pub async fn resume(self) -> Result<Resumed, HandoverError> {
+    /// After an error, the deferred changes are in `unsent`, as after [`Dfs::save_unsent_in`].
+    pub async fn resume(self, unsent: Option<PathBuf>) -> Result<Resumed, HandoverError> {
         let (core, master) = (&self.dfs.core, &self.dfs.core.master);
         let mut inheritance = Inheritance::read(&master.journal)?;
         master.journal.begin();
@@ -241,10 +252,12 @@ impl Successor {
             .store(master.journal.first_number(), Ordering::Relaxed);
         let (record, had_changes) = (inheritance.session, inheritance.has_changes());
         let session = master.inherit(&record);
-        let held = match self
+        let saved = Inherited::save(core, unsent, inheritance.steps()).await;
+        let reset = self
             .renewing(&session, self.reset(&session, &mut inheritance))
-            .await
-        {
+            .await;
+        saved.end(core, reset.is_ok()).await;
+        let held = match reset {
             Ok(held) => held,
             Err(error) if had_changes || matches!(error, Error::TimedOut { .. }) => {
                 return Err(error.into());
@@ -373,10 +386,8 @@ impl Successor {
             && master.has_applied(session.id, sequence).await?
         {
             deferred = deferred.split_off(&(last + 1));
-            master.journal.invalidate();
         }
         if !deferred.is_empty() {
-            master.journal.invalidate();
             behind::tasks::send_inherited(
                 core,
                 &self.dfs.table,

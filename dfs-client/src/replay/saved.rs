@@ -141,6 +141,20 @@ fn describe(steps: &Steps) -> String {
 }
 
 impl Folder {
+    fn new(core: &Core, path: PathBuf) -> Option<Folder> {
+        let filesystem = core.master.filesystem().get().copied()?;
+        let purpose = Crc32c::of(core.settings.purpose.as_bytes()).0;
+        Some(Folder {
+            path,
+            prefix: format!("{filesystem}-{purpose:08x}-"),
+            own: None,
+            saved: None,
+            shelved: Vec::new(),
+            is_unreadable: false,
+            mark: None,
+        })
+    }
+
     /// Writes `steps` to the client's file, or removes it if there are none.
     async fn save(&mut self, core: &Core, steps: Steps) -> io::Result<Option<PathBuf>> {
         if steps.queue.is_empty() {
@@ -232,25 +246,41 @@ impl Folder {
     }
 }
 
+/// The deferred changes of a crashed process, while its successor sends them.
+pub(crate) struct Inherited(Option<Folder>, Steps);
+
+impl Inherited {
+    /// Saves the changes, and invalidates the journal: a further successor would apply them twice.
+    pub(crate) async fn save(core: &Core, folder: Option<PathBuf>, steps: Steps) -> Inherited {
+        let mut folder = folder.and_then(|path| Folder::new(core, path));
+        if !steps.queue.is_empty() {
+            if let Some(folder) = &mut folder {
+                // `end` tries again, and reports a failure.
+                let _ = folder.save(core, steps.clone()).await;
+            }
+            core.master.journal.invalidate();
+        }
+        Inherited(folder, steps)
+    }
+
+    /// Removes the file if the changes are applied, and otherwise leaves it to the next mount.
+    pub(crate) async fn end(mut self, core: &Core, is_applied: bool) {
+        let steps = if is_applied { Steps::default() } else { self.1 };
+        if let Some(left) = Store::leave(self.0.as_mut(), core, steps).await {
+            tracing::error!("{left}");
+        }
+    }
+}
+
 impl Store {
     /// Starts to use a folder, and loads the changes that are saved there. Returns false if the store
     /// is open already.
     pub(crate) async fn open(&self, core: &Core, path: PathBuf) -> bool {
         let mut folder = self.0.lock().await;
-        let filesystem = core.master.filesystem().get().copied();
-        let Some(filesystem) = filesystem.filter(|_| folder.is_none()) else {
+        let Some(new) = Folder::new(core, path).filter(|_| folder.is_none()) else {
             return false;
         };
-        let purpose = Crc32c::of(core.settings.purpose.as_bytes()).0;
-        let folder = folder.insert(Folder {
-            path,
-            prefix: format!("{filesystem}-{purpose:08x}-"),
-            own: None,
-            saved: None,
-            shelved: Vec::new(),
-            is_unreadable: false,
-            mark: None,
-        });
+        let folder = folder.insert(new);
         folder.search(core).await;
         true
     }

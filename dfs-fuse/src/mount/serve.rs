@@ -34,7 +34,13 @@ use dfs_host::{
 use dfs_proto::{mount::Lineage, wire::Keyring};
 use dfs_trust::Role;
 use fuser::{Config, Session, SessionACL};
-use std::{fs, io, path::Path, sync::Arc, thread, time::Duration};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
 use tokio::{
     net::UnixListener,
     runtime::Handle,
@@ -76,13 +82,18 @@ impl Process {
         if options.write_behind() {
             dfs.enable_write_behind();
         }
-        let folder = self.settings.unsent.clone().or_else(paths::unsent);
-        match folder.filter(|folder| !folder.starts_with(dir)) {
+        match self.unsent_folder(dir) {
             Some(folder) => dfs.save_unsent_in(folder).await,
             None => tracing::warn!(
                 "unsent changes cannot be saved: set `unsent` to a folder outside the mount point"
             ),
         }
+    }
+
+    /// The folder for the unsent changes of the mount on `dir`.
+    pub(super) fn unsent_folder(&self, dir: &Path) -> Option<PathBuf> {
+        let folder = self.settings.unsent.clone().or_else(paths::unsent);
+        folder.filter(|folder| !folder.starts_with(dir))
     }
 }
 

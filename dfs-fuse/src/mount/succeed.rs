@@ -125,7 +125,10 @@ impl<'a> Heir<'a> {
         } = self;
         let settings = &process.settings;
         let records: Vec<Record> = journal.read().map_err(HandoverError::from)?;
-        let resumed = self.client.resume().await?;
+        let resumed = self
+            .client
+            .resume(process.unsent_folder(point.dir()))
+            .await?;
         let resumption = summarize(&resumed);
         let (dfs, options) = (resumed.dfs, options::read(&settings.options)?);
         let (mut parts, mut adapter) =

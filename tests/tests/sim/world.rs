@@ -316,7 +316,7 @@ impl World {
                 Default::default(),
                 journal.clone(),
             );
-            let resumed = successor.expect("has addresses").resume().await;
+            let resumed = successor.expect("has addresses").resume(None).await;
             self.book().note("succession", resumed.is_ok());
             if let Ok(resumed) = resumed {
                 journal.commit();

@@ -46,14 +46,15 @@ impl Entry {
     fn record(&self, number: u64) -> Record {
         Record::Deferred {
             number,
-            inode: self.subject.inode,
+            subject: self.subject,
+            replaced: self.replaced,
             deferred: self.deferred.clone(),
             content: self.content.clone(),
             needs_sync: self.needs_sync,
         }
     }
 
-    fn step(&self) -> Step {
+    pub(crate) fn step(&self) -> Step {
         let (action, time) = match &self.deferred.change {
             Change::Commit { files, .. } if let [commit] = &files[..] => {
                 let segments = match &commit.bytes {

@@ -2,6 +2,7 @@
 //!
 //! These types are a disk format: see docs/internals/on-disk.md.
 
+pub(crate) use crate::record::Seen;
 use bytes::Bytes;
 use dfs_proto::{attr::Attr, change::Change, id::InodeId, name::Name, time::Timestamp};
 use serde::{Deserialize, Serialize};
@@ -9,33 +10,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 /// The most names in a path. Stale places can form a cycle.
 const DEPTH_MAX: usize = 256;
-
-/// An inode as a change found it. A difference at the replay is the work of another client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Seen {
-    pub(crate) inode: InodeId,
-    pub(crate) version: u64,
-    pub(crate) truncations: u32,
-    pub(crate) mode: u16,
-    pub(crate) uid: u32,
-    pub(crate) gid: u32,
-    /// The change removed the inode's last name.
-    pub(crate) is_removed: bool,
-}
-
-impl Seen {
-    pub(crate) fn of(attr: &Attr) -> Seen {
-        Seen {
-            inode: attr.inode,
-            version: attr.data_version,
-            truncations: attr.truncations,
-            mode: attr.mode,
-            uid: attr.uid,
-            gid: attr.gid,
-            is_removed: attr.links == 0,
-        }
-    }
-}
 
 /// The effect of a step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -242,6 +242,27 @@ fn after_a_restart_of_the_master_only_locked_files_fail() {
 }
 
 #[test]
+fn closed_files_arrive_although_the_successor_cannot_continue_the_session() {
+    let mut cluster = Cluster::start();
+    let expected = ["mounted anew", "are saved in", "the session ended"];
+    cluster.announce(&[logs::MASTER_DOWN, logs::SESSION_LOST, &expected].concat());
+    let here = cluster.path().join("new");
+    fs::create_dir(&here).unwrap();
+    shell::ok(&format!("cd {here:?}; echo first > first; sync first ."));
+    fs::write(here.join("warm"), "warm").unwrap();
+    cluster.master.freeze();
+    fs::write(here.join("closed"), "content").unwrap();
+    let pid = kill(&mut cluster);
+    cluster.master.kill();
+    cluster.start_master();
+    await_successor(&cluster, pid);
+    wait::until(wait::PATIENCE, "the replay", || {
+        fs::read(here.join("closed")).is_ok_and(|bytes| bytes == b"content")
+    });
+    cluster.end();
+}
+
+#[test]
 fn the_fourth_crash_in_a_minute_ends_the_connection_and_mounts_anew() {
     let mut cluster = Cluster::start();
     cluster.announce(&["mounted anew"]);
