@@ -123,9 +123,13 @@ fn a_second_sqlite_connection_finds_the_unsynced_commits_after_a_crash() {
     let said = shell::ok(&format!(
         "cd {here:?}; sqlite3 db 'pragma journal_mode = wal' \
             'create table t as select value, hex(randomblob(100)) v from generate_series(1, 200)' > /dev/null
-        sqlite3 db 'pragma synchronous = normal' 'update t set v = 1 where value % 20 = 0' \
-            'update t set v = 1 where value = 1' '.shell kill -9 {pid}; tail --pid {pid} -f /dev/null' \
-            '.shell until sqlite3 db pragma\\ wal_checkpoint; do :; done > /dev/null'
+        coproc sqlite3 db
+        first=$! input=${{COPROC[1]}}
+        echo 'pragma synchronous = normal; update t set v = 1 where value % 20 = 0;
+            update t set v = 1 where value = 1; select 1;' >&$input
+        read -ru ${{COPROC[0]}}; kill -9 {pid}
+        until sqlite3 db 'pragma wal_checkpoint'; do :; done > /dev/null
+        echo .quit >&$input; wait $first || true
         sqlite3 db 'pragma integrity_check' 'select count(*), sum(v = 1) from t'"
     ));
     assert_eq!(said.trim(), "ok\n200|11");
