@@ -72,6 +72,21 @@ impl Admin {
         Admin::reach(place::masters(named)?, named.timeout).await
     }
 
+    /// Connects, and asks questions that change nothing. They are repeated on a new link if the
+    /// first one closes early, as it does at an election.
+    pub(crate) async fn inquire<T>(
+        named: &args::Master,
+        questions: impl AsyncFn(&Admin) -> Result<T, Failure>,
+    ) -> Result<(Admin, T), Failure> {
+        let mut admin = Admin::of(named).await?;
+        let mut answers = questions(&admin).await;
+        if matches!(answers, Err(Failure::Unreachable { .. })) && Instant::now() < admin.first {
+            admin = Admin::of(named).await?;
+            answers = questions(&admin).await;
+        }
+        Ok((admin, answers?))
+    }
+
     /// Connects to the master that serves `path`, and locates the path in its file system.
     pub(crate) async fn of_path(
         named: &args::Master,
@@ -156,10 +171,12 @@ impl Admin {
     }
 
     /// The masters, unless the leader's build predates groups. Such a relay closes the link.
-    pub(crate) async fn group(&self) -> Option<GroupStatus> {
-        let is_known = self.relayed.is_some() || self.revision >= GROUP_REVISION;
-        let asked = is_known.then(|| self.client.masters(within(PAGE_TIMEOUT)))?;
-        asked.await.ok()?.ok()
+    pub(crate) async fn group(&self) -> Result<Option<GroupStatus>, Failure> {
+        match self.relayed {
+            Some(_) => Ok(ask!(self, "the masters", masters()).await.ok()),
+            None if self.revision < GROUP_REVISION => Ok(None),
+            None => ask!(self, "the masters", masters()).await.map(Some),
+        }
     }
 
     /// Rejects the calls of revision 4 for an earlier master, which would close the link.

@@ -14,6 +14,8 @@ use tokio::time::{Instant, sleep};
 
 /// Time for a handover, including an election if it fails.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Each failed handover pauses the programs, so few are requested.
+const HANDOVER_REQUESTS_MAX: u32 = 3;
 /// Interval between checks for the new leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -33,12 +35,14 @@ pub(crate) async fn run(args: &args::Masters, out: &mut dyn Write) -> Result<(),
     }
 }
 
-async fn group_of(admin: &Admin) -> Result<GroupStatus, Failure> {
-    Ok(admin.group().await.ok_or(Obstacle::NoGroups)?)
+/// Connects to the leader, and lists the masters.
+async fn group_of(master: &args::Master) -> Result<(Admin, GroupStatus), Failure> {
+    let (admin, group) = Admin::inquire(master, Admin::group).await?;
+    Ok((admin, group.ok_or(Obstacle::NoGroups)?))
 }
 
 async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> {
-    let group = group_of(&Admin::of(&args.master).await?).await?;
+    let (_, group) = group_of(&args.master).await?;
     match args.json {
         true => print(out, masters_json(&group)),
         false => print(
@@ -50,8 +54,7 @@ async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> 
 
 /// Finds a master by its name, address or id.
 async fn choose(args: &args::MasterNamed) -> Result<(Admin, GroupStatus, MasterStatus), Failure> {
-    let admin = Admin::of(&args.master).await?;
-    let group = group_of(&admin).await?;
+    let (admin, group) = group_of(&args.master).await?;
     let is_meant = |one: &&MasterStatus| {
         let names = [
             one.machine.clone(),
@@ -70,22 +73,27 @@ async fn choose(args: &args::MasterNamed) -> Result<(Admin, GroupStatus, MasterS
     }
 }
 
-/// Returns a link to `chosen` once it leads.
-async fn lead(admin: Admin, chosen: &MasterStatus) -> Result<Admin, Failure> {
-    match ask!(admin, "the handover", lead(chosen.member)).await {
-        // The handover may close the link before the reply.
-        Ok(()) | Err(Failure::Unreachable { .. }) => {}
-        Err(refused) => return Err(refused),
-    }
-    let deadline = Instant::now() + HANDOVER_TIMEOUT;
+/// Returns a link to `chosen` once it leads. An election may lose the request, so it is repeated.
+async fn lead(mut admin: Admin, chosen: &MasterStatus) -> Result<Admin, Failure> {
+    let (deadline, mut requests) = (Instant::now() + HANDOVER_TIMEOUT, 0);
+    let mut is_due = true;
     while Instant::now() < deadline {
-        if let Ok(admin) = Admin::reach(admin.masters.clone(), HANDOVER_TIMEOUT / 5).await
-            && let Some(group) = admin.group().await
-            && group
-                .leader()
-                .is_some_and(|leader| leader.member == chosen.member)
+        if std::mem::take(&mut is_due) {
+            requests += 1;
+            match ask!(admin, "the handover", lead(chosen.member)).await {
+                // The handover may close the link before the reply.
+                Ok(()) | Err(Failure::Unreachable { .. }) => {}
+                Err(refused) => return Err(refused),
+            }
+        }
+        if let Ok(next) = Admin::reach(admin.masters.clone(), HANDOVER_TIMEOUT / 5).await
+            && let Ok(Some(group)) = next.group().await
+            && let Some(leader) = group.leader()
         {
-            return Ok(admin);
+            if leader.member == chosen.member {
+                return Ok(next);
+            }
+            (admin, is_due) = (next, requests < HANDOVER_REQUESTS_MAX);
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -122,7 +130,7 @@ async fn remove(args: &args::MasterNamed, out: &mut dyn Write) -> Result<(), Fai
         out,
         printable(format!("{} is removed", group.name(&chosen)).as_bytes()),
     )?;
-    if let Some(group) = admin.group().await {
+    if let Ok(Some(group)) = admin.group().await {
         print(out, format!("masters: {}", leader::margin(&group)))?;
     }
     chosen.identity.map_or(Ok(()), |_| {

@@ -24,7 +24,7 @@ pub(super) async fn run(args: &args::Retire, out: &mut dyn Write) -> Result<(), 
     let name = printable(machine.name.as_bytes());
     check(
         &machine,
-        &admin.group().await.unwrap_or_default(),
+        &admin.group().await?.unwrap_or_default(),
         &identities,
     )
     .map_err(|why| Failure::Declined(format!("{name} {why}")))?;
@@ -41,7 +41,7 @@ pub(super) async fn run(args: &args::Retire, out: &mut dyn Write) -> Result<(), 
         minion::await_drained(&masters, args.master.timeout, one.minion, out).await?;
     }
     let admin = connect().await?;
-    let group = admin.group().await.unwrap_or_default();
+    let group = admin.group().await?.unwrap_or_default();
     let admin = masters::relieve(admin, &group, |member| {
         machine.masters.contains_key(&member)
     })
@@ -61,7 +61,8 @@ pub(super) async fn run(args: &args::Retire, out: &mut dyn Write) -> Result<(), 
             )
             .await?;
     }
-    conclude(&machine, connect().await?.group().await, out)
+    let group = connect().await?.group().await;
+    conclude(&machine, group.ok().flatten(), out)
 }
 
 /// Refuses before the drain what the leader would refuse after it.

@@ -251,7 +251,7 @@ async fn invitations(
         return Ok(invitations);
     }
     let machines = MACHINES_WANTED.saturating_sub(storing.len());
-    let group = founder.trust.admin.group().await;
+    let group = founder.trust.admin.group().await?;
     let missing = |wanted: usize| {
         group
             .as_ref()

@@ -54,7 +54,7 @@ pub(crate) async fn run(args: &args::Kubernetes, out: &mut dyn Write) -> Result<
     let group = trust
         .admin
         .group()
-        .await
+        .await?
         .unwrap_or_default()
         .masters
         .into_iter();

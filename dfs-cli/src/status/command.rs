@@ -19,12 +19,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Runs `dfs status`.
 pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), Failure> {
-    let admin = Admin::of(&args.master).await?;
-    let mut status = admin.status().await?;
-    let fleet = check_reach(&admin, &mut status).await;
+    let questions = async |admin: &Admin| {
+        let mut status = admin.status().await?;
+        let fleet = check_reach(admin, &mut status).await;
+        let snapshots = Summary::of(admin).await;
+        let group = admin.group().await?.unwrap_or_default();
+        Ok((status, fleet, snapshots, group))
+    };
+    let (admin, (status, fleet, snapshots, group)) =
+        Admin::inquire(&args.master, questions).await?;
     let (health, sentence) = health(&status, &fleet);
-    let snapshots = Summary::of(&admin).await;
-    let group = admin.group().await.unwrap_or_default();
     let text = match args.json {
         true => json::render(
             &status,
@@ -61,7 +65,7 @@ pub(crate) async fn after_start(
     loop {
         poll.tick().await;
         let mut status = admin.status_again().await?;
-        let voters = admin.group().await.map_or(1, |group| group.voters().0);
+        let voters = admin.group().await?.map_or(1, |group| group.voters().0);
         let fleet = check_reach(&admin, &mut status).await;
         let (health, sentence) = health(&status, &fleet);
         // A single copy raises a permanent alarm.

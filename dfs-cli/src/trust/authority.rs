@@ -118,11 +118,11 @@ async fn renew(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let trust = Trust::of(&args.master).await?;
-    let all = trust.identities().await?;
+    let (all, group) = (trust.identities().await?, trust.admin.group().await?);
     let call = trust.renewing(trust.client.renew_authority(soon(), step));
     let renewal = trust.call("authority", call).await?;
     if step == RenewalStep::Force {
-        match trust.admin.group().await {
+        match group {
             Some(group) if group.masters.len() > 1 => eprintln!(
                 "The masters' keys are STILL VALID. If a master's disk was stolen or copied, run \
                  `sudo dfs revoke` with the name of its machine."

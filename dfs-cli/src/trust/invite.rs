@@ -59,7 +59,7 @@ pub(crate) async fn run(args: &args::Invite, out: &mut dyn Write) -> Result<(), 
         let followers = trust
             .admin
             .group()
-            .await
+            .await?
             .unwrap_or_default()
             .masters
             .into_iter();

@@ -91,7 +91,7 @@ impl Trust {
     /// Names the leader's machine if a call needs its socket, and this link is another one.
     pub(crate) async fn require_socket(&self) -> Result<(), Failure> {
         if !matches!(self.admin.address, Address::Unix(_))
-            && let Some(group) = self.admin.group().await
+            && let Some(group) = self.admin.group().await?
             && let Some(leader) = group.leader().filter(|_| group.masters.len() > 1)
         {
             return Err(Obstacle::LeaderElsewhere(printable(leader.machine.as_bytes())).into());

@@ -19,7 +19,7 @@ use std::io::Write;
 pub(crate) async fn run(args: &args::Revoke, out: &mut dyn Write) -> Result<(), Failure> {
     let trust = Trust::of(&args.master).await?;
     let all = trust.identities().await?;
-    let group = trust.admin.group().await;
+    let group = trust.admin.group().await?;
     let members = group.iter().flat_map(|group| &group.masters);
     let members: Vec<_> = members.filter_map(|one| one.identity).collect();
     let is_named = |one: &IdentityStatus| {
