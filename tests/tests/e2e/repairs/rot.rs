@@ -21,13 +21,18 @@ fn the_scrub_finds_unread_rot_and_triggers_repair() {
     pattern::write(&path, 3, FILE).expect("is written");
     // Open blocks are not scrubbed.
     assert_eq!(cluster.mounts[0].leave(), Some(0));
+    // A busy machine can make the write itself cause a repair.
+    wait::until(REPAIRED, "all copies", || {
+        cluster.status().under_replicated.iter().all(|n| *n == 0)
+    });
+    let earlier = cluster.status().repairs.copies;
     let flipped = flip(&cluster.minion_data(0), 1 << 20);
     assert!(flipped > 30, "{flipped} bits flipped");
     let mut last = None;
     let repaired = wait::poll(REPAIRED, || {
         let status = cluster.status();
         let whole = status.damaged_replicas == 0 && status.under_replicated.iter().all(|n| *n == 0);
-        let repaired = whole && status.repairs.copies > 0;
+        let repaired = whole && status.repairs.copies > earlier;
         last = Some(status);
         repaired.then_some(())
     });
