@@ -172,10 +172,12 @@ impl Admin {
 
     /// The masters, unless the leader's build predates groups. Such a relay closes the link.
     pub(crate) async fn group(&self) -> Result<Option<GroupStatus>, Failure> {
-        match self.relayed {
-            Some(_) => Ok(ask!(self, "the masters", masters()).await.ok()),
-            None if self.revision < GROUP_REVISION => Ok(None),
-            None => ask!(self, "the masters", masters()).await.map(Some),
+        if self.relayed.is_none() && self.revision < GROUP_REVISION {
+            return Ok(None);
+        }
+        match ask!(self, "the masters", masters()).await {
+            Err(Failure::Untrusted(_)) if self.relayed.is_some() => Ok(None),
+            listed => listed.map(Some),
         }
     }
 
