@@ -12,6 +12,22 @@ pub const LINKS_MAX: u32 = 1_000_000;
 /// Set-user-id, set-group-id and sticky bits and the nine permission bits of a mode.
 pub const MODE_MASK: u16 = 0o7777;
 
+/// The set-user-id bit of a mode.
+pub const SET_USER: u16 = 0o4000;
+/// The set-group-id bit of a mode.
+pub const SET_GROUP: u16 = 0o2000;
+/// The bit of a mode that lets the group execute.
+pub const GROUP_EXECUTES: u16 = 0o0010;
+
+/// The mode after a change of data or owner: without set-user-id, and without set-group-id if the
+/// group may execute.
+pub fn without_privileges(mode: u16) -> u16 {
+    match mode & GROUP_EXECUTES {
+        0 => mode & !SET_USER,
+        _ => mode & !(SET_USER | SET_GROUP),
+    }
+}
+
 /// The type of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum FileKind {

@@ -4,16 +4,15 @@
 //! would refuse the change, or would need more than these attributes.
 
 use dfs_proto::{
-    attr::{Acls, Attr, FileKind, LINKS_MAX, MODE_MASK, SetAttr, SetTime},
+    attr::{
+        Acls, Attr, FileKind, LINKS_MAX, MODE_MASK, SET_GROUP, SetAttr, SetTime, without_privileges,
+    },
     change::{Caller, Changed, Make},
     id::InodeId,
     name::TARGET_BYTES_MAX,
     time::Timestamp,
 };
 
-const SET_USER: u16 = 0o4000;
-const SET_GROUP: u16 = 0o2000;
-const GROUP_EXECUTES: u16 = 0o0010;
 const PERMISSIONS: u16 = 0o0777;
 
 fn touch(attr: &mut Attr, time: Timestamp) {
@@ -24,13 +23,6 @@ fn modify(attr: &mut Attr, time: Timestamp) {
     touch(attr, time);
     attr.mtime = attr.ctime;
     attr.data_version += 1;
-}
-
-fn drop_privileges(attr: &mut Attr) {
-    attr.mode &= !SET_USER;
-    if attr.mode & GROUP_EXECUTES != 0 {
-        attr.mode &= !SET_GROUP;
-    }
 }
 
 fn add_link(attr: &mut Attr) -> Option<()> {
@@ -178,7 +170,7 @@ pub(super) fn setattr(mut attr: Attr, set: &SetAttr, time: Timestamp) -> Option<
     }
     let kills = set.kill_privileges || set.uid.or(set.gid).is_some();
     if kills && attr.kind != FileKind::Directory {
-        drop_privileges(&mut attr);
+        attr.mode = without_privileges(attr.mode);
     }
     attr.uid = set.uid.unwrap_or(attr.uid);
     attr.gid = set.gid.unwrap_or(attr.gid);
@@ -198,7 +190,7 @@ pub(super) fn setattr(mut attr: Attr, set: &SetAttr, time: Timestamp) -> Option<
 /// Commits bytes that end at offset `end` to a file that is inline or empty.
 pub(super) fn commit(mut attr: Attr, end: u64, kill_privileges: bool, mtime: Timestamp) -> Attr {
     if kill_privileges {
-        drop_privileges(&mut attr);
+        attr.mode = without_privileges(attr.mode);
     }
     attr.size = attr.size.max(end);
     attr.stored = attr.stored.max(end);

@@ -9,7 +9,7 @@
 //! may have changed.
 
 use dfs_host::procfs::{self, status_field};
-use dfs_proto::attr::{Attr, FileKind, SetAttr};
+use dfs_proto::attr::{Attr, FileKind, GROUP_EXECUTES, SET_GROUP, SET_USER, SetAttr};
 use fuser::Request;
 
 /// The capability to change ownership.
@@ -18,10 +18,6 @@ const CAP_CHOWN: u32 = 0;
 const CAP_FOWNER: u32 = 3;
 /// The capability to preserve set-group-id.
 const CAP_FSETID: u32 = 4;
-
-const SET_USER: u16 = 0o4000;
-const SET_GROUP: u16 = 0o2000;
-const GROUP_EXECUTES: u16 = 0o0010;
 
 /// The requested changes that only the owner may make.
 #[derive(Debug, Clone, Copy)]

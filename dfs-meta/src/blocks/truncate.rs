@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use dfs_proto::{
-    attr::{FILE_BYTES_MAX, FileKind},
+    attr::{FILE_BYTES_MAX, FileKind, without_privileges},
     error::FsError,
     extent::{Extent, FileRange},
     id::InodeId,
@@ -134,14 +134,8 @@ pub fn drop_privileges(
     row: &mut InodeRow,
     kill: bool,
 ) -> Result<(), Damage> {
-    const SET_USER: u16 = 0o4000;
-    const SET_GROUP: u16 = 0o2000;
-    const GROUP_EXECUTES: u16 = 0o0010;
     if kill {
-        row.mode &= !SET_USER;
-        if row.mode & GROUP_EXECUTES != 0 {
-            row.mode &= !SET_GROUP;
-        }
+        row.mode = without_privileges(row.mode);
     }
     if row.xattrs > 0 && txn.has::<XattrRow>((inode, CAPABILITY))? {
         txn.delete::<XattrRow>((inode, CAPABILITY));

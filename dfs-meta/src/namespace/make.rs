@@ -10,16 +10,13 @@ use crate::{
     },
 };
 use dfs_proto::{
-    attr::{Attr, FileKind, MODE_MASK},
+    attr::{Attr, FileKind, MODE_MASK, SET_GROUP},
     change::{Caller, Changed, Make},
     error::FsError,
     id::{InodeId, SessionId},
     name::{Name, TARGET_BYTES_MAX},
     time::Timestamp,
 };
-
-/// The set-group-id bit. New entries of such a directory inherit its group.
-const SET_GROUP: u16 = 0o2000;
 
 /// A request to create an inode.
 #[derive(Clone, Copy, Debug)]

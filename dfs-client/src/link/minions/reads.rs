@@ -9,6 +9,7 @@ use crate::link::{
 use dfs_host::loan;
 use dfs_proto::{
     block::BlockPlace,
+    checksum::mix,
     id::{BlockId, FilesystemId, MinionId},
     minion::Liveness,
     wire::Address,
@@ -149,14 +150,7 @@ impl Minions {
 /// This forgoes spreading over their disks, but one minion can have several.
 fn share(minion: MinionId, block: BlockId, near: bool) -> u64 {
     let block = if near { 0 } else { block.0 };
-    mixed(block ^ (u64::from(minion.0) << 48))
-}
-
-/// The finaliser of SplitMix64 (Steele, Lea, Flood 2014).
-fn mixed(mut z: u64) -> u64 {
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    mix(block ^ (u64::from(minion.0) << 48))
 }
 
 #[cfg(test)]

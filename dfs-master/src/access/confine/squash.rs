@@ -3,7 +3,7 @@
 //! A request does not prove its user, so only inodes that root owns can be protected.
 
 use dfs_proto::{
-    attr::{AclKind, Attr, FileKind},
+    attr::{AclKind, Attr, FileKind, SET_GROUP, SET_USER},
     error::FsError,
 };
 
@@ -14,8 +14,6 @@ const READ: u16 = 0o4;
 const WRITE: u16 = 0o2;
 const EXECUTE: u16 = 0o1;
 const STICKY: u16 = 0o1000;
-const SET_GROUP: u16 = 0o2000;
-const SET_USER: u16 = 0o4000;
 
 /// The intended use of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

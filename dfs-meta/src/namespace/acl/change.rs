@@ -12,14 +12,12 @@ use crate::{
 };
 use bytes::Bytes;
 use dfs_proto::{
-    attr::{AclKind, Attr, FileKind},
+    attr::{AclKind, Attr, FileKind, SET_GROUP},
     change::Caller,
     error::FsError,
     id::InodeId,
     time::Timestamp,
 };
-
-const SET_GROUP: u16 = 0o2000;
 
 /// Sets an ACL. An access ACL sets the mode, and is not stored if the mode expresses it fully.
 pub fn set(
