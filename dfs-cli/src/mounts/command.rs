@@ -226,6 +226,7 @@ mod tests {
             user: Some(0),
             fstype: "fuse.dfs".to_owned(),
             source: String::new(),
+            options: String::new(),
             master: Some("a:7400".to_owned()),
         }
     }

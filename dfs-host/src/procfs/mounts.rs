@@ -27,6 +27,8 @@ pub struct Mount {
     pub fstype: String,
     /// The device or server that is mounted.
     pub source: String,
+    /// The options of this mount point, such as `ro`, with commas between them.
+    pub options: String,
 }
 
 impl Mount {
@@ -64,6 +66,7 @@ fn mount(line: &[u8]) -> Option<Mount> {
         master: ours.map(dfs_proto::mount::masters_of),
         fstype: String::from_utf8_lossy(kind).into_owned(),
         source: source.to_string_lossy().into_owned(),
+        options: String::from_utf8_lossy(fields.get(5)?).into_owned(),
         user: user.and_then(|id| std::str::from_utf8(id).ok()?.parse().ok()),
     })
 }
@@ -100,8 +103,8 @@ mod tests {
 41 23 0:51 / /mnt/a\\040b rw - tmpfs none rw";
         let top = topmost(parse(table), Path::new("/mnt/a b")).expect("is mounted");
         assert_eq!(
-            [top.device, top.fstype, top.source],
-            ["0:51", "tmpfs", "none"]
+            [top.device, top.fstype, top.source, top.options],
+            ["0:51", "tmpfs", "none", "rw"]
         );
         assert_eq!(topmost(parse(table), Path::new("/mnt")), None);
     }

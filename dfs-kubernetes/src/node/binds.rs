@@ -210,14 +210,9 @@ impl Binds {
 
 /// The flags of a mount, from the table: a dead one does not answer.
 fn flags_at(point: &Path) -> Result<MsFlags, Error> {
-    let table = fs::read("/proc/self/mountinfo")?;
-    let line = table
-        .rsplit(|byte| *byte == b'\n')
-        .find(|line| mounts::parse(line).iter().any(|one| one.point == point));
-    let options = line
-        .and_then(|line| line.split(|byte| *byte == b' ').nth(5))
-        .unwrap_or_default();
-    Ok(String::from_utf8_lossy(options)
+    let options = mounts::at(point)?.map(|mount| mount.options);
+    Ok(options
+        .unwrap_or_default()
         .split(',')
         .flat_map(|option| crate::cluster::mount_flags(&[option.to_owned()]))
         .collect())
