@@ -160,10 +160,7 @@ pub fn note_addresses(folder: &Path, addresses: &[String]) {
 
 /// Replaces the file `name` atomically, and logs a failure.
 pub(crate) fn note(folder: &Path, name: &str, lines: &str) {
-    let text = format!("{lines}\n");
-    let fresh = folder.join(format!("{name}.new"));
-    let written = create_file(&fresh).and_then(|mut file| file.write_all(text.as_bytes()));
-    let written = written.and_then(|()| fs::rename(&fresh, folder.join(name)));
+    let written = dfs_trust::replace_file(&folder.join(name), &format!("{lines}\n"), |_| Ok(()));
     if let Err(error) = written {
         tracing::warn!("cannot write {}/{name}: {error}", folder.display());
     }

@@ -7,9 +7,10 @@ use pem::{EncodeConfig, LineEnding, Pem};
 use std::{
     fs::{self, DirBuilder, File},
     io::{self, Read, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown},
+    os::unix::fs::{DirBuilderExt, MetadataExt, fchown},
     path::{Path, PathBuf},
 };
+use tempfile::NamedTempFile;
 
 /// Bounds the read of a wrong file. A long chain of RSA certificates takes 10 KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -134,24 +135,33 @@ pub(crate) fn read<T>(
 
 /// Replaces the file atomically and durably, with mode 0600. A new folder gets mode 0700.
 pub fn write_private(path: &Path, text: &str) -> Result<(), FileError> {
-    let folder = path.parent().filter(|above| *above != Path::new(""));
-    let folder = folder.unwrap_or(Path::new("."));
+    let folder = folder_of(path);
     make_folder(folder).map_err(FileError::at(folder))?;
-    // Several mounts may renew one identity folder at the same time.
-    let unique = u64::from_le_bytes(*Secret::random().expose());
-    let draft = folder.join(format!(".new-{unique:x}"));
-    let attempt = || {
-        let mut options = File::options();
-        options.write(true).create_new(true).mode(0o600);
-        let mut file = options.open(&draft)?;
-        file.write_all(text.as_bytes())?;
-        inherit_owner(&file, folder);
-        file.sync_all()?;
-        fs::rename(&draft, path)?;
-        File::open(folder)?.sync_all()
-    };
-    let written = attempt().inspect_err(|_| drop(fs::remove_file(&draft)));
+    let written = replace_file(path, text, |file| {
+        inherit_owner(file, folder);
+        Ok(())
+    });
     written.map_err(FileError::at(path))
+}
+
+/// Replaces a file atomically and durably, also beside other processes that do the same. The new
+/// file has mode 0600, unless `prepare` changes that. A failure leaves no draft.
+pub fn replace_file(
+    path: &Path,
+    text: &str,
+    prepare: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut draft = NamedTempFile::with_prefix_in(".new-", folder_of(path))?;
+    draft.as_file_mut().write_all(text.as_bytes())?;
+    prepare(draft.as_file())?;
+    draft.as_file().sync_all()?;
+    draft.persist(path)?;
+    File::open(folder_of(path))?.sync_all()
+}
+
+fn folder_of(path: &Path) -> &Path {
+    let folder = path.parent().filter(|above| *above != Path::new(""));
+    folder.unwrap_or(Path::new("."))
 }
 
 /// Gives a file that root writes into a private folder to the folder's owner, which must read it.

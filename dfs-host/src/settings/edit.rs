@@ -3,8 +3,7 @@
 use super::{error::SettingsError, file};
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
-    io::{self, Write},
+    fs, io,
     os::unix::fs::{MetadataExt, PermissionsExt, fchown},
     path::{Path, PathBuf},
 };
@@ -84,17 +83,13 @@ impl SettingsFile {
         let path = fs::canonicalize(&self.path).or_else(|_| std::path::absolute(&self.path))?;
         let folder = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
         fs::create_dir_all(folder)?;
-        let fresh = path.with_extension("new");
-        let mut file = crate::folder::create_file(&fresh)?;
-        file.write_all(self.text.as_bytes())?;
-        if let Some(old) = &old {
-            fchown(&file, Some(old.uid()), Some(old.gid()))?;
-        }
-        let mode = old.map_or(0o644, |old| old.mode());
-        file.set_permissions(fs::Permissions::from_mode(mode))?;
-        file.sync_all()?;
-        fs::rename(&fresh, &path)?;
-        File::open(folder)?.sync_all()
+        dfs_trust::replace_file(&path, &self.text, |file| {
+            if let Some(old) = &old {
+                fchown(file, Some(old.uid()), Some(old.gid()))?;
+            }
+            let mode = old.map_or(0o644, |old| old.mode());
+            file.set_permissions(fs::Permissions::from_mode(mode))
+        })
     }
 }
 

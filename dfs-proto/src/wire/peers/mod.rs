@@ -1,7 +1,6 @@
 //! Connection pooling, reconnect backoff, the search for the leading master, reachability probes and
 //! the renewal of certificates.
 
-mod backoff;
 mod expected;
 mod leader;
 mod masters;

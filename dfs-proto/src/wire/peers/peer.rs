@@ -3,7 +3,7 @@
 //! Each attempt runs as its own task. It survives cancelled callers, and concurrent callers share
 //! it.
 
-use super::{backoff::Backoff, expected::Expected};
+use super::expected::Expected;
 use crate::{
     id::FilesystemId,
     wire::{
@@ -15,6 +15,7 @@ use crate::{
         transport::{Address, LinkWatch},
     },
 };
+use backon::{BackoffBuilder, ExponentialBuilder};
 use dfs_trust::Credentials;
 use futures::{
     FutureExt,
@@ -213,11 +214,14 @@ impl<C: Client> Peer<C> {
         (self.settings.seed, &self.addresses).hash(&mut salt);
         let mut trouble = self.trouble.lock();
         trouble.failures = trouble.failures.saturating_add(1);
-        let backoff = Backoff {
-            min: self.settings.backoff_min,
-            max: self.settings.backoff_max,
-        };
-        let wait = backoff.wait(trouble.failures, salt.finish());
+        // The jitter adds up to as much again, so that clients do not reconnect in lockstep.
+        let waits = ExponentialBuilder::new()
+            .with_min_delay(self.settings.backoff_min / 2)
+            .with_max_delay(self.settings.backoff_max / 2)
+            .with_max_times(trouble.failures.min(32) as usize)
+            .with_jitter()
+            .with_jitter_seed(salt.finish() ^ u64::from(trouble.failures));
+        let wait = waits.build().last().unwrap_or_default();
         trouble.last = Some((Instant::now() + wait, Arc::new(error.clone())));
     }
 

@@ -3,6 +3,7 @@
 use crate::{id::FilesystemId, wire::transport::Address};
 use std::{
     fmt, fs, io,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -72,10 +73,13 @@ impl Remembered {
                 merged.origins.push(origin);
             }
         }
-        let new = folder.join(format!("{}.{}", Remembered::FILE, std::process::id()));
-        fs::write(&new, merged.to_string())?;
-        fs::File::open(&new)?.sync_all()?;
-        fs::rename(new, folder.join(Remembered::FILE))
+        // Users without a key read the file too.
+        let readable = |file: &fs::File| file.set_permissions(PermissionsExt::from_mode(0o644));
+        dfs_trust::replace_file(
+            &folder.join(Remembered::FILE),
+            &merged.to_string(),
+            readable,
+        )
     }
 
     /// Whether these addresses mean this group. A machine's identity also serves the processes of
