@@ -26,8 +26,7 @@ impl Locator for LocatorService {
         let host = &self.member.host;
         let (mut serving, mut memberships) =
             (self.member.trust.subscribe(), host.group.memberships());
-        let deadline = Instant::from_std(context.deadline);
-        let until = deadline.checked_sub(MARGIN).unwrap_or(deadline);
+        let until = Instant::now() + dfs_proto::wire::time_left(&context).saturating_sub(MARGIN);
         loop {
             let membership = memberships.borrow_and_update().clone();
             let located = Located {

@@ -1,8 +1,15 @@
-//! Builds the tarpc context that gives each call its deadline.
+//! Converts between a call's timeout and the deadline in its tarpc context.
 
-use std::{sync::LazyLock, time::Duration};
+#![expect(
+    clippy::disallowed_methods,
+    reason = "tarpc compares deadlines with this clock, also when the runtime's time is simulated"
+)]
+
+use std::{
+    sync::LazyLock,
+    time::{Duration, Instant},
+};
 use tarpc::context::Context;
-use tokio::time::Instant;
 
 /// The context of a call that must be answered within `timeout`.
 pub fn within(timeout: Duration) -> Context {
@@ -10,6 +17,11 @@ pub fn within(timeout: Duration) -> Context {
     /// sent over the wire.
     static BASE: LazyLock<Context> = LazyLock::new(Context::current);
     let mut context = *BASE;
-    context.deadline = (Instant::now() + timeout).into_std();
+    context.deadline = Instant::now() + timeout;
     context
+}
+
+/// The time until a call's deadline.
+pub fn time_left(context: &Context) -> Duration {
+    context.deadline.saturating_duration_since(Instant::now())
 }

@@ -32,7 +32,7 @@ pub use codec::{Buffer, Framed, Incoming, Outgoing, transport, trim_buffers};
 pub use codec::{
     FRAME_BYTES_MAX, FrameError, MESSAGE_BYTES_MAX, PAYLOADS_BYTES_MAX, PAYLOADS_MAX, WireError,
 };
-pub use deadline::within;
+pub use deadline::{time_left, within};
 pub use dial::{Dialed, dial, dial_as, dial_to_join};
 pub use dial_error::DialError;
 pub use handshake::{

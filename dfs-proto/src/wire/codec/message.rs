@@ -5,11 +5,10 @@
 //! own `Response`.
 
 use super::bounded;
-use crate::wire::deadline::within;
+use crate::wire::deadline::{time_left, within};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::time::Duration;
 use tarpc::{ClientMessage, Request, Response, ServerError};
-use tokio::time::Instant;
 
 /// The upper bound on any request's timeout.
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
@@ -65,9 +64,8 @@ impl<T: Serialize> Outgoing for ClientMessage<T> {
     fn put<S: serde::Serializer>(&self, how: S) -> Result<S::Ok, S::Error> {
         match self {
             ClientMessage::Request(request) => {
-                let left = request.context.deadline;
-                let left = left.saturating_duration_since(Instant::now().into_std());
-                let left = left.min(TIMEOUT_MAX) + Duration::from_micros(999);
+                let left =
+                    time_left(&request.context).min(TIMEOUT_MAX) + Duration::from_micros(999);
                 ClientOut::Request {
                     id: request.id,
                     timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
