@@ -76,10 +76,18 @@ pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     assert!(came.is_ok(), "timed out: {what}");
 }
 
-/// Returns the host's longest scheduling stall since the first call. Latency limits must allow for
-/// it.
+/// The host's longest scheduling stall, in milliseconds.
+static LONGEST: AtomicU64 = AtomicU64::new(0);
+
+/// Begins a new measurement for [`stood_still`], so that one stall excuses one round at most.
+pub fn forget_stalls() {
+    stood_still();
+    LONGEST.store(0, Ordering::Relaxed);
+}
+
+/// Returns the host's longest scheduling stall since the first call or [`forget_stalls`]. Latency
+/// limits must allow for it.
 pub fn stood_still() -> Duration {
-    static LONGEST: AtomicU64 = AtomicU64::new(0);
     static START: Once = Once::new();
     START.call_once(|| {
         std::thread::spawn(|| {
@@ -92,6 +100,13 @@ pub fn stood_still() -> Duration {
         });
     });
     Duration::from_millis(LONGEST.load(Ordering::Relaxed))
+}
+
+/// The time for which this thread has waited for a processor, if the kernel counts it.
+pub fn for_a_processor() -> Option<Duration> {
+    let counters = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    let nanos = counters.split(' ').nth(1)?.parse().ok()?;
+    Some(Duration::from_nanos(nanos))
 }
 
 /// The longest wait for a lease or a session of this `term` to expire. Call it after the wait.

@@ -11,7 +11,10 @@
 
 use super::{
     fault::LogError,
-    segment::{Anchor, FOLDER, begin_segment, prepare_spare, recycle, segment_name, write_anchor},
+    segment::{
+        Anchor, FOLDER, begin_segment, prepare_spare, recycle, reserve_next, segment_name,
+        write_anchor,
+    },
     votes::VoteFile,
 };
 use dfs_host::disk::{Disk, DiskFile};
@@ -370,7 +373,12 @@ impl Log {
 
     fn save_anchor(&self) -> Result<(), LogError> {
         write_anchor(&*self.disk, &self.anchor)
-            .map_err(|source| LogError::io("replace", "log/anchor", source))
+            .map_err(|source| LogError::io("replace", "log/anchor", source))?;
+        // A spare that is being prepared has its space already.
+        if let Some(_no_preparation) = self.spare.try_lock() {
+            reserve_next(&*self.disk, self.segment_bytes);
+        }
+        Ok(())
     }
 
     /// Returns the sync that would make all appended entries durable, or `None` if they are.

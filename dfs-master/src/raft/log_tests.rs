@@ -250,7 +250,7 @@ fn files(disk: &Arc<SimulatedDisk>) -> Vec<String> {
     let names = disk.list("log").expect("listed");
     names
         .into_iter()
-        .filter(|name| name != "spare")
+        .filter(|name| name != "spare" && !name.ends_with(".new"))
         .map(|name| format!("log/{name}"))
         .collect()
 }
@@ -412,6 +412,27 @@ fn an_entry_larger_than_a_segment_gets_a_larger_one() {
 }
 
 #[test]
+fn the_log_begins_its_next_segment_on_a_disk_that_has_just_filled() {
+    for is_reopened in [false, true] {
+        let disk = SimulatedDisk::new(1, 1 << 20);
+        let mut log = create(&disk).expect("a new log");
+        if is_reopened {
+            log = open(&disk).expect("opens");
+        }
+        let free = disk.space().expect("is measured").free;
+        let filler = disk.create("filler").expect("is created");
+        filler.reserve(0, free).expect("fits");
+        for index in [1, 2] {
+            log.append(&[entry(1, index, 3000, 9)]).expect("appended");
+        }
+        log.sync().expect("synced");
+        disk.crash(Crash::PowerAtWorst);
+        let last = open(&disk).expect("opens").last();
+        assert_eq!(last.map(|place| place.index), Some(2));
+    }
+}
+
+#[test]
 fn purged_segments_are_used_again() {
     let disk = SimulatedDisk::new(1, 64 << 20);
     let mut log = create(&disk).expect("a new log");
@@ -420,10 +441,9 @@ fn purged_segments_are_used_again() {
         log.purge(log.place_at(index).expect("there"))
             .expect("purged");
     }
-    assert!(
-        disk.list("log").expect("listed").len() <= 3,
-        "anchor, one segment, one spare"
-    );
+    let mut names = disk.list("log").expect("listed");
+    names.retain(|name| !name.ends_with(".new"));
+    assert!(names.len() <= 3, "anchor, one segment, one spare");
     assert_eq!(
         open(&disk).expect("opens").last().map(|p| p.index),
         Some(500)

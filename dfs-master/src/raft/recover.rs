@@ -3,7 +3,7 @@
 use super::{
     fault::LogError,
     log::{Located, Log, Segment},
-    segment::{Anchor, FOLDER, read_all, read_anchor, segment_name, segment_of},
+    segment::{Anchor, FOLDER, read_all, read_anchor, reserve_next, segment_name, segment_of},
     votes::VoteFile,
 };
 use dfs_host::disk::Disk;
@@ -44,6 +44,7 @@ impl Log {
             return Err(LogError::damaged("log/anchor", 16, why));
         }
         remove_leftovers(&*disk, &anchor)?;
+        reserve_next(&*disk, segment_bytes);
         let mut log: Option<Log> = None;
         let mut known_synced = anchor.synced;
         for sequence in anchor.oldest..=anchor.newest {

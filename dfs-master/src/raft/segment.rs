@@ -60,6 +60,29 @@ pub(crate) fn segment_of(name: &str) -> Option<u32> {
     u32::from_str_radix(digits, 16).ok()
 }
 
+/// Space for an anchor, whose membership has a few addresses.
+const ANCHOR_BYTES: u64 = 8 << 10;
+
+fn open_or_create(disk: &dyn Disk, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+    match disk.open(name) {
+        Err(absent) if absent.kind() == io::ErrorKind::NotFound => disk.create(name),
+        opened => opened,
+    }
+}
+
+/// Allocates the space that the next segment and its anchor need, as far as the disk has it. Another
+/// program can fill the disk faster than the master turns read-only.
+pub(crate) fn reserve_next(disk: &dyn Disk, bytes: u32) {
+    let spare = (!has_spare(disk)).then_some((SPARE_NEW, bytes.into()));
+    for (name, bytes) in [(ANCHOR_NEW, ANCHOR_BYTES)].into_iter().chain(spare) {
+        let reserved = open_or_create(disk, name).and_then(|file| file.reserve(0, bytes));
+        if reserved.is_err() {
+            // A partial allocation would take the last free bytes.
+            let _ = disk.remove(name);
+        }
+    }
+}
+
 /// Ensures that a fully written and synced spare file of size `bytes` exists.
 pub(crate) fn prepare_spare(disk: &dyn Disk, bytes: u32) -> io::Result<()> {
     if let Ok(file) = disk.open(SPARE)
@@ -67,8 +90,7 @@ pub(crate) fn prepare_spare(disk: &dyn Disk, bytes: u32) -> io::Result<()> {
     {
         return Ok(());
     }
-    disk::remove_if_there(disk, SPARE_NEW)?;
-    let file = disk.create(SPARE_NEW)?;
+    let file = open_or_create(disk, SPARE_NEW)?;
     let zeros = vec![0u8; FILL_BYTES];
     let mut at = 0u64;
     while at < u64::from(bytes) {

@@ -82,14 +82,7 @@ fn strike(all: &[Machine; 7], fault: Fault) {
     match fault {
         Fault::Killed | Fault::PowerLost => start(victim, "master"),
         Fault::Frozen => drop(victim.ok("kill -CONT $(< run/dfs/master.pid)")),
-        Fault::DiskFull => {
-            // A master stops if the disk fills just as its log needs a segment. Its unit restarts it.
-            let free = "rm var/lib/dfs/master/filler
-                test -e /proc/$(< run/dfs/master.pid)/fd/1 || echo stopped";
-            if victim.ok(free).contains("stopped") {
-                start(victim, "master");
-            }
-        }
+        Fault::DiskFull => drop(victim.ok("rm var/lib/dfs/master/filler")),
         Fault::CutOff | Fault::Handover => {}
     }
     others().take(2).for_each(until_whole);
@@ -106,7 +99,7 @@ mod alone_as_root {
         // Sessions that began with one master first outlast their long leases.
         under_load([&beta], 0, || wait::last(Duration::from_secs(8)));
         alpha.ok("dfs master lead alpha");
-        wait::stood_still();
+        wait::forget_stalls();
         let stalls = under_load([&beta], 1, || {
             // The mount dies with read leases on the survivor's directory.
             alpha.ok("ls -l mnt/dfs mnt/dfs/beta || true
@@ -132,7 +125,7 @@ mod alone_as_root {
             .into_iter()
             .cycle();
         for (round, fault) in (1..).zip(faults.take(if long() { 120 } else { 6 })) {
-            wait::stood_still();
+            wait::forget_stalls();
             let stalls = under_load(mounts, round, || strike(&all, fault));
             println!(
                 "{fault:?}: {:?} in {}; usually {usual:?}",
