@@ -302,6 +302,28 @@ async fn a_leader_whose_disk_hangs_hands_over() {
 }
 
 #[tokio::test]
+async fn m15_a_leader_hands_over_only_to_much_faster_disks() {
+    let (masters, first) = group("m15").await;
+    masters.iter().for_each(|one| one.disk.hold_syncs(true));
+    let group = &first.host.group;
+    let releasing = async {
+        until("slow syncs of both followers", || {
+            let slow = group.peers.answering(|state| state.sync_us > 2_000_000);
+            (slow == [true, true]).then_some(())
+        })
+        .await;
+        for follower in &masters[1..] {
+            follower.disk.hold_syncs(false);
+        }
+    };
+    tokio::join!(change(&first, 2), releasing);
+    let ended = timeout(PATIENCE, first.term.ended.cancelled()).await;
+    ended.expect("a disk that still hangs loses the lead");
+    let waited = group.sync_time();
+    assert!(waited > Duration::from_secs(5), "{waited:?}");
+}
+
+#[tokio::test]
 async fn a_deposed_leader_drops_its_uncommitted_entries_and_keeps_its_successors() {
     let (mut masters, first) = group("deposed").await;
     masters[1].cut_power().await;

@@ -29,6 +29,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const LOST_AFTER: Duration = Duration::from_secs(60);
 /// A sync that takes this long counts as a hanging disk.
 pub(super) const STALL: Duration = Duration::from_secs(3);
+/// A leader with a hanging disk hands over only to disks that have been this many times faster.
+const FASTER: u32 = 4;
 /// A leader with a full disk hands over after this time, in which the others report theirs.
 const FULL_FOR: Duration = Duration::from_millis(1500);
 
@@ -53,9 +55,11 @@ pub async fn review(member: &Member, space: &SpaceState) {
         let (now, is_full) = (member.now(), space.reserve.lock().is_full());
         member.is_full.store(is_full, Ordering::Relaxed);
         had_space = if is_full { had_space } else { now };
-        if (now > had_space + FULL_FOR || host.group.sync_time() >= STALL)
-            && let Some(successor) = successor(host, term)
-        {
+        let successor = match now > had_space + FULL_FOR {
+            true => successor(host, term),
+            false => faster_successor(host, term),
+        };
+        if let Some(successor) = successor {
             tracing::warn!("the disk of this master is full or hangs: handing over");
             return term.resign(successor);
         }
@@ -235,6 +239,24 @@ pub fn successor(host: &Host, term: &Term) -> Option<u32> {
     };
     let candidates = host.group.peers.answering(may_lead).into_iter().flatten();
     candidates.max_by_key(|id| matched.get(id))
+}
+
+/// The successor of a leader whose disk hangs, if a majority has much faster disks (M15). Disks that
+/// are as busy would need many seconds for the election, and then serve no better.
+fn faster_successor(host: &Host, term: &Term) -> Option<u32> {
+    let own = Some(host.group.sync_time()).filter(|own| *own >= STALL)?;
+    let (replication, peers) = (term.replication(), &host.group.peers);
+    let (mut faster, now) = (peers.all(), peers.now());
+    faster.retain(|id, peer| {
+        let may_lead = replication.membership.voters.contains(id) && peer.answers(now);
+        may_lead && !is_stalled(&peer.state) && peer.slowest_sync(now) * FASTER <= own
+    });
+    // An election needs a sync on a majority of the disks.
+    let has_majority = faster.len() >= replication.membership.majority();
+    faster.retain(|_, peer| has_majority && !peer.state.is_full);
+    faster
+        .into_keys()
+        .max_by_key(|id| replication.matched.get(id))
 }
 
 /// Ends this leadership in favour of a voter that answers.

@@ -21,6 +21,8 @@ use tokio::sync::Notify;
 pub const ANSWERS_FOR: Duration = Duration::from_millis(2500);
 /// Maximum masters remembered. The longest-silent one is dropped first.
 const PEERS_MAX: usize = 64;
+/// The time in which a slow sync loses half of its weight. A busy disk is fast between its bursts.
+const SLOW_SYNC_HALF_LIFE: Duration = Duration::from_secs(15);
 
 /// The latest contact with another master.
 #[derive(Clone, Debug)]
@@ -37,9 +39,18 @@ pub struct Peer {
     pub answered_at: Option<Duration>,
     /// The time of the last answer at each address that this master has dialed.
     answered: BTreeMap<String, Duration>,
+    /// [`Peer::slowest_sync`] at the time of the state.
+    slowest_sync: Duration,
 }
 
 impl Peer {
+    /// The longest sync that it has reported, with less weight the older that is.
+    pub fn slowest_sync(&self, now: Duration) -> Duration {
+        let age = now.saturating_sub(self.heard);
+        let halvings = age.div_duration_f64(SLOW_SYNC_HALF_LIFE);
+        self.slowest_sync.mul_f64((-halvings).exp2())
+    }
+
     /// Whether it runs and is reachable.
     pub fn answers(&self, now: Duration) -> bool {
         self.answered.values().any(|at| now < *at + ANSWERS_FOR)
@@ -173,7 +184,10 @@ impl Peers {
             claimed: None,
             answered_at: None,
             answered: BTreeMap::new(),
+            slowest_sync: Duration::ZERO,
         });
+        let sync = Duration::from_micros(state.sync_us);
+        peer.slowest_sync = peer.slowest_sync(now).max(sync);
         (peer.state, peer.heard) = (state, now);
         // A delayed message is no sign of a wrong clock.
         peer.clock_lead = match clock_lead.abs() < peer.clock_lead.abs() {
