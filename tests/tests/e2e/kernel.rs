@@ -3,13 +3,14 @@
 use dfs_tests::kernel::{self, Mapping};
 use fuser::{
     BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
-    Generation, INodeNo, LockOwner, MountOption, OpenFlags, ReplyAttr, ReplyData, ReplyEntry,
-    ReplyOpen, ReplyWrite, Request, WriteFlags,
+    Generation, INodeNo, LockOwner, MountOption, Notifier, OpenFlags, ReplyAttr, ReplyData,
+    ReplyEntry, ReplyOpen, ReplyWrite, Request, WriteFlags,
 };
 use std::{
     ffi::OsStr,
     fs::{self, File, OpenOptions},
     io::Write,
+    os::unix::fs::FileExt,
     path::PathBuf,
     process::Command,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -33,6 +34,8 @@ enum Asked {
 struct World {
     bytes: Vec<u8>,
     asked: Vec<Asked>,
+    /// If set, an invalidation overtakes each reply with attributes.
+    overtakes: Option<Notifier>,
 }
 
 #[derive(Clone, Default)]
@@ -77,6 +80,11 @@ impl Filesystem for OneFile {
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        if let Some(notifier) = &self.world().overtakes {
+            notifier
+                .inval_inode(inode, -1, 0)
+                .expect("the kernel takes it");
+        }
         reply.attr(&TTL, &self.attr(inode));
     }
 
@@ -215,6 +223,23 @@ mod as_root {
             from_cache: false,
         };
         assert_eq!(mounted.asked(), [write]);
+    }
+
+    /// This is why the mount delays an invalidation until a reader has its attributes.
+    #[test]
+    fn the_kernel_discards_a_size_that_an_invalidation_overtakes() {
+        let mounted = Mounted::of(b"four");
+        let file = File::open(mounted.path()).expect("opens");
+        mounted.files.world().bytes.extend(b" more");
+        mounted.invalidate();
+        let look = || {
+            let size = file.metadata().expect("is there").len();
+            (size, file.read_at(&mut [0; 100], 0).expect("reads"))
+        };
+        mounted.files.world().overtakes = mounted.session.as_ref().map(BackgroundSession::notifier);
+        assert_eq!(look(), (9, 4));
+        mounted.files.world().overtakes = None;
+        assert_eq!(look(), (9, 9));
     }
 
     /// This lets the mount recognize a running program and refuse to truncate it.

@@ -67,26 +67,40 @@ fn verify(paths: &[PathBuf; 2], seed: u64) {
     }
 }
 
-/// Waits until every block of these files has `wanted` replicas.
-fn wait_for(cluster: &Cluster, paths: &[PathBuf], wanted: usize) {
+/// Waits until every block of these files has one of the `wanted` numbers of replicas.
+fn wait_for(cluster: &Cluster, paths: &[PathBuf], wanted: &[&str]) {
     let all = || {
-        let wanted = wanted.to_string();
-        let has = |path: &PathBuf| copies(path).keys().all(|copies| *copies == wanted);
+        let has = |path: &PathBuf| {
+            copies(path)
+                .keys()
+                .all(|copies| wanted.contains(&&**copies))
+        };
         paths.iter().all(has)
     };
     let came = wait::poll(REPAIRED, || all().then_some(()));
     if came.is_none() {
         let found: Vec<_> = paths.iter().map(|path| (path, copies(path))).collect();
-        panic!("{wanted} copies wanted: {found:?}, {:#?}", cluster.status());
+        panic!(
+            "{wanted:?} copies wanted: {found:?}, {:#?}",
+            cluster.status()
+        );
     }
 }
 
 #[test]
 fn a_directory_policy_sets_the_replica_count_of_its_files() {
-    // A block retains its copies while an old version in a snapshot references it.
+    files_follow_their_policies(false);
+}
+
+#[test]
+fn snapshots_may_retain_the_replicas_of_a_lowered_policy() {
+    files_follow_their_policies(true);
+}
+
+fn files_follow_their_policies(snapshots: bool) {
     let cluster = cluster_of(Shape {
         minions: 4,
-        snapshots: false,
+        snapshots,
         ..Shape::default()
     });
     let [scratch, precious, plain] = ["scratch", "precious", "plain"].map(|name| {
@@ -135,9 +149,11 @@ fn a_directory_policy_sets_the_replica_count_of_its_files() {
         fs::rename(&path, &to).expect("renamed");
         to
     });
-    wait_for(&cluster, &once, 2);
-    wait_for(&cluster, &four, 3);
-    wait_for(&cluster, &moved, 2);
+    wait_for(&cluster, &once, &["2"]);
+    // A block retains its copies while an old version in a snapshot references it.
+    let lowered = |counts: &'static [&str; 2]| &counts[..=usize::from(snapshots)];
+    wait_for(&cluster, &four, lowered(&["3", "4"]));
+    wait_for(&cluster, &moved, lowered(&["2", "3"]));
     for (paths, seed) in [(&once, 1), (&four, 2), (&moved, 3)] {
         verify(paths, seed);
     }
@@ -151,7 +167,7 @@ fn a_directory_policy_sets_the_replica_count_of_its_files() {
     let below = plain.join("once");
     fs::rename(scratch.join("below"), &below).expect("renamed");
     let once = once.map(|path| below.join(path.file_name().expect("a name")));
-    wait_for(&cluster, &once, 3);
+    wait_for(&cluster, &once, &["3"]);
     verify(&once, 1);
     shell::ok(&cluster.dfs("check"));
     cluster.end();

@@ -36,6 +36,10 @@ fn record(id: u32, len: usize) -> Vec<u8> {
     record
 }
 
+/// A reader that waits longer for a processor may get fewer bytes than `fstat` has reported. The test
+/// `the_kernel_discards_a_size_that_an_invalidation_overtakes` provokes that.
+const PROMPT: Duration = Duration::from_millis(5);
+
 /// Reads a log from its beginning as it grows.
 #[derive(Default)]
 struct Tail {
@@ -44,13 +48,12 @@ struct Tail {
     rest: Vec<u8>,
     /// The number of occurrences of each id.
     found: BTreeMap<u32, usize>,
-    /// The number of reads that ended before the reported size.
-    short_reads: usize,
 }
 
 impl Tail {
     /// Reads up to the file's reported size, which may shrink only on a mount that `writes` too.
     fn follow(&mut self, file: &File, writes: bool) -> Result<(), String> {
+        let queued = wait::for_a_processor();
         let size = file.metadata().map_err(|error| error.to_string())?.len();
         let known = self.at + self.rest.len() as u64;
         let more = match size.checked_sub(known) {
@@ -63,7 +66,11 @@ impl Tail {
         let mut bytes = vec![0; usize::try_from(more).expect("fits")];
         let there = file.read_at(&mut bytes, known);
         let there = there.map_err(|error| error.to_string())?;
-        self.short_reads += usize::from(!writes && there < bytes.len());
+        let queued = queued.zip(wait::for_a_processor());
+        let was_prompt = queued.is_some_and(|(before, after)| after - before <= PROMPT);
+        if there < bytes.len() && !writes && was_prompt {
+            return Err(format!("{there} of {more} bytes from {known} on"));
+        }
         bytes.truncate(there);
         self.rest.append(&mut bytes);
         self.parse()
@@ -173,11 +180,7 @@ fn append_and_follow(cluster: &Cluster, from: &[usize]) {
                     tail.follow(&file, writes).map_err(|why| (looks, why))?;
                     wait::last(PACE);
                 }
-                // The mount delays invalidations for a reader, but only briefly: see `RequestTracker`.
-                match tail.short_reads {
-                    short if short <= 1 + looks / 500 => Ok(looks),
-                    short => Err((looks, format!("{short} reads ended before the size"))),
-                }
+                Ok::<usize, (usize, String)>(looks)
             })
         });
         let tails: Vec<_> = tails.collect();
