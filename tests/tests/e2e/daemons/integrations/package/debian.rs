@@ -55,7 +55,7 @@ impl Debian {
              mknod -m 666 root/dev/fuse c 10 229; ln -s ../proc/self/mounts root/etc/mtab
              cp --remove-destination /etc/hosts /etc/resolv.conf root/etc/"
         ));
-        debian.package("--out root/srv");
+        debian.package("", "--out root/srv");
         debian
     }
 
@@ -64,11 +64,12 @@ impl Debian {
         self.0.path()
     }
 
-    pub(super) fn package(&self, options: &str) {
+    /// Runs scripts/package with these environment variables and options.
+    pub(super) fn package(&self, variables: &str, options: &str) {
         let dfs = binary("dfs");
         let bin = dfs.parent().expect("is in a folder").display();
         self.outside(&format!(
-            "DFS_BIN='{bin}' '{TOP}/scripts/package' --fast {options}"
+            "{variables} DFS_BIN='{bin}' '{TOP}/scripts/package' --fast {options}"
         ));
     }
 
@@ -100,6 +101,13 @@ impl Debian {
             "--net",
             &format!("{NETWORK}enter root bash -euo pipefail /srv/script"),
         );
+    }
+
+    /// Like [`Debian::offline`], with systemd as the first process. It needs the package systemd.
+    pub(super) fn booted(&self, script: &str) {
+        self.save("root/srv/script", script);
+        let boot = format!("'{TOP}/tests/tests/e2e/daemons/integrations/package/boot.sh'");
+        self.unshared("--net", &format!("{NETWORK}{boot}"));
     }
 
     /// Installs Debian's packages, or package files with their dependencies.

@@ -3,4 +3,5 @@
 mod container;
 mod debian;
 mod install;
+mod systemd;
 mod upgrade;

@@ -1,4 +1,4 @@
-//! Upgrades the Debian package while its daemons run.
+//! Upgrades the Debian package while its daemons run without systemd.
 
 use super::debian::{CACHE, Debian, TOP};
 
@@ -48,7 +48,8 @@ fn an_upgrade_from_the_release_preserves_data_and_settings() {
         # apt refuses a downgrade, and fails at a prompt.
         apt-get -qq install /srv/dfs_*.deb < /dev/null | tee /srv/output
         grep 'another protocol' /srv/output
-        grep "an earlier version.* dfs-master ($master)" /srv/output
+        grep "dfs-master ($master): kill $master.*--config /etc/dfs/master.toml" /srv/output
+        grep 'dfs-fuse .*dfs down --data' /srv/output
         sha256sum -c /srv/sums
         for point in /mnt ~/dfs; do cp /usr/bin/bash $point/; done
 
@@ -67,7 +68,7 @@ fn an_upgrade_from_the_release_preserves_data_and_settings() {
 #[ignore = "needs a Debian chroot"]
 fn an_upgrade_after_init_has_no_prompt_and_preserves_open_files() {
     let debian = Debian::fresh();
-    debian.package("--out root/srv/first --version 1");
+    debian.package("", "--out root/srv/first --version 1");
     debian.install("/srv/first/*.deb");
     debian.offline(
         r#"# dpkg prompts only for a file that the new package changes too.
@@ -81,6 +82,12 @@ fn an_upgrade_after_init_has_no_prompt_and_preserves_open_files() {
         sha256sum /etc/dfs/*.toml > /srv/sums
         exec 7> /mnt/dfs/file; echo before >&7
         dpkg -i /srv/next.deb < /dev/null | tee /srv/output
+        grep "dfs-master ($(cat /run/dfs/master.pid)): kill.*dfs init" /srv/output
+        # The mount waits for the other daemons, which no unit restarts.
+        fails [ "/proc/$(cat /run/dfs/mount.pid)/exe" -ef /usr/bin/dfs ]
+        kill $(cat /run/dfs/{master,minion}.pid)
+        eventually fails grep -qsxE 'dfs-(master|minion)' /proc/[0-9]*/comm
+        dfs init > /dev/null; dfs reload; /usr/share/dfs/outdated
         echo after >&7; exec 7>&-
         [ "$(xargs < /mnt/dfs/file)" = 'before after' ]
         fails grep protocol /srv/output
