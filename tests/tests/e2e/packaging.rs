@@ -206,3 +206,74 @@ fn the_quickstart_is_short_and_explains_its_errors() {
         assert!(ended.output.contains(says), "{arguments}: {}", ended.output);
     }
 }
+
+/// Runs `script` in a repository with the files that scripts/release edits. A stub replaces
+/// scripts/package.
+fn in_repository(script: &str) {
+    let folder = tempfile::tempdir().expect("a folder");
+    shell::ok(&format!(
+        r#"cd '{}'; mkdir sources; (cd '{}'; cp --parents scripts/release Cargo.toml {{.,fuzz}}/Cargo.lock "$OLDPWD/sources")
+        cd sources; unset DFS_BIN CARGO_TARGET_DIR; export GIT_CONFIG_GLOBAL=/dev/null
+        printf '# Changelog\n\n## Unreleased\n\n- A change.\n\n## 0.0.1\n\n- Another.\n' > CHANGELOG.md
+        printf '#!/bin/sh\nmkdir -p $4/container; echo $2 > $4/dfs.deb; ls -d $4/dfs.deb $4/container' > scripts/package
+        chmod +x scripts/package
+        commit() {{ git add .; git -c user.name=a -c user.email=a@example.invalid commit -qm change; }}
+        refuses() {{ if scripts/release "${{@:2}}" 2> ../error; then false; else grep "$1" ../error; fi; }}
+        git init -q; commit; set -x
+        {script}"#,
+        folder.path().display(),
+        top().display()
+    ));
+}
+
+#[test]
+fn a_release_sets_the_version_and_then_builds_with_checksums() {
+    in_repository(
+        r#"crates=$(grep -h -A1 '^name = "dfs-' {.,fuzz}/Cargo.lock | grep ^version | grep -vc '"0.0.0"')
+        scripts/release 99.0.0 --out ../out | grep 'git commit'
+        [ ! -e ../out ]
+        grep -x '## 99.0.0' CHANGELOG.md
+        [ "$(git diff | grep -c '^+version = "99.0.0"')" = $((crates + 1)) ]
+        refuses 'commit or remove' 99.0.0
+        commit
+        scripts/release 99.0.0 --out ../out | grep 'publish dfs.deb and SHA256SUMS'
+        (cd ../out; grep -x 99.0.0 dfs.deb; sha256sum -c SHA256SUMS)"#,
+    );
+}
+
+#[test]
+fn a_release_refuses_a_wrong_version_changelog_or_program() {
+    in_repository(
+        r#"refuses 'name a version' v99
+        refuses 'is lower' 0.0.2
+        scripts/release 99.0.0; commit
+        refuses 'must begin with' 99.1.0
+        mkdir ../bin; printf '#!/bin/sh\necho "dfs 99.0.0 (0123456789)"' > ../bin/dfs; chmod +x ../bin/dfs
+        DFS_BIN=../bin refuses 'build it again' 99.0.0
+        sed -i '2a ## Unreleased\n\n### Fixed\n' CHANGELOG.md; commit
+        refuses 'name a higher version' 99.0.0
+        refuses 'is empty' 99.1.0"#,
+    );
+}
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn replaced_daemons_of_one_user_are_named_with_a_command_that_works() {
+        let folder = tempfile::tempdir().expect("a folder");
+        shell::ok_in_namespaces(&format!(
+            r#"cd '{}'; "$TOP/packaging/stage" "$PWD/prefix"; PATH=$PWD/prefix/bin:$PATH; set -x
+            dfs up 'my mount' --data 'my data' --minions 1
+            prefix/share/dfs/outdated
+            cp --remove-destination "$DFS_BIN/dfs" prefix/bin/
+            fails prefix/share/dfs/outdated --restart | tee output
+            for name in master minion-1 mount; do grep "($(cat "my data/run/$name.pid")): as root" output; done
+            [ "$(grep -c '^  dfs-' output)" = 3 ]
+            eval "$(grep -om 1 'dfs down.*' output)"
+            prefix/share/dfs/outdated
+            mountpoint 'my mount'; dfs down --data 'my data'"#,
+            folder.path().display()
+        ));
+    }
+}
