@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use dfs_client::{
-    Audience, Dfs, Error, FoundAcl, Kept, Locked, OpenFile, OpenHow, Opened, Seek, Settings, Vouch,
-    Wait, Waiting, absence,
+    Audience, CacheGrant, CacheHolder, Dfs, DirectoryHandle, Error, FoundAcl, Kept, Keyring,
+    Locked, OpenFile, OpenHow, Opened, Seek, Settings, Vouch, Wait, Waiting, absence,
 };
 use dfs_host::clock::Clock;
 use dfs_proto::{
@@ -18,7 +18,7 @@ use dfs_proto::{
     view::{Cookie, Listing, Space},
 };
 use futures::future::BoxFuture;
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 /// Compiles one call of each function, with these argument and result types.
 macro_rules! callable {
@@ -103,6 +103,19 @@ callable! {
     Vouch::name_or(this: &Vouch<'_>, parent: InodeId, name: &Name, answered: Option<Attr>) -> Kept;
     Waiting::may_hold(this: &Waiting) -> bool;
     absence(looked_up: Result<Attr, Error>) -> Result<Option<Attr>, Error>;
+}
+
+// Added in 0.2.0.
+callable! {
+    Dfs::cache_grant(this: &Dfs) -> CacheGrant<'_>;
+    Dfs::connect_as(settings: Settings, clock: Arc<dyn Clock>, keyring: Keyring).await -> Result<Dfs, Error>;
+    Dfs::connect_for_as(settings: Settings, clock: Arc<dyn Clock>, holder: Arc<dyn CacheHolder>, keyring: Keyring).await -> Result<Dfs, Error>;
+    Dfs::create_unnamed(this: &Dfs, parent: InodeId, mode: u16, caller: Caller).await -> Result<(Attr, Arc<OpenFile>), Error>;
+    Dfs::enable_write_behind(this: &Dfs) -> ();
+    Dfs::open_directory(this: &Dfs, inode: InodeId) -> DirectoryHandle;
+    Dfs::save_unsent_in(this: &Dfs, folder: PathBuf).await -> ();
+    Dfs::sync_directory(this: &Dfs, directory: &DirectoryHandle).await -> Result<(), Error>;
+    Keyring::watch(folders: Vec<PathBuf>) -> Keyring;
 }
 
 /// Callers construct these types, so a new field breaks them too.

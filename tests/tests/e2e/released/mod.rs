@@ -3,6 +3,7 @@
 //! Each folder in tests/released records one release. Fix a failure in the code, never in the record.
 
 mod client;
+mod example;
 
 use dfs_tests::{process::binary, shell, wait};
 use serde_json::Value;
@@ -83,9 +84,12 @@ fn keys(value: &Value, at: &str) -> BTreeSet<String> {
 fn released_json_keys_remain() {
     for release in releases() {
         let saved = Saved::open(&release);
-        wait::until(Duration::from_secs(30), "a standby log copy", || {
-            saved.json("status")["keepsakes"][0].is_object()
-        });
+        // A group of masters has no standby copies.
+        if record(&release, "status-keys").contains(".keepsakes[]") {
+            wait::until(Duration::from_secs(30), "a standby log copy", || {
+                saved.json("status")["keepsakes"][0].is_object()
+            });
+        }
         for command in ["status", "mounts"] {
             let found = keys(&saved.json(command), "");
             for key in record(&release, &format!("{command}-keys")).lines() {
@@ -132,6 +136,12 @@ mod as_root {
                 "'{TESTS}/released/manifest' mnt | diff '{}/manifest' -",
                 release.display()
             ));
+            if release.join("undone").exists() {
+                saved.ok(&format!(
+                    "dfs undo mnt/gone; '{TESTS}/released/manifest' mnt/gone | diff '{}/undone' -",
+                    release.display()
+                ));
+            }
             let quota = saved.ok("dfs quota show mnt/tree");
             assert!(quota.contains("100 MiB"), "{quota}");
             let policies = saved.ok("cd mnt; dfs policy list");
