@@ -30,6 +30,8 @@ finish() {
     pkill -KILL -P $holder || true
     wait $holder || true
     find "$group" -depth -type d -delete
+    # The unit of the mount makes its directory immutable, which would block the removal of the system.
+    [ ! -d root/mnt/dfs ] || chattr -i root/mnt/dfs
 }
 trap finish EXIT
 
