@@ -25,6 +25,7 @@ use std::{
 };
 
 /// The persistent storage of a master.
+#[derive(Clone)]
 pub struct Stores {
     /// Marker, log and reserve.
     pub disk: Arc<dyn Disk>,

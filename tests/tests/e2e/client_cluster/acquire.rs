@@ -6,17 +6,17 @@ use super::{
     bytes, name,
     tapped::Tapped,
 };
-use dfs_client::{Dfs, Error, OpenHow, Settings};
-use dfs_host::clock::ManualClock;
+use dfs_client::{Dfs, Error, OpenHow};
+use dfs_host::threads;
 use dfs_proto::{
     attr::{AclKind, SetAttr},
     change::{Change, RenameMode, XattrMode},
     error::FsError,
-    id::InodeId,
+    id::{BlockId, InodeId},
     service::{AdminClient, MasterRequest, MasterResponse, MinionRequest},
     view::Limits,
 };
-use dfs_tests::wait::soon;
+use dfs_tests::wait::{eventually, soon};
 use futures::FutureExt;
 use std::{
     sync::{
@@ -48,20 +48,14 @@ async fn old_tree(
     let last = super::open(&maker, made.last().unwrap().2).await;
     last.fsync().await.unwrap();
     maker.shutdown(PATIENCE).await.unwrap();
+    // The master ends all leases when it seals a block whose writer is gone.
+    let admin: AdminClient = cluster.call().await;
+    eventually("the blocks are sealed", async || {
+        let blocks = admin.blocks(soon(), BlockId(0), 1000).await.unwrap();
+        blocks.unwrap().iter().all(|block| block.sealed.is_some())
+    })
+    .await;
     made
-}
-
-/// Connects a writer with a stopped clock, whose leases and window outlast a busy machine's pauses.
-async fn unhurried(master: &str) -> Dfs {
-    let settings = Settings {
-        master: vec![master.to_owned()],
-        ..Settings::default()
-    };
-    let dfs = Dfs::connect(settings, Arc::new(ManualClock::new()))
-        .await
-        .unwrap();
-    dfs.enable_write_behind();
-    dfs
 }
 
 fn mode(mode: u16) -> SetAttr {
@@ -81,6 +75,10 @@ pub(super) async fn until_acquired(dfs: &Dfs, inode: InodeId) {
                 return dfs.sync_names().await.unwrap();
             }
             change.await.unwrap();
+            // The master leases no inode that another client has just used.
+            if threads::simulated().is_some() {
+                sleep(Duration::from_millis(50)).await;
+            }
         }
     };
     timeout(PATIENCE, acquired).await.expect("no write lease");
@@ -103,10 +101,10 @@ async fn until_all_are_closed(cluster: &Cluster) {
 
 #[tokio::test]
 async fn an_old_tree_is_changed_without_a_request_for_each_file_and_then_returned() {
-    let tapped = Tapped::start().await;
+    let tapped = Tapped::simulated().await;
     let (files, ours) = (
         old_tree(&tapped.cluster, 100, 4).await,
-        unhurried(&tapped.master.address).await,
+        tapped.writer().await,
     );
     let requests = tapped.master.count(|request| {
         !matches!(
@@ -128,10 +126,10 @@ async fn an_old_tree_is_changed_without_a_request_for_each_file_and_then_returne
 
 #[tokio::test]
 async fn a_reader_of_many_files_prefetches_them_and_a_reader_of_one_does_not() {
-    let tapped = Tapped::start().await;
+    let tapped = Tapped::simulated().await;
     let (files, ours) = (
         old_tree(&tapped.cluster, 10, 40).await,
-        unhurried(&tapped.master.address).await,
+        tapped.client().await,
     );
     let opens = tapped.master.count(|request| {
         matches!(
@@ -166,36 +164,27 @@ async fn a_reader_of_many_files_prefetches_them_and_a_reader_of_one_does_not() {
 
 #[tokio::test]
 async fn a_visitor_sees_each_deferred_change_and_write_behind_resumes_after_it() {
-    let cluster = Cluster::start().await;
-    let (directory, ..) = old_tree(&cluster, 1, 1).await.remove(0);
-    let (ours, theirs) = (unhurried(&cluster.address).await, cluster.client().await);
-    for text in ["first", "second"] {
-        theirs.lookup(directory, &name(text)).await.unwrap_err();
+    let cluster = Cluster::simulated().await;
+    let files = old_tree(&cluster, 1, 2).await;
+    let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
+    for (directory, text, file) in files {
+        theirs.lookup(directory, &name(&text)).await.unwrap();
         until_acquired(&ours, directory).await;
-        let made = deferred(mkdir(&ours, directory, text));
+        ours.lookup(directory, &name(&text)).await.unwrap();
+        until_acquired(&ours, file).await;
+        deferred(ours.unlink(directory, &name(&text)));
         assert_eq!(
-            theirs.lookup(directory, &name(text)).await.unwrap().inode,
-            made
+            theirs.lookup(directory, &name(&text)).await,
+            Err(FsError::NotFound.into())
         );
     }
 }
 
 #[tokio::test]
 async fn a_deferred_replacement_is_synced_before_it_takes_the_name() {
-    // A busy machine can make the client fall back to direct changes.
-    for _ in 0..5 {
-        if replace_and_check_sync().await == 0 {
-            return;
-        }
-    }
-    panic!("the replacement is never deferred");
-}
-
-/// Replaces an old file, and returns the number of commits and renames that were not deferred.
-async fn replace_and_check_sync() -> u64 {
-    let tapped = Tapped::start().await;
+    let tapped = Tapped::simulated().await;
     let (directory, text, _) = old_tree(&tapped.cluster, 1, 1).await.remove(0);
-    let (ours, large) = (unhurried(&tapped.master.address).await, bytes(1, 3 << 20));
+    let (ours, large) = (tapped.writer().await, bytes(1, 3 << 20));
     put(&ours, directory, "first", &[1; 5000]).await.unwrap();
     until_acquired(&ours, directory).await;
     tapped
@@ -224,16 +213,15 @@ async fn replace_and_check_sync() -> u64 {
         theirs.lookup(directory, &name(&text)).await.unwrap().inode,
         new
     );
-    assert_eq!(tapped.unsynced(new).await, Vec::new());
+    assert_eq!((direct(), tapped.unsynced(new).await), (0, Vec::new()));
     assert!(super::whole(&theirs, new).await == large);
-    direct()
 }
 
 #[tokio::test]
 async fn an_acl_that_equals_a_mode_is_deferred() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::simulated().await;
     let (directory, ..) = old_tree(&cluster, 1, 1).await.remove(0);
-    let (ours, theirs) = (unhurried(&cluster.address).await, cluster.client().await);
+    let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
     until_acquired(&ours, directory).await;
     let entries =
         [(1, 7), (4, 5), (0x20, 1)].map(|(tag, rights)| [tag, 0, rights, 0, 255, 255, 255, 255]);
@@ -252,9 +240,9 @@ async fn an_acl_that_equals_a_mode_is_deferred() {
 
 #[tokio::test]
 async fn the_close_of_a_truncated_old_file_waits_for_the_master() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::simulated().await;
     let (directory, text, file) = old_tree(&cluster, 1, 1).await.remove(0);
-    let ours = unhurried(&cluster.address).await;
+    let ours = writer(&cluster).await;
     ours.lookup(directory, &name(&text)).await.unwrap();
     until_acquired(&ours, file).await;
     let how = OpenHow {
@@ -268,7 +256,7 @@ async fn the_close_of_a_truncated_old_file_waits_for_the_master() {
 
 #[tokio::test]
 async fn an_acquisition_whose_reply_is_lost_leaves_nothing_open() {
-    let tapped = Tapped::start().await;
+    let tapped = Tapped::simulated().await;
     let (directory, ..) = old_tree(&tapped.cluster, 1, 5).await.remove(0);
     let (ours, is_lost) = (tapped.client().await, Arc::new(AtomicBool::new(false)));
     ours.enable_write_behind();
@@ -290,12 +278,9 @@ async fn an_acquisition_whose_reply_is_lost_leaves_nothing_open() {
 
 #[tokio::test]
 async fn deferred_creates_stop_exactly_at_a_quota() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::simulated().await;
     let (directory, ..) = old_tree(&cluster, 1, 1).await.remove(0);
-    let (ours, admin) = (
-        unhurried(&cluster.address).await,
-        cluster.call::<AdminClient>().await,
-    );
+    let (ours, admin) = (writer(&cluster).await, cluster.call::<AdminClient>().await);
     let limits = Limits {
         inodes: Some(2100),
         bytes: None,
@@ -318,9 +303,9 @@ async fn deferred_creates_stop_exactly_at_a_quota() {
 
 #[tokio::test]
 async fn creates_in_a_long_old_directory_soon_need_no_lookup() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::simulated().await;
     let (directory, ..) = old_tree(&cluster, 1, 300).await.remove(0);
-    let ours = unhurried(&cluster.address).await;
+    let ours = writer(&cluster).await;
     until_acquired(&ours, directory).await;
     for text in ["a", "b"] {
         ours.lookup(directory, &name(text)).await.unwrap_err();
@@ -335,13 +320,9 @@ async fn creates_in_a_long_old_directory_soon_need_no_lookup() {
 #[tokio::test]
 async fn a_replay_repeats_no_step_of_a_batch_whose_reply_was_lost() {
     for is_trace_erased in [false, true] {
-        let tapped = Tapped::start().await;
+        let tapped = Tapped::simulated().await;
         let (directory, text, file) = old_tree(&tapped.cluster, 1, 1).await.remove(0);
-        let (ours, first, second) = (
-            unhurried(&tapped.master.address).await,
-            name(&text),
-            name("second"),
-        );
+        let (ours, first, second) = (tapped.writer().await, name(&text), name("second"));
         ours.lookup(directory, &first).await.unwrap();
         ours.link(file, directory, &second).await.unwrap();
         until_acquired(&ours, file).await;

@@ -153,7 +153,7 @@ async fn listings(dfs: &Dfs, directories: &[InodeId]) -> Vec<Result<Listing, Err
 
 #[tokio::test]
 async fn predicted_attributes_equal_those_of_the_master() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::simulated().await;
     let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
     let mut rng = SmallRng::seed_from_u64(1);
     for round in 0..if dfs_tests::long() { 3000 } else { 60 } {
@@ -201,7 +201,7 @@ pub(super) fn deferred<T>(change: impl Future<Output = Result<T, Error>>) -> T {
 
 #[tokio::test]
 async fn a_new_tree_is_listed_and_read_without_a_request() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::simulated().await;
     let ours = writer(&cluster).await;
     let top = deferred(mkdir(&ours, warm(&ours, "top").await, "inside"));
     let file = deferred(put(&ours, top, "file", &[5; 40_000]));
@@ -213,7 +213,7 @@ async fn a_new_tree_is_listed_and_read_without_a_request() {
 
 #[tokio::test]
 async fn another_client_meets_the_deferred_changes() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::simulated().await;
     let (ours, theirs) = (writer(&cluster).await, writer(&cluster).await);
     // A directory gets no write lease once its parent is contended.
     let taken = warm(&ours, "taken").await;
@@ -236,7 +236,7 @@ async fn another_client_meets_the_deferred_changes() {
 
 #[tokio::test]
 async fn clients_that_recall_each_other_both_proceed() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::simulated().await;
     let clients = [writer(&cluster).await, writer(&cluster).await];
     let tops = [warm(&clients[0], "a").await, warm(&clients[1], "b").await];
     let cross = async |one: usize| {
@@ -255,7 +255,7 @@ async fn clients_that_recall_each_other_both_proceed() {
 
 #[tokio::test]
 async fn deferred_changes_survive_a_master_restart() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::simulated().await;
     let (ours, theirs) = (writer(&cluster).await, cluster.client().await);
     let top = warm(&ours, "top").await;
     let file = deferred(put(&ours, top, "file", &[3; 20_000]));
@@ -276,7 +276,7 @@ async fn deferred_changes_survive_a_master_restart() {
 
 #[tokio::test]
 async fn nothing_is_deferred_on_a_closed_link() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::simulated().await;
     let ours = writer(&cluster).await;
     let top = warm(&ours, "top").await;
     cluster.stop_master().await;
@@ -289,7 +289,7 @@ async fn nothing_is_deferred_on_a_closed_link() {
 
 #[tokio::test]
 async fn a_small_clone_of_unsynced_bytes_replaces_a_file() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::simulated().await;
     let ours = writer(&cluster).await;
     let top = warm(&ours, "top").await;
     let source = put(&ours, top, "source", &[4; 100_000]).await.unwrap();
@@ -309,7 +309,7 @@ async fn a_small_clone_of_unsynced_bytes_replaces_a_file() {
 
 #[tokio::test]
 async fn a_change_of_attributes_between_two_writes_leaves_the_close_deferred() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::simulated().await;
     let (ours, theirs, all) = (
         writer(&cluster).await,
         cluster.client().await,

@@ -39,9 +39,9 @@ macro_rules! is_change {
     };
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_small_file_costs_two_changes() {
-    let cluster = Tapped::start().await;
+    let cluster = Tapped::simulated().await;
     let dfs = cluster.client().await;
     let changes = cluster.master.count(is_change!(_));
     let file = create(&dfs, "a").await;
@@ -117,9 +117,9 @@ async fn appends_during_renames_overwrite_nothing() {
 }
 
 /// A read completes even if the file's data version changes after every view.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_fragmented_file_is_readable_under_continuous_writes() {
-    let cluster = Tapped::start().await;
+    let cluster = Tapped::simulated().await;
     let dfs = cluster.client().await;
     let file = create(&dfs, "log").await;
     let pieces = 4 * EXTENTS_PER_ANSWER_MAX;
@@ -183,8 +183,9 @@ async fn shutdown_fails_only_if_its_own_flush_drops_data() {
     dfs.shutdown(deadline).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_full_minion_causes_no_extra_blocks() {
+    super::cluster::simulate();
     let cluster = Tapped::around(Cluster::with_reserves([None, None, Some(1 << 60)]).await).await;
     let blocks = cluster.master.count(is_change!(Change::Allocate { .. }));
     let dfs = cluster.client().await;
@@ -197,13 +198,12 @@ async fn a_full_minion_causes_no_extra_blocks() {
 }
 
 /// The bytes are damaged behind the minion's own check, so only the client can notice.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn corrupt_replicas_are_skipped_and_reported() {
-    let cluster = Tapped::start().await;
+    let cluster = Tapped::simulated().await;
     // The first `most` minions that answer a read are corrupt, whichever the client prefers.
-    // On a busy machine a block may get only two replicas.
     let (most, corrupt) = (
-        Arc::new(AtomicUsize::new(1)),
+        Arc::new(AtomicUsize::new(2)),
         Arc::new(Mutex::new(BTreeSet::new())),
     );
     for (number, minion) in cluster.minions.iter().enumerate() {
@@ -230,7 +230,7 @@ async fn corrupt_replicas_are_skipped_and_reported() {
     file.fsync().await.unwrap();
     let reader = cluster.client().await;
     assert!(whole(&reader, file.inode()).await == data);
-    assert_eq!(corrupt.lock().len(), 1);
+    assert_eq!(corrupt.lock().len(), 2);
     eventually("the reader reports a replica", async || reports() > 0).await;
     most.store(3, Ordering::SeqCst);
     let other = cluster.client().await;
@@ -287,27 +287,23 @@ async fn a_restart_of_the_master_goes_unnoticed_and_nothing_acts_twice() {
     }
 }
 
-mod alone {
-    use super::*;
-
-    /// Covers each place in the chain, while the master counts the minion as alive.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_minion_frozen_under_a_writer_and_a_reader() {
-        let freeze = async |frozen: usize| {
-            let cluster = Tapped::start().await;
-            let dfs = cluster.client().await;
-            let (file, data) = (create(&dfs, "large").await, bytes(4, 4 << 20));
-            let (before, after) = data.split_at(2 << 20);
-            write(&file, 0, before).await;
-            file.flush().await.unwrap();
-            cluster.minions[frozen].on_request(|_| false);
-            let work = async {
-                write(&file, 2 << 20, after).await;
-                file.fsync().await.unwrap();
-                whole(&cluster.client().await, file.inode()).await
-            };
-            assert!(timeout(PATIENCE / 2, work).await.expect("in time") == data);
+/// Covers each place in the chain, while the master counts the minion as alive.
+#[tokio::test]
+async fn a_minion_frozen_under_a_writer_and_a_reader() {
+    let freeze = async |frozen: usize| {
+        let cluster = Tapped::simulated().await;
+        let dfs = cluster.client().await;
+        let (file, data) = (create(&dfs, "large").await, bytes(4, 4 << 20));
+        let (before, after) = data.split_at(2 << 20);
+        write(&file, 0, before).await;
+        file.flush().await.unwrap();
+        cluster.minions[frozen].on_request(|_| false);
+        let work = async {
+            write(&file, 2 << 20, after).await;
+            file.fsync().await.unwrap();
+            whole(&cluster.client().await, file.inode()).await
         };
-        futures::future::join_all([0, 1, 2].map(freeze)).await;
-    }
+        assert!(timeout(PATIENCE / 2, work).await.expect("in time") == data);
+    };
+    futures::future::join_all([0, 1, 2].map(freeze)).await;
 }

@@ -111,9 +111,9 @@ async fn a_lock_holder_sees_writes_before_the_previous_unlock() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_file_that_was_locked_in_a_session_that_ended_fails_until_it_is_closed() {
-    let mut cluster = Tapped::start().await;
+    let mut cluster = Tapped::simulated().await;
     let dfs = cluster.client().await;
     let locked = create(&dfs, "locked").await;
     let free = create(&dfs, "free").await;

@@ -4,6 +4,7 @@
 
 mod acquire;
 mod behind;
+mod cluster;
 mod faults;
 mod locks;
 mod removers;
@@ -12,136 +13,24 @@ mod sessions;
 mod tap;
 mod tapped;
 
-use dfs_client::{Dfs, OpenFile, OpenHow, Seek, Settings};
-use dfs_host::clock::SystemClock;
+use cluster::Cluster;
+use dfs_client::{Dfs, OpenFile, OpenHow, Seek};
 use dfs_proto::{
     attr::SetAttr,
     change::{Caller, Make, RenameMode},
     extent::FileRange,
-    id::{InodeId, SessionId},
+    id::InodeId,
     name::Name,
-    service::{AdminClient, MasterClient, Status},
-    wire::{Client, Pool, PoolSettings},
 };
-use dfs_tests::{long, pattern::bytes, wait::soon};
+use dfs_tests::{long, pattern::bytes};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use std::{path::PathBuf, sync::Arc, time::Duration};
-use tempfile::TempDir;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
+use std::{sync::Arc, time::Duration};
 
 const CALLER: Caller = Caller {
     uid: 0,
     gid: 0,
     umask: 0,
 };
-
-struct Cluster {
-    folder: TempDir,
-    address: String,
-    master: Option<(CancellationToken, JoinHandle<()>)>,
-    minions: CancellationToken,
-}
-
-impl Cluster {
-    async fn start() -> Cluster {
-        Cluster::with_reserves([None; 3]).await
-    }
-
-    /// Starts minions that leave this many bytes of their disk free.
-    async fn with_reserves(reserves: [Option<u64>; 3]) -> Cluster {
-        dfs_tests::process::abort_on_product_panic();
-        let mut cluster = Cluster {
-            folder: TempDir::new().unwrap(),
-            address: "127.0.0.1:0".to_owned(),
-            master: None,
-            minions: CancellationToken::new(),
-        };
-        cluster.start_master().await;
-        for (number, reserve) in (1..).zip(reserves) {
-            let data = cluster.data(&format!("minion-{number}"));
-            let master = vec![cluster.address.clone()];
-            let mut settings = dfs_minion::settings::Settings::local(vec![data], master);
-            settings.reserve = reserve;
-            let life = cluster.minions.clone();
-            dfs_minion::daemon::start(settings, Arc::new(SystemClock), life)
-                .await
-                .unwrap();
-        }
-        cluster
-    }
-
-    fn data(&self, name: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
-        std::fs::create_dir_all(&path).unwrap();
-        path
-    }
-
-    async fn start_master(&mut self) {
-        let listen = vec![self.address.clone()];
-        let settings = dfs_master::config::Settings::local(self.data("master"), listen);
-        let life = CancellationToken::new();
-        let running = dfs_master::daemon::start(settings, Arc::new(SystemClock), life.clone())
-            .await
-            .unwrap();
-        self.address.clone_from(&running.addresses[0]);
-        let ended = tokio::spawn(async move { running.ended.await.unwrap().unwrap() });
-        self.master = Some((life, ended));
-    }
-
-    async fn stop_master(&mut self) {
-        let (life, ended) = self.master.take().unwrap();
-        life.cancel();
-        ended.await.unwrap();
-    }
-
-    /// Connects to a service of the master.
-    async fn call<C: Client>(&self) -> C {
-        let pool = Pool::<C>::new(PoolSettings::default());
-        pool.control(&[self.address.parse().unwrap()])
-            .await
-            .unwrap()
-    }
-
-    async fn status(&self) -> Status {
-        let admin: AdminClient = self.call().await;
-        admin.status(soon()).await.unwrap().unwrap()
-    }
-
-    /// The sessions, oldest first.
-    async fn sessions(&self) -> Vec<SessionId> {
-        let sessions = self.status().await.sessions;
-        sessions.iter().map(|status| status.session).collect()
-    }
-
-    /// Ends sessions, by reporting a log position that the master lacks.
-    async fn end_sessions(&self, sessions: &[SessionId]) {
-        let master: MasterClient = self.call().await;
-        for session in sessions {
-            let ended = master.events(soon(), *session, 0, u64::MAX, None);
-            ended.await.unwrap().unwrap_err();
-        }
-    }
-
-    /// Connects a new client.
-    async fn client(&self) -> Dfs {
-        let settings = Settings {
-            master: vec![self.address.clone()],
-            ..Settings::default()
-        };
-        let clock = Arc::new(SystemClock);
-        Dfs::connect(settings, clock).await.unwrap()
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        self.minions.cancel();
-        if let Some((life, _)) = &self.master {
-            life.cancel();
-        }
-    }
-}
 
 fn name(text: &str) -> Name {
     Name::new(text.as_bytes()).unwrap()

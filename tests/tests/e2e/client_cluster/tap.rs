@@ -1,5 +1,6 @@
 //! A proxy in front of a real daemon. A test's rules count, edit or drop its requests and replies.
 
+use super::cluster::free_address;
 use dfs_proto::wire::{
     Accepted, Address, Framed, Greeting, Listener, ServiceKind, dial, serve, transport,
 };
@@ -61,7 +62,7 @@ where
         let mut welcome = connect().await.unwrap().welcome;
         // A peer would move to the daemon's socket.
         welcome.socket = None;
-        let listener = Listener::bind(&"127.0.0.1:0".parse().unwrap())
+        let listener = Listener::bind(&free_address().parse().unwrap())
             .await
             .unwrap();
         let life = CancellationToken::new();

@@ -2,7 +2,6 @@
 
 use super::{Cluster, tap::Tap};
 use dfs_client::{Dfs, Settings};
-use dfs_host::clock::SystemClock;
 use dfs_proto::{
     id::{BlockId, InodeId},
     minion::MinionEntry,
@@ -10,8 +9,8 @@ use dfs_proto::{
     session::Event,
     wire::ServiceKind,
 };
-use dfs_tests::{admin, wait::soon};
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use dfs_tests::wait::soon;
+use std::collections::HashMap;
 
 pub(super) struct Tapped {
     pub(super) master: Tap<MasterRequest, MasterResponse>,
@@ -24,10 +23,11 @@ impl Tapped {
         Tapped::around(Cluster::start().await).await
     }
 
+    pub(super) async fn simulated() -> Tapped {
+        Tapped::around(Cluster::simulated().await).await
+    }
+
     pub(super) async fn around(cluster: Cluster) -> Tapped {
-        let address = cluster.address.clone();
-        let alive = move || admin::wait_alive(&address, 3, Duration::from_secs(60));
-        tokio::task::spawn_blocking(alive).await.unwrap();
         let (mut minions, mut addresses) = (Vec::new(), HashMap::new());
         for status in cluster.status().await.minions {
             let is_tcp = |address: &&String| !address.starts_with("unix:");
@@ -73,9 +73,16 @@ impl Tapped {
     }
 
     pub(super) async fn client(&self) -> Dfs {
-        Dfs::connect(self.settings(), Arc::new(SystemClock))
+        Dfs::connect(self.settings(), self.cluster.clock.clone())
             .await
             .unwrap()
+    }
+
+    /// Connects a client with write-behind.
+    pub(super) async fn writer(&self) -> Dfs {
+        let dfs = self.client().await;
+        dfs.enable_write_behind();
+        dfs
     }
 
     /// Ends all sessions in a new epoch, like a master after a power loss.
