@@ -169,7 +169,7 @@ mod as_root {
     #[test]
     fn every_refusal_of_an_undo_names_its_remedy() {
         let mut cluster = Cluster::of(Shape {
-            master_disk: Some(64),
+            master_disk: Some(80),
             snapshots: false,
             ..Shape::default()
         });
