@@ -260,6 +260,17 @@ mod as_root {
     use super::*;
 
     #[test]
+    fn the_quickstart_names_the_remedy_for_missing_fuse_before_it_builds() {
+        shell::ok_in_namespaces(
+            r#"unset DFS_BIN; export PATH=/usr/bin:/bin
+            refuses() { said=$("${@:2}" "$TOP/scripts/quickstart" 2>&1) && exit 1; grep -F -- "$1" <<< "$said"; }
+            refuses '--cap-add SYS_ADMIN' setpriv --bounding-set=-sys_admin
+            mount -t tmpfs none /dev
+            refuses 'modprobe fuse' env"#,
+        );
+    }
+
+    #[test]
     fn replaced_daemons_of_one_user_are_named_with_a_command_that_works() {
         let folder = tempfile::tempdir().expect("a folder");
         shell::ok_in_namespaces(&format!(

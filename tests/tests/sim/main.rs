@@ -141,6 +141,13 @@ fn one_seed() {
     );
 }
 
+/// The seeds of the first tier.
+#[test]
+fn one_master_and_three_each_survive_a_storm() {
+    let broken = run_all(1, 2);
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
+}
+
 #[test]
 fn the_same_seed_gives_the_same_run() {
     let (well, summary) = run_apart(2);
@@ -159,7 +166,7 @@ fn storms_break_no_invariant_and_the_cluster_recovers() {
     // The long form tries different seeds each day.
     let (first, count) = match dfs_tests::long() {
         true => (today() * 1000, 1000),
-        false => (1, 6),
+        false => (3, 4),
     };
     let first = from_environment("DFS_SEED").unwrap_or(first);
     let count = from_environment("DFS_SEEDS").unwrap_or(count);

@@ -118,10 +118,9 @@ fn released_commands_and_options_remain() {
     for program in ["dfs status", "dfs-master", "dfs-minion", "dfs-fuse"] {
         assert!(!accepts(&format!("{program} --absent")), "{program}");
     }
-    for release in releases() {
-        for line in record(&release, "flags").lines() {
-            assert!(accepts(line), "`{line}` is rejected");
-        }
+    let records = Vec::from_iter(releases().iter().map(|release| record(release, "flags")));
+    for line in BTreeSet::from_iter(records.iter().flat_map(|flags| flags.lines())) {
+        assert!(accepts(line), "`{line}` is rejected");
     }
 }
 

@@ -1,0 +1,91 @@
+# shellcheck shell=bash
+# Part of scripts/test: installs the tools of the tests, and finds the tests that cannot run here.
+
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/dfs-tools
+PATH=$PATH:/sbin:/usr/sbin
+
+# The programs that the tests run, each with its Debian package.
+programs=(
+    cc:build-essential fusermount3:fuse3 pgrep:procps fio:fio sqlite3:sqlite3 rsync:rsync git:git setfattr:attr
+    setfacl:acl mkfs.ext4:e2fsprogs xfs_io:xfsprogs strace:strace ip:iproute2 ss:iproute2 vim.tiny:vim-tiny
+    diff:diffutils tar:tar zstd:zstd python3:python3 openssl:openssl
+)
+
+has() { command -v "$1" > /dev/null; }
+
+# Installs the missing programs, and the packages in the arguments. A failure only causes skips.
+install_packages() {
+    local program missing=("$@") as_root=()
+    for program in "${programs[@]}"; do
+        has "${program%%:*}" || missing+=("${program#*:}")
+    done
+    [ ${#missing[@]} -gt 0 ] || return 0
+    [ "$EUID" = 0 ] || as_root=(sudo)
+    echo "installing ${missing[*]}"
+    if [ "${1-}" = postgresql ]; then
+        # The tests do not use the package's default database.
+        "${as_root[@]}" install -D -m 644 /dev/stdin /etc/postgresql-common/createcluster.d/dfs-tests.conf \
+            <<< 'create_main_cluster = false'
+    fi
+    "${as_root[@]}" sh -c 'apt-get update -q; DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "$@"' \
+        - "${missing[@]}" && return
+    echo "scripts/test: could not install ${missing[*]}" >&2
+    [ -z "${CI-}" ]
+}
+
+# The test runner. Debian 12 has no package. conda-forge's takes seconds; a build takes minutes, even
+# without optimisation. An installed runner serves if it is as new as .config/nextest.toml requires.
+install_runner() {
+    local version
+    version=$(sed -n 's/^nextest-version = "\(.*\)"/\1/p' .config/nextest.toml)
+    local folder=$cache/cargo-nextest-$version
+    PATH=$folder/bin:$PATH
+    if ! has_runner "$version" && has micromamba; then
+        micromamba create --quiet --yes --prefix "$folder" --override-channels -c conda-forge "cargo-nextest=$version" || true
+    fi
+    if ! has_runner "$version"; then
+        echo "building cargo-nextest $version"
+        CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --locked --debug --force --root "$folder" "cargo-nextest@$version"
+    fi
+    hash -r
+}
+
+has_runner() {
+    local found
+    read -r _ found _ < <(cargo-nextest --version 2> /dev/null) && printf '%s\n' "$1" "$found" | sort -CV
+}
+
+# Unpacks ctdb's lock tester, because installing the package would start its daemon.
+has_ping_pong() (
+    at=$cache/ctdb
+    PATH=$PATH:$at/usr/bin has ping_pong || { mkdir -p "$at" && cd "$at" && apt-get download ctdb && dpkg-deb -x ctdb_*.deb .; }
+)
+
+# Prints the filter for the modules of e2e whose files name a program.
+users_of() {
+    local modules
+    modules=$(cd tests/tests/e2e && grep -rlwF -- "$1" . | sed -E 's,^\./,,; s,(/mod)?\.[a-z]+$,,; s,/,::,g' | paste -sd '|')
+    echo "binary(e2e) & test(/^($modules)::/)"
+}
+
+# `needs WHAT FILTER COMMAND...` prints WHAT and the filter of its tests, unless COMMAND succeeds.
+needs() { "${@:3}" > /dev/null 2>&1 || printf '%s\t%s\n' "$1" "$2"; }
+
+# Prints one line for each thing that this machine or user lacks.
+lacks() {
+    local program why
+    [ -c /dev/fuse ] || modprobe fuse 2> /dev/null || true
+    why=$(scripts/check-fuse) || needs "FUSE ($why)" "binary(e2e) - test(/^($mountless)::/)" false
+    needs root 'test(as_root)' test "$EUID" = 0
+    needs namespaces 'test(as_root)' unshare --mount --net --pid --fork ip link set lo up
+    for program in "${programs[@]}"; do
+        has "${program%%:*}" || needs "the package ${program#*:}" "$(users_of "${program%%:*}")" false
+    done
+    needs autofs 'test(an_automounter_mounts)' sh -c 'grep -qw autofs /proc/filesystems || modprobe autofs4'
+    needs "Linux 6.6" 'test(the_birth_time_survives)' sh -c '{ echo 6.6; uname -r; } | sort -CV'
+    needs systemd-analyze 'test(units_are_clean)' has systemd-analyze
+    needs "ping_pong, of the package ctdb" 'test(ping_pong_passes)' has_ping_pong
+}
+
+# The modules of e2e that mount nothing.
+mountless='client_cluster|trust::(wire|guard|blocks|identity)'
