@@ -1,7 +1,7 @@
 //! The guards around openraft, each with three masters on simulated disks.
 
 use super::{Services, Stores, start_on};
-use crate::{config::Settings, leader::Leader, raft::Replication};
+use crate::{config::Settings, leader::Leader, raft::Replication, space::is_full_alone};
 use dfs_host::{
     clock::SystemClock,
     disk::{Crash, Disk, SimulatedDisk},
@@ -262,6 +262,21 @@ async fn g9_masters_with_full_disks_elect_a_leader() {
     }
     masters[0].cut_power().await;
     assert_ne!(leader(&masters).await.member.id(), first.member.id());
+}
+
+#[tokio::test]
+async fn only_a_full_majority_is_a_reason_to_expire_snapshots() {
+    let (masters, first) = group("squeeze").await;
+    let fill = |master: &Master| {
+        let space = master.disk.space().unwrap();
+        master.disk.set_capacity(space.total - space.free);
+    };
+    let is_spared = || is_full_alone(&first.space).unwrap();
+    assert!(!is_spared());
+    fill(&masters[0]);
+    assert!(is_spared());
+    masters[1..].iter().for_each(fill);
+    until("a full majority", || (!is_spared()).then_some(())).await;
 }
 
 #[tokio::test]

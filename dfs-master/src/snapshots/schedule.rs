@@ -120,7 +120,10 @@ impl Schedule {
             .reader
             .view_tables()
             .any(all::versions().prefix())?;
-        if waited >= *SQUEEZE_WAIT.start() && has_versions && snapshots.is_master_low()? {
+        let is_due =
+            waited >= *SQUEEZE_WAIT.start() && has_versions && snapshots.is_master_low()?;
+        // The next leader has room for the snapshots.
+        if is_due && !crate::space::is_full_alone(&snapshots.space)? {
             let detail = format!("the master's disk is nearly full: keeping only {step}");
             tracing::info!("expiring snapshots early: {detail}");
             snapshots

@@ -18,7 +18,7 @@ mod subtrees;
 pub use capacity::{LAST_BLOCK_BYTES, Tier, total_and_free, writable};
 pub(crate) use recount::count;
 pub use recount::count_at_once;
-pub(crate) use review::{needs_seal, review_grants, watch_disk};
+pub(crate) use review::{is_full_alone, needs_seal, review_grants, watch_disk};
 pub use state::{INODE_BYTES, SpaceState};
 
 pub use reserve::Reserve;

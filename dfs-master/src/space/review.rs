@@ -33,6 +33,13 @@ pub(crate) fn watch_disk(space: &SpaceState) -> Result<(), FsError> {
     watched.map_err(|error| FsError::Unavailable(format!("the master's disk: {error}")))
 }
 
+/// Whether the leader's disk is full while a majority has space, so that the leader is about to hand over.
+pub(crate) fn is_full_alone(space: &SpaceState) -> Result<bool, FsError> {
+    watch_disk(space)?;
+    let reserve = space.reserve.lock();
+    Ok(reserve.is_full() && !reserve.read_only())
+}
+
 /// Whether commits depend on a voter with a full disk; `None` for a lone voter.
 fn is_majority_full(space: &SpaceState, is_full: bool) -> Option<bool> {
     let group = &space.host.group;
