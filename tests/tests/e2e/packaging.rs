@@ -194,6 +194,7 @@ fn the_quickstart_is_short_and_explains_its_errors() {
             format!("--stop --data {at}/nowhere"),
             "there is no cluster in",
         ),
+        (format!("--wipe {at}/dir"), "--wipe needs --stop"),
         ("--what".to_owned(), "there is no option --what"),
     ] {
         let quickstart = top().join("scripts/quickstart");
@@ -254,6 +255,23 @@ fn a_release_refuses_a_wrong_version_changelog_or_program() {
         refuses 'name a higher version' 99.0.0
         refuses 'is empty' 99.1.0"#,
     );
+}
+
+#[test]
+fn default_packages_sort_by_their_commits_and_around_the_release() {
+    in_repository(&format!(
+        r#"cp '{}/scripts/package' scripts; export GIT_COMMITTER_DATE=2027-01-01T00:00:00Z
+        # Without packaging/stage, the script ends after it has named the version.
+        printf '#!/bin/sh\necho amd64' > ../dpkg-shlibdeps; chmod +x ../dpkg-shlibdeps; cp ../dpkg{{-shlibdeps,}}
+        note() {{ {{ PATH=$PWD/..:$PATH scripts/package --out ../out 2>&1 || true; }} | grep -oP 'staging dfs \K.*' >> ../all; }}
+        commit; scripts/release 99.0.0; commit; note
+        touch other; commit; note
+        echo 99.0.0 >> ../all
+        sed -i '2a ## Unreleased' CHANGELOG.md; commit; note
+        echo edit > other; note
+        sort -cuV ../all; [ "$(wc -l < ../all)" = 5 ]"#,
+        top().display()
+    ));
 }
 
 mod as_root {

@@ -97,7 +97,14 @@ fn an_upgrade_names_each_daemon_that_it_leaves() {
         cp /srv/valid /etc/dfs/master.toml; systemctl restart dfs-master
         /usr/share/dfs/outdated --restart
         all_are_current
-        cmp /usr/bin/bash /mnt/dfs/bash"#;
+        cmp /usr/bin/bash /mnt/dfs/bash
+
+        # A failed restart also counts if no old daemon remains.
+        systemctl stop dfs-mount@mnt-dfs
+        echo 'reserve = "much"' >> /etc/dfs/minion.toml
+        upgrade /srv/next.deb
+        fails /usr/share/dfs/outdated > /srv/output
+        says 'dfs-minion is DOWN'; fails says 'replaced build'"#;
     system().booted(&[FUNCTIONS, scenario].concat());
 }
 
