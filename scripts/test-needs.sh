@@ -61,6 +61,13 @@ has_ping_pong() (
     PATH=$PATH:$at/usr/bin has ping_pong || { mkdir -p "$at" && cd "$at" && apt-get download ctdb && dpkg-deb -x ctdb_*.deb .; }
 )
 
+reads_without_waiting() {
+    python3 -c 'import os, sys
+with open(sys.argv[1], "rb", 0) as file:
+    file.read(1)
+    os.preadv(file.fileno(), [bytearray(1)], 0, os.RWF_NOWAIT)' "$1"
+}
+
 # Prints the filter for the modules of e2e whose files name a program.
 users_of() {
     local modules
@@ -81,6 +88,8 @@ lacks() {
     for program in "${programs[@]}"; do
         has "${program%%:*}" || needs "the package ${program#*:}" "$(users_of "${program%%:*}")" false
     done
+    needs "RWF_NOWAIT on the build's disk, as in overlayfs" 'test(a_loan_delivers_only_verified_bytes)' \
+        reads_without_waiting "${CARGO_TARGET_DIR:-target}/debug/dfs"
     needs autofs 'test(an_automounter_mounts)' sh -c 'grep -qw autofs /proc/filesystems || modprobe autofs4'
     needs "Linux 6.6" 'test(the_birth_time_survives)' sh -c '{ echo 6.6; uname -r; } | sort -CV'
     needs systemd-analyze 'test(units_are_clean)' has systemd-analyze
