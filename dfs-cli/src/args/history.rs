@@ -75,7 +75,8 @@ pub(crate) struct SnapshotFloor {
     #[command(flatten)]
     pub(crate) master: Master,
 
-    /// File bytes before replication, like 100GiB; the default is 0
+    /// File bytes before replication, like 100GiB; with the default of 0, the last day's removals
+    /// keep up to 5 % of the capacity
     #[arg(value_name = "SIZE", value_parser = dfs_host::settings::parse_bytes)]
     pub(crate) bytes: u64,
 }

@@ -15,6 +15,9 @@ use std::{io::Write, time::Duration};
 /// Timeout for the listing, which scans the whole namespace.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The meaning of a floor of 0.
+const DEFAULT_FLOOR: &str = "the last day's removals keep up to 5 % of the capacity";
+
 /// The space of old contents, and the latest evictions.
 pub(crate) struct Summary {
     space: SnapshotSpace,
@@ -41,7 +44,9 @@ impl Summary {
             .held
             .map_or("an unmeasured size".to_owned(), show_bytes);
         let mut lines = match space.floor {
-            0 => format!("snapshots {held} of old contents, which give way to writes\n"),
+            0 => format!(
+                "snapshots {held} of old contents, which give way to writes; {DEFAULT_FLOOR}\n"
+            ),
             floor => format!(
                 "snapshots {held} of old contents, which give way to writes above {}\n",
                 show_bytes(floor)
@@ -124,6 +129,12 @@ pub(super) async fn set_floor(
     let admin = Admin::of(master).await?;
     admin.require_recent("the floor")?;
     ask!(admin, "the floor", set_snapshot_floor(bytes)).await?;
+    if bytes == 0 {
+        return print(
+            out,
+            format!("old contents give way to writes; {DEFAULT_FLOOR}"),
+        );
+    }
     let floor = show_bytes(bytes);
     print(
         out,

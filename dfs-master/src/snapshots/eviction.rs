@@ -7,7 +7,7 @@ use crate::space::{Tier, total_and_free, writable};
 use dfs_host::report::evicted;
 use dfs_meta::{
     history::space::{
-        self, Held, Need, SpaceChange, Survey, USEFUL_BYTES_MIN, for_quota, for_space,
+        self, Floor, Held, Need, SpaceChange, Survey, USEFUL_BYTES_MIN, for_quota, for_space,
     },
     tables::{rows::QuotaRow, txn::Rows},
 };
@@ -18,7 +18,7 @@ use dfs_proto::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// The most files of one eviction.
+/// The most files of one eviction, for recent removals and for others.
 const FILES_MAX: usize = 16_384;
 /// The files in one command.
 const FILES_AT_ONCE: usize = 512;
@@ -55,9 +55,13 @@ impl Evictor {
         if self.evicting.is_empty()
             && let Some((survey, began)) = self.survey(snapshots, now).await?
         {
-            let evictable = space::evictable(&survey.all, snapshots.snapshot_space_row()?.floor);
+            let evictable = space::evictable(&survey.all, floor(snapshots)?);
             snapshots.set_held(survey.all.bytes, evictable);
-            self.decide(snapshots, &survey, began).await?;
+            // A new leader first needs the minions' heartbeats, which give the capacity.
+            match now >= snapshots.since + snapshots.host.settings.suspect_after {
+                true => self.decide(snapshots, &survey, began).await?,
+                false => self.surveyed = None,
+            }
         }
         for _ in 0..STEPS_MAX {
             if self.evicting.is_empty() {
@@ -88,7 +92,8 @@ impl Evictor {
             Some(running) => running,
             None if is_urgent || now >= self.due && self.surveyed != applied => {
                 self.surveyed = applied;
-                (Survey::new(FILES_MAX, self.watched), now)
+                let survey = Survey::new(FILES_MAX, self.watched);
+                (survey.at(snapshots.proposer.now()), now)
             }
             None => return Ok(None),
         };
@@ -149,10 +154,11 @@ impl Evictor {
         survey: &Survey,
     ) -> Result<Option<(InodeId, Vec<Held>)>, FsError> {
         self.watched = None;
+        let floor = floor(snapshots)?;
         for (quota, tally) in &survey.quotas {
             let row = snapshots.reader.view_tables().row::<QuotaRow>(*quota)?;
             let limit = row.and_then(|row| row.limits.bytes);
-            let (excess, files) = for_quota(tally, limit.unwrap_or(u64::MAX));
+            let (excess, files) = for_quota(tally, limit.unwrap_or(u64::MAX), floor);
             if excess > 0 && (self.watched.is_none() || !files.is_empty()) {
                 (self.watched, self.surveyed) = (Some(*quota), None);
                 if !files.is_empty() {
@@ -178,11 +184,15 @@ impl Evictor {
         let mut need = Need {
             free,
             garbage: 0,
-            floor: snapshots.snapshot_space_row()?.floor,
+            floor: floor(snapshots)?,
             waited: since.map(|since| now.saturating_sub(since)),
         };
         // Failed disks can leave no capacity at all, and no eviction changes that.
-        let held = if total == 0 { 0 } else { survey.all.bytes };
+        let held = if total == 0 {
+            0
+        } else {
+            survey.all.beyond(need.floor.recent).0
+        };
         let evictable = snapshots.evictable().min(held);
         if evictable > USEFUL_BYTES_MIN {
             snapshots.space.grants.lock().shortage.hope();
@@ -192,9 +202,7 @@ impl Evictor {
         }
         self.surveyed = None;
         need.garbage = self.garbage(snapshots, now)?;
-        // A new leader first needs the minions' heartbeats.
-        let is_informed = now >= snapshots.since + snapshots.host.settings.suspect_after;
-        if !is_informed || since > Some(began) || snapshots.reader.has_garbage_rows()? {
+        if since > Some(began) || snapshots.reader.has_garbage_rows()? {
             return Ok(Vec::new());
         }
         if need.is_hopeless(evictable) {
@@ -227,6 +235,13 @@ impl Evictor {
             .map(|(bytes, _)| u64::from(*bytes))
             .sum())
     }
+}
+
+/// The floor at the capacity that `df` shows.
+fn floor(snapshots: &SnapshotState) -> Result<Floor, FsError> {
+    let copies = snapshots.minions.copies(None).wanted;
+    let capacity = total_and_free(&snapshots.minions.roster.lock(), copies).0;
+    Ok(Floor::of(snapshots.snapshot_space_row()?.floor, capacity))
 }
 
 /// The time since which writes wait for the minions. A full master refuses them for its own disk.

@@ -19,6 +19,29 @@ const SEAL_WAIT: Duration = Duration::from_secs(2);
 /// fits beside as much earlier history.
 const QUOTA_FACTOR: u64 = 2;
 
+/// Without a set floor, recent removals retain this percentage of the capacity.
+const RECENT_PERCENT: u64 = 5;
+
+/// The old contents that never give way, in file bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Floor {
+    /// At least this much stays, of any age.
+    pub any: u64,
+    /// Recently removed files stay up to this size.
+    pub recent: u64,
+}
+
+impl Floor {
+    /// The floor for an administrator's setting, where 0 selects the default.
+    pub fn of(set: u64, capacity: u64) -> Floor {
+        let recent = match set {
+            0 => capacity / 100 * RECENT_PERCENT,
+            _ => set,
+        };
+        Floor { any: set, recent }
+    }
+}
+
 /// The state of the minions' space, in file bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Need {
@@ -27,7 +50,7 @@ pub struct Need {
     /// The space that garbage collection is about to return.
     pub garbage: u64,
     /// The old contents that never give way.
-    pub floor: u64,
+    pub floor: Floor,
     /// How long writes have waited for space, if any do.
     pub waited: Option<Duration>,
 }
@@ -50,7 +73,7 @@ impl Need {
 
 /// The files that give way on the minions.
 pub fn for_space(tally: &Tally, need: Need) -> Vec<Held> {
-    let held = tally.bytes;
+    let held = tally.beyond(need.floor.recent).0;
     let wanted = match need.waited {
         None => need.cushion(held),
         Some(_) if held.saturating_add(need.garbage) < USEFUL_BYTES_MIN => 0,
@@ -69,17 +92,21 @@ pub fn for_space(tally: &Tally, need: Need) -> Vec<Held> {
 }
 
 /// The bytes by which old contents exceed the bound of a quota of `limit` bytes, and the listed files
-/// that give way for that.
-pub fn for_quota(tally: &Tally, limit: u64) -> (u64, Vec<Held>) {
+/// that give way for that. Recent removals stay within the floor and the limit.
+pub fn for_quota(tally: &Tally, limit: u64, floor: Floor) -> (u64, Vec<Held>) {
     let excess = tally
         .bytes
         .saturating_sub(limit.saturating_mul(QUOTA_FACTOR));
-    (excess, largest(tally.largest(), excess))
+    (
+        excess,
+        largest(tally.beyond(floor.recent.min(limit)).1, excess),
+    )
 }
 
 /// The listed files that can leave, largest first. A file leaves whole, so it must fit above the floor.
-fn above_floor(tally: &Tally, floor: u64) -> Vec<Held> {
-    let (mut room, mut files) = (tally.bytes.saturating_sub(floor), tally.largest());
+fn above_floor(tally: &Tally, floor: Floor) -> Vec<Held> {
+    let mut room = tally.bytes.saturating_sub(floor.any);
+    let mut files = tally.beyond(floor.recent).1;
     files.retain(|held| {
         room.checked_sub(held.bytes)
             .map(|left| room = left)
@@ -89,9 +116,9 @@ fn above_floor(tally: &Tally, floor: u64) -> Vec<Held> {
 }
 
 /// The old contents that can give way to writes.
-pub fn evictable(tally: &Tally, floor: u64) -> u64 {
-    match floor {
-        0 => tally.bytes,
+pub fn evictable(tally: &Tally, floor: Floor) -> u64 {
+    match floor.any {
+        0 => tally.beyond(floor.recent).0,
         _ => above_floor(tally, floor)
             .iter()
             .map(|held| held.bytes)
@@ -120,7 +147,7 @@ mod tests {
         let mut tally = Tally::default();
         for (file, size) in (1..).map(InodeId).zip(sizes) {
             let bytes = size * MIB;
-            tally.add(Held { bytes, file }, 10);
+            tally.add(Held { bytes, file }, false, 10);
         }
         tally
     }
@@ -155,7 +182,7 @@ mod tests {
             let need = Need {
                 free,
                 garbage,
-                floor,
+                floor: Floor::of(floor, 0),
                 waited,
             };
             let chosen = sizes(for_space(&tally(held), need));
@@ -164,8 +191,40 @@ mod tests {
     }
 
     #[test]
+    fn the_smallest_recent_removals_stay_within_the_floor() {
+        let mut tally = tally(&[2, 3]);
+        for (file, size) in (10..).map(InodeId).zip([4, 5, 6]) {
+            let bytes = size * MIB;
+            tally.add(Held { bytes, file }, true, 10);
+        }
+        let cases: [(u64, u64, &[u64]); 3] = [
+            (0, 1000, &[3, 2]),
+            (0, 200, &[6, 3, 2]),
+            (1, 1000, &[6, 5, 4, 3]),
+        ];
+        for (set, capacity, expected) in cases {
+            let (floor, waited) = (Floor::of(set, capacity * MIB), Some(CHURN_WAIT));
+            let need = Need {
+                floor,
+                waited,
+                ..Need::default()
+            };
+            assert_eq!(sizes(for_space(&tally, need)), expected);
+            assert_eq!(evictable(&tally, floor) / MIB, expected.iter().sum::<u64>());
+        }
+        let floor = Floor::of(0, 1000 * MIB);
+        assert_eq!(sizes(for_quota(&tally, 4 * MIB, floor).1), [6, 5, 3]);
+    }
+
+    #[test]
     fn a_quota_retains_twice_its_limit() {
-        assert_eq!(for_quota(&tally(&[10, 10]), 10 * MIB), (0, Vec::new()));
-        assert_eq!(sizes(for_quota(&tally(&[6, 9, 6]), 10 * MIB).1), [9]);
+        assert_eq!(
+            for_quota(&tally(&[10, 10]), 10 * MIB, Floor::default()),
+            (0, Vec::new())
+        );
+        assert_eq!(
+            sizes(for_quota(&tally(&[6, 9, 6]), 10 * MIB, Floor::default()).1),
+            [9]
+        );
     }
 }

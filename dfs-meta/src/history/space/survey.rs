@@ -16,7 +16,10 @@ use crate::{
         version::Version,
     },
 };
-use dfs_proto::id::{BlockId, InodeId};
+use dfs_proto::{
+    id::{BlockId, InodeId},
+    time::Timestamp,
+};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, BinaryHeap},
@@ -25,6 +28,9 @@ use std::{
 
 /// The cache of measured blocks is cleared beyond this many entries.
 const SHARES_MAX: usize = 1 << 17;
+
+/// A removal is recent for this many seconds.
+const RECENT_SECONDS: i64 = 86_400;
 
 /// The old contents of one file. Ordered by size.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -40,23 +46,47 @@ pub struct Held {
 pub struct Tally {
     /// Their total size.
     pub bytes: u64,
-    largest: BinaryHeap<Reverse<Held>>,
+    /// The part of recently removed files.
+    recent_bytes: u64,
+    /// The largest of those files.
+    recent: BinaryHeap<Reverse<Held>>,
+    /// The largest other files.
+    others: BinaryHeap<Reverse<Held>>,
 }
 
 impl Tally {
-    /// Counts a file, and lists it if it is among the `listed` largest.
-    pub fn add(&mut self, held: Held, listed: usize) {
+    /// Counts a file, and lists it if it is among the `listed` largest of its kind.
+    pub fn add(&mut self, held: Held, is_recent: bool, listed: usize) {
         self.bytes += held.bytes;
-        self.largest.push(Reverse(held));
-        if self.largest.len() > listed {
-            self.largest.pop();
+        self.recent_bytes += held.bytes * u64::from(is_recent);
+        let largest = if is_recent {
+            &mut self.recent
+        } else {
+            &mut self.others
+        };
+        largest.push(Reverse(held));
+        if largest.len() > listed {
+            largest.pop();
         }
     }
 
     /// The listed files, largest first.
     pub fn largest(&self) -> Vec<Held> {
-        let sorted = self.largest.clone().into_sorted_vec();
-        sorted.into_iter().map(|Reverse(held)| held).collect()
+        self.beyond(0).1
+    }
+
+    /// Spares the smallest recently removed files that fit in `allowance` bytes. Returns the size of
+    /// the rest, and its listed files, largest first.
+    pub fn beyond(&self, allowance: u64) -> (u64, Vec<Held>) {
+        let (mut spared, mut files) = (self.recent_bytes, self.others.clone());
+        for one in self.recent.clone().into_sorted_vec() {
+            if spared > allowance {
+                spared -= one.0.bytes;
+                files.push(one);
+            }
+        }
+        let files = files.into_sorted_vec().into_iter().map(|one| one.0);
+        (self.bytes - spared.min(allowance), files.collect())
     }
 }
 
@@ -70,6 +100,8 @@ pub struct Survey {
     /// The quota whose files are listed.
     pub watched: Option<InodeId>,
     listed: usize,
+    /// The time that decides which removals are recent.
+    now: Option<Timestamp>,
     after: Option<KeyBytes>,
     /// The file at the cursor, and the blocks counted for it.
     current: Option<(Held, BTreeSet<BlockId>)>,
@@ -86,6 +118,13 @@ impl Survey {
             watched,
             ..Survey::default()
         }
+    }
+
+    /// Distinguishes the files that were removed in the day before `now`.
+    #[must_use]
+    pub fn at(mut self, now: Timestamp) -> Survey {
+        self.now = Some(now);
+        self
     }
 
     /// Visits about `limit` rows. Returns whether the survey is complete.
@@ -139,17 +178,35 @@ impl Survey {
         let Some((held, _)) = self.current.take().filter(|(held, _)| held.bytes > 0) else {
             return Ok(());
         };
-        self.all.add(held, self.listed);
+        let times = removed_at(read, held.file)?.zip(self.now);
+        let is_recent = times.is_some_and(|(at, now)| at.seconds + RECENT_SECONDS > now.seconds);
+        self.all.add(held, is_recent, self.listed);
         let nearest = last_row(read, held.file)?.and_then(|row| row.quota);
         // The quota of a removed file may be gone too.
         if account::leads_up(read, nearest)? {
             for quota in account::chain(read, nearest)? {
                 let listed = self.listed * usize::from(self.watched == Some(quota));
-                self.quotas.entry(quota).or_default().add(held, listed);
+                self.quotas
+                    .entry(quota)
+                    .or_default()
+                    .add(held, is_recent, listed);
             }
         }
         Ok(())
     }
+}
+
+/// The end of a file's newest version, if the file has no name any more.
+fn removed_at(read: &impl Rows, file: InodeId) -> Result<Option<Timestamp>, Damage> {
+    let mut found = None;
+    if read.row::<InodeRow>(file)?.is_none_or(|row| row.links == 0) {
+        let range = Key::Inode(file).bytes().own_versions().prefix();
+        read.visit(&range, Direction::Down, &mut |key, value| {
+            found = Some(Version::decode(key, value)?.ended);
+            Ok(ControlFlow::Break(()))
+        })?;
+    }
+    Ok(found)
 }
 
 /// The present row of an inode, or else its newest version.

@@ -1,7 +1,7 @@
 //! Tests the causes in the versions of entries, and the earlier directories of a path.
 
 use crate::{
-    history::earlier::directories,
+    history::{earlier::directories, space::Survey},
     tables::{
         key::{Key, all},
         past::versions,
@@ -85,4 +85,14 @@ fn a_path_has_each_directory_only_while_all_its_names_held() {
         found.unwrap(),
         [(bench.inode("a/b").unwrap(), 4..u32::MAX), (first, 1..3)]
     );
+}
+
+#[test]
+fn a_removal_is_recent_for_a_day_and_a_truncation_never() {
+    let bench = Script::after("put a; put c; snap; rm a; empty c");
+    for (seconds, evictable) in [(86_000, 1), (87_000, 2)] {
+        let mut survey = Survey::new(10, None).at(Timestamp { seconds, nanos: 0 });
+        while !survey.step(&bench.reader().view_tables(), 100).unwrap() {}
+        assert_eq!(survey.all.beyond(u64::MAX).1.len(), evictable);
+    }
 }

@@ -170,6 +170,18 @@ mod as_root {
     }
 
     #[test]
+    fn a_runaway_write_spares_a_recent_removal() {
+        let cluster = on_a_disk(320, "1m");
+        run(
+            &cluster,
+            "head -c 8M /dev/urandom | tee $top/thesis > thesis; dfs snapshot create; rm thesis
+            fails 'No space' dd if=/dev/zero of=runaway bs=1M; [ $(stat -fc %a .) = 0 ]
+            dfs undo thesis; cmp thesis $top/thesis",
+        );
+        cluster.end();
+    }
+
+    #[test]
     fn a_wait_for_space_ends_on_sigterm_and_outlasts_a_timer() {
         let cluster = on_a_disk(200, "1m");
         // The floor prevents the eviction that this overwrite waits for.
