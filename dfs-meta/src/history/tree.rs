@@ -10,7 +10,10 @@ use crate::tables::{
     version::{End, Version},
 };
 use dfs_proto::{change::Remover, id::InodeId, name::Name, time::Timestamp};
-use std::ops::{Bound, ControlFlow};
+use std::{
+    cmp::Ordering,
+    ops::{Bound, ControlFlow},
+};
 
 /// The snapshot number that stands for the present.
 pub(super) const NOW: u32 = u32::MAX;
@@ -42,6 +45,31 @@ impl Removal {
     pub(super) fn row(&self, read: &impl Rows) -> Result<Option<InodeRow>, Damage> {
         let snapshot = self.snapshot.number;
         linked(&Past { read, snapshot }, self.inode)
+    }
+
+    /// The last snapshot before the removing process began, but none before `oldest`. A command of many
+    /// processes may span several snapshots, and files may be saved in between.
+    pub(super) fn source(&self, history: &HistoryRow, oldest: u32) -> u32 {
+        let began = self.remover().map(|remover| remover.began);
+        let is_before =
+            |one: &&Snapshot| one.number <= self.snapshot.number && Some(one.time) < began;
+        let found = history.snapshots.iter().rfind(is_before);
+        found.map_or(oldest, |one| one.number.max(oldest))
+    }
+
+    /// Compares the mtime of the name's present file with that of the file that a rename has replaced.
+    /// Saving makes it greater. `None` unless the file was replaced, and is still away.
+    pub(super) fn replacement(
+        &self,
+        read: &impl Rows,
+        (parent, name): (InodeId, &Name),
+    ) -> Result<Option<Ordering>, Damage> {
+        if self.end != End::Replaced {
+            return Ok(None);
+        }
+        let both = present(read, parent, name)?.zip(self.row(read)?);
+        let both = both.filter(|((_, row), old)| !old.is_directory() && !is_back(row, old));
+        Ok(both.map(|((_, row), old)| row.mtime.cmp(&old.mtime)))
     }
 
     /// Whether the inode lost a name. A rename counts only if no snapshot has its result.

@@ -209,7 +209,7 @@ pub struct UndoReport {
     pub bytes: u64,
     /// The first and last removal; `None` for a copy.
     pub removed: Option<(Timestamp, Timestamp)>,
-    /// The time of the newest snapshot used.
+    /// The time of the oldest snapshot used.
     pub snapshot: Timestamp,
     /// Names skipped because they are in use again, or because their directory changed meanwhile.
     pub skipped: u64,

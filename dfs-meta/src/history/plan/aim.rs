@@ -1,6 +1,6 @@
 //! Chooses the removals that an undo takes back, and the snapshot from which they return.
 
-use super::walk::{Names, Walk};
+use super::walk::{Names, Visit, Walk};
 use crate::{
     history::{
         query,
@@ -31,7 +31,12 @@ const PAUSE_SECONDS: i64 = 2;
 /// The most seconds that such a run lasts. It bounds the memory.
 const RUN_SECONDS_MAX: i64 = 86_400;
 /// An undo looks this many seconds past the removals of programs for one that a person made.
-const SEARCH_SECONDS: i64 = 3600;
+pub(super) const SEARCH_SECONDS: i64 = 3600;
+
+/// The cause of a command that has only replaced files. No removal belongs to it.
+pub(super) const ONLY_REPLACED: Cause = Cause::During(1, 0);
+/// The tool that both removes and replaces files.
+pub(super) const RSYNC: &str = "rsync";
 
 /// The endings of the files that SQLite keeps beside a database.
 pub(super) const LOGS: [&[u8]; 3] = [b"-wal", b"-shm", b"-journal"];
@@ -164,7 +169,7 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
             start.meet(&(self.view)(), &self.sight, one.inode, snapshot)?;
             let mut walk = Walk::at(None);
             walk.enter(one.inode, Names::Ended(snapshot), ());
-            let before = self.start(walk, start)?.1;
+            let before = one.source(&self.sight.history, self.start(walk, start)?.1);
             let (read, at) = (&(self.view)(), |read, snapshot| Past { read, snapshot });
             let entry = at(read, before).row::<DirentRow>((directory, name))?;
             if entry.is_some_and(|entry| entry.inode == one.inode) {
@@ -182,13 +187,9 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
         )))
     }
 
-    /// Chooses the last command below a present directory.
-    ///
-    /// Programs remove journals and loose refs on purpose, and their return would damage the newer files
-    /// beside them. So the removals of a program that writes files return only if nothing has changed.
-    fn last_command(&self, top: InodeId) -> Result<Aimed, Damage> {
-        let (mut last, mut last_plain) = (None::<Removal>, None::<Removal>);
-        let (mut walk, mut is_clean_up) = (Walk::at(None), false);
+    /// Finds the last losses below a present directory.
+    fn latest(&self, top: InodeId) -> Result<Latest, Damage> {
+        let (mut latest, mut walk) = (Latest::default(), Walk::at(None));
         // The value says whether the directory is hidden, like `.git`.
         walk.enter_present(&(self.view)(), &self.sight, top, false)?;
         while !walk.is_done() {
@@ -200,23 +201,41 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
                 let is_hidden = visit.with || visit.name.as_bytes().starts_with(b".");
                 walk.enter_present(read, &self.sight, inode, is_hidden)?;
             } else if let Some(one) = self.candidate(read, visit.directory, &visit.name)? {
-                let kind = one.remover().map(|remover| remover.kind);
-                let is_plain = kind == Some(RemoverKind::Tool)
-                    || kind == Some(RemoverKind::Other) && !visit.with;
-                let is_later = |best: &Option<Removal>| best.as_ref().map(rank) < Some(rank(&one));
-                if is_plain && is_later(&last_plain) {
-                    last_plain = Some(one.clone());
-                }
-                if is_later(&last) {
-                    let name = visit.name.as_bytes();
-                    is_clean_up = visit.with || LOGS.iter().any(|end| name.ends_with(end));
-                    last = Some(one);
-                }
+                latest.note(read, &visit, &one)?;
             }
         }
-        let Some(last) = last else {
-            return Ok(Ok((Aim::Nothing, None)));
+        Ok(latest)
+    }
+
+    /// Chooses the last command below a present directory.
+    ///
+    /// Programs remove journals and loose refs on purpose, and their return would damage the newer files
+    /// beside them. So the removals of a program that writes files return only if nothing has changed.
+    fn last_command(&self, top: InodeId) -> Result<Aimed, Damage> {
+        let Latest {
+            last,
+            last_plain,
+            is_clean_up,
+            replaced,
+            reverted,
+        } = self.latest(top)?;
+        let only_replaced = |one: Removal| Aim::Removals {
+            cause: ONLY_REPLACED,
+            snapshot: one.snapshot.number,
         };
+        let Some(last) = last else {
+            return Ok(Ok((replaced.map_or(Aim::Nothing, only_replaced), None)));
+        };
+        let reach = match program(&last).as_deref() {
+            Some(RSYNC) => SEARCH_SECONDS,
+            _ => PAUSE_SECONDS,
+        };
+        if let Some(one) = reverted
+            .clone()
+            .filter(|one| one.time.seconds > last.time.seconds + reach)
+        {
+            return Ok(Ok((only_replaced(one), None)));
+        }
         let aim_at = |one: &Removal| {
             let mut walk = Walk::at(None);
             walk.enter_present(&(self.view)(), &self.sight, top, ())?;
@@ -235,7 +254,7 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
                 let (cause, snapshot) = aim_at(&one)?;
                 Ok(Ok((Aim::Removals { cause, snapshot }, program(&one))))
             }
-            None => Ok(Ok((Aim::Nothing, None))),
+            None => Ok(Ok((reverted.map_or(Aim::Nothing, only_replaced), None))),
         }
     }
 
@@ -255,7 +274,7 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
             read.row::<InodeRow>(directory)?.map(|row| row.uid),
             one.remover().map(|remover| remover.uid),
         ];
-        let is_meant = matches!(one.end, End::Removed(_) | End::Unknown)
+        let is_meant = one.end != End::Renamed
             && self
                 .sight
                 .user()
@@ -322,6 +341,47 @@ impl<V: Rows, F: Fn() -> V> Search<'_, F> {
             }
         }
         Ok(true)
+    }
+}
+
+/// The last loss of each kind below a directory.
+#[derive(Default)]
+struct Latest {
+    /// A removal.
+    last: Option<Removal>,
+    /// Whether that removal is of a journal, or in a hidden directory.
+    is_clean_up: bool,
+    /// A removal that a person has probably asked for.
+    last_plain: Option<Removal>,
+    /// A replacement outside hidden directories.
+    replaced: Option<Removal>,
+    /// Such a replacement by an older file.
+    reverted: Option<Removal>,
+}
+
+impl Latest {
+    fn note(&mut self, read: &impl Rows, visit: &Visit<bool>, one: &Removal) -> Result<(), Damage> {
+        let offer = |best: &mut Option<Removal>, counts: bool| {
+            let is_later = counts && best.as_ref().map(rank) < Some(rank(one));
+            if is_later {
+                *best = Some(one.clone());
+            }
+            is_later
+        };
+        let is_hidden = visit.with;
+        if let Some(order) = one.replacement(read, (visit.directory, &visit.name))? {
+            offer(&mut self.replaced, !is_hidden);
+            offer(&mut self.reverted, !is_hidden && order.is_lt());
+        }
+        let kind = one.remover().map(|remover| remover.kind);
+        let is_plain =
+            kind == Some(RemoverKind::Tool) || kind == Some(RemoverKind::Other) && !is_hidden;
+        offer(&mut self.last_plain, is_plain);
+        if offer(&mut self.last, one.end != End::Replaced) {
+            let name = visit.name.as_bytes();
+            self.is_clean_up = is_hidden || LOGS.iter().any(|end| name.ends_with(end));
+        }
+        Ok(())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Lists the names that an undo restores, each directory before its entries, and notes those left out.
 
 use super::{
-    aim::{LOGS, is_caused},
+    aim::{LOGS, ONLY_REPLACED, RSYNC, SEARCH_SECONDS, is_caused},
     walk::{Names, Visit, Walk},
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     tables::{
         damage::Damage,
         past::Past,
-        rows::{Aim, DirentRow, InodeRow, Job},
+        rows::{Aim, Cause, DirentRow, InodeRow, Job},
         txn::Rows,
         version::End,
     },
@@ -66,6 +66,8 @@ pub struct Plan {
     /// A present directory has no value.
     walk: Walk<Option<Home>>,
     has_begun: bool,
+    /// The command that is taken back, and the oldest snapshot from which its removals return.
+    command: Option<(Cause, u32)>,
     /// Whether copies of an earlier attempt are completed.
     completes: bool,
     /// The copy of each file with several names, and the number of names that may follow.
@@ -103,6 +105,10 @@ impl Plan {
             sight: Sight::new(read, &job.asker)?,
             walk: Walk::at(request.new_name.as_ref().or(request.subject.name.as_ref())),
             has_begun: false,
+            command: match job.aim {
+                Aim::Removals { cause, snapshot } => Some((cause, snapshot)),
+                Aim::Name { .. } | Aim::Since | Aim::Nothing => None,
+            },
             completes: completes || matches!(request.scope, UndoScope::Since(_)),
             links: BTreeMap::new(),
             taken: None,
@@ -182,6 +188,10 @@ impl Plan {
             self.walk.enter_present(read, &self.sight, top, None)?;
             return Ok(None);
         };
+        let history = &self.sight.history;
+        let ends = tree::removals(read, (history, snapshot), directory, old)?;
+        let remover = ends.first().and_then(Removal::remover);
+        self.command = remover.map(|remover| (Cause::Command(remover.command), 0));
         let (home, name) = (
             present(read, top, None)?,
             request.new_name.as_ref().unwrap_or(old),
@@ -210,11 +220,28 @@ impl Plan {
             return Ok(None);
         };
         let newest = one.snapshot.number;
-        let snapshot = match (self.job.request.scope, self.job.aim, visit.with) {
+        if visit.with.is_none() && self.has_replaced(read, entry, &one)? {
+            note(&mut self.notes.in_use, || self.walk.path(false));
+            self.note_snapshot(newest);
+            return Ok(None);
+        }
+        // A restored directory has the entries of snapshot `last` already.
+        let is_absent = newest < last
+            && (visit.with.is_none()
+                || Past {
+                    read,
+                    snapshot: last,
+                }
+                .row::<DirentRow>(entry)?
+                .is_none());
+        let snapshot = match (self.job.request.scope, self.command) {
             (UndoScope::Since(time), ..) if one.time.seconds >= time.seconds => newest,
             (UndoScope::Since(_), ..) => return Ok(None),
-            (_, Aim::Removals { cause, snapshot }, None) if is_caused(&one, cause) => {
-                let has_name = Past { read, snapshot }.row::<DirentRow>(entry)?.is_some();
+            (_, Some((cause, oldest))) if is_absent && is_caused(&one, cause) => {
+                let history = &self.sight.history;
+                let snapshot = one.source(history, oldest);
+                let has_name = history.newest_in(snapshot..snapshot + 1).is_some()
+                    && Past { read, snapshot }.row::<DirentRow>(entry)?.is_some();
                 if has_name { snapshot } else { newest }
             }
             _ => return self.other(read, visit, &one, last).map(|()| None),
@@ -238,6 +265,43 @@ impl Plan {
                 removed: Some(one.time),
             },
         )
+    }
+
+    /// Whether the command has probably replaced a file. A rename records no command, so the evidence is
+    /// its time, and either an older file in its place or a command that replaces files.
+    fn has_replaced(
+        &self,
+        read: &impl Rows,
+        entry: (InodeId, &Name),
+        one: &Removal,
+    ) -> Result<bool, Damage> {
+        let Some(order) = one.replacement(read, entry)? else {
+            return Ok(false);
+        };
+        let is_meant = match (self.job.request.scope, self.command) {
+            (UndoScope::Since(time), _) => order.is_lt() && one.time.seconds >= time.seconds,
+            (_, Some((cause, oldest))) => {
+                let replaces = cause == ONLY_REPLACED || self.job.program.as_deref() == Some(RSYNC);
+                let start = self.sight.history.newest_in(0..oldest + 1);
+                let is_near = start
+                    .is_some_and(|start| one.time.seconds + SEARCH_SECONDS >= start.time.seconds);
+                match one.snapshot.number >= oldest {
+                    true => replaces || order.is_lt(),
+                    false => replaces && order.is_lt() && is_near,
+                }
+            }
+            (_, None) => false,
+        };
+        Ok(is_meant && self.sight.lists(read, one.snapshot.number, entry.0)?)
+    }
+
+    /// Reports the oldest snapshot in use, because any later change may be missing.
+    fn note_snapshot(&mut self, number: u32) {
+        if let Some(one) = self.sight.history.newest_in(0..number + 1)
+            && (self.report.snapshot == Timestamp::EPOCH || one.time < self.report.snapshot)
+        {
+            self.report.snapshot = one.time;
+        }
     }
 
     fn other(
@@ -436,6 +500,7 @@ impl Plan {
     }
 
     fn tally(&mut self, wanted: &Wanted<'_>, old: &InodeRow, is_link: bool) {
+        self.note_snapshot(wanted.snapshot);
         let report = &mut self.report;
         report.names += 1;
         report.directories += u64::from(old.is_directory());
@@ -443,10 +508,6 @@ impl Plan {
         report.bytes = report
             .bytes
             .saturating_add(if is_link { 0 } else { old.stored });
-        let snapshot = self.sight.history.newest_in(0..wanted.snapshot + 1);
-        report.snapshot = report
-            .snapshot
-            .max(snapshot.map_or(report.snapshot, |one| one.time));
         if let Some(time) = wanted.removed {
             let (first, last) = report.removed.unwrap_or((time, time));
             report.removed = Some((first.min(time), last.max(time)));

@@ -1,5 +1,6 @@
 //! Tests the causes that old versions record, and the versions that a forget deletes.
 
+mod commands;
 mod ends;
 mod forget;
 mod random;
