@@ -9,6 +9,7 @@ use dfs_host::settings::show_bytes;
 use dfs_proto::{
     name::Name,
     service::{Listed, UndoAnswer, UndoNotes, UndoRefusal, UndoReport, UndoState},
+    time::Timestamp,
 };
 use std::{ffi::OsStr, io::Write, os::unix::ffi::OsStrExt, path::Path};
 
@@ -19,6 +20,8 @@ pub(super) struct Outcome<'a> {
     /// Whether the subject was the directory's contents, not its name.
     pub(super) is_inside: bool,
     pub(super) is_dry: bool,
+    /// The time of the oldest removal that stays out, if several do.
+    pub(super) since: Option<Timestamp>,
 }
 
 pub(super) fn explain(target: &Target, refusal: UndoRefusal) -> String {
@@ -94,11 +97,9 @@ impl Outcome<'_> {
             None if !self.is_inside => "of other users; with sudo, a new copy includes them",
             _ => "of other users; `sudo dfs undo PATH` restores one",
         };
+        let taken = self.taken(report);
         let left_out = [
-            (
-                &in_use,
-                "in use again; `dfs undo PATH --as NAME` restores one",
-            ),
+            (&in_use, &*taken),
             (&withheld, sudo),
             (
                 &missing,
@@ -126,6 +127,17 @@ impl Outcome<'_> {
                 Err(target.not_undone(format!("the undo leaves out {}", count(names, "name"))))
             }
         }
+    }
+
+    /// The reason and the remedy for names that another file has taken.
+    fn taken(&self, report: &UndoReport) -> String {
+        let mut text =
+            "replaced or in use again; `dfs undo PATH --as NAME` restores one".to_owned();
+        if self.is_inside && self.target.entry.is_some() && report.snapshot != Timestamp::EPOCH {
+            let (path, time) = (&self.target.word, local(report.snapshot));
+            text += &format!(", and `dfs undo {path} --at '{time}'` copies the earlier directory");
+        }
+        text
     }
 
     /// The path at which the subject returns, as a word of a shell command.
@@ -187,7 +199,15 @@ impl Outcome<'_> {
         let names = count(notes.others.count, "name");
         let title =
             format!("left out {names} that other commands removed; `dfs undo PATH` restores one:");
-        self.list(&notes.others, Some(title), out)
+        self.list(&notes.others, Some(title), out)?;
+        let Some(since) = self.since.map(local) else {
+            return Ok(());
+        };
+        let all = format!("dfs undo {} --since '{since}'", self.target.word);
+        print(
+            out,
+            format!("`{all}` restores all, even journals; try it with --dry-run first"),
+        )
     }
 
     /// Prints paths as the user would type them.

@@ -14,6 +14,7 @@ use dfs_proto::{
     error::FsError,
     name::Name,
     service::{Subject, UndoAnswer, UndoRefusal, UndoRequest, UndoScope, UndoState},
+    time::Timestamp,
     wire::within,
 };
 use std::{
@@ -53,8 +54,8 @@ pub(crate) async fn run(args: &args::Undo, out: &mut dyn Write) -> Result<(), Fa
     let mut first: Option<UndoAnswer> = None;
     for subject in subjects.into_iter().flatten() {
         let is_inside = subject.name.is_none();
-        let request = request(subject, new_name.clone(), scope);
-        let answer = match follow(&mut target, args, request).await {
+        let request = request(subject.clone(), new_name.clone(), scope);
+        let answer = match follow(&mut target, args, request, args.dry_run).await {
             Err(Failure::Refused {
                 source: FsError::Denied(_),
                 ..
@@ -64,11 +65,16 @@ pub(crate) async fn run(args: &args::Undo, out: &mut dyn Write) -> Result<(), Fa
         // The removals inside a directory are more likely meant than an earlier directory of its name.
         let is_empty = answer.state == UndoState::Refused(UndoRefusal::NothingRemoved);
         if !is_empty || answer.notes.others.count > 0 && scope == UndoScope::Latest {
+            let since = match is_in_place && answer.notes.others.count > 1 {
+                true => oldest_removal(&mut target, args, subject).await,
+                false => None,
+            };
             let outcome = Outcome {
                 target: &target,
                 new_name,
                 is_inside,
                 is_dry: args.dry_run,
+                since,
             };
             return outcome.conclude(&answer, out);
         }
@@ -78,6 +84,19 @@ pub(crate) async fn run(args: &args::Undo, out: &mut dyn Write) -> Result<(), Fa
         Some(_) => explain(&target, UndoRefusal::NothingRemoved),
         None => "the root cannot be copied; name a directory below it".to_owned(),
     }))
+}
+
+/// The time from which `--since` restores every removed name of a subject.
+async fn oldest_removal(
+    target: &mut Target,
+    args: &args::Undo,
+    subject: Subject,
+) -> Option<Timestamp> {
+    let request = request(subject, None, UndoScope::Since(Timestamp::EPOCH));
+    match follow(target, args, request, true).await.ok()?.state {
+        UndoState::Ended(report) => report.removed.map(|(first, _)| first),
+        _ => None,
+    }
 }
 
 fn request(subject: Subject, new_name: Option<Name>, scope: UndoScope) -> UndoRequest {
@@ -115,6 +134,7 @@ async fn follow(
     target: &mut Target,
     args: &args::Undo,
     request: UndoRequest,
+    is_dry: bool,
 ) -> Result<UndoAnswer, Failure> {
     let mut progress = (
         false,
@@ -124,7 +144,7 @@ async fn follow(
     loop {
         let (client, asker) = (target.admin.revised(), target.asker(&request.subject));
         let answer = client
-            .undo(within(PAGE_TIMEOUT), asker, request.clone(), args.dry_run)
+            .undo(within(PAGE_TIMEOUT), asker, request.clone(), is_dry)
             .await;
         let answer = target.admin.answer(&target.shown, answer);
         match answer.as_ref().map(|answer| &answer.state) {
