@@ -190,13 +190,13 @@ pub struct Access {
 /// The longest [`Remover::program`], in bytes: the kernel's limit for the name of a process.
 pub const PROGRAM_BYTES_MAX: usize = 15;
 
-/// The command that removed a name: a run of removals by one process.
+/// The command that removed a name: one line of a shell, or a run of removals by another program.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Remover {
     /// Identifies the command among those of all clients.
     pub command: u64,
-    /// The time of its first removal, by the client's estimate of the master's clock (N7). Except for a
-    /// tool, it is that of the first removal after a short pause.
+    /// The time of the process's first removal, by the client's estimate of the master's clock (N7). Except
+    /// for a tool, it is that of the first removal after a short pause with writes.
     pub began: Timestamp,
     /// The user that runs it.
     pub uid: u32,

@@ -129,7 +129,7 @@ pub(crate) enum Command {
     /// Bring back removed files, or an earlier state of a file or directory
     ///
     /// A removed file or tree returns as it was. In a directory that exists, the removals of the last
-    /// command return, and other removals are listed.
+    /// command or shell loop return, and other removals and replaced files are listed.
     /// Nothing is overwritten, and no data is copied. Times are local.
     Undo(Undo),
     /// List the removed names of a directory, or the versions of a file

@@ -139,11 +139,19 @@ impl Adapter {
         let held = self.invalidator.holds(vec![asked.inode]);
         let target = (!is_rmdir).then(|| self.pinnable(asked.inode, &name));
         let references = self.replier.references.clone();
+        let (removers, clock) = (self.removers.clone(), self.reader.clock.clone());
+        let command = remover.as_ref().map(|remover| remover.command);
+        let finish = move || {
+            forget();
+            if let Some(command) = command {
+                removers.note_active(command, clock.monotonic());
+            }
+        };
         let work = async move {
             let _held = held;
             let Some(target) = target else {
                 let removed = dfs.rmdir_by(asked.inode, &name, remover).await;
-                return removed.map(|_| forget());
+                return removed.map(|_| finish());
             };
             // Opening every file only to pin it would double the cost of an unlink.
             let pin = match target {
@@ -152,7 +160,7 @@ impl Adapter {
             };
             dfs.unlink_by(asked.inode, &name, remover).await?;
             references.keep(pin);
-            forget();
+            finish();
             Ok(())
         };
         self.answers.later(asked, reply, work, done);

@@ -78,7 +78,7 @@ pub(crate) struct Adapter {
     pub(super) directories: Arc<Handles<OpenDirectory>>,
     pub(super) replier: Replier,
     pub(super) interrupts: Interrupts,
-    pub(super) removers: Removers,
+    pub(super) removers: Arc<Removers>,
     pub(super) invalidator: Invalidator,
     /// The descriptor of all requests, unless each thread has its own.
     pub(crate) device: Option<Arc<fs::File>>,
@@ -168,7 +168,7 @@ impl Adapter {
             directories: Arc::new(Handles::new()),
             replier,
             interrupts: Interrupts::default(),
-            removers: Removers::default(),
+            removers: Arc::default(),
             invalidator,
             device: None,
             counted,

@@ -2,6 +2,7 @@
 
 mod procfs;
 mod runs;
+mod shells;
 
 pub(crate) use procfs::Procfs;
 pub(crate) use runs::Removers;

@@ -3,6 +3,7 @@
 //! Reading `stat` waits while the process executes a program, which may in turn wait for this mount
 //! to close a file. The mount therefore reads it only for the caller, and for a find or xargs.
 
+use super::shells::{Line, line_of};
 use dfs_host::{
     clock::SystemClock,
     procfs::{read, stat_field, status_field},
@@ -31,6 +32,9 @@ pub(crate) trait Processes {
 
     /// The monotonic time of a process's start, and the id of its parent.
     fn origin(&self, id: u32) -> Option<(Duration, u32)>;
+
+    /// The line of a shell that has started a process.
+    fn line(&self, id: u32) -> Option<Line>;
 }
 
 /// The processes in /proc.
@@ -51,6 +55,10 @@ impl Processes for Procfs {
 
     fn origin(&self, id: u32) -> Option<(Duration, u32)> {
         origin(&read(id, "stat")?)
+    }
+
+    fn line(&self, id: u32) -> Option<Line> {
+        line_of(id)
     }
 }
 

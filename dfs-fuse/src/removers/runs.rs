@@ -1,8 +1,11 @@
-//! Divides the removals of each process into commands, by the rules in docs/internals/undo.md.
+//! Divides the removals on a mount into commands, by the rules in docs/internals/undo.md.
 //!
 //! An open or close for writing only notes its thread. The next removal finds that thread's process.
 
-use super::procfs::{Process, Processes};
+use super::{
+    procfs::{Process, Processes},
+    shells::Line,
+};
 use dfs_proto::{
     change::{Remover, RemoverKind},
     time::Timestamp,
@@ -21,12 +24,18 @@ const TRACKED_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 /// How long facts about a thread id are cached. The kernel does not reuse an id so soon.
 const CACHE_TIME: Duration = Duration::from_secs(1);
 
-/// The pause that ends the run of a process other than a tool.
-const PAUSE: Duration = Duration::from_secs(600);
+/// The pause that ends the run of a process other than a tool. A failover is shorter.
+const PAUSE: Duration = Duration::from_secs(3);
 
-/// After this pause the run continues with a new `began`. Otherwise an undo would take the changes of
-/// other programs meanwhile for the first steps of the removal.
+/// After this pause the run continues with a new `began`, if a file was written meanwhile. Otherwise an
+/// undo would return that file in an older state.
 const BURST: Duration = Duration::from_millis(100);
+
+/// The pause that ends a command within one line of a shell, such as an endless loop.
+const LOOP_PAUSE: Duration = Duration::from_secs(60);
+
+/// The pause that ends a command if its shell may have read another line. No person types faster.
+const LINE_PAUSE: Duration = Duration::from_millis(250);
 
 /// Tools that remove the names in their arguments.
 const PLAIN_TOOLS: [&str; 3] = ["rm", "rmdir", "unlink"];
@@ -55,11 +64,12 @@ impl<T> Cached<T> {
 
 struct Run {
     remover: Remover,
-    /// The time of its last removal.
-    last: Duration,
     /// The time of the process's last open or close for writing before the run.
     written: Option<Duration>,
 }
+
+/// The last line and command of each shell, by program. The tools count as one program.
+type Lines = LruCache<(u32, Option<String>), (Line, u64)>;
 
 struct State {
     /// The process whose command a thread's removals belong to.
@@ -68,13 +78,18 @@ struct State {
     groups: Cached<u32>,
     /// The time of the last open or close for writing, by process id.
     written: LruCache<u32, Duration>,
+    /// The newest of these times, also of an ended process.
+    last_written: Duration,
     runs: LruCache<Process, Run>,
+    lines: Lines,
 }
 
 /// The commands on one mount. Arguments of type `Duration` are monotonic times.
 pub(crate) struct Removers {
     /// The threads that have written since the last removal. No reader of /proc holds this lock.
     writers: Mutex<LruCache<u32, Duration>>,
+    /// The last activity of each command. No reader of /proc holds this lock either.
+    active: Mutex<LruCache<u64, Duration>>,
     state: Mutex<State>,
     /// Its random keys make the ids of commands unique across mounts.
     ids: RandomState,
@@ -84,11 +99,14 @@ impl Default for Removers {
     fn default() -> Removers {
         Removers {
             writers: Mutex::new(LruCache::new(TRACKED_MAX)),
+            active: Mutex::new(LruCache::new(TRACKED_MAX)),
             state: Mutex::new(State {
                 leaders: Cached(LruCache::new(TRACKED_MAX)),
                 groups: Cached(LruCache::new(TRACKED_MAX)),
                 written: LruCache::new(TRACKED_MAX),
+                last_written: Duration::ZERO,
                 runs: LruCache::new(TRACKED_MAX),
+                lines: LruCache::new(TRACKED_MAX),
             }),
             ids: RandomState::new(),
         }
@@ -99,6 +117,33 @@ impl Removers {
     /// Records that a thread opens, creates or closes a file for writing.
     pub(crate) fn note_writer(&self, thread: u32, now: Duration) {
         self.writers.lock().put(thread, now);
+    }
+
+    /// Records the start or end of a removal. A wait for the master thus counts as no pause.
+    pub(crate) fn note_active(&self, command: u64, now: Duration) {
+        self.active.lock().put(command, now);
+    }
+
+    fn last_active(&self, command: u64) -> Option<Duration> {
+        self.active.lock().peek(&command).copied()
+    }
+
+    /// The command of its shell that a new process continues, or else `fresh`.
+    fn join(&self, lines: &mut Lines, line: Line, process: &Process, fresh: u64) -> u64 {
+        let program = (!is_tool(&process.program)).then(|| process.program.clone());
+        let key = (line.shell, program);
+        let continued = lines.peek(&key).filter(|(earlier, command)| {
+            let pause = if line.follows(*earlier) {
+                LINE_PAUSE
+            } else {
+                LOOP_PAUSE
+            };
+            self.last_active(*command)
+                .is_some_and(|last| process.started < last + pause)
+        });
+        let command = continued.map_or(fresh, |(_, command)| *command);
+        lines.put(key, (line, command));
+        command
     }
 
     /// The command of a thread's removal; `None` if the thread is invisible.
@@ -117,6 +162,7 @@ impl Removers {
         if !is_tool {
             let count = self.writers.lock().len();
             for (thread, at) in (0..count).map_while(|_| self.writers.lock().pop_lru()) {
+                state.last_written = at;
                 if let Some(id) = state.groups.get(thread, now, || processes.group(thread)) {
                     state.written.put(*id, at);
                 }
@@ -127,16 +173,24 @@ impl Removers {
             written = last.filter(|at| *at >= process.started).or(known);
         }
         if let Some(run) = state.runs.get_mut(process)
-            && (is_tool || run.written == written && now < run.last + PAUSE)
+            && let last = self.last_active(run.remover.command).unwrap_or_default()
+            && (is_tool || run.written == written && now < last + PAUSE)
         {
-            if !is_tool && now >= run.last + BURST {
+            if !is_tool && now >= last + BURST && state.last_written > last {
                 run.remover.began = master_time();
             }
-            run.last = now;
+            self.note_active(run.remover.command, now);
             return Some(run.remover.clone());
         }
+        let mut command = self.ids.hash_one((process, written, now));
+        if (is_tool || written.is_none() && now < process.started + PAUSE)
+            && let Some(line) = processes.line(process.id)
+        {
+            command = self.join(&mut state.lines, line, process, command);
+        }
+        self.note_active(command, now);
         let remover = Remover {
-            command: self.ids.hash_one((process, written, now)),
+            command,
             began: master_time(),
             uid,
             kind: match written {
@@ -148,7 +202,6 @@ impl Removers {
         };
         let run = Run {
             remover: remover.clone(),
-            last: now,
             written,
         };
         state.runs.put(process.clone(), run);
@@ -191,6 +244,7 @@ mod tests {
         /// Program, start time and parent.
         running: BTreeMap<u32, (&'static str, Duration, u32)>,
         reads: Cell<u32>,
+        line: Option<Line>,
         removers: Removers,
         now: Duration,
     }
@@ -207,6 +261,10 @@ mod tests {
 
         fn origin(&self, id: u32) -> Option<(Duration, u32)> {
             self.running.get(&id).map(|one| (one.1, one.2))
+        }
+
+        fn line(&self, _: u32) -> Option<Line> {
+            self.line
         }
     }
 
@@ -265,8 +323,12 @@ mod tests {
         machine.start(10, "python3", 0);
         machine.start(20, "cp", 0);
         let first = machine.remove(11);
-        machine.write(20);
+        machine.now += PAUSE * 9;
+        machine.removers.note_active(first.command, machine.now);
+        machine.now += PAUSE / 2;
+        assert_eq!(machine.remove(11), first);
         for _ in 0..3 {
+            machine.write(20);
             machine.now += PAUSE / 2;
             let later = machine.remove(12);
             assert!(later.command == first.command && later.began > first.began);
@@ -282,6 +344,33 @@ mod tests {
         );
         assert!(first.command != second.command && second.command != third.command);
         assert!(first.began < second.began && second.began < third.began);
+    }
+
+    #[test]
+    fn the_processes_of_one_line_are_one_command() {
+        let (mut machine, mut last) = (Machine::default(), 0);
+        // The pause in milliseconds, the program, its shell, the marks, and whether the command continues.
+        let steps = [
+            (0, "rm", 1, [0, 0], false),
+            (30_000, "rmdir", 1, [0, 1], true),
+            (30_000, "find", 1, [1, 1], true),
+            (10, "rm", 1, [2, 2], true),
+            (500, "rm", 1, [3, 3], false),
+            (60_000, "rm", 1, [3, 3], false),
+            (0, "rm", 2, [3, 3], false),
+            (0, "perl", 2, [3, 3], false),
+            (5000, "perl", 2, [3, 3], true),
+        ];
+        for (id, (pause, program, shell, marks, continues)) in (10..).step_by(10).zip(steps) {
+            machine.now += Duration::from_millis(pause);
+            machine.line = Some(Line { shell, marks });
+            machine.start(id, program, shell);
+            let command = machine.remove(id).command;
+            assert_eq!(command == last, continues, "process {id}");
+            last = command;
+        }
+        machine.now += PAUSE;
+        assert_ne!(machine.remove(90).command, last);
     }
 
     #[test]

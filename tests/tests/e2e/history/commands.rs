@@ -73,7 +73,7 @@ fn only_the_last_command_is_undone_and_a_dry_run_changes_nothing() {
     run(
         &cluster,
         r#"mkdir -p d/sub; touch d/{first,a.o,sub/b.o,saved.o}; dfs snapshot create
-        rm d/first; sed -i p d/saved.o; find d -name '*.o' -exec rm {} ';'
+        apart rm d/first; sed -i p d/saved.o; find d -name '*.o' -exec rm {} ';'
         says 'd/sub/b.o' dfs undo d --dry-run; [[ $out == *'would restore 3 files'* ]]; [ "$(find d | xargs)" = 'd d/sub' ]
         says '  d/first' dfs undo d; [ "$(echo d/* d/*/*)" = 'd/a.o d/saved.o d/sub d/sub/b.o' ]
         says 'restored 1 file' dfs undo d --since 1h; [ -e d/first ]"#,
@@ -99,7 +99,7 @@ fn a_name_in_use_again_does_not_lead_to_an_older_command() {
     let cluster = Cluster::without_snapshots();
     run(
         &cluster,
-        "mkdir -p p/src; touch p/old p/src/main; dfs snapshot create; rm p/old; rm -r p/src; mkdir p/src
+        "mkdir -p p/src; touch p/old p/src/main; dfs snapshot create; apart rm p/old; rm -r p/src; mkdir p/src
         fails p/src/ dfs undo p; [ ! -e p/old ]; dfs undo p/src --as was; [ -e p/was/main ]
         fails '' dfs forget typo/..; dfs undo p/old",
     );
@@ -125,7 +125,7 @@ fn a_name_that_was_renamed_and_removed_returns_under_its_old_name() {
     let cluster = Cluster::without_snapshots();
     run(
         &cluster,
-        r#"mkdir -p p/d; touch p/{old,draft,d/file}; dfs snapshot create; rm p/old
+        r#"mkdir -p p/d; touch p/{old,draft,d/file}; dfs snapshot create; apart rm p/old
         mv p/draft p/final; mv p/d p/e; rm -r p/*; dfs undo p; [ "$(echo p/* p/d/*)" = 'p/d p/draft p/d/file' ]
         dfs snapshot create; cd p; rm -r ../p; dfs undo ../p; cd $PWD; [ -e draft ]; dfs check"#,
     );

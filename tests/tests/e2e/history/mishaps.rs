@@ -57,7 +57,7 @@ fn an_emptied_directory_in_a_removed_tree_returns_empty() {
     let cluster = Cluster::without_snapshots();
     run(
         &cluster,
-        "mkdir -p tree/build; touch tree/build/old; dfs snapshot create; rm -r tree/build; mkdir tree/build
+        "mkdir -p tree/build; touch tree/build/old; dfs snapshot create; apart rm -r tree/build; mkdir tree/build
         dfs snapshot create; rm -r tree; dfs undo tree; rmdir tree/build",
     );
     cluster.end();
@@ -110,7 +110,7 @@ fn a_restored_directory_leads_to_the_past_of_its_path() {
     run(
         &cluster,
         "mkdir -p tree/sub; echo old | tee tree/sub/{early,secret} > tree/late; dfs snapshot create
-        rm tree/sub/early; dfs snapshot create; rm -r tree; says tree/sub/early dfs undo tree
+        apart rm tree/sub/early; dfs snapshot create; rm -r tree; says tree/sub/early dfs undo tree
         [ ! -e tree/sub/early ]; says '4 B' dfs history tree/sub/early; dfs undo tree/sub/early; says old cat tree/sub/early
         dfs snapshot create; rm -r tree; says 'the past of 2 files' dfs forget tree/sub/secret
         dfs undo tree; [ ! -e tree/sub/secret ]; fails 'no snapshot has' dfs undo tree/sub/secret; dfs check",

@@ -64,7 +64,7 @@ fn programs_find_their_files_whole_after_random_removals_and_undos() {
             &cluster,
             &format!(
                 "{PROGRAMS}; dfs snapshot create; all {parts}
-                rm -rf {victim} & {snapshot}; wait $!; all {later}; [ ! -d tree/repo ] || git -C tree/repo gc -q
+                apart rm -rf {victim} & {snapshot}; wait $!; all {later}; [ ! -d tree/repo ] || git -C tree/repo gc -q
                 outside {victim} > $top/before || true; dfs undo {named}; outside {victim} | cmp - $top/before; check"
             ),
         );

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 const PROGRAMS: &str = r#"
     mkdir -p tree/sub; touch tree/{t1,t2} tree/sub/t3 r x{1,2} f{1,2} p{1,2,3,4}; dfs snapshot create
-    rm -r tree; rm r; echo x1 x2 | xargs -n 1 rm; find . -name 'f?' -exec rm {} \;
+    apart rm -r tree; apart rm r; echo x1 x2 | apart xargs -n 1 rm; find . -name 'f?' -exec rm {} \;
     python3 -c 'if 1:
         import os, concurrent.futures as futures
         thread = futures.ThreadPoolExecutor(1)
@@ -54,5 +54,34 @@ fn the_mount_divides_the_removals_of_programs_into_commands() {
         found,
         expected.map(|(kind, program, names)| (kind, program, names.to_owned()))
     );
+    cluster.end();
+}
+
+/// Each line removes the three files of one directory.
+const LINES: &str = r#"cat > $top/lines <<'END'
+for f in d/a/*; do rm $f; sleep 0.4; done
+ls d/b/* | while read f; do echo $f; (rm $f; true); done; sleep 0.4
+find d/c -type f -exec sh -c 'rm $0; true' {} ';'
+exit
+END"#;
+
+#[test]
+fn each_line_of_a_script_or_terminal_is_one_command() {
+    let cluster = Cluster::without_snapshots();
+    for shell in [
+        "bash $top/lines",
+        "HISTFILE= script -qc 'bash --norc' /dev/null < $top/lines",
+    ] {
+        run(
+            &cluster,
+            &format!(
+                r#"{LINES}
+                mkdir -p d/{{a,b,c}}; touch d/{{a,b,c}}/{{1,2,3}}; dfs snapshot create; {shell}
+                for part in a b; do says 'restore 3 files' dfs undo d/$part -n; done
+                says 'restored 3 files' dfs undo d; fails 'left out 6 names' dfs undo d
+                says 'restored 6 files' eval "$(grep -o "dfs undo d --since '.*'" <<< "$out")""#
+            ),
+        );
+    }
     cluster.end();
 }
