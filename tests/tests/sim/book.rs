@@ -76,6 +76,8 @@ pub(crate) struct Book {
     pub(crate) cuts: u64,
     /// The invariant violations found.
     pub(crate) violations: Vec<String>,
+    /// The violations by late changes, which do not stop the run.
+    pub(crate) late_violations: Vec<String>,
     /// A digest of all recorded results.
     pub(crate) digest: u64,
     /// The number of recorded results, for display.
@@ -103,6 +105,12 @@ impl Book {
         let at = turmoil::sim_elapsed().unwrap_or_default();
         tracing::error!(target: "sim", "{what}");
         self.violations.push(format!("{at:?}: {what}"));
+    }
+
+    /// Records a violation by a late change. The run continues, so that its log shows the final tree.
+    pub(crate) fn violated_late(&mut self, what: String) {
+        self.violated(what);
+        self.late_violations.extend(self.violations.pop());
     }
 
     /// Records a new file.

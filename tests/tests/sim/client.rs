@@ -20,7 +20,8 @@ use dfs_proto::{
 };
 use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 
-const CALLER: Caller = Caller {
+/// The user of all calls.
+pub(crate) const CALLER: Caller = Caller {
     uid: 0,
     gid: 0,
     umask: 0,
@@ -57,7 +58,8 @@ pub(crate) struct Client {
     cuts: u64,
 }
 
-fn name(text: &str) -> Name {
+/// Converts a short text.
+pub(crate) fn name(text: &str) -> Name {
     Name::new(text.as_bytes()).expect("short")
 }
 
@@ -66,7 +68,6 @@ impl Client {
     pub(crate) async fn live(world: Rc<World>, number: usize) -> turmoil::Result {
         // A restart has lost all in-memory state.
         world.names(number).doubt();
-        world.names(number).life += 1;
         let files = world.names(number).files();
         for (_, inode) in files {
             world.book().failed(inode);
@@ -125,10 +126,8 @@ impl Client {
         let Client {
             world, number, dfs, ..
         } = self;
-        // The shutdown is optional, and fails while the master is down.
-        if dfs.shutdown(Duration::from_secs(3)).await.is_err() {
-            world.names(number).life += 1;
-        }
+        // A shutdown that fails saves the unsent changes for the next session.
+        let _ = dfs.shutdown(Duration::from_secs(3)).await;
         drop(dfs);
         world.journals.borrow_mut().remove(&number);
         Client::settle(world, number).await
@@ -180,27 +179,12 @@ impl Client {
         self.dfs.disable_write_behind();
     }
 
-    /// Runs an operation and records its result. A timeout is a violation.
     async fn finish<T>(
         &self,
         what: &str,
         operation: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let ended = tokio::time::timeout(PATIENCE, operation).await;
-        let client_name = Place::Client(self.number).name();
-        let result = ended.unwrap_or_else(|_| {
-            self.world
-                .book()
-                .violated(format!("{client_name}: {what} hangs"));
-            Err(Error::ShutDown)
-        });
-        if let Err(error) = &result {
-            tracing::debug!(target: "sim", %error, client_name, what);
-        }
-        self.world
-            .book()
-            .note(&format!("{client_name} {what}"), result.is_ok());
-        result
+        finish(&self.world, self.number, what, operation).await
     }
 
     fn pick(&self) -> Option<(InodeId, Arc<OpenFile>)> {
@@ -526,6 +510,30 @@ impl Client {
         world.client_is_done();
         std::future::pending::<()>().await;
     }
+}
+
+/// Runs a client's operation and records its result. A timeout is a violation.
+pub(crate) async fn finish<T>(
+    world: &World,
+    number: usize,
+    what: &str,
+    operation: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let ended = tokio::time::timeout(PATIENCE, operation).await;
+    let client_name = Place::Client(number).name();
+    let result = ended.unwrap_or_else(|_| {
+        world
+            .book()
+            .violated(format!("{client_name}: {what} hangs"));
+        Err(Error::ShutDown)
+    });
+    if let Err(error) = &result {
+        tracing::debug!(target: "sim", %error, client_name, what);
+    }
+    world
+        .book()
+        .note(&format!("{client_name} {what}"), result.is_ok());
+    result
 }
 
 async fn make_home(dfs: &Dfs, number: usize) -> Result<(InodeId, InodeId), Error> {

@@ -6,6 +6,8 @@
 //!
 //! One run in four has only outages: long partitions, dead minions and full disks. These strike just
 //! after a client has deferred a change. No machine loses power, so every such change must arrive.
+//!
+//! A run in the shared tree mostly cuts off a client with unsent changes, which may also crash.
 
 use crate::{
     book::below,
@@ -22,6 +24,8 @@ use turmoil::Sim;
 
 /// The duration of the fault phase, in a run with crashes and in one with outages.
 const STORM: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(140));
+/// The duration of the fault phase in the shared tree.
+const SHARED_STORM: Duration = Duration::from_secs(110);
 /// The maximum time between faults.
 const PAUSE_MS: usize = 3500;
 /// The maximum message delay on a healthy link.
@@ -56,6 +60,8 @@ pub(crate) struct Faults {
     dark: BTreeSet<Place>,
     /// Partitioned pairs, each with its number of active partitions.
     parted: BTreeMap<(Place, Place), usize>,
+    /// The crashes that are scheduled within a client's absence.
+    crashes: Vec<(Duration, Place, Crash)>,
     /// The number of faults injected.
     pub(crate) struck: u64,
 }
@@ -75,13 +81,16 @@ impl Faults {
             down: BTreeSet::new(),
             dark: BTreeSet::new(),
             parted: BTreeMap::new(),
+            crashes: Vec::new(),
             struck: 0,
         }
     }
 
     /// The duration of the fault phase.
     pub(crate) fn duration(&self) -> Duration {
-        if self.world.has_outages {
+        if self.world.is_shared {
+            SHARED_STORM
+        } else if self.world.has_outages {
             STORM.1
         } else {
             STORM.0
@@ -99,9 +108,18 @@ impl Faults {
         if self.world.was_promised() {
             self.cut_all(sim, Crash::PowerAtWorst);
         }
-        let closed = self.world.take_closed();
-        if self.world.has_outages {
-            if let Some(client) = closed.filter(|_| now >= self.next && below(2) == 0) {
+        if let Some(due) = self.crashes.iter().position(|(at, ..)| *at <= now) {
+            let (_, place, how) = self.crashes.swap_remove(due);
+            self.take_down(sim, place, how);
+        }
+        let unsent = self.world.take_unsent();
+        if self.world.is_shared {
+            if let Some(client) = unsent.filter(|_| now >= self.next) {
+                self.struck += 1;
+                self.interrupt(sim, client);
+            }
+        } else if self.world.has_outages {
+            if let Some(client) = unsent.filter(|_| now >= self.next && below(2) == 0) {
                 let length = [ms(5_000), ms(20_000), ms(45_000), ms(120_000)][below(4)];
                 // Half of the outages overlap with the next.
                 self.next = now + [length / 2, length][below(2)] + ms(PAUSE_MS);
@@ -159,6 +177,39 @@ impl Faults {
         }
     }
 
+    /// Strikes a client of the shared tree that has unsent changes.
+    fn interrupt(&mut self, sim: &mut Sim<'_>, client: Place) {
+        let now = self.world.elapsed();
+        let length = Duration::from_secs(3) + ms([12_000, 20_000, 42_000][below(3)]);
+        self.next = now + ms(PAUSE_MS);
+        if let Place::Client(number) = client {
+            self.world
+                .shared()
+                .contest((below(4) > 0).then_some(number));
+        }
+        match below(12) {
+            0 | 1 => return self.take_down(sim, client, Crash::Kill),
+            2 => self.begin_outage(sim, client, length),
+            3..=5 => self.separate(sim, client, self.world.masters.places(), length),
+            _ => {
+                let all = self.world.machines.iter().map(|m| m.place).collect();
+                self.separate(sim, client, all, length);
+            }
+        }
+        self.next += [length / 3, length][below(2)];
+        let (place, how) = match below(20) {
+            0..=3 => (client, Crash::Kill),
+            4 => (client, Crash::Power),
+            5 => (client, Crash::PowerAtWorst),
+            6 | 7 => (self.world.masters.any(), Crash::Kill),
+            8 => (self.world.masters.any(), Crash::Power),
+            _ => return,
+        };
+        // A crash just after the client's return interrupts the delivery of its changes.
+        let after = [ms(3_000), length / 2, length + ms(60), length + ms(1_000)][below(4)];
+        self.crashes.push((now + after, place, how));
+    }
+
     fn may_lose_folder(&self, place: Place) -> bool {
         matches!(place, Place::Master(_)) && self.world.masters.may_lose_folder()
     }
@@ -213,6 +264,9 @@ impl Faults {
             self.world.cut(place);
         }
         if let Place::Client(number) = place {
+            self.world
+                .shared()
+                .crash(number, self.world.elapsed(), how != Crash::Kill);
             let mut journals = self.world.journals.borrow_mut();
             journals.get(&number).inspect(|journal| journal.freeze());
             journals.retain(|of, _| *of != number || how == Crash::Kill);

@@ -18,6 +18,8 @@ mod masters;
 mod names;
 mod network;
 mod run;
+mod shared;
+mod survey;
 mod world;
 
 use dfs_host::{
@@ -51,11 +53,16 @@ fn masters(seed: u64) -> usize {
     usize::try_from(count).expect("is small")
 }
 
+/// Seeds 3 and 4 of every four work in one shared tree, unless `DFS_SHARED` is 0 or 1.
+fn is_shared(seed: u64) -> bool {
+    from_environment("DFS_SHARED").map_or(matches!(seed % 4, 0 | 3), |shared| shared > 0)
+}
+
 /// The command that repeats a run.
 fn repeat(seed: u64) -> String {
-    let masters = masters(seed);
+    let (masters, shared) = (masters(seed), u8::from(is_shared(seed)));
     format!(
-        "DFS_SEED={seed} DFS_MASTERS={masters} cargo test -p dfs-tests --test sim one_seed -- --ignored --nocapture"
+        "DFS_SEED={seed} DFS_MASTERS={masters} DFS_SHARED={shared} cargo test -p dfs-tests --test sim one_seed -- --ignored --nocapture"
     )
 }
 
@@ -129,7 +136,7 @@ fn one_seed() {
         .spawn(move || {
             machine::simulate(seed);
             logs::init(logs::LogFormat::Human, LOGGED);
-            run(masters(seed))
+            run(masters(seed), is_shared(seed))
         });
     let report = one.expect("starts").join().expect("see the panic above");
     println!("seed {seed}: {report}");

@@ -39,8 +39,8 @@ pub(crate) struct Names {
     pub(crate) trees: Vec<Tree>,
     /// The directory of the old files, once they are synced.
     pub(crate) old: Option<InodeId>,
-    /// The number of starts of the client.
-    pub(crate) life: u64,
+    /// The number of writes to registers that are in flight or have failed.
+    pub(crate) contested_writes: u64,
 }
 
 impl Names {
@@ -195,8 +195,6 @@ pub(crate) struct Tree {
     pub(crate) directory: InodeId,
     /// The number of power cuts at its creation. A later cut voids the model.
     pub(crate) cuts: u64,
-    /// The number of starts of its client at its creation. A client that dies loses its window.
-    pub(crate) life: u64,
     /// The time of its creation.
     pub(crate) since: Duration,
     /// Its name in the client's home.
@@ -210,15 +208,19 @@ pub(crate) struct Tree {
     /// Another client has tried to take this file's temporary name, and has stored its own bytes
     /// there if the flag is set.
     pub(crate) taken: Option<(u64, bool)>,
+    /// The value of `acknowledged` at the start of that attempt.
+    pub(crate) renamed_before_taken: u64,
 }
 
 impl Tree {
     /// Checks the names that a reader has `seen`, against the model from `before` its request.
+    /// A disturbed client continues after the files that were set aside, which leaves a gap.
     pub(crate) fn check(
         &mut self,
         before: Tree,
         seen: &BTreeSet<u64>,
         now: Duration,
+        is_disturbed: bool,
     ) -> Result<(), String> {
         let count = seen.len() as u64;
         let least = match now < self.since + SET_ASIDE_AFTER {
@@ -226,7 +228,8 @@ impl Tree {
             false => before.least,
         };
         self.least = self.least.max(count);
-        match self.taken.is_some() || seen.iter().copied().eq(0..count) && count >= least {
+        let is_ordered = is_disturbed || seen.iter().copied().eq(0..count);
+        match self.taken.is_some() || is_ordered && count >= least {
             true => Ok(()),
             false => Err(format!(
                 "tree {} has {seen:?}, not a prefix of at least {least}",

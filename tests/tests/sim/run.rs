@@ -7,6 +7,7 @@ use crate::{
     invariants::{copies, delivery, leftovers, promises, sessions::Ended, snapshots, tables},
     machine, masters,
     network::Simulated,
+    shared,
     world::{Place, World},
 };
 use std::{
@@ -25,7 +26,6 @@ const TICK: Duration = Duration::from_millis(2);
 /// The interval between audits of the master's tables.
 const TABLES_EVERY: Duration = Duration::from_secs(2);
 const MINIONS: usize = 4;
-const CLIENTS: usize = 2;
 
 thread_local! {
     /// Panics in this run's tasks, most of which are never joined.
@@ -64,9 +64,9 @@ impl fmt::Display for Report {
 }
 
 /// Runs the simulation. Call it at most once, on a simulating thread.
-pub(crate) fn run(masters: usize) -> Report {
+pub(crate) fn run(masters: usize, is_shared: bool) -> Report {
     watch_panics();
-    Run::new(masters).finish()
+    Run::new(masters, is_shared).finish()
 }
 
 fn watch_panics() {
@@ -84,7 +84,7 @@ struct Run {
 }
 
 impl Run {
-    fn new(masters: usize) -> Run {
+    fn new(masters: usize, is_shared: bool) -> Run {
         dfs_host::threads::simulate(machine::disk_latency);
         dfs_proto::wire::simulate(Rc::new(Simulated));
         let mut sim = turmoil::Builder::new()
@@ -95,7 +95,7 @@ impl Run {
             .max_message_latency(Duration::from_millis(3))
             .tcp_capacity(1 << 16)
             .build();
-        let world = World::new(masters, MINIONS, CLIENTS);
+        let world = World::new(masters, MINIONS, is_shared);
         for number in 1..=masters {
             let of = Rc::clone(&world);
             sim.host(Place::Master(number).name(), move || {
@@ -108,10 +108,16 @@ impl Run {
                 Rc::clone(&of).minion(number)
             });
         }
-        for number in 1..=CLIENTS {
+        for number in 1..=world.clients() {
             let of = Rc::clone(&world);
             sim.host(Place::Client(number).name(), move || {
-                Client::live(Rc::clone(&of), number)
+                let world = Rc::clone(&of);
+                async move {
+                    match is_shared {
+                        true => shared::live(world, number).await,
+                        false => Client::live(world, number).await,
+                    }
+                }
             });
         }
         Run {
@@ -177,7 +183,7 @@ impl Run {
         let disks: u64 = self.world.machines.iter().map(|m| m.disk.changes()).sum();
         let book = self.world.book();
         Report {
-            violations: book.violations.clone(),
+            violations: [&book.late_violations[..], &book.violations].concat(),
             digest: book.digest ^ disks,
             answers: book.answers,
             errors: book.errors,
@@ -188,7 +194,7 @@ impl Run {
 
     fn recover(&mut self) -> bool {
         let recovered = Rc::new(Cell::new(false));
-        let verifier = Place::Client(CLIENTS + 1).name();
+        let verifier = Place::Client(self.world.clients() + 1).name();
         let (world, done) = (Rc::clone(&self.world), Rc::clone(&recovered));
         self.sim.host(verifier, move || {
             let (world, done) = (Rc::clone(&world), Rc::clone(&done));
@@ -241,9 +247,13 @@ async fn look(world: &Rc<World>) {
             return world.book().violated(wrong);
         }
     }
-    let dfs = world.connect(CLIENTS + 1).await;
-    promises::check(world, &dfs).await;
-    delivery::check(world, &dfs).await;
+    let dfs = world.connect(world.clients() + 1).await;
+    if world.is_shared {
+        shared::check(world, &dfs).await;
+    } else {
+        promises::check(world, &dfs).await;
+        delivery::check(world, &dfs).await;
+    }
     if let Err(wrong) = copies::check(MINIONS).await {
         world.book().violated(wrong);
     }

@@ -7,11 +7,15 @@ use crate::{
     machine::{self, EPOCH},
     masters::Masters,
     names::Names,
+    shared::Model,
 };
-use dfs_client::{Dfs, Journal, NoCache, Successor};
+use dfs_client::{
+    CacheHolder, Dfs, Error, HandoverError, Journal, NoCache, OpenFile, Resumed, Settings,
+    Successor,
+};
 use dfs_host::{
     clock::Clock,
-    disk::{Crash, SimulatedDisk},
+    disk::{Crash, Disk, SimulatedDisk},
 };
 use dfs_minion::daemon::DataDisk;
 use dfs_proto::time::Timestamp;
@@ -31,6 +35,9 @@ use tokio_util::sync::CancellationToken;
 pub(crate) const DISK_BYTES: u64 = 8 << 30;
 /// The restart delay of an exited daemon, modelling its systemd unit.
 pub(crate) const RESTART: Duration = Duration::from_secs(1);
+
+/// The folder of saved changes on a client's disk.
+const UNSENT: &str = "unsent";
 
 /// Identifies a machine by its role.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
@@ -96,6 +103,9 @@ pub(crate) struct World {
     pub(crate) machines: Vec<Machine>,
     /// Whether the run has long outages instead of crashes.
     pub(crate) has_outages: bool,
+    /// Whether the clients work in one tree, with its own faults and oracles.
+    pub(crate) is_shared: bool,
+    shared: RefCell<Model>,
     /// The masters.
     pub(crate) masters: Masters,
     book: RefCell<Book>,
@@ -105,14 +115,15 @@ pub(crate) struct World {
     elapsed: Cell<Duration>,
     awaited: Cell<bool>,
     promised: Cell<bool>,
-    closed: Cell<Option<Place>>,
+    unsent: Cell<Option<Place>>,
     over: Cell<bool>,
     done: Cell<usize>,
 }
 
 impl World {
     /// Creates the machines with empty disks.
-    pub(crate) fn new(masters: usize, minions: usize, clients: usize) -> Rc<World> {
+    pub(crate) fn new(masters: usize, minions: usize, is_shared: bool) -> Rc<World> {
+        let clients = if is_shared { 3 } else { 2 };
         let places = (1..=masters)
             .map(Place::Master)
             .chain((1..=minions).map(Place::Minion))
@@ -126,7 +137,9 @@ impl World {
         Rc::new(World {
             journals: RefCell::default(),
             machines: places.map(machine).collect(),
-            has_outages: below(4) == 0,
+            has_outages: !is_shared && below(4) == 0,
+            is_shared,
+            shared: RefCell::default(),
             masters: Masters::new(masters),
             book: RefCell::default(),
             names: (0..clients).map(|_| RefCell::default()).collect(),
@@ -135,7 +148,7 @@ impl World {
             elapsed: Cell::default(),
             awaited: Cell::default(),
             promised: Cell::default(),
-            closed: Cell::default(),
+            unsent: Cell::default(),
             over: Cell::default(),
             done: Cell::default(),
         })
@@ -156,6 +169,18 @@ impl World {
         self.registers.borrow_mut()
     }
 
+    /// The oracles of the shared tree.
+    pub(crate) fn shared(&self) -> RefMut<'_, Model> {
+        self.shared.borrow_mut()
+    }
+
+    /// Whether a power cut or another client may have caused a client's work to be set aside.
+    pub(crate) fn is_disturbed(&self, client: usize) -> bool {
+        let names = self.names(client);
+        let has_intruder = names.trees.iter().any(|tree| tree.taken.is_some());
+        has_intruder || names.contested_writes > 0 || self.book().cuts > 0
+    }
+
     /// Records a machine's power cut, which may lose unsynced data.
     pub(crate) fn cut(&self, place: Place) {
         // A group acknowledges only what a majority has synced.
@@ -165,6 +190,7 @@ impl World {
         self.book().cut();
         // Data held only by one client was never visible to other clients.
         if !matches!(place, Place::Client(_)) {
+            self.shared().doubt();
             let checked = self.registers().cut(self.elapsed());
             if let Err(wrong) = checked {
                 self.book().violated(wrong);
@@ -222,14 +248,14 @@ impl World {
         self.promised.take()
     }
 
-    /// Records that a client has closed a file in a tree.
-    pub(crate) fn note_closed(&self, client: Place) {
-        self.closed.set(Some(client));
+    /// Records that a client has acknowledged a change that is probably unsent.
+    pub(crate) fn note_unsent(&self, client: Place) {
+        self.unsent.set(Some(client));
     }
 
-    /// The client that has just closed a file in a tree, and probably has deferred changes.
-    pub(crate) fn take_closed(&self) -> Option<Place> {
-        self.closed.take()
+    /// The client that has just acknowledged such a change.
+    pub(crate) fn take_unsent(&self) -> Option<Place> {
+        self.unsent.take()
     }
 
     /// Asks the clients to stop.
@@ -296,46 +322,96 @@ impl World {
 
     /// Continues a client's session or opens a new one, retrying until it succeeds.
     pub(crate) async fn connect(&self, number: usize) -> Dfs {
+        self.connect_for(number, Arc::new(NoCache)).await.0
+    }
+
+    /// Like [`World::connect`], with a cache holder. Also returns the inherited handles and labels.
+    pub(crate) async fn connect_for(
+        &self,
+        number: usize,
+        holder: Arc<dyn CacheHolder>,
+    ) -> (Dfs, Vec<(Arc<OpenFile>, u32)>) {
+        let (dfs, handles) = match self.resume(number, &holder).await {
+            Some(resumed) => {
+                if !resumed.lost.is_empty() {
+                    // No simulated write is too large for the journal.
+                    let wrong = format!(
+                        "rule B: a crash of client-{number} lost bytes of {:?}",
+                        resumed.lost
+                    );
+                    self.book().violated_late(wrong);
+                }
+                for (file, label) in &resumed.handles {
+                    file.record(*label);
+                }
+                resumed.dfs.journal().commit();
+                drop(resumed.detached);
+                (resumed.dfs, resumed.handles)
+            }
+            None => (self.open_session(number, &holder).await, Vec::new()),
+        };
+        let disk: Arc<dyn Disk> = self.machine(Place::Client(number)).disk.clone();
+        disk.create_folder(UNSENT).expect("a client's disk works");
+        (dfs, handles)
+    }
+
+    fn client_settings(&self, number: usize) -> (Settings, Arc<MachineClock>) {
         let machine = self.machine(Place::Client(number));
-        let settings = dfs_client::Settings {
+        let settings = Settings {
             master: self.masters.addresses(),
             host: machine.place.name(),
             purpose: machine.place.name(),
             operation_timeout: Duration::from_secs(20),
-            ..dfs_client::Settings::default()
+            ..Settings::default()
         };
-        let clock = Arc::new(machine.clock.clone());
-        let left = self.journals.borrow_mut().remove(&number);
-        if let Some(file) = left.and_then(|journal| journal.file()?.try_clone().ok()) {
-            let journal = Journal::open(file).expect("is a journal");
+        (settings, Arc::new(machine.clock.clone()))
+    }
+
+    /// Continues from the client's journal, if it has one. After a timeout, another successor tries.
+    async fn resume(&self, number: usize, holder: &Arc<dyn CacheHolder>) -> Option<Resumed> {
+        loop {
+            let left = self.journals.borrow_mut().remove(&number)?;
+            left.freeze();
+            let journal = Journal::open(left.file()?.try_clone().ok()?).expect("is a journal");
             self.journals.borrow_mut().insert(number, journal.clone());
-            let successor = Successor::new(
-                settings.clone(),
-                clock.clone(),
-                Arc::new(NoCache),
+            let (settings, clock) = self.client_settings(number);
+            let successor =
+                Successor::new(settings, clock, holder.clone(), Default::default(), journal);
+            let resumed = successor.expect("has addresses").resume(None).await;
+            self.book()
+                .note(&format!("client-{number} succession"), resumed.is_ok());
+            match resumed {
+                Ok(resumed) => return Some(resumed),
+                Err(HandoverError::Cluster(Error::TimedOut { .. })) => {
+                    tokio::time::sleep(RESTART).await
+                }
+                Err(error) => {
+                    let wrong = format!(
+                        "rule B: client-{number} cannot continue from its journal: {error}"
+                    );
+                    self.book().violated_late(wrong);
+                    self.journals.borrow_mut().remove(&number);
+                }
+            }
+        }
+    }
+
+    async fn open_session(&self, number: usize, holder: &Arc<dyn CacheHolder>) -> Dfs {
+        loop {
+            let journal = Journal::create().expect("has memory");
+            let (settings, clock) = self.client_settings(number);
+            let connected = Dfs::connect_with_journal(
+                settings,
+                clock,
+                holder.clone(),
                 Default::default(),
                 journal.clone(),
             );
-            let resumed = successor.expect("has addresses").resume(None).await;
-            self.book().note("succession", resumed.is_ok());
-            if let Ok(resumed) = resumed {
-                journal.commit();
-                return resumed.dfs;
-            }
-        }
-        loop {
-            let journal = Journal::create().expect("has memory");
-            self.journals.borrow_mut().insert(number, journal.clone());
-            match Dfs::connect_with_journal(
-                settings.clone(),
-                clock.clone(),
-                Arc::new(NoCache),
-                Default::default(),
-                journal,
-            )
-            .await
-            {
-                Ok(dfs) => return dfs,
+            match connected.await {
+                Ok(dfs) => {
+                    self.journals.borrow_mut().insert(number, journal);
+                    return dfs;
+                }
                 Err(error) => tracing::info!(%error, number, "no session"),
             }
             tokio::time::sleep(RESTART).await;

@@ -85,8 +85,10 @@ impl Client {
             }
         };
         let what = format!("write of {value} to register {inode}");
+        self.world.names(self.number).contested_writes += 1;
         match self.finish(&what, write).await {
             Ok(()) => {
+                self.world.names(self.number).contested_writes -= 1;
                 let mut registers = self.world.registers();
                 registers.end(begun, deed, synced, turmoil_now());
             }

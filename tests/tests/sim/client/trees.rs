@@ -24,10 +24,10 @@ pub(crate) const INTRUSION: &[u8] = b"newer work";
 impl Client {
     /// Saves files in a new directory until the first error, and sometimes syncs them.
     pub(super) async fn fill_tree(&mut self) {
-        let (cuts, (number, life)) = (self.world.book().cuts, {
+        let (cuts, number) = (self.world.book().cuts, {
             let mut names = self.world.names(self.number);
             names.next += 1;
-            (names.next, names.life)
+            names.next
         });
         let text = name(&format!("tree{number}"));
         let made = async {
@@ -40,7 +40,7 @@ impl Client {
                 .make(self.home, &text, Make::Directory, 0o755, CALLER)
                 .await?;
             self.dfs.enable_write_behind();
-            // This query delivers a deferred mkdir, whose replay would change the inode's number.
+            // This query delivers a deferred mkdir, which could otherwise be set aside.
             self.dfs.listxattr(made.inode).await.map(|_| made.inode)
         };
         let Ok(directory) = self.finish("mkdir of a tree", made).await else {
@@ -50,13 +50,13 @@ impl Client {
         let tree = Tree {
             directory,
             cuts,
-            life,
             since: self.world.elapsed(),
             number,
             closed: 0,
             acknowledged: 0,
             least: 0,
             taken: None,
+            renamed_before_taken: 0,
         };
         self.world.names(self.number).trees.push(tree);
         let count = 1 + below(20) as u64;
@@ -86,7 +86,7 @@ impl Client {
             .await?;
         self.finish("close in a tree", file.flush()).await?;
         self.world.names(self.number).trees[at].closed = number + 1;
-        self.world.note_closed(Place::Client(self.number));
+        self.world.note_unsent(Place::Client(self.number));
         file.release();
         let saved = name(&number.to_string());
         let renamed = self
@@ -110,7 +110,13 @@ impl Client {
         let Ok(seen) = self.finish("readdir of a tree", listed).await else {
             return;
         };
-        let checked = self.world.names(owner).trees[at].check(before, &seen, self.world.elapsed());
+        let is_disturbed = self.world.is_disturbed(owner);
+        let checked = self.world.names(owner).trees[at].check(
+            before,
+            &seen,
+            self.world.elapsed(),
+            is_disturbed,
+        );
         self.judge(before.cuts, checked);
         let next = seen.len() as u64;
         if next + 1 < before.closed && before.taken.is_none() && below(2) == 0 {
@@ -133,15 +139,21 @@ impl Client {
         };
         if let Ok(bytes) = self.finish("read in a tree", reading).await
             && bytes != content(before.directory, last)
+            && bytes != INTRUSION
         {
             let wrong = format!("file {last} of tree {} is incomplete", before.directory);
             self.judge(before.cuts, Err(wrong));
         }
     }
 
-    /// Takes the name of a file that a fenced client has yet to replay.
+    /// Takes the name of a file that an absent client has yet to send.
     async fn intrude(&self, (owner, at): (usize, usize), number: u64) {
-        let directory = self.world.names(owner).trees[at].directory;
+        let Tree {
+            directory,
+            acknowledged,
+            ..
+        } = self.world.names(owner).trees[at];
+        self.world.names(owner).trees[at].renamed_before_taken = acknowledged;
         self.world.names(owner).trees[at].taken = Some((number, false));
         let intrusion = async {
             let new = name(&format!("new{number}"));
