@@ -5,6 +5,7 @@ mod behind;
 mod bytes;
 mod calls;
 mod coherence;
+mod colleagues;
 mod contention;
 mod fenced;
 mod handoff;
