@@ -51,6 +51,11 @@ enum Failed {
 }
 
 impl Failed {
+    /// Whether the dialer left before the answer, as it does when its request is cancelled.
+    fn is_hangup(&self) -> bool {
+        matches!(self, Failed::Io(error) if error.kind() == io::ErrorKind::BrokenPipe)
+    }
+
     /// Whether this daemon rejected a greeting, or TLS failed. Lost links and stray bytes do not count.
     fn is_refusal(&self) -> bool {
         match self {
@@ -75,6 +80,10 @@ impl Acceptor {
         let exchanged = timeout(HANDSHAKE_TIMEOUT, self.exchange(link)).await;
         let (why, refused) = match exchanged.unwrap_or(Err(Failed::TimedOut)) {
             Ok(accepted) => return accepted,
+            Err(failed) if failed.is_hangup() => {
+                tracing::debug!(from, "the dialer left during the handshake: {failed}");
+                return None;
+            }
             Err(failed) => (failed.to_string(), failed.is_refusal()),
         };
         if self.refusals.lock().is_due(&from, Instant::now()) {

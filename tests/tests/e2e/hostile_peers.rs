@@ -4,7 +4,10 @@
 
 use dfs_host::limits;
 use dfs_hostile::{Random, mutated};
-use dfs_proto::{checksum::Crc32c, wire::PROTOCOL_VERSION};
+use dfs_proto::{
+    checksum::Crc32c,
+    wire::{Greeting, PROTOCOL_VERSION, ServiceKind, dial},
+};
 use dfs_tests::{
     cluster::{Cluster, Shape},
     long,
@@ -305,4 +308,30 @@ fn a_master_survives_malformed_and_stalled_connections() {
 #[test]
 fn a_minion_survives_malformed_and_stalled_connections() {
     strangers(MINION);
+}
+
+#[test]
+fn a_dialer_that_leaves_before_the_welcome_causes_no_warning() {
+    let cluster = Cluster::with_mounts(0);
+    let address = format!("unix:{}/socket", cluster.minion_data(0).display())
+        .parse()
+        .unwrap();
+    let greeting = Greeting {
+        service: ServiceKind::Minion,
+        filesystem: None,
+    };
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    cluster.minions[0].freeze();
+    assert!(
+        runtime
+            .block_on(dial(&address, &greeting, Duration::from_millis(200)))
+            .is_err()
+    );
+    cluster.minions[0].thaw();
+    assert!(
+        runtime
+            .block_on(dial(&address, &greeting, wait::PATIENCE))
+            .is_ok()
+    );
+    cluster.end();
 }
