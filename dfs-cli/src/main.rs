@@ -100,6 +100,8 @@ fn run(line: &Line) -> Result<(), Failure> {
             Command::Mount(args) => local::mount::run(args, identity).await,
             Command::Umount(args) => local::umount::run(args).await,
             Command::Reload(args) => mounts::reload::run(args, &mut out).await,
+            Command::Sync(args) => local::sync::run(args),
+            Command::Conflicts(args) => local::conflicts::run(args, &mut out),
             Command::Bench(args) => bench::run(args, &mut out).await,
             Command::Completions(args) => complete::completions(args, &mut out),
             Command::Candidates(args) => complete::candidates(args, &mut out).await,

@@ -20,8 +20,8 @@ pub enum Error {
         /// The time waited.
         after: Duration,
     },
-    /// The file's lock or unlinked inode ended with its session, or its changes were set aside for a
-    /// replay. Such a handle is unusable until closed. An fsync also reports a conflict with it.
+    /// The file's lock or unlinked inode ended with its session, or its changes were set aside as a
+    /// conflict. Such a handle is unusable until closed. An fsync also reports a conflict with it.
     #[error("inode {0} lost its session, or its changes were set aside; open it again")]
     HandleLost(InodeId),
     /// A change was in flight or unsynced when its session ended: it may have happened or not.

@@ -1,23 +1,29 @@
 //! [`Dfs`], the client's entry point: attributes, open, readdir and statfs.
 
+mod activity;
+pub(crate) mod cache_grant;
 pub(crate) mod directory;
+pub(crate) mod handle;
 pub(crate) mod handover;
 mod lifecycle;
+pub(crate) mod locks;
+mod names;
 pub(crate) mod succession;
 
+use crate::tasks::save::Saver;
 use crate::{
-    acquire,
-    behind::draft,
     cache::relatime,
     cache_holder::CacheHolder,
-    core::Core,
     error::Error,
-    file::File,
-    handle::OpenFile,
+    file::{
+        File, acquire,
+        core::Core,
+        draft,
+        table::{Opening, Table},
+    },
+    fs::handle::OpenFile,
     link::{Reply, Session, Source, Wait, ask},
-    replay::saved::Store,
     settings::Settings,
-    table::{Opening, Table},
     tasks,
 };
 use bytes::Bytes;
@@ -87,7 +93,7 @@ pub struct Dfs {
     pub(crate) table: Arc<Table>,
     space: Arc<Mutex<BTreeMap<InodeId, Space>>>,
     /// The copy of unsent changes on this machine.
-    store: Arc<Store>,
+    saver: Saver,
     stop: Arc<StopOnDrop>,
 }
 
@@ -106,7 +112,7 @@ impl fmt::Debug for Dfs {
 }
 
 impl Dfs {
-    /// Starts a client that does not replay its backlog.
+    /// Starts a client.
     pub(crate) async fn start(
         settings: Settings,
         clock: Arc<dyn Clock>,
@@ -127,12 +133,17 @@ impl Dfs {
     }
 
     fn around(core: Arc<Core>) -> Dfs {
+        let table = Arc::<Table>::default();
         Dfs {
             stop: Arc::new(StopOnDrop(core.master.stopped.clone())),
+            saver: Saver {
+                core: core.clone(),
+                table: table.clone(),
+                store: Arc::default(),
+            },
             core,
-            table: Arc::default(),
+            table,
             space: Arc::default(),
-            store: Arc::default(),
         }
     }
 
@@ -288,7 +299,11 @@ impl Dfs {
         {
             return Ok(attr);
         }
-        match self.table.get(inode) {
+        match self
+            .table
+            .get(inode)
+            .filter(|file| file.check_lost().is_ok())
+        {
             Some(file) => file.setattr(set).await,
             None => learn(self.change(change).await?),
         }
@@ -315,11 +330,13 @@ impl Dfs {
                 draft.defer(change).map(|reply| learn(draft.session, reply))
             })
         };
+        self.core.master.lost.check_program()?;
         if let Some(learned) = attempt() {
             return learned.map(Some);
         }
         Box::pin(acquire::before_change(&self.core, &self.table, change)).await;
         draft::make_room(&self.core, inode).await?;
+        self.core.master.lost.check_program()?;
         attempt().transpose()
     }
 
@@ -340,6 +357,7 @@ impl Dfs {
                     self.core.demand.lock().of(Intent::Read).used(self.now());
                 }
                 let handle = self.handle((file.clone(), seen));
+                file.delivered().await?;
                 let as_it_was = !how.truncate && file.is_leased();
                 let reopen = || self.core.attrs.reopen(inode, self.now());
                 let reopened = match as_it_was.then(reopen).flatten() {

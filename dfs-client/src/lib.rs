@@ -3,29 +3,20 @@
 //! [`Dfs`] has one method per file system call, in terms of inodes, names and bytes. It uses no
 //! FUSE types or errno values, so a mount, a gateway or a tool can build on it.
 
-mod acquire;
-mod activity;
-mod behind;
 mod cache;
-mod cache_grant;
 mod cache_holder;
-mod core;
 mod error;
 mod file;
 mod fs;
-mod handle;
 mod link;
-mod locks;
-mod names;
+mod outbox;
+mod program;
 mod read;
 mod record;
-mod replay;
 mod settings;
-mod table;
 mod tasks;
 mod write;
 
-pub use cache_grant::{CacheGrant, FoundAcl, Kept, absence};
 pub use cache_holder::{CacheHolder, NoCache};
 pub use dfs_host::journal::Journal;
 pub use dfs_proto::wire::Keyring;
@@ -33,13 +24,17 @@ pub use error::{Error, HandoverError};
 pub use file::{Seek, Waiting};
 pub use fs::{
     Dfs, OpenHow, Opened,
+    cache_grant::{CacheGrant, FoundAcl, Kept, absence},
     directory::DirectoryHandle,
+    handle::OpenFile,
     handover::Handover,
+    locks::Locked,
     succession::{Resumed, Successor},
 };
-pub use handle::OpenFile;
+
 pub use link::{ActivitySource, Wait};
-pub use locks::Locked;
+pub use outbox::{SavedChanges, saved_changes};
+pub use program::Program;
 pub use settings::Settings;
 
 // A trait cannot have a deprecated alias, so its released name is a hidden re-export.

@@ -5,7 +5,6 @@
 use bytes::Bytes;
 use dfs_host::journal::{Journal, Recorded, Topic};
 use dfs_proto::{
-    attr::Attr,
     block::Copies,
     id::{FilesystemId, InodeId, SessionId},
     session::{LockWish, batch::Deferred},
@@ -74,8 +73,7 @@ pub(crate) struct Fingerprint {
     pub(crate) attributes: Option<(Timestamp, u32, u16)>,
 }
 
-/// An inode as a change found it. A difference at the replay is the work of another client.
-/// It is also part of the format of saved changes.
+/// An inode as a change of commit a0225a8 found it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seen {
     pub(crate) inode: InodeId,
@@ -88,20 +86,6 @@ pub(crate) struct Seen {
     pub(crate) is_removed: bool,
 }
 
-impl Seen {
-    pub(crate) fn of(attr: &Attr) -> Seen {
-        Seen {
-            inode: attr.inode,
-            version: attr.data_version,
-            truncations: attr.truncations,
-            mode: attr.mode,
-            uid: attr.uid,
-            gid: attr.gid,
-            is_removed: attr.links == 0,
-        }
-    }
-}
-
 /// Everything but the session.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Record {
@@ -112,7 +96,7 @@ pub(crate) enum Record {
         unless: Option<Fingerprint>,
         refuses_name: bool,
     },
-    /// An unapplied change, with its position in the window and its subject.
+    /// An unapplied change of commit a0225a8.
     Deferred {
         number: u64,
         subject: Seen,
@@ -121,13 +105,15 @@ pub(crate) enum Record {
         content: Option<(Bytes, Option<Copies>)>,
         needs_sync: bool,
     },
-    /// The ticket of the batch that ends with change `last`.
+    /// The batch in flight of commit a0225a8.
     Batch {
         sequence: u64,
         last: u64,
     },
     /// Acknowledged changes are neither at the master nor in the journal (J5).
     Unrecorded,
+    /// A folder of conflicts that has changes of this client.
+    SetAside(InodeId),
 }
 
 impl Topic for Record {

@@ -3,16 +3,21 @@
 //!
 //! All tasks stop with the client.
 
-mod resume;
+pub(crate) mod late;
+pub(crate) mod resume;
+pub(crate) mod save;
+mod send;
+mod window;
 
-use self::resume::{move_files, next_session};
+use self::resume::next_session;
 use crate::{
-    acquire, behind,
-    core::Core,
     error::Error,
-    file::File,
+    file::{
+        File, acquire,
+        core::Core,
+        table::{CLOSE_DELAY, IDLE_SCAN_INTERVAL, Table, scan_interval},
+    },
     link::{Session, Tally},
-    table::{CLOSE_DELAY, IDLE_SCAN_INTERVAL, Table, scan_interval},
 };
 use dfs_proto::{
     change::{ACCESSES_MAX, Change},
@@ -64,9 +69,7 @@ impl StaleCache {
         if session.ended.is_cancelled() {
             return;
         }
-        if table.all().iter().any(|file| file.is_between_sessions()) {
-            move_files(core, table, session).await;
-        }
+        continue_files(core, table, session).await;
         handle_events(
             core,
             table,
@@ -109,8 +112,9 @@ pub(crate) fn start(
     );
     spawn(age(core.clone(), table.clone()).boxed());
     spawn(close(core.clone(), table.clone()).boxed());
-    spawn(async move { behind::tasks::run(&c, &t).await }.boxed());
+    spawn(async move { window::run(&c, &t).await }.boxed());
     spawn(sync(core.clone()).boxed());
+    spawn(return_locks(table.clone()).boxed());
     spawn(seek_master(core.clone()).boxed());
     spawn(visit(core.clone()).boxed());
     spawn(access(core.clone()).boxed());
@@ -144,14 +148,29 @@ async fn watch(core: Arc<Core>, table: Arc<Table>, first: Arc<Session>, stale: O
             () = renew(&core, &table, &session, after, losses.clone()) => {}
         }
     }
+    let (backlog, mut revision) = (&core.master.backlog, 0);
     loop {
+        if session.ended.is_cancelled() {
+            (session, after) = (next_session(&core, &table, &session).await, 0);
+        }
         losses.mark_unchanged();
         if let Some(grant) = core.master.take_grant() {
             core.minions.learn(grant.roster);
         }
+        if std::mem::replace(&mut revision, backlog.revision()) != revision
+            || backlog.is_interrupted()
+        {
+            tokio::select! {
+                biased;
+                () = continue_files(&core, &table, &session) => continue,
+                () = renew(&core, &table, &session, after, losses.clone()) => {}
+            }
+        }
         let reply = tokio::select! {
+            biased;
+            () = backlog.until(|backlog| backlog.revision() != revision) => continue,
+            () = session.ended.cancelled() => continue,
             reply = core.master.events(&session, after) => reply,
-            () = session.ended.cancelled() => Err(Error::SessionLost),
         };
         match reply {
             Ok(Events { last, events, .. }) => {
@@ -160,28 +179,29 @@ async fn watch(core: Arc<Core>, table: Arc<Table>, first: Arc<Session>, stale: O
                 tokio::select! {
                     () = handle_events(&core, &table, (&session, last), events, losses.clone()) => {}
                     () = renew(&core, &table, &session, after, losses.clone()) => {}
-                    () = behind::tasks::limit_recall(&core, &session) => {}
+                    () = window::limit_recall(&core, &session) => {}
                 }
                 core.master.note_heard(&session, last);
                 after = last;
             }
-            Err(_) if session.ended.is_cancelled() => {
-                let old = session;
-                session = next_session(&core, &table).await;
-                after = 0;
-                if session.id != old.id {
-                    tokio::select! {
-                        () = move_files(&core, &table, &session) => {}
-                        () = renew(&core, &table, &session, after, losses.clone()) => {}
-                    }
-                }
-            }
+            Err(_) if backlog.is_interrupted() => {}
             Err(error) => {
                 tracing::debug!("event poll failed: {error}");
                 core.master.masters().pause(RECONNECT_INTERVAL).await;
             }
         }
     }
+}
+
+/// Brings the open files up to the backlog's round, unless the session ends first.
+async fn continue_files(core: &Core, table: &Table, session: &Arc<Session>) {
+    let work = async {
+        while core.master.backlog.is_interrupted() {
+            resume::complete_round(core, table, session).await;
+        }
+        resume::resume_files(core, table, session).await;
+    };
+    session.ended.run_until_cancelled(work).await;
 }
 
 /// Releases the locks of closed handles on the files that other sessions contend for.
@@ -237,7 +257,7 @@ async fn renew(
 /// them.
 async fn commit_all(core: &Core, table: &Table, (session, last): (&Session, u64), until: Instant) {
     core.blocks.probe_chains();
-    behind::tasks::release(session, None).await;
+    window::release(session, None).await;
     let files = table.all();
     files.iter().for_each(|file| file.claim_is_over());
     join_all(files.iter().map(|file| file.commit_all(until))).await;
@@ -303,7 +323,7 @@ async fn handle_events(
     let recalled = recalls.iter().map(|recall| recall.inode);
     let recalled: Vec<InodeId> = recalled.chain(shares.iter().map(|share| share.0)).collect();
     acquire::yield_to_visitor(core, table, session, &recalled);
-    behind::tasks::release(session, Some(&recalled)).await;
+    window::release(session, Some(&recalled)).await;
     let (mut file_recalls, with_bytes) = begin_recalls(table, &recalls, shares);
     if all {
         commit_all(core, table, (session, last), until).await;
@@ -430,6 +450,21 @@ async fn age(core: Arc<Core>, table: Arc<Table>) {
     }
 }
 
+/// Ends idle delegations of locks. Another client's next lock would otherwise end a paused session.
+async fn return_locks(table: Arc<Table>) {
+    loop {
+        sleep(VISIT_INTERVAL).await;
+        let files = table.all();
+        join_all(
+            files
+                .iter()
+                .filter(|file| file.locks.take_idle())
+                .map(|file| file.give_up_locks()),
+        )
+        .await;
+    }
+}
+
 /// Answers recalls of space grants: starts a flush of all files, and returns the unspent credit.
 async fn return_space(core: Arc<Core>) {
     loop {
@@ -453,6 +488,8 @@ async fn close(core: Arc<Core>, table: Arc<Table>) {
         let mut next = Some(CLOSE_DELAY);
         while let Some(pause) = next {
             sleep(pause).await;
+            // The leases protect late changes until their delivery.
+            core.master.backlog.until_clear_for(&[]).await;
             // Rate-limited, because it scans all files.
             if core.now() > renewed + IDLE_SCAN_INTERVAL {
                 table.renew(&core);

@@ -11,6 +11,7 @@ use crate::{
     metrics::{Metrics, Verb},
 };
 use dfs_client::Error;
+use dfs_client::Program;
 use dfs_host::{
     board::{Board, Row},
     monitor::Operation,
@@ -51,6 +52,7 @@ refuse!(
     ReplyDirectoryPlus,
     ReplyEmpty,
     ReplyEntry,
+    ReplyIoctl,
     ReplyLock,
     ReplyLseek,
     ReplyOpen,
@@ -134,8 +136,7 @@ impl Answers {
         }
         let (row, tasks) = (self.unanswered(request), self.tasks.clone());
         tasks.fetch_add(1, Ordering::Relaxed);
-        self.runtime.spawn(async move {
-            let outcome = tokio::time::timeout(deadline, &mut work).await;
+        self.runtime.spawn(Program::carry(async move { let outcome = tokio::time::timeout(deadline, &mut work).await;
             metrics.record(request, since.elapsed());
             match outcome {
                 Ok(Ok(value)) => done(reply, value),
@@ -150,8 +151,7 @@ impl Answers {
                     let _ = work.await;
                 }
             }
-            tasks.fetch_sub(1, Ordering::Release);
-        });
+            tasks.fetch_sub(1, Ordering::Release); }));
     }
 }
 

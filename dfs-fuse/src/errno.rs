@@ -58,6 +58,7 @@ fn of_refusal(refusal: &FsError) -> Errno {
         FsError::CrossesQuota => Errno::EXDEV,
         FsError::NoDefaultAcl | FsError::Denied(_) => Errno::EACCES,
         FsError::SessionEnded(_)
+        | FsError::Lapsed
         | FsError::AnswerDropped(_)
         | FsError::TooManyOutstanding
         | FsError::ContentMoved { .. }

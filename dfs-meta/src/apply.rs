@@ -28,6 +28,7 @@ use crate::{
         txn::{Direction, Rows, Tables, Txn},
     },
 };
+use crate::{late, operate::lapse};
 use dfs_proto::{
     attr::FileKind,
     change::{Change, Changed},
@@ -111,16 +112,19 @@ impl Machine {
                 } => {
                     let ends = *change == Change::EndSession;
                     return once(txn, *ticket, index, ends, |txn| {
+                        lapse::admit(txn, *ticket, change)?;
                         operate(txn, now, ticket.session, change, grant)
                     });
                 }
                 Act::Batch(ticket, changes) => {
                     return once(txn, *ticket, index, false, |txn| {
+                        lapse::check(txn, *ticket)?;
                         batch::apply(txn, now, ticket.session, changes)
                     });
                 }
                 Act::Hold(ticket, intent, inodes) => {
                     return once(txn, *ticket, index, false, |txn| {
+                        lapse::check(txn, *ticket)?;
                         open::hold_all(txn, ticket.session, *intent, inodes).map(Changed::Held)
                     });
                 }
@@ -245,7 +249,10 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             host,
             purpose,
         } => session::begin(txn, now, *session, host, purpose).map(|()| Outcome::Done),
-        Act::EndSession { session } => session::end(txn, now, *session).map(|()| Outcome::Done),
+        Act::EndSession { session } => lapse::fence(txn, now, *session).map(|()| Outcome::Done),
+        Act::Late(session, change) => {
+            late::apply(txn, now, *session, change).map(|()| Outcome::Done)
+        }
         Act::Dormant(id, is) => session::set_dormant(txn, *id, *is).map(|()| Outcome::Done),
         Act::ShortenLeases(id) => session::shorten_leases(txn, *id).map(|()| Outcome::Done),
         Act::RegisterMinion(registration) => register(txn, registration),
@@ -267,10 +274,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             rows_max,
         } => collect_garbage(txn, now, *before, (*blocks_max, *rows_max)),
         Act::Quota { .. } | Act::Policy { .. } => rule(txn, act).map(|()| Outcome::Done),
-        Act::Count { entries_max } => {
-            let more = policy::step::step(txn, *entries_max)? == 0;
-            Ok(Outcome::Counted { more })
-        }
+        Act::Count { entries_max } => count(txn, *entries_max),
         Act::Punch { blocks } => {
             Ok(fragmentation::decide(txn, now, blocks).map(|()| Outcome::Done)?)
         }
@@ -289,6 +293,11 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),
         Act::Change { .. } | Act::Batch(..) | Act::Hold(..) => unreachable!("these have tickets"),
     }
+}
+
+fn count(txn: &mut Txn<'_>, entries_max: u32) -> Result<Outcome, FsError> {
+    let more = policy::step::step(txn, entries_max)? == 0;
+    Ok(Outcome::Counted { more })
 }
 
 /// Sets or removes a directory's quota or policy.

@@ -23,6 +23,11 @@ use dfs_proto::{
     time::Timestamp,
     view::Limits,
 };
+use dfs_proto::{
+    change::{FileCommit, Make},
+    name::Name,
+    session::late::{Late, Stamp},
+};
 use dfs_trust::IdentityId;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -226,6 +231,66 @@ pub enum Act {
     Hold(Ticket, Intent, Vec<InodeId>),
     /// Changes maintenance times, stored tokens, schedules or the event log.
     Machines(MachinesChange),
+    /// Takes a session's leases, or delivers the late changes that it sends. Returns `Done`.
+    Late(SessionId, LateChange),
+}
+
+/// A step on the way of late changes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum LateChange {
+    /// Refuses the session's changes until it resumes.
+    Lapse,
+    /// Applies the groups before the first one that meets newer work.
+    Apply(Box<Late>),
+    /// Stores the other changes for their writers.
+    SetAside(Box<Delivery>),
+}
+
+/// The files that stand for late changes which are set aside.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Delivery {
+    /// The request, without its steps and places.
+    pub late: Late,
+    /// The numbers of the first and the last step.
+    pub numbers: (u64, u64),
+    /// The name of the directory of conflicts.
+    pub top: Name,
+    /// The new folders in that directory.
+    pub folders: Vec<Folder>,
+    /// Fresh inode ids.
+    pub ids: Vec<Range<u64>>,
+}
+
+/// One writer's part of a [`Delivery`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Folder {
+    /// The folder's name.
+    pub name: Name,
+    /// The writer's user and group.
+    pub owner: (u32, u32),
+    /// A sentence for the alarm.
+    pub summary: String,
+    /// The content, each directory before its entries.
+    pub items: Vec<Item>,
+}
+
+/// An inode in a [`Folder`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Item {
+    /// The names below the folder.
+    pub path: Vec<Name>,
+    /// The kind of inode.
+    pub what: Make,
+    /// The permission bits.
+    pub mode: u16,
+    /// The owner and the group.
+    pub owner: (u32, u32),
+    /// The modification time.
+    pub mtime: Timestamp,
+    /// The file on which the commits build, and whether the writer may read it.
+    pub base: Option<(Stamp, bool)>,
+    /// The late bytes.
+    pub commits: Vec<FileCommit>,
 }
 
 /// A step of a compaction.
@@ -305,6 +370,7 @@ impl Command {
             | Act::Policy { .. }
             | Act::Trust(..)
             | Act::Machines(_)
+            | Act::Late(..)
             | Act::Fix(_) => true,
             Act::Change { change, .. } => {
                 matches!(change, Change::Sync | Change::Commit { durable: true, .. })

@@ -13,6 +13,7 @@ pub mod history;
 #[cfg(any(test, fuzzing))]
 pub mod hostile;
 pub mod identity;
+pub mod late;
 pub mod locks;
 pub mod machines;
 pub mod namespace;

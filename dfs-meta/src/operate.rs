@@ -1,7 +1,9 @@
 //! Dispatches each client change to the function that applies it.
 
 pub mod batch;
+pub mod lapse;
 
+use crate::namespace::outbox;
 use crate::{
     blocks::{allocate, commit, range, seal},
     command::Grant,
@@ -67,24 +69,7 @@ pub fn operate(
             open::open(txn, now, session, *inode, *truncate, *kill_privileges).map(Changed::Opened)
         }
         Change::Close { inodes } => open::close(txn, now, session, inodes).map(|()| Changed::Done),
-        Change::Allocate { inode, .. } => match grant {
-            Grant::Block {
-                block,
-                replicas,
-                copies,
-                wants,
-            } => {
-                let place = allocate::allocate(txn, session, *block, replicas, *wants)?;
-                // The file's policy may have changed since the grant. A deleted file gets no more
-                // bytes.
-                if let Some(row) = txn.row::<InodeRow>(*inode)? {
-                    want(txn, *block, row.policy)?;
-                }
-                let copies = *copies;
-                Ok(Changed::Placed { place, copies })
-            }
-            _ => Err(no_grant("block")),
-        },
+        Change::Allocate { inode, .. } => place(txn, session, *inode, grant),
         Change::Commit { files, synced, .. } => {
             commit::commit(txn, now, session, files, synced, growth(grant)).map(Changed::Committed)
         }
@@ -93,6 +78,7 @@ pub fn operate(
         }
         Change::LeaseIds => lease_ids(txn, session, grant),
         Change::Sync => Ok(Changed::Done),
+        Change::Outbox(change) => lapse::report(txn, now, session, *change).map(|()| Changed::Done),
         Change::Reset { locks } => session::reset(txn, now, session, locks).map(|()| Changed::Done),
         Change::EndSession => session::end(txn, now, session).map(|()| Changed::Done),
         Change::Fallocate { .. } | Change::CloneRange { .. } => ranges(txn, now, session, change),
@@ -251,6 +237,7 @@ fn lease_ids(txn: &mut Txn<'_>, session: SessionId, grant: &Grant) -> Result<Cha
         return Err(no_grant("ids"));
     };
     session::replace_ids(txn, session, Some(ids.clone()))?;
+    outbox::edit(txn, session, |row| outbox::lease_ids(row, ids.clone()))?;
     Ok(Changed::Ids(ids.clone()))
 }
 
@@ -271,4 +258,28 @@ fn growth(grant: &Grant) -> Growth {
         Grant::Refill => Growth::Counted,
         _ => Growth::Limited,
     }
+}
+
+fn place(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    inode: InodeId,
+    grant: &Grant,
+) -> Result<Changed, FsError> {
+    let Grant::Block {
+        block,
+        replicas,
+        copies,
+        wants,
+    } = grant
+    else {
+        return Err(no_grant("block"));
+    };
+    let place = allocate::allocate(txn, session, *block, replicas, *wants)?;
+    // The file's policy may have changed since the grant. A deleted file gets no more bytes.
+    if let Some(row) = txn.row::<InodeRow>(inode)? {
+        want(txn, *block, row.policy)?;
+    }
+    let copies = *copies;
+    Ok(Changed::Placed { place, copies })
 }

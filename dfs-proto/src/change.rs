@@ -452,6 +452,8 @@ pub enum Change {
         /// The locks that replace all of the session's.
         locks: Vec<(InodeId, LockWish)>,
     },
+    /// Reports on the session's unsent changes. Returns `Done`. Needs revision 5.
+    Outbox(crate::session::OutboxChange),
 }
 
 impl Change {

@@ -163,6 +163,9 @@ pub enum FsError {
     /// The caller's identity may not make this call; the text gives the reason. Retrying is futile.
     #[error("permission denied: {0}")]
     Denied(String),
+    /// The master has taken leases from the silent session, which must resume before it continues.
+    #[error("the session's leases have lapsed")]
+    Lapsed,
 }
 
 /// An error returned by a minion.

@@ -130,6 +130,9 @@ pub fn masters_of(source: &str) -> String {
     }
 }
 
+/// The ioctl on any directory of a mount that makes all its changes durable: `_IO('d', 0xf5)`.
+pub const SYNC_IOCTL: u32 = 0x64f5;
+
 #[cfg(test)]
 mod tests {
     use super::*;

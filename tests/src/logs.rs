@@ -44,14 +44,15 @@ pub const MOUNT_DOWN: &[&str] = &[
     "order failed",
 ];
 
-/// A living mount loses its session and its locks, and replays its unsent changes.
+/// A living mount loses its session and its locks, and sends its changes late.
 pub const SESSION_LOST: &[&str] = &[
     "session ended",
     "open file lost",
     "written bytes are lost",
-    "deferred changes are set aside",
+    "deferred changes will be sent late",
     "unsent changes cannot be",
-    "conflicts with newer work",
+    "are set aside",
+    "wait on this machine",
     "cannot open a session; retrying",
     "deferred changes cannot be sent; retrying",
     "cannot be flushed; retrying",

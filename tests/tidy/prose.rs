@@ -54,7 +54,7 @@ const RELEASED: &[(&str, &[&str])] = &[
     // Deprecated aliases in the client's API.
     ("Audience", &["dfs-client/src/lib.rs"]),
     ("Vouch", &["dfs-client/src/lib.rs"]),
-    ("vouch", &["dfs-client/src/cache_grant.rs"]),
+    ("vouch", &["dfs-client/src/fs/cache_grant.rs"]),
 ];
 
 /// The test that compiles against the released API.

@@ -9,7 +9,15 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Maintain", &["machine", "disk", "master", "minion"]),
     (
         "Mount",
-        &["mount", "umount", "mounts", "reload", "kubernetes"],
+        &[
+            "mount",
+            "umount",
+            "mounts",
+            "reload",
+            "sync",
+            "conflicts",
+            "kubernetes",
+        ],
     ),
     (
         "Inspect",

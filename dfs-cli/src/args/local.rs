@@ -1,6 +1,6 @@
 //! Arguments of the commands about this machine's mounts.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use dfs_host::settings::{parse_duration, parse_timeout};
 use std::{path::PathBuf, time::Duration};
 
@@ -64,4 +64,41 @@ pub(crate) struct Reload {
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SyncMount {
+    /// A path in the mount [default: every mount of this machine]
+    pub(crate) dir: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Conflicts {
+    #[command(subcommand)]
+    pub(crate) settle: Option<Settle>,
+    /// A path in the mount [default: the current mount, or else every mount of this machine]
+    pub(crate) dir: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Settle {
+    /// Move files that were set aside to their places
+    Take {
+        /// Files that `dfs conflicts` lists, or their folders
+        #[arg(required = true)]
+        paths: Vec<PathBuf>,
+        /// Overwrite the files that are in those places now
+        #[arg(long)]
+        replace: bool,
+    },
+    /// Remove files that were set aside
+    Discard {
+        /// Files that `dfs conflicts` lists, or their folders
+        #[arg(required = true)]
+        paths: Vec<PathBuf>,
+    },
 }

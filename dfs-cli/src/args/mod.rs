@@ -23,7 +23,7 @@ pub(crate) use files::{
 };
 pub(crate) use history::{History, Snapshot, Undo};
 pub(crate) use kubernetes::Kubernetes;
-pub(crate) use local::{Mount, Mounts, Reload, Umount};
+pub(crate) use local::{Conflicts, Mount, Mounts, Reload, Settle, SyncMount, Umount};
 pub(crate) use machines::{Away, CanStop, Disk, DiskNamed, Events, MachineNamed, Machines, Retire};
 pub(crate) use master::Master;
 pub(crate) use masters::{MasterNamed, Masters};
@@ -179,6 +179,12 @@ pub(crate) enum Command {
     ///
     /// Programs pause for a moment. A refusal names its reason, and the mount works as before.
     Reload(Reload),
+    /// Make all changes of a mount durable; a bare `sync` does not reach dfs
+    ///
+    /// Fails if a change is lost, is set aside, or cannot reach the cluster.
+    Sync(SyncMount),
+    /// List late changes that met newer work, and take or discard them
+    Conflicts(Conflicts),
     /// Print the manifests of the Kubernetes driver, for `kubectl apply -f -`
     ///
     /// The first run creates the directory of the volumes, and two identities that are limited to it.

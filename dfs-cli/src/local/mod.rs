@@ -1,4 +1,6 @@
-//! The commands that start and stop this machine's mounts.
+//! The commands that start, stop and settle this machine's mounts.
 
+pub(crate) mod conflicts;
 pub(crate) mod mount;
+pub(crate) mod sync;
 pub(crate) mod umount;

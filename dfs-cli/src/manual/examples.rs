@@ -126,6 +126,19 @@ pub(super) const EXAMPLES: &[Example] = &[
         "Move all mounts of this machine to the installed program.",
     ),
     (
+        "dfs sync /mnt/dfs",
+        "Make all changes durable, before a script removes their source.",
+    ),
+    ("dfs conflicts", "List your files that were set aside."),
+    (
+        "dfs conflicts take /mnt/dfs/dfs-conflicts/laptop-1000",
+        "Move those files to their places, where these are free.",
+    ),
+    (
+        "dfs conflicts discard /mnt/dfs/dfs-conflicts/laptop-1000",
+        "Remove those files.",
+    ),
+    (
         "sudo dfs kubernetes --image registry.example/dfs:0.2.0",
         "Print the driver's manifests.",
     ),

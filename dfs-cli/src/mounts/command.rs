@@ -36,7 +36,12 @@ pub(crate) async fn run(args: &args::Mounts, out: &mut dyn Write) -> Result<(), 
             .map(|(mount, state)| render(mount, state))
             .collect(),
     };
-    write!(out, "{text}").map_err(machine("print"))
+    let saved = if args.json {
+        String::new()
+    } else {
+        super::saved::text()
+    };
+    write!(out, "{text}{saved}").map_err(machine("print"))
 }
 
 /// Describes the pending requests of the mount at `point`, and the causes of their waits. `inode`

@@ -8,6 +8,7 @@ mod command;
 pub(crate) mod daemon;
 pub(crate) mod relay;
 pub(crate) mod reload;
+pub(crate) mod saved;
 
 pub(crate) use {
     ask::{State, ask},

@@ -62,7 +62,7 @@ pub(crate) async fn run(args: &args::Reload, out: &mut dyn Write) -> Result<(), 
 }
 
 /// The mount that contains `dir`, or all of them without their bind mounts.
-fn chosen(dir: Option<&Path>) -> Result<Vec<Mount>, Failure> {
+pub(crate) fn chosen(dir: Option<&Path>) -> Result<Vec<Mount>, Failure> {
     let mut all = super::all().map_err(machine("read the mounts of this machine"))?;
     let Some(dir) = dir else {
         let mut devices = BTreeSet::new();

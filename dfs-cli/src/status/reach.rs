@@ -5,8 +5,12 @@ use dfs_host::report::{probe_all, reach_alarm};
 use dfs_proto::service::{Fleet, Status};
 
 /// Fetches the leader's findings, and adds an alarm for each further minion that is out of reach.
+/// Also adds those about the changes that are saved on this machine.
 pub(crate) async fn check_reach(admin: &Admin, status: &mut Status) -> Fleet {
     let mut fleet = admin.fleet().await.unwrap_or_default();
+    status
+        .alarms
+        .extend(crate::mounts::saved::alarms(Some(status.filesystem)));
     // A user without a key cannot dial the minions.
     if admin.relayed.is_some() {
         return fleet;

@@ -99,7 +99,11 @@ impl File {
             .await;
         self.or_drop_batches(drained, None)?;
         loop {
-            let next = self.state.lock().next(moved.as_ref());
+            self.settled().await?;
+            let (next, round) = {
+                let state = self.state.lock();
+                (state.next(moved.as_ref()), state.round)
+            };
             let proposal = match next {
                 Next::Nothing => return over_quota.map_or(Ok(any), Err),
                 Next::Propose(proposal) => proposal,
@@ -118,18 +122,22 @@ impl File {
                 }
                 Next::Move(bytes, version) => {
                     let sent = self.send_inline(bytes).await;
-                    moved = Some((self.or_drop_batches(sent, None)?, version));
+                    moved = self
+                        .or_drop_batches(sent, None)?
+                        .map(|sent| (sent, version));
                     continue;
                 }
             };
-            let checked = self.check_overtaken().await;
-            self.or_drop_batches(checked, Some(proposal.upto))?;
-            let outcome = self.propose(&proposal, &synced_first, durable).await;
+
+            let outcome = self
+                .propose((&proposal, round), &synced_first, durable)
+                .await;
             match outcome {
                 Ok(()) => {
                     any = true;
                     moved = None;
                 }
+                Err(_) if round != self.core.master.backlog.round() => moved = None,
                 Err(error) if is_quota(&error) => {
                     // Writes that do not grow the file proceed.
                     self.met_quota(&error, proposal.upto);
@@ -147,7 +155,7 @@ impl File {
                     });
                     self.or_drop_batches(fixed, Some(proposal.upto))?;
                 }
-                Err(error) => return self.or_drop_batches(Err(error), Some(proposal.upto)),
+                failed => _ = self.or_drop_batches(failed, Some(proposal.upto))?,
             }
         }
     }
@@ -180,24 +188,9 @@ impl File {
         Ok(())
     }
 
-    /// Moves the uncommitted data to the backlog if another client has changed or removed the file
-    /// since a recall stopped waiting for that data.
-    async fn check_overtaken(&self) -> Result<(), Error> {
-        let Some(base) = self.state.lock().overtaken.filter(|base| !base.is_removed) else {
-            return Ok(());
-        };
-        self.refresh().await?;
-        let now = self.state.lock().committed.attr.clone();
-        if now.data_version == base.version && now.links > 0 {
-            return Ok(());
-        }
-        self.lose();
-        Err(Error::HandleLost(self.inode))
-    }
-
     async fn propose(
         self: &Arc<Self>,
-        proposal: &Proposal,
+        (proposal, round): (&Proposal, u64),
         first: &[(BlockId, u32)],
         durable: bool,
     ) -> Result<(), Error> {
@@ -213,8 +206,12 @@ impl File {
             durable,
         };
         let session = self.session();
-        let reply = self.core.master.change(&session, change).await?;
-        let Reply { source, answer, .. } = reply;
+        self.note_committing(&proposal.commit, proposal.upto);
+        let Reply { source, answer, .. } = self
+            .core
+            .master
+            .change_in((&session, round), &change)
+            .await?;
         let Changed::Committed(attrs) = answer else {
             return Err(Error::Unfitting("to Commit".to_owned()));
         };
@@ -231,28 +228,27 @@ impl File {
             .extents
             .iter()
             .any(|one| one.range().end > attr.size);
-        if is_clipped && !self.state.lock().is_mapped {
-            self.core.attrs.learn(&attr, source, self.core.now());
-            self.lose();
-            return Err(Error::HandleLost(self.inode));
+        if is_clipped && self.state.lock().is_claimed {
+            self.core.master.interrupt(&session);
+            self.state.lock().base.stamp.version = None;
         }
-        self.committed(proposal, &attr, source);
+        self.committed((proposal, round), &attr, source);
         Ok(())
     }
 
     /// Applies an accepted commit to the local state.
-    fn committed(&self, proposal: &Proposal, attr: &Attr, source: Source) {
+    fn committed(&self, (proposal, round): (&Proposal, u64), attr: &Attr, source: Source) {
         let mut state = self.state.lock();
+        if round != self.core.master.backlog.round() {
+            // The late changes repeat these bytes, because they build on the file before them.
+            return;
+        }
         let mut reported = state.committed.attr.clone();
         state.buffer.overlay(&mut reported);
         let base = state.committed.attr.data_version;
-        let done = state.buffer.pop_committed(proposal.upto);
+        let mut done = state.buffer.pop_committed(proposal.upto);
         state.note_sent();
-        let is_unsent = !state.buffer.is_empty();
-        state.overtaken.take_if(|_| !is_unsent);
-        if let Some(overtaken) = &mut state.overtaken {
-            overtaken.version += 1;
-        }
+
         if state.committed.is_next(attr) {
             proposal.apply(&mut state.committed, &done);
         } else if attr.data_version > base {
@@ -267,6 +263,10 @@ impl File {
             state.durability.prune(|block| self.core.blocks.has(block));
         }
         state.committed.update(attr, source.index);
+        state.base.stamp.committing = None;
+        self.set_base(&mut state);
+        // A recall may end now, and a repeated write would then replace another client's.
+        done.iter_mut().for_each(|batch| batch.records.clear());
         let now = self.core.now();
         self.core.attrs.learn_own(attr, base, source, now);
         drop(state);
@@ -311,20 +311,21 @@ impl File {
         }
     }
 
-    /// After a refusal, drops the batches up to `upto`, or the first one for `None`. A timeout and
-    /// the end of the session retain them.
-    fn or_drop_batches<T>(&self, outcome: Result<T, Error>, upto: Option<u64>) -> Result<T, Error> {
+    /// After a refusal, drops the batches up to `upto`, or the first one for `None`. A timeout
+    /// retains them. Returns `None` if they have become late changes.
+    fn or_drop_batches<T>(
+        &self,
+        outcome: Result<T, Error>,
+        upto: Option<u64>,
+    ) -> Result<Option<T>, Error> {
         let Err(error) = &outcome else {
-            return outcome;
+            return outcome.map(Some);
         };
         let mut state = self.state.lock();
-        if state.session.ended.is_cancelled() || state.errors.is_lost() {
-            let is_unsent = !state.buffer.is_empty();
-            drop(state);
-            if is_unsent {
-                self.lose();
-            }
-        } else if matches!(error, Error::TimedOut { .. }) {
+        if self.is_late(&state) || *error == Error::SessionLost {
+            return Ok(None);
+        }
+        if matches!(error, Error::TimedOut { .. }) {
             state.buffer.start_aging();
             drop(state);
             self.core.note_dirty(self.inode);
@@ -339,7 +340,7 @@ impl File {
             }
         }
         self.progress.notify_waiters();
-        outcome
+        outcome.map(Some)
     }
 }
 

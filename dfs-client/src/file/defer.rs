@@ -5,8 +5,8 @@
 
 use super::state::{Content, File, Stage, State};
 use crate::{
-    behind::draft::{self, DEFERRED_BYTES_MAX, Draft},
     cache::Extents,
+    file::draft::{self, DEFERRED_BYTES_MAX, Draft},
     write::Sent,
 };
 use bytes::Bytes;
@@ -21,7 +21,11 @@ use std::collections::BTreeMap;
 impl File {
     /// Defers the commit of all dirty data if possible. Returns whether nothing is left to flush.
     pub(crate) fn defer_flush(&self) -> bool {
-        !self.is_unsent() || draft::attempt(&self.core, |draft| self.defer_commit(draft)).is_some()
+        let is_sent = {
+            let state = self.state.lock();
+            state.buffer.is_empty() && !state.is_collected
+        };
+        is_sent || draft::attempt(&self.core, |draft| self.defer_commit(draft)).is_some()
     }
 
     fn defer_commit(&self, draft: &mut Draft<'_>) -> Option<()> {
@@ -33,7 +37,7 @@ impl File {
         }
         let is_ready = self.core.blocks.is_ready(draft.session, file.policy);
         let mut state = self.state.lock();
-        if !state.can_defer(&file, is_ready) {
+        if self.is_late(&state) || !state.can_defer(&file, is_ready) {
             return None;
         }
         let (end, base) = (state.buffer.end(), file.data_version);
@@ -76,10 +80,12 @@ impl File {
             bytes,
         };
         let (mode, space) = (file.mode, std::mem::take(&mut batch.charges));
-        let (attr, source) = draft.defer_commit((file, end), commit, whole, space);
+        let (attr, source) =
+            draft.defer_commit((file, end), commit, whole, (space, state.base.writer));
         state.committed.attr.clone_from(&attr);
         state.committed.deferred = source.deferred;
         state.note_sent();
+        self.note_base(&mut state);
         self.core
             .attrs
             .learn_own(&attr, base, source, self.core.now());
@@ -122,6 +128,7 @@ impl File {
             state.committed.deferred = 0;
             let committing = !state.buffer.batches().is_empty();
             state.committed.observe(attr, index, committing);
+            self.note_base(&mut state);
         }
     }
 }
@@ -131,9 +138,7 @@ impl State {
     /// a small file that is in memory. The latter needs a block that `is_ready`.
     fn can_defer(&self, file: &Attr, is_ready: bool) -> bool {
         let (buffer, committed) = (&self.buffer, &self.committed);
-        let is_current = !committed.stale
-            && committed.attr.data_version == file.data_version
-            && self.overtaken.is_none();
+        let is_current = !committed.stale && committed.attr.data_version == file.data_version;
         let is_alone = buffer.batches().is_empty() && !buffer.is_empty();
         let stays_inline = self.size() <= u64::from(INLINE_BYTES_MAX);
         // `sed -i` changes the owner, which commits, before it writes the rest.

@@ -5,12 +5,14 @@
 
 use super::state::File;
 use crate::{error::Error, write::Charge};
+use dfs_proto::time::Timestamp;
 use futures::future::join_all;
 use std::sync::Arc;
 
 impl File {
     /// Buffers a write and returns its offset. Returns `None` if `claimed` is set and the write
-    /// lease is missing. The caller has reserved dirty-byte budget; this releases any unused part.
+    /// lease is missing, or if earlier writes are in the backlog. The caller has reserved dirty-byte budget;
+    /// this releases any unused part.
     pub(crate) fn put(
         self: &Arc<Self>,
         offset: Option<u64>,
@@ -22,7 +24,10 @@ impl File {
         let mtime = self.core.master.now();
         let now = self.core.now();
         let mut state = self.state.lock();
-        if state.errors.is_lost() || (claimed && !state.may_write()) {
+        if state.errors.is_lost()
+            || state.is_collected
+            || claimed && (!state.may_write() || self.is_late(&state))
+        {
             let lost = state.errors.is_lost();
             drop(state);
             self.core.give_back(data.len() as u64);
@@ -32,12 +37,23 @@ impl File {
             };
         }
         let offset = offset.unwrap_or_else(|| state.size());
+        let is_first = state.buffer.is_empty();
         let buffer = &mut state.buffer;
         let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
         let starts_aging = buffer.start_aging();
         state.lease.note_write(now);
+        let was_committing = std::mem::take(&mut state.base.stamp.commits_all);
+        if is_first || !claimed {
+            // The time at which a page was changed is unknown.
+            state.base.since = if claimed { mtime } else { Timestamp::EPOCH };
+            state.is_claimed &= !is_first;
+
+            self.note_base(&mut state);
+        } else if was_committing {
+            self.record_base(&mut state);
+        }
         let has_many_records = self.record_write(&mut state, offset, data, kill_privileges);
-        state.is_mapped |= !claimed;
+        state.is_claimed |= claimed;
         let starts_write_back = has_many_records || put.starts_write_back && !state.fits_a_batch();
         drop(state);
         if put.overwritten > 0 {
@@ -85,7 +101,7 @@ impl File {
         loop {
             self.commit().await?;
             if self.state.lock().buffer.is_committed(writes) {
-                return Ok(());
+                return self.delivered().await;
             }
             // A rejected commit has sent a batch again.
             self.arrival(writes).await?;

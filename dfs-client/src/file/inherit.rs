@@ -1,26 +1,28 @@
 //! Records the writes of an open file in the journal, and rebuilds the file in a later process.
 
 use super::state::{File, State};
+use crate::outbox::Base;
 use crate::{
-    core::Core,
     error::Error,
+    file::core::Core,
     link::Session,
     record::{Fact, Record, Written},
 };
 use dfs_proto::{
     attr::Attr,
-    change::{Change, Changed},
-    error::FsError,
-    id::InodeId,
     view::{Content, Layout, View},
 };
 use std::sync::{Arc, atomic::Ordering};
+
+/// Larger writes are recorded only on request. They come from copies, which check their close.
+const RECORDED_BYTES_MAX: usize = (128 << 10) - 1;
 
 impl File {
     /// Records the bytes of all later writes.
     pub(crate) fn record_writes(&self) {
         let mut state = self.state.lock();
         state.records_writes = self.core.master.journal.file().is_some();
+        self.record_base(&mut state);
         if state.unsent.is_some() {
             self.mark_unsent(&mut state);
         }
@@ -38,7 +40,7 @@ impl File {
         if state.unsent.is_some() || bytes.is_empty() {
             return false;
         }
-        if !state.records_writes || journal.is_crowded() {
+        if !state.records_writes && bytes.len() > RECORDED_BYTES_MAX || journal.is_crowded() {
             self.mark_unsent(state);
             return false;
         }
@@ -54,56 +56,23 @@ impl File {
 
     /// Records that a successor cannot send the uncommitted data. It then fails the file's handles
     /// (J4), or ends the mount if a program may rely on that data through another handle (J9).
-    pub(super) fn mark_unsent(&self, state: &mut State) {
+    fn mark_unsent(&self, state: &mut State) {
         state.unsent = Some(match state.records_writes {
             true => self.core.master.journal.write(&Record::Unrecorded),
             false => self.journal.write(Fact::Unsent),
         });
     }
 
-    /// Commits the recorded writes of an earlier process, under its write lease.
-    pub(crate) async fn send_inherited(
-        core: &Arc<Core>,
-        session: &Arc<Session>,
-        inode: InodeId,
-        mut writes: Vec<Written<'static>>,
-    ) -> Result<(), Error> {
-        let open = Change::Open {
-            inode,
-            truncate: false,
-            kill_privileges: false,
-        };
-        let reply = match core.master.change(session, open).await {
-            // The file has no name and no handle.
-            Err(Error::Refused(FsError::Stale(_))) => return Ok(()),
-            reply => reply?,
-        };
-        let Changed::Opened(view) = reply.answer else {
-            return Err(Error::Unfitting("to Open".to_owned()));
-        };
-        let file = Arc::new(File::new(
-            core.clone(),
-            session.clone(),
-            view,
-            reply.source.index,
-        ));
-        writes.sort_unstable_by_key(|write| write.number);
-        for write in writes {
-            let len = u32::try_from(write.bytes.len()).expect("at most a few MiB");
-            if !core.try_room(len) {
-                file.flush().await?;
-                core.room(len).await?;
-            }
-            file.put(
-                Some(write.offset),
-                &write.bytes,
-                write.kill_privileges,
-                false,
-                &mut None,
-            )?;
+    /// Takes the state on which the dirty pages in the kernel build.
+    pub(crate) fn inherit_base(&self, base: &Base) {
+        let mut state = self.state.lock();
+        state.base.writer = base.writer;
+        if self.is_late(&state) {
+            state.base.clone_from(base);
         }
-        file.flush().await?;
-        file.check(&mut 0)
+        if self.core.master.backlog.affects(self.inode) {
+            (state.base.head, state.base.is_small) = Default::default();
+        }
     }
 
     /// Returns the file without its handles. `attr` is from log position `index`.

@@ -116,6 +116,7 @@ impl File {
         let mut wait = Duration::from_millis(10);
         let mut overtaken = 0;
         loop {
+            self.delivered().await?;
             let admission = self.admission(range, how);
             match admission {
                 Admission::Answer => {}

@@ -5,14 +5,19 @@
 //!
 //! On the write path, each module calls only later ones: `sync`, `flush`, `commit`, `send`, `state`.
 
+pub(crate) mod acquire;
 mod commit;
 mod copy;
+pub(crate) mod core;
 mod defer;
+pub(crate) mod draft;
 mod flush;
 mod inherit;
+mod late;
 mod lease;
 mod load;
 mod locks;
+mod predict;
 mod quota;
 mod range;
 mod seek;
@@ -20,6 +25,7 @@ mod send;
 mod setattr;
 mod state;
 mod sync;
+pub(crate) mod table;
 
 pub use lease::Waiting;
 pub(crate) use load::Use;

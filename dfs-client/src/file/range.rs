@@ -82,6 +82,7 @@ impl File {
         }
         state.committed.update(attr, source.index);
         state.durability.changed_at = source.index;
+        self.note_base(&mut state);
         drop(state);
         let (attrs, now) = (&self.core.attrs, self.core.now());
         match moves {

@@ -39,8 +39,9 @@ impl File {
                     Ok(()) => break,
                     Err(error) => error,
                 };
-                if file.session().ended.is_cancelled() {
-                    file.lose();
+                if file.is_late(&file.state.lock())
+                    || file.state.lock().buffer.batch(number).is_none()
+                {
                     break;
                 }
                 if !matches!(error, Error::TimedOut { .. }) {
@@ -107,8 +108,7 @@ impl File {
             return;
         };
         state.note_sent();
-        let is_unsent = !state.buffer.is_empty();
-        state.overtaken.take_if(|_| !is_unsent);
+
         drop(state);
         self.core.give_back(gone.bytes);
         // The grant did not cover these bytes, so the next write must ask again.

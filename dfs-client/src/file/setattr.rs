@@ -47,6 +47,7 @@ impl File {
             ignore_quota_error(self.flush().await)?;
             let lane = self.lane.lock().await;
             ignore_quota_error(self.commit_held(false).await.map(drop))?;
+            self.check_lost()?;
             Ok(lane)
         };
         let before = timeout_at(until, before).await;

@@ -20,7 +20,12 @@ impl File {
         let Ok(_held) = timeout_at(until, self.sync_lane.lock()).await else {
             return Err(self.gave_up("an earlier fsync"));
         };
-        self.sync_own(wanted).await?;
+        match self.sync_own(wanted).await {
+            Err(Error::SessionLost) => {}
+            synced => synced?,
+        }
+        self.settled().await?;
+        self.check_lost()?;
         loop {
             let synced = match self.others_are_synced(until).await {
                 Ok(()) => self.sync_log().await,

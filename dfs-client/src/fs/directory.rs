@@ -1,7 +1,7 @@
 //! fsync of directories.
 
 use super::Dfs;
-use crate::{error::Error, link::Observer};
+use crate::{error::Error, outbox::Observer};
 use dfs_proto::id::InodeId;
 use parking_lot::Mutex;
 

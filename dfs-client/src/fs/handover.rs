@@ -50,7 +50,7 @@ impl Dfs {
         handover
     }
 
-    async fn sync_all(self) -> Result<(), Error> {
+    async fn sync_for_handover(self) -> Result<(), Error> {
         let core = &self.core;
         let files = self.table.all().into_iter().filter(|file| file.is_unsent());
         // The journal has the errors of these flushes.
@@ -61,7 +61,8 @@ impl Dfs {
         core.blocks
             .sync_and_report(&*core.master.session().await?)
             .await;
-        self.store.update(core).await;
+        // A stale file is harmless.
+        let _ = self.saver.update(false).await;
         core.master.sync_names(&[]).await
     }
 }
@@ -70,7 +71,11 @@ impl Handover {
     /// Makes the work so far durable. Cancel-safe.
     pub async fn sync(&self) -> Result<(), Error> {
         // A cancelled change would suspend the lease.
-        let synced = self.dfs.core.runtime.spawn(self.dfs.clone().sync_all());
+        let synced = self
+            .dfs
+            .core
+            .runtime
+            .spawn(self.dfs.clone().sync_for_handover());
         synced.await.unwrap_or(Err(Error::ShutDown))
     }
 
@@ -82,7 +87,11 @@ impl Handover {
         let session = master.live_session().ok_or(Error::SessionLost)?;
         let inheritance = Inheritance::read(&master.journal)?;
         let is_moving = table.all().iter().any(|file| file.is_between_sessions());
-        if is_moving || inheritance.has_unsent() || !core.blocks.are_synced() {
+        if is_moving
+            || master.backlog.is_pending()
+            || inheritance.has_unsent()
+            || !core.blocks.are_synced()
+        {
             return Err(HandoverError::Unsent);
         }
         master.stopped.cancel();

@@ -1,14 +1,15 @@
 //! The start and the end of a client, with the changes that outlive either.
 
 use super::Dfs;
+use crate::tasks::{late, resume};
 use crate::{
-    behind,
     cache_holder::{CacheHolder, NoCache},
     error::Error,
-    replay,
     settings::Settings,
 };
+use dfs_host::disk::Disk;
 use dfs_host::{clock::Clock, journal::Journal};
+use dfs_proto::error::FsError;
 use dfs_proto::wire::Keyring;
 use futures::future::join_all;
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -56,9 +57,7 @@ impl Dfs {
         keyring: Keyring,
         journal: Journal,
     ) -> Result<Dfs, Error> {
-        let dfs = Dfs::start(settings, clock, cache_holder, (keyring, journal)).await?;
-        dfs.start_replay();
-        Ok(dfs)
+        Dfs::start(settings, clock, cache_holder, (keyring, journal)).await
     }
 
     /// Returns the client's journal.
@@ -66,25 +65,51 @@ impl Dfs {
         &self.core.master.journal
     }
 
-    pub(super) fn start_replay(&self) {
-        self.spawn(replay::run(
-            self.core.clone(),
-            self.table.clone(),
-            self.store.clone(),
-        ));
-    }
-
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = self.stop.0.clone().run_until_cancelled_owned(task);
-        self.core.runtime.spawn(task);
-    }
-
-    /// Saves changes in `folder` while they cannot be sent, and applies those that an earlier client
-    /// with the same [`Settings::purpose`] has left there. Call it once, before any other method.
+    /// Saves changes in `folder` while they cannot be sent, and applies those that an earlier client with the
+    /// same identity or [`Settings::purpose`] has left there. Call it once, before any other method.
     pub async fn save_unsent_in(&self, folder: PathBuf) {
-        if self.store.open(&self.core, folder).await {
-            self.spawn(self.store.clone().run(self.core.clone()));
+        self.save_unsent(folder, None).await;
+    }
+
+    /// Like [`Dfs::save_unsent_in`], on a disk that no other running client uses. Messages call it `folder`.
+    pub async fn save_unsent_on(&self, disk: Arc<dyn Disk>, folder: PathBuf) {
+        self.save_unsent(folder, Some(disk)).await;
+    }
+
+    async fn save_unsent(&self, folder: PathBuf, disk: Option<Arc<dyn Disk>>) {
+        if self.saver.open(folder, disk) {
+            // The task tries again, and logs a failure.
+            let _ = self.saver.update(true).await;
+            self.core.runtime.spawn(
+                self.stop
+                    .0
+                    .clone()
+                    .run_until_cancelled_owned(self.saver.clone().run()),
+            );
         }
+    }
+
+    /// Makes all acknowledged changes durable. Fails once after any loss, and for as long as changes of this
+    /// client are set aside.
+    pub async fn sync_all(&self) -> Result<(), Error> {
+        let (core, master) = (&self.core, &self.core.master);
+        let files = Vec::from_iter(self.table.all().into_iter().filter(|file| file.is_unsent()));
+        join_all(files.iter().map(|file| file.flush()))
+            .await
+            .into_iter()
+            .collect::<Result<(), Error>>()?;
+        master.drain_current().await?;
+        master.await_backlog().await?;
+        core.blocks.sync_all(&*master.session().await?).await?;
+        self.sync_names().await.and(master.lost.report_dropped())?;
+        for folder in master.lost.folders() {
+            match self.getattr(folder).await {
+                Ok(attr) if attr.size > 0 => return Err(Error::HandleLost(folder)),
+                Ok(_) | Err(Error::Refused(FsError::Stale(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     /// Flushes all dirty data within `deadline`, and ends the session. Fails if write-back fails
@@ -94,13 +119,17 @@ impl Dfs {
         let (core, master) = (&self.core, &self.core.master);
         let flushed = timeout(deadline, self.flush_all()).await;
         self.stop.0.cancel();
-        if let Some(session) = master.live_session() {
-            behind::tasks::set_aside(core, &self.table, &session);
+        if let Some(session) = master
+            .last_session()
+            .filter(|_| flushed.is_err() || self.table.all().iter().any(|file| file.is_unsent()))
+        {
+            master.interrupt(&session);
+            late::learn_places(core, &self.table);
+            resume::collect(core, &self.table, &session, master.backlog.round());
+            master.backlog.note_fenced(master.backlog.round());
+            self.table.all().iter().for_each(|file| file.lose());
         }
-        let files = self.table.all().into_iter();
-        files.filter(|f| f.is_unsent()).for_each(|file| file.lose());
-        self.table.lose_stranded(core);
-        let unsent = self.store.close(core).await;
+        let unsent = self.saver.close().await;
         let ended = self.end().await;
         match unsent {
             Some(waited_for) => Err(Error::TimedOut {
@@ -124,7 +153,11 @@ impl Dfs {
         });
         let flushed: Result<(), Error> = join_all(flushes).await.into_iter().collect();
         while self.core.master.drain_current().await.is_err() {}
-        self.core.master.backlog.until_pending(false).await;
+        self.core
+            .master
+            .backlog
+            .until(|backlog| !backlog.is_pending())
+            .await;
         flushed
     }
 }

@@ -1,21 +1,21 @@
 //! The successor's side of a handover or crash: continues the session in a journal.
 
 use super::Dfs;
+use crate::outbox::{Base, Places, Unsent, legacy};
+use crate::write::Dirty;
 use crate::{
-    behind,
     cache_holder::CacheHolder,
-    core::Core,
     error::{Error, HandoverError},
-    file::File,
-    handle::OpenFile,
-    link::{Entry, Session, Steps},
+    file::{File, core::Core},
+    fs::handle::OpenFile,
+    link::Session,
+    outbox::Entry,
     record::{Fact, FileId, Fingerprint, Record, SessionRecord, Written},
-    replay::saved::Inherited,
     settings::Settings,
-    table::CLOSE_MAX,
     tasks::{self, StaleCache},
 };
 use dfs_host::{clock::Clock, journal::Journal};
+use dfs_proto::session::late::{OutboxChange, Stamp};
 use dfs_proto::{
     attr::{Acls, Attr, FileKind},
     change::Change,
@@ -55,10 +55,11 @@ pub(super) struct Inheritance {
     session: SessionRecord,
     files: BTreeMap<FileId, Vec<Fact>>,
     losses: Vec<(Option<InodeId>, Option<Fingerprint>, bool)>,
-    deferred: BTreeMap<u64, Entry>,
+    entries: BTreeMap<(SessionId, u64), Entry>,
+    places: Places,
+    folders: Vec<InodeId>,
+    bases: BTreeMap<InodeId, Base>,
     written: BTreeMap<InodeId, Vec<Written<'static>>>,
-    /// The ticket and the last change of the batch in flight.
-    batch: Option<(u64, u64)>,
 }
 
 fn session_in(journal: &Journal) -> io::Result<SessionRecord> {
@@ -93,14 +94,33 @@ fn unknown(inode: InodeId) -> Attr {
 
 impl Inheritance {
     pub(super) fn read(journal: &Journal) -> Result<Inheritance, HandoverError> {
-        let (files, losses, deferred, written, batch) = Default::default();
+        let (files, losses, written) = Default::default();
+        // A crash can leave a record beside its replacement.
+        let (mut entries, mut bases) = (journal.read::<Entry>()?, journal.read::<Base>()?);
+        entries.sort_by_key(|entry| entry.step.is_void);
+        bases.sort_by_key(|base| {
+            (
+                base.stamp.version,
+                base.stamp.attributes,
+                base.stamp.committing,
+                !base.stamp.commits_all,
+            )
+        });
         let mut all = Inheritance {
             session: session_in(journal)?,
+            entries: entries
+                .into_iter()
+                .map(|entry| ((entry.origin, entry.step.number), entry))
+                .collect(),
+            places: journal.read()?.pop().unwrap_or_default(),
+            bases: bases
+                .into_iter()
+                .map(|base| (base.stamp.inode, base))
+                .collect(),
+            folders: Vec::new(),
             files,
             losses,
-            deferred,
             written,
-            batch,
         };
         for write in journal.read::<Written<'_>>()? {
             all.written.entry(write.inode).or_default().push(write);
@@ -122,21 +142,16 @@ impl Inheritance {
                     replaced,
                     deferred,
                     content,
-                    needs_sync,
+                    ..
                 } => {
-                    all.deferred.insert(
-                        number,
-                        Entry {
-                            deferred,
-                            subject,
-                            replaced,
-                            content,
-                            needs_sync,
-                            _space: None,
-                        },
-                    );
+                    let mut entry =
+                        legacy::entry(deferred.change, deferred.time, subject, replaced);
+                    (entry.origin, entry.step.number) = (all.session.id, number);
+                    entry.segments.extend(content.map(|(bytes, _)| (0, bytes)));
+                    all.entries.insert((all.session.id, number), entry);
                 }
-                Record::Batch { sequence, last } => all.batch = Some((sequence, last)),
+                Record::Batch { .. } => {}
+                Record::SetAside(folder) => all.folders.push(folder),
                 Record::Unrecorded => return Err(HandoverError::Unsent),
             }
         }
@@ -152,21 +167,46 @@ impl Inheritance {
         marked.map(|(file, _)| file.inode).collect()
     }
 
-    fn steps(&self) -> Steps {
-        let mut steps = Steps::default();
-        self.deferred
-            .values()
-            .for_each(|entry| steps.push(entry.step()));
-        steps
-    }
-
-    /// Whether a successor must send changes.
-    fn has_changes(&self) -> bool {
-        !self.deferred.is_empty() || !self.written.is_empty()
+    /// Takes the unsent changes. The recorded writes come last, and then the reports of lost ones.
+    fn take_entries(&mut self, session: &Session) -> Vec<Entry> {
+        let mut entries = Vec::from_iter(std::mem::take(&mut self.entries).into_values());
+        let (lost, first) = (self.unsent(), entries.len());
+        // The journal has only the time of each file's first write.
+        let times = entries
+            .iter()
+            .map(|entry| entry.step.deferred.time)
+            .chain(self.bases.values().map(|base| base.since));
+        let time = times.max().unwrap_or_default();
+        let base = |inode| {
+            self.bases
+                .get(&inode)
+                .cloned()
+                .unwrap_or(Base::of(Stamp::of_content(inode, None)))
+        };
+        for (inode, mut writes) in std::mem::take(&mut self.written) {
+            writes.sort_unstable_by_key(|write| write.number);
+            let kills = writes.iter().any(|write| write.kill_privileges);
+            let mut dirty = Dirty::new(Arc::default());
+            writes
+                .iter()
+                .for_each(|write| _ = dirty.write(write.offset, &write.bytes));
+            entries.extend(base(inode).entries(dirty.take(), time, kills));
+        }
+        entries.extend(lost.into_iter().flat_map(|inode| {
+            base(inode).entries(
+                Vec::new(),
+                Timestamp::from_nanos(time.as_nanos() + 1),
+                false,
+            )
+        }));
+        for entry in &mut entries[first..] {
+            (entry.origin, entry.step.number) = (session.id, session.window.lock().queue.skip(0));
+        }
+        entries
     }
 
     pub(super) fn has_unsent(&self) -> bool {
-        self.has_changes() || !self.unsent().is_empty()
+        !self.entries.is_empty() || !self.written.is_empty() || !self.unsent().is_empty()
     }
 
     pub(super) fn locks(&self) -> Vec<(InodeId, LockWish)> {
@@ -243,23 +283,30 @@ impl Successor {
 
     /// Continues after the predecessor has stopped (J1). Waits for the master up to the operation
     /// timeout. If the session is over, the files move to a new one as after any other end (J8).
-    /// After an error, the deferred changes are in `unsent`, as after [`Dfs::save_unsent_in`].
+    /// After an error, the unsent changes are in `unsent`, as after [`Dfs::save_unsent_in`].
     pub async fn resume(self, unsent: Option<PathBuf>) -> Result<Resumed, HandoverError> {
         let (core, master) = (&self.dfs.core, &self.dfs.core.master);
         let mut inheritance = Inheritance::read(&master.journal)?;
         master.journal.begin();
         core.numbers
             .store(master.journal.first_number(), Ordering::Relaxed);
-        let (record, had_changes) = (inheritance.session, inheritance.has_changes());
+        let record = inheritance.session;
         let session = master.inherit(&record);
-        let saved = Inherited::save(core, unsent, inheritance.steps()).await;
-        let reset = self
-            .renewing(&session, self.reset(&session, &mut inheritance))
-            .await;
-        saved.end(core, reset.is_ok()).await;
-        let held = match reset {
+        let entries = inheritance.take_entries(&session);
+        if !entries.is_empty() {
+            master.backlog.interrupt(session.id, entries);
+            master.backlog.adopt(Unsent {
+                entries: Vec::new(),
+                places: std::mem::take(&mut inheritance.places),
+            });
+        }
+        let held = match self
+            .renewing(&session, self.reset(&session, &inheritance))
+            .await
+        {
             Ok(held) => held,
-            Err(error) if had_changes || matches!(error, Error::TimedOut { .. }) => {
+            Err(error @ Error::TimedOut { .. }) => {
+                self.save(unsent, &inheritance).await;
                 return Err(error.into());
             }
             Err(error) => {
@@ -273,6 +320,7 @@ impl Successor {
                 Held::new()
             }
         };
+        master.lost.record_set_aside([], &inheritance.folders);
         let lost = inheritance.unsent();
         inheritance
             .losses
@@ -283,9 +331,11 @@ impl Successor {
                 .inherit(inode, (unless, refuses_name), core.now());
         }
         let handles = self.reopen(&session, &inheritance, &held);
-        self.renewing(&session, self.close_unused(&session, &held))
-            .await?;
-        let (attached, until) = (CancellationToken::new(), record.cached_until);
+        self.close_unused(&session, &held);
+        let (attached, until) = (
+            master.attached.get_or_init(CancellationToken::new).clone(),
+            record.cached_until,
+        );
         let detached = attached.clone().drop_guard();
         *core.stale_until.lock() = until;
         let locks = if held.is_empty() {
@@ -299,7 +349,7 @@ impl Successor {
             (session, Some(StaleCache { attached, until })),
             self.bad,
         );
-        self.dfs.start_replay();
+
         Ok(Resumed {
             dfs: self.dfs,
             handles,
@@ -331,11 +381,11 @@ impl Successor {
         }
     }
 
-    /// Sends the recorded changes, resets the session, and returns its open inodes.
+    /// Resets the session, and returns its open inodes.
     async fn reset(
         &self,
         session: &Arc<Session>,
-        inheritance: &mut Inheritance,
+        inheritance: &Inheritance,
     ) -> Result<Held, Error> {
         let (core, master, record) = (&self.dfs.core, &self.dfs.core.master, inheritance.session);
         let first = master.holdings(session.id, LAST_INODE).await?;
@@ -351,7 +401,13 @@ impl Successor {
         if record.has_ended || !is_synced && first.source.index >> COUNTER_BITS != record.epoch {
             return Err(Error::SessionLost);
         }
-        self.send_changes(session, inheritance).await?;
+        master.open_outbox(session).await;
+        if master.backlog.is_pending() && session.has_outbox.load(Ordering::Relaxed) {
+            // The reset then leaves the write leases, which protect the unsent changes.
+            master
+                .change(session, Change::Outbox(OutboxChange::Pin))
+                .await?;
+        }
         master
             .change(
                 session,
@@ -374,36 +430,21 @@ impl Successor {
         Ok(held)
     }
 
-    /// Sends the deferred changes, and then the writes. A second attempt could replace newer work.
-    async fn send_changes(
-        &self,
-        session: &Arc<Session>,
-        inheritance: &mut Inheritance,
-    ) -> Result<(), Error> {
-        let (core, master) = (&self.dfs.core, &self.dfs.core.master);
-        let mut deferred = std::mem::take(&mut inheritance.deferred);
-        if let Some((sequence, last)) = inheritance.batch.filter(|_| !deferred.is_empty())
-            && master.has_applied(session.id, sequence).await?
-        {
-            deferred = deferred.split_off(&(last + 1));
+    /// Leaves the unsent changes to the next mount, which will not have the locks.
+    async fn save(&self, folder: Option<PathBuf>, inheritance: &Inheritance) {
+        let Dfs { core, saver, .. } = &self.dfs;
+        core.master.backlog.collect(
+            core.master.backlog.round(),
+            Vec::new(),
+            !inheritance.locks().is_empty(),
+        );
+        let has_folder = folder.is_some_and(|folder| saver.open(folder, None));
+        if let Some(left) = saver.close().await {
+            tracing::error!("{left}");
+            if has_folder {
+                core.master.journal.invalidate();
+            }
         }
-        if !deferred.is_empty() {
-            behind::tasks::send_inherited(
-                core,
-                &self.dfs.table,
-                session,
-                deferred.into_values().collect(),
-            )
-            .await?;
-        }
-        for (inode, writes) in std::mem::take(&mut inheritance.written) {
-            master.journal.invalidate();
-            File::send_inherited(core, session, inode, writes).await?;
-        }
-        // The reset ends these blocks and leases.
-        core.blocks.abandon();
-        core.attrs.forget_all();
-        Ok(())
     }
 
     /// Rebuilds the files that have handles. Those that are not `held` begin in an ended session.
@@ -425,6 +466,10 @@ impl Successor {
                 Some(attr) => File::inherit(core, session, attr.clone(), facts),
                 None => File::inherit(core, &ended, (unknown(*inode), 0), facts),
             });
+            inheritance
+                .bases
+                .get(inode)
+                .inspect(|base| file.inherit_base(base));
             for fact in facts {
                 let Fact::Handle { number, label, .. } = *fact else {
                     continue;
@@ -441,27 +486,27 @@ impl Successor {
         handles
     }
 
-    async fn close_unused(&self, session: &Session, held: &Held) -> Result<(), Error> {
-        let unused = held
-            .keys()
-            .filter(|inode| self.dfs.table.get(**inode).is_none());
-        for part in unused.copied().collect::<Vec<_>>().chunks(CLOSE_MAX) {
-            match self
-                .dfs
-                .core
-                .master
-                .change(
-                    session,
-                    Change::Close {
-                        inodes: part.to_vec(),
-                    },
-                )
-                .await
-            {
-                Ok(_) | Err(Error::SessionLost) => {}
-                Err(error) => return Err(error),
+    /// Has the inodes without a handle closed in the background, after the late changes.
+    fn close_unused(&self, session: &Arc<Session>, held: &Held) {
+        let Dfs { core, table, .. } = &self.dfs;
+        for (attr, index) in held
+            .values()
+            .filter(|(attr, _)| table.get(attr.inode).is_none())
+        {
+            match attr.kind {
+                FileKind::File => {
+                    table.inherit(Arc::new(File::inherit(
+                        core,
+                        session,
+                        (attr.clone(), *index),
+                        &[],
+                    )));
+                    table.release(attr.inode);
+                }
+                _ => session
+                    .window
+                    .update_leases(|leases| leases.close_later([attr.inode])),
             }
         }
-        Ok(())
     }
 }

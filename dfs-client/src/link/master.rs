@@ -1,6 +1,7 @@
 //! The connection to the master: sessions, and requests that retry across reconnects until the
 //! operation timeout.
 
+mod best_effort;
 mod change;
 mod clock;
 mod drain;
@@ -15,8 +16,8 @@ use super::{
     session::Session,
     tickets::Tickets,
     waits::{Wait, Waits},
-    window::{Backlog, Losses, Window},
 };
+use crate::outbox::{Backlog, Losses, Window};
 use crate::{error::Error, settings::Settings};
 use dfs_host::{
     clock::Clock,
@@ -28,7 +29,7 @@ use dfs_proto::{
     extent::FileRange,
     id::{FilesystemId, InodeId, SessionId},
     service::MasterClient,
-    session::{BadReplica, Event, Events, LockWish, SessionGrant, SessionHello},
+    session::{Event, Events, LockWish, SessionGrant, SessionHello},
     time::Timestamp,
     timing::Timing,
     view::View,
@@ -97,12 +98,14 @@ pub(crate) struct Master {
     grant: Mutex<Option<SessionGrant>>,
     /// Whether the last call reached the master.
     is_linked: AtomicBool,
-    /// Acknowledged changes that another session must apply.
+    /// Acknowledged changes that no lease covers.
     pub(crate) backlog: Backlog,
     /// Acknowledged changes that are or may be lost.
     pub(crate) lost: Losses,
     /// Cancelled when the client stops, which ends its background work.
     pub(crate) stopped: CancellationToken,
+    /// Cancelled once a successor's cache holder takes invalidations.
+    pub(crate) attached: OnceLock<CancellationToken>,
     pub(crate) journal: Journal,
     /// The session in the journal.
     recorded: Mutex<Option<(crate::record::SessionRecord, Recorded)>>,
@@ -182,6 +185,7 @@ impl Master {
             journal,
             recorded: Mutex::default(),
             stopped: CancellationToken::new(),
+            attached: OnceLock::new(),
         })
     }
 
@@ -225,6 +229,11 @@ impl Master {
         session.clone().filter(|s| !s.ended.is_cancelled())
     }
 
+    /// Returns the newest session, even if it has ended.
+    pub(crate) fn last_session(&self) -> Option<Arc<Session>> {
+        self.session.read().clone()
+    }
+
     async fn open_session(&self) -> Result<Arc<Session>, Error> {
         let hello = SessionHello {
             host: self.settings.host.clone(),
@@ -254,6 +263,7 @@ impl Master {
             window: Window::after(self.lease.abandoned(), self.journal.clone()),
             tickets: Tickets::new(grant.session, 1),
             synced: AtomicU64::new(0),
+            has_outbox: AtomicBool::new(false),
             has_short_leases: AtomicBool::new(false),
         });
         tracing::info!(session = %session.id, "opened a session");
@@ -264,6 +274,7 @@ impl Master {
         let unsynced = self.lost.begin(session.id, self.clock.monotonic());
         self.seen_index.store(unsynced, Ordering::Release);
         self.renew_lease(&session, sent);
+        Box::pin(self.open_outbox(&session)).await;
         *self.grant.lock() = Some(grant);
         *self.session.write() = Some(session.clone());
         Ok(session)
@@ -286,6 +297,7 @@ impl Master {
         let source = self.activity.lock().as_ref().and_then(Weak::upgrade);
         let report = source.and_then(|source| source.report());
         let sent = self.clock.monotonic();
+        let round = self.backlog.fenced();
         let reply = target
             .call(client.events(within(wait), id, after, seen, report))
             .await;
@@ -307,7 +319,10 @@ impl Master {
                 self.end(session);
                 Err(Error::SessionLost)
             }
-            Ok(Err(error)) => Err(error.into()),
+            Ok(Err(error)) => {
+                self.note_refusal(session, round, &error);
+                Err(error.into())
+            }
             Err(error) => {
                 self.pool.drop_link(&target.addresses);
                 Err(self.timed_out("events", wait, &error.to_string()))
@@ -362,14 +377,15 @@ impl Master {
                     Err(Error::SessionLost) => continue,
                     drained => drained?,
                 }
-                self.follow_backlog(about.as_slice()).await?;
+                self.follow_for(what, about.as_slice()).await?;
             }
-            let id = session.id;
+            let (id, round) = (session.id, self.backlog.fenced());
             let asked = self
                 .until_answered(what, None, |link, context| ask(link.client, context, id))
                 .await;
             match asked {
                 Err(Error::Refused(FsError::SessionEnded(_))) => self.end(&session),
+                Err(Error::Refused(FsError::Lapsed)) => self.outwait_lapse(&session, round).await?,
                 Ok(answer) => return Ok(self.reply(answer, stamp)),
                 Err(error) => return Err(error),
             }
@@ -382,7 +398,7 @@ impl Master {
             let heard = self.heard.load(Ordering::Acquire);
             async move { client.view(context, session, inode, part, heard).await }
         };
-        self.ask("a view of a file", inode, view).await
+        self.ask(drain::VIEW, inode, view).await
     }
 
     /// Marks the events up to `number` as processed. The next view request or poll reports that.
@@ -441,47 +457,13 @@ impl Master {
         waited
     }
 
-    /// Requests statfs, without a session or retries.
-    pub(crate) async fn statfs(
-        &self,
-        inode: InodeId,
-        timeout: Duration,
-    ) -> Option<Result<dfs_proto::view::Space, FsError>> {
-        let ask = async {
-            self.drain_current().await.ok()?;
-            let (target, Revised { client, .. }) = self.dial(Lane::Requests).await.ok()?;
-            target
-                .call(client.statfs(within(timeout), inode))
-                .await
-                .ok()
-        };
-        tokio::time::timeout(timeout, ask).await.ok()?
-    }
-
-    /// Reports unreadable replicas, best effort. A new failure causes a new report.
-    pub(crate) async fn report_bad(&self, bad: Vec<BadReplica>) {
-        let Ok(session) = self.session().await else {
-            return;
-        };
-        let Ok((target, Revised { client, .. })) = self.dial(Lane::Requests).await else {
-            return;
-        };
-        let reply = client.report_bad(within(REPORT_MAX), session.id, bad);
-        if let Err(error) = target.call(reply).await {
-            tracing::debug!("could not report bad replicas: {error}");
-        }
-    }
-
     /// Marks the session as ended, and moves its deferred changes to the backlog.
     pub(crate) fn end(&self, session: &Session) {
         if !session.ended.is_cancelled() {
             tracing::warn!(session = %session.id, "the session ended");
             let synced = self.synced_index.load(Ordering::Acquire);
             session.synced.store(synced, Ordering::Release);
-            self.lease.forget_all();
-            let void = |last| self.lease.abandon(last);
-            session.window.set_aside(&self.backlog, void);
-            session.ended.cancel();
+            self.interrupt_with(session, || session.ended.cancel());
             self.record(session, |record| record.has_ended = true);
         }
     }

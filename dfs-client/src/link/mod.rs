@@ -11,7 +11,6 @@ mod order;
 mod session;
 mod tickets;
 mod waits;
-mod window;
 
 pub use activity::ActivitySource;
 pub(crate) use budget::{Counts, Tally};
@@ -22,6 +21,3 @@ pub(crate) use order::Order;
 pub(crate) use session::Session;
 pub use waits::Wait;
 pub(crate) use waits::Waits;
-pub(crate) use window::{
-    ACQUIRED_IDLE_MAX, Action, Entry, Observer, Replayed, Seen, Step, Steps, Terms, WindowState,
-};

@@ -1,6 +1,7 @@
 //! The client's record of one session with the master.
 
-use super::{tickets::Tickets, window::Window};
+use super::tickets::Tickets;
+use crate::outbox::Window;
 use dfs_proto::{id::SessionId, timing::Timing};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio_util::sync::CancellationToken;
@@ -19,6 +20,8 @@ pub(crate) struct Session {
     /// The deferred changes, and the write leases that allow them.
     pub(crate) window: Window,
     pub(crate) tickets: Tickets,
+    /// The master accepts the session's late changes, so the session may defer changes.
+    pub(crate) has_outbox: AtomicBool,
     /// How far the master's log was known to be synced when the session ended.
     pub(super) synced: AtomicU64,
     /// Whether the session renews its caches for the short term of a group of masters.

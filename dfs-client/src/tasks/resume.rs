@@ -1,73 +1,127 @@
-//! Continues after the end of a session: opens the next one, and moves the open files to it.
+//! Continues after an interruption: collects the files' dirty data, and resumes the files after its
+//! delivery. If the session has ended, they move to the next one.
 
+use super::late::learn_places;
 use crate::{
-    core::Core,
     error::Error,
+    file::{File, core::Core, table::Table},
     link::{Reply, Session},
-    table::Table,
+    outbox::{Backlog, Entry},
 };
 use dfs_proto::{
     change::{Change, Changed},
     error::FsError,
 };
+use futures::future::join_all;
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// Opens a session, however long that takes.
-pub(super) async fn next_session(core: &Core, table: &Table) -> Arc<Session> {
+/// Opens a session after the `ended` one, however long that takes.
+pub(super) async fn next_session(core: &Core, table: &Table, ended: &Session) -> Arc<Session> {
+    learn_places(core, table);
     let mut logged = None;
-    loop {
-        match core.master.session().await {
-            Ok(session) => return session,
-            Err(error) => {
-                if logged.as_ref() != Some(&error) {
-                    tracing::warn!("cannot open a session; retrying: {error}");
-                }
-                if let Error::Refused(FsError::Denied(_)) = error {
-                    // A revoked client gets no session, so its open files must not wait for one.
-                    for file in table.all() {
-                        table.forget(&file);
-                        file.lose();
-                    }
-                }
-                logged = Some(error);
-                sleep(Duration::from_secs(1)).await;
-            }
+    let session = loop {
+        let error = match core.master.session().await {
+            Ok(session) => break session,
+            Err(error) => error,
+        };
+        if logged.as_ref() != Some(&error) {
+            tracing::warn!("cannot open a session; retrying: {error}");
         }
-    }
+        if let Error::Refused(FsError::Denied(_)) = error {
+            // A revoked client gets no session, so its open files must not wait for one.
+            collect(core, table, ended, core.master.backlog.round());
+            table.all().iter().for_each(|file| drop_file(table, file));
+        }
+        logged = Some(error);
+        sleep(Duration::from_secs(1)).await;
+    };
+    let earlier = table
+        .all()
+        .into_iter()
+        .filter(|file| file.session().id != session.id);
+    earlier.for_each(|file| file.doubt_unsynced());
+    core.blocks.forget_all_but(&session);
+    session
 }
 
-/// Reopens files by inode in a new session. The handles of files with uncommitted data, with locks
-/// or without a name fail.
-pub(super) async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &Arc<Session>) {
-    if let Some(grant) = core.master.take_grant() {
-        core.minions.learn(grant.roster);
-    }
+/// Completes the present round. Recalls wait meanwhile, so that their senders see the late changes.
+pub(super) async fn complete_round(core: &Core, table: &Table, session: &Arc<Session>) {
+    let (backlog, round) = (&core.master.backlog, core.master.backlog.round());
+    backlog.until(|backlog| backlog.fenced() >= round).await;
     core.grants.recall();
-    table.lose_stranded(core);
-    let earlier = table.all().into_iter();
-    let earlier = earlier.filter(|file| file.session().id != session.id);
-    earlier.for_each(|file| file.doubt_unsynced());
     // After a power loss, other clients may have reused data versions.
     core.listings.forget_all();
     core.forget_names().await;
     core.attrs.doubt_all_pages();
-    core.blocks.forget_all_but(session);
-    for file in table.all() {
-        if file.session().id == session.id {
-            continue;
+    let files = table.all();
+    let are_recalled = join_all(files.iter().map(|file| file.recall_pages())).await;
+    collect(core, table, session, round);
+    for (file, is_recalled) in files.iter().zip(are_recalled) {
+        // A dirty page that remains in the kernel would pass unchecked.
+        if !is_recalled && file.may_be_mapped() && !backlog.affects(file.inode) {
+            drop_file(table, file);
         }
-        if file.is_idle() {
-            table.forget(&file);
-            if file.check_lost().is_err() {
-                file.lose();
-            }
-            continue;
+    }
+    resume_files(core, table, session).await;
+    tokio::select! {
+        biased;
+        () = backlog.until(Backlog::is_interrupted) => {}
+        () = backlog.until_clear_for(&[]) => {}
+    }
+}
+
+/// Moves the dirty data of all files to the backlog, unless a later round has begun.
+pub(crate) fn collect(core: &Core, table: &Table, session: &Session, round: u64) {
+    let (backlog, mut window) = (&core.master.backlog, session.window.lock());
+    if backlog.round() != round || !backlog.is_interrupted() {
+        return;
+    }
+    let (files, affected) = (table.all(), backlog.blocked());
+    let (writes, _records): (Vec<_>, Vec<_>) = files
+        .iter()
+        .map(|file| file.collect(affected.contains(&file.inode)))
+        .unzip();
+    let mut writes: Vec<Entry> = writes.into_iter().flatten().collect();
+    writes.sort_by_key(|entry| (entry.step.deferred.time, entry.step.subject));
+    for entry in &mut writes {
+        (entry.origin, entry.step.number) =
+            (session.id, window.queue.skip(core.master.lease.abandoned()));
+        core.master.lease.abandon(entry.step.number);
+    }
+    let lost_lock = files
+        .iter()
+        .any(|file| file.is_between_sessions() && file.locks.are_relied_on());
+    let unlocked = Vec::from_iter(files.into_iter().filter(|file| file.has_lost_lock()));
+    if !unlocked.is_empty() {
+        table.lose_journals(&backlog.unsent().places, &unlocked);
+    }
+    for file in unlocked {
+        tracing::warn!(inode = %file.inode, "its session ended: the file must be opened again");
+        drop_file(table, &file);
+    }
+    backlog.collect(round, writes, lost_lock);
+}
+
+fn drop_file(table: &Table, file: &Arc<File>) {
+    file.lose();
+    match file.session().ended.is_cancelled() {
+        true => table.forget(file),
+        false => table.let_go(file.inode),
+    }
+}
+
+/// Resumes the late files of which the backlog has no changes.
+pub(super) async fn resume_files(core: &Core, table: &Table, session: &Arc<Session>) {
+    let (backlog, round) = (&core.master.backlog, core.master.backlog.collected());
+    let mut files = table.all();
+    files.retain(|file| !backlog.affects(file.inode) && !file.resume(round));
+    for file in files {
+        if backlog.is_interrupted() {
+            return;
         }
-        if !file.can_move() {
-            tracing::warn!(inode = %file.inode, "its session ended: the file must be opened again");
-            file.lose();
-            table.forget(&file);
+        if file.check_lost().is_err() || file.has_lost_lock() || table.lose_if_idle(&file) {
+            drop_file(table, &file);
             continue;
         }
         let open = Change::Open {
@@ -83,17 +137,16 @@ pub(super) async fn move_files(core: &Arc<Core>, table: &Arc<Table>, session: &A
             }
         };
         match opened {
-            Ok(Reply { source, answer, .. }) => {
-                if let Changed::Opened(view) = answer {
-                    file.move_to(session.clone(), view, source.index);
-                }
-            }
+            Ok(Reply {
+                source,
+                answer: Changed::Opened(view),
+                ..
+            }) => file.move_to((session.clone(), round), view, source.index),
             // The move continues in the next session.
-            Err(Error::SessionLost) => return,
+            Ok(_) | Err(Error::SessionLost) => return,
             Err(error) => {
                 tracing::warn!(inode = %file.inode, "open file lost: reopening failed: {error}");
-                table.forget(&file);
-                file.lose();
+                drop_file(table, &file);
             }
         }
     }

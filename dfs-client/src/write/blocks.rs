@@ -531,13 +531,6 @@ impl Blocks {
             .all(|block| block.unsynced().is_none() && block.news().is_none())
     }
 
-    /// Drops all blocks before a reset, after which the master seals them. No append may be in flight.
-    pub(crate) fn abandon(&self) {
-        self.all.lock().clear();
-        self.spares.lock().clear();
-        self.shared.lock().clear();
-    }
-
     /// Drops the blocks of ended sessions. The blocks of `session` remain, because they still need
     /// syncing.
     pub(crate) fn forget_all_but(&self, session: &Session) {

@@ -52,6 +52,11 @@ impl Room {
         Ok(())
     }
 
+    /// Reserves `bytes` beyond the budget.
+    pub(crate) fn overdraw(&self, bytes: u32) {
+        self.size.lock().owed += bytes as usize;
+    }
+
     /// The reserved bytes.
     pub(crate) fn taken(&self) -> u64 {
         let size = self.size.lock();

@@ -38,6 +38,19 @@ impl Blocks {
         try_join_all(syncs).await.map(|_| ())
     }
 
+    /// Syncs all committed bytes, and reports that to the master.
+    pub(crate) async fn sync_all(&self, session: &Session) -> Result<(), Error> {
+        let ends = Vec::from_iter(
+            self.all
+                .lock()
+                .values()
+                .filter_map(|block| Some((block.id(), block.unsynced()?))),
+        );
+        self.sync(ends).await?;
+        self.sync_and_report(session).await;
+        Ok(())
+    }
+
     /// Resolves a `SyncFirst` rejection: syncs these blocks and reports that to the master.
     pub(crate) async fn sync_first(
         &self,

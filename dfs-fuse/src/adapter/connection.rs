@@ -12,6 +12,9 @@ use std::sync::Arc;
 impl Handles<HeldFile> {
     /// Stores an open file, also in the journal.
     pub(super) fn hold(&self, held: HeldFile) -> FileHandle {
+        if held.writes {
+            held.file.note_writer(held.updates);
+        }
         if held.updates {
             held.file.record_writes();
         }

@@ -176,6 +176,7 @@ impl Adapter {
                     flushes: !flags.contains(FopenFlags::FOPEN_NOFLUSH),
                     begins: AtomicBool::new(!keeps),
                 };
+                record_appends(&held.file, how_opened);
                 reply.opened(files.hold(held), flags);
             });
     }
@@ -214,6 +215,7 @@ impl Adapter {
         };
         self.answers
             .later(asked, reply, work, move |reply, (attr, file)| {
+                record_appends(&file, flags);
                 let handle = files.hold(HeldFile {
                     file,
                     synced,
@@ -470,6 +472,13 @@ fn bypasses_page_cache(flags: i32) -> bool {
 
 fn is_updated(flags: i32) -> bool {
     flags & libc::O_ACCMODE == libc::O_RDWR
+}
+
+/// A service never reopens its log, so a crash must not break that handle.
+fn record_appends(file: &OpenFile, flags: i32) {
+    if flags & libc::O_APPEND != 0 {
+        file.record_writes();
+    }
 }
 
 /// Whether writes must be synced. O_SYNC includes the O_DSYNC bit.

@@ -555,16 +555,23 @@ impl Filesystem for Adapter {
     fn ioctl(
         &self,
         request: &Request,
-        _: INodeNo,
+        inode: INodeNo,
         _: FileHandle,
         _flags: IoctlFlags,
-        _command: u32,
+        command: u32,
         _data: &[u8],
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
         self.note(request);
-        reply.error(Errno::ENOTTY);
+        if command != dfs_proto::mount::SYNC_IOCTL {
+            return reply.error(Errno::ENOTTY);
+        }
+        let dfs = self.dfs.clone();
+        let work = async move { dfs.sync_all().await };
+        let done = |reply: ReplyIoctl, ()| reply.ioctl(0, &[]);
+        self.answers
+            .later(asked(Verb::Fsyncdir, inode), reply, work, done);
     }
 
     fn poll(

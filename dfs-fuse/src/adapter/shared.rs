@@ -16,6 +16,7 @@ use crate::{
     replier::Replier,
     root::Root,
 };
+use dfs_client::Program;
 use dfs_client::{Dfs, OpenFile};
 use dfs_host::{clock::Clock, journal::Recorded};
 use dfs_proto::{
@@ -185,8 +186,14 @@ impl Adapter {
         self.handoff.turn(request.pid())
     }
 
-    /// Records how far the kernel's requests have been read.
+    /// Records the caller, and how far the kernel's requests have been read.
     pub(super) fn note(&self, request: &Request) {
+        let user = request.uid().zip(request.gid());
+        Program::enter(user.map(|(uid, gid)| Program {
+            id: request.pid(),
+            uid,
+            gid,
+        }));
         if let Some(cursor) = self.dfs.journal().cursor() {
             cursor.fetch_max(request.request_id().0 & !RESENT, Ordering::Relaxed);
         }

@@ -20,7 +20,7 @@ pub use broken::{is_broken, is_scarce};
 pub use real::RealDisk;
 #[cfg(any(test, fuzzing, feature = "simulation"))]
 pub use simulated::{Crash, Fault, SimulatedDisk};
-pub use syscalls::{page_bytes, peer_groups, receive_file, redirect, send_file};
+pub use syscalls::{page_bytes, peer_groups, receive_file, redirect, send_file, sync_mount};
 
 pub(crate) use {real::read_cached_at, syscalls::SharedWords};
 

@@ -162,6 +162,16 @@ pub fn redirect(number: RawFd, file: &File) -> io::Result<()> {
         .map(drop)
 }
 
+/// Asks the dfs mount of an open directory to make all its changes durable.
+pub fn sync_mount(directory: &File) -> io::Result<()> {
+    // SAFETY: this request has no argument, so the call touches no memory.
+    counted(
+        unsafe { libc::ioctl(directory.as_raw_fd(), dfs_proto::mount::SYNC_IOCTL as _, 0) }
+            as libc::ssize_t,
+    )
+    .map(drop)
+}
+
 /// A shared mapping of a whole file, which must not shrink.
 #[derive(Debug)]
 pub(crate) struct SharedWords(NonNull<libc::c_void>, usize);

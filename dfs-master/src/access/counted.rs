@@ -10,6 +10,7 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         Asked::OpenSession { .. } | Asked::Statfs { .. } => return None,
         Asked::Change { ticket, change } => (ticket.session, verb(change)),
         Asked::Batch { ticket, .. } => (ticket.session, Verb::Batch),
+        Asked::Late { session, .. } => (*session, Verb::Batch),
         Asked::Acquire { ticket, .. } => (ticket.session, Verb::Acquire),
         Asked::Events { session, .. } | Asked::ShortenLeases { session } => {
             (*session, Verb::Events)
@@ -60,7 +61,7 @@ fn verb(change: &Change) -> Verb {
         Change::Unlock { .. } => Verb::Unlock,
         Change::Access { .. } => Verb::Access,
         Change::Locks { .. } => Verb::Locks,
-        Change::LeaseIds => Verb::LeaseIds,
+        Change::LeaseIds | Change::Outbox(_) => Verb::LeaseIds,
         Change::Sync => Verb::Sync,
         Change::EndSession | Change::Reset { .. } => Verb::EndSession,
     }

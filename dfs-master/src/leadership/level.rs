@@ -7,6 +7,8 @@ use dfs_proto::error::FsError;
 pub(crate) const ACQUIRE_LEVEL: u32 = 2;
 /// The first level with resumed sessions, machines and the event log.
 pub(crate) const MACHINES_LEVEL: u32 = 3;
+/// The first level with lapses and late changes.
+pub(crate) const LATE_LEVEL: u32 = 4;
 
 impl Leadership {
     /// Fails while a master that answers has a lower level.

@@ -12,8 +12,7 @@ use dfs_proto::{
     attr::FileKind,
     error::FsError,
     id::InodeId,
-    name::Name,
-    service::{Alarm, INODES_PER_QUESTION_MAX},
+    service::INODES_PER_QUESTION_MAX,
     view::{Cookie, ENTRIES_PER_ANSWER_MAX},
 };
 use std::{
@@ -98,7 +97,8 @@ async fn scan<T: Send + 'static>(
     found.map_err(|error| FsError::Unavailable(error.to_string()))?
 }
 
-fn paths(
+/// Returns the paths of directories. Without time, it searches only the first page of each listing.
+pub(crate) fn paths(
     reader: &Reader,
     directories: Vec<InodeId>,
     has_time: impl Fn() -> bool,
@@ -163,18 +163,4 @@ fn find_names(
         }
     }
     Ok(())
-}
-
-/// Names the directory in which mounts have stored conflicting changes, unless it is empty.
-pub(crate) fn conflicts_alarm(leadership: &Leadership) -> Option<Alarm> {
-    let found = leadership.reader.lookup(InodeId::ROOT, &Name::conflicts());
-    let directory = found.ok()?.answer;
-    (directory.kind == FileKind::Directory && directory.size > 0).then(|| Alarm {
-        what: format!(
-            "Changes of a mount that was cut off met newer work, and are stored in /{}.",
-            Name::conflicts()
-        ),
-        remedy: "Move the files that you need to their places, and remove that directory."
-            .to_owned(),
-    })
 }

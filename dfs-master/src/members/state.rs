@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 /// The level of the log commands that this build applies. A build that adds a command, or changes
 /// the effect of one, raises it, and uses the change only once all members report that level (M10).
-pub(super) const FORMAT_LEVEL: u32 = crate::leadership::MACHINES_LEVEL;
+pub(super) const FORMAT_LEVEL: u32 = crate::leadership::LATE_LEVEL;
 
 /// A master's process.
 pub struct Member {

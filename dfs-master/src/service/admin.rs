@@ -160,7 +160,7 @@ impl AdminService {
             .iter()
             .filter(|one| one.liveness == Liveness::Alive && !health.away.contains(&one.host));
         all.extend(present.filter_map(|one| reach_alarm(&reach, "the leader", one)));
-        all.extend(paths::conflicts_alarm(leader));
+        all.extend(leader.conflicts_alarm());
         all.extend(requests::alarm(&leader.snapshots)?);
         all.extend(duties::alarms(leader));
         Ok(all)

@@ -1,6 +1,7 @@
 //! The path of a client's change: allocate ids and minions, recall leases, then propose it to the
 //! log.
 
+use crate::leadership::LATE_LEVEL;
 use crate::{
     leader::Leader,
     leadership::MACHINES_LEVEL,
@@ -123,6 +124,7 @@ impl Leader {
         self.space.account_before(footprint)?;
         match change {
             Change::Reset { .. } => self.require_level(MACHINES_LEVEL)?,
+            Change::Outbox(_) => self.require_level(LATE_LEVEL)?,
             Change::LeaseIds => self.space.review_deferral(None).await?,
             Change::Make { parent, .. }
             | Change::MakeUnnamed { parent, .. }

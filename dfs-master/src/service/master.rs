@@ -13,6 +13,7 @@ use dfs_meta::{
     quota::query,
     tables::txn::View as TablesView,
 };
+use dfs_proto::session::late::{Late, SetAside};
 use dfs_proto::{
     activity::ActivityReport,
     attr::Attr,
@@ -60,7 +61,18 @@ impl MasterService {
     ) -> Result<Logged<T>, FsError> {
         self.check(session).await?;
         let read = self.leader.sessions.read(session, None, read, of);
-        read.await.map(|l| self.with_position(l))
+        self.reveal(session, read.await)
+    }
+
+    /// Completes a reply about files. A lapsed session gets none, so that it retains the state on
+    /// which its unsent changes build (W8).
+    fn reveal<T>(
+        &self,
+        session: SessionId,
+        reply: Result<Logged<T>, FsError>,
+    ) -> Result<Logged<T>, FsError> {
+        self.leader.sessions.check_lapse(session)?;
+        reply.map(|logged| self.with_position(logged))
     }
 
     /// Replaces a reply's log index with its epoch-qualified position.
@@ -167,9 +179,11 @@ impl Master for MasterService {
             return Err(ended());
         }
         leader.sessions.resume_session(session).await?;
+        leader.sessions.table.lock().note_known(session);
+        leader.sessions.check_lapse(session)?;
         let (confirms, mut news) = {
             let mut session_table = leader.sessions.table.lock();
-            session_table.note_known(session);
+
             let before = session_table.is_confirmed(session);
             // Drops the acknowledged events.
             session_table.after(session, after).ok_or_else(ended)?;
@@ -189,6 +203,7 @@ impl Master for MasterService {
         };
         let _ = tokio::time::timeout(hang, news.wait_for(|last| *last > after)).await;
         self.renew(session)?;
+        leader.sessions.check_lapse(session)?;
         let batch = leader
             .sessions
             .table
@@ -239,6 +254,17 @@ impl Master for MasterService {
         self.check(ticket.session).await?;
         let applying = tokio::spawn(async move { self.leader.batch(ticket, changes).await });
         applying.await.map_err(unfinished)?
+    }
+
+    async fn late(
+        self,
+        _: Context,
+        session: SessionId,
+        late: Late,
+    ) -> Result<Option<SetAside>, FsError> {
+        self.check(session).await?;
+        let delivering = tokio::spawn(async move { self.leader.late(session, late).await });
+        delivering.await.map_err(unfinished)?
     }
 
     async fn acquire(
@@ -335,7 +361,7 @@ impl Master for MasterService {
             .leader
             .sessions
             .read(session, Some(heard), view, |_| [inode]);
-        read.await.map(|viewed| self.with_position(viewed))
+        self.reveal(session, read.await)
     }
 
     async fn claim(
@@ -345,12 +371,13 @@ impl Master for MasterService {
         inode: InodeId,
     ) -> Result<Logged<View>, FsError> {
         self.check(session).await?;
+        self.leader.sessions.check_lapse(session)?;
         // A separate task finishes the claim, even if the request is cancelled.
         let leader = self.leader.clone();
         let claiming = tokio::spawn(async move { leader.sessions.claim(session, inode).await });
         let claimed = claiming.await.map_err(unfinished)??;
         let quota = self.leader.space.quota_of(inode)?;
-        Ok(self.with_position(Logged { quota, ..claimed }))
+        self.reveal(session, Ok(Logged { quota, ..claimed }))
     }
 
     async fn grant_space(
@@ -448,7 +475,7 @@ impl Master for MasterService {
             let written = written.into_inner();
             rounds += 1;
             if written.is_empty() || rounds == SHARE_ROUNDS {
-                return Ok(self.with_position(listing));
+                return self.reveal(session, Ok(listing));
             }
             match may_lease {
                 true => leader.sessions.share(session, &written).await,

@@ -5,6 +5,7 @@ mod admin;
 mod alarms;
 mod change;
 mod control;
+mod late;
 mod locator;
 mod master;
 mod write_behind;

@@ -84,6 +84,15 @@ impl Leader {
         })
     }
 
+    /// A full master still accepts acknowledged changes from its reserve, but leaves half of that for deletes.
+    pub(super) fn check_reserve(&self) -> Result<(), FsError> {
+        let reserve = self.space.reserve.lock();
+        match reserve.read_only() && reserve.held().0 < reserve.held().1 / 2 {
+            true => Err(FsError::Unavailable("the master's disk is full".to_owned())),
+            false => Ok(()),
+        }
+    }
+
     /// Checks a new batch and accounts for its bytes. Returns its new inodes, which get their write
     /// leases before any other session can see them.
     fn admit_batch(
@@ -98,12 +107,7 @@ impl Leader {
         changes
             .iter()
             .try_for_each(|deferred| self.standby.check_confirmed(&deferred.change))?;
-        // A full master still accepts batches from its reserve, but leaves half of that for deletes.
-        let reserve = self.space.reserve.lock();
-        if reserve.read_only() && reserve.held().0 < reserve.held().1 / 2 {
-            return Err(FsError::Unavailable("the master's disk is full".to_owned()));
-        }
-        drop(reserve);
+        self.check_reserve()?;
         for deferred in changes {
             if let Change::Commit { files, .. } = &deferred.change {
                 files

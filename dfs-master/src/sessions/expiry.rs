@@ -1,7 +1,7 @@
 //! Makes silent sessions dormant, and ends those that should no longer be retained.
 //!
-//! A dormant session costs its client nothing if it returns. A request that needs one of its write
-//! leases or locks ends it at once.
+//! A dormant session costs its client nothing if it returns. A request that needs one of its locks
+//! ends it at once.
 
 use super::state::Sessions;
 use dfs_meta::{command::Act, tables::rows::SessionRow};
@@ -23,7 +23,14 @@ pub(crate) async fn expire(
     let table = &sessions.table;
     let overdue = table.lock().overdue(now);
     for session in overdue {
-        if !table.lock().is_ending(session) {
+        let (is_ending, silence) = {
+            let table = table.lock();
+            (table.is_ending(session), table.silence(session, now))
+        };
+        if !is_ending {
+            if silence > Some(sessions.timing().lease_expiry()) && sessions.lapse(session).await? {
+                continue;
+            }
             tracing::info!(%session, "session did not answer a write lease recall: fenced");
         }
         sessions.end_session(session).await?;

@@ -6,8 +6,8 @@
 //! Those are its open files, which the tables record, because a write lease ends at close at the
 //! latest.
 //!
-//! A file is *overtaken* when another session writes to it before such a session has committed. The
-//! mark is logged ahead of the newer write, so it survives every restart that the write survives.
+//! Such a session lapses if another one writes to its file first. A session of an earlier release is
+//! marked as *overtaken* on that file instead. Both are logged ahead of the newer write.
 
 use super::{leases::NO_SESSION, state::Sessions, table::PendingSessions};
 use dfs_meta::{
@@ -127,7 +127,7 @@ impl Sessions {
     /// Prepares a write by `session` to a file that inherited sessions may hold open.
     ///
     /// Live sessions commit their writes first, even if their old leases have expired. Silent
-    /// sessions are marked as overtaken instead: their later commit would overwrite newer data.
+    /// sessions lapse or are marked instead: their later commit would overwrite newer data.
     pub(crate) async fn overtake(&self, session: SessionId, inode: InodeId) -> Result<(), FsError> {
         if !self.table.lock().is_uncommitted(session) {
             // The session's next writes are the newest, so its own mark is obsolete.
@@ -141,11 +141,14 @@ impl Sessions {
             }
             let others = self.may_commit(session, inode)?;
             if self.now() >= until || !self.any_lives(&others) {
-                // The mark in memory takes effect while the log entry is in flight.
-                for other in &others {
-                    self.table.lock().overtake(*other, inode);
+                let mut opens = Vec::new();
+                for other in others {
+                    if !self.lapse(other).await? {
+                        // The mark in memory takes effect while the log entry is in flight.
+                        self.table.lock().overtake(other, inode);
+                        opens.push((other, inode));
+                    }
                 }
-                let opens = others.into_iter().map(|other| (other, inode));
                 return self.log_overtaken(opens, true).await;
             }
             let _ = timeout(POLL_INTERVAL, waits.changed()).await;

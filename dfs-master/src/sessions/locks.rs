@@ -248,10 +248,26 @@ impl Sessions {
         let silent = self.table.lock().are_unconfirmed();
         for other in self.lock_holders(&silent, session, inode)? {
             let event = self.table.lock().first();
-            self.wait_until_shared(other, event).await;
+            self.wait_until_shared(other, event, false).await;
         }
         if self.are_locked_by_others(session, inode)? {
             self.share(session, &[inode]).await;
+            // A lapse has taken the write lease without the locks that it covers.
+            for other in self
+                .reader
+                .locks(inode)?
+                .iter()
+                .map(|lock| lock.owner.session)
+            {
+                let event = {
+                    let table = self.table.lock();
+                    (other != session && table.may_have_lapsed(other))
+                        .then(|| table.unanswered_recall(other, inode))
+                };
+                if let Some(event) = event.flatten() {
+                    self.wait_until_shared(other, event, false).await;
+                }
+            }
         }
         Ok(())
     }

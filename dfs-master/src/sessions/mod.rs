@@ -9,6 +9,7 @@ mod expiry;
 mod footprint;
 mod grace;
 mod holders;
+mod lapse;
 mod leases;
 mod lock_queues;
 pub(crate) mod locks;

@@ -95,7 +95,17 @@ impl Sessions {
         act: Act,
         changed: impl Fn() -> Result<Vec<(InodeId, Option<Name>)>, FsError>,
     ) -> Result<(), FsError> {
-        let recalled = self.recall_all(changed).await?;
+        self.act_for(NO_SESSION, act, changed).await
+    }
+
+    /// Like [`Sessions::act_under_recall`], for a session that invalidates its own caches.
+    pub(crate) async fn act_for(
+        &self,
+        session: SessionId,
+        act: Act,
+        changed: impl Fn() -> Result<Vec<(InodeId, Option<Name>)>, FsError>,
+    ) -> Result<(), FsError> {
+        let recalled = self.recall_all(session, changed).await?;
         let submitted = self.proposer.submit(act).await;
         let pending = submitted.inspect_err(|_| {
             self.end_change(&recalled, false);
@@ -111,6 +121,7 @@ impl Sessions {
 
     async fn recall_all(
         &self,
+        session: SessionId,
         changed: impl Fn() -> Result<Vec<(InodeId, Option<Name>)>, FsError>,
     ) -> Result<PendingChange, FsError> {
         let names = changed()?.into_iter();
@@ -118,7 +129,7 @@ impl Sessions {
         let mut names: Vec<(InodeId, Name)> = names.collect();
         names.sort_unstable();
         names.dedup();
-        let _pinned = self.share_directories(NO_SESSION, &names).await;
+        let _pinned = self.share_directories(session, &names).await;
         let taken = timeout(NAMES_WAIT, self.take_names(&names)).await;
         taken.map_err(|_| {
             FsError::Unavailable("timed out waiting for an earlier change of the name".to_owned())
@@ -137,8 +148,8 @@ impl Sessions {
             });
             one.names.extend(name);
         }
-        self.everyone_is_confirmed().await;
-        let begun = self.begin(NO_SESSION, affected.into_values().collect(), false);
+        self.all_are_confirmed_beside(session).await;
+        let begun = self.begin(session, affected.into_values().collect(), false);
         Ok(PendingChange {
             names,
             begun: Some(begun.await),
@@ -155,6 +166,11 @@ impl Sessions {
         affected: Vec<AffectedInode>,
         commits: bool,
     ) -> Begun {
+        let files: Vec<InodeId> = affected
+            .iter()
+            .filter(|one| one.content)
+            .map(|one| one.inode)
+            .collect();
         let begun = self.leases.lock().begin(session, affected, self.now());
         let sent = self.recall(&begun.recalls);
         if !sent.is_empty() {
@@ -164,12 +180,25 @@ impl Sessions {
         if begun.answers && commits {
             return begun;
         }
+        let mut absent = Vec::new();
         for (other, number) in sent {
-            match begun.writers.contains(&other) {
-                true => self.wait_until_shared(other, number).await,
-                false => self.wait_until_heard(other, number).await,
+            if begun.writers.contains(&other) {
+                self.wait_until_shared(other, number, true).await;
+            } else if !self.wait_until_heard(other, number).await {
+                absent.push(other);
             }
         }
+        // An inherited session's commit has not waited for the others, which may be about to confirm.
+        if !files.is_empty() && (!commits || self.has_confirmed(session)) {
+            absent.extend(
+                self.table
+                    .lock()
+                    .absent()
+                    .into_iter()
+                    .filter(|other| *other != session),
+            );
+        }
+        self.lapse_holders(&absent, &files).await;
         begun
     }
 

@@ -58,6 +58,9 @@ impl Sessions {
             if row.has_short_leases {
                 table.shorten_leases(*session);
             }
+            if dfs_meta::namespace::outbox::is_lapsed(&reader.view_tables(), *session)? {
+                table.note_lapse(*session);
+            }
             if row.dormant {
                 table.suspend(*session, now);
             }
@@ -114,8 +117,11 @@ impl Sessions {
         Ok(())
     }
 
-    /// Ends the write leases of a session's earlier process.
+    /// Ends the write leases of a session's earlier process, unless they protect its unsent changes.
     pub(crate) fn note_reset(&self, session: SessionId) -> Result<(), FsError> {
+        if dfs_meta::history::pins::has(&self.reader.view_tables(), session)? {
+            return Ok(());
+        }
         let open = self.reader.opens(session, InodeId(0), usize::MAX)?;
         self.leases.lock().closed(session, &open);
         Ok(())
@@ -138,7 +144,7 @@ impl Sessions {
 }
 
 /// Restores the write leases under which a session may still hold deferred changes. Other sessions
-/// then recall them as usual, which fences a silent holder (W2).
+/// then recall them as usual, and a silent holder lapses (W2).
 fn restore_write_leases(
     reader: &Reader,
     leases: &mut Leases,

@@ -27,6 +27,10 @@ struct SessionEntry {
     renewed: Duration,
     /// Whether the log may have the session as dormant.
     dormant: bool,
+    /// Whether the log may have the session as lapsed.
+    may_have_lapsed: bool,
+    /// The event that voids the caches of which this leader has no record.
+    forgets_at: u64,
     /// The oldest recall of a write lease that a request waits for, and since when.
     awaited: Option<(u64, Duration)>,
     /// Whether the session is new, or has reported its log position to this leader.
@@ -105,7 +109,9 @@ impl SessionTable {
     /// in a power cut, so it is served only after reporting its log position.
     pub fn keep(&mut self, session: SessionId, now: Duration) {
         self.session_entry(session, now, false);
-        self.send_event(session, Event::ForgetAll);
+        if let Some(entry) = self.session_table.get_mut(&session) {
+            entry.forgets_at = entry.push(Event::ForgetAll);
+        }
         self.count();
     }
 
@@ -189,6 +195,8 @@ impl SessionTable {
                 has_short_leases: false,
                 renewed: now,
                 dormant: false,
+                may_have_lapsed: false,
+                forgets_at: 0,
                 awaited: None,
                 known: watch::Sender::new(confirmed),
                 committed: confirmed,
@@ -214,6 +222,43 @@ impl SessionTable {
         self.session_table
             .get(&session)
             .is_some_and(|entry| entry.is_ending)
+    }
+
+    /// Records that a session lapses, so no request waits for it any longer.
+    pub fn note_lapse(&mut self, session: SessionId) {
+        if let Some(entry) = self.session_table.get_mut(&session) {
+            (entry.may_have_lapsed, entry.awaited) = (true, None);
+        }
+    }
+
+    /// Records that a logged lapse has voided a session's caches. Further lapses would keep it from catching up.
+    pub fn note_voided(&mut self, session: SessionId) {
+        if let Some(entry) = self.session_table.get_mut(&session) {
+            entry.forgets_at = 0;
+        }
+    }
+
+    /// Whether the tables may have a session as lapsed.
+    pub fn may_have_lapsed(&self, session: SessionId) -> bool {
+        self.session_table
+            .get(&session)
+            .is_some_and(|entry| entry.may_have_lapsed)
+    }
+
+    /// The sessions that may cache files without a lease that this leader would recall.
+    pub fn absent(&self) -> Vec<SessionId> {
+        self.select(|entry| entry.dormant || *entry.heard.borrow() < entry.forgets_at)
+    }
+
+    /// The unacknowledged event that ends a session's write lease on a file, if any.
+    pub fn unanswered_recall(&self, session: SessionId, inode: InodeId) -> Option<u64> {
+        let events = &self.session_table.get(&session)?.events;
+        let found = events.iter().find(|(_, event)| match event {
+            Event::Share(shared, _) => *shared == inode,
+            Event::Recall(recall) => recall.inode == inode && recall.writes.is_some(),
+            other => *other == Event::ForgetAll,
+        });
+        found.map(|(number, _)| *number)
     }
 
     /// Records that a session has logged its use of short leases.
@@ -330,7 +375,7 @@ impl SessionTable {
     pub fn resume(&mut self, session: SessionId) {
         if let Some(entry) = self.session_table.get_mut(&session) {
             entry.dormant = false;
-            entry.push(Event::ForgetAll);
+            entry.forgets_at = entry.push(Event::ForgetAll);
         }
     }
 

@@ -136,3 +136,16 @@ fn an_overflowing_queue_becomes_one_full_invalidation() {
     assert_eq!(sent.events.len(), 2);
     assert_eq!(sent.events[0], Event::ForgetAll);
 }
+
+#[test]
+fn a_returning_session_lapses_only_once() {
+    let (mut table, session) = (SessionTable::of(1, Timing::DEFAULT), SessionId(1));
+    table.keep(session, Duration::ZERO);
+    for _ in ["inherited", "resumed"] {
+        assert_eq!(table.absent(), [session]);
+        table.note_voided(session);
+        assert_eq!(table.absent(), []);
+        table.suspend(session, Duration::ZERO);
+        table.resume(session);
+    }
+}

@@ -1,7 +1,7 @@
 //! Grants write leases, and recalls them when another session reads the file.
 //!
 //! The holder of a write lease alone knows the file's current state. It must commit before any
-//! other session gets a reply about the file. An unresponsive writer is fenced.
+//! other session gets a reply about the file. A silent writer lapses.
 
 use super::{
     claim_queues::ClaimGuard,
@@ -225,7 +225,7 @@ impl Sessions {
         for (inode, writer, claim, number) in pending {
             match number {
                 Some(number) => {
-                    self.wait_until_shared(writer, number).await;
+                    self.wait_until_shared(writer, number, true).await;
                     self.leases.lock().shared(inode, claim);
                 }
                 None => self.leases.lock().closed(writer, &[inode]),
@@ -233,24 +233,24 @@ impl Sessions {
         }
     }
 
-    /// Waits until the session acknowledges an event or its leases expire.
-    pub(super) async fn wait_until_heard(&self, session: SessionId, number: u64) {
+    /// Waits until the session acknowledges an event or its leases expire. Returns whether it has.
+    pub(super) async fn wait_until_heard(&self, session: SessionId, number: u64) -> bool {
         loop {
             let now = self.now();
             let heard = self.table.lock().heard_by_reader(session, number, now);
             // A silent session no longer uses its cache.
             let Heard::NotYet(mut change, until) = heard else {
-                return;
+                return matches!(heard, Heard::Yes);
             };
             // Check again after either an acknowledgement or the timeout.
             let _ = timeout(until.saturating_sub(now), change.changed()).await;
         }
     }
 
-    /// Waits until a writer has committed and acknowledged an event. Fences a silent or slow
-    /// writer.
-    pub(super) async fn wait_until_shared(&self, writer: SessionId, number: u64) {
-        let soon = self.now() + NOTICE;
+    /// Waits until a writer has committed and acknowledged an event. A silent writer lapses if it
+    /// `may_lapse`. Otherwise it is fenced, like a slow one.
+    pub(super) async fn wait_until_shared(&self, writer: SessionId, number: u64, may_lapse: bool) {
+        let soon = self.now() + self.check_lapse(writer).map_or(Duration::ZERO, |()| NOTICE);
         loop {
             let now = self.now();
             let (heard, late, is_dormant) = {
@@ -269,15 +269,8 @@ impl Sessions {
                     let _ = timeout(wait, change.changed()).await;
                 }
                 Heard::Silent if now < soon && !is_dormant => sleep(NOTICE / 10).await,
-                Heard::Silent | Heard::NotYet(..) => {
-                    tracing::info!(
-                        session = %writer,
-                        "session did not answer a write lease recall: fenced"
-                    );
-                    if let Err(error) = self.end_session(writer).await {
-                        tracing::warn!(session = %writer, "session could not be fenced: {error}");
-                    }
-                }
+                Heard::Silent if may_lapse && self.lapse(writer).await == Ok(true) => return,
+                Heard::Silent | Heard::NotYet(..) => self.fence(writer).await,
             }
         }
     }

@@ -3,10 +3,7 @@
 use super::state::SnapshotState;
 use dfs_meta::{
     command::HistoryChange,
-    history::{
-        query,
-        retention::{retained, squeezed},
-    },
+    history::{query, retention::squeezed},
     tables::{
         key::{KeyBytes, all},
         rows::HistoryRow,
@@ -57,7 +54,12 @@ impl Schedule {
         }
         let (history, era) = snapshots.history_rows()?;
         let expired = (era.next as usize).saturating_sub(history.snapshots.len());
-        if retained(&history.snapshots, history.retention) != history.snapshots {
+        let retained = dfs_meta::history::pins::retained(
+            &snapshots.reader.view_tables(),
+            &history,
+            history.retention,
+        )?;
+        if retained != history.snapshots {
             snapshots
                 .change_history(HistoryChange::Expire(history.retention))
                 .await

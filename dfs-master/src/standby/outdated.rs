@@ -271,6 +271,7 @@ impl StandbyState {
                 | Change::Locks { .. }
                 | Change::Unlock { .. }
                 | Change::LeaseIds
+                | Change::Outbox(_)
                 | Change::Reset { .. }
                 | Change::EndSession
         );

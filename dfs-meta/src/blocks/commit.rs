@@ -293,7 +293,7 @@ pub fn ends_of(extents: &[Extent], others: &[(BlockId, u32)]) -> Vec<(BlockId, u
 }
 
 /// Whether the extents together cover `[0, len)`.
-fn covers(extents: &[Extent], len: u64) -> bool {
+pub(crate) fn covers(extents: &[Extent], len: u64) -> bool {
     let mut ranges: Vec<FileRange> = extents.iter().map(Extent::range).collect();
     ranges.sort_unstable_by_key(|range| range.start);
     let mut covered = 0;

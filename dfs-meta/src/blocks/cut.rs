@@ -1,8 +1,11 @@
 //! Removes lost data from files: bytes that were committed, never synced, and lost in a crash.
 //!
 //! A file is truncated at its first lost byte, as if the crash had preceded that write. Synced
-//! bytes beyond that point must survive (D3). In that case the lost range becomes a hole.
+//! bytes beyond that point must survive (D3). In that case the lost range becomes a hole, as it
+//! does under a later writer that still has the file open.
 
+use crate::tables::rows::OpenRow;
+use crate::tables::rows::OutboxRow;
 use crate::{
     blocks::{
         extents::{self, Map},
@@ -14,6 +17,7 @@ use crate::{
         txn::{Rows, Txn},
     },
 };
+use dfs_proto::id::SessionId;
 use dfs_proto::{
     error::FsError,
     extent::{Extent, FileRange},
@@ -84,10 +88,18 @@ fn cut_file(
         extents::remove(txn, inode, &mut row, part.range())?;
     }
     extents::recount(txn, stored, &row)?;
-    let size = first.max(synced_end(txn, inode, &row)?).min(row.size);
+    let writer = txn
+        .row::<BlockRow>(lost[0].block)?
+        .map(|block| block.session);
+    let (end, has_writer) = retained_end(txn, (inode, &row), writer)?;
+    let size = if has_writer {
+        row.size
+    } else {
+        first.max(end).min(row.size)
+    };
     truncate::trim(txn, now, inode, &mut row, size)?;
     row.size = size;
-    row.truncations += 1;
+    row.truncations += u32::from(!has_writer);
     row.modify(now);
     if row.body == Body::Extents && extents::has_none(txn, inode, &row)? {
         row.body = Body::Empty;
@@ -96,9 +108,14 @@ fn cut_file(
     Ok(())
 }
 
-/// The end of the last byte of a file that is known to be synced.
-fn synced_end(txn: &Txn<'_>, inode: InodeId, row: &InodeRow) -> Result<u64, FsError> {
-    let mut end = 0;
+/// The end of the last byte of a file that is known to be synced. Also returns whether another session
+/// than the `lost` one has written the file and still holds it open.
+fn retained_end(
+    txn: &Txn<'_>,
+    (inode, row): (InodeId, &InodeRow),
+    lost: Option<SessionId>,
+) -> Result<(u64, bool), FsError> {
+    let (mut end, mut has_writer) = (0, false);
     let mut synced: BTreeMap<BlockId, u32> = BTreeMap::new();
     let mut extents = Vec::new();
     let everything = FileRange::of(0, u64::MAX);
@@ -111,6 +128,15 @@ fn synced_end(txn: &Txn<'_>, inode: InodeId, row: &InodeRow) -> Result<u64, FsEr
             std::collections::btree_map::Entry::Occupied(known) => *known.get(),
             std::collections::btree_map::Entry::Vacant(unknown) => {
                 let row = txn.row::<BlockRow>(extent.block)?;
+                // Earlier builds truncate, and no session has an outbox beside them.
+                if let Some(other) = row
+                    .as_ref()
+                    .map(|row| row.session)
+                    .filter(|one| Some(*one) != lost)
+                {
+                    has_writer |=
+                        txn.has::<OutboxRow>(other)? && txn.has::<OpenRow>((other, inode))?;
+                }
                 *unknown.insert(row.map_or(0, |row| row.synced))
             }
         };
@@ -119,7 +145,7 @@ fn synced_end(txn: &Txn<'_>, inode: InodeId, row: &InodeRow) -> Result<u64, FsEr
             end = end.max(extent.file_offset + u64::from(bytes));
         }
     }
-    Ok(end)
+    Ok((end, has_writer))
 }
 
 /// Removes the extents of an old generation that reference lost bytes.

@@ -3,7 +3,6 @@
 use super::{
     job,
     restore::{self, Restore},
-    retention::retained,
     space::{self, SpaceChange},
 };
 use crate::{
@@ -91,7 +90,7 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
             return Err(FsError::Unavailable(why.to_owned()));
         }
         (HistoryChange::Expire(retention), None) => {
-            history.snapshots = retained(&history.snapshots, *retention);
+            history.snapshots = super::pins::retained(txn, &history, *retention)?;
             let era = txn.era()?;
             let newest = history.snapshots.last().map(|one| one.number);
             let is_unchanged = era.is_unchanged && newest == era.newest;

@@ -8,6 +8,7 @@ pub mod earlier;
 pub mod forget;
 pub mod job;
 mod oracle;
+pub mod pins;
 pub mod plan;
 pub mod query;
 mod restore;

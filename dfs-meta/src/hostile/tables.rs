@@ -44,6 +44,8 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Unused(_) => row::<UnusedRow>(key, value),
         Key::Fragmented(_) => row::<FragmentedRow>(key, value),
         Key::Holes(_) => row::<HolesRow>(key, value),
+        Key::Outbox(_) => row::<crate::tables::rows::OutboxRow>(key, value),
+        Key::Counter(Counter::Late) => row::<crate::tables::rows::LateRow>(key, value),
         Key::Abandoned(_) => row::<AbandonedRow>(key, value),
         Key::Session(_) => row::<SessionRow>(key, value),
         Key::Open { .. } => row::<OpenRow>(key, value),

@@ -10,6 +10,7 @@ pub mod link;
 pub mod lookup;
 pub mod make;
 pub mod open;
+pub mod outbox;
 pub mod readdir;
 pub mod rename;
 pub mod session;

@@ -134,6 +134,7 @@ pub fn end(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), 
     }
     row.ended = true;
     txn.put(session, &row);
+    super::outbox::end(txn, now, session, row.owner)?;
     space::count(txn, |totals| {
         totals.sessions = totals.sessions.saturating_sub(1);
     })?;

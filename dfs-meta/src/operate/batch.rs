@@ -4,6 +4,7 @@
 //! for write-behind. Any refusal drops the whole batch, so the tables always hold a prefix (W3).
 
 use super::operate;
+use crate::namespace::outbox;
 use crate::{
     command::Grant,
     namespace::session,
@@ -12,6 +13,7 @@ use crate::{
         txn::{Rows, Txn},
     },
 };
+use dfs_proto::session::late::OutboxChange;
 use dfs_proto::{
     change::{Change, Changed},
     error::FsError,
@@ -23,7 +25,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 /// How far a change's time may lie before and after the master's. A batch may have waited for long.
 const EARLY_MAX_NS: i128 = 600_000_000_000;
-const LATE_MAX_NS: i128 = 1_000_000_000;
+pub(crate) const LATE_MAX_NS: i128 = 1_000_000_000;
 
 /// Applies `changes` and returns the final attributes of the modified inodes. On an error the caller
 /// must discard the transaction.
@@ -52,11 +54,14 @@ pub fn apply(
         }
     }
     session::replace_ids(txn, session, ids)?;
+    if let Some(last) = changes.iter().rev().find_map(|deferred| deferred.inode) {
+        outbox::edit(txn, session, |row| _ = outbox::take_id(row, last))?;
+    }
     Ok(Changed::Committed(modified.into_values().collect()))
 }
 
 /// Checks that a change can be deferred, and takes the id of its new inode from `ids`.
-fn admit(deferred: &Deferred, ids: Option<&mut Range<u64>>) -> Result<Grant, FsError> {
+pub(crate) fn admit(deferred: &Deferred, ids: Option<&mut Range<u64>>) -> Result<Grant, FsError> {
     match (&deferred.change, deferred.inode) {
         (Change::Make { .. }, Some(inode)) => {
             let ids = ids.filter(|ids| ids.contains(&inode.0));
@@ -72,7 +77,8 @@ fn admit(deferred: &Deferred, ids: Option<&mut Range<u64>>) -> Result<Grant, FsE
             | Change::Unlink { .. }
             | Change::Rmdir { .. }
             | Change::Remove { .. }
-            | Change::Rename { .. },
+            | Change::Rename { .. }
+            | Change::Outbox(OutboxChange::Sent(_)),
             None,
         ) => Ok(Grant::Nothing),
         _ => Err(invalid("cannot be deferred")),

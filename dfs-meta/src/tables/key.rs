@@ -92,6 +92,8 @@ pub enum Key<'a> {
     Session(SessionId),
     /// `a session`: the blocks of the session's earlier processes.
     Abandoned(SessionId),
+    /// `o session`: the progress of a session's unsent changes.
+    Outbox(SessionId),
     /// `e number`: an entry of the event log.
     Event(u64),
     /// `O session inode`: an inode that a session holds open.
@@ -193,6 +195,8 @@ pub enum Counter {
     Machines,
     /// `C l`: the state that the event log has reached.
     Facts,
+    /// The pinned snapshots and the folders of late changes.
+    Late,
 }
 
 impl Counter {
@@ -216,6 +220,7 @@ impl Counter {
             Counter::Undone => b'd',
             Counter::Machines => b'm',
             Counter::Facts => b'l',
+            Counter::Late => b'c',
         }
     }
 }
@@ -400,6 +405,7 @@ impl Key<'_> {
             Key::Fragmented(block) => of(b'Y').u64(block.0),
             Key::Holes(block) => of(b'H').u64(block.0),
             Key::Abandoned(session) => of(b'a').u64(session.0),
+            Key::Outbox(session) => of(b'o').u64(session.0),
             Key::Session(session) => of(b'S').u64(session.0),
             Key::Open { session, inode } => of(b'O').u64(session.0).u64(inode.0),
             Key::Lock {
@@ -459,6 +465,7 @@ impl Key<'_> {
             b'Y' => parts.u64().map(|block| Key::Fragmented(BlockId(block))),
             b'H' => parts.u64().map(|block| Key::Holes(BlockId(block))),
             b'a' => parts.u64().map(|id| Key::Abandoned(SessionId(id))),
+            b'o' => parts.u64().map(|id| Key::Outbox(SessionId(id))),
             b'S' => parts.u64().map(|session| Key::Session(SessionId(session))),
             b'O' => parts.pair().map(|(session, inode)| Key::Open {
                 session: SessionId(session),
@@ -574,6 +581,7 @@ impl<'a> Parts<'a> {
             b'd' => Counter::Undone,
             b'm' => Counter::Machines,
             b'l' => Counter::Facts,
+            b'c' => Counter::Late,
             b'e' => Counter::Era,
             b'h' => Counter::History,
             b'u' => Counter::Undo,

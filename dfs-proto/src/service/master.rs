@@ -1,5 +1,6 @@
 //! The master's RPC service for clients: sessions, namespace operations, file layouts and locks.
 
+use crate::session::late::{Late, SetAside};
 use crate::{
     activity::ActivityReport,
     attr::Attr,
@@ -165,4 +166,8 @@ pub trait Master {
     /// Lists the session's open inodes above `after`, for a process that resumes the session. Grants
     /// no lease, and waits for no writer. Needs revision 4.
     async fn holdings(session: SessionId, after: InodeId) -> Result<Logged<Holdings>, FsError>;
+
+    /// Applies a prefix of late changes, and stores the others for their writers. Each change is
+    /// delivered once and durably, however many sessions send it. Needs revision 5.
+    async fn late(session: SessionId, late: Late) -> Result<Option<SetAside>, FsError>;
 }

@@ -2,6 +2,7 @@
 
 pub mod acquire;
 pub mod batch;
+pub mod late;
 pub mod locks;
 pub mod space;
 
@@ -185,3 +186,18 @@ pub const FLOCK_RANGE: FileRange = FileRange {
     start: LOCK_END_MAX,
     end: LOCK_END_MAX + 1,
 };
+
+/// A session's report about its unsent changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum OutboxChange {
+    /// The session can send late changes, so it lapses instead of ending when its leases are taken.
+    Open,
+    /// In a batch: the number of its last change.
+    Sent(u64),
+    /// Late changes will follow. The master retains the present content of all files for them.
+    Pin,
+    /// Ends a lapse. The session will send all earlier changes as late ones.
+    Resume,
+    /// This session of the same client has no late changes left.
+    Unpin(SessionId),
+}

@@ -20,13 +20,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub const PROTOCOL_VERSION: u16 = 7;
 
 /// Counts the additions to this version that a listener decodes. Its answers carry the number.
-const REVISION: u8 = 4;
+const REVISION: u8 = 5;
 /// The first revision with the services and calls for several masters.
 pub const GROUP_REVISION: u8 = 2;
 /// The first revision with acquisitions.
 pub const ACQUIRE_REVISION: u8 = 3;
 /// The first revision with resumed sessions, machines and the event log.
 pub const MACHINES_REVISION: u8 = 4;
+/// The first revision with late changes.
+pub const LATE_REVISION: u8 = 5;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

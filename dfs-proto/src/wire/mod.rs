@@ -36,8 +36,8 @@ pub use deadline::{time_left, within};
 pub use dial::{Dialed, dial, dial_as, dial_to_join};
 pub use dial_error::DialError;
 pub use handshake::{
-    ACQUIRE_REVISION, GROUP_REVISION, Greeting, MACHINES_REVISION, PROTOCOL_VERSION, ServiceKind,
-    Welcome,
+    ACQUIRE_REVISION, GROUP_REVISION, Greeting, LATE_REVISION, MACHINES_REVISION, PROTOCOL_VERSION,
+    ServiceKind, Welcome,
 };
 pub use keyring::Keyring;
 pub use peers::{ExpectedMinion, Masters, Pool, PoolSettings, Remembered, Renewer, Target, probe};

@@ -44,7 +44,7 @@ enum Undo {
     Cut(Place, Place),
     RestoreLatency(Place, Place),
     RepairDisk(Place),
-    EmptyDisk(Place),
+    EmptyDisk(Place, Duration),
     SpeedDisks,
     SetClock(Place),
 }
@@ -253,7 +253,7 @@ impl Faults {
             disk.set_capacity(space.total - space.free.saturating_sub(left));
         }
         tracing::info!(target: "sim", ?place, ?length, "disk filled");
-        self.later(length, Undo::EmptyDisk(place));
+        self.later(length, Undo::EmptyDisk(place, self.world.elapsed()));
     }
 
     fn kill(&mut self, sim: &mut Sim<'_>, place: Place, how: Crash) {
@@ -477,7 +477,10 @@ impl Faults {
                     self.end(sim, Undo::Start(place));
                 }
             }
-            Undo::EmptyDisk(place) => {
+            Undo::EmptyDisk(place, since) => {
+                if matches!(place, Place::Minion(_)) {
+                    self.world.shared().excuse_full_disk(since);
+                }
                 self.world.trouble(place);
                 self.world.machine(place).disk.set_capacity(DISK_BYTES);
             }

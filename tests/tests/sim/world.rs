@@ -351,7 +351,7 @@ impl World {
             None => (self.open_session(number, &holder).await, Vec::new()),
         };
         let disk: Arc<dyn Disk> = self.machine(Place::Client(number)).disk.clone();
-        disk.create_folder(UNSENT).expect("a client's disk works");
+        dfs.save_unsent_on(disk, UNSENT.into()).await;
         (dfs, handles)
     }
 

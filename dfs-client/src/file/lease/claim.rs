@@ -36,7 +36,10 @@ impl Drop for PendingWrite<'_> {
 impl File {
     /// Whether writes are allowed now without contacting the master.
     pub(crate) fn may_write(&self) -> bool {
-        let claimed = self.state.lock().may_write();
+        let claimed = {
+            let state = self.state.lock();
+            state.may_write() && !self.is_late(&state)
+        };
         claimed && !self.core.master.lease.left(self.core.now()).is_zero()
     }
 

@@ -1,19 +1,19 @@
 //! Handles a file's lease recall: commits writes and invalidates the kernel's pages before
 //! acknowledging.
 
-use crate::{file::File, link::Seen};
+use crate::file::File;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum time without commit progress in a recall. Other clients then stop waiting, and the data
-/// is committed later, unless they have changed the file.
+/// becomes a late change.
 const COMMIT_WAIT: Duration = Duration::from_secs(10);
 
 /// The same while the master refuses new blocks. It covers a few attempts to get one.
 const STARVED_WAIT: Duration = Duration::from_secs(3);
 
-/// Invalidation time after which waiting reads proceed. After twice this time, the invalidation is
-/// abandoned.
+/// Invalidation time without a written page after which waiting reads proceed. After twice this time,
+/// the invalidation is abandoned.
 const INVALIDATE_WAIT: Duration = Duration::from_secs(1);
 
 impl File {
@@ -41,13 +41,22 @@ impl File {
     ) {
         self.give_up_locks().await;
         self.commit_all(until).await;
-        self.forget_bytes().await;
+        let writes = self.writes();
+        if !self.forget_bytes(until).await && self.writes() > writes {
+            // More dirty pages may remain. They must not reach the file unchecked.
+            self.core.master.interrupt(&self.session());
+        }
         // The kernel writes back dirty mapped pages before invalidating them.
         self.commit_all(until).await;
+        self.end_recall(changes, lease);
+    }
+
+    fn end_recall(&self, changes: bool, lease: Option<u64>) {
         let mut state = self.state.lock();
         state.lease.end_recall(lease);
         state.pages.end_recall();
         state.committed.stale |= changes;
+        self.note_base(&mut state);
         drop(state);
         self.progress.notify_waiters();
     }
@@ -64,12 +73,14 @@ impl File {
                 COMMIT_WAIT
             };
             let soon = until.min(Instant::now() + wait);
-            if timeout_at(soon, self.flush()).await.is_ok() {
-                return;
+            tokio::select! {
+                biased;
+                () = self.core.master.backlog.until(|_| self.is_late(&self.state.lock())) => return,
+                flushed = timeout_at(soon, self.flush()) => if flushed.is_ok() { return },
             }
             let before = std::mem::replace(&mut left, self.unsent());
             if left == before || Instant::now() >= until {
-                self.note_overtaken();
+                self.core.master.interrupt(&self.session());
                 return tracing::warn!(
                     inode = %self.inode,
                     "{left} bytes could not be flushed; other mounts read stale data until they are"
@@ -78,24 +89,26 @@ impl File {
         }
     }
 
-    fn note_overtaken(&self) {
-        let mut state = self.state.lock();
-        if state.overtaken.is_none() && !state.buffer.is_empty() {
-            state.overtaken = Some(Seen::of(&state.committed.attr));
-            self.mark_unsent(&mut state);
-        }
+    /// Has the kernel write back and drop the file's pages. Returns false if some may remain.
+    pub(crate) async fn recall_pages(&self) -> bool {
+        self.begin_recall(true);
+        let is_complete = self
+            .forget_bytes(Instant::now() + self.session().timing.commit())
+            .await;
+        self.end_recall(false, None);
+        is_complete
     }
 
-    async fn forget_bytes(&self) {
+    async fn forget_bytes(&self, until: Instant) -> bool {
         if !self.state.lock().pages.is_invalidating() {
-            return;
+            return true;
         }
         self.core.cache_holder.settle(self.inode).await;
         self.state.lock().pages.part_waiting();
-        let since = Instant::now();
+        let (mut since, mut writes) = (Instant::now(), self.writes());
         loop {
             let Some(range) = self.state.lock().pages.next_range() else {
-                return;
+                return true;
             };
             // Wake the waiting reads that hold pages in this range.
             self.progress.notify_waiters();
@@ -103,9 +116,14 @@ impl File {
                 if self.state.lock().pages.skip_waiting() {
                     break;
                 }
+                if std::mem::replace(&mut writes, self.writes()) < writes && Instant::now() < until
+                {
+                    // The kernel is still writing pages back.
+                    since = Instant::now();
+                }
                 if since.elapsed() > INVALIDATE_WAIT * 2 {
                     tracing::warn!(inode = %self.inode, "invalidating {range:?} timed out; reads may be stale");
-                    return;
+                    return false;
                 }
                 if since.elapsed() > INVALIDATE_WAIT {
                     self.state.lock().pages.answer_all();

@@ -297,6 +297,14 @@ impl Book {
         self.record(owner, |_| {});
     }
 
+    /// Whether locks were taken or released here that the master does not know.
+    pub(super) fn has_moved(&self) -> bool {
+        matches!(
+            self.authority,
+            Authority::Here { moved: true } | Authority::HandingOver
+        )
+    }
+
     /// Accepts a delegation, provided that the held locks are known exactly.
     pub(super) fn keep(&mut self) {
         let known = |entry: &Owner| entry.asking == 0 && !entry.blurred && !entry.leaving;

@@ -50,7 +50,7 @@ impl File {
         }
         let state = self.state.lock();
         // Releasing the write lease hands the locks back to the master.
-        match state.errors.is_lost() || !state.may_write() {
+        match state.errors.is_lost() || !state.may_write() || self.is_late(&state) {
             true => None,
             false => act(&mut self.locks.book.lock()),
         }

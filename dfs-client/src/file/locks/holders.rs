@@ -20,6 +20,8 @@ const DELEGATION_EVERY: (u32, u32) = (8, 1024);
 pub(crate) struct Locks {
     /// Whether a lock was ever requested.
     ever: AtomicBool,
+    /// A lock was requested since the last [`Locks::take_idle`].
+    is_used: AtomicBool,
     /// Lock order: after the file's state, or alone.
     pub(super) book: Mutex<Book>,
     left: Notify,
@@ -52,6 +54,15 @@ impl Locks {
     /// Notes that a handle is about to request a lock.
     pub(crate) fn note_use(&self) {
         self.ever.store(true, Ordering::Release);
+        self.is_used.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the master still has a lock that is released here, and none was requested since the last call.
+    pub(crate) fn take_idle(&self) -> bool {
+        self.ever()
+            && !self.is_used.swap(false, Ordering::Relaxed)
+            && !self.any()
+            && self.book.lock().has_moved()
     }
 
     /// Counts an exclusive lock that the master has granted. Returns whether to seek a delegation.
@@ -74,6 +85,11 @@ impl Locks {
     /// Whether any owner may hold locks.
     pub(crate) fn any(&self) -> bool {
         self.ever() && self.book.lock().any()
+    }
+
+    /// Whether unsent changes may rely on a lock of this file.
+    pub(crate) fn are_relied_on(&self) -> bool {
+        self.any() || self.ever() && self.book.lock().has_moved()
     }
 
     /// Whether any owner's locks are still being released.

@@ -47,7 +47,7 @@ pub(crate) struct Batch {
     /// Granted space, held until the batch is committed or dropped.
     pub(crate) charges: Vec<Charge>,
     /// The writes in the journal, oldest first.
-    records: Vec<Recorded>,
+    pub(crate) records: Vec<Recorded>,
 }
 
 impl Batch {
@@ -203,6 +203,21 @@ impl WriteBuffer {
         }
     }
 
+    /// Returns all uncommitted bytes in write order, their last time, and whether they clear privileges.
+    pub(crate) fn copy(&self) -> (Vec<(u64, Bytes)>, Timestamp, bool) {
+        let dirty = self
+            .dirty
+            .overlapping(FileRange::of(0, u64::MAX))
+            .map(|(at, bytes)| (at, Bytes::copy_from_slice(bytes)));
+        let segments = self
+            .batches
+            .iter()
+            .flat_map(|batch| batch.segments.clone())
+            .chain(dirty);
+        let kills = self.kill_privileges || self.batches.iter().any(|batch| batch.kill_privileges);
+        (segments.collect(), self.dirty_mtime, kills)
+    }
+
     /// Whether `range` has bytes that are not committed.
     pub(crate) fn touches(&self, range: FileRange) -> bool {
         let touched = |b: &Batch| {
@@ -330,10 +345,7 @@ impl WriteBuffer {
     /// Removes and returns the batches up to `upto`.
     pub(crate) fn pop_committed(&mut self, upto: u64) -> Vec<Batch> {
         let count = self.batches.partition_point(|b| b.number <= upto);
-        let mut done: Vec<Batch> = self.batches.drain(..count).collect();
-        // A recall may end now, and a repeated write would then replace another client's.
-        done.iter_mut().for_each(|batch| batch.records.clear());
-        done
+        self.batches.drain(..count).collect()
     }
 
     pub(crate) fn remove(&mut self, number: u64) -> Option<Batch> {
@@ -362,13 +374,6 @@ impl WriteBuffer {
             self.records.clear();
         }
         before - self.in_flight() + dirty
-    }
-
-    /// Drops all data. Returns the bytes dropped.
-    pub(crate) fn clear(&mut self) -> u64 {
-        self.charges.clear();
-        self.records.clear();
-        self.dirty.cut(0) + self.batches.drain(..).map(|b| b.bytes).sum::<u64>()
     }
 }
 

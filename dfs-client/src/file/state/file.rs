@@ -1,20 +1,26 @@
-//! [`File`] and its [`State`]: handles, attributes, and the move from one session to the next.
+//! [`File`] and its [`State`]: handles, attributes, and the base of uncommitted bytes.
 
+use super::content::Content;
 use super::{
     buffer::WriteBuffer, committed::Committed, durability::Durability, errors::Errors,
     pages::KernelPages, write_lease::WriteLease,
 };
+use crate::outbox::Base;
 use crate::{
-    behind::draft::{DEFERRED_BYTES_MAX, PREDICTED_LEASE},
-    core::Core,
     error::Error,
-    file::locks::Locks,
-    link::{Action, Seen, Session, Source, Step, Steps, Wait},
+    file::{
+        core::Core,
+        draft::{DEFERRED_BYTES_MAX, PREDICTED_LEASE},
+        locks::Locks,
+    },
+    link::{Session, Source, Wait},
     record::{FileId, FileJournal},
     write::{Account, Share},
 };
+use bytes::Bytes;
 use dfs_host::journal::Recorded;
 use dfs_proto::{attr::Attr, id::InodeId, view::View};
+use dfs_proto::{extent::INLINE_BYTES_MAX, session::late::Stamp};
 use parking_lot::Mutex;
 use std::sync::{
     Arc,
@@ -38,11 +44,16 @@ pub(in crate::file) struct State {
     pub(in crate::file) lease: WriteLease,
     pub(in crate::file) pages: KernelPages,
     pub(in crate::file) errors: Errors,
-    /// The file on which the uncommitted data builds, if a recall could not wait for that data.
-    /// Other clients may have changed or removed the file since.
-    pub(in crate::file) overtaken: Option<Seen>,
-    /// Pages of a mapping were written, which no write lease protects from a truncation.
-    pub(in crate::file) is_mapped: bool,
+    /// Follows `committed` until the file is late. The journal has it while bytes may build on it.
+    pub(in crate::file) base: Base,
+    pub(in crate::file) base_record: Recorded,
+    /// The backlog's last round that the file has completed.
+    pub(in crate::file) round: u64,
+    /// The backlog has changes of the file, so its content is unknown.
+    pub(in crate::file) is_collected: bool,
+    /// The uncommitted data includes writes under a lease, and not only pages of a mapping.
+    pub(in crate::file) is_claimed: bool,
+
     /// The journal gets the bytes of each write (J9).
     pub(in crate::file) records_writes: bool,
     /// The journal's mark of uncommitted data that a successor cannot send.
@@ -86,7 +97,10 @@ impl File {
         let committed = Committed::new(view, index);
         let mut durability = Durability::default();
         durability.note_fetched(index, committed.content.is_in_log());
-        let state = State {
+        let mut state = State {
+            base: Base::of(Stamp::of(&committed.attr)),
+            base_record: Recorded::default(),
+            round: core.master.backlog.collected(),
             session,
             handles: 0,
             account: None,
@@ -96,11 +110,13 @@ impl File {
             lease: WriteLease::default(),
             pages: KernelPages::default(),
             errors: Errors::new(journal.clone()),
-            overtaken: None,
-            is_mapped: false,
+            is_collected: false,
+            is_claimed: false,
+
             records_writes: false,
             unsent: None,
         };
+        state.follow_committed();
         File {
             inode: state.committed.attr.inode,
             core,
@@ -177,7 +193,10 @@ impl File {
     /// Applies uncommitted writes to `attr`.
     pub(crate) fn overlay(&self, attr: &mut Attr) {
         let state = self.state.lock();
-        if state.committed.attr.data_version > attr.data_version {
+        if state.errors.is_lost() {
+            return;
+        }
+        if state.is_collected || state.committed.attr.data_version > attr.data_version {
             // A commit completed after these attributes were looked up.
             attr.clone_from(&state.committed.attr);
         }
@@ -202,6 +221,7 @@ impl File {
             0 => state.committed.observe(attr, source.index, committing),
             number => state.committed.predict(attr, number),
         }
+        self.note_base(&mut state);
     }
 
     /// Returns the data version of the cached content, unless it is known to be stale.
@@ -213,11 +233,12 @@ impl File {
     /// Applies the master's view of the file.
     pub(crate) fn learn(&self, view: View, index: u64) {
         let mut state = self.state.lock();
-        if state.committed.learn(view, index) {
+        if !state.is_collected && state.committed.learn(view, index) {
             let in_log = state.committed.content.is_in_log();
             state.durability.note_fetched(index, in_log);
             state.pages.note_fetched();
         }
+        self.note_base(&mut state);
     }
 
     /// Makes the next use fetch the content.
@@ -237,16 +258,33 @@ impl File {
         self.state.lock().errors.check(self.inode, seen)
     }
 
-    /// Whether the file cannot continue: its session ended with more than an open handle, or its
-    /// deferred changes were set aside.
-    pub(crate) fn is_stranded(&self) -> bool {
-        let (deferred, is_done) = {
-            let state = self.state.lock();
-            let is_done = state.errors.is_lost() && state.buffer.is_empty();
-            (state.committed.deferred, is_done)
+    /// Whether the file's changes must take the backlog, or are there.
+    pub(in crate::file) fn is_late(&self, state: &State) -> bool {
+        !state.errors.is_lost()
+            && (state.round < self.core.master.backlog.round()
+                || state.session.ended.is_cancelled())
+    }
+
+    /// Updates the base after a change of the committed state, unless the file is late.
+    pub(in crate::file) fn note_base(&self, state: &mut State) {
+        match self.is_late(state) {
+            true => self.record_base(state),
+            false => self.set_base(state),
+        }
+    }
+
+    pub(in crate::file) fn set_base(&self, state: &mut State) {
+        state.follow_committed();
+        self.record_base(state);
+    }
+
+    pub(in crate::file) fn record_base(&self, state: &mut State) {
+        let is_needed =
+            !state.errors.is_lost() && (state.records_writes || !state.buffer.is_empty());
+        state.base_record = match is_needed {
+            true => self.core.master.journal.write(&state.base),
+            false => Recorded::default(),
         };
-        let is_void = (1..=self.core.master.lease.abandoned()).contains(&deferred);
-        !is_done && (is_void || self.session().ended.is_cancelled() && !self.can_move())
     }
 
     /// Records a possible loss if committed bytes of an ended session are not known to be synced.
@@ -268,85 +306,38 @@ impl File {
         lost.record_dropped(self.inode, error.clone(), self.core.now());
     }
 
-    /// Records that this client has removed the file's last name, which also discards its data.
-    pub(crate) fn note_removed(&self) {
-        self.state.lock().overtaken = None;
-    }
-
-    /// Makes the handles fail, and moves the uncommitted data to the backlog.
-    pub(crate) fn lose(&self) {
-        let mut state = self.state.lock();
-        let mut steps = Steps::default();
-        if !state.errors.is_lost() && state.session.ended.is_cancelled() && self.locks.any() {
-            steps
-                .unlocked
-                .insert(self.inode, state.committed.attr.data_version);
-        }
-        state.errors.lose();
-        state.lease.end();
-        state.take();
-        let subject = state.overtaken.take();
-        let subject = subject.unwrap_or_else(|| Seen::of(&state.committed.attr));
-        let batches = state.buffer.batches();
-        // No program can reach the bytes of a removed file again.
-        if let Some(last) = batches.back().filter(|_| !subject.is_removed) {
-            steps.push(Step {
-                action: Action::Write {
-                    segments: batches.iter().flat_map(|b| b.segments.clone()).collect(),
-                    kill_privileges: batches.iter().any(|batch| batch.kill_privileges),
-                },
-                time: last.mtime,
-                subject,
-                replaced: None,
-            });
-        }
-        self.core.master.backlog.append(steps);
-        let bytes = state.buffer.clear();
-        state.note_sent();
-        drop(state);
-        // The kernel's pages hold data that will never be committed.
-        self.core.attrs.doubt_pages(self.inode);
-        self.core.cache_holder.forget_content(self.inode);
-        self.core.give_back(bytes);
-        self.progress.notify_waiters();
-    }
-
-    /// Moves the file to the new session in which it was reopened.
-    pub(crate) fn move_to(&self, session: Arc<Session>, view: View, index: u64) {
-        let mut state = self.state.lock();
-        let unsure = state.durability.abandon_unsynced();
-        let in_log = state.durability.covers(state.buffer.writes())
-            || state.committed.index <= state.session.synced();
-        let is_changed = std::mem::take(&mut state.durability.changed_at) > state.session.synced();
-        if unsure || !in_log || is_changed {
-            // The data is committed, but no session is left to sync it, so fsync must fail.
-            state.errors.record(Error::PerhapsUnsynced(self.inode));
-        }
-        state.session = session;
-        state.lease.end();
-        self.locks.move_to(state.session.id);
-        state.committed.index = 0;
-        state.committed.stale = true;
-        drop(state);
-        self.learn(view, index);
-        // Remote writes between the two sessions caused no recalls.
-        self.core.attrs.doubt_pages(self.inode);
-        self.core.cache_holder.forget_content(self.inode);
-        self.progress.notify_waiters();
-    }
-
     /// Whether the session has ended and the file is neither moved nor lost yet.
     pub(crate) fn is_between_sessions(&self) -> bool {
         let state = self.state.lock();
         !state.errors.is_lost() && state.session.ended.is_cancelled()
     }
 
-    /// Waits until the file has a live session or is lost. Earlier writes would belong to the ended
-    /// session.
+    /// Waits until the file is no longer late, or is lost.
     pub(crate) async fn settled(&self) -> Result<(), Error> {
+        if !self.is_late(&self.state.lock()) {
+            return Ok(());
+        }
         let until = Instant::now() + self.core.settings.operation_timeout;
-        self.wait_until(|f| !f.is_between_sessions(), until, "a new session")
-            .await
+        self.wait_until(
+            |f| !f.is_late(&f.state.lock()),
+            until,
+            "the delivery of earlier changes",
+        )
+        .await
+    }
+
+    /// Waits until the backlog has no changes of the file. Fails if they were set aside.
+    pub(crate) async fn delivered(&self) -> Result<(), Error> {
+        if self.state.lock().is_collected {
+            let until = Instant::now() + self.core.settings.operation_timeout;
+            self.wait_until(
+                |f| !f.state.lock().is_collected,
+                until,
+                "the delivery of earlier changes",
+            )
+            .await?;
+        }
+        self.check_lost()
     }
 
     /// Waits until `done` holds, checking it at each progress notification.
@@ -387,16 +378,6 @@ impl File {
         }
     }
 
-    /// Whether the file can move to a new session: it has a name, no uncommitted data and no locks.
-    pub(crate) fn can_move(&self) -> bool {
-        let state = self.state.lock();
-        state.buffer.is_empty()
-            && state.committed.deferred == 0
-            && !state.errors.is_lost()
-            && state.committed.attr.links > 0
-            && !self.locks.any()
-    }
-
     /// Returns the session that holds the file open.
     pub(crate) fn session(&self) -> Arc<Session> {
         self.state.lock().session.clone()
@@ -404,6 +385,33 @@ impl File {
 }
 
 impl State {
+    fn follow_committed(&mut self) {
+        let (
+            base,
+            Committed {
+                attr,
+                content,
+                stale,
+                ..
+            },
+        ) = (&mut self.base, &self.committed);
+        let stamp = Stamp::of(attr);
+        base.stamp = Stamp {
+            attributes: stamp.attributes.filter(|_| !stale),
+            committing: base.stamp.committing,
+            commits_all: base.stamp.commits_all,
+            ..stamp
+        };
+        base.head = match content {
+            Content::Inline(bytes) if bytes.len() <= INLINE_BYTES_MAX as usize => bytes.clone(),
+            _ => Bytes::new(),
+        };
+        base.is_small = content.is_in_log()
+            && attr.size <= u64::from(INLINE_BYTES_MAX)
+            && (base.is_small || base.stamp.committing.is_none());
+        base.policy = attr.policy;
+    }
+
     /// Removes the journal's mark if no uncommitted data is left.
     pub(in crate::file) fn note_sent(&mut self) {
         self.unsent.take_if(|_| self.buffer.is_empty());

@@ -6,7 +6,8 @@
 use super::Master;
 use crate::{
     error::Error,
-    link::{lease::Reply, session::Session, window::modified_by},
+    link::{lease::Reply, session::Session},
+    outbox::modified_by,
 };
 use dfs_proto::{
     attr::Attr,
@@ -20,6 +21,11 @@ use dfs_proto::{
     },
     wire::{ACQUIRE_REVISION, Revised},
 };
+use dfs_proto::{
+    session::late::{Late, OutboxChange, SetAside},
+    wire::LATE_REVISION,
+};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -27,13 +33,13 @@ use tokio::time::{Instant, timeout};
 const LATE_CHANGE_MAX: Duration = Duration::from_secs(120);
 
 /// Suspends the lease when a change times out or is cancelled. The change may still apply, and the
-/// master sends its author no recall. The client's next session gets one.
-struct Unanswered<'a>(&'a Master, &'a Session);
+/// master sends its author no recall. The client's next session gets one, and its next round fences it.
+struct Unanswered<'a>(&'a Master, &'a Session, u64);
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        let Unanswered(master, session) = self;
-        if !session.ended.is_cancelled() {
+        let Unanswered(master, session, round) = self;
+        if !session.ended.is_cancelled() && master.backlog.round() == *round {
             master
                 .lease
                 .suspend(master.clock.monotonic() + LATE_CHANGE_MAX);
@@ -43,17 +49,17 @@ impl Drop for Unanswered<'_> {
 
 /// Whether a change helps release a lease that other clients may be waiting for.
 fn releases_lease(change: &Change) -> bool {
-    use Change::{Allocate, Close, Commit, Locks};
+    use Change::{Allocate, Close, Commit, Locks, Outbox};
     matches!(
         change,
-        Allocate { .. } | Close { .. } | Commit { .. } | Locks { .. }
+        Allocate { .. } | Close { .. } | Commit { .. } | Locks { .. } | Outbox(_)
     )
 }
 
 /// Whether a change must follow the deferred ones. A batch itself may need changes of blocks.
 fn is_ordered(change: &Change) -> bool {
     match change {
-        Change::Allocate { .. } | Change::Seal { .. } => false,
+        Change::Allocate { .. } | Change::Seal { .. } | Change::Outbox(_) => false,
         Change::Commit { files, durable, .. } => *durable || !files.is_empty(),
         _ => true,
     }
@@ -76,6 +82,15 @@ fn changes_names(change: &Change) -> bool {
     )
 }
 
+/// Whether a change may move a directory above late changes, or alter its rights. They would be set aside.
+fn may_move_ancestor(change: &Change) -> bool {
+    match change {
+        Change::SetAttr { set, .. } => set.mode.is_some() || set.uid.or(set.gid).is_some(),
+        Change::Rename { .. } | Change::SetXattr { .. } | Change::RemoveXattr { .. } => true,
+        _ => false,
+    }
+}
+
 /// Whether an fsync of the inodes in a change's reply must cover it.
 fn modifies(change: &Change) -> bool {
     use Change::{CloneRange, Commit, Fallocate, Open};
@@ -86,35 +101,71 @@ fn modifies(change: &Change) -> bool {
         )
 }
 
+fn outdated() -> FsError {
+    FsError::Invalid("the master runs an earlier release; upgrade it first".to_owned())
+}
+
 impl Master {
-    /// Makes a change in `session`, once.
+    /// Makes a change in `session`, once. A commit of files needs [`Master::change_in`].
     pub(crate) async fn change(
         &self,
         session: &Session,
         change: Change,
     ) -> Result<Reply<Changed>, Error> {
-        let exclusion = session.window.exclude(&change);
-        if is_ordered(&change) {
+        loop {
+            let round = self.backlog.fenced();
+            match self.change_in((session, round), &change).await {
+                Err(Error::Refused(FsError::Lapsed)) => self.outwait_lapse(session, round).await?,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Makes a change that relies on the state of a round. Fails with `Lapsed` in a later one.
+    pub(crate) async fn change_in(
+        &self,
+        (session, round): (&Session, u64),
+        change: &Change,
+    ) -> Result<Reply<Changed>, Error> {
+        let exclusion = session.window.exclude(change);
+        if is_ordered(change) {
             self.drain(session, None).await?;
         }
-        if self.backlog.is_pending() && changes_names(&change) {
-            self.follow_backlog(&modified_by(&change)).await?;
+        // The next holder of a lock must see the writes under it (N8).
+        if self.backlog.is_pending()
+            && (changes_names(change) || matches!(change, Change::Unlock { .. }))
+        {
+            self.follow_backlog(&modified_by(change)).await?;
+        }
+        if may_move_ancestor(change) {
+            self.await_unblocked().await?;
+        }
+        if changes_names(change) {
+            self.lost.check_program()?;
         }
         let (stamp, after) = (self.lease.stamp(), self.settings.operation_timeout);
-        let Ok(taken) = timeout(after, session.tickets.take(releases_lease(&change))).await else {
+        let Ok(taken) = timeout(after, session.tickets.take(releases_lease(change))).await else {
             return Err(self.timed_out("a slot for another change", after, "too many unanswered"));
         };
+        if modifies(change) {
+            self.check_round(session, round)?;
+        }
         let send = |Revised { client, revision }: Revised<MasterClient>, context| {
             let (ticket, change) = (taken.ticket(), change.for_revision(revision));
-            async move { client.change(context, ticket, change).await }
+            async move {
+                match change {
+                    Change::Outbox(_) if revision < LATE_REVISION => Ok(Err(outdated())),
+                    _ => client.change(context, ticket, change).await,
+                }
+            }
         };
-        let unanswered = Unanswered(self, session);
+        let unanswered = Unanswered(self, session, round);
         let answer = self.until_answered("a change", Some(session), send).await;
-        if !matches!(answer, Err(Error::TimedOut { .. })) {
+        if !matches!(answer, Err(Error::TimedOut { .. })) || matches!(change, Change::Outbox(_)) {
             std::mem::forget(unanswered);
         }
-        let reply = self.outcome(session, answer, stamp)?;
-        if modifies(&change) {
+        let reply = self.outcome((session, round), answer, stamp)?;
+        if modifies(change) {
             let (index, now) = (reply.source.index, self.clock.monotonic());
             self.lost.note_applied(index, reply.answer.attrs(), now);
         }
@@ -122,25 +173,65 @@ impl Master {
         Ok(reply)
     }
 
-    /// Applies the deferred changes up to number `last`. They are acknowledged, so this retries until the session ends.
-    pub(crate) async fn batch(
+    /// Checks a request that has its ticket. The master fences the lower tickets of an earlier round.
+    fn check_round(&self, session: &Session, round: u64) -> Result<(), Error> {
+        match round == self.backlog.round() || session.ended.is_cancelled() {
+            true => Ok(()),
+            false => Err(FsError::Lapsed.into()),
+        }
+    }
+
+    /// Asks the master to accept the session's late changes. One of an earlier release refuses.
+    pub(crate) async fn open_outbox(&self, session: &Session) {
+        if !session.read_only
+            && !session.has_outbox.load(Ordering::Relaxed)
+            && self
+                .change(session, Change::Outbox(OutboxChange::Open))
+                .await
+                .is_ok()
+        {
+            session.has_outbox.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Delivers late changes. Cancel-safe.
+    pub(crate) async fn late(
         &self,
         session: &Session,
-        (changes, last): (Vec<Deferred>, u64),
+        late: &Late,
+    ) -> Result<Option<SetAside>, Error> {
+        let send = |Revised { client, revision }: Revised<MasterClient>, context| async move {
+            match revision {
+                LATE_REVISION.. => client.late(context, session.id, late.clone()).await,
+                _ => Ok(Err(outdated())),
+            }
+        };
+        let answer = self
+            .until_answered("late changes", Some(session), send)
+            .await;
+        if let Err(Error::Refused(FsError::SessionEnded(_))) = answer {
+            self.end(session);
+        }
+        answer
+    }
+
+    /// Applies the deferred changes of a round. They are acknowledged, so this retries until the session ends.
+    pub(crate) async fn batch(
+        &self,
+        (session, round): (&Session, u64),
+        changes: Vec<Deferred>,
     ) -> Result<Reply<Vec<Attr>>, Error> {
         let stamp = self.lease.stamp();
         let taken = session.tickets.take(true).await;
-        let sequence = taken.ticket().sequence;
-        let _in_flight = self
-            .journal
-            .write(&crate::record::Record::Batch { sequence, last });
+        self.check_round(session, round)?;
         let send = |Revised { client, revision }: Revised<MasterClient>, context| {
-            let revised = changes.iter().map(|deferred| Deferred {
-                change: deferred.change.for_revision(revision),
-                ..*deferred
-            });
-            let (ticket, changes) = (taken.ticket(), revised.collect());
-            async move { client.batch(context, ticket, changes).await }
+            let (ticket, changes) = (taken.ticket(), changes.clone());
+            async move {
+                match revision {
+                    LATE_REVISION.. => client.batch(context, ticket, changes).await,
+                    _ => Ok(Err(outdated())),
+                }
+            }
         };
         loop {
             match self.until_answered("a batch", Some(session), &send).await {
@@ -148,10 +239,10 @@ impl Master {
                     tracing::warn!("deferred changes cannot be sent; retrying: {error}");
                 }
                 answer => {
-                    let reply = self.outcome(session, answer, stamp)?;
+                    let reply = self.outcome((session, round), answer, stamp)?;
                     let (index, now) = (reply.source.index, self.clock.monotonic());
                     self.lost.note_applied(index, &reply.answer, now);
-                    session.window.lock().queue.drop_records(last);
+
                     return Ok(reply);
                 }
             }
@@ -166,6 +257,7 @@ impl Master {
         request: &Acquisition,
     ) -> Result<Reply<Vec<Acquired>>, Error> {
         let stamp = self.lease.stamp();
+        let round = self.backlog.fenced();
         let taken = session.tickets.take(false).await;
         let send = |Revised { client, revision }: Revised<MasterClient>, context| {
             let (ticket, request) = (taken.ticket(), request.clone());
@@ -179,7 +271,7 @@ impl Master {
         loop {
             match self.until_answered("leases", Some(session), &send).await {
                 Err(Error::TimedOut { .. }) => {}
-                answer => return self.outcome(session, answer, stamp),
+                answer => return self.outcome((session, round), answer, stamp),
             }
         }
     }
@@ -201,7 +293,7 @@ impl Master {
 
     fn outcome<T>(
         &self,
-        session: &Session,
+        (session, round): (&Session, u64),
         answer: Result<Logged<T>, Error>,
         stamp: u64,
     ) -> Result<Reply<T>, Error> {
@@ -210,6 +302,10 @@ impl Master {
             Err(Error::Refused(FsError::SessionEnded(_) | FsError::AnswerDropped(_))) => {
                 self.end(session);
                 Err(Error::SessionLost)
+            }
+            Err(Error::Refused(refusal)) => {
+                self.note_refusal(session, round, &refusal);
+                Err(refusal.into())
             }
             Err(error) => Err(error),
         }

@@ -5,10 +5,62 @@ use crate::{
     error::Error,
     link::{session::Session, waits::Wait},
 };
+use dfs_proto::error::FsError;
 use dfs_proto::id::InodeId;
 use std::{sync::atomic::Ordering, time::Duration};
 
+/// The query behind a read of pages.
+pub(super) const VIEW: &str = "a view of a file";
+
 impl Master {
+    /// Makes all unsent changes late ones, and voids the caches.
+    pub(crate) fn interrupt(&self, session: &Session) {
+        self.interrupt_with(session, || {});
+    }
+
+    pub(super) fn interrupt_with(&self, session: &Session, then: impl FnOnce()) {
+        session
+            .window
+            .interrupt((&self.backlog, session.id), |last| {
+                self.lease.forget_all();
+                self.lease.abandon(last);
+                then();
+            });
+    }
+
+    /// Notes the refusal of a request that was sent after the fence of this round.
+    pub(super) fn note_refusal(&self, session: &Session, round: u64, refusal: &FsError) {
+        if *refusal == FsError::Lapsed && round == self.backlog.round() {
+            tracing::info!(
+                "the leases have lapsed; unsent changes will be checked against newer work"
+            );
+            self.interrupt(session);
+        }
+    }
+
+    /// Waits until a request that met a lapse can be repeated.
+    pub(super) async fn outwait_lapse(&self, session: &Session, round: u64) -> Result<(), Error> {
+        self.note_refusal(session, round, &FsError::Lapsed);
+        self.wait_for_backlog(self.backlog.until(|backlog| backlog.fenced() > round))
+            .await
+    }
+
+    /// Like [`Master::follow_backlog`] for a query. The collection of dirty pages waits for reads.
+    pub(super) async fn follow_for(&self, what: &str, inodes: &[InodeId]) -> Result<(), Error> {
+        // It also waits for a successor's cache holder, which needs the root to attach.
+        let is_attaching = inodes == [InodeId::ROOT]
+            && self
+                .attached
+                .get()
+                .is_some_and(|token| !token.is_cancelled());
+        match is_attaching
+            || what == VIEW && !inodes.iter().any(|inode| self.backlog.affects(*inode))
+        {
+            true => Ok(()),
+            false => self.follow_backlog(inodes).await,
+        }
+    }
+
     /// Waits until the master has applied the deferred changes so far, or only those up to the last
     /// one of inode `about`.
     pub(crate) async fn drain(
@@ -30,7 +82,9 @@ impl Master {
             .ended
             .run_until_cancelled(session.window.applied(number));
         match tokio::time::timeout(after, applied).await {
-            Ok(applied) => applied.ok_or(Error::SessionLost),
+            Ok(applied) => applied
+                .filter(|()| !session.ended.is_cancelled())
+                .ok_or(Error::SessionLost),
             Err(_) => Err(self.timed_out(what, after, "the master or the minions do not answer")),
         }
     }
@@ -48,22 +102,31 @@ impl Master {
 
     /// Waits until the backlog no longer delays a request about these inodes.
     pub(crate) async fn follow_backlog(&self, inodes: &[InodeId]) -> Result<(), Error> {
-        self.wait_for_replay(self.backlog.until_clear_for(inodes))
+        self.wait_for_backlog(self.backlog.until_clear_for(inodes))
             .await
     }
 
     /// Waits until the backlog is empty.
     pub(crate) async fn await_backlog(&self) -> Result<(), Error> {
-        self.wait_for_replay(self.backlog.until_pending(false))
+        self.wait_for_backlog(self.backlog.until(|backlog| !backlog.is_pending()))
             .await
     }
 
-    async fn wait_for_replay(&self, done: impl Future<Output = ()>) -> Result<(), Error> {
+    /// Waits until the backlog has only changes that the master refuses for now.
+    pub(super) async fn await_unblocked(&self) -> Result<(), Error> {
+        self.wait_for_backlog(
+            self.backlog
+                .until(|backlog| !backlog.is_interrupted() && backlog.blocked().is_empty()),
+        )
+        .await
+    }
+
+    async fn wait_for_backlog(&self, done: impl Future<Output = ()>) -> Result<(), Error> {
         if !self.backlog.is_pending() {
             return Ok(());
         }
         let (what, after) = (
-            "the replay of earlier changes",
+            "the delivery of earlier changes",
             self.settings.operation_timeout,
         );
         let _row = self.waits.write(Wait::Master { what, why: None });
@@ -75,6 +138,9 @@ impl Master {
     pub(crate) fn expects_delivery(&self, session: &Session, now: Duration) -> bool {
         // Renewals on time always leave more than a third of the lease.
         let is_renewed = self.lease.left(now) > self.lease_term(session) / 4;
-        is_renewed && self.is_linked.load(Ordering::Relaxed) && !self.backlog.is_pending()
+        is_renewed
+            && session.has_outbox.load(Ordering::Relaxed)
+            && self.is_linked.load(Ordering::Relaxed)
+            && !self.backlog.is_pending()
     }
 }

@@ -3,11 +3,11 @@
 use super::Master;
 use crate::{
     error::Error,
-    link::{lease::Reply, session::Session, tickets::Tickets, window::Window},
+    link::{lease::Reply, session::Session, tickets::Tickets},
+    outbox::Window,
     record::SessionRecord,
 };
 use dfs_proto::{
-    change::{Change, Changed, Ticket},
     error::FsError,
     id::{COUNTER_BITS, InodeId, SessionId},
     service::MasterClient,
@@ -67,9 +67,10 @@ impl Master {
             read_only: record.read_only,
             squash: record.squash,
             ended: CancellationToken::new(),
-            window: Window::after(0, self.journal.clone()),
+            window: Window::after(self.journal.first_number(), self.journal.clone()),
             tickets: Tickets::new(record.id, self.journal.first_number()),
             synced: 0.into(),
+            has_outbox: false.into(),
             has_short_leases: record.has_short_leases.into(),
         })
     }
@@ -100,33 +101,5 @@ impl Master {
             }
         };
         Ok(self.reply(self.until_answered("the open files", None, send).await?, 0))
-    }
-
-    /// Whether the predecessor's batch with this ticket is applied. If not, it never will be.
-    pub(crate) async fn has_applied(
-        &self,
-        session: SessionId,
-        sequence: u64,
-    ) -> Result<bool, Error> {
-        let ticket = Ticket {
-            session,
-            sequence,
-            all_below: sequence,
-        };
-        // A used ticket gets its first reply again, whatever the request.
-        let send = |Revised { client, .. }: Revised<MasterClient>, context| async move {
-            client
-                .change(context, ticket, Change::Close { inodes: Vec::new() })
-                .await
-        };
-        match self
-            .until_answered("the outcome of a batch", None, send)
-            .await
-        {
-            Ok(reply) => Ok(matches!(reply.answer, Changed::Committed(_))),
-            // The records of an applied batch are gone before its reply is dropped.
-            Err(Error::Refused(_)) => Ok(false),
-            Err(error) => Err(error),
-        }
     }
 }

@@ -4,16 +4,25 @@
 //! each change, and a squashed client's batch involves neither root's user nor its group.
 
 use super::bounds::Bounds;
+use super::squash::Need;
+use dfs_meta::tables::{rows::OutboxRow, txn::Rows};
 use dfs_proto::{
     change::{Change, CommitBytes, Make, Ticket},
     error::FsError,
     id::InodeId,
     session::batch::{Deferred, LEASED_IDS_MAX},
 };
+use dfs_proto::{
+    id::SessionId,
+    session::late::{Late, Step},
+};
 use std::collections::BTreeMap;
 
 /// The bytes by which batches may exceed a quota: two windows, acknowledged before it was lowered.
 const EXCESS_BYTES: u64 = 16 << 20;
+
+/// The factor by which late changes may exceed those bounds. They include all dirty data.
+const LATE_EXCESS: u64 = 16;
 
 type Quota = Option<InodeId>;
 
@@ -39,16 +48,88 @@ impl Bounds<'_> {
             growth: BTreeMap::new(),
         };
         let admitted = changes.iter_mut().try_for_each(|one| check.change(one));
-        let admitted = admitted.and_then(|()| check.quotas());
+        let admitted = admitted.and_then(|()| check.quotas(1));
         if admitted.is_err() && self.leader.reader.has_answered(ticket)? {
             changes.clear();
             return Ok(());
         }
         admitted
     }
+
+    /// Translates late changes. Those that the client may no longer make are set aside.
+    pub(super) fn admit_late(self, session: SessionId, late: &mut Late) -> Result<(), FsError> {
+        self.check_writable()?;
+        self.check_origin(session, late.origin)?;
+        (late.below, late.squash) = (self.rights.below, self.rights.squash);
+        if self.admit(&mut late.home, Need::Write).is_err() {
+            late.home = self.root();
+        }
+        let delivered = late.steps.len()
+            - dfs_meta::late::undelivered(&self.leader.reader.view_tables(), late)?.len();
+        let mut check = Check {
+            bounds: self,
+            admitted: BTreeMap::new(),
+            growth: BTreeMap::new(),
+        };
+        for (at, step) in late.steps.iter_mut().enumerate() {
+            step.is_void |= at < delivered || check.step(step).is_err();
+        }
+
+        late.places
+            .iter_mut()
+            .for_each(|(_, place)| self.inward(&mut place.parent));
+        if delivered < late.steps.len() {
+            check.grow(self.row(late.home)?.quota, 1, 1);
+        }
+        check.quotas(LATE_EXCESS)
+    }
+
+    /// Refuses the outbox of another identity, unless that one is revoked, as when a machine joins again (T3).
+    pub(super) fn check_origin(self, session: SessionId, origin: SessionId) -> Result<(), FsError> {
+        let owners = &self.leader.trust.owners;
+        let ended = self
+            .leader
+            .reader
+            .view_tables()
+            .row::<OutboxRow>(origin)?
+            .and_then(|row| row.ended?.1);
+        match owners.of_session(origin).or(ended) {
+            Some(owner)
+                if Some(owner) != owners.of_session(session)
+                    && !self.leader.member.is_revoked(owner) =>
+            {
+                Err(FsError::Denied(
+                    "the changes belong to another identity".to_owned(),
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Check<'_> {
+    fn step(&mut self, step: &mut Step) -> Result<(), FsError> {
+        let bounds = self.bounds;
+        bounds.inward(&mut step.subject);
+        step.found
+            .iter_mut()
+            .for_each(|stamp| bounds.inward(&mut stamp.inode));
+        // The applier skips a step that is delivered meanwhile, so its id proves nothing.
+        if step
+            .deferred
+            .inode
+            .is_some_and(|new| bounds.leader.reader.getattr(new).is_ok())
+        {
+            return Err(FsError::Exists);
+        }
+        let checked = self.change(&mut step.deferred);
+        // A file of root may be writable, although its changes are never deferred.
+        match (checked, &mut step.deferred.change) {
+            (Err(_), commit @ Change::Commit { .. }) => bounds.admit_change(commit),
+            (checked, _) => checked,
+        }
+    }
+
     fn change(&mut self, deferred: &mut Deferred) -> Result<(), FsError> {
         match &mut deferred.change {
             Change::Make {
@@ -103,6 +184,7 @@ impl Check<'_> {
                     self.grow(quota, 0, bytes);
                 }
             }
+            Change::Outbox(_) => {}
             _ => return Err(FsError::NotPermitted),
         }
         Ok(())
@@ -132,12 +214,14 @@ impl Check<'_> {
     }
 
     /// The applier trusts a batch to respect quotas (W5). This check stops a client that does not.
-    fn quotas(&self) -> Result<(), FsError> {
+    fn quotas(&self, factor: u64) -> Result<(), FsError> {
         for (quota, &(inodes, bytes)) in &self.growth {
             let Some(quota) = quota else { continue };
             for (directory, row) in self.bounds.leader.reader.quotas_of(*quota)? {
-                let exceeded = |limit: Option<u64>, used: u64, more, excess| {
-                    limit.filter(|limit| more > 0 && used + more > limit.saturating_add(excess))
+                let exceeded = |limit: Option<u64>, used: u64, more, excess: u64| {
+                    limit.filter(|limit| {
+                        more > 0 && used + more > limit.saturating_add(excess * factor)
+                    })
                 };
                 if let Some(limit) = exceeded(
                     row.limits.inodes,

@@ -88,7 +88,7 @@ impl Bounds<'_> {
                 Ok(())
             }
             Change::Seal { .. } | Change::Sync | Change::EndSession => Ok(()),
-            Change::LeaseIds => self.check_writable(),
+            Change::LeaseIds | Change::Outbox(_) => self.check_writable(),
         }
     }
 

@@ -64,8 +64,13 @@ impl Reply<'_> {
             To::OpenSession(Err(error))
             | To::Events(Err(error))
             | To::Statfs(Err(error))
+            | To::Late(Err(error))
             | To::AwaitLock(Err(error)) => bounds.outward_error(error),
-            To::AwaitLock(Ok(_)) | To::ReportBad(_) | To::Committed(_) | To::ShortenLeases(_) => {}
+            To::AwaitLock(Ok(_))
+            | To::Late(Ok(_))
+            | To::ReportBad(_)
+            | To::Committed(_)
+            | To::ShortenLeases(_) => {}
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::{bounds::Bounds, reply::Reply, squash::Need};
 use crate::leader::Leader;
+use dfs_proto::session::late::OutboxChange;
 use dfs_proto::{
     activity::DIRECTORIES_MAX,
     change::{Change, Ticket},
@@ -73,6 +74,7 @@ impl Bounds<'_> {
             Call::Batch { ticket, changes } => {
                 return self.admit_batch(*ticket, changes).map(|()| None);
             }
+            Call::Late { session, late } => return self.admit_late(*session, late).map(|()| None),
             Call::Acquire { request, .. } => return self.admit_acquisition(request).map(|()| None),
             Call::GrantSpace { request, .. } => return self.admit_space(request).map(|()| None),
             Call::ReportBad { bad, .. } => {
@@ -108,6 +110,9 @@ impl Bounds<'_> {
     /// Checks a change. The retry of an applied change gets its cached reply even if the check now
     /// fails (N2); a harmless change under the same ticket fetches it.
     fn admit_once(self, ticket: Ticket, change: &mut Change) -> Result<(), FsError> {
+        if let Change::Outbox(OutboxChange::Unpin(origin)) = change {
+            self.check_origin(ticket.session, *origin)?;
+        }
         let admitted = self.admit_change(change);
         if admitted.is_err() && self.leader.reader.has_answered(ticket)? {
             *change = Change::Sync;

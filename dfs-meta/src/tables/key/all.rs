@@ -155,3 +155,8 @@ pub fn ample() -> KeyBytes {
 pub fn versions() -> KeyBytes {
     KeyBytes::of(b'v')
 }
+
+/// The outboxes of all sessions.
+pub fn outboxes() -> KeyBytes {
+    KeyBytes::of(b'o')
+}

@@ -7,6 +7,7 @@ mod extent;
 mod history;
 mod inline;
 mod inode;
+mod late;
 mod lock;
 mod machines;
 mod minion;
@@ -31,6 +32,7 @@ pub use history::{
 };
 pub use inline::InlineRow;
 pub use inode::{Body, Exclusion, InodeRow};
+pub use late::{LateRow, OutboxRow};
 pub use lock::{LockRow, LockedRow};
 pub use machines::{Absence, EventRow, Fact, FactsRow, MachinesRow, StoredToken};
 pub use minion::MinionRow;

@@ -468,9 +468,8 @@ impl Plain {
             | Change::LinkUnnamed { .. }
             | Change::LeaseIds
             | Change::Reset { .. }
-            | Change::Remove { .. } => {
-                unreachable!("not driven")
-            }
+            | Change::Outbox(_)
+            | Change::Remove { .. } => unreachable!("not driven"),
             Change::Access { accesses } => self.access(now, accesses),
             Change::Locks { inode, held } => self.replace_locks(session, *inode, held),
         }

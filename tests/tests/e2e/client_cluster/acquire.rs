@@ -318,7 +318,7 @@ async fn creates_in_a_long_old_directory_soon_need_no_lookup() {
 }
 
 #[tokio::test]
-async fn a_replay_repeats_no_step_of_a_batch_whose_reply_was_lost() {
+async fn late_changes_repeat_no_step_of_a_batch_whose_reply_was_lost() {
     for is_trace_erased in [false, true] {
         let tapped = Tapped::simulated().await;
         let (directory, text, file) = old_tree(&tapped.cluster, 1, 1).await.remove(0);
@@ -336,8 +336,8 @@ async fn a_replay_repeats_no_step_of_a_batch_whose_reply_was_lost() {
         deferred(ours.unlink(directory, &first));
         deferred(ours.rename(directory, &second, directory, &first, RenameMode::Replace));
         applied.cancelled().await;
-        // The replay needs a new link.
-        let no_replay = tapped.master.gate.write().await;
+        // The delivery needs a new link.
+        let no_delivery = tapped.master.gate.write().await;
         tapped
             .cluster
             .end_sessions(&tapped.cluster.sessions().await)
@@ -347,8 +347,8 @@ async fn a_replay_repeats_no_step_of_a_batch_whose_reply_was_lost() {
             theirs.setattr(directory, mode(0o700)).await.unwrap();
             theirs.setattr(file, mode(0o600)).await.unwrap();
         }
-        drop(no_replay);
-        assert_eq!(ours.sync_names().await.is_err(), is_trace_erased);
+        drop(no_delivery);
+        ours.sync_names().await.unwrap();
         assert_eq!(theirs.lookup(directory, &first).await.unwrap().inode, file);
     }
 }

@@ -96,27 +96,20 @@ async fn each_link_gets_the_command_only_if_its_master_knows_it() {
         revision.store(next, Ordering::SeqCst);
         cluster.start_master().await;
         let end = End::Removed(remover().filter(|_| next > 0));
-        // The new master's invalidation may end the first leases, so that a removal is not deferred.
-        for attempt in 0.. {
-            assert!(attempt < 10, "no removal is deferred");
-            let [direct, inner] =
-                ["direct", "inner"].map(|text| format!("{round}{attempt}-{text}"));
-            put(&dfs, InodeId::ROOT, &direct, b"").await.unwrap();
-            let top = warm(&dfs, &format!("{round}{attempt}")).await;
-            mkdir(&dfs, top, &inner).await.unwrap();
-            snapshot(&cluster).await;
-            let names = [name(&direct), name(&inner)];
-            let mut removal = pin!(maybe_done(dfs.rmdir_by(top, &names[1], remover())));
-            let is_deferred = removal.as_mut().now_or_never().is_some();
-            removal.await;
-            dfs.unlink_by(InodeId::ROOT, &names[0], remover())
-                .await
-                .unwrap();
-            expected.extend([(direct, end.clone()), (inner, end.clone())]);
-            if is_deferred {
-                break;
-            }
-        }
+        let [direct, inner] = ["direct", "inner"].map(|text| format!("{round}-{text}"));
+        put(&dfs, InodeId::ROOT, &direct, b"").await.unwrap();
+        let top = warm(&dfs, &round.to_string()).await;
+        mkdir(&dfs, top, &inner).await.unwrap();
+        snapshot(&cluster).await;
+        let names = [name(&direct), name(&inner)];
+        let mut removal = pin!(maybe_done(dfs.rmdir_by(top, &names[1], remover())));
+        // Such a master could not take the removal as a late change.
+        assert!(removal.as_mut().now_or_never().is_none(), "it is deferred");
+        removal.await;
+        dfs.unlink_by(InodeId::ROOT, &names[0], remover())
+            .await
+            .unwrap();
+        expected.extend([(direct, end.clone()), (inner, end)]);
     }
     cluster.stop_master().await;
     assert_eq!(admin::ends(&cluster.data("master")), expected);

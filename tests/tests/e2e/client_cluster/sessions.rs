@@ -82,7 +82,7 @@ async fn synced_names_of_a_lost_session_fail_no_fsync() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_session_fails_only_dirty_files() {
+async fn open_files_and_their_dirty_data_survive_a_lost_session() {
     let mut cluster = Tapped::start().await;
     let dfs = cluster.client().await;
     let clean = create(&dfs, "clean").await;
@@ -91,8 +91,11 @@ async fn a_lost_session_fails_only_dirty_files() {
     let dirty = create(&dfs, "dirty").await;
     write(&dirty, 0, b"dirty").await;
     cluster.lose_sessions().await;
-    assert!(dirty.flush().await.is_err());
-    assert!(dirty.flush().await.is_err());
+    dirty.flush().await.unwrap();
+    assert_eq!(
+        super::whole(&cluster.client().await, dirty.inode()).await,
+        b"dirty"
+    );
     assert_eq!(read(&clean, 0, 10).await, b"clean");
     let after = create(&dfs, "after").await;
     write(&after, 0, b"after").await;
@@ -147,9 +150,13 @@ async fn unsynced_commits_of_a_lost_session_fail_one_fsync() {
     }
 }
 
-/// A cache holder that completes a full invalidation only when notified.
-#[derive(Debug)]
-struct Slow(Arc<Notify>);
+/// A cache holder that completes a full invalidation only when notified. Each invalidation of bytes takes half a
+/// second to write back one of its dirty pages.
+#[derive(Debug, Default)]
+struct Slow(
+    Arc<Notify>,
+    std::sync::Mutex<Vec<(Arc<dfs_client::OpenFile>, u64)>>,
+);
 
 impl CacheHolder for Slow {
     fn forget(&self, _: Vec<Recall>, _: Vec<(InodeId, Name)>) -> BoxFuture<'static, ()> {
@@ -161,7 +168,16 @@ impl CacheHolder for Slow {
     }
 
     fn forget_bytes(&self, _: InodeId, _: FileRange) -> BoxFuture<'static, bool> {
-        async { true }.boxed()
+        let page = self.1.lock().expect("is not poisoned").pop();
+        async move {
+            let Some((file, at)) = page else { return true };
+            let _ = timeout(Duration::from_millis(500), std::future::pending::<()>()).await;
+            file.write_back(at, &[1; 4096], false)
+                .await
+                .expect("is accepted");
+            false
+        }
+        .boxed()
     }
 
     fn forget_all(&self, _: Vec<InodeId>, _: Vec<(InodeId, Vec<Name>)>) -> BoxFuture<'static, ()> {
@@ -182,17 +198,22 @@ impl CacheHolder for Slow {
 async fn fsync_covers_writes_during_invalidation_of_a_lost_session() {
     let mut cluster = Tapped::start().await;
     let forgets = Arc::new(Notify::new());
-    let (clock, slow) = (Arc::new(SystemClock), Arc::new(Slow(forgets.clone())));
+    let (clock, slow) = (
+        Arc::new(SystemClock),
+        Arc::new(Slow(forgets.clone(), Default::default())),
+    );
     let dfs = Dfs::connect_for(cluster.settings(), clock, slow)
         .await
         .unwrap();
     let before = create(&dfs, "before").await;
     cluster.lose_sessions().await;
-    assert!(dfs.sync_names().await.is_err());
+    dfs.create(ROOT, &name("met"), 0o644, CALLER)
+        .await
+        .unwrap_err();
     let file = create(&dfs, "after").await;
-    write(&file, 0, &bytes(1, 3 << 20)).await;
+    let data = bytes(1, 3 << 20);
+    futures::join!(write(&file, 0, &data), async { forgets.notify_one() });
     file.flush().await.unwrap();
-    forgets.notify_one();
     // This write completes only after the file has moved to the new session.
     write(&before, 0, b"x").await;
     file.fsync().await.unwrap();
@@ -236,7 +257,7 @@ async fn fsync_does_not_wait_for_later_writes_of_other_clients() {
 }
 
 #[tokio::test]
-async fn a_commit_that_is_clipped_under_the_write_lease_fails_fsync_and_is_replayed() {
+async fn a_commit_that_is_clipped_under_the_write_lease_fails_fsync_and_is_set_aside() {
     let tapped = Tapped::start().await;
     let (dfs, data) = (tapped.client().await, bytes(1, 9000));
     let inode = create(&dfs, "file").await.inode();
@@ -261,5 +282,30 @@ async fn a_commit_that_is_clipped_under_the_write_lease_fails_fsync_and_is_repla
     });
     file.write(Some(0), &data, false).await.unwrap();
     file.fsync().await.unwrap_err();
-    assert!(super::whole(&dfs, inode).await == data);
+    let mut copy = dfs
+        .lookup(ROOT, &name("dfs-conflicts"))
+        .await
+        .unwrap()
+        .inode;
+    for _ in ["folder", "file"] {
+        copy = dfs.readdir(copy, 0, 1, false).await.unwrap().entries[0].inode;
+    }
+    assert!(super::whole(&dfs, copy).await == data);
+}
+
+#[tokio::test]
+async fn a_recall_waits_while_the_kernel_writes_pages_back() {
+    let (cluster, slow) = (Tapped::start().await, Arc::new(Slow::default()));
+    let dfs = Dfs::connect_for(cluster.settings(), Arc::new(SystemClock), slow.clone())
+        .await
+        .unwrap();
+    let file = create(&dfs, "mapped").await;
+    slow.1
+        .lock()
+        .unwrap()
+        .extend((0..8).map(|page| (file.clone(), page * 4096)));
+    let other = cluster.client().await;
+    let theirs = open(&other, file.inode()).await;
+    write(&theirs, 0, &[2]).await;
+    assert_eq!(read(&theirs, 0, 2).await, [2, 1]);
 }

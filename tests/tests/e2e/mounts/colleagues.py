@@ -148,7 +148,8 @@ def check():
     assert not lost, f"rows of the office have left the database: {lost}"
     places = collections.defaultdict(list)
     for path in [*MAILDIR.rglob("*"), *MOUNT.glob("dfs-conflicts/laptop-*/**/*")]:
-        if path.is_file():
+        # A draft is no mail. It stays in tmp if only its rename is set aside.
+        if path.is_file() and path.parent != MAILDIR / "tmp":
             places[path.read_bytes()].append(str(path))
     for name in noted("office-mail") | noted("laptop-mail"):
         assert len(places[body(name)]) == 1, f"mail {name} is not in one place: {places[body(name)]}"

@@ -75,7 +75,9 @@ fn check_tree(
             .filter(|one| one.bytes == expected)
             .map(|one| &one.path)
             .collect();
-        let [place] = places[..] else {
+        // If only its rename is set aside, the file stays under its first name, and its writer gets a copy.
+        let is_renamed = matches!(places[..], [old, copy] if *old == format!("/new{number}") && copy.ends_with(&format!("/tree{}/{number}", tree.number)));
+        let [place] = places[usize::from(is_renamed)..] else {
             return Err(format!(
                 "file {number} was closed, and is not in one place: {places:?}"
             ));

@@ -161,6 +161,21 @@ impl Cells {
         })
     }
 
+    /// The clients that have given an inode the name `text` by a link or rename.
+    pub(super) fn renamers(&self, text: &str, inode: InodeId) -> Vec<usize> {
+        let all = self
+            .0
+            .iter()
+            .flat_map(|(cell, all)| all.iter().map(move |one| (cell, one)));
+        let mut names = Vec::from_iter(all.filter(|(_, one)| one.value == Value::Inode(inode)));
+        names.sort_by_key(|(_, one)| one.call.begun);
+        let later = names
+            .into_iter()
+            .skip(1)
+            .filter(|(cell, _)| matches!(cell, Cell::Name(_, name) if name == text));
+        later.map(|(_, one)| one.call.client).collect()
+    }
+
     /// Checks the value that `read` has returned. A client may always see its own changes.
     pub(super) fn observe(&mut self, cell: &Cell, read: Call, seen: Value) -> Result<(), String> {
         let all = &*self.of(cell);

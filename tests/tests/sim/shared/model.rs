@@ -64,6 +64,12 @@ impl Model {
         self.writes.crash(client, now, loses_power);
     }
 
+    /// Records that another program has kept a minion's disk full `since` a time. Flushes of open files may
+    /// have been refused, which only their close and fsync report.
+    pub(crate) fn excuse_full_disk(&mut self, since: Duration) {
+        self.writes.excuse_open(since);
+    }
+
     /// Records the power loss of a lone master, which may lose any unsynced change.
     pub(crate) fn doubt(&mut self) {
         self.cells.doubt();

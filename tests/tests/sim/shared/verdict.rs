@@ -157,6 +157,20 @@ fn check_copy(model: &Model, file: &Parsed<'_>, files: &[Parsed<'_>]) -> Result<
         return Ok(());
     }
     let writes = runs.iter().filter_map(|run| model.writes.all.get(&run.0));
+    // A new name that is set aside gets a copy of the file, which stays in the tree under its old one.
+    let renamers = writes
+        .clone()
+        .flat_map(|write| model.cells.renamers(&found.name, InodeId(write.inode)));
+    let is_renamed = renamers.into_iter().any(|client| found.is_with(client));
+    if is_renamed
+        && !files.iter().any(|other| {
+            !other.found.is_aside()
+                && found.path.ends_with(&other.found.path)
+                && other.runs == *runs
+        })
+    {
+        return Ok(());
+    }
     let own = writes.filter(|write| found.is_with(write.call.client));
     let last = own
         .max_by_key(|write| write.number)
@@ -171,7 +185,8 @@ fn check_copy(model: &Model, file: &Parsed<'_>, files: &[Parsed<'_>]) -> Result<
         .iter()
         .find(|other| other.found.path != found.path && other.holds(last))
     {
-        Some(other) if !last.call.is_doubtful => {
+        // A power loss can leave a saved copy of an open file's bytes that were committed just before.
+        Some(other) if !last.call.is_doubtful && last.owed_since.is_some() => {
             Err(format!("and {} both hold {last}", other.found.path))
         }
         _ => Ok(()),

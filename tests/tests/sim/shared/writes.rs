@@ -140,6 +140,16 @@ impl Writes {
         }
     }
 
+    pub(super) fn excuse_open(&mut self, since: Duration) {
+        for write in self
+            .all
+            .values_mut()
+            .filter(|one| one.closed.is_none() && !one.is_synced && !one.is_seen)
+        {
+            write.owed_since.take_if(|at| at.1 + SAVED_AFTER > since);
+        }
+    }
+
     /// Whether a fault or a call may have destroyed a write. `is_live`: the tree still has its file.
     pub(super) fn may_be_gone(&self, write: &Write, is_live: bool) -> bool {
         let is_covered = self.all.values().any(|other| {

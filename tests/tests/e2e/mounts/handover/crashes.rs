@@ -52,13 +52,21 @@ fn a_change_in_flight_fails_and_the_successor_waits_for_the_master() {
 #[test]
 fn a_file_with_unflushed_writes_fails_and_retains_its_lock_until_the_close() {
     let mut cluster = two_mounts(&[]);
-    cluster.announce(&[logs::MINION_DOWN, logs::CALLS_FAIL, &["lost in the crash"]].concat());
+    cluster.announce(
+        &[
+            logs::MINION_DOWN,
+            logs::CALLS_FAIL,
+            &["lost in the crash", "are set aside"],
+        ]
+        .concat(),
+    );
     let [here, there] = cluster.paths();
     let [mut lost, mut clean] =
         ["lost", "clean"].map(|name| File::create(here.join(name)).unwrap());
     lost.lock().unwrap();
     cluster.minions.iter().for_each(|minion| minion.freeze());
-    lost.write_all(&[7; 100_000]).unwrap();
+    clean.write_all(b"go ").unwrap();
+    lost.write_all(&vec![7; 500_000]).unwrap();
     crash(&mut cluster);
     cluster.minions.iter().for_each(|minion| minion.thaw());
     clean
@@ -72,6 +80,14 @@ fn a_file_with_unflushed_writes_fails_and_retains_its_lock_until_the_close() {
     assert!(fs::rename(here.join("lost"), here.join("clean")).is_err());
     other.lock().unwrap();
     assert_eq!(report(&cluster)["lineage"]["lost_files"], 1);
+    assert_eq!(fs::read(there.join("clean")).unwrap(), b"go on");
+    wait::until(wait::PATIENCE, "an alarm with the path", || {
+        cluster
+            .status()
+            .alarms
+            .iter()
+            .any(|alarm| alarm.what.contains("lost writes to /lost"))
+    });
     drop((clean, other));
     cluster.end();
 }
@@ -137,13 +153,9 @@ fn a_second_sqlite_connection_finds_the_unsynced_commits_after_a_crash() {
 }
 
 #[test]
-fn a_crash_ends_the_mount_if_another_mount_has_overtaken_such_writes() {
+fn overtaken_writes_reach_their_writer_after_a_crash() {
     let mut cluster = two_mounts(&[]);
-    let expected = [
-        "mounted anew",
-        "could not be flushed",
-        "have not reached the cluster",
-    ];
+    let expected = ["could not be flushed"];
     cluster.announce(
         &[
             logs::MINION_DOWN,
@@ -163,7 +175,11 @@ fn a_crash_ends_the_mount_if_another_mount_has_overtaken_such_writes() {
     cluster.minions.iter().for_each(|minion| minion.thaw());
     await_successor(&cluster, pid);
     let error = file.sync_all().unwrap_err();
-    assert_eq!(error.raw_os_error(), Some(libc::ENOTCONN));
+    assert_eq!(error.raw_os_error(), Some(libc::EIO));
+    assert_eq!(
+        shell::ok(&format!("cat {here:?}/dfs-conflicts/*/file")),
+        "\x07".repeat(100_000)
+    );
     assert_eq!(fs::read(here.join("file")).unwrap(), b"newer\n");
     cluster.end();
 }
@@ -171,7 +187,14 @@ fn a_crash_ends_the_mount_if_another_mount_has_overtaken_such_writes() {
 #[test]
 fn each_closed_file_survives_crashes_amid_deferred_changes() {
     let mut cluster = two_mounts(&[]);
-    cluster.announce(&[logs::CALLS_FAIL, logs::MOUNT_DOWN, &["lost in the crash"]].concat());
+    cluster.announce(
+        &[
+            logs::CALLS_FAIL,
+            logs::MOUNT_DOWN,
+            &["lost in the crash", "are set aside"],
+        ]
+        .concat(),
+    );
     let [here, there] = cluster.paths();
     static COUNT: AtomicU64 = AtomicU64::new(0);
     static STOP: AtomicBool = AtomicBool::new(false);

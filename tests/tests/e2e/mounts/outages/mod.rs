@@ -1,5 +1,6 @@
 //! Tests that a mount delivers every acknowledged change through an outage, or saves it.
 
+mod conflicts;
 mod matrix;
 
 use dfs_proto::timing::Timing;
@@ -209,12 +210,19 @@ mod waiting {
     #[test]
     fn a_mount_that_is_killed_during_an_outage_has_saved_its_changes() {
         let mut cluster = with_options(&[]);
+        let mut open = File::create(cluster.path().join("open")).expect("is made");
+        open.write_all(b"x")
+            .and_then(|()| open.sync_all())
+            .expect("syncs");
         let [_, theirs] = close_unsent(&cluster);
+        open.write_all_at(&CONTENT, 0).expect("is written");
         wait::until(PATIENCE, "a saved file", || saved(&cluster) == 1);
         cluster.mounts[0].kill();
+        drop(open);
         thaw_minions(&cluster);
         cluster.mounts[0].start();
         await_content(&theirs);
+        await_content(&cluster.mounts[1].path().join("open"));
         cluster.end();
     }
 
@@ -258,7 +266,7 @@ mod waiting {
     }
 
     #[test]
-    fn a_replay_that_keeps_failing_blocks_no_other_file_as_root() {
+    fn a_delivery_that_keeps_failing_blocks_no_other_file_as_root() {
         let mut cluster = start(Shape {
             mounts: 2,
             minion_disk: Some(512),
@@ -275,7 +283,7 @@ mod waiting {
         thaw_minions(&cluster);
         let log = cluster.mounts[0].daemon().log().to_owned();
         let has_failed = |line: &logs::Line| line.text.contains("cannot be applied yet");
-        wait::until(PATIENCE, "a failed replay", || {
+        wait::until(PATIENCE, "a failed delivery", || {
             logs::lines(&log).iter().any(has_failed)
         });
         for _ in 0..3 {

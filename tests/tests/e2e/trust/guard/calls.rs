@@ -90,6 +90,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] ShortenLeases { session }
         [Client] Holdings { session, after: InodeId(0) }
         [Client] Acquire { ticket, request }
+        [Client] Late { session, late: late(session) }
         [Client] GrantSpace { session, request: SpaceRequest { held: vec![], write: None } }
     }
 }
@@ -237,5 +238,19 @@ pub(super) fn minion() -> Calls<MinionRequest> {
         [Master] ReadStandby { file: StandbyFile::Snapshot, offset: 0 }
         [Admin] Probe { minion: MinionId(99), addresses: vec![] }
         [Client, Minion, Master, Admin] Whoami {}
+    }
+}
+
+fn late(origin: SessionId) -> dfs_proto::session::late::Late {
+    let (steps, places, synced, open) = Default::default();
+    dfs_proto::session::late::Late {
+        origin,
+        steps,
+        places,
+        synced,
+        open,
+        home: InodeId::ROOT,
+        below: None,
+        squash: false,
     }
 }

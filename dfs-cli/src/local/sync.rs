@@ -1,0 +1,43 @@
+//! `dfs sync`: makes all changes of this machine's mounts durable.
+
+use crate::{args, failure::Failure, mounts::reload::chosen, text::printable};
+use std::{fs::File, io, os::unix::ffi::OsStrExt, path::Path};
+
+/// Runs `dfs sync`.
+pub(crate) fn run(args: &args::SyncMount) -> Result<(), Failure> {
+    let mounts = chosen(args.dir.as_deref())?;
+    let mut failures = Vec::from_iter(
+        mounts
+            .is_empty()
+            .then(|| "no dfs is mounted on this machine".to_owned()),
+    );
+    for mount in &mounts {
+        // The user may be unable to read the mount's root.
+        let named = args.dir.as_deref().filter(|dir| dir.is_dir());
+        let Err(error) = sync(named.unwrap_or(&mount.point)) else {
+            continue;
+        };
+        let why = match error.raw_os_error() {
+            Some(libc::ENOTTY) => {
+                "its mount runs an earlier release; run `dfs reload` first".to_owned()
+            }
+            _ => format!("{error}; keep your originals, and see `dfs conflicts` and `dfs status`"),
+        };
+        failures.push(format!(
+            "{} is not synced: {why}",
+            printable(mount.point.as_os_str().as_bytes())
+        ));
+    }
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::Declined(failures.join("\ndfs: "))),
+    }
+}
+
+fn sync(dir: &Path) -> io::Result<()> {
+    let dir = File::open(dir)?;
+    // The kernel first writes back the dirty pages of mappings.
+    let written = nix::unistd::syncfs(&dir);
+    dfs_host::disk::sync_mount(&dir)?;
+    Ok(written?)
+}

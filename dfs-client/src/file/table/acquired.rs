@@ -1,0 +1,109 @@
+//! The files that an acquisition has opened ahead of any program. They close soon unless one follows.
+
+use super::{CLOSE_MAX, IDLE_SCAN_INTERVAL, Table};
+use crate::{
+    file::{File, core::Core},
+    link::Session,
+    outbox::ACQUIRED_IDLE_MAX,
+};
+use dfs_proto::{
+    attr::Attr,
+    extent::FileRange,
+    view::{Content, Layout, View},
+};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+/// The interval between scans for idle inodes.
+pub(crate) fn scan_interval(has_acquired: bool) -> Duration {
+    match has_acquired {
+        true => ACQUIRED_IDLE_MAX / 4,
+        false => IDLE_SCAN_INTERVAL,
+    }
+}
+
+impl Table {
+    /// Adds a file without a handle, or returns the one that the session holds already. Leaves a file
+    /// that is lost or being opened alone.
+    pub(crate) fn add_acquired(
+        &self,
+        core: &Arc<Core>,
+        session: &Arc<Session>,
+        (attr, content): (&Attr, Option<Content>),
+        index: u64,
+    ) -> Option<Arc<File>> {
+        let (inode, mut files) = (attr.inode, self.files.lock());
+        if self.opening.lock().contains(&inode) {
+            return None;
+        }
+        let file = files.entry(inode).or_insert_with(|| {
+            let is_known = content.is_some();
+            let content = content.unwrap_or_else(|| Content::Extents(Layout::default()));
+            let file = File::new(
+                core.clone(),
+                session.clone(),
+                View {
+                    attr: attr.clone(),
+                    content,
+                },
+                index,
+            );
+            if !is_known {
+                file.doubt_content();
+            }
+            file.is_unused.store(true, Ordering::Relaxed);
+            file.upcoming_at
+                .store(core.upcoming.lock().push(attr), Ordering::Relaxed);
+            Arc::new(file)
+        });
+        self.acquired.lock().put(inode, core.now());
+        (file.session().id == session.id && file.check_lost().is_ok()).then(|| file.clone())
+    }
+
+    pub(crate) fn has_acquired(&self) -> bool {
+        !self.acquired.lock().is_empty()
+    }
+
+    /// Has all unused acquired files closed in the next round.
+    pub(crate) fn expire_acquired(&self) {
+        self.acquired
+            .lock()
+            .iter_mut()
+            .for_each(|(_, since)| *since = Duration::ZERO);
+        self.released.notify_one();
+    }
+
+    /// Moves the expired files that no program has opened to `gone` and `closing`.
+    pub(super) fn take_unused(&self, now: Duration, gone: &mut Vec<Arc<File>>) {
+        let (mut files, mut acquired) = (self.files.lock(), self.acquired.lock());
+        while gone.len() < CLOSE_MAX
+            && let Some((&inode, &since)) = acquired.peek_lru()
+            && since + ACQUIRED_IDLE_MAX <= now
+        {
+            acquired.pop_lru();
+            if files
+                .get(&inode)
+                .is_some_and(|file| file.is_unused.load(Ordering::Relaxed) && file.is_idle())
+            {
+                self.closing.lock().insert(inode);
+                gone.extend(files.remove(&inode));
+            }
+        }
+    }
+
+    /// Prefetches the files that follow an acquired one, at its first read.
+    pub(crate) fn read_upcoming(&self, core: &Core, file: &File) {
+        let at = file.upcoming_at.swap(0, Ordering::Relaxed);
+        if at == 0 {
+            return;
+        }
+        let reach = core.minions.fetched_at_once().unwrap_or(u64::MAX);
+        let next = core.upcoming.lock().read(at, reach);
+        let units = next
+            .into_iter()
+            .filter_map(|(inode, bytes)| Some(self.get(inode)?.units(FileRange::of(0, bytes))));
+        core.fetcher.read_ahead(units.flatten());
+    }
+}

@@ -1,0 +1,49 @@
+//! Extends the loss of a database's lock to its journal.
+//!
+//! SQLite locks only the database. A process that has lost this lock still truncates or removes the
+//! journal, which belongs to another client's transaction by then.
+
+use super::Table;
+use crate::file::File;
+use crate::outbox::Places;
+use dfs_proto::{id::InodeId, name::Name};
+use std::sync::Arc;
+
+/// The endings that SQLite adds to the name of a database.
+const SUFFIXES: [&[u8]; 2] = [b"-journal", b"-wal"];
+
+impl Table {
+    /// Makes the open journals of these files fail, and protects their names while the files are open.
+    pub(crate) fn lose_journals(&self, places: &Places, unlocked: &[Arc<File>]) {
+        let mut known = self.unlocked.lock();
+        known.retain(|file| file.strong_count() > 0);
+        known.extend(unlocked.iter().map(Arc::downgrade));
+        drop(known);
+        for database in unlocked.iter().filter_map(|file| places.0.get(&file.inode)) {
+            let beside = places.0.iter().filter(|(_, place)| {
+                place.parent == database.parent
+                    && database_of(&place.name).as_ref() == Some(&database.name)
+            });
+            let journals = beside.filter_map(|(inode, _)| self.get(*inode));
+            journals
+                .filter(|file| file.is_between_sessions())
+                .for_each(|file| file.lose());
+        }
+    }
+
+    /// Whether a handle of `inode` has lost its lock and is still open, and no other one has a lock.
+    pub(crate) fn has_lost_lock(&self, inode: InodeId) -> bool {
+        let Some(current) = self.get(inode).filter(|file| file.locks.any()) else {
+            let known = self.unlocked.lock();
+            let mut open = known.iter().filter_map(|file| file.upgrade());
+            return open.any(|file| file.inode == inode && !file.is_idle());
+        };
+        current.session().ended.is_cancelled()
+    }
+}
+
+/// The name of the database whose journal would have this name.
+pub(crate) fn database_of(journal: &Name) -> Option<Name> {
+    let mut stems = SUFFIXES.iter();
+    Name::new(stems.find_map(|suffix| journal.as_bytes().strip_suffix(*suffix))?).ok()
+}

@@ -1,0 +1,274 @@
+//! Namespace operations: lookup, link and unlink.
+
+mod make;
+mod prefetch;
+mod rename;
+mod xattr;
+
+use crate::{
+    error::Error,
+    file::table::journals,
+    fs::Dfs,
+    link::{Reply, Source, ask},
+};
+use dfs_proto::{
+    attr::{Attr, FileKind},
+    change::{Change, Changed, Remover},
+    error::FsError,
+    id::InodeId,
+    name::Name,
+    time::Timestamp,
+};
+use std::sync::atomic::Ordering;
+
+impl Dfs {
+    /// [`Dfs::lookup`], if the cache can serve it.
+    pub fn try_lookup(&self, parent: InodeId, name: &Name) -> Option<Result<Attr, Error>> {
+        let now = self.now();
+        match self.core.attrs.name(parent, name, now) {
+            Some((Some(inode), _)) => self.try_getattr(inode).map(Ok),
+            Some((None, _)) => Some(Err(FsError::NotFound.into())),
+            None => {
+                let (directory, _) = self.core.attrs.attr(parent, now)?;
+                let absent = self.core.negative_cache.is_absent(&directory, name);
+                absent.then(|| Err(FsError::NotFound.into()))
+            }
+        }
+    }
+
+    /// Fails if this client's identity may not write a file. The master rejects the writes anyway,
+    /// but programs expect the error from open(2).
+    pub async fn check_writable(&self, inode: InodeId) -> Result<(), Error> {
+        const READ_WRITE: u16 = 0o6;
+        let session = self.core.master.session().await?;
+        if session.read_only {
+            return Err(FsError::ReadOnly("this identity may only read".to_owned()).into());
+        }
+        if session.squash
+            && self.getattr(inode).await?.rights_without_root() & READ_WRITE != READ_WRITE
+        {
+            let why = "root owns it, and this identity squashes root";
+            return Err(FsError::Denied(why.to_owned()).into());
+        }
+        Ok(())
+    }
+
+    /// The inode that the cache has for `name`, even if the entry has expired.
+    pub fn last_named(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
+        self.core.attrs.old_name(parent, name)
+    }
+
+    /// Looks up `name` in `parent`.
+    pub async fn lookup(&self, parent: InodeId, name: &Name) -> Result<Attr, Error> {
+        if let Some(answer) = self.try_lookup(parent, name) {
+            return answer;
+        }
+        let master = &self.core.master;
+        let mut asked = ask!(master, "a lookup", lookup(parent, name)).await;
+        if let Some(found) = asked.as_ref().ok().and_then(|reply| reply.answer.as_ref())
+            && master.backlog.affects(found.inode)
+        {
+            master.follow_backlog(&[found.inode]).await?;
+            asked = ask!(master, "a lookup", lookup(parent, name)).await;
+        }
+        let Reply { source, answer, .. } =
+            asked.inspect_err(|_| self.core.attrs.forget_name(parent, name))?;
+        let (now, named) = (self.now(), answer.as_ref().map(|attr| attr.inode));
+        let attrs = &self.core.attrs;
+        attrs.learn_name(parent, name, named, source, now);
+        let Some(found) = answer else {
+            Box::pin(self.learn_names(parent)).await;
+            return Err(FsError::NotFound.into());
+        };
+        let found = self.learn(found, source);
+        attrs.learn_place(found.inode, parent, name);
+        attrs.learn_parent(found.inode, parent);
+        if source.stamp.is_some() {
+            self.prefetch_after_miss(parent, found.inode);
+        }
+        Ok(found)
+    }
+
+    /// Returns the parent of directory `inode`.
+    pub async fn parent(&self, inode: InodeId) -> Result<InodeId, Error> {
+        if let Some(parent) = self.core.attrs.parent(inode, self.now()) {
+            return Ok(parent);
+        }
+        let Reply { source, answer, .. } =
+            ask!(self.core.master, "a parent", parent(inode)).await?;
+        Ok(self.learn(answer, source).inode)
+    }
+
+    /// Another name for an inode, or the first one for a file of [`Dfs::create_unnamed`].
+    pub async fn link(&self, inode: InodeId, parent: InodeId, name: &Name) -> Result<Attr, Error> {
+        let file = self.table.get(inode);
+        let unnamed = file.filter(|file| file.unnamed.load(Ordering::Relaxed));
+        let change = match &unnamed {
+            Some(file) => {
+                // The name must not appear before the content.
+                file.flush().await?;
+                Change::LinkUnnamed {
+                    inode,
+                    parent,
+                    name: name.clone(),
+                }
+            }
+            None => Change::Link {
+                inode,
+                parent,
+                name: name.clone(),
+            },
+        };
+        let learn = |made| {
+            let (attr, source) = self.made(parent, name, made)?;
+            if let Some(file) = &unnamed {
+                file.unnamed.store(false, Ordering::Relaxed);
+            }
+            Ok(self.learn(attr, source))
+        };
+        match self
+            .defer(parent, &change, |_, reply| learn(Ok(reply)))
+            .await?
+        {
+            Some(attr) => Ok(attr),
+            None => {
+                let session = self.core.master.session().await?;
+                self.core.master.drain(&session, None).await?;
+                if self.core.master.backlog.is_pending() || !self.core.master.lost.is_empty() {
+                    self.check_complete(&self.getattr(inode).await?)?;
+                }
+                learn(self.core.master.change(&session, change).await)
+            }
+        }
+    }
+
+    /// Fails for a file whose content may be incomplete, once. Such a file must not replace a good
+    /// one, or appear under its final name.
+    fn check_complete(&self, attr: &Attr) -> Result<(), Error> {
+        match attr.kind == FileKind::File && self.core.master.lost.refuses_name(attr) {
+            true => Err(Error::HandleLost(attr.inode)),
+            false => Ok(()),
+        }
+    }
+
+    /// Caches a new directory entry. Returns the inode's attributes and their source.
+    pub(crate) fn made(
+        &self,
+        parent: InodeId,
+        name: &Name,
+        made: Result<Reply<Changed>, Error>,
+    ) -> Result<(Attr, Source), Error> {
+        self.core.attrs.forget_name(parent, name);
+        let Reply { source, answer, .. } = made.inspect_err(|e| self.doubt(e, &[parent]))?;
+        let Changed::Made { attr, parent: dir } = answer else {
+            return Err(Error::Unfitting("to Make or Link".to_owned()));
+        };
+        let (now, named) = (self.now(), Some(attr.inode));
+        self.core.negative_cache.changed(&dir, Some(name));
+        let attrs = &self.core.attrs;
+        attrs.learn_name(parent, name, named, source, now);
+        self.learn(dir, source);
+        Ok((attr, source))
+    }
+
+    /// Drops directories from the negative cache after a failed change. Only a rejection other than
+    /// `Exists` leaves their contents known.
+    fn doubt(&self, error: &Error, directories: &[InodeId]) {
+        let known = matches!(error, Error::Refused(why) if *why != FsError::Exists);
+        if !known {
+            for directory in directories {
+                self.core.negative_cache.doubt(*directory);
+            }
+        }
+    }
+
+    /// Unlinks a non-directory; returns its attributes afterwards.
+    pub async fn unlink(&self, parent: InodeId, name: &Name) -> Result<Attr, Error> {
+        self.unlink_by(parent, name, None).await
+    }
+
+    /// Like [`Dfs::unlink`], and records the command for `dfs undo`.
+    pub async fn unlink_by(
+        &self,
+        parent: InodeId,
+        name: &Name,
+        remover: Option<Remover>,
+    ) -> Result<Attr, Error> {
+        let change = Change::removal(parent, name.clone(), false, remover);
+        if let Some(database) = journals::database_of(name) {
+            match self.lookup(parent, &database).await {
+                Ok(attr) if self.table.has_lost_lock(attr.inode) => {
+                    return Err(Error::HandleLost(attr.inode));
+                }
+                Ok(_) | Err(Error::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.remove(parent, name, change).await
+    }
+
+    /// Removes an empty directory; returns its attributes afterwards.
+    pub async fn rmdir(&self, parent: InodeId, name: &Name) -> Result<Attr, Error> {
+        self.rmdir_by(parent, name, None).await
+    }
+
+    /// Like [`Dfs::rmdir`], and records the command for `dfs undo`.
+    pub async fn rmdir_by(
+        &self,
+        parent: InodeId,
+        name: &Name,
+        remover: Option<Remover>,
+    ) -> Result<Attr, Error> {
+        let change = Change::removal(parent, name.clone(), true, remover);
+        self.remove(parent, name, change).await
+    }
+
+    /// The estimate of the master's clock (N7), for [`Remover::began`].
+    pub fn master_time(&self) -> Timestamp {
+        self.core.master.now()
+    }
+
+    async fn remove(&self, parent: InodeId, name: &Name, change: Change) -> Result<Attr, Error> {
+        let learn = |removed| self.removed(parent, name, removed);
+        if let Some(attr) = self
+            .defer(parent, &change, |_, reply| learn(Ok(reply)))
+            .await?
+        {
+            return Ok(attr);
+        }
+        self.release_entry(parent, name);
+        learn(self.change(change).await)
+    }
+
+    /// Stops deferring changes of the inode under a name, which a synchronous change will remove.
+    fn release_entry(&self, parent: InodeId, name: &Name) {
+        let session = self.core.master.live_session();
+        if let Some((session, inode)) = session.zip(self.last_named(parent, name)) {
+            session.window.update_leases(|leases| leases.release(inode));
+        }
+    }
+
+    fn removed(
+        &self,
+        parent: InodeId,
+        name: &Name,
+        removed: Result<Reply<Changed>, Error>,
+    ) -> Result<Attr, Error> {
+        self.core.attrs.forget_name(parent, name);
+        let Reply { source, answer, .. } = removed.inspect_err(|e| self.doubt(e, &[parent]))?;
+        let Changed::Removed { attr, parent: dir } = answer else {
+            return Err(Error::Unfitting("to Unlink or Rmdir".to_owned()));
+        };
+        self.core.negative_cache.changed(&dir, None);
+        let (attrs, now) = (&self.core.attrs, self.now());
+        attrs.learn_name(parent, name, None, source, now);
+        if attr.kind == FileKind::Directory {
+            self.core.negative_cache.doubt(attr.inode);
+        }
+        self.learn(dir, source);
+        if attr.links == 0 {
+            self.table.let_go(attr.inode);
+        }
+        Ok(self.learn(attr, source))
+    }
+}

@@ -1,0 +1,169 @@
+//! Creates inodes: create, O_TMPFILE, mkdir, mknod and symlink.
+
+use crate::{
+    error::Error,
+    file::draft,
+    fs::{Dfs, handle::OpenFile},
+    link::{Reply, Session, Source},
+    outbox::Terms,
+};
+use dfs_proto::{
+    attr::{Attr, FileKind},
+    change::{Caller, Change, Changed, Make},
+    id::InodeId,
+    name::Name,
+    view::{Content, Layout, View},
+};
+use std::sync::{Arc, atomic::Ordering};
+
+impl Dfs {
+    /// Creates and opens a file. Fails with `Exists` if the name is taken.
+    pub async fn create(
+        &self,
+        parent: InodeId,
+        name: &Name,
+        mode: u16,
+        caller: Caller,
+    ) -> Result<(Attr, Arc<OpenFile>), Error> {
+        let change = Change::Make {
+            parent,
+            name: name.clone(),
+            what: Make::File { open: true },
+            mode,
+            caller,
+        };
+        let learn = |session: &Arc<Session>, made: Result<Reply<Changed>, Error>| {
+            let writes = made.as_ref().ok().and_then(|reply| reply.writes);
+            let (attr, source) = self.made(parent, name, made)?;
+            let created = self.open_created(session, attr, source, writes)?;
+            self.core.attrs.learn_place(created.0.inode, parent, name);
+            Ok(created)
+        };
+        draft::lease_ids(&self.core, parent, false).await?;
+        let deferred = self.defer(parent, &change, |session, reply| learn(session, Ok(reply)));
+        if let Some(created) = deferred.await? {
+            return Ok(created);
+        }
+        let session = self.core.master.session().await?;
+        learn(&session, self.core.master.change(&session, change).await)
+    }
+
+    /// Creates and opens a file without a name (O_TMPFILE). It inherits from `parent` like a named file.
+    /// The master deletes it after the last close, unless [`Dfs::link`] has named it.
+    pub async fn create_unnamed(
+        &self,
+        parent: InodeId,
+        mode: u16,
+        caller: Caller,
+    ) -> Result<(Attr, Arc<OpenFile>), Error> {
+        let change = Change::MakeUnnamed {
+            parent,
+            mode,
+            caller,
+        };
+        let session = self.core.master.session().await?;
+        let made = self.core.master.change(&session, change).await?;
+        let Changed::Attr(attr) = made.answer else {
+            return Err(Error::Unfitting("to MakeUnnamed".to_owned()));
+        };
+        let (attr, handle) = self.open_created(&session, attr, made.source, made.writes)?;
+        handle.file.unnamed.store(true, Ordering::Relaxed);
+        Ok((attr, handle))
+    }
+
+    fn open_created(
+        &self,
+        session: &Arc<Session>,
+        attr: Attr,
+        source: Source,
+        writes: Option<u64>,
+    ) -> Result<(Attr, Arc<OpenFile>), Error> {
+        self.core.attrs.open_anew(&attr, source, self.now());
+        let layout = Layout {
+            until: u64::MAX,
+            ..Layout::default()
+        };
+        let view = View {
+            attr: attr.clone(),
+            content: Content::Extents(layout),
+        };
+        let held = self.table.add(&self.core, session, view, source.index);
+        held.0.heard(&attr, source);
+        held.0.note_claim(source, writes);
+        Ok((attr, self.fresh_handle(held)?))
+    }
+
+    /// Creates an inode without opening it: mkdir, mknod or symlink.
+    pub async fn make(
+        &self,
+        parent: InodeId,
+        name: &Name,
+        what: Make,
+        mode: u16,
+        caller: Caller,
+    ) -> Result<Attr, Error> {
+        // A file that is created open needs a handle, which only `create` makes.
+        let may_defer = !matches!(what, Make::File { .. });
+        draft::lease_ids(&self.core, parent, what == Make::Directory).await?;
+        let change = Change::Make {
+            parent,
+            name: name.clone(),
+            what,
+            mode,
+            caller,
+        };
+        let learn = |made| {
+            let (attr, source) = self.made(parent, name, made)?;
+            if attr.kind == FileKind::Directory {
+                self.core.negative_cache.made(&attr);
+                self.core.listings.made(&attr);
+            }
+            let made = self.learn(attr, source);
+            self.core.attrs.learn_parent(made.inode, parent);
+            Ok(made)
+        };
+        if may_defer
+            && let Some(made) = self
+                .defer(parent, &change, |_, reply| learn(Ok(reply)))
+                .await?
+        {
+            return Ok(made);
+        }
+        let session = self.core.master.session().await?;
+        let generation = session.window.lock().leases.generation();
+        let made = self.core.master.change(&session, change).await;
+        if let Ok(reply) = &made {
+            self.note_directory_lease(&session, reply, generation);
+        }
+        learn(made)
+    }
+
+    /// Records the write lease of a new directory, unless it was recalled since `generation`.
+    fn note_directory_lease(&self, session: &Session, reply: &Reply<Changed>, generation: u64) {
+        let Changed::Made { attr, .. } = &reply.answer else {
+            return;
+        };
+        let is_on = self.core.write_behind.load(Ordering::Relaxed);
+        // The master opens it for every session that has ever leased ids.
+        if attr.kind != FileKind::Directory || !is_on && session.window.lock().ids == Some(0..0) {
+            return;
+        }
+        let stamp = reply.writes.and(reply.source.stamp);
+        session.window.update_leases(|leases| {
+            let is_valid =
+                stamp.is_some_and(|stamp| self.core.attrs.keeps_claim(attr.inode, stamp));
+            match is_on && is_valid && leases.generation() == generation {
+                true => leases.add(
+                    attr,
+                    Terms {
+                        changed_at: reply.source.index,
+                        ..Terms::default()
+                    },
+                    self.now(),
+                ),
+                // The master may hold the directory open all the same.
+                false => leases.close_later([attr.inode]),
+            }
+        });
+    }
+}

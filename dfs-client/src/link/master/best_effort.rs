@@ -1,0 +1,43 @@
+//! The calls that are sent once, because a stale answer or a later report can replace them.
+
+use super::{Lane, Master, REPORT_MAX};
+use dfs_proto::{
+    error::FsError,
+    id::InodeId,
+    session::BadReplica,
+    wire::{Revised, within},
+};
+use std::time::Duration;
+
+impl Master {
+    /// Requests statfs, without a session or retries.
+    pub(crate) async fn statfs(
+        &self,
+        inode: InodeId,
+        timeout: Duration,
+    ) -> Option<Result<dfs_proto::view::Space, FsError>> {
+        let ask = async {
+            self.drain_current().await.ok()?;
+            let (target, Revised { client, .. }) = self.dial(Lane::Requests).await.ok()?;
+            target
+                .call(client.statfs(within(timeout), inode))
+                .await
+                .ok()
+        };
+        tokio::time::timeout(timeout, ask).await.ok()?
+    }
+
+    /// Reports unreadable replicas, best effort. A new failure causes a new report.
+    pub(crate) async fn report_bad(&self, bad: Vec<BadReplica>) {
+        let Ok(session) = self.session().await else {
+            return;
+        };
+        let Ok((target, Revised { client, .. })) = self.dial(Lane::Requests).await else {
+            return;
+        };
+        let reply = client.report_bad(within(REPORT_MAX), session.id, bad);
+        if let Err(error) = target.call(reply).await {
+            tracing::debug!("could not report bad replicas: {error}");
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! [`Backlog`]: the late changes of a client, and the waits for them. It outlives sessions.
+//!
+//! An *interruption* begins a round, in which no earlier change may rely on its leases. The master
+//! fences the requests in flight, the files' dirty data is collected, and the sender delivers it all.
+
+use super::entry::{Entry, Places, Unsent};
+use dfs_host::journal::{Journal, Recorded};
+use dfs_proto::{
+    id::{InodeId, SessionId},
+    session::late::Place,
+};
+use parking_lot::Mutex;
+use std::{
+    collections::HashSet,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    time::Duration,
+};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
+
+/// The time after which calls about other inodes stop waiting.
+const STALL: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+struct State {
+    unsent: Unsent,
+    /// The entries in the journal, and the places.
+    records: (Vec<Recorded>, Recorded),
+    /// The saved changes of earlier clients. They follow this client's own, which are newer.
+    adopted: Vec<Entry>,
+    /// The inodes whose calls wait for the entries.
+    affected: HashSet<InodeId>,
+    /// The session that was interrupted first since the last collection.
+    origin: Option<SessionId>,
+    stalls_at: Option<Instant>,
+}
+
+/// Lock order: after the window and the files.
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    state: Mutex<State>,
+    journal: Journal,
+    /// The last rounds that have begun, that the master has fenced, and that are collected.
+    rounds: [AtomicU64; 3],
+    has_entries: AtomicBool,
+    /// Counts the changes of the state.
+    revision: watch::Sender<u64>,
+}
+
+impl Backlog {
+    pub(crate) fn new(journal: Journal) -> Backlog {
+        Backlog {
+            journal,
+            ..Backlog::default()
+        }
+    }
+
+    pub(crate) fn round(&self) -> u64 {
+        self.rounds[0].load(SeqCst)
+    }
+
+    pub(crate) fn fenced(&self) -> u64 {
+        self.rounds[1].load(SeqCst)
+    }
+
+    pub(crate) fn collected(&self) -> u64 {
+        self.rounds[2].load(SeqCst)
+    }
+
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.collected() < self.round()
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        self.is_interrupted() || self.has_entries.load(SeqCst)
+    }
+
+    pub(crate) fn revision(&self) -> u64 {
+        *self.revision.borrow()
+    }
+
+    /// Returns a copy of all entries.
+    pub(crate) fn unsent(&self) -> Unsent {
+        let state = self.state.lock();
+        let mut unsent = state.unsent.clone();
+        unsent.entries.extend_from_slice(&state.adopted);
+        unsent
+    }
+
+    fn update(&self, update: impl FnOnce(&mut State)) {
+        update(&mut self.state.lock());
+        self.revision.send_modify(|revision| *revision += 1);
+    }
+
+    fn append(&self, state: &mut State, entries: impl IntoIterator<Item = Entry>) {
+        for entry in entries {
+            state.affected.extend(entry.step.inodes());
+            state.records.0.push(self.journal.write(&entry));
+            state.unsent.entries.push(entry);
+        }
+        self.has_entries
+            .store(!state.unsent.entries.is_empty(), SeqCst);
+        state.stalls_at = Some(Instant::now() + STALL);
+    }
+
+    /// Begins a round with the deferred changes of a session.
+    pub(crate) fn interrupt(&self, origin: SessionId, entries: impl IntoIterator<Item = Entry>) {
+        self.update(|state| {
+            if !self.is_pending() && state.adopted.is_empty() {
+                *state = State::default();
+            }
+            self.rounds[0].fetch_add(1, SeqCst);
+            state.origin.get_or_insert(origin);
+            self.append(state, entries);
+        });
+    }
+
+    /// Queues saved changes for the next collection.
+    pub(crate) fn adopt(&self, saved: Unsent) {
+        self.update(|state| {
+            state.adopted.extend(saved.entries);
+            state.unsent.places.0.extend(saved.places.0);
+        });
+    }
+
+    /// Records the places of the entries, and of these files.
+    pub(crate) fn learn_places(
+        &self,
+        files: impl IntoIterator<Item = InodeId>,
+        known: impl Fn(InodeId) -> Option<Place>,
+    ) {
+        let mut state = self.state.lock();
+        let inodes = state.unsent.inodes().into_iter().chain(files);
+        state.unsent.places.learn(inodes, known);
+        state.records.1 = self.journal.write::<Places>(&state.unsent.places);
+    }
+
+    pub(crate) fn note_fenced(&self, round: u64) {
+        self.update(|state| {
+            self.rounds[1].fetch_max(round, SeqCst);
+            state.stalls_at = Some(Instant::now() + STALL);
+        });
+    }
+
+    /// Completes a round with the files' dirty data. After a `lost_lock`, all changes are set aside.
+    pub(crate) fn collect(&self, round: u64, writes: Vec<Entry>, lost_lock: bool) {
+        self.update(|state| {
+            let (origin, adopted) = (state.origin.take(), std::mem::take(&mut state.adopted));
+            self.append(
+                state,
+                writes.into_iter().map(|entry| Entry {
+                    origin: origin.unwrap_or(entry.origin),
+                    ..entry
+                }),
+            );
+            self.void(state, |_| lost_lock);
+            self.append(state, adopted);
+            self.rounds[2].fetch_max(round, SeqCst);
+        });
+    }
+
+    fn void(&self, state: &mut State, is_void: impl Fn(&Entry) -> bool) {
+        for (entry, record) in state.unsent.entries.iter_mut().zip(&mut state.records.0) {
+            if is_void(entry) {
+                entry.step.is_void = true;
+                *record = self.journal.write(entry);
+            }
+        }
+    }
+
+    /// Removes the first `count` entries. If some were `set_aside`, so is the rest of their session.
+    pub(crate) fn remove(&self, count: usize, set_aside: Option<SessionId>) {
+        self.update(|state| {
+            state.unsent.entries.drain(..count);
+            state.records.0.drain(..count);
+            self.void(state, |entry| Some(entry.origin) == set_aside);
+            let left = state.unsent.inodes();
+            state.affected.retain(|inode| left.contains(inode));
+            self.append(state, []);
+        });
+    }
+
+    /// Lets calls about these inodes pass the entries, which the master refuses for now.
+    pub(crate) fn unblock(&self, inodes: impl IntoIterator<Item = InodeId>) {
+        self.update(|state| {
+            inodes
+                .into_iter()
+                .for_each(|inode| _ = state.affected.remove(&inode))
+        });
+    }
+
+    /// Waits until a condition of the backlog holds.
+    pub(crate) async fn until(&self, holds: impl Fn(&Backlog) -> bool) {
+        let mut revisions = self.revision.subscribe();
+        while !holds(self) && revisions.changed().await.is_ok() {}
+    }
+
+    /// Whether calls about this inode wait.
+    pub(crate) fn affects(&self, inode: InodeId) -> bool {
+        self.is_pending() && self.state.lock().affected.contains(&inode)
+    }
+
+    /// The inodes whose calls wait after the next collection.
+    pub(crate) fn blocked(&self) -> HashSet<InodeId> {
+        let state = self.state.lock();
+        state
+            .adopted
+            .iter()
+            .flat_map(|entry| entry.step.inodes())
+            .chain(state.affected.clone())
+            .collect()
+    }
+
+    /// Waits until all entries are delivered. A stalled backlog delays only calls about its own inodes,
+    /// so that the mount can still read, and delete files to make space.
+    pub(crate) async fn until_clear_for(&self, inodes: &[InodeId]) {
+        loop {
+            self.until(|backlog| {
+                backlog.fenced() == backlog.round()
+                    && !inodes.iter().any(|inode| backlog.affects(*inode))
+            })
+            .await;
+            let stalls_at = self.state.lock().stalls_at;
+            let Some(at) = stalls_at.filter(|at| self.is_pending() && Instant::now() < *at) else {
+                return;
+            };
+            let _ = timeout_at(at, self.until(|backlog| !backlog.is_pending())).await;
+        }
+    }
+}

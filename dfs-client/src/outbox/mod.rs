@@ -1,0 +1,22 @@
+//! The changes that the client has acknowledged and the master has not applied or synced yet.
+//!
+//! Each one is an `entry`, in memory, in the journal and in the `store`. It waits in its session's
+//! `window` while write leases cover it, and otherwise in the client's `backlog`. `lost` reports the
+//! changes that did not reach their place. This module makes no request; `tasks/send` is its sender.
+
+mod backlog;
+mod entry;
+mod leases;
+pub(crate) mod legacy;
+mod lost;
+mod queue;
+mod store;
+mod window;
+
+pub(crate) use backlog::Backlog;
+pub(crate) use entry::{Base, Entry, Places, Unsent};
+pub(crate) use leases::{ACQUIRED_IDLE_MAX, Terms};
+pub(crate) use lost::{Losses, Observer};
+pub(crate) use store::Store;
+pub use store::{SavedChanges, saved_changes};
+pub(crate) use window::{Window, WindowState, modified_by};

@@ -1,0 +1,245 @@
+//! [`Window`]: the queue and the leases under one lock, and the waits on them.
+
+use super::entry::Entry;
+use super::{backlog::Backlog, leases::WriteLeases, queue::Queue};
+use dfs_host::{clock::Clock, journal::Journal};
+use dfs_proto::id::SessionId;
+use dfs_proto::{
+    attr::Attr,
+    change::{Change, Changed},
+    id::InodeId,
+};
+use parking_lot::{Mutex, MutexGuard};
+use std::{ops::Range, time::Duration};
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
+
+/// The state of a window. Lock order: before the file table, files and caches.
+#[derive(Debug)]
+pub(crate) struct WindowState {
+    pub(crate) queue: Queue,
+    pub(crate) leases: WriteLeases,
+    /// The unused inode ids; `None` once the master has declined to lease any.
+    pub(crate) ids: Option<Range<u64>>,
+    /// The log index of the last batch.
+    pub(crate) applied_at: u64,
+    /// The newest change that a caller waits for.
+    awaited: u64,
+}
+
+/// The write-behind window of one session.
+#[derive(Debug)]
+pub(crate) struct Window {
+    state: Mutex<WindowState>,
+    /// The number of the last applied change.
+    applied: watch::Sender<u64>,
+    /// Signals that the next batch may be due earlier.
+    due: Notify,
+    /// Signals that there are inodes to close.
+    pub(crate) closable: Notify,
+
+    /// Serialises requests for ids, because each replaces the earlier ids.
+    pub(crate) leasing_ids: tokio::sync::Mutex<()>,
+}
+
+impl Window {
+    /// Creates a window whose first change follows number `last`.
+    pub(crate) fn after(last: u64, journal: Journal) -> Window {
+        Window {
+            state: Mutex::new(WindowState {
+                queue: Queue::after(last, journal),
+                leases: WriteLeases::default(),
+                ids: Some(0..0),
+                applied_at: 0,
+                awaited: 0,
+            }),
+            applied: watch::Sender::new(last),
+            due: Notify::new(),
+            closable: Notify::new(),
+
+            leasing_ids: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, WindowState> {
+        self.state.lock()
+    }
+
+    /// Appends a change that results in `attrs`, and returns its number.
+    pub(crate) fn push(
+        &self,
+        state: &mut WindowState,
+        entry: Entry,
+        attrs: &[&Attr],
+        now: Duration,
+    ) -> u64 {
+        attrs
+            .iter()
+            .for_each(|attr| state.leases.note_use(attr, now));
+        let (number, is_due) = state.queue.push(entry, now);
+        if is_due {
+            self.due.notify_one();
+        }
+        self.signal_closable(&state.leases);
+        number
+    }
+
+    /// Updates the leases, and has those closed that `update` releases.
+    pub(crate) fn update_leases(&self, update: impl FnOnce(&mut WriteLeases)) {
+        let leases = &mut self.lock().leases;
+        update(leases);
+        self.signal_closable(leases);
+    }
+
+    fn signal_closable(&self, leases: &WriteLeases) {
+        if leases.has_closable() {
+            self.closable.notify_one();
+        }
+    }
+
+    /// Returns the newest unapplied change, of all inodes or of the one that a request is `about`.
+    pub(crate) fn unapplied(&self, about: Option<InodeId>) -> Option<u64> {
+        self.lock().queue.unapplied(about)
+    }
+
+    /// Hastens change `number` and waits until it is applied or in the backlog.
+    pub(crate) async fn applied(&self, number: u64) {
+        {
+            let mut state = self.lock();
+            state.awaited = state.awaited.max(number);
+        }
+        self.due.notify_one();
+        // The wait cannot fail, because `self` holds the sender.
+        let _ = self
+            .applied
+            .subscribe()
+            .wait_for(|last| *last >= number)
+            .await;
+    }
+
+    /// Waits until a batch is due, and returns it with the number of its last change.
+    pub(crate) async fn next_batch(&self, clock: &dyn Clock) -> (Vec<Entry>, u64) {
+        loop {
+            let due = {
+                let state = self.lock();
+                state.queue.due(state.awaited)
+            };
+            let Some(due) = due else {
+                self.due.notified().await;
+                continue;
+            };
+            let left = due.saturating_sub(clock.monotonic());
+            if left.is_zero() || timeout(left, self.due.notified()).await.is_err() {
+                return self.lock().queue.batch();
+            }
+        }
+    }
+
+    /// Records that the changes up to number `last` were applied at log index `index`.
+    pub(crate) fn note_applied(&self, last: u64, index: u64) {
+        let mut state = self.lock();
+        state.queue.remove(last);
+        state.applied_at = index;
+        self.applied.send_replace(state.queue.applied());
+    }
+
+    /// Moves the unapplied changes to the backlog, and stops deferring changes of all inodes. `void`
+    /// gets the number of the last change, and runs before any caller finds the window empty.
+    pub(crate) fn interrupt(
+        &self,
+        (backlog, origin): (&Backlog, SessionId),
+        void: impl FnOnce(u64),
+    ) {
+        let mut state = self.lock();
+        backlog.interrupt(origin, state.queue.entries().cloned());
+        let last = state.queue.last();
+        state.queue.remove(last);
+        state.leases.release_all();
+        void(last);
+        self.signal_closable(&state.leases);
+        self.applied.send_replace(last);
+    }
+
+    /// Prevents deferred changes of the inodes that a synchronous change names. Their prediction
+    /// would miss its effect.
+    pub(crate) fn exclude(&self, change: &Change) -> Exclusion<'_> {
+        let (inodes, mut state) = (modified_by(change), self.lock());
+        inodes.iter().for_each(|inode| state.leases.exclude(*inode));
+        // A clone can give a small file unsynced blocks, which its attributes do not show.
+        let released = match change {
+            Change::Close { inodes } => inodes,
+            Change::CloneRange { inode, .. } => std::slice::from_ref(inode),
+            _ => &[],
+        };
+        released
+            .iter()
+            .for_each(|inode| state.leases.release(*inode));
+        Exclusion {
+            window: self,
+            inodes,
+        }
+    }
+}
+
+/// A synchronous change in flight.
+pub(crate) struct Exclusion<'a> {
+    window: &'a Window,
+    inodes: Vec<InodeId>,
+}
+
+impl Exclusion<'_> {
+    /// Ends the exclusion with the change's reply. Deferral resumes once the cache has the reply.
+    pub(crate) fn end(self, changed: &Changed, index: u64) {
+        let mut state = self.window.lock();
+        for attr in changed.attrs() {
+            state.leases.note_changed(attr.inode, index);
+        }
+    }
+}
+
+impl Drop for Exclusion<'_> {
+    fn drop(&mut self) {
+        let leases = &mut self.window.lock().leases;
+        self.inodes.iter().for_each(|inode| leases.readmit(*inode));
+    }
+}
+
+/// The inodes that a change names and whose attributes its reply may carry.
+pub(crate) fn modified_by(change: &Change) -> Vec<InodeId> {
+    match change {
+        Change::Make { parent, .. }
+        | Change::Unlink { parent, .. }
+        | Change::Rmdir { parent, .. }
+        | Change::Remove { parent, .. } => {
+            vec![*parent]
+        }
+        Change::Link { inode, parent, .. } | Change::LinkUnnamed { inode, parent, .. } => {
+            vec![*inode, *parent]
+        }
+        Change::Rename {
+            parent, new_parent, ..
+        } => vec![*parent, *new_parent],
+        Change::SetAttr { inode, .. }
+        | Change::SetXattr { inode, .. }
+        | Change::RemoveXattr { inode, .. }
+        | Change::Open { inode, .. }
+        | Change::Fallocate { inode, .. }
+        | Change::CloneRange { inode, .. }
+        | Change::Lock { inode, .. } => vec![*inode],
+        Change::Commit { files, .. } => files.iter().map(|file| file.inode).collect(),
+        Change::MakeUnnamed { .. }
+        | Change::Close { .. }
+        | Change::Allocate { .. }
+        | Change::Seal { .. }
+        | Change::Sync
+        | Change::EndSession
+        | Change::Reset { .. }
+        | Change::Unlock { .. }
+        | Change::Locks { .. }
+        | Change::Access { .. }
+        | Change::Outbox(_)
+        | Change::LeaseIds => Vec::new(),
+    }
+}

@@ -1,0 +1,286 @@
+//! Delivers the backlog: changes that no lease covers any more (W6).
+
+use super::send::{RETRY_INTERVAL, send};
+use crate::{
+    error::Error,
+    file::{core::Core, table::Table},
+    link::{Session, Wait},
+    outbox::{Places, Unsent},
+};
+use dfs_proto::{
+    attr::FileKind,
+    change::Change,
+    error::FsError,
+    id::InodeId,
+    name::Name,
+    service::MasterClient,
+    session::late::{Late, OutboxChange, Place, STEPS_MAX, SetAside},
+    wire::MESSAGE_BYTES_MAX,
+};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// How long calls wait for changes that the cluster has no space for.
+const SPACE_WAIT: Duration = Duration::from_secs(30);
+/// The longest pause between attempts that the master refuses. Each one stores the content again.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// An upper bound of the encoded extents of one segment.
+const SEGMENT_BYTES: usize = 64;
+
+/// The places that the cache knows, even from expired entries.
+pub(super) fn cached_places(core: &Core) -> impl Fn(InodeId) -> Option<Place> {
+    let names = core.attrs.places();
+    move |inode| {
+        let (parent, name) = names.get(&inode)?.clone();
+        let directory = core
+            .attrs
+            .old_attr(inode)
+            .filter(|attr| attr.kind == FileKind::Directory);
+        Some(Place {
+            parent,
+            name,
+            permissions: directory.map(|attr| (attr.mode, attr.uid, attr.gid)),
+        })
+    }
+}
+
+/// Records the places of unsent changes, before the cache learns of newer work.
+pub(crate) fn learn_places(core: &Core, table: &Table) {
+    let files = table.all().into_iter().filter(|file| !file.is_idle());
+    core.master.backlog.learn_places(
+        Vec::from_iter(files.map(|file| file.inode)),
+        cached_places(core),
+    );
+}
+
+/// Has the master fence each round, and retain the present content until its delivery. Never returns.
+pub(super) async fn fence(core: &Core, table: &Table, session: &Session) {
+    let backlog = &core.master.backlog;
+    loop {
+        backlog
+            .until(|backlog| backlog.fenced() < backlog.round())
+            .await;
+        let round = backlog.round();
+        learn_places(core, table);
+        if !backlog.unsent().entries.is_empty() || table.all().iter().any(|file| file.is_unsent()) {
+            report(core, session, OutboxChange::Pin).await;
+        }
+        report(core, session, OutboxChange::Resume).await;
+        backlog.note_fenced(round);
+        backlog
+            .until(|backlog| !backlog.is_pending() || backlog.round() > round)
+            .await;
+        if !backlog.is_pending() {
+            report(core, session, OutboxChange::Unpin(session.id)).await;
+        }
+    }
+}
+
+/// A master that refuses the report knows no lapses.
+async fn report(core: &Core, session: &Session, change: OutboxChange) {
+    while let Err(Error::TimedOut { .. }) =
+        core.master.change(session, Change::Outbox(change)).await
+    {}
+}
+
+/// Sends the backlog whenever it is complete. Never returns.
+pub(super) async fn deliver(core: &Core, table: &Table, session: &Arc<Session>) {
+    let (backlog, mut failed) = (&core.master.backlog, None);
+    loop {
+        backlog
+            .until(|backlog| backlog.is_pending() && !backlog.is_interrupted())
+            .await;
+        let error = match deliver_next(core, table, session).await {
+            Err(error) if !session.ended.is_cancelled() => error,
+            Err(_) => return,
+            Ok(()) => {
+                failed = None;
+                continue;
+            }
+        };
+        let since: Instant = *failed.get_or_insert_with(|| {
+            tracing::info!("late changes cannot be applied yet; retrying: {error}");
+            Instant::now()
+        });
+        let is_lasting = match &error {
+            Error::Refused(FsError::NoSpace(_)) => since.elapsed() >= SPACE_WAIT,
+            // The master seals the blocks of an earlier session.
+            Error::Refused(refusal) => !matches!(refusal, FsError::SyncFirst(_)),
+            _ => false,
+        };
+        let unsent = backlog.unsent();
+        if is_lasting
+            && !backlog.is_interrupted()
+            && unsent.inodes().iter().any(|inode| backlog.affects(*inode))
+        {
+            tracing::error!(
+                "the changes of {} wait on this machine: {error}",
+                unsent.describe()
+            );
+            fail(core, table, &unsent, &[]);
+            backlog.unblock(unsent.inodes());
+        }
+        let _row = core.waits.write(Wait::Master {
+            what: "the delivery of late changes",
+            why: Some(error.to_string()),
+        });
+        sleep((since.elapsed() / 16).clamp(RETRY_INTERVAL, PAUSE_MAX)).await;
+    }
+}
+
+/// The first entries that have one origin and fit into a request.
+fn next_request(
+    Unsent {
+        mut entries,
+        places,
+    }: Unsent,
+) -> Unsent {
+    let runs = entries
+        .chunk_by(|one, next| one.origin == next.origin && one.step.number < next.step.number);
+    entries.truncate(runs.map(<[_]>::len).next().unwrap_or(0));
+    let mut bytes = 0;
+    let fitting = entries.iter().take(STEPS_MAX).take_while(|entry| {
+        bytes += postcard::to_stdvec(&entry.step).map_or(0, |step| step.len())
+            + entry.segments.len() * SEGMENT_BYTES;
+        bytes <= MESSAGE_BYTES_MAX / 8 * 5
+    });
+    let rest = entries.split_off(fitting.count());
+    entries.iter_mut().for_each(|entry| entry.needs_sync = true);
+    let mut request = Unsent {
+        entries,
+        places: Places::default(),
+    };
+    request
+        .places
+        .learn(request.inodes(), |inode| places.0.get(&inode).cloned());
+    // This part must not apply if the rest has met newer work.
+    let mut seen: BTreeSet<InodeId> = request.inodes();
+    if let Some(first) = request.entries.first_mut() {
+        for step in rest.iter().take(STEPS_MAX).map(|entry| &entry.step) {
+            first
+                .step
+                .found
+                .extend(step.found.iter().filter(|stamp| seen.insert(stamp.inode)));
+            seen.extend(step.deferred.inode);
+        }
+    }
+    request
+}
+
+async fn deliver_next(core: &Core, table: &Table, session: &Arc<Session>) -> Result<(), Error> {
+    let (master, next) = (&core.master, next_request(core.master.backlog.unsent()));
+    let Some(origin) = next
+        .entries
+        .first()
+        .map(|entry| entry.origin)
+        .filter(|_| !master.backlog.is_interrupted())
+    else {
+        return Ok(());
+    };
+    let is_open = |inode: &InodeId| table.get(*inode).is_some_and(|file| !file.is_idle());
+    let request = |steps, synced| {
+        let (places, open) = (
+            Vec::from_iter(next.places.0.clone()),
+            next.inodes().into_iter().filter(is_open).collect(),
+        );
+        let late = Late {
+            origin,
+            steps,
+            places,
+            synced,
+            open,
+            home: InodeId::ROOT,
+            below: None,
+            squash: false,
+        };
+        async move { master.late(session, &late).await }
+    };
+    let (aside, _) = send((core, table), session, &next.entries, request).await?;
+    let (count, is_unblocked) = (
+        next.entries.len(),
+        next.inodes()
+            .iter()
+            .any(|inode| !master.backlog.affects(*inode)),
+    );
+    match &aside {
+        None => tracing::info!("the late changes of {} are applied", next.describe()),
+        Some(aside) => note_set_aside(core, table, next, aside).await,
+    }
+    // The master recalls nothing from the sender.
+    master.lease.forget_all();
+    core.listings.forget_all();
+    core.forget_names().await;
+    if is_unblocked {
+        master.interrupt(session);
+    }
+    master.backlog.remove(count, aside.map(|_| origin));
+    if origin != session.id
+        && master
+            .backlog
+            .unsent()
+            .entries
+            .iter()
+            .all(|entry| entry.origin != origin)
+    {
+        report(core, session, OutboxChange::Unpin(origin)).await;
+    }
+    Ok(())
+}
+
+async fn note_set_aside(core: &Core, table: &Table, mut sent: Unsent, aside: &SetAside) {
+    sent.entries
+        .retain(|entry| entry.step.number >= aside.first);
+    tracing::warn!(
+        "the changes of {} are set aside; `dfs conflicts` lists them",
+        sent.describe()
+    );
+    for (parent, name) in Vec::from_iter(sent.entries.iter().filter_map(|entry| entry.name())) {
+        // A program that syncs the path finds another client's inode there.
+        core.master
+            .lost
+            .record_unapplied(named(core, parent, name).await, core.now());
+    }
+    fail(core, table, &sent, &aside.folders);
+}
+
+async fn named(core: &Core, parent: InodeId, name: &Name) -> Option<InodeId> {
+    let lookup = |client: MasterClient, context, session| async move {
+        client.lookup(context, session, parent, name.clone()).await
+    };
+    Some(
+        core.master
+            .ask("a lookup", None, lookup)
+            .await
+            .ok()?
+            .answer?
+            .inode,
+    )
+}
+
+/// Reports changes that have not reached their place to their handles, directories and programs.
+fn fail(core: &Core, table: &Table, unsent: &Unsent, folders: &[InodeId]) {
+    let (master, subjects) = (
+        &core.master,
+        unsent.entries.iter().map(|entry| entry.step.subject),
+    );
+    let parents = subjects
+        .clone()
+        .filter_map(|inode| Some(unsent.places.0.get(&inode)?.parent));
+    master
+        .lost
+        .record_unapplied(unsent.inodes().into_iter().chain(parents), core.now());
+    master.lost.record_set_aside(
+        unsent
+            .entries
+            .iter()
+            .filter_map(|entry| Some((entry.program?, entry.step.subject))),
+        folders,
+    );
+    for file in subjects
+        .filter(|inode| master.backlog.affects(*inode))
+        .filter_map(|inode| table.get(inode))
+    {
+        file.lose();
+        table.let_go(file.inode);
+    }
+}

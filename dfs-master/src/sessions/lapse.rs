@@ -1,0 +1,68 @@
+//! Takes the leases of a silent session without ending it (W8).
+//!
+//! The lapse is logged before another session passes those leases. The session retains its open
+//! files and locks, and sends its unsent changes as late ones.
+
+use super::state::Sessions;
+use dfs_meta::{
+    command::{Act, LateChange},
+    namespace::outbox,
+    tables::{
+        rows::{OpenRow, OutboxRow},
+        txn::Rows,
+    },
+};
+use dfs_proto::{
+    error::FsError,
+    id::{InodeId, SessionId},
+};
+
+impl Sessions {
+    /// Refuses a lapsed session, whose client must first learn that its caches are void.
+    pub(crate) fn check_lapse(&self, session: SessionId) -> Result<(), FsError> {
+        let may_have_lapsed = self.table.lock().may_have_lapsed(session);
+        match may_have_lapsed && outbox::is_lapsed(&self.reader.view_tables(), session)? {
+            true => Err(FsError::Lapsed),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns false for the session of an earlier release, which cannot lapse.
+    pub(super) async fn lapse(&self, session: SessionId) -> Result<bool, FsError> {
+        let row = self.reader.view_tables().row::<OutboxRow>(session)?;
+        let Some(row) = row.filter(|row| row.ended.is_none()) else {
+            return Ok(false);
+        };
+        self.table.lock().note_lapse(session);
+        if !row.is_lapsed {
+            tracing::info!(%session, "session did not answer a recall: its leases lapse");
+            self.act(Act::Late(session, LateChange::Lapse)).await?;
+        }
+        self.table.lock().note_voided(session);
+        Ok(true)
+    }
+
+    /// Lapses those of the `absent` sessions that hold one of these files open, before its content
+    /// changes. Their kernels may have dirty pages of a mapping, which no write lease covers.
+    pub(super) async fn lapse_holders(&self, absent: &[SessionId], files: &[InodeId]) {
+        for &session in absent {
+            let holds = |file: &InodeId| {
+                self.reader
+                    .view_tables()
+                    .has::<OpenRow>((session, *file))
+                    .unwrap_or(true)
+            };
+            if files.iter().any(holds) && self.lapse(session).await.is_err() {
+                self.fence(session).await;
+            }
+        }
+    }
+
+    /// Ends a session that has not answered a recall.
+    pub(super) async fn fence(&self, session: SessionId) {
+        tracing::info!(%session, "session did not answer a write lease recall: fenced");
+        if let Err(error) = self.end_session(session).await {
+            tracing::warn!(%session, "session could not be fenced: {error}");
+        }
+    }
+}

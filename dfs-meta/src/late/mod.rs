@@ -1,0 +1,13 @@
+//! Late changes apply whole or not at all, and never replace newer work (W6).
+//!
+//! `check` finds the prefix that may apply, and `change` applies it. `plan` turns the other changes
+//! into files for their writers, and `aside` stores those.
+
+mod aside;
+mod change;
+mod check;
+pub mod plan;
+
+pub use aside::unsettled;
+pub use change::apply;
+pub use check::{applicable, is_repeat, undelivered};

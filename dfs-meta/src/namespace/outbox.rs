@@ -1,0 +1,93 @@
+//! The row that records a session's delivered changes, its unused inode ids and its lapse.
+
+use crate::tables::{
+    damage::Damage,
+    key::{Key, all},
+    rows::OutboxRow,
+    txn::{Rows, Txn},
+};
+use dfs_proto::{
+    id::{InodeId, SessionId},
+    time::Timestamp,
+};
+use dfs_trust::IdentityId;
+use std::ops::Range;
+
+/// How long a row outlives its session. Changes that arrive later are set aside.
+const RETAINED_SECONDS: i64 = 90 * 86_400;
+/// The oldest rows that the end of a session examines.
+const SWEPT_MAX: usize = 256;
+/// The leases of ids that late changes may use. A request for new ids can overtake them.
+const RANGES_MAX: usize = 4;
+
+/// Edits the row of a session that has one.
+pub fn edit(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    edit: impl FnOnce(&mut OutboxRow),
+) -> Result<(), Damage> {
+    if let Some(mut row) = txn.row::<OutboxRow>(session)? {
+        edit(&mut row);
+        txn.put(session, &row);
+    }
+    Ok(())
+}
+
+/// Whether a session must resume before it continues.
+pub fn is_lapsed(read: &impl Rows, session: SessionId) -> Result<bool, Damage> {
+    Ok(read
+        .row::<OutboxRow>(session)?
+        .is_some_and(|row| row.is_lapsed))
+}
+
+/// Records a lease of inode ids.
+pub fn lease_ids(row: &mut OutboxRow, ids: Range<u64>) {
+    row.ids.insert(0, ids);
+    row.ids.truncate(RANGES_MAX);
+}
+
+/// Uses up a leased id and those below it. Returns whether it was unused (N6).
+pub fn take_id(row: &mut OutboxRow, inode: InodeId) -> bool {
+    let ids = row.ids.iter_mut().find(|ids| ids.contains(&inode.0));
+    ids.map(|ids| ids.start = inode.0 + 1).is_some()
+}
+
+/// Starts the retention of an ended session's row, and removes expired rows.
+pub(super) fn end(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    session: SessionId,
+    owner: Option<IdentityId>,
+) -> Result<(), Damage> {
+    let Some(row) = txn.row::<OutboxRow>(session)? else {
+        return Ok(());
+    };
+    if row.delivered == 0 && row.ids.is_empty() {
+        txn.delete::<OutboxRow>(session);
+        return Ok(());
+    }
+    txn.put(
+        session,
+        &OutboxRow {
+            ended: Some((now, owner)),
+            ..row
+        },
+    );
+    let expired = txn.page(
+        all::outboxes().prefix(),
+        SWEPT_MAX,
+        |key, row: OutboxRow| match (key, row.ended) {
+            (Key::Outbox(session), Some((at, _)))
+                if now.seconds.saturating_sub(at.seconds) > RETAINED_SECONDS =>
+            {
+                Some(session)
+            }
+            _ => None,
+        },
+    )?;
+    expired
+        .into_iter()
+        .flatten()
+        .for_each(|session| txn.delete::<OutboxRow>(session));
+    Ok(())
+}

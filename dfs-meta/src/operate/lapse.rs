@@ -1,0 +1,87 @@
+//! Begins and ends the lapse of a session, whose leases the master takes without ending it (W8).
+
+use crate::{
+    history::{self, HistoryChange, pins},
+    namespace::{outbox, session},
+    tables::{
+        key::all,
+        rows::OutboxRow,
+        txn::{Rows, Txn},
+    },
+};
+use dfs_proto::change::{Change, Ticket};
+use dfs_proto::{error::FsError, id::SessionId, session::late::OutboxChange, time::Timestamp};
+
+/// Refuses the session's changes from now on. Ignores a session without an outbox.
+pub fn begin(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsError> {
+    outbox::edit(txn, session, |row| row.is_lapsed = true)?;
+    pin(txn, now, session)
+}
+
+/// Ends a session that may still have unsent changes.
+pub fn fence(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsError> {
+    pin(txn, now, session)?;
+    session::end(txn, now, session)
+}
+
+/// Refuses a request of a lapsed session, or one that was sent before its resumption.
+pub fn check(txn: &Txn<'_>, ticket: Ticket) -> Result<(), FsError> {
+    match txn.row::<OutboxRow>(ticket.session)? {
+        Some(row) if row.is_lapsed || ticket.sequence < row.resumed => Err(FsError::Lapsed),
+        _ => Ok(()),
+    }
+}
+
+/// Like [`check`] for a change. Admits those that neither alter nor reveal a file.
+pub fn admit(txn: &mut Txn<'_>, ticket: Ticket, change: &Change) -> Result<(), FsError> {
+    use Change::{Access, Allocate, Close, Commit, EndSession, Locks, Outbox, Reset, Seal, Sync};
+    match change {
+        Outbox(OutboxChange::Resume) => Ok(outbox::edit(txn, ticket.session, |row| {
+            row.resumed = row.resumed.max(ticket.sequence)
+        })?),
+        Commit { files, .. } if files.is_empty() => Ok(()),
+        Access { .. }
+        | Allocate { .. }
+        | Close { .. }
+        | EndSession
+        | Locks { .. }
+        | Outbox(_)
+        | Reset { .. }
+        | Seal { .. }
+        | Sync => Ok(()),
+        _ => check(txn, ticket),
+    }
+}
+
+fn pin(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsError> {
+    if txn.has::<OutboxRow>(session)?
+        && txn.any(all::opens(session).prefix())?
+        && !pins::has(txn, session)?
+    {
+        history::apply(txn, now, &HistoryChange::Snapshot)?;
+        pins::add(txn, session)?;
+    }
+    Ok(())
+}
+
+/// Applies a session's report.
+pub(super) fn report(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    session: SessionId,
+    change: OutboxChange,
+) -> Result<(), FsError> {
+    let mut row = txn.row::<OutboxRow>(session)?.unwrap_or_default();
+    match change {
+        OutboxChange::Open => {}
+        // The batch was delayed on its way, and its changes have arrived as late ones.
+        OutboxChange::Sent(last) if last <= row.delivered => return Err(FsError::Lapsed),
+        OutboxChange::Sent(last) => row.delivered = last,
+        OutboxChange::Pin => pin(txn, now, session)?,
+        OutboxChange::Resume => row.is_lapsed = false,
+        OutboxChange::Unpin(_) if row.is_lapsed => {}
+        OutboxChange::Unpin(origin) => pins::remove(txn, origin)?,
+    }
+    txn.put(session, &row);
+    Ok(())
+}
