@@ -330,13 +330,13 @@ impl Dfs {
                 draft.defer(change).map(|reply| learn(draft.session, reply))
             })
         };
-        self.core.master.lost.check_program()?;
+        self.core.master.lost.check_program(change)?;
         if let Some(learned) = attempt() {
             return learned.map(Some);
         }
         Box::pin(acquire::before_change(&self.core, &self.table, change)).await;
         draft::make_room(&self.core, inode).await?;
-        self.core.master.lost.check_program()?;
+        self.core.master.lost.check_program(change)?;
         attempt().transpose()
     }
 

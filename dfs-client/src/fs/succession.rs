@@ -205,6 +205,17 @@ impl Inheritance {
         entries
     }
 
+    /// Has a client report the losses. Returns the files that have lost bytes.
+    fn pass_losses(&self, core: &Core) -> Vec<InodeId> {
+        let (lost, files) = (&core.master.lost, self.unsent());
+        lost.record_set_aside(&[], &self.folders);
+        let unsent = files.iter().map(|inode| (Some(*inode), None, true));
+        for (inode, unless, refuses_name) in self.losses.iter().copied().chain(unsent) {
+            lost.inherit(inode, (unless, refuses_name), core.now());
+        }
+        files
+    }
+
     pub(super) fn has_unsent(&self) -> bool {
         !self.entries.is_empty() || !self.written.is_empty() || !self.unsent().is_empty()
     }
@@ -320,16 +331,8 @@ impl Successor {
                 Held::new()
             }
         };
-        master.lost.record_set_aside([], &inheritance.folders);
-        let lost = inheritance.unsent();
-        inheritance
-            .losses
-            .extend(lost.iter().map(|inode| (Some(*inode), None, true)));
-        for &(inode, unless, refuses_name) in &inheritance.losses {
-            master
-                .lost
-                .inherit(inode, (unless, refuses_name), core.now());
-        }
+
+        let lost = inheritance.pass_losses(core);
         let handles = self.reopen(&session, &inheritance, &held);
         self.close_unused(&session, &held);
         let (attached, until) = (

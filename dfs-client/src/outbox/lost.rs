@@ -3,6 +3,7 @@
 //! Each handle that is open at a loss reports it once. So does each later handle, until one of them
 //! has reported it. A loss outlives the handles, because programs often reopen a file to sync it.
 
+use super::entry::Entry;
 use crate::program::Program;
 use crate::{
     error::Error,
@@ -13,6 +14,7 @@ use dfs_proto::{
     attr::Attr,
     id::{COUNTER_BITS, InodeId, SessionId},
 };
+use dfs_proto::{change::Change, name::Name};
 use parking_lot::Mutex;
 use std::{
     collections::{HashMap, VecDeque},
@@ -90,6 +92,8 @@ struct State {
     dropped: Option<Error>,
     /// The programs whose changes were set aside, until their next change of a name.
     programs: Vec<(u32, InodeId)>,
+    /// The names that those changes made, until the program makes or removes them again.
+    names: HashMap<(u32, InodeId, Name), InodeId>,
     /// The folders that have those changes.
     folders: Vec<(InodeId, Recorded)>,
     journal: Journal,
@@ -270,13 +274,20 @@ impl Losses {
     }
 
     /// Records the programs of the last such changes, and the folders that have them.
-    pub(crate) fn record_set_aside(
-        &self,
-        programs: impl IntoIterator<Item = (u32, InodeId)>,
-        folders: &[InodeId],
-    ) {
+    pub(crate) fn record_set_aside(&self, entries: &[Entry], folders: &[InodeId]) {
         let mut state = self.0.lock();
-        state.programs.extend(programs);
+        for (id, entry) in entries
+            .iter()
+            .filter_map(|entry| Some((entry.program?, entry)))
+        {
+            let subject = entry.step.subject;
+            state.programs.push((id, subject));
+            state.names.extend(
+                entry
+                    .name()
+                    .map(|(parent, name)| ((id, parent, name.clone()), subject)),
+            );
+        }
         state.programs.dedup_by_key(|(id, _)| *id);
         for &folder in folders {
             let record = state.journal.write(&Record::SetAside(folder));
@@ -293,14 +304,34 @@ impl Losses {
             .collect()
     }
 
-    /// Fails once for a program whose changes were set aside. Its next change would build on them.
-    pub(crate) fn check_program(&self) -> Result<(), Error> {
-        let Some(program) = Program::current() else {
+    /// Fails once for a program whose changes were set aside, because its next change would build on them.
+    /// Also stops its clean-up of their names, which may have another client's lock file by now.
+    pub(crate) fn check_program(&self, change: &Change) -> Result<(), Error> {
+        let Some(Program { id, .. }) = Program::current() else {
             return Ok(());
         };
-        let programs = &mut self.0.lock().programs;
-        let own = programs.extract_if(.., |(id, _)| *id == program.id).last();
-        own.map_or(Ok(()), |(_, inode)| Err(Error::HandleLost(inode)))
+        let State {
+            programs, names, ..
+        } = &mut *self.0.lock();
+        let first = programs
+            .extract_if(.., |(one, _)| *one == id)
+            .last()
+            .map(|(_, inode)| inode);
+        let named = match change {
+            _ if names.is_empty() => None,
+            Change::Rename { parent, name, .. } => names.get(&(id, *parent, name.clone())).copied(),
+            Change::Unlink { parent, name }
+            | Change::Rmdir { parent, name }
+            | Change::Remove { parent, name, .. } => names.remove(&(id, *parent, name.clone())),
+            Change::Make { parent, name, .. } | Change::Link { parent, name, .. } => {
+                names.remove(&(id, *parent, name.clone()));
+                None
+            }
+            _ => None,
+        };
+        first
+            .or(named)
+            .map_or(Ok(()), |inode| Err(Error::HandleLost(inode)))
     }
 
     /// Records that written bytes of a file were refused and dropped.

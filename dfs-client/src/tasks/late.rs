@@ -269,13 +269,7 @@ fn fail(core: &Core, table: &Table, unsent: &Unsent, folders: &[InodeId]) {
     master
         .lost
         .record_unapplied(unsent.inodes().into_iter().chain(parents), core.now());
-    master.lost.record_set_aside(
-        unsent
-            .entries
-            .iter()
-            .filter_map(|entry| Some((entry.program?, entry.step.subject))),
-        folders,
-    );
+    master.lost.record_set_aside(&unsent.entries, folders);
     for file in subjects
         .filter(|inode| master.backlog.affects(*inode))
         .filter_map(|inode| table.get(inode))

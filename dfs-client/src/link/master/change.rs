@@ -141,7 +141,7 @@ impl Master {
             self.await_unblocked().await?;
         }
         if changes_names(change) {
-            self.lost.check_program()?;
+            self.lost.check_program(change)?;
         }
         let (stamp, after) = (self.lease.stamp(), self.settings.operation_timeout);
         let Ok(taken) = timeout(after, session.tickets.take(releases_lease(change))).await else {

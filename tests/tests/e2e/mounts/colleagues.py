@@ -13,6 +13,7 @@ import re
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 SIDE, PROGRAM = sys.argv[1:]
@@ -22,22 +23,22 @@ LOCKED = re.compile(r"\.lock': File exists|but expected|database is locked")
 os.environ.update(GIT_CONFIG_GLOBAL="/dev/null", GIT_CONFIG_NOSYSTEM="1", LC_ALL="C")
 
 
-def run(*words):
-    done = subprocess.run(words, capture_output=True, text=True, errors="replace")
+def run(*words: str | Path) -> str:
+    done = subprocess.run(words, check=False, capture_output=True, text=True, errors="replace")
     if done.returncode:
         raise OSError(f"{words}: {done.stdout}{done.stderr}")
     return done.stdout
 
 
-def git(*words):
+def git(*words: str) -> str:
     return run("git", "-C", REPOSITORY, *words)
 
 
-def sql(text):
+def sql(text: str) -> str:
     return run("sqlite3", "-bail", "-cmd", ".timeout 2000", DATABASE, text)
 
 
-def setup():
+def setup() -> None:
     for folder in REPOSITORY, DATABASE.parent, MAILDIR / "tmp", MAILDIR / "new", MAILDIR / "cur":
         folder.mkdir(parents=True)
     git("init", "--template=", "-b", "main")
@@ -48,7 +49,7 @@ def setup():
     sql("CREATE TABLE rows(name PRIMARY KEY, filler); CREATE TABLE total(n); INSERT INTO total VALUES(0)")
 
 
-def remove_stale_locks():
+def remove_stale_locks() -> None:
     """A lock file is stale only while the laptop runs no git, not even a paused one."""
     with open(NOTES / "git-runs", "w") as guard:
         try:
@@ -60,16 +61,16 @@ def remove_stale_locks():
                 lock.unlink()
 
 
-def commit(name):
+def commit(name: str) -> str:
     file = f"{SIDE}-{random.randrange(4)}"
     (REPOSITORY / file).write_text(name)
     git("add", file)
     # Both sides share the file of the message, so it may be empty.
     said = git("commit", "--allow-empty", "--allow-empty-message", "-m", name)
-    return re.search(r"[0-9a-f]{40}", said)[0]
+    return str(re.findall(r"[0-9a-f]{40}", said)[0])
 
 
-def git_step(name):
+def git_step(name: str) -> str:
     if SIDE == "laptop":
         with open(NOTES / "git-runs", "w") as guard:
             fcntl.flock(guard, fcntl.LOCK_EX)
@@ -83,17 +84,17 @@ def git_step(name):
         raise
 
 
-def sqlite_step(name):
+def sqlite_step(name: str) -> str:
     sql(f"BEGIN IMMEDIATE; INSERT INTO rows VALUES('{name}', randomblob(900)); UPDATE total SET n = n + 1; COMMIT")
     return name
 
 
-def body(name):
+def body(name: str) -> bytes:
     """Half of the mails are inline."""
     return f"{name}\n".encode() * (20 if int(name[-1]) % 2 else 900)
 
 
-def mail_step(name):
+def mail_step(name: str) -> str:
     with open(MAILDIR / "tmp" / name, "xb") as mail:
         mail.write(body(name))
         mail.flush()
@@ -106,11 +107,11 @@ def mail_step(name):
     return name
 
 
-def is_set(flag):
+def is_set(flag: str) -> bool:
     return (NOTES / flag).exists()
 
 
-def pause():
+def pause() -> None:
     """The laptop works alone and fast before a fault, and starts no step during it."""
     end = time.monotonic() + random.uniform(0.3, 2 if os.environ.get("DFS_LONG") else 1)
     while True:
@@ -122,7 +123,7 @@ def pause():
             return
 
 
-def work(step):
+def work(step: Callable[[str], str]) -> None:
     with open(NOTES / f"{SIDE}-{PROGRAM}", "a", buffering=1) as acknowledged:
         for number in itertools.takewhile(lambda _: not is_set("over"), itertools.count()):
             try:
@@ -134,11 +135,11 @@ def work(step):
             pause()
 
 
-def noted(name):
+def noted(name: str) -> set[str]:
     return set((NOTES / name).read_text().split())
 
 
-def check():
+def check() -> None:
     git("fsck", "--full", "--strict")
     lost = noted("office-git") - set(git("rev-list", "main").split())
     assert not lost, f"commits of the office have left the branch: {lost}"

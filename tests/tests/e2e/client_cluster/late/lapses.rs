@@ -168,7 +168,7 @@ fn only_the_program_whose_changes_were_set_aside_fails_its_next_change() {
     enter(2, 20);
     world
         .there
-        .block_on(mkdir(&world.theirs, top, "newer"))
+        .block_on(put(&world.theirs, top, "object", b"newer"))
         .unwrap();
     world.run(world.ours.sync_names()).unwrap_err();
     world.run(mkdir(&world.ours, ROOT, "innocent")).unwrap();
@@ -178,6 +178,10 @@ fn only_the_program_whose_changes_were_set_aside_fails_its_next_change() {
         Err(Error::HandleLost(_))
     ));
     world.run(mkdir(&world.ours, ROOT, "reference")).unwrap();
+    world
+        .run(world.ours.unlink(top, &name("object")))
+        .unwrap_err();
+    assert_eq!(world.files(&["top"])["/object"], b"newer");
 }
 
 #[test]
