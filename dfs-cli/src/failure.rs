@@ -7,8 +7,12 @@ use std::{io, path::PathBuf, time::Duration};
 /// The first words of the reason of [`Failure::Unreachable`] when masters answer, but none leads.
 pub(crate) const NO_LEADER: &str = "no master leads";
 
+/// Begins a line of that reason which names a fault. Its remedy follows.
+pub(crate) const ALARM: &str = "\nALARM";
+
 fn unreachable(why: &str, asked: &str) -> String {
     match why.starts_with(NO_LEADER) {
+        _ if why.contains(ALARM) => why.to_owned(),
         true => format!(
             "{why}\nStart the silent masters, or repair their network. If they are lost for good: \
              dfs-master recover --help"

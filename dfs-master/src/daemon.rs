@@ -34,6 +34,7 @@ use dfs_proto::{
     wire::{Address, Listener, Remembered},
 };
 use monitor::Http;
+use std::path::Path;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -158,7 +159,7 @@ async fn serve(
         .map(|one| one.address().to_string())
         .collect();
     let folder = lock.as_ref().map(|_| settings.data.clone());
-    let http = Http::open(&member.host, &listeners, folder).await?;
+    let http = Http::open(&member.host, &listeners, folder.clone()).await?;
     // The links to other masters outlast `shutdown`, for a handover.
     let closing = CancellationToken::new();
     let services = Services::new(&member, &listeners, lock.is_some(), closing.clone());
@@ -187,7 +188,8 @@ async fn serve(
         page: member.host.metrics.page.get().cloned(),
         filesystem: member.host.filesystem,
         ended: tokio::spawn(async move {
-            let ended = wait_and_stop(&member, leading, &shutdown, &closing).await;
+            let ended =
+                wait_and_stop(&member, leading, &shutdown, &closing, folder.as_deref()).await;
             accepting.wait().await;
             drop((member, lock));
             ended
@@ -251,7 +253,13 @@ async fn retire<T>(host: &Host, how: Outdated) -> Result<T, DaemonError> {
 }
 
 /// Marks the stores as void, so that the next start joins the masters at `addresses` anew.
-async fn rejoin(host: &Host, why: &'static str, addresses: &[String]) -> Result<(), DaemonError> {
+/// With `aside`, their data folder, it retains them.
+async fn rejoin(
+    host: &Host,
+    why: &'static str,
+    addresses: &[String],
+    aside: Option<&Path>,
+) -> Result<(), DaemonError> {
     let (filesystem, peers) = (host.filesystem, &host.group.peers);
     let (id, lineage) = (peers.member, peers.lineage());
     let mut masters: Vec<Address> = addresses.iter().flat_map(|at| at.parse()).collect();
@@ -266,7 +274,10 @@ async fn rejoin(host: &Host, why: &'static str, addresses: &[String]) -> Result<
         index: 0,
         masters,
         origins: Vec::new(),
+        mark: None,
     };
+    let stopped = host.group.stop().await;
+    aside.map_or(Ok(()), folder::set_aside)?;
     folder::save_group(&*host.disk, &group)?;
     let member = Some(MemberMark { id, lineage });
     folder::write(
@@ -277,7 +288,7 @@ async fn rejoin(host: &Host, why: &'static str, addresses: &[String]) -> Result<
             member,
         },
     )?;
-    host.group.stop().await?;
+    stopped?;
     Err(DaemonError::Rejoin(why))
 }
 
@@ -287,6 +298,7 @@ async fn wait_and_stop(
     mut leading: JoinHandle<Result<Option<Outdated>, DaemonError>>,
     shutdown: &CancellationToken,
     closing: &CancellationToken,
+    data: Option<&Path>,
 ) -> Result<(), DaemonError> {
     let host = &member.host;
     let (mut failure, mut fates, mut led) = (host.group.failure(), member.fate.subscribe(), None);
@@ -305,7 +317,7 @@ async fn wait_and_stop(
             addresses,
         ));
     }
-    if !matches!(fate, Some(Fate::Rejoin(..))) {
+    if !matches!(fate, Some(Fate::Rejoin(..) | Fate::Yield(..))) {
         notify::stopping();
     }
     shutdown.cancel();
@@ -314,13 +326,16 @@ async fn wait_and_stop(
         None => leading.await,
     };
     closing.cancel();
+    // After a failure, the next start has an earlier mark.
+    let _ = member.save(true).await;
     let failed = failure.borrow().clone();
     match (
         fate,
         failed,
         led.map_err(|panic| DaemonError::Stopped(panic.to_string()))?,
     ) {
-        (Some(Fate::Rejoin(why, addresses)), ..) => rejoin(host, why, &addresses).await,
+        (Some(Fate::Rejoin(why, addresses)), ..) => rejoin(host, why, &addresses, None).await,
+        (Some(Fate::Yield(why, addresses)), ..) => rejoin(host, why, &addresses, data).await,
         (Some(Fate::Removed), ..) => retire(host, Outdated::Removed).await,
         (Some(Fate::Replaced(by)), ..) => retire(host, Outdated::Replaced(by)).await,
         (None, _, Ok(Some(how))) => retire(host, how).await,

@@ -21,6 +21,8 @@ const DISCARDED: &str = "discarded";
 const DISCARDED_NEW: &str = "discarded.new";
 /// This file records that the master was removed from its group.
 const REMOVED: &str = "removed";
+/// This folder has the stores that the master gave up for those of its group.
+const FORMER: &str = "former";
 /// The format version of log and tables together, of a master that was always alone.
 const FORMAT: u32 = 1;
 /// The format of a group's member, which earlier builds must refuse.
@@ -277,6 +279,22 @@ pub fn leftover(data: &std::path::Path) -> Leftover {
         Some(mark) => Leftover::Member(mark.id),
         None => Leftover::Outdated,
     }
+}
+
+/// Links a stopped member's files into `former/`, in place of earlier ones. That is a data folder too.
+pub fn set_aside(data: &std::path::Path) -> io::Result<()> {
+    let former = data.join(FORMER);
+    if former.exists() {
+        std::fs::remove_dir_all(&former)?;
+    }
+    for folder in ["log", "tables"] {
+        std::fs::create_dir_all(former.join(folder))?;
+        for entry in std::fs::read_dir(data.join(folder))? {
+            let entry = entry?;
+            std::fs::hard_link(entry.path(), former.join(folder).join(entry.file_name()))?;
+        }
+    }
+    std::fs::hard_link(data.join(MARKER), former.join(MARKER))
 }
 
 /// Deletes the log's files.

@@ -22,13 +22,14 @@ use crate::{
     tables::{
         key::{Key, all},
         rows::{
-            EpochsRow, FilesystemRow, InodeRow, KeyNumberRow, MinionRow, NumbersRow, RecoveredRow,
-            ReservedInodesRow,
+            ChaptersRow, EpochsRow, FilesystemRow, InodeRow, KeyNumberRow, MinionRow, NumbersRow,
+            RecoveredRow, ReservedInodesRow,
         },
         txn::{Direction, Rows, Tables, Txn},
     },
 };
 use crate::{late, operate::lapse};
+use dfs_proto::log::Chapter;
 use dfs_proto::{
     attr::FileKind,
     change::{Change, Changed},
@@ -128,6 +129,15 @@ impl Machine {
                         open::hold_all(txn, ticket.session, *intent, inodes).map(Changed::Held)
                     });
                 }
+                &Act::BeginChapter { after, process } => chapter(
+                    txn,
+                    Chapter {
+                        start: index,
+                        after,
+                        process,
+                        began: now,
+                    },
+                ),
                 other => act(txn, now, other),
             };
             match outcome {
@@ -229,13 +239,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
             uid,
             gid,
             mode,
-        } => {
-            let row = FilesystemRow {
-                filesystem: *filesystem,
-                created: now,
-            };
-            format(txn, now, &row, (*uid, *gid), *mode)
-        }
+        } => format(txn, now, *filesystem, (*uid, *gid), *mode),
         Act::BeginEpoch { log_end } => epoch(txn, *log_end),
         Act::RotateKeys { steps } => rotate_keys(txn, *steps),
         Act::ReserveInodes { until } => reserve_inodes(txn, *until),
@@ -292,6 +296,7 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         Act::History(change) => history::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),
         Act::Change { .. } | Act::Batch(..) | Act::Hold(..) => unreachable!("these have tickets"),
+        Act::BeginChapter { .. } => unreachable!("this needs its entry's index"),
     }
 }
 
@@ -331,6 +336,13 @@ fn reserve_inodes(txn: &mut Txn<'_>, until: u64) -> Result<Outcome, FsError> {
     let before = txn.row::<ReservedInodesRow>(())?;
     let until = before.map_or(until, |before| before.until.max(until));
     txn.put((), &ReservedInodesRow { until });
+    Ok(Outcome::Done)
+}
+
+fn chapter(txn: &mut Txn<'_>, chapter: Chapter) -> Result<Outcome, FsError> {
+    let mut chapters = txn.row::<ChaptersRow>(())?.unwrap_or_default();
+    chapters.begin(chapter);
+    txn.put((), &chapters);
     Ok(Outcome::Done)
 }
 
@@ -401,10 +413,14 @@ fn compaction(
 fn format(
     txn: &mut Txn<'_>,
     now: Timestamp,
-    row: &FilesystemRow,
+    filesystem: dfs_proto::id::FilesystemId,
     owner: (u32, u32),
     mode: u16,
 ) -> Result<Outcome, FsError> {
+    let row = &FilesystemRow {
+        filesystem,
+        created: now,
+    };
     if let Some(there) = txn.row::<FilesystemRow>(())? {
         return if there.filesystem == row.filesystem {
             Ok(Outcome::Done)

@@ -233,6 +233,13 @@ pub enum Act {
     Machines(MachinesChange),
     /// Takes a session's leases, or delivers the late changes that it sends. Returns `Done`.
     Late(SessionId, LateChange),
+    /// Begins a chapter of the history (M16). Returns `Done`.
+    BeginChapter {
+        /// The last entry with commands of earlier leaders.
+        after: u64,
+        /// The random number of the leader's process.
+        process: u64,
+    },
 }
 
 /// A step on the way of late changes.
@@ -357,6 +364,7 @@ impl Command {
         match &self.act {
             Act::Format { .. }
             | Act::BeginEpoch { .. }
+            | Act::BeginChapter { .. }
             | Act::ReserveInodes { .. }
             | Act::RotateKeys { .. }
             | Act::Recover { .. }

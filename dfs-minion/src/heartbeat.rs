@@ -219,6 +219,14 @@ impl HeartbeatLoop {
                 DialError::BackingOff { last, .. } => Ended::Lost(last.to_string()),
                 error => Ended::Lost(error.to_string()),
             })?;
+        // The link ends with its leadership, so no order on it comes from a master of the past.
+        if !self
+            .masters
+            .is_present(self.control.settings(), &master.address)
+            .await
+        {
+            return Err(Ended::Lost("it has not confirmed that it leads".to_owned()));
+        }
         let sent = self.gate.now();
         let mut registered = self.register(master, &client).await?;
         if let Some(access) = registered.access.take() {

@@ -25,15 +25,16 @@ pub(crate) fn load(store: &Store, ours: Option<FilesystemId>) -> Option<Remember
         Remembered::parse(str::from_utf8(&bytes[..read]).ok()?)
     });
     let found = found.filter(|group| Some(group.filesystem) == ours);
-    found.max_by_key(|group| (group.lineage, group.index))
+    found.max_by_key(Remembered::version)
 }
 
-/// Writes each membership to all disks, once the minion has `joined`. Never returns.
+/// Writes each membership and mark to all disks, once the minion has `joined`. Never returns.
 pub(crate) async fn remember(masters: Masters, store: Arc<Store>, joined: impl Future) {
     joined.await;
     let mut known = None;
     loop {
         let group = masters.changed(known.as_ref()).await;
+        let warns = group.is_other_than(known.as_ref());
         for drive in store
             .drives()
             .iter()
@@ -47,7 +48,9 @@ pub(crate) async fn remember(masters: Masters, store: Arc<Store>, joined: impl F
                     "masters.new",
                     &[text.as_bytes()],
                 );
-                if let Err(error) = saved {
+                if let Err(error) = saved
+                    && warns
+                {
                     tracing::warn!("cannot write {}/{}: {error}", drive.path, Remembered::FILE);
                 }
             })

@@ -1,11 +1,12 @@
 //! Finds the leading master, or describes the group if none leads.
 
 use crate::{
-    failure::{Failure, NO_LEADER},
+    failure::{ALARM, Failure, NO_LEADER},
     place::Masters,
     text::{Table, printable, span, thousands},
 };
 use dfs_host::paths;
+use dfs_proto::{service::Findings, wire};
 use dfs_proto::{
     service::{GroupStatus, LocatorClient},
     wire::{
@@ -31,7 +32,7 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 struct Search<'a> {
     keyring: &'a Keyring,
     known: Vec<Address>,
-    /// The last master that answered without leading.
+    /// The first master that answered without leading.
     follower: Option<Address>,
     errors: Vec<DialError>,
 }
@@ -94,12 +95,13 @@ impl Search<'_> {
         addresses
     }
 
-    /// Dials each address once. A frozen master delays the others only briefly.
+    /// Dials each address, and the leader through each follower. A frozen master delays the others only briefly.
     async fn round(&mut self, until: Instant) -> Option<(Address, Link)> {
         let (mut waiting, mut dials) =
             (VecDeque::from(self.known.clone()), FuturesUnordered::new());
         let (keyring, greeting) = (self.keyring, &const { greeting(ServiceKind::Admin) });
         self.errors.clear();
+        let mut followers = Vec::new();
         loop {
             dials.extend(waiting.pop_front().map(|address| async move {
                 let dialed = dial_as(
@@ -109,21 +111,28 @@ impl Search<'_> {
                     until.duration_since(Instant::now()),
                 )
                 .await;
-                dialed.map(|dialed| (address, dialed.link))
+                (address, dialed)
             }));
             match timeout(STAGGER, dials.next()).await {
+                // One of the followers may be elected while a dial hangs.
+                Err(_) if waiting.is_empty() && Instant::now() + STAGGER < until => {
+                    waiting.extend(followers.drain(..))
+                }
                 Err(_) => {}
                 Ok(None) => return None,
-                Ok(Some(Ok(found))) => return Some(found),
-                Ok(Some(Err(DialError::NotLeader { address, masters }))) => {
-                    self.follower = Some(address);
+                Ok(Some((address, Ok(dialed)))) => return Some((address, dialed.link)),
+                Ok(Some((Address::Relayed(_), Err(_)))) => {}
+                Ok(Some((address, Err(DialError::NotLeader { masters, .. })))) => {
+                    waiting.push_back(address.relayed());
+                    followers.push(address.clone());
+                    self.follower.get_or_insert(address);
                     let leader = masters.first().cloned();
                     waiting.extend(self.learn(masters));
                     waiting
                         .make_contiguous()
-                        .sort_by_key(|one| Some(one) != leader.as_ref());
+                        .sort_by_key(|one| (Some(one) != leader.as_ref(), one.is_relayed()));
                 }
-                Ok(Some(Err(error))) => self.errors.push(error),
+                Ok(Some((_, Err(error)))) => self.errors.push(error),
             }
         }
     }
@@ -131,7 +140,11 @@ impl Search<'_> {
     async fn failure(self, masters: &Masters) -> Failure {
         let errors: Vec<_> = self.errors.iter().map(DialError::to_string).collect();
         let mut why = errors.join("; ");
-        if self.errors.iter().any(DialError::is_refusal) {
+        let alarms = match &self.follower {
+            Some(follower) => findings(self.keyring, follower).await.alarms,
+            None => Vec::new(),
+        };
+        if alarms.is_empty() && self.errors.iter().any(DialError::is_refusal) {
             return Failure::Untrusted(why);
         }
         if let Some(follower) = &self.follower {
@@ -147,6 +160,13 @@ impl Search<'_> {
                 ),
                 None => format!("{NO_LEADER}: {why}"),
             };
+        }
+        for alarm in alarms {
+            why += &format!(
+                "{ALARM}  {}\n       {}",
+                printable(alarm.what.as_bytes()),
+                printable(alarm.remedy.as_bytes())
+            );
         }
         let asked = masters.because.clone();
         Failure::Unreachable { why, asked }
@@ -164,6 +184,21 @@ pub(crate) async fn describe(keyring: &Keyring, master: &Address) -> Option<Grou
     .await;
     let locator = LocatorClient::over(dialed.ok()?.link);
     locator.masters(within(DESCRIBE_TIMEOUT)).await.ok()?.ok()
+}
+
+/// Asks any master for the faults that it sees.
+pub(crate) async fn findings(keyring: &Keyring, master: &Address) -> Findings {
+    match dial_as(
+        keyring,
+        master,
+        &greeting(ServiceKind::Locator),
+        DESCRIBE_TIMEOUT,
+    )
+    .await
+    {
+        Ok(dialed) => wire::findings(dialed, DESCRIBE_TIMEOUT).await,
+        Err(_) => Findings::default(),
+    }
 }
 
 /// Says how many voters answer, and what further losses would mean.

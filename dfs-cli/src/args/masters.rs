@@ -12,6 +12,8 @@ pub(crate) enum Masters {
     Lead(MasterNamed),
     /// Remove a master from the group; its process exits
     Remove(MasterNamed),
+    /// After a rollback has stopped the masters: continue from this machine's state
+    Keep,
 }
 
 #[derive(Debug, Args)]

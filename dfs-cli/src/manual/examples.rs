@@ -46,6 +46,10 @@ pub(super) const EXAMPLES: &[Example] = &[
         "Move the lead to another machine.",
     ),
     ("sudo dfs master remove gamma", "Remove a master for good."),
+    (
+        "sudo dfs master keep",
+        "After a rollback, continue from this machine's state.",
+    ),
     ("sudo dfs revoke laptop", "Cut off a lost machine."),
     (
         "sudo dfs authority export /media/safe/dfs-authority",

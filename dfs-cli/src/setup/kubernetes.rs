@@ -48,7 +48,7 @@ pub(crate) async fn run(args: &args::Kubernetes, out: &mut dyn Write) -> Result<
     let status = trust.admin.status_again().await?;
     let leader = master_address(
         &status,
-        &trust.admin.address.to_string(),
+        &trust.admin.address.first_hop().to_string(),
         args.advertise.as_deref(),
     )?;
     let group = trust

@@ -9,6 +9,7 @@ mod enrol;
 mod founder;
 pub(crate) mod init;
 pub(crate) mod join;
+pub(crate) mod keep;
 pub(crate) mod kubernetes;
 mod master;
 mod rejoin;

@@ -39,7 +39,7 @@ pub(crate) async fn run(args: &args::Invite, out: &mut dyn Write) -> Result<(), 
         return print(out, "all tokens are void");
     }
     let status = trust.admin.status_again().await?;
-    let dialed = trust.admin.address.to_string();
+    let dialed = trust.admin.address.first_hop().to_string();
     let rights = Rights {
         squash: is_client,
         ..Rights::default()

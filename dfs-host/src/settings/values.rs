@@ -62,7 +62,7 @@ pub fn parse_listen(text: &str) -> Result<String, String> {
         Ok(Address::Tcp(at)) if at.chars().all(valid) => Ok(at),
         Ok(Address::Unix(path)) => Ok(Address::Unix(parse_path(&path.to_string_lossy())?).to_string()),
         Ok(Address::Memory(_)) => Ok(text),
-        Ok(Address::Tcp(_)) | Err(_) => Err(
+        Ok(Address::Tcp(_) | Address::Relayed(_)) | Err(_) => Err(
             "this is not an address; write host:port, [ipv6]:port or unix:/path, with commas in a list".into(),
         ),
     }

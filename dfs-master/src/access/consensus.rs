@@ -10,6 +10,7 @@ use dfs_proto::{
     service::{AppendReply, Campaign, Consensus, Envelope, MemberState, StreamPart, VoteReply},
     wire::Caller,
 };
+use dfs_proto::{payload::Payload, service::Sight};
 use dfs_trust::{Authority, Generation, Role, Secret};
 use std::sync::Arc;
 use tarpc::context::Context;
@@ -48,6 +49,18 @@ impl ConsensusService {
     /// The caller may have been revoked since its handshake.
     fn check(&self) -> Result<(), FsError> {
         admit_master(&self.member, self.caller).map_err(FsError::Denied)
+    }
+
+    fn called(
+        &self,
+        mut theirs: MemberState,
+        sight: Option<Sight>,
+        dialed: String,
+    ) -> Result<(), FsError> {
+        if let Caller::Certified { principal, .. } = self.caller {
+            theirs.record.identity = Some(principal.id);
+        }
+        self.member.called((theirs, sight), &self.from, dialed)
     }
 
     /// Fails unless the caller is the member that this one follows.
@@ -145,13 +158,29 @@ impl Consensus for ConsensusService {
         dialed: String,
     ) -> Result<MemberState, FsError> {
         self.check()?;
-        if let Some(mut theirs) = own {
-            if let Caller::Certified { principal, .. } = self.caller {
-                theirs.record.identity = Some(principal.id);
-            }
-            self.member.called(theirs, &self.from, dialed)?;
+        match own {
+            Some(theirs) => self.called(theirs, None, dialed)?,
+            None => *self.member.awaited_at.lock() = Some(self.member.now()),
         }
         Ok(self.member.state())
+    }
+
+    async fn confer(
+        self,
+        _: Context,
+        theirs: MemberState,
+        sight: Sight,
+        dialed: String,
+        _padding: Payload,
+    ) -> Result<(MemberState, Sight), FsError> {
+        self.check()?;
+        self.called(theirs, Some(sight), dialed)?;
+        // The reply stays small, so that a failure shows the direction in which large packets are lost.
+        let own = MemberState {
+            digests: Default::default(),
+            ..self.member.state()
+        };
+        Ok((own, self.member.sight()))
     }
 
     async fn authority(self, _: Context, wanted: Generation) -> Result<Secret<String>, FsError> {

@@ -58,6 +58,13 @@ pub(super) async fn begin(
         })
         .await?;
     }
+    if host.group.peers.history.lock().has_begun() {
+        apply(Act::BeginChapter {
+            after: log_end,
+            process: host.group.peers.process,
+        })
+        .await?;
+    }
     let epoch = match apply(Act::BeginEpoch { log_end }).await? {
         Outcome::EpochBegun(epoch) => epoch,
         other => return Err(unexpected(&other).into()),
@@ -124,6 +131,7 @@ pub(super) async fn run(
             biased;
             () = term.ended.cancelled() => Ok("it has resigned"),
             why = term.hold() => Ok(why),
+            why = members::stay_useful(&services.member, &term) => Ok(why),
             failed = serve(&services, &term, first.take()) => Err(failed),
         };
         term.ended.cancel();
@@ -140,6 +148,10 @@ pub(super) async fn run(
             term.resign(successor);
         }
         term.hand_over().await;
+        // The only voter would elect itself again and again.
+        if !host.group.may_lead() && host.group.latest_membership().voters.len() == 1 {
+            shutdown.cancelled().await;
+        }
         if term.is_current() && !shutdown.is_cancelled() {
             host.group.reopen().await?;
         }

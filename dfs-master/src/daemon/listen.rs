@@ -1,7 +1,7 @@
 //! Accepts links, admits their callers and connects each link to its service.
 //!
-//! Every master offers `Consensus` and `Locator`. Without a leadership it refuses the other services,
-//! and decides nothing from its tables (M14).
+//! Every master offers `Consensus`, `Locator` and `Relay`. Without a leadership it refuses the other
+//! services, and decides nothing from its tables (M14).
 
 use crate::{
     access::{Confirmed, ConsensusService, Guard, Guards, JoinService, TrustService, admit_master},
@@ -9,6 +9,7 @@ use crate::{
     members::Member,
     service::{AdminService, ControlService, LocatorService, MasterService},
 };
+use dfs_proto::wire::{self, Link};
 use dfs_proto::{
     service::{Consensus, Locator, MasterResponse},
     wire::{Accepted, Address, Caller, Listener, ServiceKind, Welcome, answer, channel, serve},
@@ -16,11 +17,14 @@ use dfs_proto::{
 use futures::FutureExt;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
 use tarpc::server::{Channel, Serve};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-const OFFERED: [ServiceKind; 7] = [
+/// The interval at which a relay checks that its leader still leads.
+const RELAY_CHECK: Duration = Duration::from_millis(250);
+const OFFERED: [ServiceKind; 8] = [
     ServiceKind::Master,
     ServiceKind::Control,
     ServiceKind::Admin,
@@ -28,6 +32,7 @@ const OFFERED: [ServiceKind; 7] = [
     ServiceKind::Join,
     ServiceKind::Consensus,
     ServiceKind::Locator,
+    ServiceKind::Relay,
 ];
 
 /// The services of one leadership.
@@ -69,7 +74,7 @@ impl Services {
                     socket = path.to_str().map(str::to_owned)
                 }
                 Address::Tcp(port) => member.secrets.ports.lock().push(port),
-                Address::Unix(_) | Address::Memory(_) => {}
+                Address::Unix(_) | Address::Memory(_) | Address::Relayed(_) => {}
             }
         }
         let (opened, later) = mpsc::channel(1);
@@ -144,12 +149,17 @@ impl Services {
 
     fn accept_on(self: &Arc<Self>, listener: Listener) {
         let [redirecting, admitting, refusing, services] = [(); 4].map(|()| Arc::clone(self));
+        let secrets = Arc::clone(&self.member.secrets);
         let listener = listener
             .offering(&OFFERED)
+            .posting(move || secrets.notices.all(secrets.authority().as_deref()))
             .secured(&self.member.secrets.keyring)
             .joining(ServiceKind::Join)
             .redirecting(move |kind| {
-                let is_absent = !kind.is_of_group() && redirecting.leader().is_none();
+                let is_absent = match kind {
+                    ServiceKind::Relay => redirecting.member.onward().is_none(),
+                    _ => !kind.is_of_group() && redirecting.leader().is_none(),
+                };
                 is_absent.then(|| redirecting.member.redirection())
             })
             .admitting(move |caller, kind| admitting.admit(*caller, kind))
@@ -170,7 +180,7 @@ impl Services {
     fn admit(&self, caller: Caller, kind: ServiceKind) -> Result<(), String> {
         match (kind, self.leader()) {
             (ServiceKind::Consensus, _) => admit_master(&self.member, caller),
-            (ServiceKind::Locator, _) | (_, None) => Ok(()),
+            (ServiceKind::Locator | ServiceKind::Relay, _) | (_, None) => Ok(()),
             (_, Some(leader)) => leader.trust.admit(caller, kind, "", None).map(drop),
         }
     }
@@ -191,12 +201,11 @@ impl Services {
                     closing,
                 ));
             }
+            ServiceKind::Relay => {
+                tokio::spawn(closing.run_until_cancelled_owned(relay(member, accepted.link)));
+            }
             ServiceKind::Locator => {
-                let watching = accepted
-                    .caller
-                    .principal()
-                    .map(|caller| Arc::new(member.watch(caller.id)));
-                let service = LocatorService { member, watching };
+                let service = LocatorService::of(member, &accepted);
                 tokio::spawn(answer(
                     channel(accepted.link).execute(Locator::serve(service)),
                     closing,
@@ -209,6 +218,20 @@ impl Services {
                 }
             }
         }
+    }
+}
+
+/// Connects a link with the leader, until another master leads (M18).
+async fn relay(member: Arc<Member>, link: Link) -> Option<()> {
+    let leader = member.onward()?;
+    let (address, replaced) = (leader.parse().ok()?, async {
+        while member.onward().as_ref() == Some(&leader) {
+            tokio::time::sleep(RELAY_CHECK).await;
+        }
+    });
+    tokio::select! {
+        relayed = wire::relay(link, &address) => relayed.ok(),
+        () = replaced => None,
     }
 }
 
@@ -280,7 +303,10 @@ impl Serving {
                 answer(channel(link).execute(service), ending).boxed()
             }
             // The handshake or the caller has taken care of these.
-            ServiceKind::Minion | ServiceKind::Consensus | ServiceKind::Locator => return,
+            ServiceKind::Minion
+            | ServiceKind::Consensus
+            | ServiceKind::Locator
+            | ServiceKind::Relay => return,
         };
         tokio::spawn(async move { held.closed().run_until_cancelled(serving).await });
     }

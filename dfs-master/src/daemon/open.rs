@@ -141,7 +141,14 @@ impl Start<'_> {
         let disk = &*self.stores.disk;
         if let Some(group) = self.known_group() {
             // The addresses stay, but no membership names the new id yet.
-            folder::save_group(disk, &Remembered { index: 0, ..group })?;
+            folder::save_group(
+                disk,
+                &Remembered {
+                    index: 0,
+                    mark: None,
+                    ..group
+                },
+            )?;
         }
         folder::write(disk, home)?;
         folder::clear_log(disk)?;

@@ -44,6 +44,16 @@ impl Ids {
         }
     }
 
+    /// Starts the counters at a `random` place. After a rollback two histories have the same epoch,
+    /// and a block or session of one must not pass for one of the other.
+    pub fn scattered(self, random: u64) -> Ids {
+        Ids {
+            blocks: AtomicU64::new(1 + (random >> 26)),
+            sessions: AtomicU64::new(1 + (random >> 44)),
+            ..self
+        }
+    }
+
     /// This leader's epoch.
     pub fn epoch(&self) -> u64 {
         self.epoch

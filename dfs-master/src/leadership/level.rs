@@ -9,6 +9,8 @@ pub(crate) const ACQUIRE_LEVEL: u32 = 2;
 pub(crate) const MACHINES_LEVEL: u32 = 3;
 /// The first level with lapses and late changes.
 pub(crate) const LATE_LEVEL: u32 = 4;
+/// The first level with chapters.
+pub(crate) const CHAPTER_LEVEL: u32 = 5;
 
 impl Leadership {
     /// Fails while a master that answers has a lower level.

@@ -54,8 +54,13 @@ impl Leadership {
         since: Duration,
     ) -> Result<Leadership, FsError> {
         let reader = host.group.reader();
+        let ids = Ids::of(epoch, reader.reserved_inodes()?);
         Ok(Leadership {
-            ids: Ids::of(epoch, reader.reserved_inodes()?),
+            ids: if host.group.is_shared() {
+                ids.scattered(host.group.peers.process)
+            } else {
+                ids
+            },
             positions: LogPositions::of(reader.epochs()?),
             recovered: reader.recovered()?,
             host,

@@ -1,5 +1,6 @@
 //! The leader's alarms about the group of masters.
 
+use super::findings::SETTLED;
 use super::{
     fate,
     review::is_stalled,
@@ -7,6 +8,7 @@ use super::{
 };
 use crate::{raft::Peer, trust::TrustState};
 use dfs_host::report::span;
+use dfs_proto::service::MemberState;
 use dfs_proto::service::{Alarm, GroupStatus, MasterRole, MasterStatus};
 use dfs_trust::{IdentityId, Role};
 use std::{collections::BTreeSet, time::Duration};
@@ -88,11 +90,34 @@ fn of_availability(status: &GroupStatus, away: &BTreeSet<String>) -> Vec<Alarm> 
     alarms
 }
 
+fn of_disk(state: &MemberState, name: &str) -> Option<Alarm> {
+    is_stalled(state).then(|| {
+        let what = format!(
+            "The disk of master {name} takes {} for a sync.",
+            span(state.sync_us / 1000)
+        );
+        alarm(
+            what,
+            "Check that disk, or move the master's data to a disk of its own.",
+        )
+    })
+}
+
 impl Member {
     /// The alarms, worst first.
     pub fn alarms(&self, trust: &TrustState) -> Vec<Alarm> {
         let (status, peers) = (self.status(), self.host.group.peers.all());
-        let mut alarms = of_availability(&status, &trust.away());
+        // A master that runs behind a broken link needs no start.
+        let (mut alarms, mut excused, links) = (self.findings(), trust.away(), self.links());
+        let hidden = links
+            .half_failures()
+            .filter_map(|(_, to, _)| links.membership.members.get(&to));
+        excused.extend(hidden.map(|record| record.machine.clone()));
+        alarms.extend(of_availability(&status, &excused));
+        alarms.extend(self.of_relayed(trust));
+        alarms.extend(
+            of_disk(&self.state(), &self.host.name).filter(|_| self.host.group.is_replicated()),
+        );
         for one in status.masters.iter().filter(|one| one.silent_ms.is_none()) {
             if let Some(peer) = peers.get(&one.member) {
                 self.of_peer(peer, &status.name(one), &mut alarms);
@@ -118,16 +143,7 @@ impl Member {
                 "Make space on the disk with that master's data.",
             ));
         }
-        if is_stalled(theirs) {
-            let what = format!(
-                "The disk of master {name} takes {} for a sync.",
-                span(theirs.sync_us / 1000)
-            );
-            alarms.push(alarm(
-                what,
-                "Check that disk, or move the master's data to a disk of its own.",
-            ));
-        }
+        alarms.extend(of_disk(theirs, name));
         let keys = own.settings.keys().chain(theirs.settings.keys());
         let unequal = keys.filter(|key| own.settings.get(*key) != theirs.settings.get(*key));
         let unequal: BTreeSet<&str> = unequal.map(String::as_str).collect();
@@ -151,7 +167,19 @@ impl Member {
         }
     }
 
-    /// The alarm about mounts and minions that could not follow a voter if it led.
+    /// The alarm about mounts and minions that reach this leader only through another master.
+    fn of_relayed(&self, trust: &TrustState) -> Option<Alarm> {
+        let (now, relayed) = (self.now(), self.relayed.lock().clone());
+        let names = describe(trust, |identity| {
+            relayed
+                .get(&identity)
+                .is_some_and(|(_, since)| now > *since + SETTLED)
+        })
+        .join(", ");
+        (!names.is_empty()).then(|| alarm(format!("The leader {} cannot be reached by: {names}.", self.host.name), "Check the firewall, the network and its MTU. Another master relays their calls meanwhile."))
+    }
+
+    /// The alarm about mounts and minions that would need a relay if a voter led.
     fn of_watchers(&self, trust: &TrustState, peer: &Peer, master: &MasterStatus) -> Option<Alarm> {
         let (now, mut absent) = (self.now(), self.watchers.lock().clone());
         absent
@@ -163,10 +191,7 @@ impl Member {
                 "The master at {} cannot be reached by: {names}.",
                 master.address
             );
-            alarm(
-                what,
-                "Check the firewall and that master's `advertise`. They would stop if it led.",
-            )
+            alarm(what, "Check the firewall and that master's `advertise`.")
         })
     }
 
@@ -174,6 +199,7 @@ impl Member {
     pub fn unable_to_follow(&self, trust: &TrustState) -> Vec<String> {
         describe(trust, |identity| {
             !self.watchers.lock().contains_key(&identity)
+                && !self.relayed.lock().contains_key(&identity)
         })
     }
 }

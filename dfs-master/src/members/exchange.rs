@@ -13,6 +13,10 @@ use dfs_proto::{
     service::{ConsensusClient, MemberState},
     wire::{Client, DialError, Greeting, Keyring, ServiceKind, dial_as, within},
 };
+use dfs_proto::{
+    service::{Holder, LinkFault, Sight},
+    wire::{Padding, RELAY_REVISION},
+};
 use futures::future::join_all;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
@@ -25,6 +29,17 @@ const REFUSED_INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A master outside the membership is dialed for this long after its last sign.
 pub(super) const APPLICANT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A master's state, and its sight unless its build is earlier.
+type Report = (MemberState, Option<Sight>);
+
+/// Why an exchange has failed.
+enum Failed {
+    Unreachable,
+    /// The link was open, but no reply arrived in time.
+    Unanswered,
+    Refused(String),
+}
 
 impl Member {
     /// The addresses to exchange states with.
@@ -56,34 +71,85 @@ impl Member {
         all
     }
 
+    async fn exchange(&self, address: &str, padding: &mut Padding) -> Result<Report, Failed> {
+        let link = match self.host.group.peers.revised_link(address).await {
+            Ok(link) => link,
+            Err(
+                DialError::Unreachable { .. }
+                | DialError::NoSocket { .. }
+                | DialError::TimedOut { .. },
+            ) => return Err(Failed::Unreachable),
+            Err(error @ DialError::BackingOff { .. }) if !error.is_refusal() => {
+                return Err(Failed::Unreachable);
+            }
+            Err(refused) => {
+                self.read_notices(address).await;
+                return Err(Failed::Refused(match refused {
+                    DialError::BackingOff { last, .. } => last.to_string(),
+                    refused => refused.to_string(),
+                }));
+            }
+        };
+        let (context, mut own, dialed) = (within(TIMEOUT), self.state(), address.to_owned());
+        let reply = if link.revision < RELAY_REVISION {
+            link.client
+                .exchange(context, Some(own), dialed)
+                .await
+                .map(|reply| reply.map(|state| (state, None)))
+        } else {
+            let padding = padding.due();
+            own.digests.retain(|_, _| !padding.0.is_empty());
+            let reply = link
+                .client
+                .confer(context, own, self.sight(), dialed, padding)
+                .await;
+            reply.map(|reply| reply.map(|(state, sight)| (state, Some(sight))))
+        };
+        match reply {
+            Ok(reply) => reply.map_err(|why| Failed::Refused(why.to_string())),
+            Err(tarpc::client::RpcError::DeadlineExceeded) => Err(Failed::Unanswered),
+            Err(_) => Err(Failed::Unreachable),
+        }
+    }
+
+    /// Records a failed exchange, and returns the reason of a refusal.
+    fn note_failure(&self, address: &str, failed: Failed) -> Option<String> {
+        self.host.group.peers.miss(address);
+        let mut faults = self.faults.lock();
+        let since = faults.remove(address).map(|(_, since)| since);
+        let fault = match failed {
+            Failed::Refused(why) => return Some(why),
+            // After a failure the link is new, so its handshake has just succeeded.
+            Failed::Unanswered if since.is_some() => LinkFault::DropsLarge,
+            Failed::Unanswered | Failed::Unreachable => LinkFault::Silent,
+        };
+        faults.insert(address.to_owned(), (fault, since.unwrap_or(self.now())));
+        None
+    }
+
     /// Exchanges states with one address. Never returns.
     pub(super) async fn keep_in_touch(self: Arc<Self>, address: String) {
-        let (peers, mut last) = (&self.host.group.peers, None);
+        let (mut padding, mut last, mut synced) = (Padding::default(), None, 0);
         loop {
-            let reply = match peers.link(&address).await {
-                Ok(link) => {
-                    let exchanging =
-                        link.exchange(within(TIMEOUT), Some(self.state()), address.clone());
-                    exchanging
-                        .await
-                        .ok()
-                        .map(|reply| reply.map_err(|why| why.to_string()))
+            let appended = self.host.group.appended();
+            let refusal = match self.exchange(&address, &mut padding).await {
+                Ok(theirs) => {
+                    self.faults.lock().remove(&address);
+                    // Entries that do not arrive may need larger packets than the usual padding.
+                    if std::mem::replace(&mut synced, theirs.0.synced) == synced
+                        && synced < appended
+                        && theirs.0.was_admitted
+                    {
+                        padding = Padding::default();
+                    }
+                    drop(self.hear(theirs, Contact::Answer(address.clone())));
+                    None
                 }
-                Err(
-                    DialError::Unreachable { .. }
-                    | DialError::NoSocket { .. }
-                    | DialError::TimedOut { .. }
-                    | DialError::BackingOff { .. },
-                ) => None,
-                Err(refused) => Some(Err(refused.to_string())),
+                Err(failed) => {
+                    padding = Padding::default();
+                    self.note_failure(&address, failed)
+                }
             };
-            let refusal = reply
-                .as_ref()
-                .and_then(|reply| reply.as_ref().err().cloned());
-            match reply {
-                Some(Ok(theirs)) => drop(self.hear(theirs, Contact::Answer(address.clone()))),
-                Some(Err(_)) | None => peers.miss(&address),
-            }
             // A refusal may be transient, such as that of a restarted master which seems a clone.
             let persists =
                 refusal.is_some() && refusal == last.as_ref().map(|(why, _)| String::clone(why));
@@ -106,7 +172,12 @@ impl Member {
     }
 
     /// Records the state of a master that calls `from` an address, and has `dialed` this one.
-    pub fn called(&self, theirs: MemberState, from: &str, dialed: String) -> Result<(), FsError> {
+    pub fn called(
+        &self,
+        (theirs, sight): Report,
+        from: &str,
+        dialed: String,
+    ) -> Result<(), FsError> {
         let stated = &theirs.record.address;
         let claimed = match (socket_of(stated), socket_of(from)) {
             (Some(stated), Some(from)) if stated.ip().is_unspecified() => {
@@ -119,25 +190,46 @@ impl Member {
             all.retain(|_, at| now < *at + ANSWERS_FOR);
             all.insert(dialed, now);
         }
-        self.hear(theirs, Contact::Call(claimed))
+        self.hear((theirs, sight), Contact::Call(claimed))
     }
 
-    fn hear(&self, theirs: MemberState, contact: Contact) -> Result<(), FsError> {
+    fn hear(&self, (theirs, sight): Report, contact: Contact) -> Result<(), FsError> {
         let (group, own) = (&self.host.group, self.state());
         if theirs.process == own.process || theirs.filesystem != own.filesystem {
             return Ok(());
         }
-        let admitted = self.admitted.lock().as_ref().map(|saved| saved.index);
-        if let Some(fate) = fate::judge(&own, (&group.latest_membership(), admitted), &theirs) {
-            self.end_with(fate);
+        let (peers, latest) = (&group.peers, group.latest_membership());
+        if theirs.lineage == own.lineage {
+            let recorded = latest
+                .members
+                .get(&theirs.member)
+                .map(|record| &*record.address);
+            if !peers.note((theirs.clone(), sight.clone()), contact, recorded) {
+                return Err(FsError::Invalid(
+                    "its data folder is a copy of a running master's: stop it, and empty the copy"
+                        .to_owned(),
+                ));
+            }
+            let Sight { mark, fork, .. } = sight.unwrap_or_default();
+            if let Some(mark) = mark {
+                self.compare(mark, Holder::Master(theirs.record.machine.clone()));
+            }
+            if let Some(holder) = fork {
+                peers.history.lock().note_fork(holder);
+            }
+            // The membership of another history says nothing about this master.
+            if !peers.shares_history(theirs.member, theirs.process) && latest.members.len() > 1 {
+                return Ok(());
+            }
         }
-        if theirs.lineage == own.lineage
-            && (theirs.member == own.member || !group.peers.note(theirs, contact))
-        {
-            return Err(FsError::Invalid(
-                "its data folder is a copy of a running master's: stop it, and empty the copy"
-                    .to_owned(),
-            ));
+        let admitted = self.admitted.lock().as_ref().map(|saved| saved.index);
+        match fate::judge(&own, (&latest, admitted), &theirs) {
+            Some(Fate::Replaced(_)) if self.rollback().is_some() => self.end_with(Fate::Yield(
+                "the state of another master was kept",
+                theirs.membership.addresses(),
+            )),
+            Some(fate) => self.end_with(fate),
+            None => {}
         }
         Ok(())
     }

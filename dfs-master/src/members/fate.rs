@@ -11,6 +11,8 @@ pub enum Fate {
     Replaced(u64),
     /// It must fetch everything again from the masters at these addresses, as a new member (M8).
     Rejoin(&'static str, Vec<String>),
+    /// Like `Rejoin`, but its stores may have changes that the group lacks, and are set aside.
+    Yield(&'static str, Vec<String>),
 }
 
 /// Judges by one other master. `latest` is the last membership in this master's log, and `admitted`
@@ -22,9 +24,24 @@ pub(super) fn judge(
 ) -> Option<Fate> {
     let theirs = &other.membership;
     let rejoin = |why| Some(Fate::Rejoin(why, theirs.addresses()));
+    // A later log of this master has another member id.
+    let is_named = theirs
+        .members
+        .values()
+        .any(|record| match own.record.identity {
+            Some(_) => record.identity == own.record.identity,
+            None => latest
+                .members
+                .get(&own.member)
+                .is_some_and(|own| !own.address.is_empty() && own.address == record.address),
+        });
     if other.lineage > own.lineage {
         return match own.synced {
             0 => rejoin("the file system was recovered"),
+            _ if is_named && theirs.voters.len() > 1 => Some(Fate::Yield(
+                "its data folder predates a recovery",
+                theirs.addresses(),
+            )),
             _ => Some(Fate::Replaced(other.lineage)),
         };
     }
@@ -36,7 +53,10 @@ pub(super) fn judge(
         return rejoin("its data folder was set back to an earlier state");
     }
     let is_later = admitted.is_some_and(|admitted| theirs.index > admitted);
-    (is_later && !theirs.members.contains_key(&own.member)).then_some(Fate::Removed)
+    match is_later && !theirs.members.contains_key(&own.member) {
+        true if is_named => rejoin("a later log of this master has replaced its log"),
+        is_absent => is_absent.then_some(Fate::Removed),
+    }
 }
 
 /// Whether two masters have changed their tables differently with the same entries.

@@ -4,14 +4,18 @@
 mod alarms;
 mod exchange;
 mod fate;
+mod findings;
+mod links;
 mod plan;
 mod review;
 mod state;
 mod status;
 mod upkeep;
+mod witness;
 
 pub use exchange::await_leader;
 pub use fate::Fate;
+pub use links::stay_useful;
 pub use review::{expel, hand_over, remove, review, successor};
 pub use state::{Member, Watching};
 pub use upkeep::CHECKPOINT_INTERVAL;

@@ -4,6 +4,7 @@ use super::{
     plan::{self, Standing},
     state::{FORMAT_LEVEL, Member, is_wildcard},
 };
+use crate::leadership::CHAPTER_LEVEL;
 use crate::{
     folder::{self, Home, MemberMark},
     leadership::{Host, Leadership},
@@ -11,6 +12,7 @@ use crate::{
     space::SpaceState,
 };
 use dfs_host::threads;
+use dfs_meta::command::Act;
 use dfs_proto::{
     error::FsError,
     service::{MemberRecord, MemberState},
@@ -42,7 +44,7 @@ pub(super) fn is_stalled(state: &MemberState) -> bool {
     Duration::from_micros(state.sync_us) >= STALL
 }
 
-fn is_healthy(state: &MemberState) -> bool {
+pub(super) fn is_healthy(state: &MemberState) -> bool {
     !state.is_full && !is_stalled(state)
 }
 
@@ -90,6 +92,7 @@ async fn step(member: &Member, leadership: &Leadership, caught_up: u64) -> Resul
             &standings(member, &replication, caught_up, &leadership.away()),
         ),
     };
+    begin_history(leadership, &replication).await?;
     let Some(change) = change else {
         return Ok(false);
     };
@@ -113,6 +116,30 @@ async fn step(member: &Member, leadership: &Leadership, caught_up: u64) -> Resul
         MemberChange::Finish => {}
     }
     Ok(true)
+}
+
+/// Logs the first chapter, once every member can apply it (M10, M16).
+async fn begin_history(leadership: &Leadership, replication: &Replication) -> Result<(), FsError> {
+    let (group, members) = (&leadership.host.group, &replication.membership.members);
+    if group.peers.history.lock().has_begun() || !group.is_replicated() {
+        return Ok(());
+    }
+    let peers = group.peers.all();
+    let is_able = |id: &u32| {
+        *id == group.peers.member
+            || peers
+                .get(id)
+                .is_some_and(|peer| peer.state.format_level >= CHAPTER_LEVEL)
+    };
+    if members.keys().all(is_able) {
+        leadership
+            .act(Act::BeginChapter {
+                after: group.applied(),
+                process: group.peers.process,
+            })
+            .await?;
+    }
+    Ok(())
 }
 
 /// Prepares a lone master's folder for other members.
@@ -148,7 +175,10 @@ fn standings(
             .record
             .identity
             .is_some_and(|id| member.is_revoked(id));
-        !state.was_admitted && state.format_level >= FORMAT_LEVEL && !is_revoked
+        !state.was_admitted
+            && state.format_level >= FORMAT_LEVEL
+            && !is_revoked
+            && member.original_of(state).is_none()
     };
     let applicants = peers
         .iter()

@@ -6,6 +6,7 @@ use crate::{
     leadership::Host,
     trust::{Secrets, TrustState},
 };
+use dfs_proto::service::{LinkFault, Sight};
 use dfs_proto::{
     service::{IdentityState, MemberRecord, MemberState},
     wire::Remembered,
@@ -25,7 +26,7 @@ use tokio::sync::watch;
 
 /// The level of the log commands that this build applies. A build that adds a command, or changes
 /// the effect of one, raises it, and uses the change only once all members report that level (M10).
-pub(super) const FORMAT_LEVEL: u32 = crate::leadership::LATE_LEVEL;
+pub(super) const FORMAT_LEVEL: u32 = crate::leadership::CHAPTER_LEVEL;
 
 /// A master's process.
 pub struct Member {
@@ -50,17 +51,30 @@ pub struct Member {
     pub(super) is_full: AtomicBool,
     /// The open `Locator` links of each identity, and the time of the first.
     pub(super) watchers: Mutex<BTreeMap<IdentityId, (usize, Duration)>>,
+    /// The same for links through another master.
+    pub(super) relayed: Mutex<BTreeMap<IdentityId, (usize, Duration)>>,
+    /// The addresses at which exchanges fail, each with the time of the first failure.
+    pub(super) faults: Mutex<BTreeMap<String, (LinkFault, Duration)>>,
+    /// The last time at which a master served.
+    pub(super) led_at: Mutex<Duration>,
+    /// The last time at which a master without a log asked for a leader.
+    pub awaited_at: Mutex<Option<Duration>>,
+    /// Held while the file `masters` is written.
+    pub(super) saving: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Counts one link of a watcher, until it is dropped.
-pub struct Watching(Arc<Member>, IdentityId);
+pub struct Watching(Arc<Member>, IdentityId, bool);
 
 impl Drop for Watching {
     fn drop(&mut self) {
-        self.0.watchers.lock().retain(|identity, (links, _)| {
-            *links -= usize::from(*identity == self.1);
-            *links > 0
-        });
+        self.0
+            .watchers_of(self.2)
+            .lock()
+            .retain(|identity, (links, _)| {
+                *links -= usize::from(*identity == self.1);
+                *links > 0
+            });
     }
 }
 
@@ -81,7 +95,15 @@ impl Member {
     /// Reads the saved membership. `local_address` is that of the first listener.
     pub fn new(host: Host, secrets: Arc<Secrets>, local_address: String) -> Member {
         let admitted = folder::group(&*host.disk).filter(|saved| saved.index > 0);
+        if let Some(saved) = admitted.as_ref().and_then(|saved| saved.mark) {
+            host.group.peers.history.lock().resume(saved.mark);
+        }
+        secrets
+            .notices
+            .peers
+            .get_or_init(|| Arc::clone(&host.group.peers));
         Member {
+            led_at: Mutex::new(host.clock.monotonic()),
             host,
             secrets,
             trust: watch::Sender::new(None),
@@ -93,6 +115,10 @@ impl Member {
             revoked: Mutex::default(),
             is_full: AtomicBool::new(false),
             watchers: Mutex::default(),
+            relayed: Mutex::default(),
+            faults: Mutex::default(),
+            awaited_at: Mutex::default(),
+            saving: Arc::default(),
         }
     }
 
@@ -116,13 +142,21 @@ impl Member {
     }
 
     /// Records that an identity asks this master for the leader.
-    pub fn watch(self: &Arc<Self>, identity: IdentityId) -> Watching {
-        self.watchers
+    pub fn watch(self: &Arc<Self>, identity: IdentityId, is_relayed: bool) -> Watching {
+        self.watchers_of(is_relayed)
             .lock()
             .entry(identity)
             .or_insert((0, self.now()))
             .0 += 1;
-        Watching(Arc::clone(self), identity)
+        Watching(Arc::clone(self), identity, is_relayed)
+    }
+
+    fn watchers_of(&self, is_relayed: bool) -> &Mutex<BTreeMap<IdentityId, (usize, Duration)>> {
+        if is_relayed {
+            &self.relayed
+        } else {
+            &self.watchers
+        }
     }
 
     /// The address by this master's settings, which may have a wildcard host.
@@ -163,9 +197,69 @@ impl Member {
             volume: host.disk.volume(),
             authority: self.secrets.authority().map(|own| own.generation()),
             page: host.metrics.page.get().cloned(),
-            watchers: self.watchers.lock().keys().copied().collect(),
+            watchers: self
+                .watchers
+                .lock()
+                .keys()
+                .copied()
+                .filter(|id| !self.relayed.lock().contains_key(id))
+                .collect(),
             digests: group.digests(),
         }
+    }
+
+    /// The sight for other masters.
+    pub fn sight(&self) -> Sight {
+        let (group, now) = (&self.host.group, self.now());
+        let (peers, members) = (group.peers.all(), group.latest_membership().members);
+        let silent = members.iter().filter(|(id, _)| {
+            **id != self.id() && !peers.get(*id).is_some_and(|peer| peer.answers(now))
+        });
+        let broken = silent
+            .filter_map(|(id, record)| {
+                let (fault, since) = *self.faults.lock().get(&record.address)?;
+                Some((*id, (fault, millis(now.saturating_sub(since)))))
+            })
+            .collect();
+        let (compared, history) = (
+            peers.values().map(|peer| peer.state.process).collect(),
+            group.peers.history.lock(),
+        );
+        // An image of a lone master has no say in a later group.
+        let fork = history.fork().filter(|_| members.len() > 1).cloned();
+        Sight {
+            mark: history.mark(),
+            fork,
+            compared,
+            broken,
+        }
+    }
+
+    /// The running member whose identity a master outside the group has too (M8).
+    pub(super) fn original_of(&self, state: &MemberState) -> Option<u32> {
+        let (group, identity) = (&self.host.group, state.record.identity?);
+        let (members, mut running) = (
+            group.membership().members,
+            group.peers.answering(|state| state.member),
+        );
+        running.push(self.id());
+        let original = running.into_iter().find(|id| {
+            members
+                .get(id)
+                .is_some_and(|record| record.identity == Some(identity))
+        });
+        original.filter(|_| !members.contains_key(&state.member))
+    }
+
+    /// The leader's address, if this master follows and reaches it.
+    pub fn onward(&self) -> Option<String> {
+        let (group, leader) = (&self.host.group, self.host.group.leader()?);
+        let record = group.latest_membership().members.remove(&leader)?;
+        let answers = group
+            .peers
+            .answering(|state| state.member)
+            .contains(&leader);
+        answers.then(|| group.peers.address(leader, &record.address))
     }
 
     /// Whether this master or one that answers serves as the leader.

@@ -4,13 +4,11 @@ use super::{
     fate::{self, Fate},
     state::Member,
 };
-use crate::{folder, raft::ELECTION_TIMEOUT_MIN, space::Reserve};
-use dfs_host::threads;
+use crate::{raft::ELECTION_TIMEOUT_MIN, space::Reserve};
 use dfs_meta::identity;
 use dfs_proto::{
     error::FsError,
     service::{IdentityState, MemberState},
-    wire::Remembered,
 };
 use dfs_trust::Role;
 use std::{
@@ -49,6 +47,10 @@ fn unavailable(error: impl std::fmt::Display) -> FsError {
 impl Member {
     /// Runs until the future is dropped.
     pub async fn run(self: Arc<Self>) {
+        tokio::join!(self.run_rounds(), self.watch_links(), self.keep_saving());
+    }
+
+    async fn run_rounds(self: &Arc<Self>) {
         let (mut contacts, mut failure) = (BTreeMap::new(), None);
         let mut upkeep = Upkeep {
             led: self.now(),
@@ -58,13 +60,16 @@ impl Member {
             let news = self.host.group.peers.news.notified();
             let wanted = self.contacts();
             contacts.retain(|address, _| wanted.contains(address));
+            self.faults
+                .lock()
+                .retain(|address, _| wanted.contains(address));
             for address in wanted {
                 contacts.entry(address.clone()).or_insert_with(|| {
-                    AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).keep_in_touch(address)))
+                    AbortOnDropHandle::new(tokio::spawn(Arc::clone(self).keep_in_touch(address)))
                 });
             }
             if self.host.group.is_shared() || !contacts.is_empty() {
-                let failed = upkeep.round(&self).await.err();
+                let failed = upkeep.round(self).await.err();
                 if let Some(error) = failed.as_ref().filter(|_| failed != failure) {
                     tracing::info!("housekeeping failed and will be retried: {error}");
                 }
@@ -72,43 +77,6 @@ impl Member {
             }
             let _ = timeout(INTERVAL, news).await;
         }
-    }
-
-    /// Saves the latest committed membership that names this member.
-    async fn save_admission(&self, states: &[&MemberState]) -> Result<(), FsError> {
-        let saved = self.admitted.lock().as_ref().map_or(0, |saved| saved.index);
-        let naming = states
-            .iter()
-            .filter(|state| state.membership.members.contains_key(&self.id()));
-        let latest = naming.max_by_key(|state| state.membership.index);
-        let Some(state) = latest.filter(|state| state.membership.index > saved) else {
-            return Ok(());
-        };
-        let group = Remembered {
-            filesystem: state.filesystem,
-            lineage: state.lineage,
-            index: state.membership.index,
-            masters: state
-                .membership
-                .addresses()
-                .iter()
-                .flat_map(|at| at.parse())
-                .collect(),
-            origins: Vec::new(),
-        };
-        *self.admitted.lock() = Some(group.clone());
-        // A master with an emptied data folder finds the second copy, and creates no new file system.
-        let identity = self
-            .secrets
-            .keyring
-            .principal()
-            .map(|_| self.secrets.settings.folders.identity.clone());
-        let disk = Arc::clone(&self.host.disk);
-        let saving = threads::blocking(move || {
-            let beside_key = identity.map_or(Ok(()), |folder| group.save(&folder));
-            folder::save_group(&*disk, &group).and(beside_key)
-        });
-        saving.await.map_err(unavailable)?.map_err(unavailable)
     }
 }
 
@@ -131,9 +99,10 @@ impl Upkeep {
         let (own, peers) = (member.state(), group.peers.all());
         let answering = peers.values().filter(|peer| peer.answers(now));
         let mut states: Vec<&MemberState> = answering.map(|peer| &peer.state).collect();
+        states.retain(|state| group.peers.shares_history(state.member, state.process));
         if fate::is_outvoted(&own, &states) {
             let why = "its tables differ from those of the majority";
-            member.end_with(Fate::Rejoin(why, own.membership.addresses()));
+            member.end_with(Fate::Yield(why, own.membership.addresses()));
         }
         states.push(&own);
         if member.has_leader() {
@@ -150,7 +119,7 @@ impl Upkeep {
         } else {
             followed = self.follow(member, &states).await;
         }
-        member.save_admission(&states).await.and(followed)
+        followed
     }
 
     /// A vote takes several syncs on a majority of the disks, and must arrive within one timeout (G9).

@@ -93,6 +93,8 @@ pub struct Group {
     pub peers: Arc<Peers>,
     /// Cancelled when the leader shows that this member has lost acknowledged entries (M8).
     pub set_back: CancellationToken,
+    /// The time of the last message from a leader.
+    pub followed_at: Mutex<Option<Duration>>,
     pub(super) shared: Arc<Shared>,
     pub(super) disk: Arc<dyn Disk>,
     /// `None` during a reopening, and after the stop.
@@ -144,6 +146,7 @@ impl Group {
             false => log.last_commands(),
         };
         let shared = Shared {
+            peers: Arc::new(opening.peers),
             vote: Mutex::new(log.vote()),
             journal: Journal::start(log, Arc::clone(&opening.metrics)).map_err(stopped)?,
             reader: opening.machine.reader(),
@@ -159,7 +162,8 @@ impl Group {
             metrics: opening.metrics,
         };
         let group = Group {
-            peers: Arc::new(opening.peers),
+            peers: Arc::clone(&shared.peers),
+            followed_at: Mutex::default(),
             set_back: CancellationToken::new(),
             shared: Arc::new(shared),
             disk: opening.disk,
@@ -402,6 +406,23 @@ impl Group {
     /// The last index of the log, or `None` if the log has stopped.
     pub fn last(&self) -> Option<u64> {
         Some(self.shared.journal.written()?.max(self.applied()))
+    }
+
+    /// The last index that Raft has appended, which may still wait for the disk.
+    pub fn appended(&self) -> u64 {
+        let queued = self
+            .shared
+            .recent
+            .lock()
+            .back()
+            .map(|(entry, _)| super::types::our_index(entry.log_id.index));
+        queued.max(self.last()).unwrap_or(0)
+    }
+
+    /// Whether no process has shown committed entries that this member lacks (M16).
+    pub fn may_lead(&self) -> bool {
+        let last = self.appended();
+        self.peers.history.lock().allows_leader(last)
     }
 
     /// Last log index, applied index, durable index.

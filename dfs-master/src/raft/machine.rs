@@ -13,6 +13,10 @@ use dfs_meta::{
     command::{Command, Position},
     reader::{Image, Reader},
 };
+use dfs_meta::{
+    command::Act,
+    tables::{rows::ChaptersRow, txn::Rows},
+};
 use dfs_proto::log::record::Place;
 use futures::{Stream, StreamExt};
 use openraft::{
@@ -54,12 +58,20 @@ impl Tables {
             _alive: alive,
         };
         tables.publish_membership()?;
+        tables.publish_chapters()?;
         Ok(tables)
     }
 
     fn publish_membership(&self) -> io::Result<()> {
         let members = stored_members(self.membership.as_ref())?;
         self.shared.membership.send_replace(membership_of(&members));
+        Ok(())
+    }
+
+    fn publish_chapters(&self) -> io::Result<()> {
+        let row = self.shared.reader.view_tables().row::<ChaptersRow>(());
+        self.shared.peers.history.lock().chapters =
+            row.map_err(io::Error::other)?.unwrap_or_default().0;
         Ok(())
     }
 
@@ -148,6 +160,16 @@ impl RaftStateMachine<TypeConfig> for Tables {
                 outcomes
             };
             self.applied = Some(at);
+            if commands
+                .iter()
+                .any(|one| matches!(one.act, Act::BeginChapter { .. }))
+            {
+                self.publish_chapters()?;
+            }
+            // A lone master may lose applied entries in a power cut.
+            if !commands.is_empty() && self.shared.is_replicated() {
+                self.shared.peers.history.lock().advance(at.index);
+            }
             if let Some(responder) = responder {
                 responder.send(Applied { outcomes });
             }

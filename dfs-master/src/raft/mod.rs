@@ -2,12 +2,13 @@
 //!
 //! - `segment`, `votes`, `log`, `reading`, `recover`, `shipping` and `journal` store entries.
 //! - `types`, `shared`, `store`, `machine` and `network` implement openraft's traits.
-//! - `group`, `term`, `receive` and `peers` are the facade. They expose no openraft type.
+//! - `group`, `term`, `receive`, `history` and `peers` are the facade. They expose no openraft type.
 //!
 //! docs/internals/masters.md lists the guards G1 to G10 against defects of this openraft version.
 
 mod fault;
 mod group;
+mod history;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod hostile;
 mod image;

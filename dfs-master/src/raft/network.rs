@@ -27,6 +27,7 @@ use openraft::{
     },
 };
 use parking_lot::Mutex;
+use std::sync::atomic::Ordering;
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use tarpc::client::RpcError;
 
@@ -51,6 +52,8 @@ enum Failed {
     Refused(#[from] FsError),
     #[error(transparent)]
     Encode(#[from] io::Error),
+    #[error("this master does not campaign")]
+    Abstains,
 }
 
 impl From<Failed> for Unreachable<TypeConfig> {
@@ -160,11 +163,17 @@ impl Connection {
         request: VoteRequest<TypeConfig>,
         campaign: Campaign,
     ) -> Result<VoteResponse<TypeConfig>, Failed> {
-        let link = self.network.peers.link(&self.address()).await?;
-        let (envelope, last) = (
-            self.envelope(&request.vote),
-            request.last_log_id.as_ref().map(place),
-        );
+        let (peers, envelope) = (&self.network.peers, self.envelope(&request.vote));
+        let last = request.last_log_id.as_ref().map(place);
+        if campaign == Campaign::PreVote && peers.abstains.load(Ordering::Relaxed)
+            || !peers
+                .history
+                .lock()
+                .allows_leader(last.unwrap_or_default().index)
+        {
+            return Err(Failed::Abstains);
+        }
+        let link = peers.link(&self.address()).await?;
         let reply = link
             .vote(within(CALL_TIMEOUT), envelope, last, campaign)
             .await??;

@@ -1,12 +1,15 @@
 //! The other masters: their latest states, the addresses at which they answer, and the links.
 
+use super::history::History;
 use dfs_host::clock::Clock;
 use dfs_proto::{
     id::FilesystemId,
     service::{ConsensusClient, MemberState},
     wire::{Address, DialError, Keyring, Pool, PoolSettings},
 };
+use dfs_proto::{service::Sight, wire::Revised};
 use parking_lot::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::{
     collections::BTreeMap,
     sync::{
@@ -24,11 +27,18 @@ const PEERS_MAX: usize = 64;
 /// The time in which a slow sync loses half of its weight. A busy disk is fast between its bursts.
 const SLOW_SYNC_HALF_LIFE: Duration = Duration::from_secs(15);
 
+/// A process is a clone if its original still answers this long after its first call.
+const CLONE_PROOF: Duration = Duration::from_secs(1);
+
 /// The latest contact with another master.
 #[derive(Clone, Debug)]
 pub struct Peer {
     /// Its state.
     pub state: MemberState,
+    /// Its sight; `None` for an earlier build.
+    pub sight: Option<Sight>,
+    /// Whether it has compared the mark of this process with its history.
+    pub has_compared: bool,
     /// The time of that state.
     pub heard: Duration,
     /// Its wall clock minus this master's, in nanoseconds.
@@ -85,6 +95,16 @@ pub enum Contact {
     Call(String),
 }
 
+/// A process that has used the member id of another one.
+struct Double {
+    member: u32,
+    address: String,
+    first: Duration,
+    last: Duration,
+    /// Whether both have run at once. Otherwise the master may just have restarted.
+    is_clone: bool,
+}
+
 /// This master's name in its group, and its knowledge of the other masters.
 pub struct Peers {
     /// This master's member id.
@@ -93,11 +113,16 @@ pub struct Peers {
     pub process: u64,
     /// Notified when a master appears, or first answers at an address.
     pub news: Notify,
-    lineage: AtomicU64,
+    /// The committed history.
+    pub history: Mutex<History>,
+    /// Whether this master leaves the next election to the other voters (M17).
+    pub abstains: AtomicBool,
+    /// By process. Locked after `known`.
+    doubles: Mutex<BTreeMap<u64, Double>>,
     clock: Arc<dyn Clock>,
     known: Mutex<BTreeMap<u32, Peer>>,
     /// Small calls use the control link, and entries and images the bulk link.
-    pool: Pool<ConsensusClient>,
+    pool: Pool<Revised<ConsensusClient>>,
     streams: AtomicU64,
 }
 
@@ -122,7 +147,9 @@ impl Peers {
             member,
             process,
             news: Notify::new(),
-            lineage: lineage.into(),
+            history: Mutex::new(History::of(lineage)),
+            abstains: AtomicBool::new(false),
+            doubles: Mutex::default(),
             clock,
             known: Mutex::default(),
             pool: Pool::new(settings),
@@ -132,12 +159,13 @@ impl Peers {
 
     /// The epoch of the last recovery, or 0.
     pub fn lineage(&self) -> u64 {
-        self.lineage.load(Ordering::Relaxed)
+        self.history.lock().lineage
     }
 
     /// Records a recovery that the tables show.
     pub fn raise_lineage(&self, lineage: u64) {
-        self.lineage.fetch_max(lineage, Ordering::Relaxed);
+        let mut history = self.history.lock();
+        history.lineage = history.lineage.max(lineage);
     }
 
     /// The monotonic time.
@@ -157,17 +185,68 @@ impl Peers {
         answering.map(|peer| of(&peer.state)).collect()
     }
 
-    /// Records a state. Returns false for a clone of a master that still answers (M8).
-    pub fn note(&self, state: MemberState, contact: Contact) -> bool {
+    /// Whether a process stands for its member (M8). The one that answers at the `recorded` address
+    /// does. A clone that has run beside its original does not, even while the original is off.
+    fn is_original(
+        &self,
+        known: Option<&Peer>,
+        state: &MemberState,
+        contact: &Contact,
+        recorded: Option<&str>,
+    ) -> bool {
+        let (now, mut doubles) = (self.now(), self.doubles.lock());
+        let other = known.filter(|peer| peer.state.process != state.process && peer.answers(now));
+        let is_own = state.member == self.member;
+        let is_in_place = matches!(contact, Contact::Answer(at) if recorded == Some(at) || other.is_some_and(|other| other.answers_at(at, now)));
+        let is_clone = doubles.get(&state.process).is_some_and(|one| one.is_clone);
+        if !is_own && (is_in_place || other.is_none() && !is_clone) {
+            doubles.remove(&state.process);
+            return true;
+        }
+        if doubles.len() >= PEERS_MAX {
+            doubles.pop_first();
+        }
+        let (Contact::Answer(address) | Contact::Call(address)) = contact;
+        let double = doubles.entry(state.process).or_insert_with(|| Double {
+            member: state.member,
+            address: address.clone(),
+            first: now,
+            last: now,
+            is_clone: is_own,
+        });
+        double.last = now;
+        double.is_clone |=
+            other.and_then(|other| other.answered_at) > Some(double.first + CLONE_PROOF);
+        false
+    }
+
+    /// The member ids and addresses of the clones that have called `within` this time.
+    pub fn clones(&self, within: Duration) -> Vec<(u32, String)> {
+        let (now, doubles) = (self.now(), self.doubles.lock());
+        let running = doubles
+            .values()
+            .filter(|one| one.is_clone && now < one.last + within);
+        running
+            .map(|one| (one.member, one.address.clone()))
+            .collect()
+    }
+
+    /// Records a state. Returns false for a clone.
+    pub fn note(
+        &self,
+        (mut state, sight): (MemberState, Option<Sight>),
+        contact: Contact,
+        recorded: Option<&str>,
+    ) -> bool {
         let (now, mut known) = (self.clock.monotonic(), self.known.lock());
-        if let Some(other) = known.get(&state.member)
-            && other.state.process != state.process
-        {
-            let succeeds = matches!(&contact, Contact::Answer(at) if other.answers_at(at, now));
-            if other.answers(now) && !succeeds {
-                return false;
+        if !self.is_original(known.get(&state.member), &state, &contact, recorded) {
+            return false;
+        }
+        known.retain(|id, peer| *id != state.member || peer.state.process == state.process);
+        if let Contact::Answer(address) = &contact {
+            for (_, former) in known.iter_mut().filter(|(id, _)| **id != state.member) {
+                former.answered.remove(address);
             }
-            known.remove(&state.member);
         }
         let oldest = known.iter().min_by_key(|(_, peer)| peer.heard);
         if let Some(oldest) = oldest
@@ -179,6 +258,8 @@ impl Peers {
         let clock_lead = state.now.as_nanos() - self.clock.wall().as_nanos();
         let peer = known.entry(state.member).or_insert_with(|| Peer {
             state: state.clone(),
+            sight: None,
+            has_compared: false,
             heard: now,
             clock_lead,
             claimed: None,
@@ -188,7 +269,13 @@ impl Peers {
         });
         let sync = Duration::from_micros(state.sync_us);
         peer.slowest_sync = peer.slowest_sync(now).max(sync);
-        (peer.state, peer.heard) = (state, now);
+        if state.digests.is_empty() {
+            state.digests = std::mem::take(&mut peer.state.digests);
+        }
+        peer.has_compared |= sight
+            .as_ref()
+            .is_some_and(|sight| sight.compared.contains(&self.process));
+        (peer.state, peer.sight, peer.heard) = (state, sight, now);
         // A delayed message is no sign of a wrong clock.
         peer.clock_lead = match clock_lead.abs() < peer.clock_lead.abs() {
             true => clock_lead,
@@ -207,11 +294,28 @@ impl Peers {
         true
     }
 
-    /// Whether another process with this member id answers, so that the sender is a clone (M8).
+    /// Whether the sender is a clone, or another process with its member id answers (M8).
     pub(super) fn is_clone(&self, member: u32, process: u64) -> bool {
         let (now, known) = (self.clock.monotonic(), self.known.lock());
         let other = |peer: &Peer| peer.state.process != process && peer.answers(now);
         known.get(&member).is_some_and(other)
+            || self
+                .doubles
+                .lock()
+                .get(&process)
+                .is_some_and(|one| one.is_clone)
+    }
+
+    /// Whether a master may change this one's log: both have compared their histories, and found no
+    /// fork (M16). A log without a mark has nothing to compare.
+    pub fn shares_history(&self, member: u32, process: u64) -> bool {
+        let has_compared = self
+            .known
+            .lock()
+            .get(&member)
+            .is_some_and(|peer| peer.state.process == process && peer.has_compared);
+        let history = self.history.lock();
+        history.fork().is_none() && (has_compared || history.mark().is_none())
     }
 
     /// The address to dial for a member. It is looked up for each call (G8).
@@ -225,12 +329,17 @@ impl Peers {
 
     /// The link for small calls.
     pub async fn link(&self, address: &str) -> Result<ConsensusClient, DialError> {
+        Ok(self.revised_link(address).await?.client)
+    }
+
+    /// Like [`Peers::link`], with the peer's revision.
+    pub async fn revised_link(&self, address: &str) -> Result<Revised<ConsensusClient>, DialError> {
         self.pool.control(&parsed(address)).await
     }
 
     /// The link for entries and images.
     pub(super) async fn bulk_link(&self, address: &str) -> Result<ConsensusClient, DialError> {
-        self.pool.bulk(&parsed(address), 0).await
+        Ok(self.pool.bulk(&parsed(address), 0).await?.client)
     }
 
     /// Records that an address has not answered, and replaces its links.

@@ -114,7 +114,15 @@ impl Group {
         if !envelope.vote.committed {
             return Err(invalid("the sender does not lead"));
         }
+        if !self.peers.shares_history(envelope.from, envelope.process) {
+            return Err(later(
+                "the sender's history may be another than this master's",
+            ));
+        }
         let is_current = Some(envelope.vote) >= *self.shared.vote.lock();
+        if is_current {
+            *self.followed_at.lock() = Some(self.peers.now());
+        }
         if is_current && envelope.acknowledged > self.own_synced() {
             self.set_back.cancel();
         }
@@ -193,7 +201,12 @@ impl Group {
         campaign: Campaign,
     ) -> Result<VoteReply, FsError> {
         self.admit(&envelope, &[last])?;
-        if self.set_back.is_cancelled() || envelope.vote.committed {
+        let is_allowed = self
+            .peers
+            .history
+            .lock()
+            .allows_leader(last.unwrap_or_default().index);
+        if self.set_back.is_cancelled() || envelope.vote.committed || !is_allowed {
             return Err(later("this master grants no such vote"));
         }
         let request = VoteRequest {

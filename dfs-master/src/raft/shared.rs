@@ -1,5 +1,6 @@
 //! The state of a member's log and tables that outlives each Raft instance.
 
+use super::peers::Peers;
 use super::{journal::Journal, types::Entry};
 use crate::{config::SyncMode, metrics::Metrics};
 use dfs_meta::{apply::Machine, reader::Reader};
@@ -29,6 +30,7 @@ pub(super) struct Applied {
 /// The parts that the storage, the applier and the facade share.
 pub(super) struct Shared {
     pub(super) journal: Journal,
+    pub(super) peers: Arc<Peers>,
     pub(super) machine: Mutex<Machine>,
     pub(super) reader: Reader,
     /// Entries that are not yet both applied and written, each with its encoded size.

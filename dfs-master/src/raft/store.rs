@@ -173,6 +173,11 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     async fn truncate_after(&mut self, last: Option<EntryId>) -> Result<(), io::Error> {
         let after = last.map_or(0, |id| our_index(id.index));
+        if after < self.shared.applied.lock().index {
+            let why = "the leader lacks entries that this master has applied; keep this folder, and see `dfs status`";
+            self.shared.journal.fail(why);
+            return Err(io::Error::other(why));
+        }
         let stays = |(entry, _): &(Entry, usize)| our_index(entry.log_id.index) <= after;
         self.shared.recent.lock().retain(stays);
         self.shared.journal.queue(Job::Truncate(after), None)

@@ -30,6 +30,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The interval between heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+/// After this time without a new entry, every second heartbeat is left out.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// A leader resigns after this many election timeouts without a majority (G4).
 const SILENT_TIMEOUTS_MAX: u32 = 3;
 /// The pause before a refused entry or confirmation is repeated.
@@ -142,6 +144,7 @@ impl Term {
     /// Sends heartbeats. Returns the reason once the leadership must end (M3, G4).
     pub async fn hold(&self) -> &'static str {
         let (mut changes, mut alone_until) = (self.raft.server_metrics(), Instant::now());
+        let (mut applied, mut active) = (0, Instant::now());
         while self.is_current() {
             let (members, voters) = {
                 let server = changes.borrow_and_update();
@@ -156,12 +159,16 @@ impl Term {
             if silence.min(alone_until.elapsed()) > self.election_timeout * SILENT_TIMEOUTS_MAX {
                 return "no majority of the masters answers";
             }
+            if std::mem::replace(&mut applied, self.shared.applied.lock().index) != applied {
+                active = Instant::now();
+            }
+            let pause = HEARTBEAT_INTERVAL * (1 + u32::from(active.elapsed() > IDLE_AFTER));
             if members > 1 {
                 let _ = self.raft.trigger().heartbeat().await;
             }
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { break },
-                () = sleep(HEARTBEAT_INTERVAL), if members > 1 => {}
+                () = sleep(pause), if members > 1 => {}
             }
         }
         "another master has begun an election"

@@ -16,9 +16,10 @@ use dfs_meta::{
     apply::{Machine, Settings},
     command::{Act, Command},
 };
+use dfs_proto::wire::findings;
 use dfs_proto::{
     error::FsError,
-    wire::{Address, DialError, Greeting, Keyring, Remembered, ServiceKind, dial_as},
+    wire::{Address, Greeting, Keyring, Remembered, ServiceKind, dial_as},
 };
 use futures::future::join_all;
 use std::{sync::Arc, time::Duration};
@@ -44,8 +45,11 @@ pub async fn alone(
         filesystem: Some(home.filesystem),
     };
     let answers = async |address: &Address| {
-        let dialed = dial_as(keyring, address, greeting, PATIENCE).await;
-        (dialed.as_ref().err().is_none_or(DialError::is_refusal)).then(|| address.to_string())
+        let may_serve = match dial_as(keyring, address, greeting, PATIENCE).await {
+            Ok(dialed) => !findings(dialed, PATIENCE).await.is_set_back,
+            Err(error) => error.is_refusal(),
+        };
+        may_serve.then(|| address.to_string())
     };
     if let Some(running) = join_all(others.iter().map(answers))
         .await

@@ -262,6 +262,12 @@ impl Sessions {
         };
         // The leases of a dormant session expired under the earlier leader.
         sessions.retain(|session| !session_table.is_suspended(*session));
+        sessions.retain(|session| session_table.waited(*session) < left);
+        let waited = sessions
+            .iter()
+            .map(|session| session_table.waited(*session))
+            .max();
+        let left = left - waited.unwrap_or_default();
         Unconfirmed {
             count,
             sessions,

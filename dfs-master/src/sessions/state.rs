@@ -52,11 +52,13 @@ impl Sessions {
         let (reader, epoch, now) = (&leadership.reader, leadership.ids.epoch(), leadership.now());
         let mut table = SessionTable::of(epoch, leadership.timing());
         let mut leases = Leases::of(epoch);
+        let followed_at = leadership.host.group.followed_at.lock().take();
         let rows = reader.sessions(SessionId(0), usize::MAX)?;
         for (session, row) in rows.iter().filter(|(_, row)| !row.ended) {
             table.keep(*session, now);
             if row.has_short_leases {
                 table.shorten_leases(*session);
+                table.backdate(*session, now.saturating_sub(followed_at.unwrap_or(now)));
             }
             if dfs_meta::namespace::outbox::is_lapsed(&reader.view_tables(), *session)? {
                 table.note_lapse(*session);

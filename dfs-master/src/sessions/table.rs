@@ -25,6 +25,8 @@ struct SessionEntry {
     /// It caches only for a short lease after each renewal.
     has_short_leases: bool,
     renewed: Duration,
+    /// The part of the lease wait that had passed at the election (M6). A renewal ends it.
+    waited: Duration,
     /// Whether the log may have the session as dormant.
     dormant: bool,
     /// Whether the log may have the session as lapsed.
@@ -115,6 +117,21 @@ impl SessionTable {
         self.count();
     }
 
+    /// Counts the `outage` before the election as silence of an inherited session with short leases.
+    /// It still gets a whole short lease, and half of the rest.
+    pub(super) fn backdate(&mut self, session: SessionId, outage: Duration) {
+        if let Some(entry) = self.session_table.get_mut(&session) {
+            entry.waited = outage.min((self.timing.lease - self.timing.short_lease()) / 2);
+        }
+    }
+
+    /// The effect of [`SessionTable::backdate`].
+    pub(super) fn waited(&self, session: SessionId) -> Duration {
+        self.session_table
+            .get(&session)
+            .map_or(Duration::ZERO, |entry| entry.waited)
+    }
+
     /// Subscribes to the counts of pending inherited sessions. Ended sessions do not count.
     pub fn yet(&self) -> watch::Receiver<PendingSessions> {
         self.yet.subscribe()
@@ -194,6 +211,7 @@ impl SessionTable {
                 is_ending: false,
                 has_short_leases: false,
                 renewed: now,
+                waited: Duration::ZERO,
                 dormant: false,
                 may_have_lapsed: false,
                 forgets_at: 0,
@@ -325,6 +343,7 @@ impl SessionTable {
     pub fn renew(&mut self, session: SessionId, now: Duration) -> bool {
         match self.session_table.get_mut(&session) {
             Some(session_entry) => {
+                session_entry.waited = Duration::ZERO;
                 session_entry.renewed = session_entry.renewed.max(now);
                 true
             }
@@ -436,7 +455,16 @@ impl SessionTable {
 
     /// Whether a session has acknowledged the event of this number.
     pub fn heard(&self, session: SessionId, number: u64, now: Duration) -> Heard {
-        self.heard_within(self.timing, session, number, now)
+        let lease = self.timing.lease - self.waited(session);
+        self.heard_within(
+            Timing {
+                lease,
+                ..self.timing
+            },
+            session,
+            number,
+            now,
+        )
     }
 
     /// Like [`SessionTable::heard`], for an event that only invalidates caches.

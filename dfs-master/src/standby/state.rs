@@ -58,7 +58,13 @@ impl StandbyState {
             outgoing: Outgoing::of(minions.ids.epoch()),
             progress: Notify::new(),
             outdated: watch::Sender::new(None),
-            confirmed: AtomicBool::new(false),
+            // The first start after `recover --alone` has the administrator's word.
+            confirmed: AtomicBool::new(
+                minions.host.group.is_shared()
+                    && minions
+                        .recovered
+                        .is_some_and(|recovered| recovered.epoch + 1 == minions.ids.epoch()),
+            ),
             preserved: Mutex::default(),
             discarded: folder::discarded(&*minions.host.disk),
         }

@@ -8,6 +8,7 @@ pub(crate) mod group;
 mod identities;
 pub(crate) mod init;
 mod keys;
+mod notices;
 mod owners;
 mod refusals;
 pub(crate) mod renewal;

@@ -4,6 +4,7 @@
 //! it, and takes it from the leader's offer or from another member.
 
 use super::folders::{Folders, KeyError};
+use super::notices::Notices;
 use crate::{config::Settings, leadership::Host};
 use dfs_meta::tables::{
     rows::{RenewalRow, SecurityRow},
@@ -53,6 +54,8 @@ pub struct Secrets {
     pub keyring: Keyring,
     /// The bound TCP addresses.
     pub ports: Mutex<Vec<String>>,
+    /// The marks for refused masters.
+    pub notices: Notices,
     authority: RwLock<Option<Arc<Authority>>>,
     /// The number of the block keys, and since when this process has known it.
     key_number: Mutex<Option<(u64, Duration)>>,
@@ -65,6 +68,7 @@ impl Secrets {
     pub fn new(settings: &Settings) -> Secrets {
         Secrets {
             settings: TrustSettings::of(settings),
+            notices: Notices::load(&TrustSettings::of(settings).folders.authority),
             keyring: Keyring::default(),
             ports: Mutex::default(),
             authority: RwLock::default(),
@@ -122,6 +126,12 @@ impl Secrets {
         authority: Authority,
         credentials: Credentials,
     ) -> Result<(), KeyError> {
+        if let Some(former) = self
+            .authority()
+            .filter(|one| one.generation() != authority.generation())
+        {
+            self.notices.retire(&former);
+        }
         authority.save(&self.settings.folders.authority)?;
         self.install(authority, credentials)
     }

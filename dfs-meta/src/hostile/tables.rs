@@ -10,10 +10,10 @@ use crate::{
         key::{Counter, Key},
         row::{self, Row},
         rows::{
-            AbandonedRow, AmpleRow, AuditRow, BlockRow, DirentRow, EpochsRow, EraRow, ExtentRow,
-            FilesystemRow, FragmentedRow, HistoryRow, HolesRow, IdentityRow, InlineRow, InodeRow,
-            JobsRow, KeyNumberRow, ListingRow, LockRow, LockedRow, MinionRow, NumbersRow, OpenRow,
-            PolicyRow, PositionRow, ProgressRow, QuotaRow, RecoveredRow, ReplyRow,
+            AbandonedRow, AmpleRow, AuditRow, BlockRow, ChaptersRow, DirentRow, EpochsRow, EraRow,
+            ExtentRow, FilesystemRow, FragmentedRow, HistoryRow, HolesRow, IdentityRow, InlineRow,
+            InodeRow, JobsRow, KeyNumberRow, ListingRow, LockRow, LockedRow, MinionRow, NumbersRow,
+            OpenRow, PolicyRow, PositionRow, ProgressRow, QuotaRow, RecoveredRow, ReplyRow,
             ReservedInodesRow, SecurityRow, SessionRow, TotalsRow, TrimRow, UncountedRow, UndoRow,
             UnusedRow, UseRow, WritingRow, XattrRow,
         },
@@ -83,6 +83,7 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Counter(Counter::Totals) => row::<TotalsRow>(key, value),
         Key::Counter(Counter::Position) => row::<PositionRow>(key, value),
         Key::Counter(Counter::Recovered) => row::<RecoveredRow>(key, value),
+        Key::Counter(Counter::Chapters) => row::<ChaptersRow>(key, value),
         Key::Counter(Counter::KeyNumber) => row::<KeyNumberRow>(key, value),
         Key::Counter(Counter::ReservedInodes) => row::<ReservedInodesRow>(key, value),
     }

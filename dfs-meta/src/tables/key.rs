@@ -177,6 +177,8 @@ pub enum Counter {
     Security,
     /// The number of the current block keys.
     KeyNumber,
+    /// `C a`: the chapters of the history.
+    Chapters,
     /// `C e`: the number of the next snapshot.
     Era,
     /// `C h`: the retained snapshots.
@@ -211,6 +213,7 @@ impl Counter {
             Counter::ReservedInodes => b'i',
             Counter::Security => b's',
             Counter::KeyNumber => b'k',
+            Counter::Chapters => b'a',
             Counter::Era => b'e',
             Counter::History => b'h',
             Counter::Undo => b'u',
@@ -577,6 +580,7 @@ impl<'a> Parts<'a> {
             b'i' => Counter::ReservedInodes,
             b's' => Counter::Security,
             b'k' => Counter::KeyNumber,
+            b'a' => Counter::Chapters,
             b'w' => Counter::Renewal,
             b'd' => Counter::Undone,
             b'm' => Counter::Machines,

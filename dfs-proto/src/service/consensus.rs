@@ -2,6 +2,7 @@
 //!
 //! The messages use no type of the Raft library, so that its upgrade leaves the wire unchanged.
 
+use crate::log::Mark;
 use crate::{
     error::FsError,
     id::FilesystemId,
@@ -162,6 +163,37 @@ pub struct MemberState {
     pub digests: BTreeMap<u64, u32>,
 }
 
+/// The way in which one master's calls to another fail.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum LinkFault {
+    /// Nothing arrives.
+    Silent,
+    /// A handshake succeeds, but a large message does not arrive.
+    DropsLarge,
+}
+
+/// A process that knows a part of the history.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Holder {
+    /// The master on this machine, which has the entries.
+    Master(String),
+    /// A mount or minion, by its description. It has only a mark.
+    Witness(String),
+}
+
+/// A master's knowledge of the history and of its links.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Sight {
+    /// Its latest mark.
+    pub mark: Option<Mark>,
+    /// If it knows of two histories: a holder of the one that a rollback has left behind.
+    pub fork: Option<Holder>,
+    /// The processes whose marks it has compared with its history.
+    pub compared: BTreeSet<u64>,
+    /// The members that it cannot reach, each with the fault and its age in milliseconds.
+    pub broken: BTreeMap<u32, (LinkFault, u64)>,
+}
+
 /// The calls that masters make to each other. `Unavailable` asks for a later retry.
 #[tarpc::service(derive = [Serialize, Deserialize])]
 pub trait Consensus {
@@ -207,4 +239,12 @@ pub trait Consensus {
 
     /// Stores the leader's next authority durably, for use once the tables name it.
     async fn offer_authority(authority: Secret<String>) -> Result<(), FsError>;
+
+    /// Like `exchange`, with sights. The `padding` tests whether large packets arrive. Since revision 6.
+    async fn confer(
+        own: MemberState,
+        sight: Sight,
+        dialed: String,
+        padding: Payload,
+    ) -> Result<(MemberState, Sight), FsError>;
 }

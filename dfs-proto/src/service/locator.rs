@@ -1,7 +1,9 @@
 //! The RPC service with which mounts, minions and `dfs` find the leading master. Every master
 //! offers it.
 
+use super::alarm::Alarm;
 use crate::{error::FsError, id::FilesystemId};
+use crate::{log::SignedMark, payload::Payload};
 use dfs_trust::IdentityId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -19,6 +21,39 @@ pub struct Located {
     pub addresses: Vec<String>,
     /// This master's epoch, while it serves as the leader.
     pub epoch: Option<u64>,
+}
+
+/// The poll of a mount or minion.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Question {
+    /// The previous answer on this link.
+    pub known: Option<Located>,
+    /// The caller's latest mark. A master whose log lacks it announces no epoch (M16).
+    pub seen: Option<(FilesystemId, SignedMark)>,
+    /// Whether the link leads through another master.
+    pub is_relayed: bool,
+    /// Bytes that the answer repeats, to test whether large packets arrive.
+    pub padding: Payload,
+}
+
+/// The answer to a [`Question`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Outlook {
+    /// The master's knowledge of its group.
+    pub located: Located,
+    /// Its latest mark, if its log has the caller's.
+    pub mark: Option<SignedMark>,
+    /// The question's padding.
+    pub padding: Payload,
+}
+
+/// The faults that a master sees without a leader.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Findings {
+    /// Whether a rollback has stopped the group.
+    pub is_set_back: bool,
+    /// The alarms, worst first.
+    pub alarms: Vec<Alarm>,
 }
 
 /// The part that a master plays.
@@ -134,4 +169,10 @@ pub trait Locator {
 
     /// Describes all masters.
     async fn masters() -> Result<GroupStatus, FsError>;
+
+    /// Like `leader`, with marks. The leader also answers soon after a change. Since revision 6.
+    async fn watch(question: Question) -> Outlook;
+
+    /// Names rollbacks, clones and broken links. Since revision 6.
+    async fn findings() -> Findings;
 }

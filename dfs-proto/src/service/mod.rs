@@ -28,7 +28,8 @@ pub use check::{
 };
 pub use consensus::{
     AppendReply, Campaign, Consensus, ConsensusClient, ConsensusRequest, ConsensusResponse,
-    Envelope, MemberRecord, MemberState, Membership, StreamPart, VoteReply,
+    Envelope, Holder, LinkFault, MemberRecord, MemberState, Membership, Sight, StreamPart,
+    VoteReply,
 };
 pub use control::{Control, ControlClient, ControlRequest, ControlResponse};
 pub use history::{
@@ -41,8 +42,8 @@ pub use identity::{
 };
 pub use join::{Admitted, Application, Join, JoinClient, JoinRequest, JoinResponse};
 pub use locator::{
-    GroupStatus, Located, Locator, LocatorClient, LocatorRequest, LocatorResponse, MasterRole,
-    MasterStatus,
+    Findings, GroupStatus, Located, Locator, LocatorClient, LocatorRequest, LocatorResponse,
+    MasterRole, MasterStatus, Outlook, Question,
 };
 pub use machines::{
     ClusterEvent, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances, Leave, MachineStatus, Presence, Reach,

@@ -53,7 +53,11 @@ enum Failed {
 impl Failed {
     /// Whether the dialer left before the answer, as it does when its request is cancelled.
     fn is_hangup(&self) -> bool {
-        matches!(self, Failed::Io(error) if error.kind() == io::ErrorKind::BrokenPipe)
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        let (Failed::Io(error) | Failed::Record(handshake::NotARecord::Io(error))) = self else {
+            return false;
+        };
+        matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
     }
 
     /// Whether this daemon rejected a greeting, or TLS failed. Lost links and stray bytes do not count.
@@ -115,7 +119,19 @@ impl Acceptor {
         }
         let welcome = (self.welcome)();
         if record.kind == Kind::Inquiry {
-            handshake::send(&mut link, Kind::Authorities, &authorities(&state, &welcome)).await?;
+            let notices = self
+                .admission
+                .notices
+                .as_ref()
+                .map(|notices| notices())
+                .filter(|all| !all.is_empty());
+            handshake::send_extended(
+                &mut link,
+                Kind::Authorities,
+                &authorities(&state, &welcome),
+                notices,
+            )
+            .await?;
             return Ok(None);
         }
         let (service, caller) = match self.admit(&record, caller, &welcome, &state) {

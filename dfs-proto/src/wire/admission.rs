@@ -4,6 +4,7 @@ use super::{
     handshake::{Greeting, Refusal, ServiceKind, Welcome},
     keyring::Keyring,
 };
+use crate::log::SignedMark;
 use dfs_trust::{KeyHash, Principal};
 use std::sync::Arc;
 
@@ -46,6 +47,7 @@ impl Caller {
 
 type Check = dyn Fn(&Caller, ServiceKind) -> Result<(), String> + Send + Sync;
 type Redirect = dyn Fn(ServiceKind) -> Option<Vec<String>> + Send + Sync;
+type Notices = dyn Fn() -> Vec<SignedMark> + Send + Sync;
 type Note = dyn Fn(&str, &str) + Send + Sync;
 
 /// The rules of one listener. Its builder methods describe the fields.
@@ -56,6 +58,7 @@ pub(crate) struct Admission {
     pub(crate) joining: Option<ServiceKind>,
     pub(crate) redirect: Option<Arc<Redirect>>,
     pub(crate) check: Option<Arc<Check>>,
+    pub(crate) notices: Option<Arc<Notices>>,
     pub(crate) on_refusal: Option<Arc<Note>>,
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A process with an identity never sends a greeting to a master over plain TCP (T1).
 
+use super::handshake::RELAY_REVISION;
 use super::{
     dial_error::DialError,
     handshake::{
@@ -11,7 +12,9 @@ use super::{
     keyring::{Keyring, Keys},
     transport::{Address, Link, connect_memory, connect_tcp, connect_unix, tls},
 };
+use crate::log::SignedMark;
 use dfs_trust::{Expected, Principal, Token};
+use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio_rustls::TlsConnector;
 
@@ -42,10 +45,12 @@ pub async fn dial_as(
     greeting: &Greeting,
     timeout: Duration,
 ) -> Result<Dialed, DialError> {
-    let attempt = Attempt { address, greeting };
-    attempt
-        .within(timeout, Box::pin(attempt.open_as(keyring)))
-        .await
+    let attempt = Attempt {
+        address,
+        greeting,
+        keyring,
+    };
+    attempt.within(timeout, attempt.open_boxed()).await
 }
 
 /// Opens an anonymous link for one call, to a master of the authority that `token` names. The
@@ -60,10 +65,45 @@ pub async fn dial_to_join(
         service,
         filesystem: None,
     };
-    let attempt = Attempt { address, greeting };
+    let keyring = &Keyring::default();
+    let attempt = Attempt {
+        address,
+        greeting,
+        keyring,
+    };
     attempt
         .within(timeout, Box::pin(attempt.open_pinned(token)))
         .await
+}
+
+/// Fetches the marks that a master posts for all hosts. The caller must verify them.
+pub async fn notices(address: &Address, timeout: Duration) -> Option<Vec<SignedMark>> {
+    let greeting = &Greeting {
+        service: ServiceKind::Locator,
+        filesystem: None,
+    };
+    let attempt = Attempt {
+        address,
+        greeting,
+        keyring: &Keyring::default(),
+    };
+    let record = attempt.within(timeout, attempt.ask()).await.ok()?;
+    record.extended::<Authorities, _>().ok()?.1
+}
+
+/// Passes the bytes of an accepted `Relay` link to the leader and back. The two ends make their own
+/// handshake, so the caller gains no right. A Unix socket would give it this process's rights.
+pub async fn relay(mut link: Link, leader: &Address) -> std::io::Result<()> {
+    let mut onward = match leader {
+        Address::Tcp(at) => connect_tcp(at).await?,
+        Address::Memory(name) => connect_memory(name).await?,
+        Address::Unix(_) | Address::Relayed(_) => {
+            return Err(std::io::ErrorKind::Unsupported.into());
+        }
+    };
+    tokio::io::copy_bidirectional(&mut link, &mut onward)
+        .await
+        .map(drop)
 }
 
 impl Dialed {
@@ -88,6 +128,7 @@ impl Dialed {
             let attempt = Attempt {
                 address: socket,
                 greeting,
+                keyring,
             };
             let state = keyring.state();
             // The socket may belong to another user, or the daemon may be on another host with the
@@ -111,6 +152,7 @@ type Opened = (Dialed, Option<Secured>);
 struct Attempt<'a> {
     address: &'a Address,
     greeting: &'a Greeting,
+    keyring: &'a Keyring,
 }
 
 impl Attempt<'_> {
@@ -124,9 +166,18 @@ impl Attempt<'_> {
         done.unwrap_or(Err(DialError::TimedOut { address, timeout }))
     }
 
+    /// A relayed link begins with another attempt, so the future needs a named type.
+    fn open_boxed(&self) -> BoxFuture<'_, Result<Dialed, DialError>> {
+        Box::pin(self.open_as(self.keyring))
+    }
+
     async fn open_as(&self, keyring: &Keyring) -> Result<Dialed, DialError> {
+        let needed = match self.greeting.service {
+            ServiceKind::Relay => RELAY_REVISION,
+            _ => GROUP_REVISION,
+        };
         // An earlier build would log the unknown service, and raise its alarm about refused links.
-        if self.greeting.service.is_of_group() && self.ask().await?.revision < GROUP_REVISION {
+        if self.greeting.service.is_of_group() && self.ask().await?.revision < needed {
             let address = self.address.clone();
             return Err(DialError::NoGroups { address });
         }
@@ -139,11 +190,15 @@ impl Attempt<'_> {
         // Masters set their own policy, and only the leader's binds other processes.
         let follows = to_master && !self.greeting.service.is_of_group();
         let mut opened = match (self.address, keys) {
-            (Address::Tcp(_), Some(keys)) => self.open_tls(&keys.connector).await,
-            (Address::Tcp(_), None) if state.needs_identity => Err(DialError::NoIdentity {
-                address: self.address.clone(),
-                problem: None,
-            }),
+            (Address::Tcp(_) | Address::Relayed(_), Some(keys)) => {
+                self.open_tls(&keys.connector).await
+            }
+            (Address::Tcp(_) | Address::Relayed(_), None) if state.needs_identity => {
+                Err(DialError::NoIdentity {
+                    address: self.address.clone(),
+                    problem: None,
+                })
+            }
             _ => self.open_plain(keys).await,
         };
         match &mut opened {
@@ -234,6 +289,20 @@ impl Attempt<'_> {
             Address::Tcp(at) => connect_tcp(at).await,
             Address::Unix(path) => connect_unix(path).await,
             Address::Memory(name) => connect_memory(name).await,
+            Address::Relayed(address) => {
+                let greeting = &Greeting {
+                    service: ServiceKind::Relay,
+                    ..*self.greeting
+                };
+                let outer = Attempt {
+                    address,
+                    greeting,
+                    ..*self
+                }
+                .open_boxed()
+                .await?;
+                Ok(Link::other(outer.link, &self.address.to_string()))
+            }
         };
         connected.map_err(|error| DialError::of_io(self.address, &error))
     }

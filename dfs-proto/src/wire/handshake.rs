@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub const PROTOCOL_VERSION: u16 = 7;
 
 /// Counts the additions to this version that a listener decodes. Its answers carry the number.
-const REVISION: u8 = 5;
+const REVISION: u8 = 6;
 /// The first revision with the services and calls for several masters.
 pub const GROUP_REVISION: u8 = 2;
 /// The first revision with acquisitions.
@@ -29,6 +29,8 @@ pub const ACQUIRE_REVISION: u8 = 3;
 pub const MACHINES_REVISION: u8 = 4;
 /// The first revision with late changes.
 pub const LATE_REVISION: u8 = 5;
+/// The first revision with relays and marks.
+pub const RELAY_REVISION: u8 = 6;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;
@@ -54,12 +56,17 @@ pub enum ServiceKind {
     Consensus,
     /// Any process -> any master, about the leader.
     Locator,
+    /// Any process -> a follower, which passes the bytes after the handshake on to its leader.
+    Relay,
 }
 
 impl ServiceKind {
     /// Whether every master of a group offers the service. Only the leader offers the others.
     pub fn is_of_group(self) -> bool {
-        matches!(self, ServiceKind::Consensus | ServiceKind::Locator)
+        matches!(
+            self,
+            ServiceKind::Consensus | ServiceKind::Locator | ServiceKind::Relay
+        )
     }
 }
 
@@ -74,6 +81,7 @@ impl fmt::Display for ServiceKind {
             ServiceKind::Join => "join",
             ServiceKind::Consensus => "consensus",
             ServiceKind::Locator => "locator",
+            ServiceKind::Relay => "relay",
         })
     }
 }

@@ -33,14 +33,17 @@ pub use codec::{
     FRAME_BYTES_MAX, FrameError, MESSAGE_BYTES_MAX, PAYLOADS_BYTES_MAX, PAYLOADS_MAX, WireError,
 };
 pub use deadline::{time_left, within};
-pub use dial::{Dialed, dial, dial_as, dial_to_join};
+pub use dial::{Dialed, dial, dial_as, dial_to_join, notices, relay};
 pub use dial_error::DialError;
 pub use handshake::{
     ACQUIRE_REVISION, GROUP_REVISION, Greeting, LATE_REVISION, MACHINES_REVISION, PROTOCOL_VERSION,
-    ServiceKind, Welcome,
+    RELAY_REVISION, ServiceKind, Welcome,
 };
 pub use keyring::Keyring;
-pub use peers::{ExpectedMinion, Masters, Pool, PoolSettings, Remembered, Renewer, Target, probe};
+pub use peers::{
+    ExpectedMinion, Masters, Padding, Pool, PoolSettings, Remembered, Renewer, Target, findings,
+    probe,
+};
 pub use serve::{answer, channel, serve};
 pub use transport::{
     Address, ByteStream, Dialing, Link, LinkWatch, ListenError, Listener, Network, NotAnAddress,

@@ -69,14 +69,16 @@ impl Master {
         }
     }
 
-    /// Saves each membership beside the identity, for the next process. Never returns.
+    /// Saves each membership and mark beside the identity, for the next process. Never returns.
     pub(crate) async fn remember_masters(&self) {
         let mut known = None;
         loop {
             let group = self.masters.changed(known.as_ref()).await;
+            let warns = group.is_other_than(known.as_ref());
             known = Some(group.clone());
             if let Some(folder) = self.keyring().folder()
                 && let Ok(Err(error)) = threads::blocking(move || group.save(&folder)).await
+                && warns
                 && error.kind() != std::io::ErrorKind::ReadOnlyFilesystem
             {
                 tracing::warn!(

@@ -2,6 +2,7 @@
 
 use crate::tables::key::{Counter, Key};
 use bytes::Bytes;
+use dfs_proto::log::Chapter;
 use dfs_proto::{id::FilesystemId, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +40,19 @@ impl EpochsRow {
         let spare = (self.epochs.len() + 1).saturating_sub(EPOCHS_MAX);
         self.epochs.drain(..spare);
         self.epochs.push((epoch, log_end));
+    }
+}
+
+/// The recent chapters of a group's history, in ascending order (M16).
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ChaptersRow(pub Vec<Chapter>);
+
+impl ChaptersRow {
+    /// Records the start of a chapter.
+    pub fn begin(&mut self, chapter: Chapter) {
+        self.0
+            .drain(..(self.0.len() + 1).saturating_sub(EPOCHS_MAX));
+        self.0.push(chapter);
     }
 }
 
@@ -99,6 +113,7 @@ pub(super) use counter;
 counter!(FilesystemRow, Filesystem, "file system");
 counter!(NumbersRow, Numbers, "numbers");
 counter!(EpochsRow, Epochs, "epochs");
+counter!(ChaptersRow, Chapters, "chapters");
 counter!(TotalsRow, Totals, "totals");
 counter!(PositionRow, Position, "position");
 counter!(RecoveredRow, Recovered, "recovery");
@@ -126,6 +141,17 @@ mod tests {
             epochs: vec![(1, 0), (2, 300)],
         };
         golden::check((), &row, "4362", "0102010002ac02");
+        golden::check(
+            (),
+            &ChaptersRow(vec![Chapter {
+                start: 4,
+                after: 2,
+                process: 7,
+                began: Timestamp::EPOCH,
+            }]),
+            "4361",
+            "01010402070000",
+        );
         let row = TotalsRow {
             inodes: 1,
             stored: 2,

@@ -22,7 +22,7 @@ pub use block::{
     WritingRow,
 };
 pub use counter::{
-    EpochsRow, FilesystemRow, KeyNumberRow, NumbersRow, PositionRow, RecoveredRow,
+    ChaptersRow, EpochsRow, FilesystemRow, KeyNumberRow, NumbersRow, PositionRow, RecoveredRow,
     ReservedInodesRow, TotalsRow,
 };
 pub use dirent::{DirentRow, ListingRow};

@@ -1,9 +1,11 @@
 //! Decides from the masters' answers which one to follow (M4). Pure.
 //!
 //! A process that has never seen a group dials its configured addresses. Afterwards it dials only
-//! the master that announced the highest lineage and epoch.
+//! the master that announced the highest lineage and epoch. While no leader answers directly,
+//! it also asks through the other masters (M18).
 
 use super::remembered::Remembered;
+use crate::{id::FilesystemId, log::SignedMark};
 use crate::{service::Located, wire::transport::Address};
 use std::collections::BTreeSet;
 use tokio_util::sync::CancellationToken;
@@ -13,7 +15,7 @@ struct Announced {
     lineage: u64,
     epoch: u64,
     address: Address,
-    /// Whether the last poll of that address was answered.
+    /// Whether the last poll of that address was answered with this epoch.
     answers: bool,
 }
 
@@ -27,6 +29,8 @@ pub(super) struct Knowledge {
     pub(super) hint: Option<Address>,
     /// The configured addresses whose first poll has not ended.
     untried: BTreeSet<Address>,
+    /// The masters whose last poll has failed.
+    missed: BTreeSet<Address>,
     /// Cancelled when another leader of the group is announced.
     pub(super) superseded: CancellationToken,
 }
@@ -39,6 +43,7 @@ impl Knowledge {
             group,
             leader: None,
             hint: None,
+            missed: BTreeSet::new(),
             superseded: CancellationToken::new(),
         }
     }
@@ -53,19 +58,48 @@ impl Knowledge {
     /// The addresses to poll.
     pub(super) fn polled(&self) -> BTreeSet<Address> {
         let learned = self.group.iter().flat_map(|group| &group.masters);
-        self.configured
+        let is_direct = self
+            .leader
+            .as_ref()
+            .is_some_and(|one| one.answers && !one.address.is_relayed());
+        let needs_relay = !is_direct && learned.clone().any(|at| self.missed.contains(at));
+        let relays = learned.clone().filter(|at| {
+            needs_relay && !self.missed.contains(*at) && !matches!(at, Address::Unix(_))
+        });
+        let direct = self
+            .configured
             .iter()
             .chain(learned)
             .chain(&self.hint)
-            .cloned()
-            .collect()
+            .cloned();
+        direct.chain(relays.map(Address::relayed)).collect()
+    }
+
+    /// The latest mark.
+    pub(super) fn seen(&self) -> Option<(FilesystemId, SignedMark)> {
+        self.group
+            .as_ref()
+            .and_then(|group| Some((group.filesystem, group.mark?)))
+    }
+
+    /// Records a mark, if it continues the latest one.
+    pub(super) fn witness(&mut self, new: SignedMark) {
+        if let Some(group) = &mut self.group
+            && group
+                .mark
+                .is_none_or(|old| old.mark < new.mark && !old.mark.contradicts(&new.mark))
+        {
+            group.mark = Some(new);
+        }
     }
 
     /// The addresses to dial for requests; `None` while the polls have not decided that.
     pub(super) fn target(&self) -> Option<&[Address]> {
         match (&self.group, &self.leader) {
-            (Some(_), leader) => leader
+            // The next master at a silent leader's address may be one from the past (M16).
+            (Some(group), leader) => leader
                 .as_ref()
+                .filter(|one| one.answers || group.mark.is_none())
                 .map(|one| std::slice::from_ref(&one.address)),
             (None, None) if !self.untried.is_empty() => None,
             (None, _) => Some(&self.configured),
@@ -75,6 +109,12 @@ impl Knowledge {
     /// Records a failed poll.
     pub(super) fn miss(&mut self, address: &Address) {
         self.untried.remove(address);
+        self.missed.insert(address.clone());
+        self.doubt(address);
+        self.doubt(&address.relayed());
+    }
+
+    fn doubt(&mut self, address: &Address) {
         if let Some(leader) = self.leader.as_mut().filter(|one| one.address == *address) {
             leader.answers = false;
         }
@@ -83,6 +123,10 @@ impl Knowledge {
     /// Records an answer. Returns false if it comes from an outdated master.
     pub(super) fn hear(&mut self, address: &Address, located: &Located) -> bool {
         self.untried.remove(address);
+        self.missed.remove(address);
+        if located.epoch.is_none() {
+            self.doubt(address);
+        }
         let version = (located.lineage, located.index);
         let known = self.group.as_ref();
         if known.is_some_and(|known| {
@@ -103,7 +147,7 @@ impl Knowledge {
             return false;
         }
         if known.is_some() || located.addresses.len() > 1 || is_hinted {
-            self.learn(located, address);
+            self.learn(located, address.first_hop());
         }
         if is_hinted {
             self.hint = None;
@@ -115,8 +159,9 @@ impl Knowledge {
         let (lineage, is_group) = (located.lineage, self.group.is_some());
         if let Some(old) = self.leader.as_mut().filter(|_| is_group) {
             let order = (lineage, epoch).cmp(&(old.lineage, old.epoch));
-            old.answers |= old.address == *address;
-            if order.is_lt() || order.is_eq() && old.answers {
+            old.answers |= old.address == *address && order.is_eq();
+            let is_shorter = old.address.is_relayed() && !address.is_relayed();
+            if order.is_lt() || order.is_eq() && old.answers && !is_shorter {
                 return true;
             }
             std::mem::take(&mut self.superseded).cancel();
@@ -133,6 +178,10 @@ impl Knowledge {
     fn learn(&mut self, located: &Located, from: &Address) {
         let mut masters: Vec<Address> =
             located.addresses.iter().flat_map(|at| at.parse()).collect();
+        let mark = self
+            .seen()
+            .map(|(_, signed)| signed)
+            .filter(|signed| signed.mark.lineage == located.lineage);
         // A restored master names no address, and is found at one of the earlier ones.
         if let Some(earlier) = self.group.take().filter(|_| masters.is_empty()) {
             masters = earlier.masters;
@@ -149,6 +198,7 @@ impl Knowledge {
             index: located.index,
             masters,
             origins: self.configured.clone(),
+            mark,
         });
     }
 }
@@ -156,7 +206,6 @@ impl Knowledge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::FilesystemId;
 
     fn at(name: &str) -> Address {
         Address::Memory(name.to_owned())
@@ -213,6 +262,27 @@ mod tests {
         let mut restarted = Knowledge::new(vec![at("a")], knowledge.group.clone());
         assert!(!restarted.hear(&at("a"), &said(0, 40, "abc", Some(90_000))));
         assert_eq!(restarted.target(), None);
+    }
+
+    #[test]
+    fn m18_a_relay_is_used_only_while_the_leader_is_out_of_reach() {
+        let mut knowledge = Knowledge::new(vec![at("a")], None);
+        let (leads, relay) = (said(0, 9, "abc", Some(2)), at("b").relayed());
+        knowledge.hear(&at("a"), &leads);
+        knowledge.miss(&at("c"));
+        assert_eq!(knowledge.polled().len(), 3);
+        knowledge.miss(&at("a"));
+        assert_eq!(
+            knowledge.polled(),
+            [at("a"), at("b"), at("c"), relay.clone()].into()
+        );
+        knowledge.hear(&relay, &leads);
+        assert_eq!(knowledge.target(), Some(&[relay][..]));
+        knowledge.hear(&at("a"), &leads);
+        assert_eq!(
+            (knowledge.target(), knowledge.polled().len()),
+            (Some(&[at("a")][..]), 3)
+        );
     }
 
     #[test]

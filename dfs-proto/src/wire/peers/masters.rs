@@ -2,7 +2,14 @@
 //!
 //! A process thus leaves a frozen or unreachable leader as soon as its successor serves.
 
+use super::padding::Padding;
 use super::{leader::Knowledge, peer::PoolSettings, remembered::Remembered};
+use crate::{
+    log::SignedMark,
+    payload::Payload,
+    service::Question,
+    wire::{client::Revised, handshake::RELAY_REVISION},
+};
 use crate::{
     service::{Located, LocatorClient},
     wire::{
@@ -14,6 +21,7 @@ use crate::{
         transport::Address,
     },
 };
+use bytes::Bytes;
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 use tarpc::client::RpcError;
 use tokio::{
@@ -32,6 +40,9 @@ const REDIAL: Duration = Duration::from_millis(200);
 const REFUSED_REDIAL: Duration = Duration::from_secs(5);
 /// The longest wait for the first answers, or for a first leader.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The shortest time between two saves of the mark.
+const MARK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The masters of one file system. Clones share the polls, which end with the last clone.
 #[derive(Clone)]
@@ -132,6 +143,18 @@ impl Masters {
         let _ = Box::pin(timeout(time, superseded.cancelled())).await;
     }
 
+    /// Whether the master at this address serves now, and has all that this process has seen (M16).
+    pub async fn is_present(&self, settings: &PoolSettings, address: &Address) -> bool {
+        if self.knowledge.borrow().seen().is_none() {
+            return true;
+        }
+        let Ok(link) = dial(settings, address).await else {
+            return false;
+        };
+        let answer = ask(&link, address, &self.knowledge, None, Payload(Bytes::new())).await;
+        answer.is_ok_and(|(located, _)| located.epoch.is_some())
+    }
+
     /// The latest membership, if there has ever been a group.
     pub fn remembered(&self) -> Option<Remembered> {
         self.knowledge.borrow().group.clone()
@@ -146,9 +169,15 @@ impl Masters {
             .is_some_and(|group| group.masters.len() > 1)
     }
 
-    /// Waits for a membership other than `known`, which the caller should store.
+    /// Waits for a membership or mark other than `known`, which the caller should store.
     pub async fn changed(&self, known: Option<&Remembered>) -> Remembered {
         let mut changes = self.knowledge.subscribe();
+        let is_urgent = |now: &Knowledge| {
+            now.group
+                .as_ref()
+                .is_some_and(|group| group.is_other_than(known))
+        };
+        drop(timeout(MARK_INTERVAL, changes.wait_for(is_urgent)).await);
         let is_new = |now: &Knowledge| now.group.is_some() && now.group.as_ref() != known;
         let changed = changes.wait_for(is_new).await;
         let group = changed.expect("the sender is borrowed").group.clone();
@@ -172,23 +201,23 @@ async fn poll_all(settings: PoolSettings, knowledge: watch::Sender<Knowledge>) {
     }
 }
 
+async fn dial(
+    settings: &PoolSettings,
+    address: &Address,
+) -> Result<Revised<LocatorClient>, DialError> {
+    let greeting = Greeting {
+        service: ServiceKind::Locator,
+        filesystem: (settings.filesystem)(),
+    };
+    let dialed = dial_as(&settings.keyring, address, &greeting, settings.dial_timeout).await?;
+    Ok(Revised::over(dialed.link))
+}
+
 async fn poll(settings: PoolSettings, address: Address, knowledge: watch::Sender<Knowledge>) {
     loop {
-        let greeting = Greeting {
-            service: ServiceKind::Locator,
-            filesystem: (settings.filesystem)(),
-        };
         let mut rekeyed = pin!(settings.keyring.changed());
-        let dialed = dial_as(
-            &settings.keyring,
-            &address,
-            &greeting,
-            settings.dial_timeout,
-        )
-        .await;
-        let pause = match dialed {
-            Ok(dialed) => {
-                let client = LocatorClient::over(dialed.link);
+        let pause = match dial(&settings, &address).await {
+            Ok(client) => {
                 tokio::select! {
                     () = listen(client, &address, &knowledge) => REDIAL,
                     // A master knows its watchers by the identities of their links.
@@ -196,6 +225,7 @@ async fn poll(settings: PoolSettings, address: Address, knowledge: watch::Sender
                 }
             }
             Err(DialError::Unreachable { .. } | DialError::TimedOut { .. }) => REDIAL,
+            Err(DialError::NotLeader { .. }) => 2 * REDIAL,
             Err(error) => {
                 tracing::debug!("cannot ask for the leader: {error}");
                 REFUSED_REDIAL
@@ -209,19 +239,72 @@ async fn poll(settings: PoolSettings, address: Address, knowledge: watch::Sender
     }
 }
 
-/// Records a master's answers until the link fails.
-async fn listen(client: LocatorClient, address: &Address, knowledge: &watch::Sender<Knowledge>) {
-    let mut last: Option<Located> = None;
-    loop {
-        let deadline = match knowledge.borrow().group {
-            Some(_) => GROUP_POLL,
-            None => LONE_POLL,
+/// Polls once.
+async fn ask(
+    link: &Revised<LocatorClient>,
+    address: &Address,
+    knowledge: &watch::Sender<Knowledge>,
+    known: Option<Located>,
+    padding: Payload,
+) -> Result<(Located, Option<SignedMark>), RpcError> {
+    let context = within(match knowledge.borrow().group {
+        Some(_) => GROUP_POLL,
+        None => LONE_POLL,
+    });
+    let (seen, is_relayed) = (knowledge.borrow().seen(), address.is_relayed());
+    if link.revision < RELAY_REVISION {
+        let located = link.client.leader(context, known).await?;
+        // Marks exist only once all masters are upgraded, so this one is from the past.
+        let is_past = knowledge
+            .borrow()
+            .seen()
+            .is_some_and(|(_, seen)| located.lineage <= seen.mark.lineage);
+        return if is_past && located.epoch.is_some() {
+            Err(RpcError::Shutdown)
+        } else {
+            Ok((located, None))
         };
-        let Ok(located) = client.leader(within(deadline), last.clone()).await else {
+    }
+    let outlook = link
+        .client
+        .watch(
+            context,
+            Question {
+                known,
+                seen,
+                is_relayed,
+                padding,
+            },
+        )
+        .await?;
+    Ok((outlook.located, outlook.mark))
+}
+
+/// Records a master's answers until the link fails.
+async fn listen(
+    link: Revised<LocatorClient>,
+    address: &Address,
+    knowledge: &watch::Sender<Knowledge>,
+) {
+    let (mut last, mut padding) = (None::<Located>, Padding::default());
+    loop {
+        let is_follower = last.as_ref().is_some_and(|last| last.epoch.is_none());
+        let padding = if is_follower {
+            Payload(Bytes::new())
+        } else {
+            padding.due()
+        };
+        let Ok((located, mark)) = ask(&link, address, knowledge, last.clone(), padding).await
+        else {
             return;
         };
         let mut is_current = true;
-        knowledge.send_modify(|knowledge| is_current = knowledge.hear(address, &located));
+        knowledge.send_modify(|knowledge| {
+            is_current = knowledge.hear(address, &located);
+            if let Some(mark) = mark.filter(|_| is_current) {
+                knowledge.witness(mark);
+            }
+        });
         if !is_current && located.epoch.is_some() && last.as_ref() != Some(&located) {
             tracing::warn!(
                 %address,

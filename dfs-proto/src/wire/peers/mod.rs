@@ -4,6 +4,7 @@
 mod expected;
 mod leader;
 mod masters;
+mod padding;
 mod peer;
 mod pool;
 mod probe;
@@ -12,8 +13,9 @@ mod renewal;
 
 pub use expected::ExpectedMinion;
 pub use masters::{Masters, Target};
+pub use padding::Padding;
 pub use peer::PoolSettings;
 pub use pool::Pool;
-pub use probe::probe;
+pub use probe::{findings, probe};
 pub use remembered::Remembered;
 pub use renewal::Renewer;

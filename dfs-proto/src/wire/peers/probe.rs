@@ -1,4 +1,4 @@
-//! Probes whether a minion is reachable from this process.
+//! Probes whether a minion is reachable from this process, and which faults a master sees.
 
 use super::{peer::PoolSettings, pool::Pool};
 use crate::{
@@ -6,7 +6,12 @@ use crate::{
     service::MinionClient,
     wire::{dial_error::DialError, keyring::Keyring},
 };
+use crate::{
+    service::{Findings, LocatorClient},
+    wire::{client::Client, deadline::within, dial::Dialed, handshake::RELAY_REVISION},
+};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Opens a new link to a minion, with a writer's choice of address, timeout and identity check.
 pub async fn probe(
@@ -25,4 +30,13 @@ pub async fn probe(
         ..PoolSettings::default()
     });
     pool.control_of(minion, &addresses).await
+}
+
+/// Asks the master behind a `Locator` link. A silent master, or one of an earlier build, has none.
+pub async fn findings(dialed: Dialed, timeout: Duration) -> Findings {
+    if dialed.link.revision < RELAY_REVISION {
+        return Findings::default();
+    }
+    let locator = LocatorClient::over(dialed.link);
+    locator.findings(within(timeout)).await.unwrap_or_default()
 }

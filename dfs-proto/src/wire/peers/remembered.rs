@@ -1,5 +1,6 @@
 //! The addresses of a group of masters as a small text file, so that a restarted process finds them.
 
+use crate::log::SignedMark;
 use crate::{id::FilesystemId, wire::transport::Address};
 use std::{
     fmt, fs, io,
@@ -20,6 +21,8 @@ pub struct Remembered {
     pub masters: Vec<Address>,
     /// The configured addresses that have led to this group.
     pub origins: Vec<Address>,
+    /// The latest mark that the process has seen (M16).
+    pub mark: Option<SignedMark>,
 }
 
 impl Remembered {
@@ -39,6 +42,24 @@ impl Remembered {
             index: values("index").next()?.parse().ok()?,
             masters: addresses("master"),
             origins: addresses("origin"),
+            mark: values("mark").next().and_then(SignedMark::from_word),
+        })
+    }
+
+    /// The lineage, and the indexes of the membership and the mark. Later knowledge is greater.
+    pub fn version(&self) -> (u64, u64, u64) {
+        (
+            self.lineage,
+            self.index,
+            self.mark.map_or(0, |signed| signed.mark.index),
+        )
+    }
+
+    /// Whether the two differ in more than their marks.
+    pub fn is_other_than(&self, known: Option<&Remembered>) -> bool {
+        known.is_none_or(|known| {
+            (self.lineage, self.index, &self.masters)
+                != (known.lineage, known.index, &known.masters)
         })
     }
 
@@ -52,7 +73,7 @@ impl Remembered {
     pub fn find(configured: &[Address], identities: &[PathBuf]) -> Option<Remembered> {
         let beside = configured.iter().filter_map(|address| match address {
             Address::Unix(socket) => Remembered::load(socket.parent()?),
-            Address::Tcp(_) | Address::Memory(_) => None,
+            Address::Tcp(_) | Address::Memory(_) | Address::Relayed(_) => None,
         });
         let saved = identities
             .iter()
@@ -61,13 +82,19 @@ impl Remembered {
         let mut found = beside.chain(saved).peekable();
         let filesystem = found.peek()?.filesystem;
         let found = found.filter(|group| group.filesystem == filesystem);
-        found.max_by_key(|group| (group.lineage, group.index))
+        found.max_by_key(Remembered::version)
     }
 
     /// Replaces the file in a folder, which several processes may share. Blocking.
     pub fn save(&self, folder: &Path) -> io::Result<()> {
         let mut merged = self.clone();
         let earlier = Remembered::load(folder).filter(|old| old.filesystem == self.filesystem);
+        let marks = [self.mark, earlier.as_ref().and_then(|old| old.mark)]
+            .into_iter()
+            .flatten();
+        merged.mark = marks
+            .filter(|one| one.mark.lineage == self.lineage)
+            .max_by_key(|one| one.mark);
         for origin in earlier.into_iter().flat_map(|old| old.origins) {
             if !merged.origins.contains(&origin) {
                 merged.origins.push(origin);
@@ -99,6 +126,9 @@ impl fmt::Display for Remembered {
                 writeln!(f, "{key} {address}")?;
             }
         }
+        if let Some(mark) = self.mark {
+            writeln!(f, "mark {}", mark.to_word())?;
+        }
         writeln!(f, "end")
     }
 }
@@ -112,6 +142,7 @@ mod tests {
         let at = |text: &str| vec![text.parse::<Address>().unwrap()];
         let folder = tempfile::tempdir().unwrap();
         let of = |origin| Remembered {
+            mark: None,
             filesystem: FilesystemId(7),
             lineage: 2,
             index: 30,

@@ -11,6 +11,28 @@ pub enum Address {
     Unix(PathBuf),
     /// `memory:name`: a listener in this process.
     Memory(String),
+    /// The leader, through the master at this address. It has no text form to parse.
+    Relayed(Box<Address>),
+}
+
+impl Address {
+    /// The leader, through the master at this address.
+    pub fn relayed(&self) -> Address {
+        Address::Relayed(Box::new(self.clone()))
+    }
+
+    /// Whether a link leads through another master.
+    pub fn is_relayed(&self) -> bool {
+        matches!(self, Address::Relayed(_))
+    }
+
+    /// The listener that this process connects to.
+    pub fn first_hop(&self) -> &Address {
+        match self {
+            Address::Relayed(relay) => relay,
+            direct => direct,
+        }
+    }
 }
 
 /// The text is not an address.
@@ -51,6 +73,7 @@ impl fmt::Display for Address {
             Address::Tcp(at) => f.write_str(at),
             Address::Unix(path) => write!(f, "unix:{}", path.display()),
             Address::Memory(name) => write!(f, "memory:{name}"),
+            Address::Relayed(relay) => write!(f, "the leader behind {relay}"),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Binds a TCP, Unix-socket or in-memory address and accepts links on it.
 
 use super::{address::Address, link::Link, memory::MemoryListener, tcp, unix::SocketFile};
+use crate::log::SignedMark;
 use crate::wire::{
     admission::{Admission, Caller},
     handshake::ServiceKind,
@@ -70,6 +71,7 @@ impl Listener {
                 let socket = SocketFile::bind(path).await;
                 socket.map(|socket| (Bound::Unix(socket), address.clone()))
             }
+            Address::Relayed(_) => Err(io::ErrorKind::Unsupported.into()),
             Address::Memory(name) => {
                 MemoryListener::bind(name).map(|names| (Bound::Memory(names), address.clone()))
             }
@@ -124,6 +126,15 @@ impl Listener {
     /// Calls `note` with the peer's address and the cause of each refusal.
     pub fn on_refusal(mut self, note: impl Fn(&str, &str) + Send + Sync + 'static) -> Listener {
         self.admission.on_refusal = Some(Arc::new(note));
+        self
+    }
+
+    /// Gives these marks to any host that inquires, such as a master whose authority has ended.
+    pub fn posting(
+        mut self,
+        notices: impl Fn() -> Vec<SignedMark> + Send + Sync + 'static,
+    ) -> Listener {
+        self.admission.notices = Some(Arc::new(notices));
         self
     }
 

@@ -1,8 +1,10 @@
 //! Groups of masters: failovers, changes of the members, and the loss of a majority.
 
 mod failover;
+mod halves;
 mod machines;
 mod members;
+mod past;
 mod private;
 mod upgrade;
 

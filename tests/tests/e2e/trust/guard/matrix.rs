@@ -42,7 +42,7 @@ macro_rules! services {
         async fn send_all(link: Link, service: ServiceKind) -> Calls<String> {
             match service {
                 $(ServiceKind::$kind => send::<_, $reply>(link, $calls).await,)+
-                ServiceKind::Consensus | ServiceKind::Locator => unreachable!("every master serves these"),
+                ServiceKind::Consensus | ServiceKind::Locator | ServiceKind::Relay => unreachable!("every master serves these"),
             }
         }
     };

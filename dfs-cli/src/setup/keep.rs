@@ -1,0 +1,52 @@
+//! `dfs master keep`: continues from this machine's master, after a rollback has stopped the group.
+
+use super::site::Installation;
+use crate::{
+    admin::leader,
+    failure::{Failure, machine},
+    keyring::keyring,
+    launch::program,
+    text::print,
+};
+use std::io::Write;
+
+/// Stops the master, makes it the only one, and starts it. The other masters then join it anew.
+pub(crate) async fn run(out: &mut dyn Write) -> Result<(), Failure> {
+    let site = Installation::open(&[])?;
+    let (master, decline) = (&site.master, |why: &str| {
+        Err(Failure::Declined(why.to_owned()))
+    });
+    if !master.daemon.runs() {
+        return decline(
+            "no master of `dfs init` or `dfs join` runs on this machine: start it. Any other master needs a stop, \
+             `dfs-master recover --alone --data FOLDER`, and a start",
+        );
+    }
+    if !leader::findings(keyring(), &site.master_socket())
+        .await
+        .is_set_back
+    {
+        return decline(
+            "this machine's master reports no rollback, so nothing was changed; see `dfs status`",
+        );
+    }
+    let mut recovery = program("dfs-master");
+    recovery
+        .args(["recover", "--alone", "--data"])
+        .arg(&master.data[0]);
+    if let Some(folder) = master.settings.get("authority") {
+        recovery.args(["--authority-folder", &folder]);
+    }
+    master.daemon.stop().await?;
+    let recovered = recovery.output();
+    master.daemon.start().await?;
+    let recovered = recovered.map_err(machine("run dfs-master"))?;
+    if !recovered.status.success() {
+        return decline(String::from_utf8_lossy(&recovered.stderr).trim());
+    }
+    print(
+        out,
+        "The file system continues from this machine's state. The running masters join it by themselves.\n\
+         Reboot the machines that were put back, and then run: sudo dfs check",
+    )
+}

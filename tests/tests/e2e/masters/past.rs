@@ -1,0 +1,142 @@
+//! Masters return from images, as clones, or after their revocation (M8, M16).
+
+use super::{kill, start, three_lines, until_whole};
+use dfs_tests::cluster::{Machine, Machines};
+
+const DAEMONS: [&str; 3] = ["master", "minion", "mount"];
+const WRITE: &str = "seq 100000 > mnt/dfs/later; sync mnt/dfs/later";
+const READ: &str = "seq 100000 | cmp - mnt/dfs/later";
+
+fn cut_power(machines: &[&Machine]) {
+    for daemon in DAEMONS {
+        machines.iter().for_each(|one| kill(one, daemon));
+    }
+}
+
+fn boot(machines: &[&Machine]) {
+    for daemon in DAEMONS {
+        machines.iter().for_each(|one| start(one, daemon));
+    }
+}
+
+/// Builds a group, takes images of its machines while they are off, and then writes a file.
+fn imaged(all: [&Machine; 3]) {
+    three_lines(all);
+    all.iter()
+        .for_each(|one| one.until("grep ^mark var/lib/dfs/master/masters"));
+    cut_power(&all);
+    all.iter()
+        .for_each(|one| _ = one.ok("cp -a --sparse=always var/lib/dfs image"));
+    boot(&all);
+    until_whole(all[0]);
+    all[0].until(&format!("dfs ls mnt/dfs; {WRITE}"));
+    for folder in ["master", "minion"] {
+        // The second new mark is from after the write.
+        for _ in 0..2 {
+            all[0].ok(&format!(
+                "cp var/lib/dfs/{folder}/masters saved; sync $(mktemp -p mnt/dfs)"
+            ));
+            all[0].until(&format!("! cmp saved var/lib/dfs/{folder}/masters"));
+        }
+    }
+}
+
+fn put_back(machine: &Machine, folder: &str) {
+    machine.ok(&format!(
+        "rm -r var/lib/dfs/{folder}; cp -a --sparse=always image/{folder} var/lib/dfs/{folder}"
+    ));
+}
+
+fn until_stopped(machine: &Machine, words: &str) {
+    machine.until(&format!(
+        "if dfs status &> said; then exit 1; fi; cat said; grep '{words}' said"
+    ));
+}
+
+mod waiting_as_root {
+    use super::*;
+
+    #[test]
+    fn a_restored_majority_stops_and_one_command_keeps_the_newer_state() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        imaged([&a, &b, &c]);
+        a.fails("dfs master keep", "no rollback");
+        cut_power(&[&a, &b, &c]);
+        [&b, &c].iter().for_each(|one| put_back(one, ""));
+        boot(&[&b, &c]);
+        b.until("dfs ls mnt/dfs; seq 2 100001 > mnt/dfs/stale; sync mnt/dfs/stale");
+        boot(&[&a]);
+        for one in [&a, &b, &c] {
+            until_stopped(one, "run on a: sudo dfs master keep");
+        }
+        a.ok("sudo dfs master keep");
+        until_whole(&b);
+        [&a, &b, &c].iter().for_each(|one| one.until(READ));
+        b.ok("test -s var/lib/dfs/master/former/tables/tables.mdb; test ! -e mnt/dfs/stale");
+        // An image from before the recovery needs no command.
+        kill(&c, "master");
+        put_back(&c, "master");
+        start(&c, "master");
+        c.until("grep 'predates a recovery' var/log/dfs/master.log");
+        until_whole(&a);
+        a.until("dfs check");
+    }
+
+    #[test]
+    fn a_restarted_minion_holds_back_restored_masters_until_the_intact_one_returns() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        imaged([&a, &b, &c]);
+        cut_power(&[&a, &b, &c]);
+        [&b, &c].iter().for_each(|one| put_back(one, ""));
+        start(&a, "minion");
+        boot(&[&b, &c]);
+        until_stopped(
+            &b,
+            &format!(
+                "lacks changes that a mount or minion on {}",
+                a.host().address()
+            ),
+        );
+        start(&a, "master");
+        until_whole(&b);
+        b.until(READ);
+    }
+
+    #[test]
+    fn a_clone_is_named_and_gets_no_vote_while_its_original_restarts() {
+        let (_machines, [a, b, c, d]) = Machines::named(["a", "b", "c", "d"]);
+        imaged([&a, &b, &c]);
+        a.ok("dfs master lead a");
+        let members = "dfs master list | grep -o '[0-9]*  *dfs .*'";
+        let before = a.ok(members);
+        d.ok("mkdir -p var/{lib,log/dfs} run/dfs; cp -a ../c/image var/lib/dfs; cp -a ../c/etc .; sed -i s,/c/,/d/,g etc/dfs/*");
+        start(&d, "master");
+        a.until(&format!(
+            "dfs status | grep 'A clone of master c runs at {}'",
+            d.host().address()
+        ));
+        kill(&c, "master");
+        a.until("dfs status | grep 'c is silent for 1[0-9] s'");
+        start(&c, "master");
+        until_whole(&a);
+        assert_eq!(a.ok(members), before);
+    }
+
+    #[test]
+    fn the_old_majority_stops_although_its_authority_was_replaced() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        cut_power(&[&b, &c]);
+        kill(&a, "master");
+        a.ok("dfs-master recover --alone --data $PWD/var/lib/dfs/master");
+        start(&a, "master");
+        a.ok("echo text | dd of=mnt/dfs/alone conv=fsync; dfs revoke b; dfs revoke c");
+        kill(&a, "master");
+        start(&a, "master");
+        a.until("dfs master list");
+        boot(&[&b, &c]);
+        for old in [&b, &c] {
+            old.until("test -e var/lib/dfs/master/replaced");
+        }
+    }
+}
