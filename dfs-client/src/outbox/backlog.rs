@@ -5,6 +5,7 @@
 
 use super::entry::{Entry, Places, Unsent};
 use dfs_host::journal::{Journal, Recorded};
+use dfs_proto::{change::Change, error::FsError};
 use dfs_proto::{
     id::{InodeId, SessionId},
     session::late::Place,
@@ -35,6 +36,8 @@ struct State {
     /// The session that was interrupted first since the last collection.
     origin: Option<SessionId>,
     stalls_at: Option<Instant>,
+    /// The lack of space for which calls pass the entries.
+    shortage: Option<FsError>,
 }
 
 /// Lock order: after the window and the files.
@@ -173,6 +176,7 @@ impl Backlog {
     /// Removes the first `count` entries. If some were `set_aside`, so is the rest of their session.
     pub(crate) fn remove(&self, count: usize, set_aside: Option<SessionId>) {
         self.update(|state| {
+            state.shortage = None;
             state.unsent.entries.drain(..count);
             state.records.0.drain(..count);
             self.void(state, |entry| Some(entry.origin) == set_aside);
@@ -189,6 +193,40 @@ impl Backlog {
                 .into_iter()
                 .for_each(|inode| _ = state.affected.remove(&inode))
         });
+    }
+
+    /// Records the lack of space that holds up the entries, or its end.
+    pub(crate) fn note_shortage(&self, shortage: Option<FsError>) {
+        self.state.lock().shortage = shortage;
+    }
+
+    /// Refuses a change of these inodes that would set aside entries which only wait for space. Removals
+    /// and truncations pass, because they make space.
+    pub(crate) fn check_shortage(
+        &self,
+        change: &Change,
+        modified: &[InodeId],
+    ) -> Result<(), FsError> {
+        let state = self.state.lock();
+        let Some(shortage) = &state.shortage else {
+            return Ok(());
+        };
+        let (places, stamped) = (&state.unsent.places.0, state.unsent.inodes());
+        let alters_ancestor = match change {
+            Change::Unlink { .. } | Change::Rmdir { .. } | Change::Remove { .. } => return Ok(()),
+            Change::SetAttr { set, .. } if set.size.is_some() => return Ok(()),
+            Change::SetAttr { inode, .. }
+            | Change::SetXattr { inode, .. }
+            | Change::RemoveXattr { inode, .. } => places.contains_key(inode),
+            Change::Rename { parent, name, .. } => places
+                .values()
+                .any(|place| (&place.parent, &place.name) == (parent, name)),
+            _ => false,
+        };
+        match alters_ancestor || modified.iter().any(|inode| stamped.contains(inode)) {
+            true => Err(shortage.clone()),
+            false => Ok(()),
+        }
     }
 
     /// Waits until a condition of the backlog holds.

@@ -142,6 +142,9 @@ impl Master {
         }
         if changes_names(change) {
             self.lost.check_program(change)?;
+            if self.backlog.is_pending() {
+                self.backlog.check_shortage(change, &modified_by(change))?;
+            }
         }
         let (stamp, after) = (self.lease.stamp(), self.settings.operation_timeout);
         let Ok(taken) = timeout(after, session.tickets.take(releases_lease(change))).await else {

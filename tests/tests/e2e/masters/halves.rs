@@ -50,7 +50,7 @@ mod as_root {
     fn machines_that_each_miss_another_master_work_through_relays() {
         let (_machines, [a, b, c, d]) = Machines::named(["a", "b", "c", "d"]);
         three_lines([&a, &b, &c]);
-        d.ok(&a.ok("dfs master lead a > /dev/null; dfs invite client"));
+        d.ok(&a.ok("chmod 777 mnt/dfs; dfs master lead a > /dev/null; dfs invite client"));
         let stalls = under_load([&a, &c, &d], 0, || {
             c.host().lose(a.host());
             d.host().lose(b.host());

@@ -274,7 +274,7 @@ mod waiting {
         });
         let old = cluster.path().join("old");
         fs::write(&old, "old").expect("is written");
-        let [_, theirs] = close_unsent(&cluster);
+        let [ours, theirs] = close_unsent(&cluster);
         // The minions are frozen, so this moves the file to the backlog.
         fs::read_dir(theirs.with_file_name(""))
             .expect("opens")
@@ -291,6 +291,13 @@ mod waiting {
             assert!(!cluster.path().join("absent").exists());
         }
         fs::remove_file(old).expect("is removed");
+        // After the wait for space, these changes would set the file aside.
+        let folder = ours.parent().expect("has one");
+        let changes = [
+            fs::set_permissions(folder, std::os::unix::fs::PermissionsExt::from_mode(0o700)),
+            fs::rename(folder, folder.with_extension("moved")),
+        ];
+        assert!(changes.iter().all(Result::is_err), "{changes:?}");
         shell::ok(&format!("rm {ballasts}"));
         await_content(&theirs);
         cluster.end();
