@@ -84,6 +84,13 @@ impl Admin {
             admin = Admin::of(named).await?;
             answers = questions(&admin).await;
         }
+        // A link that drops large packets opens, but carries no answer. A nearer master may know that.
+        if let (Err(Failure::Unreachable { why, .. }), [nearest, ..], None) =
+            (&mut answers, &admin.masters.addresses[..], &admin.relayed)
+            && *nearest != admin.address
+        {
+            *why += &leader::alarms(keyring(), nearest).await;
+        }
         Ok((admin, answers?))
     }
 

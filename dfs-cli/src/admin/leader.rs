@@ -141,8 +141,8 @@ impl Search<'_> {
         let errors: Vec<_> = self.errors.iter().map(DialError::to_string).collect();
         let mut why = errors.join("; ");
         let alarms = match &self.follower {
-            Some(follower) => findings(self.keyring, follower).await.alarms,
-            None => Vec::new(),
+            Some(follower) => alarms(self.keyring, follower).await,
+            None => String::new(),
         };
         if alarms.is_empty() && self.errors.iter().any(DialError::is_refusal) {
             return Failure::Untrusted(why);
@@ -161,13 +161,7 @@ impl Search<'_> {
                 None => format!("{NO_LEADER}: {why}"),
             };
         }
-        for alarm in alarms {
-            why += &format!(
-                "{ALARM}  {}\n       {}",
-                printable(alarm.what.as_bytes()),
-                printable(alarm.remedy.as_bytes())
-            );
-        }
+        why += &alarms;
         let asked = masters.because.clone();
         Failure::Unreachable { why, asked }
     }
@@ -199,6 +193,20 @@ pub(crate) async fn findings(keyring: &Keyring, master: &Address) -> Findings {
         Ok(dialed) => wire::findings(dialed, DESCRIBE_TIMEOUT).await,
         Err(_) => Findings::default(),
     }
+}
+
+/// The alarms of [`findings`], as further lines of a failure.
+pub(crate) async fn alarms(keyring: &Keyring, master: &Address) -> String {
+    let alarms = findings(keyring, master).await.alarms.into_iter();
+    alarms
+        .map(|one| {
+            format!(
+                "{ALARM}  {}\n       {}",
+                printable(one.what.as_bytes()),
+                printable(one.remedy.as_bytes())
+            )
+        })
+        .collect()
 }
 
 /// Says how many voters answer, and what further losses would mean.

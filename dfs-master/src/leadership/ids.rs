@@ -13,6 +13,8 @@ use std::{
 
 /// Inode ids in one reservation. A reservation costs one sync; a restart skips its unused rest.
 const BATCH: u64 = 1 << 16;
+/// The fewest reservations that a leader leaves out if it may be from the past.
+const SKIPPED_MIN: u64 = 64;
 /// The end of the small inode ids. FUSE uses this value for an unknown inode.
 const SMALL_END: u64 = 0xffff_ffff;
 
@@ -45,13 +47,21 @@ impl Ids {
     }
 
     /// Starts the counters at a `random` place. After a rollback two histories have the same epoch,
-    /// and a block or session of one must not pass for one of the other.
+    /// and an id of one must not pass for one of the other.
     pub fn scattered(self, random: u64) -> Ids {
         Ids {
+            inodes: AtomicU64::new(1 + (random >> 26)),
             blocks: AtomicU64::new(1 + (random >> 26)),
             sessions: AtomicU64::new(1 + (random >> 44)),
             ..self
         }
+    }
+
+    /// Leaves out a `random` number of reservations, which another history may have used.
+    pub fn skip_small(&self, random: u64) {
+        let mut small = self.small.lock();
+        let next = SMALL_END.min(small.end + BATCH * (SKIPPED_MIN + random % SKIPPED_MIN));
+        *small = next..next;
     }
 
     /// This leader's epoch.

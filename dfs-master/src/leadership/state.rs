@@ -55,6 +55,17 @@ impl Leadership {
     ) -> Result<Leadership, FsError> {
         let reader = host.group.reader();
         let ids = Ids::of(epoch, reader.reserved_inodes()?);
+        // A voter that this process has never met may have a newer history (M16).
+        let (peers, met) = (&host.group.peers, host.group.peers.all());
+        if host
+            .group
+            .membership()
+            .voters
+            .iter()
+            .any(|id| *id != peers.member && !met.contains_key(id))
+        {
+            ids.skip_small(peers.process);
+        }
         Ok(Leadership {
             ids: if host.group.is_shared() {
                 ids.scattered(host.group.peers.process)

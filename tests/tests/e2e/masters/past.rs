@@ -65,13 +65,21 @@ mod waiting_as_root {
         [&b, &c].iter().for_each(|one| put_back(one, ""));
         boot(&[&b, &c]);
         b.until("dfs ls mnt/dfs; seq 2 100001 > mnt/dfs/stale; sync mnt/dfs/stale");
-        boot(&[&a]);
+        let stale = b.ok("stat -c %i mnt/dfs/stale");
+        start(&a, "master");
+        start(&a, "minion");
         for one in [&a, &b, &c] {
             until_stopped(one, "run on a: sudo dfs master keep");
         }
         a.ok("sudo dfs master keep");
+        start(&a, "mount");
         until_whole(&b);
         [&a, &b, &c].iter().for_each(|one| one.until(READ));
+        assert!(
+            !a.ok("find mnt/dfs -printf '%i\\n'")
+                .lines()
+                .any(|inode| inode == stale.trim())
+        );
         b.ok("test -s var/lib/dfs/master/former/tables/tables.mdb; test ! -e mnt/dfs/stale");
         // An image from before the recovery needs no command.
         kill(&c, "master");
@@ -116,7 +124,7 @@ mod waiting_as_root {
             d.host().address()
         ));
         kill(&c, "master");
-        a.until("dfs status | grep 'c is silent for 1[0-9] s'");
+        a.until("dfs status | grep 'c is silent for 1[0-9][.]'");
         start(&c, "master");
         until_whole(&a);
         assert_eq!(a.ok(members), before);
