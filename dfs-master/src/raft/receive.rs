@@ -290,7 +290,8 @@ impl Group {
             return Ok(());
         }
         let installed = self.reopen_with(Some((last, written.file))).await;
-        let _ = self.disk.remove(IMAGE);
+        let disk = Arc::clone(&self.disk);
+        let _ = threads::blocking(move || disk.remove(IMAGE)).await;
         installed.map_err(later)
     }
 }

@@ -6,12 +6,15 @@ use dfs_tests::{cluster::Machines, shell};
 /// The last build with one master whose protocol is still supported.
 const EARLIER: &str = "4455e92";
 
-/// The folder of its programs: `DFS_EARLIER_BIN`, or else a build.
-fn earlier_programs() -> String {
-    std::env::var("DFS_EARLIER_BIN").unwrap_or_else(|_| {
-        let folder = format!("{}/{EARLIER}", env!("CARGO_TARGET_TMPDIR"));
+/// The first release with groups of masters.
+const FIRST_GROUP: &str = "a0225a8";
+
+/// The folder of a commit's programs: the one in this environment variable, or else a build.
+fn programs(commit: &str, variable: &str) -> String {
+    std::env::var(variable).unwrap_or_else(|_| {
+        let folder = format!("{}/{commit}", env!("CARGO_TARGET_TMPDIR"));
         let building = shell::start(&format!(
-            "mkdir -p '{folder}'; git -C '{}/..' archive {EARLIER} | tar -C '{folder}' -x; cd '{folder}'
+            "mkdir -p '{folder}'; git -C '{}/..' archive {commit} | tar -C '{folder}' -x; cd '{folder}'
              cargo build --quiet --locked --bins --target-dir target -p=dfs-{{master,minion,fuse,cli}}",
             env!("CARGO_MANIFEST_DIR")
         ));
@@ -25,8 +28,52 @@ mod as_root {
 
     #[test]
     #[ignore = "needs a build of an earlier commit"]
+    fn a_group_is_upgraded_under_load_without_a_remount() {
+        let earlier = programs(FIRST_GROUP, "DFS_FIRST_GROUP_BIN");
+        let (_machines, all) = Machines::named(["alpha", "beta", "gamma"]);
+        let installed = |script: &str| {
+            format!(
+                "mkdir bin; cp '{earlier}'/dfs{{,-master,-minion,-fuse}} bin; PATH=$PWD/bin:$PATH DFS_BIN=$PWD/bin; {script}"
+            )
+        };
+        let said = all[0].ok(&installed("dfs init"));
+        for (line, machine) in said
+            .lines()
+            .filter(|line| line.starts_with("  sudo dfs join"))
+            .zip(&all[1..])
+        {
+            machine.ok(&installed(line));
+        }
+        until_whole(&all[0]);
+        under_load(all.each_ref(), 0, || {
+            for (machine, name) in all.iter().zip(["alpha", "beta", "gamma"]) {
+                machine.fails(
+                    "cat var/lib/dfs/master/masters; grep ^mark var/lib/dfs/master/masters",
+                    "lineage",
+                );
+                for daemon in ["master", "minion"] {
+                    kill(machine, daemon);
+                    start(machine, daemon);
+                }
+                until_whole(machine);
+                machine.ok("cp --remove-destination $DFS_BIN/dfs{,-fuse} bin; dfs reload mnt/dfs");
+                machine.ok(&format!("dfs master lead {name}"));
+                machine.until("dfs status --check");
+            }
+            all[0].until("grep ^mark var/lib/dfs/identity/client/masters");
+        });
+        all[1].ok("dfs check; test ! -e mnt/dfs/dfs-conflicts");
+    }
+
+    #[test]
+    #[ignore = "needs a build of an earlier commit"]
     fn a_cluster_with_one_master_is_upgraded_and_grows_under_load() {
-        let earlier = |script: &str| format!("PATH='{}':$PATH; {script}", earlier_programs());
+        let earlier = |script: &str| {
+            format!(
+                "PATH='{}':$PATH; {script}",
+                programs(EARLIER, "DFS_EARLIER_BIN")
+            )
+        };
         let (_machines, [alpha, beta, gamma]) = Machines::named(["alpha", "beta", "gamma"]);
         alpha.ok(&earlier("dfs init"));
         for machine in [&beta, &gamma] {
