@@ -88,7 +88,13 @@ impl Appender {
 
     async fn append_all(&self, append: &Append, deadline: Instant) -> Result<Appended, BlockError> {
         let (block, here) = self.accept(append, deadline).await?;
-        let here = block.settled(here);
+        // A slow disk delays the reply, which slows the writer, but never until the writer's timeout.
+        let latest = deadline - deadline.duration_since(Instant::now()) * 2 / 5;
+        let here = async {
+            let written = block.settled(here).await?;
+            let _ = timeout_at(latest, block.wait_for_disk(written.length)).await;
+            Ok(written)
+        };
         let (here, next) = tokio::try_join!(here, self.forward(append, deadline))?;
         Ok(match next {
             None => Appended {

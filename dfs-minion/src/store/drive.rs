@@ -3,7 +3,7 @@
 //! A drive that fails a read, write or sync, or disappears, stays out of service until the process
 //! restarts. The kernel may have dropped unwritten pages, so a retry could falsely succeed.
 
-use super::threads::DiskThreads;
+use super::{burst::Burst, threads::DiskThreads};
 use crate::marker::{self, MarkerError};
 use dfs_host::disk::{Disk, DiskSpace, is_scarce};
 use dfs_proto::id::DiskId;
@@ -34,6 +34,7 @@ pub(crate) struct Drive {
     pub(crate) disk: Arc<dyn Disk>,
     /// The thread pool for blocking I/O.
     pub(crate) threads: DiskThreads,
+    pub(super) burst: Burst,
     /// Total size of the block files.
     used: AtomicU64,
     /// The number of blocks.
@@ -94,6 +95,7 @@ impl Drive {
             path,
             disk,
             threads,
+            burst: Burst::new(),
             used: AtomicU64::new(0),
             blocks: AtomicU64::new(0),
             reserve: reserve.unwrap_or_else(|| (space.total / 50).clamp(16 << 20, 1 << 30)),

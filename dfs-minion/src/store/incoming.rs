@@ -54,7 +54,11 @@ impl Store {
         let block = copy.id;
         let header = self.header(block, session)?;
         match copy.accept(session, &header, pieces, bytes, false)? {
-            Accepted::Queued(pending) => copy.settled(pending).await.map(drop),
+            Accepted::Queued(pending) => {
+                let written = copy.settled(pending).await?;
+                copy.wait_for_disk(written.length).await;
+                Ok(())
+            }
             Accepted::Early { length } => Err(BlockError::Gap { block, length }),
             Accepted::Repeat { accepted } => Err(BlockError::Conflict {
                 block,

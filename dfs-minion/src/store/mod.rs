@@ -3,6 +3,7 @@
 //! [`Store`] is the facade and maps blocks to drives. Each block holds its own state.
 
 mod block;
+mod burst;
 mod catalog;
 mod drive;
 mod holes;

@@ -7,6 +7,7 @@
 
 use super::{
     block::{Answer, Block, Pending, Phase, Reach, State, SyncWaiter, Write},
+    burst::BURST_BYTES_MAX,
     drive::{BLOCKS, is_full},
 };
 use crate::format::{BlockHeader, PIECE_HEADER_BYTES, PIECES_MAX, PieceHeader};
@@ -14,14 +15,10 @@ use bytes::Bytes;
 use dfs_host::disk::{DiskFile, is_scarce};
 use dfs_proto::{block::Piece, error::BlockError, id::SessionId};
 use std::{io, sync::Arc};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 /// Maximum payload bytes per disk write. The last append may exceed the limit.
 const BATCH_BYTES: usize = 4 << 20;
-
-/// Unsynced payload bytes that trigger an automatic sync. This shortens later syncs and bounds
-/// dirty pages.
-const SYNC_BEHIND_BYTES: u32 = if cfg!(test) { 24 << 10 } else { 16 << 20 };
 
 /// Zero padding written after a small synced append. Later appends overwrite written disk blocks,
 /// so their syncs need no journal commit (0.11 ms instead of 0.21 on ext4). Recovery truncates the
@@ -190,6 +187,15 @@ impl Block {
         Ok(pending)
     }
 
+    /// Waits until at most two bursts below `end` are unsynced. Has no deadline of its own.
+    pub(crate) async fn wait_for_disk(self: &Arc<Self>, end: u32) {
+        let due = end.saturating_sub(2 * self.drive.burst.bytes());
+        if let Ok(pending) = self.sync_to(due) {
+            // The next append or sync reports a failure.
+            let _ = pending.await;
+        }
+    }
+
     /// The write job: writes batches until the queue is empty.
     fn write_queued(self: &Arc<Self>, header: &BlockHeader) {
         loop {
@@ -353,7 +359,7 @@ impl Block {
                 answer_with(write.answer, Ok(state.reach()));
             }
         }
-        let behind = state.length - state.synced >= SYNC_BEHIND_BYTES;
+        let behind = state.length - state.synced >= self.drive.burst.bytes();
         let wanted = behind || !tail.waiters.is_empty();
         let sync = wanted && !std::mem::replace(&mut tail.syncing, true);
         let next = match (sync, tail.queue.is_empty()) {
@@ -419,6 +425,7 @@ impl Block {
     /// The sync job: runs group syncs until no waiter remains.
     fn sync_waiting(&self) {
         while let Some(group) = self.next_sync() {
+            let began = Instant::now();
             let synced = group.file.sync().and_then(|()| {
                 if group.named {
                     Ok(())
@@ -430,6 +437,7 @@ impl Block {
                 self.drive.fail(&format!("a sync failed: {error}"));
                 return self.sync_failed();
             }
+            self.drive.burst.record(group.bytes, began.elapsed());
             if let Some((from, to)) = group.evict {
                 group.file.forget_cached(from, to - from);
             }
@@ -442,18 +450,20 @@ impl Block {
         let (length, synced) = (state.length, state.synced);
         let tail = state.tail.as_mut()?;
         let waited_for = tail.waiters.iter().any(|waiter| waiter.end <= length);
-        let behind = length - synced >= SYNC_BEHIND_BYTES && tail.broken.is_none();
+        let behind = length - synced >= self.drive.burst.bytes() && tail.broken.is_none();
         match &tail.file {
             Some(file) if waited_for || behind => {
                 // Evict streamed writes from the page cache, where they would displace data being
                 // read.
                 let end = tail.index.position_end();
-                let evict = behind.then_some((tail.forgotten, end));
+                let is_stream = behind && length >= BURST_BYTES_MAX;
+                let evict = is_stream.then_some((tail.forgotten, end));
                 tail.forgotten = evict.map_or(tail.forgotten, |(_, to)| to);
                 Some(SyncGroup {
                     file: Arc::clone(file),
                     named: tail.named,
                     target: length,
+                    bytes: length - synced,
                     evict,
                 })
             }
@@ -546,6 +556,8 @@ struct SyncGroup {
     named: bool,
     /// The synced payload length on completion.
     target: u32,
+    /// The payload bytes that become durable.
+    bytes: u32,
     /// The file range to evict from the page cache afterwards.
     evict: Option<(u64, u64)>,
 }

@@ -458,3 +458,21 @@ async fn a_minion_of_another_file_system_stops_with_an_error() {
     stop.cancel();
     cluster.all.cancel();
 }
+
+#[tokio::test]
+async fn a_slow_disk_delays_a_stream_without_failing_it() {
+    let cluster = Cluster::start("slow-disk").await;
+    let head = cluster.client(0).await;
+    let bytes = content(BLOCK, 0, 1 << 20);
+    let append = |number: u32| append_of(BLOCK, number << 20, bytes.clone(), PIECE_BYTES, &[]);
+    cluster.disks[0].hold_syncs(true);
+    let mut last = None;
+    for number in 0..5 {
+        let began = Instant::now();
+        last = Some((send(&head, append(number)).await, began.elapsed()));
+    }
+    cluster.disks[0].hold_syncs(false);
+    let (reply, took) = last.expect("five were sent");
+    assert_eq!(reply.expect("is acknowledged").length, 5 << 20);
+    assert!(took > Duration::from_millis(append(0).timeout_ms.into()) / 2);
+}
