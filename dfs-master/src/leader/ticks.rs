@@ -86,7 +86,7 @@ impl Ticks {
             snapshots,
             ..
         } = leader;
-        note("disk space check", watch_disk(space));
+        note("disk space check", watch_disk(space).await);
         review_grants(space, now);
         // Only a death restarts the survey, or occasional missed heartbeats could keep it from finishing.
         for dead in minions.update_liveness(now) {

@@ -157,8 +157,10 @@ impl Upkeep {
                 none.insert(Reserve::open(&*host.disk, host.settings.reserve).map_err(unavailable)?)
             }
         };
-        let watched = reserve.watch(&*host.disk).map_err(unavailable);
+        let measured = reserve.measure(&*host.disk);
         member.is_full.store(reserve.is_full(), Ordering::Relaxed);
+        let resized = reserve.resized(&host.disk).await;
+        let watched = measured.and(resized.map(|held| reserve.set_held(held)));
         if now >= self.checkpointed + CHECKPOINT_INTERVAL {
             self.checkpointed = now;
             host.group.checkpoint().await.map_err(unavailable)?;
@@ -176,6 +178,6 @@ impl Upkeep {
             _ if host.group.election_timeout().is_some() => member.secrets.follow(host).await?,
             _ => {}
         }
-        watched
+        watched.map_err(unavailable)
     }
 }

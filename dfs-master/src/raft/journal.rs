@@ -337,9 +337,11 @@ impl Shared {
         if !due {
             let rest = if state.dirty { GROUP_WAIT } else { REST };
             if rested && !std::mem::replace(&mut state.marked, true) {
+                state.busy_since = Some(Instant::now());
                 drop(state);
                 // A failure wakes the next step.
                 let _ = self.on(&mut self.log.lock(), Log::mark);
+                self.state.lock().busy_since = None;
             }
             return Rest::For(rest);
         }

@@ -115,12 +115,13 @@ impl RaftLogStorage<TypeConfig> for Store {
     type LogReader = Store;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        self.shared.journal.with(|log| {
+        let state = self.shared.journal.with_free(|log| {
             Ok(LogState {
                 last_purged_log_id: log.purged().map(entry_id),
                 last_log_id: log.last().map(entry_id),
             })
-        })
+        });
+        state.await
     }
 
     async fn get_log_reader(&mut self) -> Store {

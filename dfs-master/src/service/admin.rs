@@ -1,6 +1,6 @@
 //! The master's admin RPC service, called by the `dfs` command.
 
-use super::alarms::{Health, alarms};
+use super::alarms::{Health, alarms, of_hanging_disk};
 use crate::machines::{self, absence, duties};
 use crate::{
     activity::overview,
@@ -159,7 +159,11 @@ impl AdminService {
             .minions
             .iter()
             .filter(|one| one.liveness == Liveness::Alive && !health.away.contains(&one.host));
-        all.extend(present.filter_map(|one| reach_alarm(&reach, "the leader", one)));
+        for one in present {
+            all.extend(reach_alarm(&reach, "the leader", one));
+            let hangs_for = leader.repair.jobs.lock().orders.hangs_for(one.minion);
+            all.extend(hangs_for.and_then(|time| of_hanging_disk(one, millis(time))));
+        }
         all.extend(leader.conflicts_alarm());
         all.extend(requests::alarm(&leader.snapshots)?);
         all.extend(duties::alarms(leader));

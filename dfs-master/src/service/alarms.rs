@@ -1,7 +1,6 @@
 //! Derives the alarms of `dfs status` from the leader's state. Pure.
 
-use dfs_host::report::count;
-use dfs_host::report::is_full;
+use dfs_host::report::{count, is_full, span};
 use dfs_proto::{
     block::Copies,
     id::MinionId,
@@ -200,6 +199,17 @@ _ if is_away => {}
             None => {}
         }
     }
+}
+
+/// The alarm about a minion that sends heartbeats, but does not finish a seal.
+pub(super) fn of_hanging_disk(minion: &MinionStatus, waited_ms: u64) -> Option<Alarm> {
+    let in_service = minion.disks.iter().filter(|disk| disk.failed.is_none());
+    let paths = Vec::from_iter(in_service.map(|disk| &*disk.path)).join(" or ");
+    let (number, host, waited) = (minion.minion, &minion.host, span(waited_ms));
+    let what =
+        format!("Disk {paths} of minion {number} on {host} has not finished a write for {waited}.");
+    let remedy = "Check that disk, and whether a backup has frozen its file system.";
+    (!paths.is_empty()).then(|| alarm(what, remedy))
 }
 
 fn of_blocks(health: &Health<'_>, alarms: &mut Vec<Alarm>) {

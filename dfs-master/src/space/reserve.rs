@@ -10,8 +10,8 @@
 //! `low` is the space that a log segment and a checkpoint may need together. Changes that free
 //! space still run in read-only mode, and may use the released reserve.
 
-use dfs_host::disk::Disk;
-use std::io;
+use dfs_host::{disk::Disk, threads};
+use std::{io, sync::Arc};
 
 const RESERVE: &str = "reserve";
 const MIB: u64 = 1 << 20;
@@ -58,9 +58,11 @@ pub(super) fn judge(free: u64, held: u64, full: u64, read_only: bool) -> Verdict
 }
 
 /// The reserve file.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Reserve {
     held: u64,
+    /// The size that the last measurement asks for.
+    wanted: u64,
     full: u64,
     read_only: bool,
     /// In a group, whether too few voters have space. That replaces `read_only`.
@@ -77,6 +79,7 @@ impl Reserve {
         };
         Ok(Reserve {
             held: held.min(full),
+            wanted: held.min(full),
             full,
             read_only: false,
             of_group: None,
@@ -105,19 +108,43 @@ impl Reserve {
 
     /// Measures the free space, then updates the mode and resizes the reserve. Blocks.
     pub fn watch(&mut self, disk: &dyn Disk) -> io::Result<()> {
-        let free = disk.space()?.free;
-        let verdict = judge(free, self.held, self.full, self.read_only);
-        self.read_only = verdict.read_only;
-        if verdict.reserve != self.held {
-            match self.resize(disk, verdict.reserve) {
-                Ok(()) => self.held = verdict.reserve,
-                Err(full) if full.kind() == io::ErrorKind::StorageFull => {
-                    self.resize(disk, self.held)?;
-                }
-                Err(other) => return Err(other),
-            }
-        }
+        self.measure(disk)?;
+        self.held = self.try_resize(disk)?;
         Ok(())
+    }
+
+    /// Measures the free space, and updates the mode. Writes nothing.
+    pub fn measure(&mut self, disk: &dyn Disk) -> io::Result<()> {
+        let verdict = judge(disk.space()?.free, self.held, self.full, self.read_only);
+        (self.read_only, self.wanted) = (verdict.read_only, verdict.reserve);
+        Ok(())
+    }
+
+    /// Resizes the file on another thread (M11). Returns the size for [`Reserve::set_held`].
+    pub async fn resized(self, disk: &Arc<dyn Disk>) -> io::Result<u64> {
+        if self.wanted == self.held {
+            return Ok(self.held);
+        }
+        let disk = Arc::clone(disk);
+        threads::blocking(move || self.try_resize(&*disk)).await?
+    }
+
+    /// Records the size of the file.
+    pub fn set_held(&mut self, bytes: u64) {
+        self.held = bytes;
+    }
+
+    /// Gives the file its wanted size if that fits, and returns its size.
+    fn try_resize(&self, disk: &dyn Disk) -> io::Result<u64> {
+        if self.wanted == self.held {
+            return Ok(self.held);
+        }
+        match self.resize(disk, self.wanted) {
+            Err(full) if full.kind() == io::ErrorKind::StorageFull => {
+                self.resize(disk, self.held).map(|()| self.held)
+            }
+            resized => resized.map(|()| self.wanted),
+        }
     }
 
     fn resize(&self, disk: &dyn Disk, bytes: u64) -> io::Result<()> {
@@ -137,7 +164,6 @@ impl Reserve {
 mod tests {
     use super::*;
     use dfs_host::disk::{DiskFile, SimulatedDisk};
-    use std::sync::Arc;
 
     #[test]
     fn a_full_disk_turns_read_only_and_comes_back() {

@@ -9,10 +9,22 @@ use dfs_proto::{error::FsError, service::MemberState, session::Event};
 use std::time::Duration;
 
 /// Resizes the reserve file, and switches read-only mode on or off.
-pub(crate) fn watch_disk(space: &SpaceState) -> Result<(), FsError> {
+pub(crate) async fn watch_disk(space: &SpaceState) -> Result<(), FsError> {
+    measure_disk(space)?;
+    let reserve = *space.reserve.lock();
+    let held = reserve.resized(&space.host.disk).await.map_err(of_disk)?;
+    space.reserve.lock().set_held(held);
+    Ok(())
+}
+
+fn of_disk(error: impl std::fmt::Display) -> FsError {
+    FsError::Unavailable(format!("the master's disk: {error}"))
+}
+
+fn measure_disk(space: &SpaceState) -> Result<(), FsError> {
     let mut reserve = space.reserve.lock();
     let before = reserve.read_only();
-    let watched = reserve.watch(&*space.host.disk);
+    let watched = reserve.measure(&*space.host.disk);
     let of_group = is_majority_full(space, reserve.is_full());
     reserve.set_of_group(of_group);
     let after = reserve.read_only();
@@ -30,12 +42,12 @@ pub(crate) fn watch_disk(space: &SpaceState) -> Result<(), FsError> {
         (true, false) => tracing::info!("the disk of the master has space again: writable"),
         _ => {}
     }
-    watched.map_err(|error| FsError::Unavailable(format!("the master's disk: {error}")))
+    watched.map_err(of_disk)
 }
 
 /// Whether the leader's disk is full while a majority has space, so that the leader is about to hand over.
 pub(crate) fn is_full_alone(space: &SpaceState) -> Result<bool, FsError> {
-    watch_disk(space)?;
+    measure_disk(space)?;
     let reserve = space.reserve.lock();
     Ok(reserve.is_full() && !reserve.read_only())
 }

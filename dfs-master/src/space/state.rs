@@ -35,8 +35,12 @@ impl SpaceState {
     pub(crate) fn open(minions: &Arc<Minions>) -> io::Result<SpaceState> {
         let host = &minions.host;
         let mut reserve = Reserve::open(&*host.disk, host.settings.reserve)?;
-        // Each tick retries this.
-        if let Err(error) = reserve.watch(&*host.disk) {
+        // Each tick retries this. A member leaves the writing to its first tick (M11).
+        let watched = match host.group.is_shared() {
+            true => reserve.measure(&*host.disk),
+            false => reserve.watch(&*host.disk),
+        };
+        if let Err(error) = watched {
             tracing::error!("cannot reserve space for deletes on a full disk: {error}");
         }
         Ok(SpaceState {

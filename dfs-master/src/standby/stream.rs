@@ -124,7 +124,7 @@ async fn next(
         }
         None => {
             let checkpointed = standby.reader.checkpointed().index;
-            let segment = group.segment_after(checkpointed).map_err(stopped)?;
+            let segment = group.segment_after(checkpointed).await.map_err(stopped)?;
             (Spot { segment, offset: 0 }, true)
         }
     };
@@ -166,7 +166,12 @@ async fn image(
     }
     let rows = standby.reader.image()?;
     let index = rows.position().index;
-    let oldest = standby.host.group.segment_after(index).map_err(stopped)?;
+    let oldest = standby
+        .host
+        .group
+        .segment_after(index)
+        .await
+        .map_err(stopped)?;
     let (recipient, at) = standby.outgoing.begin(Some(minion), rows, oldest, now)?;
     tracing::info!(%minion, index, "sending an image of the tables to a standby minion");
     standby.outgoing.part(recipient, at, now).await
@@ -211,6 +216,6 @@ async fn begin_backup(standby: &StandbyState) -> Result<(Recipient, StreamSpot),
     }
     let rows = standby.reader.image()?;
     let oldest = standby.host.group.segment_after(rows.position().index);
-    let oldest = oldest.map_err(stopped)?;
+    let oldest = oldest.await.map_err(stopped)?;
     standby.outgoing.begin(None, rows, oldest, standby.now())
 }

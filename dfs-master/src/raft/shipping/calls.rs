@@ -64,9 +64,12 @@ impl Group {
     }
 
     /// The segment of the log with the entry after `index`; the newest if there is none yet.
-    pub fn segment_after(&self, index: u64) -> Result<u32, GroupError> {
-        let found = self.shared.journal.with(|log| Ok(log.segment_after(index)));
-        found.map_err(stopped)
+    pub async fn segment_after(&self, index: u64) -> Result<u32, GroupError> {
+        let found = self
+            .shared
+            .journal
+            .with_free(move |log| Ok(log.segment_after(index)));
+        found.await.map_err(stopped)
     }
 
     /// Retains segments from `from` on for standby minions, up to 64 MiB.

@@ -23,7 +23,11 @@ use heed::{
     types::Bytes,
 };
 use std::{
-    fs,
+    fs, io,
+    os::{
+        fd::{AsRawFd, FromRawFd, OwnedFd},
+        unix::fs::symlink,
+    },
     path::{Path, PathBuf},
 };
 
@@ -77,9 +81,9 @@ fn damage(path: &Path, what: &str, error: &heed::Error) -> Damage {
             "{what} {file}: {error}; the file is damaged: restore the master's folder from a copy, \
              together with its log"
         )),
-        heed::Error::Io(io) if io.kind() == std::io::ErrorKind::StorageFull => Damage::Disk(
-            format!("{what} {file}: the disk is full; free space on it: nothing is lost"),
-        ),
+        heed::Error::Io(io) if io.kind() == io::ErrorKind::StorageFull => Damage::Disk(format!(
+            "{what} {file}: the disk is full; free space on it: nothing is lost"
+        )),
         _ => Damage::Disk(format!("{what} {file}: {error}")),
     }
 }
@@ -98,6 +102,41 @@ fn make_folder(folder: &Path) -> Result<(), Damage> {
 fn sync_folder(folder: &Path) -> Result<(), Damage> {
     let synced = fs::File::open(folder).and_then(|folder| folder.sync_all());
     synced.map_err(|error| Damage::Disk(format!("syncing {}: {error}", folder.display())))
+}
+
+/// A temporary link from the name of LMDB's lock file to a file in memory. Each reader writes to the
+/// mapped lock file, which would block on a frozen file system (M11).
+struct LockInMemory {
+    link: PathBuf,
+    _file: OwnedFd,
+}
+
+impl LockInMemory {
+    #[expect(unsafe_code, reason = "the standard library lacks memfd_create")]
+    fn link(folder: &Path) -> io::Result<LockInMemory> {
+        let link = folder.join(format!("{FILE}-lock"));
+        // A name that remains fails the link below.
+        let _ = fs::remove_file(&link);
+        // SAFETY: the name is a C string, and the new descriptor has no other owner.
+        let file = unsafe {
+            match libc::memfd_create(c"tables-lock".as_ptr(), libc::MFD_CLOEXEC) {
+                -1 => return Err(io::Error::last_os_error()),
+                descriptor => OwnedFd::from_raw_fd(descriptor),
+            }
+        };
+        // After a crash, a link through `self` would lead an earlier build to one of its own files.
+        let target = fs::canonicalize("/proc/self/fd")?.join(file.as_raw_fd().to_string());
+        fs::File::options().read(true).write(true).open(&target)?;
+        symlink(target, &link)?;
+        Ok(LockInMemory { link, _file: file })
+    }
+}
+
+impl Drop for LockInMemory {
+    fn drop(&mut self) {
+        // The next start removes a leftover.
+        let _ = fs::remove_file(&self.link);
+    }
 }
 
 /// Opens the file with a map of `map_bytes`.
@@ -121,7 +160,7 @@ fn open_fitting(path: &Path, map_bytes: usize) -> Result<Env<WithoutTls>, heed::
     loop {
         match open_env(path, bytes) {
             Err(heed::Error::Io(error))
-                if error.kind() == std::io::ErrorKind::OutOfMemory && bytes > MAP_BYTES_MIN =>
+                if error.kind() == io::ErrorKind::OutOfMemory && bytes > MAP_BYTES_MIN =>
             {
                 bytes /= 2
             }
@@ -143,7 +182,10 @@ impl LmdbBase {
         let path = folder.join(FILE);
         make_folder(folder)?;
         cut::refuse(&path)?;
+        let lock = LockInMemory::link(folder)
+            .inspect_err(|error| tracing::info!("the tables' lock file stays on disk: {error}"));
         let env = open_fitting(&path, map_bytes);
+        drop(lock);
         let env = env.map_err(|error| damage(&path, "opening", &error))?;
         // LMDB does not sync a new file, and the next start would reject a torn one. The name must
         // be durable too, because the log is purged after a checkpoint.
