@@ -12,7 +12,7 @@ use crate::{
     repair::Repair,
     sessions::Sessions,
     snapshots::SnapshotState,
-    space::{INODE_BYTES, SpaceState, total_and_free},
+    space::{INODE_BYTES, SpaceState, shown_space},
     standby::StandbyState,
     trust::TrustState,
 };
@@ -95,8 +95,8 @@ impl Leader {
 
     /// Returns the space and inode statistics for files under a policy.
     pub fn statfs(&self, policy: Option<Copies>) -> Result<Space, FsError> {
-        let copies = self.minions.copies(policy).wanted;
-        let (bytes_total, free) = total_and_free(&self.minions.roster.lock(), copies);
+        let copies = self.minions.copies(policy);
+        let (bytes_total, free) = shown_space(&self.minions.roster.lock(), copies);
         let read_only = self.space.reserve.lock().read_only();
         let totals = self.reader.totals()?;
         let master_free = self.host.disk.space().map_or(0, |space| space.free);

@@ -33,7 +33,7 @@ impl Tier {
     }
 }
 
-/// Total and free file bytes at full replication, for `df`.
+/// Total and free file bytes with this many copies.
 pub fn total_and_free(roster: &Roster, copies: u32) -> (u64, u64) {
     let members = staying(roster);
     let free = shares(&members, Tier::Growth);
@@ -41,6 +41,17 @@ pub fn total_and_free(roster: &Roster, copies: u32) -> (u64, u64) {
     let total = total.map(|(member, free)| free.saturating_add(member.room() - member.free()));
     let total: Vec<u64> = total.collect();
     (logical_bytes(&total, copies), logical_bytes(&free, copies))
+}
+
+/// Total and free file bytes for `df`. As in [`writable`], full minions cost copies before space.
+pub fn shown_space(roster: &Roster, copies: Copies) -> (u64, u64) {
+    let mut most = total_and_free(roster, copies.wanted);
+    for fewer in copies.least..copies.wanted {
+        let scaled = |bytes| bytes / u64::from(copies.wanted) * u64::from(fewer);
+        let (total, free) = total_and_free(roster, fewer);
+        most = (most.0.max(scaled(total)), most.1.max(scaled(free)));
+    }
+    most
 }
 
 /// File bytes that writes of a tier may take, with fewer copies where some minions are full.

@@ -15,7 +15,7 @@ mod shortage;
 mod state;
 mod subtrees;
 
-pub use capacity::{LAST_BLOCK_BYTES, Tier, total_and_free, writable};
+pub use capacity::{LAST_BLOCK_BYTES, Tier, shown_space, total_and_free, writable};
 pub(crate) use recount::count;
 pub use recount::count_at_once;
 pub(crate) use review::{is_full_alone, needs_seal, review_grants, watch_disk};

@@ -51,4 +51,17 @@ mod waiting_as_root {
         drop(frozen);
         b.until("dfs status --check");
     }
+
+    #[test]
+    fn one_full_disk_of_three_leaves_free_space() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        let disk = own_disk(&c, "var/lib/dfs/minion", 200);
+        c.ok("rm -df var/lib/dfs/minion/lost+found");
+        three_lines([&a, &b, &c]);
+        disk.fill(1 << 20);
+        a.until("dfs status | grep 'on c is full'");
+        a.ok("dfs status | grep ^weakened");
+        a.until("test $(df -m --output=avail mnt/dfs | tail -n 1) -gt 200");
+        a.ok(WRITE);
+    }
 }
