@@ -2,11 +2,12 @@
 
 use super::{
     exchange::APPLICANT_TIMEOUT,
-    state::{Member, millis},
+    state::{Member, is_wildcard, millis},
 };
 use crate::raft::Peer;
 use dfs_proto::service::Membership;
 use dfs_proto::service::{GroupStatus, MasterRole, MasterStatus, MemberState};
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Member {
     /// All members and spares.
@@ -26,21 +27,7 @@ impl Member {
         {
             membership = later.membership.clone();
         }
-        let applies =
-            |peer: &Peer| !peer.state.was_admitted && now < peer.heard + APPLICANT_TIMEOUT;
-        let spares = peers
-            .iter()
-            .filter(|(_, peer)| applies(peer))
-            .map(|(id, _)| *id);
-        let mut ids: Vec<u32> = membership
-            .members
-            .keys()
-            .copied()
-            .chain(spares)
-            .chain([own.member])
-            .collect();
-        ids.sort_unstable();
-        ids.dedup();
+        let ids = self.listed(&membership, &peers);
         let described = ids.into_iter().map(|id| {
             let (peer, recorded) = (peers.get(&id), membership.members.get(&id));
             let state = peer
@@ -56,10 +43,14 @@ impl Member {
                 .and_then(|peer| peer.answered_at)
                 .unwrap_or(self.host.started);
             let answers = states.iter().any(|state| state.member == id);
+            let synced = state.map_or(0, |state| state.synced);
             MasterStatus {
                 member: id,
                 machine: record.machine,
-                address: claimed.unwrap_or(record.address),
+                address: match claimed.unwrap_or(record.address) {
+                    stated if id == own.member => self.dialed_address(stated),
+                    address => address,
+                },
                 identity: record.identity,
                 role: match recorded {
                     _ if leader.is_some_and(|leader| leader.member == id) => MasterRole::Leader,
@@ -70,7 +61,8 @@ impl Member {
                 silent_ms: (!answers).then(|| millis(now.saturating_sub(answered))),
                 pid: state.map(|state| state.pid),
                 build: state.map(|state| state.build.clone()).unwrap_or_default(),
-                lag: self.lag(id, state.map_or(0, |state| state.synced), committed),
+                // A spare receives no entries.
+                lag: recorded.map_or(0, |_| self.lag(id, synced, committed)),
                 sync_us: state.map_or(0, |state| state.sync_us),
                 page: state.and_then(|state| state.page.clone()),
             }
@@ -81,6 +73,25 @@ impl Member {
             masters,
             settings: own.settings.clone(),
         }
+    }
+
+    /// Replaces this master's wildcard address with the one that another master has dialed last.
+    fn dialed_address(&self, stated: String) -> String {
+        let dialed = self.dialed.lock();
+        match dialed.iter().max_by_key(|(_, at)| **at) {
+            Some((address, _)) if is_wildcard(&stated) => address.clone(),
+            _ => stated,
+        }
+    }
+
+    /// The sorted ids of the members, the spares and this master.
+    fn listed(&self, membership: &Membership, peers: &BTreeMap<u32, Peer>) -> BTreeSet<u32> {
+        let now = self.now();
+        let applies =
+            |peer: &Peer| !peer.state.was_admitted && now < peer.heard + APPLICANT_TIMEOUT;
+        let spares = peers.iter().filter(|(_, peer)| applies(peer));
+        let all = membership.members.keys().chain(spares.map(|(id, _)| id));
+        all.copied().chain([self.id()]).collect()
     }
 
     /// A restarted master applies its log only once there is a leader.

@@ -249,10 +249,14 @@ fn of_blocks(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
             "New blocks get {} copies instead of {wanted}.",
             possible.wanted
         );
-        alarms.push(alarm(
-            what,
-            "Add minions, or end a drain with `dfs minion undrain NAME`.",
-        ));
+        let remedy = match health.minions {
+            all if all.iter().any(|one| one.drains) => {
+                "Add minions, or end a drain with `dfs minion undrain NAME`."
+            }
+            [_, _] => "Add a third machine: run `sudo dfs invite all`, and paste that line there.",
+            _ => "Add machines with `sudo dfs invite`.",
+        };
+        alarms.push(alarm(what, remedy));
     }
 }
 

@@ -212,6 +212,16 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn the_status_of_two_machines_asks_for_a_third() {
+        let (_machines, [alpha, beta]) = Machines::named(["alpha", "beta"]);
+        alpha.ok("dfs init");
+        beta.ok(&alpha.ok("dfs invite all"));
+        alpha.until("dfs status | grep 'third machine.*dfs invite all'");
+        alpha.until("dfs master list | grep -E 'spare +answers +0 '");
+        alpha.until("dfs master list | grep ' leader ' | grep -vF -e '[::]' -e ' 0.0.0.0'");
+    }
+
+    #[test]
     fn a_spare_does_not_pass_for_a_survivor() {
         let (_machines, [alpha, beta]) = Machines::named(["alpha", "beta"]);
         alpha.ok("dfs init");
