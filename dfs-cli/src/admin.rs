@@ -4,7 +4,7 @@ pub(crate) mod leader;
 
 use crate::{
     args,
-    failure::Failure,
+    failure::{Failure, NO_REPLY},
     keyring::{catch_up, keyring, keyring_for, recertified, renewer},
     mounts::relay::relay,
     place::{self, Masters, Place},
@@ -357,7 +357,7 @@ impl Admin {
         match (&self.relayed, &answer) {
             (None, _) | (_, Err(RpcError::DeadlineExceeded)) => {}
             (Some(_), Ok(Err(FsError::Unavailable(why)))) => {
-                let (why, asked) = (why.clone(), self.masters.because.clone());
+                let (why, asked) = (format!("{why}{NO_REPLY}"), self.masters.because.clone());
                 return Err(Failure::Unreachable { why, asked });
             }
             // The relay has rejected the request or the user.
@@ -375,7 +375,7 @@ impl Admin {
                     RpcError::DeadlineExceeded => {
                         format!("{} did not answer in time", self.address)
                     }
-                    other => format!("{}: {other}", self.address),
+                    other => format!("{}: {other}{NO_REPLY}", self.address),
                 },
                 asked: self.masters.because.clone(),
             }),

@@ -10,6 +10,9 @@ pub(crate) const NO_LEADER: &str = "no master leads";
 /// Begins a line of that reason which names a fault. Its remedy follows.
 pub(crate) const ALARM: &str = "\nALARM";
 
+/// The last words of that reason when an open link has failed.
+pub(crate) const NO_REPLY: &str = "; the request got no reply";
+
 fn unreachable(why: &str, asked: &str) -> String {
     match why.starts_with(NO_LEADER) {
         _ if why.contains(ALARM) => why.to_owned(),
@@ -239,6 +242,17 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    /// Whether a change of the leader may have interrupted a request.
+    pub(crate) fn is_failover(&self) -> bool {
+        match self {
+            Failure::Unreachable { why, .. } => why.ends_with(NO_REPLY),
+            Failure::Refused { source, .. } => {
+                matches!(source, FsError::NotLeader { .. } | FsError::Unavailable(_))
+            }
+            _ => false,
+        }
+    }
+
     /// The exit code, as `dfs --help` lists them.
     pub(crate) fn code(&self) -> u8 {
         match self {

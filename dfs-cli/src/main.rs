@@ -41,6 +41,9 @@ use std::{
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// Runs of a repeatable command that failovers interrupt. Each waits for the election.
+const ATTEMPTS_MAX: u32 = 3;
+
 fn main() -> ExitCode {
     version::set(version::describe!());
     limits::no_core_dumps();
@@ -66,50 +69,83 @@ fn run(line: &Line) -> Result<(), Failure> {
     let runtime = runtime.enable_all().build().map_err(machine("start"))?;
     let mut out = BufWriter::new(std::io::stdout().lock());
     let done = runtime.block_on(async {
-        match &line.command {
-            Command::Up(args) => up::start::run(args, &mut out).await,
-            Command::Down(args) => up::stop::run(args, &mut out).await,
-            Command::Init(args) => setup::init::run(args, &mut out).await,
-            Command::Join(args) => setup::join::run(args, identity, &mut out).await,
-            Command::Invite(args) => trust::invite::run(args, &mut out).await,
-            Command::Identity(args) => trust::identity::run(args, &mut out).await,
-            Command::Revoke(args) => trust::revoke::run(args, &mut out).await,
-            Command::Audit(args) => trust::audit::run(args, &mut out).await,
-            Command::Authority(args) => trust::authority::run(args, &mut out).await,
-            Command::Status(args) => status::run(args, &mut out).await,
-            Command::Top(args) => top::run(args, &mut out).await,
-            Command::Ls(args) => files::ls::run(args, &mut out).await,
-            Command::Stat(args) => files::stat::run(args, &mut out).await,
-            Command::Locate(args) => files::locate::run(args, &mut out).await,
-            Command::Why(args) => why::run(args, &mut out).await,
-            Command::Undo(args) => history::undo::run(args, &mut out).await,
-            Command::History(args) => history::list::run(args, &mut out).await,
-            Command::Snapshot(args) => history::snapshot::run(args, &mut out).await,
-            Command::Forget(args) => history::forget::run(args, &mut out).await,
-            Command::Check(args) => check::run(args, &mut out).await,
-            Command::Quota(args) => files::quota::run(args, &mut out).await,
-            Command::Policy(args) => files::policy::run(args, &mut out).await,
-            Command::Machine(args) => machine::run(args, &mut out).await,
-            Command::Kubernetes(args) => setup::kubernetes::run(args, &mut out).await,
-            Command::Disk(args) => setup::disk::run(args, &mut out).await,
-            Command::Events(args) => machine::events(args, &mut out).await,
-            Command::Minion(args) => minion::run(args, &mut out).await,
-            Command::Master(args) => masters::run(args, &mut out).await,
-            Command::Backup(args) => backup::backup(args, &mut out).await,
-            Command::Restore(args) => backup::restore(args),
-            Command::Mount(args) => local::mount::run(args, identity).await,
-            Command::Umount(args) => local::umount::run(args).await,
-            Command::Reload(args) => mounts::reload::run(args, &mut out).await,
-            Command::Sync(args) => local::sync::run(args),
-            Command::Conflicts(args) => local::conflicts::run(args, &mut out),
-            Command::Bench(args) => bench::run(args, &mut out).await,
-            Command::Completions(args) => complete::completions(args, &mut out),
-            Command::Candidates(args) => complete::candidates(args, &mut out).await,
-            Command::Manual(args) => manual::run(args),
-            Command::Mounts(args) => mounts::run(args, &mut out).await,
+        if !is_repeatable(&line.command) {
+            return dispatch(line, false, &mut out).await;
+        }
+        let mut attempts = 0;
+        loop {
+            let mut text = Vec::new();
+            let done = dispatch(line, attempts > 0, &mut text).await;
+            attempts += 1;
+            if attempts == ATTEMPTS_MAX || !done.as_ref().is_err_and(Failure::is_failover) {
+                return done.and(out.write_all(&text).map_err(machine("print")));
+            }
         }
     });
     // An abandoned DNS lookup must not delay the exit.
     runtime.shutdown_background();
     done.and(out.flush().map_err(machine("print")))
+}
+
+/// Whether a second run of the command is harmless, and its output can wait for its end.
+fn is_repeatable(command: &Command) -> bool {
+    use args::{Machines, Minion, Policy, Quota};
+    matches!(
+        command,
+        Command::Forget(_)
+            | Command::History(_)
+            | Command::Snapshot(_)
+            | Command::Stat(_)
+            | Command::Locate(_)
+            | Command::Quota(Quota::Set(_) | Quota::Show(_) | Quota::List(_))
+            | Command::Policy(Policy::Set(_) | Policy::Show(_) | Policy::List(_))
+            | Command::Minion(Minion::List(_) | Minion::Undrain(_))
+            | Command::Machine(Machines::List(_))
+    )
+}
+
+async fn dispatch(line: &Line, is_repeat: bool, out: &mut dyn Write) -> Result<(), Failure> {
+    let identity = line.identity_folder.as_deref();
+    match &line.command {
+        Command::Up(args) => up::start::run(args, out).await,
+        Command::Down(args) => up::stop::run(args, out).await,
+        Command::Init(args) => setup::init::run(args, out).await,
+        Command::Join(args) => setup::join::run(args, identity, out).await,
+        Command::Invite(args) => trust::invite::run(args, out).await,
+        Command::Identity(args) => trust::identity::run(args, out).await,
+        Command::Revoke(args) => trust::revoke::run(args, out).await,
+        Command::Audit(args) => trust::audit::run(args, out).await,
+        Command::Authority(args) => trust::authority::run(args, out).await,
+        Command::Status(args) => status::run(args, out).await,
+        Command::Top(args) => top::run(args, out).await,
+        Command::Ls(args) => files::ls::run(args, out).await,
+        Command::Stat(args) => files::stat::run(args, out).await,
+        Command::Locate(args) => files::locate::run(args, out).await,
+        Command::Why(args) => why::run(args, out).await,
+        Command::Undo(args) => history::undo::run(args, out).await,
+        Command::History(args) => history::list::run(args, out).await,
+        Command::Snapshot(args) => history::snapshot::run(args, out).await,
+        Command::Forget(args) => history::forget::run(args, is_repeat, out).await,
+        Command::Check(args) => check::run(args, out).await,
+        Command::Quota(args) => files::quota::run(args, out).await,
+        Command::Policy(args) => files::policy::run(args, out).await,
+        Command::Machine(args) => machine::run(args, out).await,
+        Command::Kubernetes(args) => setup::kubernetes::run(args, out).await,
+        Command::Disk(args) => setup::disk::run(args, out).await,
+        Command::Events(args) => machine::events(args, out).await,
+        Command::Minion(args) => minion::run(args, out).await,
+        Command::Master(args) => masters::run(args, out).await,
+        Command::Backup(args) => backup::backup(args, out).await,
+        Command::Restore(args) => backup::restore(args),
+        Command::Mount(args) => local::mount::run(args, identity).await,
+        Command::Umount(args) => local::umount::run(args).await,
+        Command::Reload(args) => mounts::reload::run(args, out).await,
+        Command::Sync(args) => local::sync::run(args),
+        Command::Conflicts(args) => local::conflicts::run(args, out),
+        Command::Bench(args) => bench::run(args, out).await,
+        Command::Completions(args) => complete::completions(args, out),
+        Command::Candidates(args) => complete::candidates(args, out).await,
+        Command::Manual(args) => manual::run(args),
+        Command::Mounts(args) => mounts::run(args, out).await,
+    }
 }

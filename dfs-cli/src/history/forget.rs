@@ -20,8 +20,12 @@ use std::{io::Write, time::Duration};
 /// The master scans the whole tree before it replies.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Runs `dfs forget`.
-pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
+/// Runs `dfs forget`. Before a repeat, an interrupted run may have done all the work.
+pub(crate) async fn run(
+    args: &args::Named,
+    is_repeat: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
     let target = Target::anywhere(&args.master, &args.path).await?;
     let Some(subject) = target.entry.clone().or(target.contents()) else {
         return Ok(());
@@ -43,7 +47,7 @@ pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), F
         bytes,
         foreign,
     } = target.admin.answer(&target.shown, forgotten)?;
-    if files + foreign == 0 && target.present.is_none() {
+    if files + foreign == 0 && target.present.is_none() && !is_repeat {
         let whose = if is_limited { " of yours" } else { "" };
         return Err(target.not_undone(format!(
             "no snapshot has a file{whose} there; `dfs history` lists removed names"

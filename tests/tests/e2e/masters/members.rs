@@ -222,6 +222,16 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn forget_is_repeated_at_a_handover() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        a.ok("echo text > mnt/dfs/file; sync mnt/dfs/file; pids=
+            for _ in 1 2 3; do (until test -e over; do dfs forget mnt/dfs/file || exit; done) & pids+=\" $!\"; done
+            (trap 'touch over' EXIT; for next in b c a b c a; do dfs master lead $next; done)
+            for pid in $pids; do wait $pid; done");
+    }
+
+    #[test]
     fn a_spare_does_not_pass_for_a_survivor() {
         let (_machines, [alpha, beta]) = Machines::named(["alpha", "beta"]);
         alpha.ok("dfs init");
