@@ -22,7 +22,7 @@ use futures::future::try_join_all;
 use parking_lot::RwLock;
 use std::{collections::HashSet, sync::Arc, time::Duration};
 use tarpc::client::RpcError;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// Maximum payload bytes of one append.
 const APPEND_BYTES_MAX: usize = 8 << 20;
@@ -224,7 +224,6 @@ impl Appender {
         let left = deadline.saturating_duration_since(Instant::now()) * 9 / 10;
         let message = Append {
             chain: behind.to_vec(),
-            timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
             ..append.clone()
         };
         let sent = self.send(next, addresses, message, left).await;
@@ -246,17 +245,29 @@ impl Appender {
         &self,
         minion: ExpectedMinion,
         addresses: &[String],
-        message: Append,
+        mut message: Append,
         left: Duration,
     ) -> Result<Appended, ForwardError> {
         let block = message.block;
         let peer = parse(addresses)?;
-        let dialed = tokio::time::timeout(left, self.minions.bulk_of(minion, &peer, block.0));
+        let until = Instant::now() + left;
+        let dialed = timeout_at(until, self.minions.bulk_of(minion, &peer, block.0));
         let client = dialed.await.map_err(|_| ForwardError::Silent)?;
         let client = client.map_err(|error| ForwardError::Unreachable(error.to_string()))?;
+        let left = until.duration_since(Instant::now());
+        message.timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
         match client.append(within(left), message).await {
+            Ok(Err(gap @ BlockError::Gap { .. })) => {
+                // The predecessor may be stuck at another minion. Its timeout names that one.
+                sleep_until(until.min(Instant::now() + PREDECESSOR_WAIT / 4)).await;
+                Err(ForwardError::Block(gap))
+            }
             Ok(answer) => answer.map_err(ForwardError::Block),
-            Err(RpcError::DeadlineExceeded) => Err(ForwardError::Silent),
+            Err(RpcError::DeadlineExceeded) => {
+                // A link that has lost packets stays blocked long after the network's repair.
+                self.minions.reset(&peer);
+                Err(ForwardError::Silent)
+            }
             Err(error) => {
                 self.minions.drop_link(&peer);
                 Err(ForwardError::Unreachable(error.to_string()))

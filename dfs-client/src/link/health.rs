@@ -8,6 +8,7 @@ mod latency;
 mod patience;
 mod quantiles;
 
+use dfs_proto::id::MinionId;
 use ejection::Ejection;
 use latency::Latencies;
 pub(crate) use latency::{Comparison, Signal};
@@ -51,6 +52,10 @@ pub(crate) struct Health {
     silent: bool,
     trial_at: Duration,
     ejection: Ejection,
+    /// After a stall, the size of an append that proves the minion's recovery.
+    pub(crate) probation: Option<u32>,
+    /// The minion that this one has named for a stall, if no append has succeeded since.
+    pub(crate) accused: Option<MinionId>,
     pub(crate) latencies: Latencies,
 }
 
@@ -131,6 +136,12 @@ impl Health {
         self.ejection.end(now, &self.latencies)
     }
 
+    /// Ends suspicion and ejection early, because writes need this minion in place of another.
+    pub(crate) fn pardon(&mut self, now: Duration) {
+        self.suspect_until = Duration::ZERO;
+        self.ejection.cancel(now);
+    }
+
     /// Whether a probe read is due. If so, schedules the next.
     pub(crate) fn try_now(&mut self, now: Duration) -> bool {
         let due = self.trial_at <= now;
@@ -144,7 +155,6 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_proto::id::MinionId;
 
     const MS: Duration = Duration::from_millis(1);
 

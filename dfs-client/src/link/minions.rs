@@ -5,6 +5,7 @@
 mod flows;
 mod lags;
 mod reads;
+mod stalls;
 
 use super::{
     budget::{Budget, Counts, Tally},
@@ -28,6 +29,7 @@ use flows::Flows;
 pub(crate) use flows::Transfer;
 use parking_lot::{Mutex, RwLock};
 pub(crate) use reads::Patience;
+pub(crate) use stalls::STALL_MIN;
 use std::{
     collections::HashMap,
     future::Future,
@@ -57,6 +59,9 @@ pub(crate) enum Failure {
     /// The minion replied far later than its peers to simultaneous pings.
     #[error("it answers far later than the others")]
     Lags,
+    /// The minion has delayed an append until the chain failed with this message.
+    #[error("{0}")]
+    Stalled(String),
     /// The reply does not match the request or its checksum.
     #[error("{0}")]
     Damaged(String),
@@ -138,6 +143,8 @@ pub(crate) struct Minions {
     pub(crate) counts: Counts,
     reported: Mutex<Tally>,
     flows: Flows,
+    /// The moving average of the latency of appends.
+    append_time: Mutex<Duration>,
 }
 
 impl Minions {
@@ -167,6 +174,7 @@ impl Minions {
             counts: Counts::default(),
             reported: Mutex::default(),
             flows: Flows::default(),
+            append_time: Mutex::default(),
         }
     }
 
@@ -295,10 +303,17 @@ impl Minions {
     ) -> Result<Appended, MinionFailure> {
         let key = append.block.0;
         let what = ("an append", timeout);
-        self.call(head, Some(key), what, |client, context| async move {
+        let appending = self.call(head, Some(key), what, |client, context| async move {
             client.append(context, append).await
+        });
+        appending.await.inspect_err(|failed| {
+            if let (Failure::TimedOut(_), Some(peer)) =
+                (&failed.failure, self.peers.read().get(&head))
+            {
+                // A link that has lost packets stays blocked long after the network's repair.
+                self.pool.reset(&peer.addresses);
+            }
         })
-        .await
     }
 
     /// Syncs a replica up to `end`.

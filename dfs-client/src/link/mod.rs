@@ -16,7 +16,7 @@ pub use activity::ActivitySource;
 pub(crate) use budget::{Counts, Tally};
 pub(crate) use lease::{Lease, Reply, Source};
 pub(crate) use master::{Master, MasterClock, ask};
-pub(crate) use minions::{Failure, MinionFailure, Minions, Patience, Transfer};
+pub(crate) use minions::{Failure, MinionFailure, Minions, Patience, STALL_MIN, Transfer};
 pub(crate) use order::Order;
 pub(crate) use session::Session;
 pub use waits::Wait;

@@ -274,9 +274,11 @@ fn unread(place: &BlockPlace, failures: &[MinionFailure]) -> Unread {
                 | BlockError::Gone(_)
                 | BlockError::Denied(_)
         ),
-        Failure::Unreachable(_) | Failure::TimedOut(_) | Failure::TooLarge(_) | Failure::Lags => {
-            false
-        }
+        Failure::Unreachable(_)
+        | Failure::TimedOut(_)
+        | Failure::TooLarge(_)
+        | Failure::Lags
+        | Failure::Stalled(_) => false,
     };
     let said: Vec<String> = failures.iter().map(MinionFailure::to_string).collect();
     let why = match place.replicas.is_empty() {

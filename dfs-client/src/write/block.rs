@@ -6,7 +6,7 @@
 //! counts as a failure, so no commit references data that the seal cuts off (D2).
 
 use super::pieces::Load;
-use crate::link::{Failure, MinionFailure, Minions, Session};
+use crate::link::{Failure, MinionFailure, Minions, STALL_MIN, Session};
 use dfs_proto::{
     block::{BlockPlace, Copies},
     error::BlockError,
@@ -19,10 +19,6 @@ use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-
-/// Timeout of an append. It shrinks along the chain, so that the reply identifies the failed
-/// minion.
-const APPEND_MAX: Duration = Duration::from_millis(2500);
 
 /// Interval at which a slow append pings its minions to find the laggard.
 const PING_INTERVAL: Duration = Duration::from_millis(50);
@@ -161,6 +157,8 @@ impl OpenBlock {
         let Some((head, rest)) = self.place.replicas.split_first() else {
             return Err(None);
         };
+        let (chain, began) = (&self.place.replicas, minions.now());
+        let timeout = minions.append_timeout(chain, self.least());
         let append = Append {
             capability: self.place.capability.clone(),
             session: self.session.id,
@@ -169,9 +167,9 @@ impl OpenBlock {
             bytes: Payload(load.payload()),
             chain: minions.chain(rest),
             sync,
-            timeout_ms: u32::try_from(APPEND_MAX.as_millis()).unwrap_or(u32::MAX),
+            timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
         };
-        let wait = APPEND_MAX + Duration::from_millis(500);
+        let wait = timeout + Duration::from_millis(500);
         let outcome = tokio::select! {
             biased;
             outcome = minions.append(*head, append, wait) => outcome.map_err(Some),
@@ -183,19 +181,45 @@ impl OpenBlock {
         };
         let outcome = outcome.and_then(|there| self.acknowledge(there, end).ok_or(None));
         drop(guard);
+        let took = minions.now().saturating_sub(began);
         match outcome {
-            Ok(synced) => Ok(Acknowledged { extents, synced }),
+            Ok(synced) => {
+                minions.appended(chain, load.bytes, took);
+                Ok(Acknowledged { extents, synced })
+            }
             Err(failure) => {
                 self.close();
-                let silent = failure
-                    .as_ref()
-                    .filter(|f| !matches!(f.failure, Failure::Lags));
-                if let Some(culprit) = silent.and_then(culprit) {
-                    minions.failed(culprit);
-                }
-                Err(failure)
+                Err(failure.map(|failure| self.blame(minions, failure, load.bytes, took)))
             }
         }
+    }
+
+    /// Records a failed append in the health of its culprit. A stall becomes that minion's failure.
+    fn blame(
+        &self,
+        minions: &Minions,
+        failed: MinionFailure,
+        bytes: u32,
+        took: Duration,
+    ) -> MinionFailure {
+        let named = match failed.failure {
+            Failure::Lags => None,
+            Failure::Refused(BlockError::Unavailable(_)) if took >= STALL_MIN => {
+                Some(failed.minion)
+            }
+            _ => culprit(&failed),
+        };
+        let Some(named) = named else {
+            return failed;
+        };
+        if took < STALL_MIN {
+            minions.failed(named);
+            return failed;
+        }
+        let minion = minions.append_stalled(&self.place.replicas, named, bytes, self.least());
+        minions.failed(minion);
+        let failure = Failure::Stalled(failed.failure.to_string());
+        MinionFailure { minion, failure }
     }
 
     /// Waits until a minion is found to delay the chain.

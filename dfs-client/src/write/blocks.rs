@@ -249,6 +249,10 @@ impl Blocks {
                 if self.logged.swap(block.id().0, Ordering::Relaxed) != block.id().0 {
                     tracing::warn!(block = %block.id(), "moving on to another block: {failure}");
                 }
+                if matches!(failure.failure, Failure::Stalled(_)) {
+                    // The verdict may have pardoned the earlier culprits.
+                    avoid.clear();
+                }
                 avoid.extend(culprit(failure).or(match failure.failure {
                     Failure::Refused(_) => Some(failure.minion),
                     _ => None,

@@ -1,7 +1,10 @@
 //! Syncs open blocks on their replicas and reports the synced lengths to the master.
 
 use super::{block::OpenBlock, blocks::Blocks};
-use crate::{error::Error, link::Session};
+use crate::{
+    error::Error,
+    link::{Failure, Session},
+};
 use dfs_proto::{
     change::Change,
     error::FsError,
@@ -106,9 +109,13 @@ impl Blocks {
             // syncs the replicas, which ends the wait if the capability has expired.
             block.close();
             self.seal_if_closed(block);
-            let enough = block.enough();
-            if replicas.len() - failures.len() >= enough || self.is_replicated(block, target).await
-            {
+            let has_enough = replicas.len() - failures.len() >= block.enough();
+            for failed in &failures {
+                if has_enough && matches!(failed.failure, Failure::TimedOut(_)) {
+                    self.minions.sync_stalled(failed.minion, block.least());
+                }
+            }
+            if has_enough || self.is_replicated(block, target).await {
                 block.note_synced(target);
                 return Ok(());
             }

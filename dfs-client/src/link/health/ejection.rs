@@ -46,10 +46,16 @@ impl Ejection {
     pub(super) fn end(&mut self, now: Duration, latencies: &Latencies) -> bool {
         let over = self.ejected && self.until <= now && latencies.pings_are_normal(now);
         if over {
-            self.ejected = false;
-            self.until = now;
+            self.cancel(now);
         }
         over
+    }
+
+    /// Readmits the minion at once.
+    pub(super) fn cancel(&mut self, now: Duration) {
+        if std::mem::take(&mut self.ejected) {
+            self.until = now;
+        }
     }
 }
 

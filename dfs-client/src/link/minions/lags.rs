@@ -94,9 +94,12 @@ impl Minions {
             let ejected = peers.iter().filter(|(_, p)| p.health.lock().is_ejected());
             ejected.map(|(minion, _)| *minion).collect()
         };
-        join_all(ejected.iter().map(|m| self.ping(*m))).await;
+        let pings = join_all(ejected.iter().map(|m| self.ping(*m))).await;
         let now = self.clock.monotonic();
-        for minion in ejected {
+        let answered = pings
+            .into_iter()
+            .filter(|(_, took)| took.is_some_and(|took| took < PING_MAX));
+        for (minion, _) in answered {
             let peers = self.peers.read();
             let back = peers
                 .get(&minion)
@@ -131,7 +134,7 @@ fn eject(peer: &Peer, now: Duration) {
 
 /// Whether enough healthy minions remain for a new block without this one. Otherwise the master
 /// would pick among the avoided minions, which may be dead.
-fn can_spare(peers: &Peers, minion: MinionId, least: usize, now: Duration) -> bool {
+pub(super) fn can_spare(peers: &Peers, minion: MinionId, least: usize, now: Duration) -> bool {
     let others = peers.values().filter(|p| p.entry.minion != minion);
     others.filter(|p| p.is_sound(now)).count() >= least
 }
