@@ -26,7 +26,10 @@ pub(crate) async fn check_reach(admin: &Admin, status: &mut Status) -> Fleet {
     if !own.from_peer.is_empty() {
         fleet.reach.any_chain = own.any_chain;
     }
-    fleet.reach.from_here.extend(own.from_here);
+    // One broken link hides a different minion from each of its ends, so the findings do not add up.
+    if !own.from_here.is_empty() {
+        fleet.reach.from_here = own.from_here;
+    }
     fleet.reach.from_peer.extend(own.from_peer);
     fleet
 }

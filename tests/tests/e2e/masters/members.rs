@@ -232,6 +232,18 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn one_broken_link_between_minions_only_weakens_the_cluster() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        for (from, to) in [(&a, &c), (&c, &a)] {
+            let address = to.host().address();
+            from.ok(&format!("ip rule add to {address} dport 7500 prohibit"));
+        }
+        c.until("dfs status > seen; grep 'on c is unreachable from the leader' seen");
+        c.ok("grep ^weakened seen; seq 100000 > mnt/dfs/numbers; sync mnt/dfs/numbers");
+    }
+
+    #[test]
     fn a_spare_does_not_pass_for_a_survivor() {
         let (_machines, [alpha, beta]) = Machines::named(["alpha", "beta"]);
         alpha.ok("dfs init");
