@@ -156,7 +156,7 @@ impl Journal {
         (state.written, state.marked) = (last, false);
         let wake = match due {
             Due::InTime => !std::mem::replace(&mut state.dirty, true),
-            Due::Now => !std::mem::replace(&mut state.urgent, true),
+            Due::Now => state.request_sync(),
             Due::Notify(done) => {
                 drop(state);
                 self.when_synced(last, done);
@@ -181,7 +181,7 @@ impl Journal {
                 .send_modify(|synced| *synced = after.min(*synced));
         }
         state.jobs.push((job, done));
-        let wake = !std::mem::replace(&mut state.urgent, true);
+        let wake = state.request_sync();
         drop(state);
         if wake {
             self.shared.wake();
@@ -209,7 +209,7 @@ impl Journal {
         }
         state.pending.push((index, done));
         // If the running sync covers the index, its completion runs the callback.
-        let wake = state.covered < index && !std::mem::replace(&mut state.urgent, true);
+        let wake = state.covered < index && state.request_sync();
         drop(state);
         if wake {
             self.shared.wake();
@@ -218,7 +218,7 @@ impl Journal {
 
     /// Starts a sync of everything appended, without waiting for it.
     pub(crate) fn sync_soon(&self) {
-        self.shared.state.lock().urgent = true;
+        self.shared.state.lock().request_sync();
         self.shared.wake();
     }
 
@@ -285,6 +285,13 @@ impl Journal {
 }
 
 impl State {
+    /// Returns whether the thread needs a wake-up. The sync's time counts from now, because the
+    /// thread may already hang in other disk work.
+    fn request_sync(&mut self) -> bool {
+        self.busy_since.get_or_insert_with(Instant::now);
+        !std::mem::replace(&mut self.urgent, true)
+    }
+
     fn running(&self) -> io::Result<()> {
         let stopped = |why: &String| Err(LogError::Stopped(why.clone()).into());
         self.failed.as_ref().map_or(Ok(()), stopped)
@@ -348,7 +355,8 @@ impl Shared {
         let stopping = state.stopping;
         (state.urgent, state.dirty) = (false, false);
         let jobs = std::mem::take(&mut state.jobs);
-        (state.working, state.busy_since) = (!jobs.is_empty(), Some(Instant::now()));
+        state.working = !jobs.is_empty();
+        state.busy_since.get_or_insert_with(Instant::now);
         drop(state);
         let synced = self.sync_after(&jobs);
         self.acknowledge(synced.ok(), jobs);
