@@ -65,7 +65,8 @@ impl Member {
         }
         if !self.has_leader() && group.is_shared() {
             all.extend(self.host.settings.join.iter().cloned());
-            let saved = self.admitted.lock().clone().map(|saved| saved.masters);
+            let saved = self.admitted.lock().clone().or_else(|| self.found.clone());
+            let saved = saved.map(|saved| saved.masters);
             all.extend(saved.iter().flatten().map(ToString::to_string));
         }
         all

@@ -55,6 +55,8 @@ pub struct Member {
     pub(super) relayed: Mutex<BTreeMap<IdentityId, (usize, Duration)>>,
     /// The addresses at which exchanges fail, each with the time of the first failure.
     pub(super) faults: Mutex<BTreeMap<String, (LinkFault, Duration)>>,
+    /// The saved group at the start. A master that rejoins applies at its addresses.
+    pub(super) found: Option<Remembered>,
     /// The last time at which a master served.
     pub(super) led_at: Mutex<Duration>,
     /// The last time at which a master without a log asked for a leader.
@@ -94,7 +96,8 @@ pub(super) fn is_wildcard(address: &str) -> bool {
 impl Member {
     /// Reads the saved membership. `local_address` is that of the first listener.
     pub fn new(host: Host, secrets: Arc<Secrets>, local_address: String) -> Member {
-        let admitted = folder::group(&*host.disk).filter(|saved| saved.index > 0);
+        let found = folder::group(&*host.disk);
+        let admitted = found.clone().filter(|saved| saved.index > 0);
         if let Some(saved) = admitted.as_ref().and_then(|saved| saved.mark) {
             host.group.peers.history.lock().resume(saved.mark);
         }
@@ -111,6 +114,7 @@ impl Member {
             has_led: AtomicBool::new(false),
             local_address,
             admitted: Mutex::new(admitted),
+            found,
             dialed: Mutex::default(),
             revoked: Mutex::default(),
             is_full: AtomicBool::new(false),
