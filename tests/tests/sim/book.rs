@@ -102,7 +102,7 @@ impl Book {
 
     /// Records an invariant violation.
     pub(crate) fn violated(&mut self, what: String) {
-        let at = turmoil::sim_elapsed().unwrap_or_default();
+        let at = machine::elapsed();
         tracing::error!(target: "sim", "{what}");
         self.violations.push(format!("{at:?}: {what}"));
     }

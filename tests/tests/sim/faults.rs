@@ -9,9 +9,14 @@
 //!
 //! A run in the shared tree mostly cuts off a client with unsent changes, which may also crash.
 
+mod past;
+
 use crate::{
     book::below,
-    machine, masters, network,
+    halves::Half,
+    machine,
+    masters::{self, Image},
+    network::{self, SILENCE},
     world::{DISK_BYTES, Place, World},
 };
 use dfs_host::disk::{Crash, Disk, Fault};
@@ -31,10 +36,6 @@ const PAUSE_MS: usize = 3500;
 /// The maximum message delay on a healthy link.
 const LATENCY: Duration = Duration::from_millis(3);
 
-/// The TCP timeout: a kernel resets its streams to a machine that acknowledges nothing for this
-/// long.
-const SILENCE: Duration = Duration::from_secs(25);
-
 #[derive(Clone, Debug)]
 enum Undo {
     Start(Place),
@@ -47,6 +48,7 @@ enum Undo {
     EmptyDisk(Place, Duration),
     SpeedDisks,
     SetClock(Place),
+    StopClone,
 }
 
 /// The faults of one run.
@@ -62,6 +64,9 @@ pub(crate) struct Faults {
     parted: BTreeMap<(Place, Place), usize>,
     /// The crashes that are scheduled within a client's absence.
     crashes: Vec<(Duration, Place, Crash)>,
+    images: Vec<Image>,
+    /// Whether a rollback or a clone waits for a settled group.
+    is_past_due: bool,
     /// The number of faults injected.
     pub(crate) struck: u64,
 }
@@ -82,6 +87,8 @@ impl Faults {
             dark: BTreeSet::new(),
             parted: BTreeMap::new(),
             crashes: Vec::new(),
+            images: Vec::new(),
+            is_past_due: false,
             struck: 0,
         }
     }
@@ -112,6 +119,7 @@ impl Faults {
             let (_, place, how) = self.crashes.swap_remove(due);
             self.take_down(sim, place, how);
         }
+        self.step_past(sim);
         let unsent = self.world.take_unsent();
         if self.world.is_shared {
             if let Some(client) = unsent.filter(|_| now >= self.next) {
@@ -156,12 +164,10 @@ impl Faults {
 
     fn strike(&mut self, sim: &mut Sim<'_>) {
         let place = [self.any(), self.world.masters.any()][usize::from(below(5) == 0)];
-        match below(100) {
+        match below(135) {
             0..=3 if self.may_lose_folder(place) => {
                 self.take_down(sim, place, Crash::Kill);
-                self.world.machine(place).disk.clear_faults();
-                masters::empty(&*self.world.machine(place).disk);
-                tracing::info!(target: "sim", ?place, "folder lost");
+                masters::empty(&self.world, place);
             }
             0..=18 => self.take_down(sim, place, Crash::Kill),
             19..=26 => self.take_down(sim, place, Crash::Power),
@@ -173,8 +179,20 @@ impl Faults {
             80..=87 => self.rot(),
             88..=93 => self.break_disk(),
             94..=96 => self.break_disk_of_master(),
-            _ => self.step_clock(place),
+            97..=99 => self.step_clock(place),
+            100..=109 => self.fail_by_half(sim, place),
+            110..=119 => self.fail_by_half(sim, self.world.masters.any()),
+            _ => {
+                self.is_past_due = true;
+                self.strike(sim);
+            }
         }
+    }
+
+    fn fail_by_half(&mut self, sim: &Sim<'_>, place: Place) {
+        let left = self.duration().saturating_sub(self.world.elapsed());
+        let length = ms([6_000, 20_000, 45_000][below(3)]).min(left);
+        Half::draw(place, self.other(place)).begin(&self.world, sim, length);
     }
 
     /// Strikes a client of the shared tree that has unsent changes.
@@ -186,6 +204,11 @@ impl Faults {
             self.world
                 .shared()
                 .contest((below(4) > 0).then_some(number));
+        }
+        match below(6) {
+            0 => self.fail_by_half(sim, self.world.masters.any()),
+            1 | 2 => self.is_past_due = true,
+            _ => {}
         }
         match below(12) {
             0 | 1 => return self.take_down(sim, client, Crash::Kill),
@@ -350,9 +373,7 @@ impl Faults {
 
     /// Holds messages on partitioned or unpowered links, and releases them on all other links.
     fn link(&self, sim: &Sim<'_>) {
-        let places: Vec<Place> = self.world.machines.iter().map(|m| m.place).collect();
-        // The final verifier is not a host yet.
-        let places = &places[..places.len() - 1];
+        let places = self.world.places();
         for (i, a) in places.iter().enumerate() {
             for b in &places[i + 1..] {
                 let apart = self.parted.contains_key(&(*a, *b))
@@ -483,6 +504,10 @@ impl Faults {
                 }
                 self.world.trouble(place);
                 self.world.machine(place).disk.set_capacity(DISK_BYTES);
+            }
+            Undo::StopClone => {
+                sim.crash(Place::Clone.name());
+                self.world.crash(Place::Clone, Crash::Kill);
             }
             Undo::SpeedDisks => machine::set_disks(Duration::ZERO),
             Undo::SetClock(place) => self.world.machine(place).clock.step(0),

@@ -9,13 +9,22 @@
     reason = "the C library is replaced where nothing else can be"
 )]
 
-use std::{cell::Cell, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    net::IpAddr,
+    time::Duration,
+};
+use tokio::runtime::{Handle, Id};
 
 thread_local! {
     /// Time and random state of the simulation on this thread.
     static SIMULATED: Cell<Option<(Duration, u64)>> = const { Cell::new(None) };
     /// The latency bound of slowed disks, in milliseconds. 0 means normal speed.
     static DISK_MS: Cell<u64> = const { Cell::new(0) };
+    /// The machine of each runtime. turmoil does not name the current host.
+    static HOSTS: RefCell<Vec<(Id, IpAddr)>> = const { RefCell::new(Vec::new()) };
+    /// The slow and paused disks.
+    static DELAYS: RefCell<Vec<(IpAddr, Delay)>> = const { RefCell::new(Vec::new()) };
     /// The seed for `getrandom`.
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
@@ -41,8 +50,46 @@ pub(crate) fn set_disks(slowest: Duration) {
     DISK_MS.set(u64::try_from(slowest.as_millis()).expect("not for years"));
 }
 
+/// The simulated time since the start.
+pub(crate) fn elapsed() -> Duration {
+    SIMULATED.get().expect("a thread that simulates").0
+}
+
+/// Assigns the current runtime to a host.
+pub(crate) fn enter(host: &str) {
+    HOSTS.with_borrow_mut(|hosts| hosts.push((Handle::current().id(), turmoil::lookup(host))));
+}
+
+/// The address of the current host, if faults can strike it.
+pub(crate) fn here() -> Option<IpAddr> {
+    let id = Handle::try_current().ok()?.id();
+    HOSTS.with_borrow(|hosts| Some(hosts.iter().rfind(|host| host.0 == id)?.1))
+}
+
+/// The delay of one machine's disk.
+#[derive(Clone, Copy)]
+pub(crate) struct Delay {
+    /// The latency bound of a call. A paused disk has none.
+    pub(crate) slowest: Option<Duration>,
+    /// The time at which the delay ends, and all calls return.
+    pub(crate) until: Duration,
+}
+
+/// Slows or pauses the disk of a host.
+pub(crate) fn delay_disk(host: IpAddr, delay: Delay) {
+    DELAYS.with_borrow_mut(|delays| delays.push((host, delay)));
+}
+
 /// Draws the latency of one disk call.
 pub(crate) fn disk_latency() -> Duration {
+    let applies =
+        |(host, delay): &(IpAddr, Delay)| elapsed() < delay.until && here() == Some(*host);
+    if let Some((_, delay)) = DELAYS.with_borrow(|delays| delays.iter().copied().rfind(applies)) {
+        let (left, share) = (delay.until - elapsed(), (roll() % 1000) as f64 / 1000.0);
+        return delay
+            .slowest
+            .map_or(left, |slowest| slowest.mul_f64(share).min(left));
+    }
     let slowest = DISK_MS.get();
     Duration::from_millis(match roll() % 100 {
         0 => roll() % 150,

@@ -12,12 +12,15 @@
 mod book;
 mod client;
 mod faults;
+mod halves;
 mod invariants;
 mod machine;
 mod masters;
 mod names;
 mod network;
+mod progress;
 mod run;
+mod scenarios;
 mod shared;
 mod survey;
 mod world;
@@ -27,7 +30,7 @@ use dfs_host::{
     logs,
 };
 use dfs_tests::wait::Stopwatch;
-use run::run;
+use run::{run, run_directed};
 
 use std::{
     process::{Command, Output},
@@ -47,6 +50,9 @@ fn from_environment(name: &str) -> Option<u64> {
 const LOGGED: &str = "info,sim=debug,dfs_master=debug,dfs_minion=debug,dfs_client=debug,\
                       dfs_proto=debug,tarpc=off,openraft=error,turmoil=off";
 
+/// The value of `DFS_SCENARIO` for a run with random faults.
+const STORM: &str = "";
+
 /// Odd seeds have one master and even seeds three, unless `DFS_MASTERS` names the number.
 fn masters(seed: u64) -> usize {
     let count = from_environment("DFS_MASTERS").unwrap_or(3 - seed % 2 * 2);
@@ -59,21 +65,26 @@ fn is_shared(seed: u64) -> bool {
 }
 
 /// The command that repeats a run.
-fn repeat(seed: u64) -> String {
+fn repeat(seed: u64, scenario: &str) -> String {
     let (masters, shared) = (masters(seed), u8::from(is_shared(seed)));
+    let kind = match scenario {
+        STORM => format!("DFS_MASTERS={masters} DFS_SHARED={shared}"),
+        name => format!("DFS_SCENARIO={name}"),
+    };
     format!(
-        "DFS_SEED={seed} DFS_MASTERS={masters} DFS_SHARED={shared} cargo test -p dfs-tests --test sim one_seed -- --ignored --nocapture"
+        "DFS_SEED={seed} {kind} cargo test -p dfs-tests --test sim one_seed -- --ignored --nocapture"
     )
 }
 
 /// Runs a seed in its own process, and saves its log on failure.
 ///
 /// A runtime's task drop order depends on how many tasks the process has had before.
-fn run_apart(seed: u64) -> (bool, String) {
+fn run_apart(seed: u64, scenario: &str) -> (bool, String) {
     let program = std::env::current_exe().expect("this test has a file");
     let ran = Command::new(program)
         .args(["--exact", "one_seed", "--ignored", "--nocapture"])
         .env("DFS_SEED", seed.to_string())
+        .env("DFS_SCENARIO", scenario)
         .env("RUST_BACKTRACE", "0")
         .output();
     let Output {
@@ -85,7 +96,7 @@ fn run_apart(seed: u64) -> (bool, String) {
     let line = summary.lines().find(|line| line.starts_with("seed "));
     let mut line = line.unwrap_or("no summary line").to_owned();
     if !status.success() {
-        let log = format!("{}/sim-{seed}.log", env!("CARGO_TARGET_TMPDIR"));
+        let log = format!("{}/sim-{seed}{scenario}.log", env!("CARGO_TARGET_TMPDIR"));
         std::fs::write(&log, &stderr).expect("writes the log");
         let stderr = String::from_utf8_lossy(&stderr);
         let why = stderr.lines().filter(|line| line.contains("ERROR"));
@@ -93,14 +104,14 @@ fn run_apart(seed: u64) -> (bool, String) {
         line = format!(
             "{line}\n{}\nfull log: {log}\nrepeat it: {}",
             why.join("\n"),
-            repeat(seed)
+            repeat(seed, scenario)
         );
     }
     (status.success(), line)
 }
 
 /// Runs `count` seeds starting at `first`, one per processor at a time. Returns the failures.
-fn run_all(first: u64, count: u64) -> Vec<String> {
+fn run_all(first: u64, count: u64, scenario: &str) -> Vec<String> {
     let (next, broken) = (AtomicU64::new(first), Mutex::new(Vec::new()));
     let processors = std::thread::available_parallelism().map_or(2, usize::from);
     let take_turns = || {
@@ -110,7 +121,7 @@ fn run_all(first: u64, count: u64) -> Vec<String> {
                 return;
             }
             let watch = Stopwatch::start();
-            let (well, summary) = run_apart(seed);
+            let (well, summary) = run_apart(seed, scenario);
             println!("{summary}, {:.1} s here", watch.elapsed().as_secs_f64());
             if !well {
                 broken.lock().expect("no panic under it").push(summary);
@@ -125,18 +136,31 @@ fn run_all(first: u64, count: u64) -> Vec<String> {
     broken.into_inner().expect("no panic under it")
 }
 
-/// Runs the single seed in `DFS_SEED`.
+/// Runs a scenario with two seeds, or with more in the long form.
+fn run_scenario(name: &str) {
+    let (first, count) = match dfs_tests::long() {
+        true => (today() * 1000, 20),
+        false => (1, 2),
+    };
+    let first = from_environment("DFS_SEED").unwrap_or(first);
+    let broken = run_all(first, from_environment("DFS_SEEDS").unwrap_or(count), name);
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
+}
+
+/// Runs the single seed in `DFS_SEED`, as a storm or with `DFS_SCENARIO`.
 #[test]
 #[ignore = "run with DFS_SEED"]
 fn one_seed() {
     let seed = from_environment("DFS_SEED").unwrap_or(1);
+    let scenario = std::env::var("DFS_SCENARIO").unwrap_or_default();
+    let steps = (scenario != STORM).then(|| scenarios::named(&scenario));
     // Uses a fresh thread, which has not yet read the clock or drawn random bytes.
     let one = std::thread::Builder::new()
         .stack_size(16 << 20)
         .spawn(move || {
             machine::simulate(seed);
             logs::init(logs::LogFormat::Human, LOGGED);
-            run(masters(seed), is_shared(seed))
+            steps.map_or_else(|| run(masters(seed), is_shared(seed)), run_directed)
         });
     let report = one.expect("starts").join().expect("see the panic above");
     println!("seed {seed}: {report}");
@@ -144,22 +168,22 @@ fn one_seed() {
         report.violations.is_empty(),
         "{}\nrepeat it: {}",
         report.violations.join("\n"),
-        repeat(seed)
+        repeat(seed, &scenario)
     );
 }
 
 /// The seeds of the first tier.
 #[test]
 fn one_master_and_three_each_survive_a_storm() {
-    let broken = run_all(1, 2);
+    let broken = run_all(1, 2, STORM);
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let (well, summary) = run_apart(2);
+    let (well, summary) = run_apart(2, STORM);
     assert!(well, "{summary}");
-    assert_eq!(run_apart(2), (well, summary));
+    assert_eq!(run_apart(2, STORM), (well, summary));
 }
 
 /// Days since 1970.
@@ -178,7 +202,7 @@ fn storms_break_no_invariant_and_the_cluster_recovers() {
     let first = from_environment("DFS_SEED").unwrap_or(first);
     let count = from_environment("DFS_SEEDS").unwrap_or(count);
     let watch = Stopwatch::start();
-    let broken = run_all(first, count);
+    let broken = run_all(first, count, STORM);
     let each = watch.elapsed().as_secs_f64() / count as f64;
     println!("{count} seeds from {first} on, one in {each:.2} s");
     assert!(broken.is_empty(), "{}", broken.join("\n"));

@@ -1,20 +1,20 @@
-//! Runs the simulated masters, and tells the invariants which one leads.
+//! Runs the simulated masters and their images, and tells the invariants which one leads.
 
 use crate::{
     book::below,
     world::{Place, RESTART, World},
 };
-use dfs_host::disk::Disk;
+use dfs_host::disk::{Crash, Disk, SimulatedDisk};
 use dfs_master::{
     config::Settings,
     daemon::{DaemonError, Services, Stores, start_on},
     leader::Leader,
 };
 use dfs_meta::{apply::Storage, command::HistoryChange, tables::txn::MemoryTables};
-use dfs_proto::service::Retention;
+use dfs_proto::service::{Alarm, Retention};
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     rc::Rc,
     sync::Arc,
     time::Duration,
@@ -34,6 +34,11 @@ pub(crate) struct Masters {
     epoch: Cell<u64>,
     are_group: Cell<bool>,
     has_lost_folder: Cell<bool>,
+    /// The masters that were put back from an image, and have not rejoined since.
+    set_back: RefCell<BTreeSet<Place>>,
+    was_set_back: Cell<bool>,
+    clone_tables: Arc<MemoryTables>,
+    was_cloned: Cell<bool>,
 }
 
 impl Masters {
@@ -44,6 +49,10 @@ impl Masters {
             epoch: Cell::default(),
             are_group: Cell::default(),
             has_lost_folder: Cell::default(),
+            set_back: RefCell::default(),
+            was_set_back: Cell::default(),
+            clone_tables: Arc::default(),
+            was_cloned: Cell::default(),
         }
     }
 
@@ -52,10 +61,7 @@ impl Masters {
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
-        let places = self.places().into_iter();
-        places
-            .map(|place| format!("memory:{}", place.name()))
-            .collect()
+        self.places().into_iter().map(address).collect()
     }
 
     /// The master that serves the latest epoch.
@@ -107,7 +113,68 @@ impl Masters {
 
     /// Whether a master may lose its folder now. A run has one such loss at most.
     pub(crate) fn may_lose_folder(&self) -> bool {
-        self.are_group() && !self.has_lost_folder.replace(true)
+        let is_only_loss = !(self.was_set_back.get() || self.was_cloned()) || self.is_settled();
+        self.are_group() && is_only_loss && !self.has_lost_folder.get()
+    }
+
+    /// Whether all masters of a group run without a clone, vote, answer each other and have one log.
+    pub(crate) fn is_settled(&self) -> bool {
+        let (running, count) = (self.running.borrow(), self.tables.len());
+        let Some(leader) = self.leader().filter(|_| self.are_group()) else {
+            return false;
+        };
+        let ids: BTreeSet<u32> = running.values().map(|one| one.member.id()).collect();
+        let (_, end, _) = leader.host.group.progress();
+        let agrees = |one: &Arc<Services>| {
+            let state = one.member.state();
+            (state.applied, state.synced) == (end, end)
+                && state.membership.members.keys().eq(&ids)
+                && one.member.status().voters() == (count, count)
+        };
+        running.keys().eq(&self.places()) && running.values().all(agrees)
+    }
+
+    /// A master that serves, whatever its epoch.
+    pub(crate) fn serving(&self) -> Option<Place> {
+        let running = self.running.borrow();
+        running
+            .iter()
+            .find_map(|(place, one)| one.leader().map(|_| *place))
+    }
+
+    /// The alarms of a master, if it runs.
+    pub(crate) fn findings(&self, place: Place) -> Vec<Alarm> {
+        let running = self.running.borrow();
+        running
+            .get(&place)
+            .map_or(Vec::new(), |one| one.member.findings())
+    }
+
+    /// Whether the run has had its one clone.
+    pub(crate) fn was_cloned(&self) -> bool {
+        self.was_cloned.get()
+    }
+
+    /// Whether the clone leads, or a membership names its address.
+    pub(crate) fn has_admitted_clone(&self) -> bool {
+        let admits = |(place, one): (&Place, &Arc<Services>)| match place {
+            Place::Clone => one.leader().is_some(),
+            _ => one
+                .member
+                .host
+                .group
+                .membership()
+                .addresses()
+                .contains(&address(Place::Clone)),
+        };
+        self.was_cloned() && self.running.borrow().iter().any(admits)
+    }
+
+    fn tables(&self, place: Place) -> &Arc<MemoryTables> {
+        match place {
+            Place::Master(number) => &self.tables[number - 1],
+            _ => &self.clone_tables,
+        }
     }
 
     pub(crate) fn note_ended(&self, place: Place) {
@@ -115,8 +182,68 @@ impl Masters {
     }
 }
 
+fn address(place: Place) -> String {
+    format!("memory:{}", place.name())
+}
+
+/// The disk and the tables of a master.
+pub(crate) fn stores(world: &World, place: Place) -> Stores {
+    Stores {
+        disk: Arc::clone(&world.machine(place).disk) as _,
+        tables: Storage::Memory(Arc::clone(world.masters.tables(place))),
+    }
+}
+
+/// A master's stores at one moment, as in the snapshot of a virtual machine's disk.
+pub(crate) struct Image {
+    pub(crate) place: Place,
+    taken: Duration,
+    disk: Arc<SimulatedDisk>,
+    tables: MemoryTables,
+}
+
+impl Image {
+    pub(crate) fn of(world: &World, place: Place) -> Image {
+        let tables = MemoryTables::default();
+        tables.restore(world.masters.tables(place));
+        Image {
+            place,
+            taken: world.elapsed(),
+            disk: world.machine(place).disk.crashed(Crash::Power),
+            tables,
+        }
+    }
+
+    fn copy_to(&self, world: &World, to: Place) {
+        tracing::info!(target: "sim", of = ?self.place, taken = ?self.taken, ?to, "image restored");
+        world.machine(to).disk.restore(&self.disk);
+        world.masters.tables(to).restore(&self.tables);
+        world.masters.set_back.borrow_mut().insert(to);
+    }
+
+    /// Replaces the stores of the master, which must be stopped.
+    pub(crate) fn put_back(&self, world: &World) {
+        world.masters.was_set_back.set(true);
+        self.copy_to(world, self.place);
+    }
+
+    /// Starts the image at another address. A run has one clone at most.
+    pub(crate) fn start_clone(&self, world: &Rc<World>, sim: &mut turmoil::Sim<'_>) {
+        world.masters.was_cloned.set(true);
+        self.copy_to(world, Place::Clone);
+        let world = Rc::clone(world);
+        sim.host(Place::Clone.name(), move || {
+            live(Rc::clone(&world), Place::Clone)
+        });
+    }
+}
+
 /// Deletes the files of a stopped master. Its next start clears the tables.
-pub(crate) fn empty(disk: &dyn Disk) {
+pub(crate) fn empty(world: &World, place: Place) {
+    tracing::info!(target: "sim", ?place, "folder lost");
+    world.masters.has_lost_folder.set(true);
+    let disk = &world.machine(place).disk;
+    disk.clear_faults();
     for folder in ["log/", ""] {
         for name in disk.list(folder.trim_end_matches('/')).unwrap_or_default() {
             let _ = disk.remove(&format!("{folder}{name}"));
@@ -126,14 +253,17 @@ pub(crate) fn empty(disk: &dyn Disk) {
 }
 
 /// Runs a master, restarting it whenever it exits.
-pub(crate) async fn live(world: Rc<World>, number: usize) -> turmoil::Result {
-    let place = Place::Master(number);
+pub(crate) async fn live(world: Rc<World>, place: Place) -> turmoil::Result {
     loop {
-        let ended = run(&world, number).await;
+        let ended = run(&world, place).await;
         world.masters.note_ended(place);
         tracing::info!(?ended, "the master has ended");
         match ended {
-            // No fault sets a log back, so the tables differ.
+            // An image excuses one rejoin, unless its reason is that the tables differ.
+            Err(DaemonError::Rejoin(why))
+                if !why.contains("differ")
+                    && world.masters.set_back.borrow_mut().remove(&place) => {}
+            Err(_) if place == Place::Clone => {}
             Err(error @ DaemonError::Rejoin(_)) => world.book().violated(error.to_string()),
             // A disk failure loses unsynced changes, like a power cut.
             Err(_) => world.cut(place),
@@ -143,17 +273,14 @@ pub(crate) async fn live(world: Rc<World>, number: usize) -> turmoil::Result {
     }
 }
 
-async fn run(world: &World, number: usize) -> Result<(), DaemonError> {
-    let (masters, machine) = (&world.masters, world.machine(Place::Master(number)));
-    let mut settings = Settings::local("/".into(), vec![masters.addresses().remove(number - 1)]);
+async fn run(world: &World, place: Place) -> Result<(), DaemonError> {
+    let (masters, machine) = (&world.masters, world.machine(place));
+    let mut settings = Settings::local("/".into(), vec![address(place)]);
     settings.snapshot_every = SNAPSHOT_EVERY;
-    if number > 1 || masters.has_lost_folder.get() {
+    if place != Place::Master(1) || masters.has_lost_folder.get() {
         settings.join = masters.addresses();
     }
-    let stores = Stores {
-        disk: Arc::clone(&machine.disk) as _,
-        tables: Storage::Memory(Arc::clone(&masters.tables[number - 1])),
-    };
+    let stores = stores(world, place);
     let clock = Arc::new(machine.clock.clone());
     let (running, services) = start_on(settings, stores, clock, CancellationToken::new()).await?;
     masters

@@ -1,5 +1,5 @@
 //! Drives one simulation run: faults under load, then a fault-free phase in which the cluster must
-//! recover.
+//! recover. A group of masters must then work beside one half failure.
 
 use crate::{
     client::Client,
@@ -7,6 +7,8 @@ use crate::{
     invariants::{copies, delivery, leftovers, promises, sessions::Ended, snapshots, tables},
     machine, masters,
     network::Simulated,
+    progress,
+    scenarios::Scenario,
     shared,
     world::{Place, World},
 };
@@ -66,7 +68,30 @@ impl fmt::Display for Report {
 /// Runs the simulation. Call it at most once, on a simulating thread.
 pub(crate) fn run(masters: usize, is_shared: bool) -> Report {
     watch_panics();
-    Run::new(masters, is_shared).finish()
+    let mut run = Run::new(masters, is_shared);
+    let mut faults = Faults::new(Rc::clone(&run.world), MINIONS);
+    let ended = run.storm(&mut faults);
+    run.report(ended, faults.struck)
+}
+
+/// Like [`run`], with a scenario in place of the storm.
+pub(crate) fn run_directed(scenario: Scenario) -> Report {
+    watch_panics();
+    let mut run = Run::new(3, false);
+    let ended = run.follow(scenario);
+    run.report(ended, 1)
+}
+
+/// The main task of a machine.
+async fn live(world: Rc<World>, place: Place) -> turmoil::Result {
+    machine::enter(&place.name());
+    match place {
+        Place::Master(_) | Place::Clone => masters::live(world, place).await,
+        Place::Minion(number) => world.minion(number).await,
+        Place::Client(number) if world.progress.is_on.get() => progress::live(world, number).await,
+        Place::Client(number) if world.is_shared => shared::live(world, number).await,
+        Place::Client(number) => Client::live(world, number).await,
+    }
 }
 
 fn watch_panics() {
@@ -77,9 +102,10 @@ fn watch_panics() {
     }));
 }
 
-struct Run {
-    world: Rc<World>,
-    sim: turmoil::Sim<'static>,
+/// A running simulation. Its steps return `None` after a violation.
+pub(crate) struct Run {
+    pub(crate) world: Rc<World>,
+    pub(crate) sim: turmoil::Sim<'static>,
     ended: Ended,
 }
 
@@ -96,29 +122,9 @@ impl Run {
             .tcp_capacity(1 << 16)
             .build();
         let world = World::new(masters, MINIONS, is_shared);
-        for number in 1..=masters {
-            let of = Rc::clone(&world);
-            sim.host(Place::Master(number).name(), move || {
-                masters::live(Rc::clone(&of), number)
-            });
-        }
-        for number in 1..=MINIONS {
-            let of = Rc::clone(&world);
-            sim.host(Place::Minion(number).name(), move || {
-                Rc::clone(&of).minion(number)
-            });
-        }
-        for number in 1..=world.clients() {
-            let of = Rc::clone(&world);
-            sim.host(Place::Client(number).name(), move || {
-                let world = Rc::clone(&of);
-                async move {
-                    match is_shared {
-                        true => shared::live(world, number).await,
-                        false => Client::live(world, number).await,
-                    }
-                }
-            });
+        for place in world.places() {
+            let world = Rc::clone(&world);
+            sim.host(place.name(), move || live(Rc::clone(&world), place));
         }
         Run {
             world,
@@ -127,8 +133,8 @@ impl Run {
         }
     }
 
-    /// Advances one tick. Returns whether the run is still free of violations.
-    fn step(&mut self) -> bool {
+    /// Advances one tick.
+    fn step(&mut self) -> Option<()> {
         self.world.set_elapsed(self.sim.elapsed());
         if let Err(error) = self.sim.step() {
             self.world.book().violated(format!("a host ended: {error}"));
@@ -136,6 +142,11 @@ impl Run {
         let now = self.sim.elapsed();
         if now.subsec_millis() % 100 == 0 {
             self.ended.step(&self.world);
+            if self.world.masters.has_admitted_clone() {
+                self.world
+                    .book()
+                    .violated("a clone has displaced its original".to_owned());
+            }
         }
         if now.as_millis().is_multiple_of(TABLES_EVERY.as_millis()) {
             tables::step(&self.world);
@@ -145,41 +156,91 @@ impl Run {
                 .book()
                 .violated(format!("a task panicked: {panic}"));
         }
-        self.world.book().violations.is_empty()
+        self.world.book().violations.is_empty().then_some(())
     }
 
-    /// Steps until a condition holds. Returns false on a violation or after `limit`.
-    fn until(&mut self, what: &str, limit: Duration, is: impl Fn(&World) -> bool) -> bool {
+    /// Steps until a condition holds. Exceeding `limit` is a violation.
+    pub(crate) fn until(
+        &mut self,
+        what: &str,
+        limit: Duration,
+        is: impl Fn(&World) -> bool,
+    ) -> Option<()> {
         let end = self.sim.elapsed() + limit;
         while !is(&self.world) {
             if self.sim.elapsed() > end {
                 let wrong = format!("{what} after {limit:?} without a fault");
                 self.world.book().violated(wrong);
             }
-            if !self.step() {
-                return false;
-            }
+            self.step()?;
         }
-        true
+        Some(())
     }
 
-    fn finish(mut self) -> Report {
-        let mut faults = Faults::new(Rc::clone(&self.world), MINIONS);
-        let mut well = true;
-        while well && self.sim.elapsed() < faults.duration() {
+    /// Steps for `length`. `wrong` names a violation, if there is one.
+    pub(crate) fn throughout(
+        &mut self,
+        length: Duration,
+        mut wrong: impl FnMut(&World) -> Option<String>,
+    ) -> Option<()> {
+        let end = self.sim.elapsed() + length;
+        while self.sim.elapsed() < end {
+            if let Some(wrong) = wrong(&self.world) {
+                self.world.book().violated(wrong);
+            }
+            self.step()?;
+        }
+        Some(())
+    }
+
+    /// Runs `work` to its end on a new host, which no fault strikes.
+    pub(crate) fn errand(
+        &mut self,
+        name: &str,
+        limit: Duration,
+        work: impl AsyncFnOnce(Rc<World>) + 'static,
+    ) -> Option<()> {
+        let is_done = Rc::new(Cell::new(false));
+        let (world, done) = (Rc::clone(&self.world), Rc::clone(&is_done));
+        self.sim.client(name, async move {
+            work(world).await;
+            done.set(true);
+            Ok(())
+        });
+        self.until(&format!("{name} still runs"), limit, |_| is_done.get())
+    }
+
+    fn storm(&mut self, faults: &mut Faults) -> Option<()> {
+        while self.sim.elapsed() < faults.duration() {
             faults.step(&mut self.sim);
-            well = self.step();
+            self.step()?;
         }
         faults.stop(&mut self.sim);
         self.world.end();
-        let well = well
-            && self.until("clients still run", CLIENTS_END, World::clients_are_done)
-            && self.recover();
+        self.until("clients still run", CLIENTS_END, World::clients_are_done)?;
+        self.errand("the verifier", 2 * RECOVERY, async |world| {
+            look(&world).await
+        })?;
+        if self.world.masters.are_group() {
+            self.follow(|run| run.endure(run.draw_half()))?;
+        }
+        Some(())
+    }
+
+    fn follow(&mut self, scenario: Scenario) -> Option<()> {
+        self.world.end();
+        self.start_work()?;
+        scenario(self)?;
+        self.work(1)?;
+        self.verify_synced()
+    }
+
+    fn report(self, ended: Option<()>, faults: u64) -> Report {
         let checked = self.world.registers().check();
         if let Err(wrong) = checked {
             self.world.book().violated(wrong);
         }
-        debug_assert!(well || !self.world.book().violations.is_empty());
+        debug_assert!(ended.is_some() || !self.world.book().violations.is_empty());
         let disks: u64 = self.world.machines.iter().map(|m| m.disk.changes()).sum();
         let book = self.world.book();
         Report {
@@ -187,25 +248,9 @@ impl Run {
             digest: book.digest ^ disks,
             answers: book.answers,
             errors: book.errors,
-            faults: faults.struck,
+            faults,
             elapsed: self.sim.elapsed(),
         }
-    }
-
-    fn recover(&mut self) -> bool {
-        let recovered = Rc::new(Cell::new(false));
-        let verifier = Place::Client(self.world.clients() + 1).name();
-        let (world, done) = (Rc::clone(&self.world), Rc::clone(&recovered));
-        self.sim.host(verifier, move || {
-            let (world, done) = (Rc::clone(&world), Rc::clone(&done));
-            async move {
-                look(&world).await;
-                done.set(true);
-                std::future::pending::<()>().await;
-                Ok(())
-            }
-        });
-        self.until("not recovered", RECOVERY + RECOVERY, |_| recovered.get())
     }
 }
 

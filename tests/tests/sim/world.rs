@@ -7,6 +7,7 @@ use crate::{
     machine::{self, EPOCH},
     masters::Masters,
     names::Names,
+    progress::Progress,
     shared::Model,
 };
 use dfs_client::{
@@ -48,6 +49,8 @@ pub(crate) enum Place {
     Minion(usize),
     /// A client's machine, numbered from 1.
     Client(usize),
+    /// The copy of a master's machine, at another address.
+    Clone,
 }
 
 impl Place {
@@ -57,6 +60,7 @@ impl Place {
             Place::Master(number) => format!("master-{number}"),
             Place::Minion(number) => format!("minion-{number}"),
             Place::Client(number) => format!("client-{number}"),
+            Place::Clone => "clone".to_owned(),
         }
     }
 }
@@ -76,7 +80,7 @@ impl MachineClock {
 
 impl Clock for MachineClock {
     fn monotonic(&self) -> Duration {
-        EPOCH + turmoil::sim_elapsed().unwrap_or_default()
+        EPOCH + turmoil::sim_elapsed().unwrap_or_else(machine::elapsed)
     }
 
     fn wall(&self) -> Timestamp {
@@ -101,6 +105,9 @@ pub(crate) struct World {
     pub(crate) journals: RefCell<BTreeMap<usize, Journal>>,
     /// The machines, in order: masters, minions, clients.
     pub(crate) machines: Vec<Machine>,
+    clone: Machine,
+    /// The workload of the progress check.
+    pub(crate) progress: Progress,
     /// Whether the run has long outages instead of crashes.
     pub(crate) has_outages: bool,
     /// Whether the clients work in one tree, with its own faults and oracles.
@@ -137,6 +144,8 @@ impl World {
         Rc::new(World {
             journals: RefCell::default(),
             machines: places.map(machine).collect(),
+            clone: machine(Place::Clone),
+            progress: Progress::default(),
             has_outages: !is_shared && below(4) == 0,
             is_shared,
             shared: RefCell::default(),
@@ -237,6 +246,11 @@ impl World {
         self.awaited.set(true);
     }
 
+    /// Whether the next acknowledged sync causes a power cut.
+    pub(crate) fn awaits_promise(&self) -> bool {
+        self.awaited.get()
+    }
+
     /// Records an acknowledged sync.
     pub(crate) fn promise(&self) {
         self.promised
@@ -278,9 +292,16 @@ impl World {
         self.done.get() == self.clients()
     }
 
+    /// The machines that faults can strike: all but the final verifier and the clone.
+    pub(crate) fn places(&self) -> Vec<Place> {
+        let struck = &self.machines[..self.machines.len() - 1];
+        struck.iter().map(|machine| machine.place).collect()
+    }
+
     /// Returns the machine at `place`.
     pub(crate) fn machine(&self, place: Place) -> &Machine {
-        let found = self.machines.iter().find(|machine| machine.place == place);
+        let mut all = self.machines.iter().chain([&self.clone]);
+        let found = all.find(|machine| machine.place == place);
         found.expect("a machine of this world")
     }
 

@@ -51,6 +51,15 @@ impl SimulatedDisk {
         })
     }
 
+    /// Replaces the contents with those of `image`. Open handles become invalid.
+    pub fn restore(&self, image: &SimulatedDisk) {
+        let mut copy = image.state.lock().clone();
+        let mut state = self.state.lock();
+        (copy.life, copy.capacity, copy.changes) = (state.life, state.capacity, state.changes);
+        copy.crash(Crash::Kill);
+        *state = copy;
+    }
+
     /// Injects `fault` into the `call`-th following call that it applies to (1 is the next).
     pub fn fail_after(&self, call: u64, fault: Fault) {
         self.state.lock().faults.add(call, fault);

@@ -31,6 +31,11 @@ impl MemoryTables {
         *self.map.lock() = Arc::default();
     }
 
+    /// Replaces all rows with those of `image`, as the copy of a file would.
+    pub fn restore(&self, image: &MemoryTables) {
+        *self.map.lock() = image.view().0;
+    }
+
     pub(super) fn view(&self) -> MemoryView {
         MemoryView(self.map.lock().clone())
     }
