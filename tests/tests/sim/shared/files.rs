@@ -86,7 +86,7 @@ impl Colleague {
     async fn fsync(&self, file: &OpenFile, number: u64) -> Result<(), Error> {
         let what = format!("fsync after write {number} to inode {}", file.inode());
         finish(&self.world, self.number, &what, file.fsync()).await?;
-        self.world.shared().writes.get(number).is_synced = true;
+        self.world.shared().writes.get(number).note_synced();
         Ok(())
     }
 

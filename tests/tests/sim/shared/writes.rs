@@ -16,6 +16,8 @@ use std::{
 const STEPS: usize = 24;
 /// A client saves a deferred change after 2 s. The rest is for its disk.
 const SAVED_AFTER: Duration = Duration::from_secs(3);
+/// A client deletes the saved copy of a delivered change within this time.
+const DELETED_AFTER: Duration = Duration::from_secs(1);
 
 /// One write.
 #[derive(Default)]
@@ -35,6 +37,17 @@ pub(super) struct Write {
     is_seen: bool,
     /// Whether its process ended before the bytes had to be on a disk.
     is_unsaved: bool,
+    /// When it was first synced or seen.
+    arrived: Option<Duration>,
+    /// Whether its machine lost power so soon afterwards that a saved copy may remain.
+    pub(super) may_stay_saved: bool,
+}
+
+impl Write {
+    pub(super) fn note_synced(&mut self) {
+        self.is_synced = true;
+        self.arrived.get_or_insert(Moment::now().1);
+    }
 }
 
 impl fmt::Display for Write {
@@ -119,8 +132,11 @@ impl Writes {
     pub(super) fn observe(&mut self, client: usize, bytes: &[u8]) -> BTreeSet<u64> {
         let numbers: BTreeSet<u64> = runs(bytes).iter().map(|run| run.0).collect();
         for number in &numbers {
-            if let Some(write) = self.all.get_mut(number) {
-                write.is_seen |= write.call.client != client;
+            if let Some(write) = self.all.get_mut(number)
+                && write.call.client != client
+            {
+                write.is_seen = true;
+                write.arrived.get_or_insert(Moment::now().1);
             }
         }
         numbers
@@ -134,6 +150,8 @@ impl Writes {
             .filter(|one| one.call.client == client)
         {
             write.is_unsaved |= write.closed.is_none_or(|at| now < at + SAVED_AFTER);
+            write.may_stay_saved |=
+                loses_power && write.arrived.is_some_and(|at| now < at + DELETED_AFTER);
             if loses_power && write.is_unsaved && !write.is_synced && !write.is_seen {
                 write.owed_since = None;
             }
