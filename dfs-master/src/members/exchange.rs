@@ -18,7 +18,12 @@ use dfs_proto::{
     wire::{Padding, RELAY_REVISION},
 };
 use futures::future::join_all;
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::time::sleep;
 
 /// The interval between two exchanges with one address.
@@ -29,6 +34,10 @@ const REFUSED_INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A master outside the membership is dialed for this long after its last sign.
 pub(super) const APPLICANT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The reply to a clone. Released builds send the same text.
+const CLONE_REFUSAL: &str =
+    "its data folder is a copy of a running master's: stop it, and empty the copy";
 
 /// A master's state, and its sight unless its build is earlier.
 type Report = (MemberState, Option<Sight>);
@@ -128,6 +137,20 @@ impl Member {
         None
     }
 
+    /// Records a lasting refusal. Only the original can refuse a clone at its member's address (M8).
+    fn note_refusal(&self, address: &str, why: &str) {
+        tracing::warn!(address, "another master refuses this one: {why}");
+        let own = self
+            .host
+            .group
+            .latest_membership()
+            .members
+            .remove(&self.id());
+        if why.ends_with(CLONE_REFUSAL) && own.is_some_and(|own| own.address == address) {
+            self.is_clone.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Exchanges states with one address. Never returns.
     pub(super) async fn keep_in_touch(self: Arc<Self>, address: String) {
         let (mut padding, mut last, mut synced) = (Padding::default(), None, 0);
@@ -160,7 +183,7 @@ impl Member {
                 0u32
             };
             if let (Some(why), 6) = (&refusal, count) {
-                tracing::warn!(address, "another master refuses this one: {why}");
+                self.note_refusal(&address, why);
             }
             last = refusal.map(|why| (why, count));
             sleep(if count >= 6 {
@@ -206,10 +229,7 @@ impl Member {
                 .get(&theirs.member)
                 .map(|record| &*record.address);
             if !peers.note((theirs.clone(), sight.clone()), contact, recorded) {
-                return Err(FsError::Invalid(
-                    "its data folder is a copy of a running master's: stop it, and empty the copy"
-                        .to_owned(),
-                ));
+                return Err(FsError::Invalid(CLONE_REFUSAL.to_owned()));
             }
             let Sight { mark, fork, .. } = sight.unwrap_or_default();
             if let Some(mark) = mark {

@@ -93,6 +93,7 @@ impl Member {
             if self.has_leader() {
                 *self.led_at.lock() = now;
             }
+            let is_clone = self.is_clone.load(Ordering::Relaxed);
             let is_cut_off =
                 !links.has_majority(self.id()) && now < *self.led_at.lock() + ABSTAIN_FOR;
             // A master that starts from an image needs a moment to meet the witnesses (M16).
@@ -101,7 +102,7 @@ impl Member {
             group
                 .peers
                 .abstains
-                .store(is_cut_off || is_early, Ordering::Relaxed);
+                .store(is_cut_off || is_early || is_clone, Ordering::Relaxed);
             if group.peers.history.lock().fork().is_some()
                 && !std::mem::replace(&mut has_logged, true)
             {

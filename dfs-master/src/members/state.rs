@@ -57,6 +57,8 @@ pub struct Member {
     pub(super) faults: Mutex<BTreeMap<String, (LinkFault, Duration)>>,
     /// The saved group at the start. A master that rejoins applies at its addresses.
     pub(super) found: Option<Remembered>,
+    /// See [`Sight::is_clone`].
+    pub(super) is_clone: AtomicBool,
     /// The last time at which a master served.
     pub(super) led_at: Mutex<Duration>,
     /// The last time at which a master without a log asked for a leader.
@@ -115,6 +117,7 @@ impl Member {
             local_address,
             admitted: Mutex::new(admitted),
             found,
+            is_clone: AtomicBool::new(false),
             dialed: Mutex::default(),
             revoked: Mutex::default(),
             is_full: AtomicBool::new(false),
@@ -236,6 +239,7 @@ impl Member {
             fork,
             compared,
             broken,
+            is_clone: self.is_clone.load(Ordering::Relaxed),
         }
     }
 

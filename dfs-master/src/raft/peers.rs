@@ -190,7 +190,7 @@ impl Peers {
     fn is_original(
         &self,
         known: Option<&Peer>,
-        state: &MemberState,
+        (state, sight): (&MemberState, Option<&Sight>),
         contact: &Contact,
         recorded: Option<&str>,
     ) -> bool {
@@ -198,7 +198,8 @@ impl Peers {
         let other = known.filter(|peer| peer.state.process != state.process && peer.answers(now));
         let is_own = state.member == self.member;
         let is_in_place = matches!(contact, Contact::Answer(at) if recorded == Some(at) || other.is_some_and(|other| other.answers_at(at, now)));
-        let is_clone = doubles.get(&state.process).is_some_and(|one| one.is_clone);
+        let is_clone = sight.is_some_and(|sight| sight.is_clone)
+            || doubles.get(&state.process).is_some_and(|one| one.is_clone);
         if !is_own && (is_in_place || other.is_none() && !is_clone) {
             doubles.remove(&state.process);
             return true;
@@ -215,8 +216,8 @@ impl Peers {
             is_clone: is_own,
         });
         double.last = now;
-        double.is_clone |=
-            other.and_then(|other| other.answered_at) > Some(double.first + CLONE_PROOF);
+        double.is_clone |= is_clone
+            || other.and_then(|other| other.answered_at) > Some(double.first + CLONE_PROOF);
         false
     }
 
@@ -239,7 +240,8 @@ impl Peers {
         recorded: Option<&str>,
     ) -> bool {
         let (now, mut known) = (self.clock.monotonic(), self.known.lock());
-        if !self.is_original(known.get(&state.member), &state, &contact, recorded) {
+        let report = (&state, sight.as_ref());
+        if !self.is_original(known.get(&state.member), report, &contact, recorded) {
             return false;
         }
         known.retain(|id, peer| *id != state.member || peer.state.process == state.process);

@@ -192,6 +192,8 @@ pub struct Sight {
     pub compared: BTreeSet<u64>,
     /// The members that it cannot reach, each with the fault and its age in milliseconds.
     pub broken: BTreeMap<u32, (LinkFault, u64)>,
+    /// Whether its original has refused it. A master that has restarted since cannot know that.
+    pub is_clone: bool,
 }
 
 /// The calls that masters make to each other. `Unavailable` asks for a later retry.

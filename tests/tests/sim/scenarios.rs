@@ -222,13 +222,18 @@ fn replaced_members(run: &mut Run) -> Option<()> {
     majority.recover(run)
 }
 
-/// The original reboots while its clone runs.
+/// The original is off while its clone runs. The other masters restart meanwhile.
 fn clone(run: &mut Run) -> Option<()> {
     let image = Image::of(&run.world, run.world.masters.any());
     run.work(1)?;
     image.start_clone(&run.world, &mut run.sim);
     run.throughout(WITNESSED, |_| None)?;
     stop(run, &[image.place]);
+    run.throughout(LASTING, |_| None)?;
+    let mut others = run.world.masters.places();
+    others.retain(|place| *place != image.place);
+    stop(run, &others);
+    start(run, &others);
     run.throughout(LASTING, |_| None)?;
     start_all(run);
     run.until("the original is no voter", RESUMPTION, |world| {
