@@ -46,13 +46,17 @@ impl Links {
         voters.filter(|other| !self.is_broken(id, **other)).count() >= self.membership.majority()
     }
 
-    /// The healthy voter with the most links to voters, and then to mounts and minions, if it has
-    /// more than the leader. The order is strict, so lasting faults move the lead only once.
-    fn better_than(&self, leader: u32) -> Option<u32> {
+    /// The healthy voter with the most links to voters, if it has more than the leader. Links from mounts
+    /// and minions break a tie while one of them `needs_relay`. The order is strict, so lasting faults
+    /// move the lead only once.
+    fn better_than(&self, leader: u32, needs_relay: bool) -> Option<u32> {
         let rank = |id: &u32| {
             (
                 self.linked(*id),
-                self.reports.get(id).map(|(state, _)| state.watchers.len()),
+                self.reports
+                    .get(id)
+                    .filter(|_| needs_relay)
+                    .map(|(state, _)| state.watchers.len()),
             )
         };
         let is_sound = |id: &u32| {
@@ -120,7 +124,7 @@ pub async fn stay_useful(member: &Member, term: &Term) -> &'static str {
     let (id, mut best_at, mut linked_at) = (member.id(), member.now(), member.now());
     while member.host.group.may_lead() {
         let (now, links) = (member.now(), member.links());
-        let better = links.better_than(id);
+        let better = links.better_than(id, !member.relayed.lock().is_empty());
         if better.is_none() {
             best_at = now;
         }
