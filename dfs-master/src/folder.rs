@@ -21,6 +21,8 @@ const DISCARDED: &str = "discarded";
 const DISCARDED_NEW: &str = "discarded.new";
 /// This file records that the master was removed from its group.
 const REMOVED: &str = "removed";
+/// This file records a `dfs master keep` whose group has not formed again.
+pub const KEPT: &str = "kept";
 /// This folder has the stores that the master gave up for those of its group.
 const FORMER: &str = "former";
 /// The format version of log and tables together, of a master that was always alone.
@@ -245,7 +247,8 @@ pub fn save_group(disk: &dyn Disk, group: &Remembered) -> io::Result<()> {
 }
 
 /// The entries of a member's folder. The marker comes last, as it must in a removal.
-pub const MEMBER_ENTRIES: [&str; 8] = [
+pub const MEMBER_ENTRIES: [&str; 9] = [
+    KEPT,
     "log",
     "tables",
     "reserve",

@@ -153,8 +153,8 @@ impl Search<'_> {
                 Some(group) if group.voters().1 == 0 => {
                     format!("{why}; the master at {follower} is a spare without data")
                 }
-                Some(group) if group.voters().0 > group.voters().1 / 2 => format!(
-                    "{NO_LEADER}, although a majority answers\n{}",
+                Some(group) if !alarms.is_empty() => format!(
+                    "{NO_LEADER}, as far as this machine sees\n{}",
                     table(&group).trim_end()
                 ),
                 Some(group) => format!(

@@ -8,6 +8,7 @@ use crate::{
     launch::program,
     text::print,
 };
+use dfs_master::folder;
 use std::io::Write;
 
 /// Stops the master, makes it the only one, and starts it. The other masters then join it anew.
@@ -38,7 +39,12 @@ pub(crate) async fn run(out: &mut dyn Write) -> Result<(), Failure> {
         recovery.args(["--authority-folder", &folder]);
     }
     master.daemon.stop().await?;
-    let recovered = recovery.output();
+    let recovered = recovery.output().and_then(|ended| {
+        if ended.status.success() {
+            dfs_trust::replace_file(&master.data[0].join(folder::KEPT), "", |_| Ok(()))?;
+        }
+        Ok(ended)
+    });
     master.daemon.start().await?;
     let recovered = recovered.map_err(machine("run dfs-master"))?;
     if !recovered.status.success() {
@@ -46,7 +52,7 @@ pub(crate) async fn run(out: &mut dyn Write) -> Result<(), Failure> {
     }
     print(
         out,
-        "The file system continues from this machine's state. The running masters join it by themselves.\n\
+        "The file system continues from this machine's state. The other masters join it by themselves.\n\
          Reboot the machines that were put back, and then run: sudo dfs check",
     )
 }

@@ -1,6 +1,7 @@
 //! The leader's alarms about the group of masters.
 
 use super::findings::SETTLED;
+use super::state::POLLS_WITHIN;
 use super::{
     fate,
     review::is_stalled,
@@ -184,6 +185,13 @@ impl Member {
         let (now, mut absent) = (self.now(), self.watchers.lock().clone());
         absent
             .retain(|id, (_, since)| now > *since + LINK_TIME && !peer.state.watchers.contains(id));
+        // A frozen process polls no master.
+        absent.retain(|id, _| {
+            self.polled
+                .lock()
+                .get(id)
+                .is_some_and(|at| now < *at + POLLS_WITHIN / 2)
+        });
         let names = describe(trust, |identity| absent.contains_key(&identity)).join(", ");
         let is_settled = Duration::from_millis(peer.state.up_ms) > LINK_TIME && master.role.votes();
         (is_settled && !names.is_empty()).then(|| {
@@ -191,7 +199,10 @@ impl Member {
                 "The master at {} cannot be reached by: {names}.",
                 master.address
             );
-            alarm(what, "Check the firewall and that master's `advertise`.")
+            alarm(
+                what,
+                "Check the firewall, the MTU and that master's `advertise`.",
+            )
         })
     }
 

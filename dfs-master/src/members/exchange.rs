@@ -222,6 +222,7 @@ impl Member {
         if theirs.process == own.process || theirs.filesystem != own.filesystem {
             return Ok(());
         }
+        let is_kept = sight.as_ref().is_some_and(|sight| sight.is_kept);
         let (peers, latest) = (&group.peers, group.latest_membership());
         if theirs.lineage == own.lineage {
             let recorded = latest
@@ -245,10 +246,12 @@ impl Member {
         }
         let admitted = self.admitted.lock().as_ref().map(|saved| saved.index);
         match fate::judge(&own, (&latest, admitted), &theirs) {
-            Some(Fate::Replaced(_)) if self.rollback().is_some() => self.end_with(Fate::Yield(
-                "the state of another master was kept",
-                theirs.membership.addresses(),
-            )),
+            Some(Fate::Replaced(_)) if is_kept || self.rollback().is_some() => {
+                self.end_with(Fate::Yield(
+                    "the state of another master was kept",
+                    theirs.membership.addresses(),
+                ))
+            }
             Some(fate) => self.end_with(fate),
             None => {}
         }

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::raft::ANSWERS_FOR;
 use dfs_proto::service::{Alarm, GroupStatus, Holder, LinkFault};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A fault is named after this time, in which all masters notice a stop or elect a leader.
@@ -68,6 +69,16 @@ impl Member {
                 },
             });
         }
+        if self.is_kept.load(Ordering::Relaxed) {
+            alarms.push(Alarm {
+                what: format!(
+                    "Only master {} votes since `dfs master keep`.",
+                    self.host.name
+                ),
+                remedy: "Start the other masters, or add new ones with `sudo dfs invite master`."
+                    .to_owned(),
+            });
+        }
         let peers = &self.host.group.peers;
         let namesakes = peers
             .all()
@@ -90,7 +101,8 @@ impl Member {
     /// The alarm about a rollback that has stopped the group.
     pub fn rollback(&self) -> Option<Alarm> {
         let (group, now, last) = (&self.host.group, self.now(), self.host.group.appended());
-        let is_stuck = now > *self.led_at.lock() + SETTLED && !self.has_leader();
+        // A spare has no state to keep.
+        let is_stuck = last > 0 && now > *self.led_at.lock() + SETTLED && !self.has_leader();
         let is_awaited = self
             .awaited_at
             .lock()
@@ -100,7 +112,7 @@ impl Member {
             .fork()
             .or(history.ahead_of(last).filter(|_| is_stuck))
         else {
-            return (is_stuck && is_awaited && last > 0).then(|| Alarm {
+            return (is_stuck && is_awaited ).then(|| Alarm {
                 what: "Too few masters still have their logs: one or more were emptied or put back to an earlier state.".to_owned(),
                 remedy: format!("Start any master that is off. If none is, run on {own}: sudo dfs master keep"),
             });

@@ -28,6 +28,9 @@ use tokio::sync::watch;
 /// the effect of one, raises it, and uses the change only once all members report that level (M10).
 pub(super) const FORMAT_LEVEL: u32 = crate::leadership::CHAPTER_LEVEL;
 
+/// A mount or minion of a group polls each master several times within this time.
+pub(super) const POLLS_WITHIN: Duration = Duration::from_secs(8);
+
 /// A master's process.
 pub struct Member {
     /// Its identity, settings, disk and log.
@@ -59,6 +62,10 @@ pub struct Member {
     pub(super) found: Option<Remembered>,
     /// See [`Sight::is_clone`].
     pub(super) is_clone: AtomicBool,
+    /// See [`Sight::is_kept`].
+    pub(super) is_kept: AtomicBool,
+    /// The time of the last direct poll of each identity.
+    pub polled: Mutex<BTreeMap<IdentityId, Duration>>,
     /// The last time at which a master served.
     pub(super) led_at: Mutex<Duration>,
     /// The last time at which a master without a log asked for a leader.
@@ -108,6 +115,12 @@ impl Member {
             .peers
             .get_or_init(|| Arc::clone(&host.group.peers));
         Member {
+            is_kept: host
+                .disk
+                .list("")
+                .is_ok_and(|names| names.iter().any(|name| name == folder::KEPT))
+                .into(),
+            polled: Mutex::default(),
             led_at: Mutex::new(host.clock.monotonic()),
             host,
             secrets,
@@ -204,15 +217,22 @@ impl Member {
             volume: host.disk.volume(),
             authority: self.secrets.authority().map(|own| own.generation()),
             page: host.metrics.page.get().cloned(),
-            watchers: self
-                .watchers
-                .lock()
-                .keys()
-                .copied()
-                .filter(|id| !self.relayed.lock().contains_key(id))
-                .collect(),
+            watchers: self.direct_watchers(),
             digests: group.digests(),
         }
+    }
+
+    /// The identities whose polls arrive. A broken link stays open for much longer.
+    pub(super) fn direct_watchers(&self) -> BTreeSet<IdentityId> {
+        let (now, mut polled) = (self.now(), self.polled.lock());
+        polled.retain(|_, at| now < *at + POLLS_WITHIN);
+        polled
+            .keys()
+            .copied()
+            .filter(|id| {
+                self.watchers.lock().contains_key(id) && !self.relayed.lock().contains_key(id)
+            })
+            .collect()
     }
 
     /// The sight for other masters.
@@ -240,6 +260,7 @@ impl Member {
             compared,
             broken,
             is_clone: self.is_clone.load(Ordering::Relaxed),
+            is_kept: self.is_kept.load(Ordering::Relaxed),
         }
     }
 

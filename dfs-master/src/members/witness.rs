@@ -8,6 +8,7 @@ use dfs_proto::{
     service::Holder,
     wire::{self, Remembered},
 };
+use std::sync::atomic::Ordering;
 use std::{io, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
@@ -112,8 +113,12 @@ impl Member {
         let is_copied = next.index > index && self.secrets.keyring.principal().is_some();
         let identity = is_copied.then(|| self.secrets.settings.folders.identity.clone());
         let disk = Arc::clone(&self.host.disk);
+        let is_whole = group.has_several_voters() && self.is_kept.swap(false, Ordering::Relaxed);
         threads::blocking(move || {
             let _saving = saving;
+            if is_whole {
+                dfs_host::disk::remove_if_there(&*disk, folder::KEPT)?;
+            }
             let beside_key = identity.map_or(Ok(()), |folder| next.save(&folder));
             folder::save_group(&*disk, &next).and(beside_key)
         })

@@ -89,6 +89,7 @@ pub async fn alone(
     );
     let last = seized.map_err(GroupError::Log)?;
     disk::remove_if_there(&*disk, Remembered::FILE)?;
+    disk::remove_if_there(&*disk, folder::KEPT)?;
     folder::write(&*disk, Home { made: true, ..home })?;
     Ok(format!(
         "This is now the only master of file system {}, with the log up to entry {last}. Later \

@@ -62,6 +62,9 @@ impl LocatorService {
         if let Some(identity) = self.identity {
             self.watching
                 .get_or_init(|| member.watch(identity, is_relayed));
+            if !is_relayed {
+                member.polled.lock().insert(identity, member.now());
+            }
         }
         let (mut serving, mut memberships) = (member.trust.subscribe(), host.group.memberships());
         let until = began + dfs_proto::wire::time_left(&context).saturating_sub(MARGIN);

@@ -194,6 +194,8 @@ pub struct Sight {
     pub broken: BTreeMap<u32, (LinkFault, u64)>,
     /// Whether its original has refused it. A master that has restarted since cannot know that.
     pub is_clone: bool,
+    /// Whether it continues after `dfs master keep`, and waits for the masters of its former group.
+    pub is_kept: bool,
 }
 
 /// The calls that masters make to each other. `Unavailable` asks for a later retry.

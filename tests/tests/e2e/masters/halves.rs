@@ -56,6 +56,7 @@ mod as_root {
             d.host().lose(b.host());
             works_and_says(&c, "Master c cannot reach master a");
             b.until("dfs master list | grep '^b  *leader'");
+            works_and_says(&b, "7400 cannot be reached by: .*the mount on c");
             works_and_says(&d, "The leader b cannot be reached by: the mount on d");
         });
         assert!(stalls.longest < PAUSE_MAX, "{:?}", stalls.longest);

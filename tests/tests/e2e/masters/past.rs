@@ -71,7 +71,10 @@ mod waiting_as_root {
         for one in [&a, &b, &c] {
             until_stopped(one, "run on a: sudo dfs master keep");
         }
+        kill(&c, "master");
         a.ok("sudo dfs master keep");
+        b.until("dfs status | grep 'Only master a votes'");
+        start(&c, "master");
         start(&a, "mount");
         until_whole(&b);
         [&a, &b, &c].iter().for_each(|one| one.until(READ));
@@ -87,7 +90,7 @@ mod waiting_as_root {
         start(&c, "master");
         c.until("grep 'predates a recovery' var/log/dfs/master.log");
         until_whole(&a);
-        a.until("dfs check");
+        a.until("dfs check; test ! -e var/lib/dfs/master/kept");
     }
 
     #[test]
