@@ -32,7 +32,7 @@ pub(crate) async fn run(args: &args::Masters, out: &mut dyn Write) -> Result<(),
             )
         }
         args::Masters::Remove(args) => remove(args, out).await,
-        args::Masters::Keep => crate::setup::keep::run(out).await,
+        args::Masters::Keep { discard_newer } => crate::setup::keep::run(*discard_newer, out).await,
     }
 }
 

@@ -13,7 +13,11 @@ pub(crate) enum Masters {
     /// Remove a master from the group; its process exits
     Remove(MasterNamed),
     /// After a rollback has stopped the masters: continue from this machine's state
-    Keep,
+    Keep {
+        /// Continue even though another master has a newer state, which is then lost
+        #[arg(long)]
+        discard_newer: bool,
+    },
 }
 
 #[derive(Debug, Args)]

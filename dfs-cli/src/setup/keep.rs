@@ -6,13 +6,13 @@ use crate::{
     failure::{Failure, machine},
     keyring::keyring,
     launch::program,
-    text::print,
+    text::{print, printable},
 };
 use dfs_master::folder;
 use std::io::Write;
 
 /// Stops the master, makes it the only one, and starts it. The other masters then join it anew.
-pub(crate) async fn run(out: &mut dyn Write) -> Result<(), Failure> {
+pub(crate) async fn run(discard_newer: bool, out: &mut dyn Write) -> Result<(), Failure> {
     let site = Installation::open(&[])?;
     let (master, decline) = (&site.master, |why: &str| {
         Err(Failure::Declined(why.to_owned()))
@@ -23,13 +23,17 @@ pub(crate) async fn run(out: &mut dyn Write) -> Result<(), Failure> {
              `dfs-master recover --alone --data FOLDER`, and a start",
         );
     }
-    if !leader::findings(keyring(), &site.master_socket())
-        .await
-        .is_set_back
-    {
+    let found = leader::findings(keyring(), &site.master_socket()).await;
+    if !found.is_set_back {
         return decline(
             "this machine's master reports no rollback, so nothing was changed; see `dfs status`",
         );
+    }
+    if let Some(newer) = found.newer.filter(|_| !discard_newer) {
+        let newer = printable(newer.as_bytes());
+        return decline(&format!(
+            "nothing was changed: run this on {newer}, which has the newest state. To lose its changes instead, add --discard-newer"
+        ));
     }
     let mut recovery = program("dfs-master");
     recovery
@@ -53,6 +57,6 @@ pub(crate) async fn run(out: &mut dyn Write) -> Result<(), Failure> {
     print(
         out,
         "The file system continues from this machine's state. The other masters join it by themselves.\n\
-         Reboot the machines that were put back, and then run: sudo dfs check",
+         Reboot the machines that were put back, and a minute later run: sudo dfs check",
     )
 }

@@ -246,7 +246,10 @@ impl Member {
         }
         let admitted = self.admitted.lock().as_ref().map(|saved| saved.index);
         match fate::judge(&own, (&latest, admitted), &theirs) {
-            Some(Fate::Replaced(_)) if is_kept || self.rollback().is_some() => {
+            Some(Fate::Replaced(_))
+                if is_kept
+                    || self.rollback().is_some() && peers.history.lock().recovery.is_none() =>
+            {
                 self.end_with(Fate::Yield(
                     "the state of another master was kept",
                     theirs.membership.addresses(),

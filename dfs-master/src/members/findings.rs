@@ -98,6 +98,24 @@ impl Member {
         alarms
     }
 
+    /// The machine whose state should be kept after a rollback. All masters that meet name the same.
+    pub fn keeper(&self) -> String {
+        if let Some(Holder::Master(machine)) = self.host.group.peers.history.lock().fork() {
+            return machine.clone();
+        }
+        let reports = self.links().reports.into_values();
+        let longest = reports.max_by_key(|(state, sight)| {
+            (
+                sight.mark.map(|mark| mark.chapter),
+                state.synced,
+                state.member,
+            )
+        });
+        longest
+            .map(|(state, _)| state.record.machine)
+            .unwrap_or_default()
+    }
+
     /// The alarm about a rollback that has stopped the group.
     pub fn rollback(&self) -> Option<Alarm> {
         let (group, now, last) = (&self.host.group, self.now(), self.host.group.appended());
@@ -107,6 +125,7 @@ impl Member {
             .awaited_at
             .lock()
             .is_some_and(|at| now < at + ANSWERS_FOR);
+        let keeper = self.keeper();
         let (history, own) = (group.peers.history.lock(), &self.host.name);
         let Some(holder) = history
             .fork()
@@ -114,7 +133,7 @@ impl Member {
         else {
             return (is_stuck && is_awaited ).then(|| Alarm {
                 what: "Too few masters still have their logs: one or more were emptied or put back to an earlier state.".to_owned(),
-                remedy: format!("Start any master that is off. If none is, run on {own}: sudo dfs master keep"),
+                remedy: format!("Start any master that is off. If none is, run on {keeper}: sudo dfs master keep"),
             });
         };
         let what = match history.fork() {
@@ -132,7 +151,7 @@ impl Member {
                 "To keep those changes, and lose the ones since the rollback, run on {machine}: sudo dfs master keep"
             ),
             _ => format!(
-                "Start the masters that are off. Only if none has those changes, give them up on {own}: sudo dfs master keep"
+                "Start the masters that are off. Only if none has those changes, give them up on {keeper}: sudo dfs master keep"
             ),
         };
         Some(Alarm { what, remedy })

@@ -21,6 +21,8 @@ pub struct History {
     /// The greatest later mark of each chapter.
     ahead: BTreeMap<Chapter, (Mark, Holder)>,
     fork: Option<Holder>,
+    /// The latest recovery that this member predates, with its witness.
+    pub recovery: Option<(u64, Holder)>,
 }
 
 impl History {
@@ -83,6 +85,14 @@ impl History {
 
     /// Takes a genuine mark as evidence. `machine` names this member.
     pub fn compare(&mut self, mark: Mark, holder: Holder, machine: &str) {
+        if mark.lineage
+            > self
+                .recovery
+                .as_ref()
+                .map_or(self.lineage, |(known, _)| *known)
+        {
+            self.recovery = Some((mark.lineage, holder.clone()));
+        }
         if mark.lineage != self.lineage {
             return;
         }
@@ -121,8 +131,11 @@ impl History {
         self.fork.as_ref()
     }
 
-    /// A holder of committed entries after `last`.
+    /// A holder of committed entries after `last`, or of a later lineage.
     pub fn ahead_of(&self, last: u64) -> Option<&Holder> {
+        if let Some((_, holder)) = &self.recovery {
+            return Some(holder);
+        }
         let latest = self.ahead.values().max_by_key(|(mark, _)| mark);
         latest
             .filter(|(mark, _)| mark.index > last)
@@ -205,5 +218,8 @@ mod tests {
         let earlier = history("1111").mark().unwrap();
         recovered.compare(earlier, master("a"), "b");
         assert!(recovered.covers(&earlier, 2) && recovered.allows_leader(2));
+        let mut restored = history("1111");
+        restored.compare(recovered.mark().unwrap(), master("b"), "a");
+        assert!(!restored.allows_leader(4));
     }
 }

@@ -16,6 +16,7 @@ use dfs_meta::{
     apply::{Machine, Settings},
     command::{Act, Command},
 };
+use dfs_proto::id::FilesystemId;
 use dfs_proto::wire::findings;
 use dfs_proto::{
     error::FsError,
@@ -40,32 +41,15 @@ pub async fn alone(
     let others = folder::group(&*disk)
         .map(|group| group.masters)
         .unwrap_or_default();
-    let greeting = &Greeting {
-        service: ServiceKind::Locator,
-        filesystem: Some(home.filesystem),
-    };
-    let answers = async |address: &Address| {
-        let may_serve = match dial_as(keyring, address, greeting, PATIENCE).await {
-            Ok(dialed) => !findings(dialed, PATIENCE).await.is_set_back,
-            Err(error) => error.is_refusal(),
-        };
-        may_serve.then(|| address.to_string())
-    };
-    if let Some(running) = join_all(others.iter().map(answers))
-        .await
-        .into_iter()
-        .flatten()
-        .next()
-    {
-        return Err(RecoverError::OtherMasterRuns(running));
-    }
+    let witnessed = ask_others(&others, home.filesystem, keyring).await?;
     let machine = Machine::open(&tables, Settings::default()).map_err(FsError::from)?;
     let (position, reader) = (machine.position(), machine.reader());
     reader.filesystem()?.ok_or(RecoverError::Spare)?;
     // Another member may have been recovered before.
     let last_epoch = reader.epochs()?.last().map_or(0, |(epoch, _)| *epoch);
     let mut epochs = epochs_skipped(random);
-    let copies = Copies::ask(&reader, home.filesystem, keyring).await?;
+    let mut copies = Copies::ask(&reader, home.filesystem, keyring).await?;
+    copies.lineages.extend(witnessed);
     epochs += copies.lead_over(last_epoch + epochs).unwrap_or(0);
     let commands = |log_end| {
         let acts = [
@@ -97,4 +81,30 @@ pub async fn alone(
          machines (`dfs revoke`), and add two masters (`dfs invite master`).",
         home.filesystem
     ))
+}
+
+/// Fails if another master may serve. Returns the later lineages that have stopped those which run.
+async fn ask_others(
+    others: &[Address],
+    filesystem: FilesystemId,
+    keyring: &Keyring,
+) -> Result<Vec<u64>, RecoverError> {
+    let greeting = &Greeting {
+        service: ServiceKind::Locator,
+        filesystem: Some(filesystem),
+    };
+    let ask = async |address: &Address| {
+        let stopped = match dial_as(keyring, address, greeting, PATIENCE).await {
+            Ok(dialed) => Some(findings(dialed, PATIENCE).await)
+                .filter(|found| found.is_set_back)
+                .map(|found| found.lineage),
+            Err(error) => (!error.is_refusal()).then_some(None),
+        };
+        stopped.ok_or_else(|| RecoverError::OtherMasterRuns(address.to_string()))
+    };
+    join_all(others.iter().map(ask))
+        .await
+        .into_iter()
+        .filter_map(Result::transpose)
+        .collect()
 }

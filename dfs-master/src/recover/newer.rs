@@ -21,7 +21,7 @@ pub(super) struct Copies {
     /// The standby copies, each with its minion's address.
     kept: Vec<(String, Kept)>,
     /// The lineages of the groups that they have followed. A group leaves no standby copy.
-    lineages: Vec<u64>,
+    pub(super) lineages: Vec<u64>,
 }
 
 /// A standby copy with entries that the rebuilt log lacks.

@@ -127,7 +127,18 @@ impl Locator for LocatorService {
     }
 
     async fn findings(self, _: Context) -> Findings {
+        let host = &self.member.host;
+        let lineage = host
+            .group
+            .peers
+            .history
+            .lock()
+            .recovery
+            .as_ref()
+            .map(|(lineage, _)| *lineage);
         Findings {
+            lineage,
+            newer: Some(self.member.keeper()).filter(|keeper| *keeper != host.name),
             is_set_back: self.member.rollback().is_some(),
             alarms: self.member.findings(),
         }

@@ -52,6 +52,10 @@ pub struct Outlook {
 pub struct Findings {
     /// Whether a rollback has stopped the group.
     pub is_set_back: bool,
+    /// The machine whose state should be kept then, unless it is this master's.
+    pub newer: Option<String>,
+    /// The highest lineage that a witness has shown, if this master predates it.
+    pub lineage: Option<u64>,
     /// The alarms, worst first.
     pub alarms: Vec<Alarm>,
 }

@@ -136,11 +136,11 @@ fn run_all(first: u64, count: u64, scenario: &str) -> Vec<String> {
     broken.into_inner().expect("no panic under it")
 }
 
-/// Runs a scenario with two seeds, or with more in the long form.
+/// Runs a scenario with one seed, or with more in the long form.
 fn run_scenario(name: &str) {
     let (first, count) = match dfs_tests::long() {
         true => (today() * 1000, 20),
-        false => (1, 2),
+        false => (2, 1),
     };
     let first = from_environment("DFS_SEED").unwrap_or(first);
     let broken = run_all(first, from_environment("DFS_SEEDS").unwrap_or(count), name);

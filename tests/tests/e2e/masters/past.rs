@@ -30,13 +30,18 @@ fn imaged(all: [&Machine; 3]) {
     boot(&all);
     until_whole(all[0]);
     all[0].until(&format!("dfs ls mnt/dfs; {WRITE}"));
+    await_marks(all[0]);
+}
+
+/// Makes changes until this machine's master and minion have saved a mark of one.
+fn await_marks(machine: &Machine) {
     for folder in ["master", "minion"] {
-        // The second new mark is from after the write.
+        // The first new mark may be of an earlier change.
         for _ in 0..2 {
-            all[0].ok(&format!(
+            machine.ok(&format!(
                 "cp var/lib/dfs/{folder}/masters saved; sync $(mktemp -p mnt/dfs)"
             ));
-            all[0].until(&format!("! cmp saved var/lib/dfs/{folder}/masters"));
+            machine.until(&format!("! cmp saved var/lib/dfs/{folder}/masters"));
         }
     }
 }
@@ -71,6 +76,7 @@ mod waiting_as_root {
         for one in [&a, &b, &c] {
             until_stopped(one, "run on a: sudo dfs master keep");
         }
+        b.fails("dfs master keep", "run this on a");
         kill(&c, "master");
         a.ok("sudo dfs master keep");
         b.until("dfs status | grep 'Only master a votes'");
@@ -110,6 +116,25 @@ mod waiting_as_root {
         );
         start(&a, "master");
         until_whole(&b);
+        b.until(READ);
+    }
+
+    #[test]
+    fn masters_from_images_of_two_ages_all_name_the_later_one() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        imaged([&a, &b, &c]);
+        kill(&c, "master");
+        await_marks(&a);
+        for one in [&a, &b] {
+            kill(one, "master");
+        }
+        [&a, &b].iter().for_each(|one| put_back(one, "master"));
+        [&a, &b, &c].iter().for_each(|one| start(one, "master"));
+        for one in [&a, &b, &c] {
+            until_stopped(one, "give them up on c: sudo dfs master keep");
+        }
+        c.ok("sudo dfs master keep");
+        until_whole(&a);
         b.until(READ);
     }
 
