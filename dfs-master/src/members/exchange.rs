@@ -35,9 +35,13 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// A master outside the membership is dialed for this long after its last sign.
 pub(super) const APPLICANT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The reply to a clone. Released builds send the same text.
+/// The reply to a clone, or to a master that has just restarted.
 const CLONE_REFUSAL: &str =
     "its data folder is a copy of a running master's: stop it, and empty the copy";
+
+/// The reply of the original itself.
+const ORIGINAL_REFUSAL: &str =
+    "its data folder is a copy of this master's: stop it, and empty the copy";
 
 /// A master's state, and its sight unless its build is earlier.
 type Report = (MemberState, Option<Sight>);
@@ -137,17 +141,16 @@ impl Member {
         None
     }
 
-    /// Records a lasting refusal. Only the original can refuse a clone at its member's address (M8).
+    /// Records that this master is a clone, if its original answers at the recorded address (M8).
     fn note_refusal(&self, address: &str, why: &str) {
-        tracing::warn!(address, "another master refuses this one: {why}");
         let own = self
             .host
             .group
             .latest_membership()
             .members
             .remove(&self.id());
-        if why.ends_with(CLONE_REFUSAL) && own.is_some_and(|own| own.address == address) {
-            self.is_clone.store(true, Ordering::Relaxed);
+        if why.ends_with(ORIGINAL_REFUSAL) && own.is_some_and(|own| own.address == address) {
+            self.host.group.peers.is_copy.store(true, Ordering::Relaxed);
         }
     }
 
@@ -183,8 +186,11 @@ impl Member {
                 0u32
             };
             if let (Some(why), 6) = (&refusal, count) {
-                self.note_refusal(&address, why);
+                tracing::warn!(address, "another master refuses this one: {why}");
             }
+            refusal
+                .iter()
+                .for_each(|why| self.note_refusal(&address, why));
             last = refusal.map(|why| (why, count));
             sleep(if count >= 6 {
                 REFUSED_INTERVAL
@@ -230,7 +236,12 @@ impl Member {
                 .get(&theirs.member)
                 .map(|record| &*record.address);
             if !peers.note((theirs.clone(), sight.clone()), contact, recorded) {
-                return Err(FsError::Invalid(CLONE_REFUSAL.to_owned()));
+                let why = if theirs.member == own.member {
+                    ORIGINAL_REFUSAL
+                } else {
+                    CLONE_REFUSAL
+                };
+                return Err(FsError::Invalid(why.to_owned()));
             }
             let Sight { mark, fork, .. } = sight.unwrap_or_default();
             if let Some(mark) = mark {

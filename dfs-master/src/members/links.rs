@@ -97,7 +97,7 @@ impl Member {
             if self.has_leader() {
                 *self.led_at.lock() = now;
             }
-            let is_clone = self.is_clone.load(Ordering::Relaxed);
+            let is_clone = group.peers.is_copy.load(Ordering::Relaxed);
             let is_cut_off =
                 !links.has_majority(self.id()) && now < *self.led_at.lock() + ABSTAIN_FOR;
             // A master that starts from an image needs a moment to meet the witnesses (M16).

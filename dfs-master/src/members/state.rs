@@ -60,8 +60,7 @@ pub struct Member {
     pub(super) faults: Mutex<BTreeMap<String, (LinkFault, Duration)>>,
     /// The saved group at the start. A master that rejoins applies at its addresses.
     pub(super) found: Option<Remembered>,
-    /// See [`Sight::is_clone`].
-    pub(super) is_clone: AtomicBool,
+
     /// See [`Sight::is_kept`].
     pub(super) is_kept: AtomicBool,
     /// The time of the last direct poll of each identity.
@@ -130,7 +129,7 @@ impl Member {
             local_address,
             admitted: Mutex::new(admitted),
             found,
-            is_clone: AtomicBool::new(false),
+
             dialed: Mutex::default(),
             revoked: Mutex::default(),
             is_full: AtomicBool::new(false),
@@ -259,7 +258,7 @@ impl Member {
             fork,
             compared,
             broken,
-            is_clone: self.is_clone.load(Ordering::Relaxed),
+            is_clone: group.peers.is_copy.load(Ordering::Relaxed),
             is_kept: self.is_kept.load(Ordering::Relaxed),
         }
     }

@@ -117,6 +117,8 @@ pub struct Peers {
     pub history: Mutex<History>,
     /// Whether this master leaves the next election to the other voters (M17).
     pub abstains: AtomicBool,
+    /// See [`Sight::is_clone`]. Such a master neither votes nor takes entries.
+    pub is_copy: AtomicBool,
     /// By process. Locked after `known`.
     doubles: Mutex<BTreeMap<u64, Double>>,
     clock: Arc<dyn Clock>,
@@ -149,6 +151,7 @@ impl Peers {
             news: Notify::new(),
             history: Mutex::new(History::of(lineage)),
             abstains: AtomicBool::new(false),
+            is_copy: AtomicBool::new(false),
             doubles: Mutex::default(),
             clock,
             known: Mutex::default(),

@@ -18,6 +18,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
 };
 use parking_lot::Mutex;
+use std::sync::atomic::Ordering;
 use std::{fmt::Display, sync::Arc};
 
 /// Maximum bytes of the entries of one append: 512 commands of the largest size.
@@ -86,7 +87,9 @@ impl Group {
     /// cannot exist (G6, M8).
     fn admit(&self, envelope: &Envelope, named: &[Option<Place>]) -> Result<(), FsError> {
         let peers = &self.peers;
-        if (envelope.lineage, envelope.to) != (peers.lineage(), peers.member) {
+        if (envelope.lineage, envelope.to) != (peers.lineage(), peers.member)
+            || peers.is_copy.load(Ordering::Relaxed)
+        {
             return Err(invalid("the message is for another master"));
         }
         if peers.is_clone(envelope.from, envelope.process) {

@@ -63,6 +63,7 @@ scenarios! {
     a_stale_leader_stops_for_a_witness: without_witness,
     a_stale_majority_of_replaced_members_is_recovered: replaced_members,
     a_clone_never_displaces_its_original: clone,
+    a_clone_forms_no_majority_with_a_cut_off_master: second_majority,
 }
 
 fn leader(run: &Run) -> Place {
@@ -239,6 +240,22 @@ fn clone(run: &mut Run) -> Option<()> {
     run.until("the original is no voter", RESUMPTION, |world| {
         world.masters.wants().is_none()
     })?;
+    stop(run, &[Place::Clone]);
+    Some(())
+}
+
+/// A follower reaches only the leader's clone.
+fn second_majority(run: &mut Run) -> Option<()> {
+    let (original, mut others) = (leader(run), run.world.masters.places());
+    let cut_off = others.remove(usize::from(others[0] == original));
+    others
+        .iter()
+        .for_each(|other| run.sim.hold(cut_off.name(), other.name()));
+    Image::of(&run.world, original).start_clone(&run.world, &mut run.sim);
+    run.throughout(LASTING, |_| None)?;
+    others
+        .iter()
+        .for_each(|other| run.sim.release(cut_off.name(), other.name()));
     stop(run, &[Place::Clone]);
     Some(())
 }
