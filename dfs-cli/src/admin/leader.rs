@@ -120,6 +120,12 @@ impl Search<'_> {
                 }
                 Err(_) => {}
                 Ok(None) => return None,
+                // All masters have answered directly, and one was elected since.
+                Ok(Some((Address::Relayed(_), Ok(_))))
+                    if dials.is_empty() && self.errors.is_empty() =>
+                {
+                    return None;
+                }
                 Ok(Some((address, Ok(dialed)))) => return Some((address, dialed.link)),
                 Ok(Some((Address::Relayed(_), Err(_)))) => {}
                 Ok(Some((address, Err(DialError::NotLeader { masters, .. })))) => {

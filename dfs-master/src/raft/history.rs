@@ -65,8 +65,8 @@ impl History {
         }
     }
 
-    /// The first part of this history that rules out a mark.
-    fn objection(&self, theirs: &Mark) -> Option<Mark> {
+    /// Whether a part of this history rules out a mark.
+    fn rules_out(&self, theirs: &Mark) -> bool {
         let ended = self
             .chapters
             .windows(2)
@@ -75,12 +75,12 @@ impl History {
         ended
             .chain(last)
             .chain(self.mark())
-            .find(|own| own.contradicts(theirs))
+            .any(|own| own.contradicts(theirs))
     }
 
     /// Whether a log that ends at `last` has a mark, or a recovery has overruled that mark.
     pub fn covers(&self, mark: &Mark, last: u64) -> bool {
-        (mark.lineage, mark.index) <= (self.lineage, last) && self.objection(mark).is_none()
+        (mark.lineage, mark.index) <= (self.lineage, last) && !self.rules_out(mark)
     }
 
     /// Takes a genuine mark as evidence. `machine` names this member.
@@ -103,15 +103,20 @@ impl History {
         {
             self.ahead.insert(mark.chapter, (mark, holder));
         }
+        let latest = self
+            .own
+            .map(|(_, chapter)| chapter)
+            .max(self.chapters.last().copied())
+            .unwrap_or_default();
         for (mark, holder) in std::mem::take(&mut self.ahead).into_values() {
-            match self.objection(&mark) {
+            match self.rules_out(&mark) {
                 // The chapter after a rollback begins later. The clocks decide only the advice.
-                Some(own) if mark.chapter.began <= own.chapter.began => self.note_fork(holder),
-                Some(_) => self.note_fork(Holder::Master(machine.to_owned())),
-                None if Some(mark) > self.mark() && self.ahead.len() < AHEAD_MAX => {
+                true if mark.chapter.began <= latest.began => self.note_fork(holder),
+                true => self.note_fork(Holder::Master(machine.to_owned())),
+                false if Some(mark) > self.mark() && self.ahead.len() < AHEAD_MAX => {
                     self.ahead.insert(mark.chapter, (mark, holder));
                 }
-                None => {}
+                false => {}
             }
         }
     }
@@ -207,6 +212,13 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn an_image_with_an_uncommitted_tail_does_not_pass_for_the_original() {
+        let mut restored = history("1113");
+        restored.compare(history("11222").mark().unwrap(), master("a"), "b");
+        assert_eq!(restored.fork(), Some(&master("a")));
     }
 
     #[test]

@@ -33,8 +33,8 @@ fn punching_a_large_file_frees_space_on_the_minions() {
     const COPIES: u64 = 2;
     let mut cluster = Cluster::without_snapshots();
     let path = cluster.path().join("large");
-    // Fills the first block, which seals it.
-    pattern::write(&path, 1, 100 << 20).expect("is written");
+    // Ends a whole block after the hole, whose blocks are thus sealed even if the writer changes minions.
+    pattern::write(&path, 1, 114 << 20).expect("is written");
     let file = OpenOptions::new().write(true).open(&path).expect("opens");
     file.sync_all().expect("is synced");
     let before = cluster.taken();
