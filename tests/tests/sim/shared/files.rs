@@ -131,6 +131,11 @@ impl Colleague {
         if let Err(Error::Refused(FsError::NoSpace(_))) = synced {
             // A store reserves no space, so msync is the first call that can refuse it.
             self.world.shared().writes.get(number).owed_since = None;
+        } else if synced.is_ok()
+            && let Some(since) = &mut self.world.shared().writes.get(number).owed_since
+        {
+            // Other clients need to see the store only from now on, so an earlier removal may have missed it.
+            *since = Moment::now();
         }
         synced.ok()
     }
