@@ -420,6 +420,12 @@ impl HeartbeatLoop {
         let metrics = &self.store.metrics;
         let mut report = self.reporter.due(self.gate.now(), || metrics.work())?;
         report.waiting.operations = metrics.in_flight();
+        let writes = self
+            .store
+            .drives()
+            .iter()
+            .filter_map(|drive| drive.longest_write());
+        report.waiting.longest = writes.max().unwrap_or_default();
         Some(report)
     }
 

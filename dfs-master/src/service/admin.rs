@@ -161,8 +161,8 @@ impl AdminService {
             .filter(|one| one.liveness == Liveness::Alive && !health.away.contains(&one.host));
         for one in present {
             all.extend(reach_alarm(&reach, "the leader", one));
-            let hangs_for = leader.repair.jobs.lock().orders.hangs_for(one.minion);
-            all.extend(hangs_for.and_then(|time| of_hanging_disk(one, millis(time))));
+            let load = leader.activity.minion(one.minion, leader.now());
+            all.extend(load.and_then(|load| of_hanging_disk(one, millis(load.waiting.longest))));
         }
         all.extend(leader.conflicts_alarm());
         all.extend(requests::alarm(&leader.snapshots)?);

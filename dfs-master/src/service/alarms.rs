@@ -9,6 +9,9 @@ use dfs_proto::{
 };
 use std::collections::BTreeSet;
 
+/// A write or sync of this duration shows a hanging disk.
+const HANGS_AFTER_MS: u64 = 10_000;
+
 /// The state from which alarms are derived.
 pub(super) struct Health<'a> {
     /// Copies wanted by the settings, and copies that are possible now.
@@ -201,7 +204,7 @@ _ if is_away => {}
     }
 }
 
-/// The alarm about a minion that sends heartbeats, but does not finish a seal.
+/// The alarm about a minion that sends heartbeats, but does not finish a write.
 pub(super) fn of_hanging_disk(minion: &MinionStatus, waited_ms: u64) -> Option<Alarm> {
     let in_service = minion.disks.iter().filter(|disk| disk.failed.is_none());
     let paths = Vec::from_iter(in_service.map(|disk| &*disk.path)).join(" or ");
@@ -209,7 +212,7 @@ pub(super) fn of_hanging_disk(minion: &MinionStatus, waited_ms: u64) -> Option<A
     let what =
         format!("Disk {paths} of minion {number} on {host} has not finished a write for {waited}.");
     let remedy = "Check that disk, and whether a backup has frozen its file system.";
-    (!paths.is_empty()).then(|| alarm(what, remedy))
+    (waited_ms >= HANGS_AFTER_MS && !paths.is_empty()).then(|| alarm(what, remedy))
 }
 
 fn of_blocks(health: &Health<'_>, alarms: &mut Vec<Alarm>) {

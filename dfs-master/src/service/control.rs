@@ -181,12 +181,7 @@ impl Control for ControlService {
         );
         leader.repair.log_news(news).await?;
         leader.repair.compare_copied(minion, &finished).await?;
-        let orders = leader
-            .repair
-            .jobs
-            .lock()
-            .orders
-            .deliver(minion, leader.now());
+        let orders = leader.repair.jobs.lock().orders.for_minion(minion);
         let fenced = leader.repair.replicas.unsettled.lock().fenced.clone();
         let report = leader
             .minions

@@ -35,6 +35,8 @@ pub(crate) struct Drive {
     /// The thread pool for blocking I/O.
     pub(crate) threads: DiskThreads,
     pub(super) burst: Burst,
+    /// The start of each running write and sync of a block.
+    writing: Mutex<Vec<Instant>>,
     /// Total size of the block files.
     used: AtomicU64,
     /// The number of blocks.
@@ -96,6 +98,7 @@ impl Drive {
             disk,
             threads,
             burst: Burst::new(),
+            writing: Mutex::default(),
             used: AtomicU64::new(0),
             blocks: AtomicU64::new(0),
             reserve: reserve.unwrap_or_else(|| (space.total / 50).clamp(16 << 20, 1 << 30)),
@@ -129,6 +132,21 @@ impl Drive {
     /// Why it is out of service, if it is.
     pub(crate) fn failed(&self) -> Option<&str> {
         self.failed.get().map(String::as_str)
+    }
+
+    /// Runs a write or a sync, for [`Drive::longest_write`].
+    pub(super) fn timed<T>(&self, write: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        self.writing.lock().push(began);
+        let written = write();
+        self.writing.lock().retain(|one| *one != began);
+        written
+    }
+
+    /// The age of the oldest running write or sync, unless the drive is out of service.
+    pub(crate) fn longest_write(&self) -> Option<Duration> {
+        let oldest = self.writing.lock().first().map(Instant::elapsed);
+        oldest.filter(|_| self.failed().is_none())
     }
 
     /// Takes a hung drive out of service. Called at each heartbeat, which also queues a job. A hung

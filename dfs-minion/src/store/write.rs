@@ -203,7 +203,8 @@ impl Block {
                 return;
             };
             let written = self.in_service().map_err(Failure::Rejected);
-            let written = written.and_then(|()| self.write_batch(&batch, header));
+            let written =
+                written.and_then(|()| self.drive.timed(|| self.write_batch(&batch, header)));
             let synced_next = match written {
                 Ok(file) => self.batch_written(batch, file),
                 Err(failure) => {
@@ -426,7 +427,7 @@ impl Block {
     fn sync_waiting(&self) {
         while let Some(group) = self.next_sync() {
             let began = Instant::now();
-            let synced = group.file.sync().and_then(|()| {
+            let synced = self.drive.timed(|| group.file.sync()).and_then(|()| {
                 if group.named {
                     Ok(())
                 } else {

@@ -17,7 +17,7 @@ pub const SPAN_MIN: Duration = Duration::from_millis(900);
 pub struct Waiting {
     /// Operations in flight.
     pub operations: u64,
-    /// The age of a mount's oldest operation.
+    /// The age of a mount's oldest operation, or of a minion's oldest write to a disk.
     pub longest: Duration,
     /// Bytes in a mount's write-back cache.
     pub unsent_bytes: u64,

@@ -7,11 +7,7 @@ use dfs_proto::{
     id::{BlockId, MinionId},
     minion::{Finished, Order, Task},
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum pending orders per minion. Work that does not fit is rediscovered later.
 const WAITING_MAX: usize = 8192;
@@ -19,9 +15,6 @@ const WAITING_MAX: usize = 8192;
 const ANSWER_MAX: usize = 256;
 /// Maximum punch ranges per reply, so that it fits in a message. The first order is always sent.
 const RANGES_MAX: usize = 64 << 10;
-
-/// A seal takes a few syncs. One that takes this long shows a hanging disk.
-const SEAL_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The pending orders of all minions.
 #[derive(Debug, Default)]
@@ -32,8 +25,6 @@ pub struct OrderQueue {
     /// Minions that must report again, because the orders from their last report overflowed the
     /// queue.
     overflowed: BTreeSet<MinionId>,
-    /// The number of each minion's oldest seal order, and the span of the heartbeats that fetched it.
-    sealing: BTreeMap<MinionId, (u64, Range<Duration>)>,
 }
 
 impl OrderQueue {
@@ -130,27 +121,6 @@ impl OrderQueue {
         });
         orders.truncate(fitting.count().max(1));
         orders
-    }
-
-    /// Like [`OrderQueue::for_minion`], for the reply to a heartbeat. Times the oldest seal.
-    pub fn deliver(&mut self, minion: MinionId, now: Duration) -> Vec<Order> {
-        let (orders, before) = (self.for_minion(minion), self.sealing.remove(&minion));
-        let is_seal = |order: &&Order| matches!(order.task, Task::Seal { .. });
-        if let Some(oldest) = orders.iter().find(is_seal) {
-            // A minion's absence does not count against its disk.
-            let same = before.filter(|(number, span)| {
-                *number == oldest.number && now < span.end + SEAL_TIME_MAX / 2
-            });
-            let since = same.map_or(now, |(_, span)| span.start);
-            self.sealing.insert(minion, (oldest.number, since..now));
-        }
-        orders
-    }
-
-    /// The time for which a minion has worked on one seal, if that shows a hanging disk.
-    pub fn hangs_for(&self, minion: MinionId) -> Option<Duration> {
-        let (_, span) = self.sealing.get(&minion)?;
-        Some(span.end.saturating_sub(span.start)).filter(|time| *time >= SEAL_TIME_MAX)
     }
 
     /// Removes and returns the pending order that `finished` refers to, unless it was replaced.

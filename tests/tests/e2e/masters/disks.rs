@@ -45,10 +45,8 @@ mod waiting_as_root {
         b.ok(WRITE);
         let frozen = Frozen(disk.path());
         shell::ok(&frozen.command("--freeze"));
-        // The leader times the seals that it orders, so a write must follow the handover.
-        b.until(&format!(
-            "{WRITE}; dfs status | grep 'Disk .* on a has not finished a write'"
-        ));
+        b.ok(WRITE);
+        b.until("dfs status | grep 'Disk .* on a has not finished a write'");
         b.until("dfs status | grep 'The disk of master a takes'");
         drop(frozen);
         b.until("dfs status --check");
