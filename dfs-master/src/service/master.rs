@@ -387,6 +387,10 @@ impl Master for MasterService {
         request: SpaceRequest,
     ) -> Result<Logged<SpaceGrant>, FsError> {
         self.check(session).await?;
+        if request.write.is_some() {
+            // The tables have the free space of earlier registrations.
+            self.leader.minions.await_registrations().await;
+        }
         let answer = self.leader.space.grant_space(session, &request)?;
         // A grant reveals no log entry that a power cut could take back.
         Ok(Logged {

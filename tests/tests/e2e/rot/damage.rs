@@ -433,7 +433,11 @@ fn damage_master(matrix: &mut Matrix, kind: &Kind, how: Damage) -> Outcome {
         false => Outcome::Refused(Matrix::why(matrix.cluster.master.log(), kind)),
     };
     matrix.cluster.master.kill();
-    copy(&before, &data);
+    match kept {
+        // The master has served since, so its earlier log would count as a rollback.
+        true => copy(&before.join(name), &data.join(name)),
+        false => copy(&before, &data),
+    }
     matrix.cluster.start_master();
     matrix.cluster.wait_alive();
     assert!(matrix.reads_right(), "as it was before");
