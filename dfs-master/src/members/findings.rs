@@ -99,7 +99,7 @@ impl Member {
     }
 
     /// The machine whose state should be kept after a rollback. All masters that meet name the same.
-    pub fn keeper(&self) -> String {
+    pub fn newest(&self) -> String {
         if let Some(Holder::Master(machine)) = self.host.group.peers.history.lock().fork() {
             return machine.clone();
         }
@@ -125,7 +125,7 @@ impl Member {
             .awaited_at
             .lock()
             .is_some_and(|at| now < at + ANSWERS_FOR);
-        let keeper = self.keeper();
+        let newest = self.newest();
         let (history, own) = (group.peers.history.lock(), &self.host.name);
         let Some(holder) = history
             .fork()
@@ -133,7 +133,7 @@ impl Member {
         else {
             return (is_stuck && is_awaited ).then(|| Alarm {
                 what: "Too few masters still have their logs: one or more were emptied or put back to an earlier state.".to_owned(),
-                remedy: format!("Start any master that is off. If none is, run on {keeper}: sudo dfs master keep"),
+                remedy: format!("Start any master that is off. If none is, run on {newest}: sudo dfs master keep"),
             });
         };
         let what = match history.fork() {
@@ -151,7 +151,7 @@ impl Member {
                 "To keep those changes, and lose the ones since the rollback, run on {machine}: sudo dfs master keep"
             ),
             _ => format!(
-                "Start the masters that are off. Only if none has those changes, give them up on {keeper}: sudo dfs master keep"
+                "Start the masters that are off. Only if none has those changes, give them up on {newest}: sudo dfs master keep"
             ),
         };
         Some(Alarm { what, remedy })

@@ -138,7 +138,7 @@ impl Locator for LocatorService {
             .map(|(lineage, _)| *lineage);
         Findings {
             lineage,
-            newer: Some(self.member.keeper()).filter(|keeper| *keeper != host.name),
+            newer: Some(self.member.newest()).filter(|newest| *newest != host.name),
             is_set_back: self.member.rollback().is_some(),
             alarms: self.member.findings(),
         }
