@@ -1,5 +1,8 @@
 # shellcheck shell=bash
-# Shared by the script of each system. Such a script defines `version` and `up`, and then calls `main`.
+# Shared by the script of each system. Such a script defines these functions, and then calls `main`:
+#   version, options   print one line each, for the table
+#   up                 starts the system, with its first mount
+#   attach DIR         mounts it at DIR, with a client of its own
 # No system has a `down`: its processes, mounts and addresses end with the namespaces of `isolated`.
 
 # `isolated` binds the data folder here. The path is short enough for sockets, and open to every user.
@@ -22,11 +25,16 @@ write_probe() {
 
 main() {
     case ${1:-} in
-        version) version ;;
+        version | options) "$1" ;;
         up)
             [ "$PWD" = "$root" ] || { echo "$0: start it with bench/peers/isolated" >&2; exit 2; }
             up
+            for ((number = 2; number <= ${2:-1}; number++)); do
+                mkdir "$mount$number"
+                attach "$mount$number"
+                wait_until test -s "$mount$number/probe"
+            done
             rm -f "$mount/probe" ;;
-        *) echo "usage: $0 version | up" >&2; exit 2 ;;
+        *) echo "usage: $0 version | options | up [MOUNTS]" >&2; exit 2 ;;
     esac
 }
