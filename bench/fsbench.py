@@ -16,7 +16,7 @@ from pathlib import Path
 
 from suite.checks import CHECKS
 from suite.harness import Bench, common_options, session
-from suite.results import Result, mean_speed, rounded, shared_rows, speed
+from suite.results import Result, mean_speed, print_comparison, shared_rows
 from suite.workloads import WORKLOADS
 
 REPEAT_WITHIN_SECONDS = 5
@@ -58,25 +58,6 @@ def measure() -> int:
         if "checks".startswith(prefixes) and not options.no_checks:
             run_checks(bench)
     return int(any(name in WORKLOADS for name in bench.result.errors))
-
-
-def print_comparison(results: list[Result]) -> None:
-    base, *others = results
-    lines = [["row", "unit", *(one.label for one in results), *(f"{one.label} / {base.label}" for one in others)]]
-    units = {name: figure.unit for one in results for name, figure in one.figures.items()}
-    for name, unit in units.items():
-        figures = [one.figures.get(name) for one in results]
-        speeds = [f"{speed(figure, figures[0]):.2f}" if figure and figures[0] else "-" for figure in figures[1:]]
-        lines.append([name, unit, *(rounded(figure.value) if figure else "-" for figure in figures), *speeds])
-    rows = shared_rows(results)
-    means = [f"{mean_speed(one, base, rows):.2f}" for one in others]
-    lines.append([f"geometric mean of {len(rows)}", "", *[""] * len(results), *means])
-    first, *widths = (max(map(len, column)) for column in zip(*lines, strict=True))
-    for name, *cells in lines:
-        print(name.ljust(first), *map(str.rjust, cells, widths), sep="  ")
-    for one in results:
-        for name, error in one.errors.items():
-            print(f"{one.label}: {name}: {error}")
 
 
 def compare(command: str, paths: list[str]) -> None:

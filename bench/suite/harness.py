@@ -49,14 +49,15 @@ class Sizes:
     aged_files: int
     rest_seconds: int
     """The age of the trees of `aged`. It exceeds the 30 s for which dfs defers changes of a new file."""
+    together_seconds: float
     drops_caches: bool = True
     """False spares the machine's other work: no sync(2), and no dropped caches."""
 
 
 SIZES = {
-    "full": Sizes(3, 1024, 256, 64, 1.5, 1000, 300, 10_000, 2000, 800, 1000, 1000, 40),
-    "quick": Sizes(1, 256, 64, 16, 1, 300, 100, 2000, 300, 300, 200, 300, 40),
-    "smoke": Sizes(1, 4, 1, 1, 0.1, 10, 3, 32, 10, 10, 3, 10, 0, drops_caches=False),
+    "full": Sizes(3, 1024, 256, 64, 1.5, 1000, 300, 10_000, 2000, 800, 1000, 1000, 40, 5),
+    "quick": Sizes(1, 256, 64, 16, 1, 300, 100, 2000, 300, 300, 200, 300, 40, 3),
+    "smoke": Sizes(1, 4, 1, 1, 0.1, 10, 3, 32, 10, 10, 3, 10, 0, 0.5, drops_caches=False),
 }
 
 

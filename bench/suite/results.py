@@ -7,6 +7,10 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 
+class WrongResult(Exception):
+    """A workload has completed, but its check failed."""
+
+
 @dataclass
 class Figure:
     """One row of a run. The unit "s" is a duration, and every other unit is a rate."""
@@ -27,7 +31,7 @@ class Result:
     label: str
     figures: dict[str, Figure] = field(default_factory=dict)
     errors: dict[str, str] = field(default_factory=dict)
-    """The reason of each failed workload or check."""
+    """The reason of each failed workload or check. It begins with the type of the exception."""
     setup: dict[str, str] = field(default_factory=dict)
     """The conditions of the run, such as the machine and the version."""
 
@@ -46,7 +50,7 @@ class Result:
             }
             return Result(data["label"], figures, data.get("errors", {}), data.get("setup", {}))
         except (AttributeError, KeyError, TypeError, ValueError) as error:
-            raise ValueError(f"{path} is not a result of fsbench or aged") from error
+            raise ValueError(f"{path} is not a result of fsbench, aged or together") from error
 
 
 def replace(path: Path, text: str) -> None:
@@ -54,6 +58,32 @@ def replace(path: Path, text: str) -> None:
     draft = path.with_name(path.name + ".new")
     draft.write_text(text, encoding="utf-8")
     draft.replace(path)
+
+
+def median_of(passes: Sequence[Result]) -> Result:
+    """Combines the passes of one suite on one system. A row has a figure only if every pass has one."""
+    result = Result(passes[0].label, setup=passes[0].setup)
+    for name in shared_rows(passes):
+        values = [one.figures[name].value for one in passes]
+        result.figures[name] = Figure(passes[0].figures[name].unit, statistics.median(values), values)
+    for name in dict.fromkeys(name for one in passes for name in one.errors):
+        errors = [one.errors[name] for one in passes if name in one.errors]
+        result.errors[name] = errors[0] + (f" (in {len(errors)} of {len(passes)} passes)" if passes[1:] else "")
+    return result
+
+
+def combined(suites: Sequence[Sequence[Result]]) -> Result:
+    """Combines the passes of each suite on one system. Raises ValueError if their conditions differ."""
+    first, runs = suites[0][0], [one for passes in suites for one in passes]
+    for condition, value in first.setup.items():
+        if condition != "date" and any(one.setup.get(condition) != value for one in runs):
+            raise ValueError(f"the results of {first.label} differ in their {condition}: measure again")
+    dates = " ".join(sorted({one.setup["date"] for one in runs}))
+    result = Result(first.label, setup=first.setup | {"date": dates, "passes": str(len(suites[0]))})
+    for suite in map(median_of, suites):
+        result.figures |= suite.figures
+        result.errors |= suite.errors
+    return result
 
 
 def speed(figure: Figure, base: Figure) -> float:
@@ -76,3 +106,22 @@ def rounded(value: float, digits: int = 3) -> str:
     short = f"{value:.{digits - 1}e}"
     decimals = max(0, digits - 1 - int(short.partition("e")[2]))
     return f"{float(short):,.{decimals}f}"
+
+
+def print_comparison(results: list[Result]) -> None:
+    base, *others = results
+    lines = [["row", "unit", *(one.label for one in results), *(f"{one.label} / {base.label}" for one in others)]]
+    units = {name: figure.unit for one in results for name, figure in one.figures.items()}
+    for name, unit in units.items():
+        figures = [one.figures.get(name) for one in results]
+        speeds = [f"{speed(figure, figures[0]):.2f}" if figure and figures[0] else "-" for figure in figures[1:]]
+        lines.append([name, unit, *(rounded(figure.value) if figure else "-" for figure in figures), *speeds])
+    rows = shared_rows(results)
+    means = [f"{mean_speed(one, base, rows):.2f}" if rows else "-" for one in others]
+    lines.append([f"geometric mean of {len(rows)}", "", *[""] * len(results), *means])
+    first, *widths = (max(map(len, column)) for column in zip(*lines, strict=True))
+    for name, *cells in lines:
+        print(name.ljust(first), *map(str.rjust, cells, widths), sep="  ")
+    for one in results:
+        for name, error in one.errors.items():
+            print(f"{one.label}: {name}: {error}")
