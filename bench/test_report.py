@@ -9,10 +9,12 @@ import unittest
 from pathlib import Path
 from xml.etree import ElementTree
 
+from compare_peers import Plan
 from suite.report import BEGIN, CHART, END, NORMAL, PAGE, Comparison, publish
-from suite.results import Figure, Result, rounded
-from suite.rows import GROUPS, NORMAL_ROWS, ROWS
-from suite.systems import BENCH, PROJECT
+from suite.results import Figure, Result, combined, rounded
+from suite.rows import GROUPS, NORMAL_ROWS, ROWS, SUITES
+from suite.shared_work import WORKLOADS
+from suite.systems import BENCH, DFS, OWN, PROJECT
 
 SVG = "{http://www.w3.org/2000/svg}"
 
@@ -21,7 +23,7 @@ def result(label: str, speed: float, sizes: str = "full") -> Result:
     """Returns a system that has `speed` times the speed of the baseline in every row."""
     figures = {name: Figure("s", 1 / speed) if "aged" in name else Figure("ops/s", 5000 * speed) for name in ROWS}
     setup = {"machine": "a laptop", "sizes": sizes, "workloads": "1", "version": "1.2 (abc)", "date": "2000-01-02"}
-    return Result(label, figures, setup=setup)
+    return Result(label, figures, setup=setup | {"system": "1", "options": "no cache", "passes": "1"})
 
 
 class Report(unittest.TestCase):
@@ -31,11 +33,11 @@ class Report(unittest.TestCase):
         for path in PAGE, NORMAL:
             (self.project / path).parent.mkdir(parents=True)
         (self.project / PAGE).write_text(f"before\n{BEGIN}\nstale\n{END}\nafter\n")
-        self.base, self.dfs = result("ext4", 1), result("dfs", 0.25)
+        self.base, self.dfs, self.one_master = result("ext4", 1), result("dfs", 0.25), result("lone", 0.5)
         self.peers = [result("A&B", 0.1), result("C", 0.05)]
 
     def page(self) -> str:
-        publish(Comparison(self.base, self.dfs, self.peers), self.project)
+        publish(Comparison(self.base, self.dfs, self.one_master, self.peers), self.project)
         return (self.project / PAGE).read_text(encoding="utf-8")
 
     def assert_refused(self, reason: str) -> None:
@@ -55,30 +57,50 @@ class Report(unittest.TestCase):
     def test_the_best_is_the_highest_rate_or_the_shortest_time(self) -> None:
         self.peers[1].figures["aged_chmod_r"].value = 2
         page = self.page()
-        self.assertIn("| write, then fsync | ops/s | 5,000 | **1,250** | 500 | 250 | 2.50 |", page)
-        self.assertIn("| `sed -i` | s | 1.00 | **4.00** | 10.0 | 20.0 | 2.50 |", page)
-        self.assertIn("| `chmod -R` | s | 1.00 | 4.00 | 10.0 | **2.00** | 0.50 ▼ |", page)
-        self.assertIn("faster than dfs in 1 of 54 rows", page)
+        self.assertIn("| write, then fsync | ops/s | 5,000 | **1,250** | 2,500 | 500 | 250 | 2.50 |", page)
+        self.assertIn("| `sed -i` | s | 1.00 | **4.00** | 2.00 | 10.0 | 20.0 | 2.50 |", page)
+        self.assertIn("| `chmod -R` | s | 1.00 | 4.00 | 2.00 | 10.0 | **2.00** | 0.50 ▼ |", page)
+        self.assertIn("faster than dfs in 1 of 69 rows", page)
 
     def test_a_failed_row_is_shown_and_counts_in_no_mean(self) -> None:
         del self.peers[0].figures["seqwrite"]
         self.peers[0].errors["seqwrite"] = "OSError:\nno space"
         self.dfs.figures["seqwrite"].value = 500_000
         page = self.page()
-        self.assertIn("| **500,000** | failed | 250 |", page)
+        self.assertIn("| **500,000** | 2,500 | failed | 250 |", page)
         self.assertIn("`seqwrite`, with `OSError: no space`", page)
-        self.assertIn("of 53 rows** | % of ext4 | 100 | 25.0 | 10.0 | 5.00 | 2.50 |", page)
+        self.assertIn("of 68 rows** | % of ext4 | 100 | 25.0 | 50.0 | 10.0 | 5.00 | 2.50 |", page)
         self.assertIn("Large files (5 of 6 rows)", (self.project / CHART).read_text())
+
+    def test_a_wrong_result_and_a_hang_are_shown_with_the_version_and_options(self) -> None:
+        errors = {"together_one_log": "WrongResult: lines are lost", "together_maildir": "TimeoutError: no answer"}
+        for name in errors:
+            del self.peers[0].figures[name]
+        self.peers[0].errors = errors
+        page = self.page()
+        self.assertIn("one log | ops/s | 5,000 | **1,250** | 2,500 | wrong | 250 | 5.00 |", page)
+        self.assertIn("with fsync | ops/s | 5,000 | **1,250** | 2,500 | hung | 250 | 5.00 |", page)
+        self.assertIn("A&B 1.2 (abc)** (no cache): `together_one_log`, with `WrongResult: lines are lost`", page)
+        self.assertIn("mean of 67 rows", page)
+
+    def test_a_failure_of_one_peer_leaves_the_suite_means_of_the_others_alone(self) -> None:
+        del self.peers[0].figures["together_one_log"]
+        self.peers[1].figures["together_one_log"].value *= 2**15
+        for name in SUITES["aged"]:
+            del self.peers[0].figures[name]
+        page = self.page()
+        self.assertIn("| `together` | 0.250 (0 of 15) | 0.500 (0 of 15) | 2.50 (14 of 14) | 2.50 (14 of 15) |", page)
+        self.assertIn("| `aged` | 0.250 (0 of 10) | 0.500 (0 of 10) | no rows | 5.00 (10 of 10) |", page)
 
     def test_bars_are_proportional_to_speed(self) -> None:
         self.page()
         chart = ElementTree.parse(self.project / CHART)
         _, *bars = chart.findall(f"{SVG}rect")
         widths = [float(bar.attrib["width"]) for bar in bars]
-        self.assertEqual([round(width / widths[0], 2) for width in widths], [1, 0.4, 0.2] * len(GROUPS))
-        self.assertEqual([bar.get("class") for bar in bars[:3]], ["dfs", "peer", "peer"])
+        self.assertEqual([round(width / widths[0], 2) for width in widths], [1, 2, 0.4, 0.2] * len(GROUPS))
+        self.assertEqual([bar.get("class") for bar in bars[:4]], ["dfs", "dfs", "peer", "peer"])
         labels = [text.text for text in chart.findall(f"{SVG}text")]
-        self.assertEqual(labels[2:9], ["Large files", "dfs", "25 %", "A&B", "10 %", "C", "5.0 %"])
+        self.assertEqual(labels[2:11], ["Large files", "dfs", "25 %", "lone", "50 %", "A&B", "10 %", "C", "5.0 %"])
 
     def test_normal_figures_are_those_of_dfs_and_match_their_user(self) -> None:
         self.dfs.figures["seqwrite"].value = 12_345.6
@@ -89,7 +111,7 @@ class Report(unittest.TestCase):
         self.assertEqual(re.findall(r"const (\w+):", written), re.findall(r"normal::(\w+)", used))
 
     def test_a_smoke_run_is_not_published(self) -> None:
-        for one in self.base, self.dfs, *self.peers:
+        for one in self.base, self.dfs, self.one_master, *self.peers:
             one.setup["sizes"] = "smoke"
         self.assert_refused("full sizes")
 
@@ -100,6 +122,17 @@ class Report(unittest.TestCase):
     def test_a_failure_of_dfs_is_not_published(self) -> None:
         del self.dfs.figures["git_status"]
         self.assert_refused("dfs has no figure for git_status")
+
+    def test_a_failure_with_one_master_is_not_published(self) -> None:
+        del self.one_master.figures["together_maildir"]
+        self.assert_refused("lone has no figure for together_maildir")
+
+    def test_two_builds_of_dfs_are_not_mixed(self) -> None:
+        self.one_master.setup["system"] = "2"
+        self.assert_refused("different builds")
+
+    def test_every_shared_workload_has_a_row(self) -> None:
+        self.assertEqual(SUITES["together"], [f"together_{name}" for name in WORKLOADS])
 
     def test_a_page_without_both_markers_is_left_alone(self) -> None:
         (self.project / PAGE).write_text(f"{BEGIN}\nprose\n")
@@ -119,13 +152,43 @@ class Report(unittest.TestCase):
         self.assertEqual([rounded(value) for value in values], ["0.00332", "10.0", "1,000", "527,000"])
 
 
+class Passes(unittest.TestCase):
+    def test_the_systems_take_turns(self) -> None:
+        runs = Plan(["a", "b"], ["aged"], 2).runs()
+        self.assertEqual(runs, [(1, "aged", "a"), (1, "aged", "b"), (2, "aged", "a"), (2, "aged", "b")])
+
+    def test_a_figure_is_the_median_of_the_passes_of_its_suite(self) -> None:
+        first, second = ([result("a", speed) for speed in (9, 1, 2)] for _ in range(2))
+        for one, other in zip(first, second, strict=True):
+            one.figures, other.figures = {"x": one.figures["seqwrite"]}, {"y": other.figures["aged_rm_rf"]}
+        second[2].setup["date"] = "2000-01-03"
+        whole = combined([first, second])
+        self.assertEqual({name: figure.value for name, figure in whole.figures.items()}, {"x": 10_000, "y": 0.5})
+        self.assertEqual((whole.setup["passes"], whole.setup["date"]), ("3", "2000-01-02 2000-01-03"))
+
+    def test_one_wrong_pass_removes_the_figure(self) -> None:
+        passes = [result("a", 1) for _ in range(3)]
+        del passes[1].figures["together_one_log"]
+        passes[1].errors["together_one_log"] = "WrongResult: lines are lost"
+        whole = combined([passes])
+        self.assertNotIn("together_one_log", whole.figures)
+        self.assertEqual(whole.errors, {"together_one_log": "WrongResult: lines are lost (in 1 of 3 passes)"})
+
+    def test_suites_of_two_builds_are_not_mixed(self) -> None:
+        old, new = result("a", 1), result("a", 1)
+        new.setup["system"] = "2"
+        self.assertRaisesRegex(ValueError, "differ in their system", combined, [[old], [new]])
+
+
 class Published(unittest.TestCase):
     def test_the_page_has_its_chart_and_the_normal_figures_of_dfs_bench(self) -> None:
         _, _, section = (PROJECT / PAGE).read_text(encoding="utf-8").partition(BEGIN)
         cells = re.findall(r"^\| [^*|]+ \| \S+ \| [\d,.]+ \| \**([\d,.]+)", section.partition(END)[0], re.MULTILINE)
-        self.assertEqual(len(cells), len(ROWS), f"{PAGE} lacks its table: run scripts/bench --peers")
+        # A table without a column for three masters has no rows for three mounts either.
+        rows = ROWS if OWN[DFS] in section.partition(END)[0] else SUITES["fsbench"] + SUITES["aged"]
+        self.assertEqual(len(cells), len(rows), f"{PAGE} lacks its table: run scripts/bench --peers")
         self.assertTrue((PROJECT / CHART).exists())
-        published = {name: float(cell.replace(",", "")) for name, cell in zip(ROWS, cells, strict=True)}
+        published = {name: float(cell.replace(",", "")) for name, cell in zip(rows, cells, strict=True)}
         normal = dict(re.findall(r"const (\w+): u32 = ([\d_]+);", (PROJECT / NORMAL).read_text()))
         for name in NORMAL_ROWS:
             # Rounding to two digits changes a figure by up to 5 %.

@@ -5,7 +5,7 @@ from html import escape
 from .results import Result, mean_speed, rounded, shared_rows
 from .rows import GROUPS
 
-MARGIN, HEAD, PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH_MAX, LINE = 24, 72, 410, 92, 236, 20
+MARGIN, HEAD, PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH_MAX, LINE = 24, 72, 410, 108, 220, 20
 
 # The chart paints its own background, so it is readable even if the page's theme differs from the system's.
 STYLE = """
@@ -30,8 +30,8 @@ def text(x: float, y: float, content: str, style: str = "") -> str:
     return f'<text x="{x:.0f}" y="{y:.0f}" class="{style}">{escape(content)}</text>'
 
 
-def panel(x: int, y: int, title: str, base: Result, systems: list[Result]) -> list[str]:
-    group = GROUPS[title]
+def panel(x: int, y: int, title: str, base: Result, own: list[Result], peers: list[Result]) -> list[str]:
+    group, systems = GROUPS[title], own + peers
     rows = [name for name in shared_rows([base, *systems]) if name in group]
     if len(rows) < len(group):
         title += f" ({len(rows)} of {len(group)} rows)"
@@ -41,7 +41,7 @@ def panel(x: int, y: int, title: str, base: Result, systems: list[Result]) -> li
     means = [mean_speed(system, base, rows) for system in systems]
     for index, (system, mean) in enumerate(zip(systems, means, strict=True)):
         top, width = y + 10 + index * LINE, max(1, BAR_WIDTH_MAX * mean / max(means))
-        bar, label = ("peer", "note") if index else ("dfs", "strong")
+        bar, label = ("dfs" if index < len(own) else "peer"), ("note" if index else "strong")
         shapes += [
             text(x, top + 12, system.label, label),
             f'<rect x="{x + LABEL_WIDTH}" y="{top}" width="{width:.1f}" height="14" rx="2" class="{bar}"/>',
@@ -50,9 +50,8 @@ def panel(x: int, y: int, title: str, base: Result, systems: list[Result]) -> li
     return shapes
 
 
-def chart(base: Result, dfs: Result, peers: list[Result]) -> str:
-    systems = [dfs, *peers]
-    panel_height = 44 + LINE * len(systems)
+def chart(base: Result, own: list[Result], peers: list[Result]) -> str:
+    panel_height = 44 + LINE * len(own + peers)
     width, height = MARGIN + 2 * PANEL_WIDTH, HEAD + panel_height * ((len(GROUPS) + 1) // 2)
     title = f"Speed with three copies, in percent of local {base.label}"
     note = "Longer is faster. Each bar is the geometric mean of a group of rows. Each panel has its own scale."
@@ -67,5 +66,5 @@ def chart(base: Result, dfs: Result, peers: list[Result]) -> str:
     ]
     for index, group in enumerate(GROUPS):
         line, column = divmod(index, 2)
-        shapes += panel(MARGIN + column * PANEL_WIDTH, HEAD + 16 + line * panel_height, group, base, systems)
+        shapes += panel(MARGIN + column * PANEL_WIDTH, HEAD + 16 + line * panel_height, group, base, own, peers)
     return "\n".join([*shapes, "</svg>", ""])

@@ -6,20 +6,25 @@ from pathlib import Path
 
 from .chart import chart
 from .harness import SIZES
-from .results import Result, mean_speed, replace, rounded, shared_rows, speed
-from .rows import GROUPS, NORMAL_ROWS, ROWS
+from .results import Result, WrongResult, mean_speed, replace, rounded, shared_rows, speed
+from .rows import GROUPS, NORMAL_ROWS, ROWS, SUITES
 
 PAGE, CHART, NORMAL = Path("docs/benchmarks.md"), Path("docs/benchmarks.svg"), Path("dfs-cli/src/bench/normal.rs")
 BEGIN, END = "<!-- begin: written by scripts/bench --peers -->", "<!-- end: written by scripts/bench --peers -->"
 
 # Results are comparable only if these parts of their setups are equal.
-CONDITIONS = "machine", "sizes", "workloads"
+CONDITIONS = "machine", "sizes", "workloads", "passes"
+
+# The cell of a row without a figure, by the type of its error. Any other error shows as "failed".
+VERDICTS = {WrongResult.__name__: "wrong", TimeoutError.__name__: "hung"}
 
 
 @dataclass
 class Comparison:
     base: Result
     dfs: Result
+    """dfs with three masters. Every ratio refers to it."""
+    one_master: Result
     peers: list[Result]
 
     def __post_init__(self) -> None:
@@ -27,7 +32,9 @@ class Comparison:
             for condition in CONDITIONS:
                 if result.setup[condition] != self.dfs.setup[condition]:
                     raise ValueError(f"{result.label} and dfs differ in their {condition}: measure again")
-        for result in self.base, self.dfs:
+        if self.dfs.setup["system"] != self.one_master.setup["system"]:
+            raise ValueError("the two results of dfs come from different builds: measure again")
+        for result in self.base, self.dfs, self.one_master:
             if missing := [name for name in ROWS if name not in result.figures]:
                 raise ValueError(f"{result.label} has no figure for {', '.join(missing)}")
         for peer in self.peers:
@@ -35,7 +42,10 @@ class Comparison:
                 raise ValueError(f"{peer.label} has no figures")
 
     def results(self) -> list[Result]:
-        return [self.base, self.dfs, *self.peers]
+        return [self.base, self.dfs, self.one_master, *self.peers]
+
+    def chart(self) -> str:
+        return chart(self.base, [self.dfs, self.one_master], self.peers)
 
     def lead(self, name: str) -> float | None:
         """Returns the speed of dfs relative to the fastest peer that completed the row."""
@@ -51,12 +61,13 @@ def line(*cells: str) -> str:
 
 
 def table_row(comparison: Comparison, name: str, label: str) -> str:
-    base, *figures = (result.figures.get(name) for result in comparison.results())
-    cells = [rounded(base.value) if base else "failed"]
-    for figure in figures:
+    rivals = [result.figures[name] for result in (comparison.dfs, *comparison.peers) if name in result.figures]
+    cells = []
+    for result in comparison.results():
+        figure = result.figures.get(name)
         if figure is None:
-            cells.append("failed")
-        elif all(speed(figure, other) >= 1 for other in figures if other):
+            cells.append(VERDICTS.get(result.errors.get(name, "").partition(":")[0], "failed"))
+        elif any(figure is one for one in rivals) and all(speed(figure, other) >= 1 for other in rivals):
             cells.append(f"**{rounded(figure.value)}**")
         else:
             cells.append(rounded(figure.value))
@@ -77,17 +88,44 @@ def table(comparison: Comparison) -> str:
     if shared := shared_rows(results):
         means = [100 * mean_speed(result, comparison.base, shared) for result in results]
         title, unit = f"**Geometric mean of {len(shared)} rows**", f"% of {comparison.base.label}"
-        lines.append(line(title, unit, *map(rounded, means), f"{means[1] / max(means[2:]):.2f}"))
+        lines.append(line(title, unit, *map(rounded, means), f"{means[1] / max(means[3:]):.2f}"))
     return "\n".join(lines)
+
+
+def pair_cell(dfs: Result, other: Result, rows: list[str]) -> str:
+    shared = [name for name in rows if name in other.figures]
+    if not shared:
+        return "no rows"
+    ahead = sum(speed(dfs.figures[name], other.figures[name]) > 1 for name in shared)
+    return f"{rounded(mean_speed(dfs, other, shared))} ({ahead} of {len(shared)})"
+
+
+def pair_table(comparison: Comparison) -> str:
+    """Compares dfs with each other system, so that one peer's failure removes no row from another's mean."""
+    others = [comparison.base, comparison.one_master, *comparison.peers]
+    lines = [line("suite", *(other.label for other in others)), "|---|" + "---:|" * len(others)]
+    for suite, rows in SUITES.items():
+        lines.append(line(f"`{suite}`", *(pair_cell(comparison.dfs, other, rows) for other in others)))
+    return "\n".join(lines)
+
+
+def failures(peer: Result) -> str:
+    def short(error: str) -> str:
+        return textwrap.shorten(error.replace("`", " "), 200, placeholder=" ...")
+
+    errors = "; ".join(f"`{name}`, with `{short(error)}`" for name, error in peer.errors.items())
+    return f"- **Failed on {peer.label} {peer.setup['version']}** ({peer.setup['options']}): {errors}."
 
 
 def method(comparison: Comparison) -> list[str]:
     setup = comparison.dfs.setup
     sizes = SIZES[setup["sizes"]]
-    dates = sorted({result.setup["date"] for result in comparison.results()})
+    dates = sorted({date for result in comparison.results() for date in result.setup["date"].split()})
+    passes = setup["passes"]
     return [
         f"- **Machine:** {setup['machine']}.",
         f"- **Date:** {dates[0]}{f' to {dates[-1]}' if dates[1:] else ''}.",
+        f"- **Passes:** {passes}{'' if passes == '1' else ', of which each figure is the median'}.",
         f"- **dfs:** version and commit {setup['version']}.",
         f"- **Peers:** {', '.join(peer.label + ' ' + peer.setup['version'] for peer in comparison.peers)}.",
         (
@@ -95,13 +133,10 @@ def method(comparison: Comparison) -> list[str]:
             f"Random access lasts {sizes.fio_seconds} s. One process handles {sizes.names:,} names, and eight handle "
             f"{sizes.names_each_of_8:,} each. The large directory has {sizes.big_directory:,} names, and there are "
             f"{sizes.small_files:,} files of 4 KiB. A new tree has {sizes.tree_files:,} header files. "
-            f"An old tree has {sizes.aged_files:,}, and has rested for {sizes.rest_seconds} s."
+            f"An old tree has {sizes.aged_files:,}, and has rested for {sizes.rest_seconds} s. "
+            f"A job on three mounts lasts up to {sizes.together_seconds} s."
         ),
-        *(
-            f"- **Failed on {peer.label}:** `{name}`, with `{' '.join(error.replace('`', ' ').split())[:120]}`."
-            for peer in comparison.peers
-            for name, error in peer.errors.items()
-        ),
+        *(failures(peer) for peer in comparison.peers if peer.errors),
     ]
 
 
@@ -115,11 +150,20 @@ def section(comparison: Comparison) -> str:
     legend = (
         f"A peer is faster than dfs in {behind} of {len(ROWS)} rows, which have the mark ▼. Lower is better for rows "
         "in seconds, and higher for all others. The best distributed system of each row is bold. The last column is a "
-        "ratio of speeds, so above 1 dfs is faster."
+        "ratio of speeds, so above 1 dfs is faster. Marks, bold figures and ratios refer to dfs with three masters."
+    )
+    gaps = (
+        'A cell says "wrong" if the check of the result failed, "hung" after the time limit, and "failed" after '
+        "another error. One such pass suffices. The chart and the table's last line omit that row for all systems."
+    )
+    pairs = (
+        "The next table has the speed of dfs with three masters relative to each other system. Each figure is the "
+        "geometric mean of the rows that both completed. The brackets count those in which dfs is faster."
     )
     image = f"![Speed of dfs and its peers in each group of the table below]({CHART.name})"
     setup = "\n".join(wrapped(item, "  ") for item in method(comparison))
-    return "\n\n".join([image, wrapped(legend), table(comparison), setup]) + "\n"
+    parts = [image, wrapped(legend), wrapped(gaps), table(comparison), wrapped(pairs), pair_table(comparison), setup]
+    return "\n\n".join(parts) + "\n"
 
 
 def normal_figures(dfs: Result) -> str:
@@ -136,7 +180,7 @@ def normal_figures(dfs: Result) -> str:
 
 
 def write_draft(comparison: Comparison, folder: Path) -> Path:
-    replace(folder / CHART.name, chart(comparison.base, comparison.dfs, comparison.peers))
+    replace(folder / CHART.name, comparison.chart())
     replace(folder / PAGE.name, section(comparison))
     return folder / PAGE.name
 
@@ -149,6 +193,6 @@ def publish(comparison: Comparison, project: Path) -> None:
     _, end, after = rest.partition(END)
     if not end:
         raise ValueError(f"{PAGE} lacks the lines {BEGIN} and {END}: add them, and use --report")
-    replace(project / CHART, chart(comparison.base, comparison.dfs, comparison.peers))
+    replace(project / CHART, comparison.chart())
     replace(project / NORMAL, normal_figures(comparison.dfs))
     replace(project / PAGE, f"{before}{BEGIN}\n\n{section(comparison)}\n{END}{after}")

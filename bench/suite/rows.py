@@ -62,11 +62,35 @@ GROUPS = {
         "aged_move_spool": "`mv` of empty files",
         "aged_rm_rf": "`rm -rf`",
     },
+    "Three mounts at once": {
+        "together_own_trees": "each writes small files into its own tree",
+        "together_one_directory": "all write results into one directory",
+        "together_maildir": "all deliver into a maildir, with fsync",
+        "together_job_queue": "all claim job files by rename",
+        "together_one_log": "all append to one log",
+        "together_followed_log": "one appends to a log, two follow it",
+        "together_locked_counter": "all increment a counter under a lock file",
+        "together_web_servers": "all serve pages with locked sessions",
+        "together_large_parts": "all write one file in parts of 4 MiB, then fsync",
+        "together_small_parts": "all write one file in parts of 47 kB, then fsync",
+        "together_watched_copy": "one copies files in, two list them",
+        "together_read_what_another_wrote": "two read a tree that the third wrote",
+        "together_edit_what_others_read": "one replaces files that two have cached",
+        "together_shuffled_data_set": "two read a shuffled data set",
+        "together_one_sqlite": "all insert into one SQLite database",
+    },
 }
 
 ROWS = [name for rows in GROUPS.values() for name in rows]
 
-# `dfs bench` shows the figures of dfs in these rows as normal.
+# Each key names a program in bench/.
+SUITES = {
+    "fsbench": [name for name in ROWS if not name.startswith(("aged_", "together_"))],
+    "aged": [name for name in ROWS if name.startswith("aged_")],
+    "together": [name for name in ROWS if name.startswith("together_")],
+}
+
+# `dfs bench` shows the figures of dfs with three masters in these rows as normal.
 NORMAL_ROWS = [
     "seqwrite",
     "seqread_cold",

@@ -12,9 +12,10 @@ BENCH = Path(__file__).resolve().parent.parent
 PROJECT = BENCH.parent
 
 # Each key names a script in bench/peers.
-BASELINE, DFS = "local", "dfs"
+BASELINE, DFS = "local", "dfs3"
+OWN = {DFS: "dfs, 3 masters", "dfs": "dfs, 1 master"}
 PEERS = {"moosefs": "MooseFS", "gluster": "GlusterFS", "cephfs": "CephFS", "seaweedfs": "SeaweedFS"}
-SYSTEMS = [BASELINE, DFS, *PEERS]
+SYSTEMS = [BASELINE, *OWN, *PEERS]
 
 CEPH_DAEMONS = "ceph-mon", "ceph-mgr", "ceph-osd", "ceph-mds", "ceph-fuse"
 
@@ -65,6 +66,10 @@ def provide_dfs() -> None:
 
 def version(system: str) -> str:
     return subprocess.check_output([BENCH / "peers" / system, "version"], text=True).strip()
+
+
+def options(system: str) -> str:
+    return subprocess.check_output([BENCH / "peers" / system, "options"], text=True).strip()
 
 
 def file_system(folder: Path) -> str:
