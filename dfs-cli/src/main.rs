@@ -34,15 +34,19 @@ use failure::{Failure, machine};
 use std::{
     io::{BufWriter, Write},
     process::ExitCode,
+    time::Duration,
 };
+use tokio::time::Instant;
 
 /// The allocator of the daemons, which releases memory a few seconds after a burst.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Runs of a repeatable command that failovers interrupt. Each waits for the election.
+/// Successive runs of a repeatable command that fail alike. Another failure shows a new leader.
 const ATTEMPTS_MAX: u32 = 3;
+/// The time after which a series of failovers ends a repeatable command, as it ends a mount's call.
+const FAILOVERS_FOR: Duration = Duration::from_secs(75);
 
 fn main() -> ExitCode {
     version::set(version::describe!());
@@ -72,12 +76,15 @@ fn run(line: &Line) -> Result<(), Failure> {
         if !is_repeatable(&line.command) {
             return dispatch(line, false, &mut out).await;
         }
-        let mut attempts = 0;
+        let (until, mut last, mut alike) = (Instant::now() + FAILOVERS_FOR, None, 0);
         loop {
             let mut text = Vec::new();
-            let done = dispatch(line, attempts > 0, &mut text).await;
-            attempts += 1;
-            if attempts == ATTEMPTS_MAX || !done.as_ref().is_err_and(Failure::is_failover) {
+            let done = dispatch(line, last.is_some(), &mut text).await;
+            let failover = done.as_ref().err().filter(|failure| failure.is_failover());
+            let failover = failover.map(Failure::to_string);
+            alike = if failover == last { alike + 1 } else { 1 };
+            last = failover;
+            if last.is_none() || alike == ATTEMPTS_MAX || Instant::now() >= until {
                 return done.and(out.write_all(&text).map_err(machine("print")));
             }
         }
