@@ -159,7 +159,8 @@ impl Search<'_> {
                 Some(group) if group.voters().1 == 0 => {
                     format!("{why}; the master at {follower} is a spare without data")
                 }
-                Some(group) if !alarms.is_empty() => format!(
+                // A majority answers, so the alarms have the reason.
+                Some(group) if !alarms.is_empty() && has_majority(&group) => format!(
                     "{NO_LEADER}, as far as this machine sees\n{}",
                     table(&group).trim_end()
                 ),
@@ -217,6 +218,11 @@ pub(crate) async fn alarms(keyring: &Keyring, master: &Address) -> String {
             )
         })
         .collect()
+}
+
+fn has_majority(group: &GroupStatus) -> bool {
+    let (answering, all) = group.voters();
+    answering > all / 2
 }
 
 /// Says how many voters answer, and what further losses would mean.
