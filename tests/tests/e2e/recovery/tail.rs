@@ -40,24 +40,20 @@ fn works(folder: &Path, name: &str) -> bool {
 
 /// Asserts that unknown blocks get a note, survive the grace period, and are then dropped.
 fn assert_unknown_blocks_expire(cluster: &Cluster, others: &[usize], holds: &[BTreeSet<OsString>]) {
-    let notes = || {
-        dfs_tests::shell::ok(&cluster.dfs("status"))
-            .matches("NOTE   The minions spare")
-            .count()
-    };
-    wait::until(CATCH_UP, "the note", || notes() == 1);
-    for (one, holds) in others.iter().zip(holds) {
-        assert!(
-            blocks(cluster, *one).len() >= holds.len(),
-            "minion {one} still has its blocks"
-        );
-    }
     wait::until(SPARED + CATCH_UP, "unknown blocks to be dropped", || {
+        let now = Vec::from_iter(others.iter().map(|one| blocks(cluster, *one)));
+        let mut held = now.iter().zip(holds);
+        if is_sparing(cluster) {
+            assert!(held.all(|(now, before)| now.len() >= before.len()));
+            return false;
+        }
         // New blocks may have arrived meanwhile.
-        let mut held = others.iter().zip(holds);
-        let goes = held.any(|(one, holds)| !holds.is_subset(&blocks(cluster, *one)));
-        goes && notes() == 0
+        held.any(|(now, before)| !before.is_subset(now))
     });
+}
+
+fn is_sparing(cluster: &Cluster) -> bool {
+    dfs_tests::shell::ok(&cluster.dfs("status")).contains("NOTE   The minions spare")
 }
 
 mod waiting {
@@ -104,6 +100,8 @@ mod waiting {
         recovered.assert_success();
         cluster.start_master();
         cluster.wait_alive();
+        // The grace period runs from the recovery, and the next steps may outlast it.
+        wait::until(CATCH_UP, "the note", || is_sparing(&cluster));
 
         let folder = cluster.path().to_path_buf();
         wait::until(CATCH_UP, "the mount to work again", || {
