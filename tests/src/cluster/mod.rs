@@ -380,6 +380,9 @@ impl Cluster {
                 );
             }
         }
+        // The master outlives the minions here, so a running copy or compaction can lose its peer.
+        self.check_logs();
+        self.announce(&["order failed"]);
         let patience = Duration::from_secs(20);
         for daemon in self.minions.iter_mut().chain([&mut self.master]) {
             if daemon.runs() {
