@@ -53,7 +53,9 @@ mod as_root {
         d.ok(&a.ok("chmod 777 mnt/dfs; dfs master lead a > /dev/null; dfs invite client"));
         let stalls = under_load([&a, &c, &d], 0, || {
             c.host().lose(a.host());
-            d.host().lose(b.host());
+            // With b's minion cut off too, no two minions would reach each other and d.
+            let client = d.host().address();
+            filter(&b, &format!("ip saddr {client} tcp dport 7400"));
             works_and_says(&c, "Master c cannot reach master a");
             b.until("dfs master list | grep '^b  *leader'");
             works_and_says(&b, "7400 cannot be reached by: .*the mount on c");
