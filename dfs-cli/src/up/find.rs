@@ -84,7 +84,8 @@ pub(super) fn of_mount(mount: &Mount) -> Option<Cluster> {
         .master
         .as_ref()
         .filter(|_| clusters::is_trusted(mount))?;
-    clusters::quickstart_of(&master.parse().ok()?).map(|data| Cluster { data })
+    let of = |address: &str| clusters::quickstart_of(&address.trim().parse().ok()?);
+    master.split(',').find_map(of).map(|data| Cluster { data })
 }
 
 /// The usual name of a mount point's data folder, unless the daemons cannot use it.

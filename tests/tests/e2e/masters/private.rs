@@ -86,6 +86,14 @@ mod as_root {
     }
 
     #[test]
+    fn down_detaches_a_mount_that_names_all_masters() {
+        in_a_group(
+            r#"mkdir second; dfs mount second --master "$(head -qn 1 "$DATA"/master*/address | paste -sd,)"
+            dfs down dfs; if grep "$PWD/second" /proc/mounts; then false; fi"#,
+        );
+    }
+
+    #[test]
     fn a_clone_is_refused_while_the_original_runs() {
         in_a_group(
             r#"dfs master lead master; crash "$DATA/run/master-2.pid"; cp -a "$DATA/master-2" clone; dfs up; whole
