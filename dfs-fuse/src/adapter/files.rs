@@ -161,7 +161,7 @@ impl Adapter {
                 let mut flags = FopenFlags::empty();
                 flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps);
                 let direct = bypasses_page_cache(how_opened);
-                flags.set(FopenFlags::FOPEN_DIRECT_IO, direct);
+                flags |= direct_flags(how_opened);
                 // A read-only handle needs no FLUSH, unless its close may have to release locks.
                 let may_be_locked = opened.file.may_be_locked();
                 flags.set(FopenFlags::FOPEN_NOFLUSH, reads_only && !may_be_locked);
@@ -227,9 +227,7 @@ impl Adapter {
                     flushes: true,
                     begins: AtomicBool::new(false),
                 });
-                let mut flags = FopenFlags::FOPEN_KEEP_CACHE;
-                flags.set(FopenFlags::FOPEN_DIRECT_IO, direct);
-                let opened = (handle, flags);
+                let opened = (handle, FopenFlags::FOPEN_KEEP_CACHE | direct_flags(flags));
                 replier.created(reply, (asked.inode, name.as_ref()), attr, opened);
                 drop(held);
             });
@@ -468,6 +466,16 @@ async fn revalidate_on_open(invalidator: &Invalidator, opened: &Opened) -> bool 
 /// data.
 fn bypasses_page_cache(flags: i32) -> bool {
     flags & (libc::O_APPEND | libc::O_DIRECT) != 0 && flags & libc::O_ACCMODE != libc::O_RDONLY
+}
+
+/// The flags of a handle that may bypass the page cache. The kernel still serialises appends, writes
+/// that extend the file, and all writes while a handle uses the page cache.
+fn direct_flags(flags: i32) -> FopenFlags {
+    match (bypasses_page_cache(flags), flags & libc::O_APPEND) {
+        (false, _) => FopenFlags::empty(),
+        (true, 0) => FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES,
+        (true, _) => FopenFlags::FOPEN_DIRECT_IO,
+    }
 }
 
 fn is_updated(flags: i32) -> bool {
