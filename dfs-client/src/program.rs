@@ -29,7 +29,8 @@ impl Program {
         OF_TASK.scope(Program::current(), work)
     }
 
-    pub(crate) fn current() -> Option<Program> {
+    /// The caller of this task or thread.
+    pub fn current() -> Option<Program> {
         OF_TASK.try_get().unwrap_or_else(|_| OF_THREAD.get())
     }
 

@@ -228,7 +228,7 @@ impl Reader {
 
     /// Records that the window's entries are being sent to the kernel.
     fn before_reply(&self, directory: InodeId, window: &mut Window, cache_grant: &CacheGrant<'_>) {
-        self.invalidator.note_reply([directory]);
+        self.invalidator.note_listed([directory]);
         let of = window.version();
         let certain = of.filter(|_| of == version(cache_grant, directory));
         window.set_version(certain);
@@ -241,7 +241,7 @@ impl Reader {
         let attr = kept.attr.as_ref();
         // An invalidation has no effect until the kernel has instantiated the inode from this
         // reply.
-        self.invalidator.note_reply(attr.map(|attr| attr.inode));
+        self.invalidator.note_listed(attr.map(|attr| attr.inode));
         let known = attr.map_or_else(|| kind_only(entry.inode, entry.kind), attr::to_kernel);
         let both = kept.attr_for.min(kept.name_for);
         let both = self.invalidator.entries().timeout(both);

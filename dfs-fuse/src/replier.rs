@@ -49,17 +49,16 @@ pub(crate) struct Replier {
 }
 
 impl Replier {
-    /// Replies with a positive or negative entry. The kernel caches both. A lookup names its `thread`.
+    /// Replies with a positive or negative entry. The kernel caches both.
     pub(crate) fn entry(
         &self,
         reply: ReplyEntry,
         (parent, name): (InodeId, &Name),
         answered: Option<Attr>,
-        thread: Option<u32>,
     ) {
         let cache_grant = self.dfs.cache_grant();
         let kept = cache_grant.name_or(parent, name, answered);
-        self.reply(reply, (parent, name), &kept, thread);
+        self.reply(reply, (parent, name), &kept);
     }
 
     /// Answers a lookup from the cache. Returns the unused reply on a miss.
@@ -67,31 +66,24 @@ impl Replier {
         &self,
         reply: ReplyEntry,
         (parent, name): (InodeId, &Name),
-        thread: Option<u32>,
     ) -> Option<ReplyEntry> {
         let cache_grant = self.dfs.cache_grant();
         match cache_grant.name(parent, name) {
             Some(kept) => {
-                self.reply(reply, (parent, name), &kept, thread);
+                self.reply(reply, (parent, name), &kept);
                 None
             }
             None => Some(reply),
         }
     }
 
-    fn reply(
-        &self,
-        reply: ReplyEntry,
-        (parent, name): (InodeId, &Name),
-        kept: &Kept,
-        thread: Option<u32>,
-    ) {
+    fn reply(&self, reply: ReplyEntry, (parent, name): (InodeId, &Name), kept: &Kept) {
         if let Some(attr) = &kept.attr {
             self.references.add(attr, Some((parent, name)));
         }
         let named = kept.attr.as_ref().map(|attr| attr.inode);
         self.invalidator
-            .note_reply_to(thread, [parent].into_iter().chain(named));
+            .note_reply([parent].into_iter().chain(named));
         let current = kept
             .attr
             .as_ref()

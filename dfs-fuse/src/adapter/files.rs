@@ -322,6 +322,10 @@ impl Adapter {
         }
         let sync = is_synced(flags.0);
         let direct = held.direct || flags.0 & libc::O_DIRECT != 0;
+        if !direct {
+            // A direct write may be asynchronous.
+            self.note_call(request);
+        }
         let mut written = Written {
             invalidator: self.invalidator.clone(),
             inode: asked.inode,

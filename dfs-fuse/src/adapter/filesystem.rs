@@ -39,7 +39,7 @@ impl Filesystem for Adapter {
         self.reader
             .callers
             .note_lookup(request.pid(), InodeId(parent.0));
-        self.look_up(Some(request.pid()), parent, name, reply);
+        self.look_up(parent, name, reply);
     }
 
     fn forget(&self, request: &Request, inode: INodeNo, lookups: u64) {
@@ -293,6 +293,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let _turn = self.turn(request);
+        self.note_call(request);
         self.flush_file(request, inode, handle, owner, reply);
     }
 
@@ -306,7 +307,7 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let _turn = self.turn(request);
+        let _turn = self.background_turn(request);
         // The file tracks the lock owners of this handle, including flock owners.
         if let Some(held) = self.files.remove(handle) {
             held.file.release();
@@ -323,6 +324,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let _turn = self.turn(request);
+        self.note_call(request);
         let asked = asked(Verb::Fsync, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
@@ -368,7 +370,7 @@ impl Filesystem for Adapter {
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        let _turn = self.turn(request);
+        let _turn = self.background_turn(request);
         self.directories.remove(handle);
         reply.ok();
     }
@@ -457,6 +459,7 @@ impl Filesystem for Adapter {
         reply: ReplyLock,
     ) {
         self.note(request);
+        self.note_call(request);
         let wanted = Wanted::of(owner, (start, end), typ, pid);
         self.test_lock(inode, handle, wanted, reply);
     }
@@ -475,6 +478,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         self.note(request);
+        self.note_call(request);
         let wanted = Wanted::of(owner, (start, end), typ, pid);
         let waits = sleep.then(|| request.request_id());
         self.set_lock(inode, handle, wanted, waits, reply);
@@ -492,6 +496,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         self.note(request);
+        self.note_call(request);
         let held = self.files.get(handle);
         let wanted = held.and_then(|held| Wanted::flock(&held, owner, typ, pid));
         let waits = sleep.then(|| request.request_id());

@@ -16,13 +16,7 @@ use std::{ffi::OsStr, future::Future, os::unix::ffi::OsStrExt, sync::Arc};
 
 impl Adapter {
     /// Looks up a name, and replies with a positive or negative entry.
-    pub(super) fn look_up(
-        &self,
-        thread: Option<u32>,
-        parent: INodeNo,
-        name: &OsStr,
-        reply: ReplyEntry,
-    ) {
+    pub(super) fn look_up(&self, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match name.as_bytes() {
             b"." => return self.look_up_id(parent, false, reply),
             b".." => return self.look_up_id(parent, true, reply),
@@ -32,13 +26,13 @@ impl Adapter {
             return;
         };
         let asked = asked(Verb::Lookup, parent);
-        let Some(reply) = self.replier.try_entry(reply, (asked.inode, &name), thread) else {
+        let Some(reply) = self.replier.try_entry(reply, (asked.inode, &name)) else {
             return self.answers.metrics.hit(asked);
         };
         let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let looked_up = name.clone();
         let work = async move { absence(dfs.lookup(asked.inode, &looked_up).await) };
-        let respond = move |reply, found| replier.entry(reply, (asked.inode, &name), found, thread);
+        let respond = move |reply, found| replier.entry(reply, (asked.inode, &name), found);
         self.answers.later(asked, reply, work, respond);
     }
 
@@ -112,7 +106,7 @@ impl Adapter {
         let (mode, made) = (attr::permissions(mode), name.clone());
         let work = async move { dfs.make(asked.inode, &made, what, mode, caller).await };
         self.answers.later(asked, reply, work, move |reply, attr| {
-            replier.entry(reply, (asked.inode, &name), Some(attr), None);
+            replier.entry(reply, (asked.inode, &name), Some(attr));
             drop(held);
         });
     }
@@ -236,7 +230,7 @@ impl Adapter {
         let linked = name.clone();
         let work = async move { dfs.link(asked.inode, parent, &linked).await };
         self.answers.later(asked, reply, work, move |reply, attr| {
-            replier.entry(reply, (parent, &name), Some(attr), None);
+            replier.entry(reply, (parent, &name), Some(attr));
             drop(held);
         });
     }

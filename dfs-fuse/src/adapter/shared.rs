@@ -1,6 +1,7 @@
 //! The adapter's state, its FUSE connection parameters, and common argument and reply conversions.
 
 use super::interrupts::Interrupts;
+use crate::forget::Proof;
 use crate::{
     accesses::Counted,
     answer::{Answers, Refuse, Request as Asked},
@@ -180,8 +181,20 @@ impl Adapter {
         }
     }
 
-    /// Begins a request that is usually short.
+    /// Begins a request that is usually short, and that its thread waits for.
     pub(super) fn turn(&self, request: &Request) -> Turn<'_> {
+        self.invalidator.note_request(request.pid(), Proof::Applied);
+        self.background_turn(request)
+    }
+
+    /// Records a request that belongs to a later system call than its thread's earlier reads.
+    pub(super) fn note_call(&self, request: &Request) {
+        self.invalidator
+            .note_request(request.pid(), Proof::Returned);
+    }
+
+    /// Like [`Adapter::turn`], for a request that may arrive after later ones of its thread.
+    pub(super) fn background_turn(&self, request: &Request) -> Turn<'_> {
         self.note(request);
         self.handoff.turn(request.pid())
     }
@@ -205,7 +218,7 @@ impl Adapter {
         if ahead >= READ_AHEAD_BYTES || flags.0 & libc::O_DIRECT != 0 {
             self.handoff.use_all_threads();
         }
-        self.turn(request)
+        self.background_turn(request)
     }
 
     /// Records that the caller opens or closes a file for writing.

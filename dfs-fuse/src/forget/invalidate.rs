@@ -6,14 +6,15 @@
 //! local operation holds, because that operation may be waiting for the recalling change.
 //!
 //! The kernel applies an entry or setattr reply slightly later, in the calling task. Inodes with
-//! such a recent reply are therefore invalidated twice: at once, and after [`APPLY_DELAY`]. The kernel
-//! itself discards a getattr reply that an invalidation overtook (see `looks`).
+//! such a recent reply are therefore invalidated twice: at once, and after the task's next request or
+//! [`APPLY_DELAY`]. The kernel itself discards a getattr reply that an invalidation overtook (see `looks`).
 
 use super::drain::drain;
 use super::{
     kernel::{Entries, Kernel},
     looks::{Asks, BufferedWrite, RequestTracker, TrackedRequest},
     replied::{APPLY_DELAY, Replied},
+    threads::{Proof, Receiver},
 };
 use crate::handoff::Handoff;
 use dfs_client::CacheHolder;
@@ -139,22 +140,27 @@ impl Invalidator {
         &self.shared.entries
     }
 
-    /// Records an entry or setattr reply for these inodes. Unlike a getattr reply, the kernel
-    /// applies it even after a concurrent invalidation.
-    pub(crate) fn note_reply(&self, inodes: impl IntoIterator<Item = InodeId>) {
-        self.note_reply_to(None, inodes);
+    /// Records a request that `thread` waits for.
+    pub(crate) fn note_request(&self, thread: u32, proof: Proof) {
+        self.shared.looks.threads.note(thread, proof);
     }
 
-    /// Like [`Invalidator::note_reply`], for a reply that `thread` applies before it sleeps again.
-    pub(crate) fn note_reply_to(
-        &self,
-        thread: Option<u32>,
-        inodes: impl IntoIterator<Item = InodeId>,
-    ) {
-        self.shared
-            .recent
+    /// Records an entry or setattr reply to the current request. Unlike a getattr reply, the kernel
+    /// applies it even after a concurrent invalidation.
+    pub(crate) fn note_reply(&self, inodes: impl IntoIterator<Item = InodeId>) {
+        self.note_reply_to(self.shared.looks.threads.caller(), inodes);
+    }
+
+    /// Like [`Invalidator::note_reply`] for a listing, whose thread may sleep before it has applied it.
+    pub(crate) fn note_listed(&self, inodes: impl IntoIterator<Item = InodeId>) {
+        self.note_reply_to(Receiver::default(), inodes);
+    }
+
+    fn note_reply_to(&self, receiver: Receiver, inodes: impl IntoIterator<Item = InodeId>) {
+        let Shared { recent, looks, .. } = &*self.shared;
+        recent
             .lock()
-            .note(thread, inodes, Instant::now());
+            .note((&looks.threads, receiver), inodes, Instant::now());
     }
 
     /// Tracks a getattr or read request until the guard is dropped.
@@ -308,10 +314,17 @@ impl CacheHolder for Invalidator {
             let files = recalls.iter().filter(|recall| recall.content);
             let asked = files.map(|recall| shared.looks.settle(recall.inode));
             join_all(asked).await;
-            let again = shared.replied_recently(recalls.iter().map(|recall| recall.inode));
+            let inodes = recalls.iter().map(|recall| recall.inode);
+            let mut pending = shared.recent.lock().receivers(inodes, Instant::now());
+            pending.dedup();
+            pending.retain(|receiver| !shared.has_applied(*receiver));
             shared.forget(&recalls, &places).await;
-            if again {
-                tokio::time::sleep(APPLY_DELAY).await;
+            if !pending.is_empty() {
+                let applied = shared.looks.threads.until(|| {
+                    pending.retain(|receiver| !shared.has_applied(*receiver));
+                    pending.is_empty()
+                });
+                let _ = timeout(APPLY_DELAY, applied).await;
                 shared.forget(&recalls, &places).await;
             }
         })
@@ -380,13 +393,11 @@ fn waits_for_page(thread: &Path) -> bool {
 }
 
 impl Shared {
-    /// Whether the kernel may have yet to apply a reply about these inodes. A reply wakes its thread,
-    /// which does not sleep interruptibly before it has applied the reply.
-    fn replied_recently(&self, inodes: impl Iterator<Item = InodeId>) -> bool {
-        let threads = self.recent.lock().threads(inodes, Instant::now());
-        threads
-            .into_iter()
-            .any(|thread| thread.and_then(dfs_host::procfs::state) != Some('S'))
+    /// Whether the kernel has applied a reply. A reply wakes its thread, which neither sends a request
+    /// nor sleeps interruptibly before it has applied the reply.
+    fn has_applied(&self, receiver: Receiver) -> bool {
+        self.looks.threads.has(receiver, Proof::Applied)
+            || receiver.thread().and_then(dfs_host::procfs::state) == Some('S')
     }
 
     /// Invalidates the recalled state and waits, except for entries in locally held directories.

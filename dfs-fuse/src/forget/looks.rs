@@ -8,13 +8,17 @@
 //! If a reply is discarded anyway, the kernel repeats the request before it reads. The next
 //! invalidation waits for that reply, so a new size is at worst one request late.
 //!
-//! Waits are short and bounded, so a busy reader cannot starve a writer.
+//! A wait ends with the proof of a later request (see `threads`). Waits are short and bounded, so a
+//! busy reader cannot starve a writer.
 
-use super::fills::Fills;
+use super::{
+    fills::Fills,
+    threads::{Proof, Receiver, Threads},
+};
 use dfs_proto::{extent::FileRange, id::InodeId};
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc, time::Duration};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// Time that the calling task is assumed to need to apply a reply.
 const APPLY_DELAY: Duration = Duration::from_millis(5);
@@ -24,9 +28,6 @@ const QUIET_WAIT: Duration = Duration::from_millis(20);
 
 /// Maximum wait for the kernel to repeat a request whose reply it discarded.
 const AGAIN_WAIT: Duration = Duration::from_millis(60);
-
-/// Poll interval.
-const PACE: Duration = Duration::from_millis(1);
 
 /// Number of tracked inodes at which idle records are evicted.
 const INODES_MAX: usize = 1024;
@@ -52,6 +53,16 @@ struct Read {
     answered: Option<Instant>,
 }
 
+/// The time and the receiver of a reply.
+#[derive(Debug, Clone, Copy)]
+struct Answer(Instant, Receiver);
+
+impl Answer {
+    fn is_applied(self, threads: &Threads, now: Instant) -> bool {
+        now >= self.0 + APPLY_DELAY || threads.has(self.1, Proof::Applied)
+    }
+}
+
 #[derive(Debug)]
 struct Activity {
     /// Requests in flight.
@@ -67,12 +78,12 @@ struct Activity {
     unsure: Option<Instant>,
     /// The page invalidation of an open reply may be pending until this time.
     opening: Option<Instant>,
-    /// Time of the last reply.
-    answered: Instant,
-    /// Time of the last reply to a getattr that arrived after the last invalidation.
-    attributes: Option<Instant>,
-    /// Whether the kernel may have discarded an attribute reply, with none applied since.
-    discarded: bool,
+    /// The last reply. Its receiver also covers the earlier ones.
+    answered: Answer,
+    /// The last reply to a getattr that arrived after the last invalidation.
+    attributes: Option<Answer>,
+    /// The receiver of an attribute reply that the kernel may have discarded, with none applied since.
+    discarded: Option<Receiver>,
 }
 
 #[derive(Debug)]
@@ -99,7 +110,10 @@ impl Default for Table {
 
 /// Tracked requests by inode. Clones share all state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct RequestTracker(Arc<Mutex<Table>>);
+pub(crate) struct RequestTracker {
+    table: Arc<Mutex<Table>>,
+    pub(super) threads: Arc<Threads>,
+}
 
 /// Marks a request as in flight until it is dropped.
 #[derive(Debug)]
@@ -108,12 +122,14 @@ pub(crate) struct TrackedRequest {
     inode: InodeId,
     asks: Asks,
     invalidations: u64,
+    receiver: Receiver,
 }
 
 impl Drop for TrackedRequest {
     fn drop(&mut self) {
-        if let Some(activity) = self.looks.0.lock().inodes.get_mut(&self.inode) {
-            activity.end(self.asks, self.invalidations, Instant::now());
+        if let Some(activity) = self.looks.table.lock().inodes.get_mut(&self.inode) {
+            let answer = Answer(Instant::now(), self.receiver);
+            activity.end(self.asks, self.invalidations, (&self.looks.threads, answer));
         }
     }
 }
@@ -129,7 +145,7 @@ impl BufferedWrite {
     /// Whether a read may have filled a page of `range` without the written bytes. Call this after the
     /// bytes are accepted and before the write is answered.
     pub(crate) fn raced(self, range: FileRange) -> bool {
-        let mut looks = self.looks.0.lock();
+        let mut looks = self.looks.table.lock();
         let activity = looks.inodes.get_mut(&self.inode);
         activity.is_none_or(|activity| activity.fills.take(range))
     }
@@ -137,7 +153,7 @@ impl BufferedWrite {
 
 impl Drop for BufferedWrite {
     fn drop(&mut self) {
-        if let Some(activity) = self.looks.0.lock().inodes.get_mut(&self.inode) {
+        if let Some(activity) = self.looks.table.lock().inodes.get_mut(&self.inode) {
             activity.fills.writes -= 1;
         }
     }
@@ -159,9 +175,12 @@ impl Activity {
             dropped,
             unsure: None,
             opening: None,
-            answered: now,
+            answered: Answer(
+                now.checked_sub(APPLY_DELAY).unwrap_or(now),
+                Receiver::default(),
+            ),
             attributes: None,
-            discarded: false,
+            discarded: None,
         }
     }
 
@@ -175,12 +194,22 @@ impl Activity {
     }
 
     /// Records a reply. `invalidations` is the count at the request's arrival.
-    fn end(&mut self, asks: Asks, invalidations: u64, now: Instant) {
+    fn end(&mut self, asks: Asks, invalidations: u64, (threads, answer): (&Threads, Answer)) {
+        let Answer(now, receiver) = answer;
         self.under_way -= 1;
-        self.answered = now;
+        self.answered = match self.answered.is_applied(threads, now) {
+            true => answer,
+            false => Answer(
+                now,
+                threads.merge(self.answered.1, receiver, Proof::Applied),
+            ),
+        };
         match asks {
-            Asks::Attributes if invalidations == self.invalidations => self.attributes = Some(now),
-            Asks::Attributes => self.discarded |= self.attributes.is_none(),
+            Asks::Attributes if invalidations == self.invalidations => {
+                self.attributes = Some(answer)
+            }
+            Asks::Attributes if self.attributes.is_none() => self.discard(threads, receiver),
+            Asks::Attributes => {}
             Asks::Pages(range) => {
                 let ours = |read: &&mut Read| read.range == range && read.answered.is_none();
                 if let Some(read) = self.reads.iter_mut().find(ours) {
@@ -204,15 +233,18 @@ impl Activity {
     }
 
     /// Records an invalidation that includes the attributes.
-    fn invalidate(&mut self, now: Instant) {
-        let unsure = self.attributes.is_some() && !self.has_applied(now);
-        self.discarded = unsure || (self.discarded && self.attributes.is_none());
-        self.attributes = None;
+    fn invalidate(&mut self, threads: &Threads, now: Instant) {
+        match self.attributes.take() {
+            Some(answer) if answer.is_applied(threads, now) => self.discarded = None,
+            Some(Answer(_, receiver)) => self.discard(threads, receiver),
+            None => {}
+        }
         self.invalidations += 1;
     }
 
-    fn is_past(&self, now: Instant) -> bool {
-        self.under_way == 0 && now >= self.answered + APPLY_DELAY
+    fn discard(&mut self, threads: &Threads, receiver: Receiver) {
+        let earlier = self.discarded.unwrap_or(receiver);
+        self.discarded = Some(threads.merge(earlier, receiver, Proof::Returned));
     }
 
     /// Whether the record can be evicted.
@@ -220,19 +252,19 @@ impl Activity {
         let sure = self.unsure.is_none_or(|until| now >= until);
         let begun = self.opening.is_none_or(|until| now >= until);
         let idle = self.under_way == 0 && self.fills.writes == 0;
-        sure && begun && idle && now >= self.answered + AGAIN_WAIT
-    }
-
-    /// Whether the kernel has applied attributes since the last invalidation.
-    fn has_applied(&self, now: Instant) -> bool {
-        self.attributes.is_some_and(|at| now >= at + APPLY_DELAY)
+        sure && begun && idle && now >= self.answered.0 + AGAIN_WAIT
     }
 
     /// Whether an invalidation that has been delayed for `waited` may proceed.
-    fn is_ready(&self, now: Instant, waited: Duration) -> bool {
-        match self.discarded {
-            true => self.has_applied(now) || waited >= AGAIN_WAIT,
-            false => self.is_past(now) || waited >= QUIET_WAIT,
+    fn is_ready(&self, threads: &Threads, now: Instant, waited: Duration) -> bool {
+        let is_applied = |answer: Answer| answer.is_applied(threads, now);
+        // A thread that has returned repeats no request.
+        match self
+            .discarded
+            .filter(|one| !threads.has(*one, Proof::Returned))
+        {
+            Some(_) => self.attributes.is_some_and(is_applied) || waited >= AGAIN_WAIT,
+            None => self.under_way == 0 && is_applied(self.answered) || waited >= QUIET_WAIT,
         }
     }
 }
@@ -240,7 +272,7 @@ impl Activity {
 impl RequestTracker {
     /// Starts tracking a request.
     pub(crate) fn begin(&self, inode: InodeId, asks: Asks) -> TrackedRequest {
-        let mut looks = self.0.lock();
+        let mut looks = self.table.lock();
         looks.last_read += 1;
         let number = looks.last_read;
         let activity = self.entry(&mut looks, inode);
@@ -256,32 +288,33 @@ impl RequestTracker {
             inode,
             asks,
             invalidations,
+            receiver: self.threads.caller(),
         }
     }
 
     /// Registers a write through the page cache.
     pub(crate) fn buffered_write(&self, inode: InodeId) -> BufferedWrite {
-        self.entry(&mut self.0.lock(), inode).fills.writes += 1;
+        self.entry(&mut self.table.lock(), inode).fills.writes += 1;
         let looks = self.clone();
         BufferedWrite { looks, inode }
     }
 
     /// The sequence number of the last read of any file.
     pub(crate) fn last_read(&self) -> u64 {
-        self.0.lock().last_read
+        self.table.lock().last_read
     }
 
     /// Notes that the reads up to `number` inside `range` cannot have left a stale page.
     pub(crate) fn discard_reads(&self, inode: InodeId, number: u64, range: FileRange) {
-        if let Some(activity) = self.0.lock().inodes.get_mut(&inode) {
+        if let Some(activity) = self.table.lock().inodes.get_mut(&inode) {
             activity.fills.discard(number, range);
         }
     }
 
     /// Returns an inode's page invalidation count, unless an invalidation may still be running.
-    /// Invalidations by writes are not counted, because the kernel serialises a file's writes.
+    /// Invalidations by writes are not counted, because no write runs beside one through the page cache.
     pub(crate) fn pages_dropped(&self, inode: InodeId) -> Option<u64> {
-        let mut looks = self.0.lock();
+        let mut looks = self.table.lock();
         let activity = self.entry(&mut looks, inode);
         let sure = activity.unsure.is_none_or(|until| Instant::now() >= until);
         sure.then_some(activity.dropped)
@@ -289,14 +322,14 @@ impl RequestTracker {
 
     /// Records a page invalidation.
     pub(crate) fn drops(&self, inode: InodeId) {
-        let mut looks = self.0.lock();
+        let mut looks = self.table.lock();
         let activity = self.entry(&mut looks, inode);
         activity.drop_pages(Instant::now() + UNSURE);
     }
 
     /// Records that the kernel drops all pages on open. `alone` means that no other handle is open.
     pub(crate) fn opens(&self, inode: InodeId, alone: bool) {
-        let mut looks = self.0.lock();
+        let mut looks = self.table.lock();
         let activity = self.entry(&mut looks, inode);
         let wait = if alone { UNSURE_ALONE } else { UNSURE };
         activity.drop_pages(Instant::now() + wait);
@@ -304,20 +337,20 @@ impl RequestTracker {
 
     /// Records that an open reply is about to invalidate all pages.
     pub(crate) fn begins_anew(&self, inode: InodeId) {
-        let mut looks = self.0.lock();
+        let mut looks = self.table.lock();
         self.entry(&mut looks, inode).opening = Some(Instant::now() + UNSURE);
     }
 
     /// Records that the open's page invalidation is complete.
     pub(crate) fn note_begun(&self, inode: InodeId) {
-        if let Some(activity) = self.0.lock().inodes.get_mut(&inode) {
+        if let Some(activity) = self.table.lock().inodes.get_mut(&inode) {
             activity.opening = None;
         }
     }
 
     /// Whether an open's page invalidation may still be pending.
     pub(crate) fn is_opening(&self, inode: InodeId) -> bool {
-        let looks = self.0.lock();
+        let looks = self.table.lock();
         let until = looks
             .inodes
             .get(&inode)
@@ -342,7 +375,7 @@ impl RequestTracker {
 
     /// Whether a read has locked pages in `range`.
     pub(crate) fn holds(&self, inode: InodeId, range: FileRange) -> bool {
-        let looks = self.0.lock();
+        let looks = self.table.lock();
         let activity = looks.inodes.get(&inode);
         activity.is_some_and(|activity| activity.holds(range, Instant::now()))
     }
@@ -350,20 +383,18 @@ impl RequestTracker {
     /// Waits until an invalidation of `inode` may proceed.
     pub(crate) async fn settle(&self, inode: InodeId) {
         let since = Instant::now();
-        loop {
+        let is_ready = |activity: &Activity| {
             let now = Instant::now();
-            let is_ready = |activity: &Activity| activity.is_ready(now, now - since);
-            if self.0.lock().inodes.get(&inode).is_none_or(is_ready) {
-                return;
-            }
-            sleep(PACE).await;
-        }
+            activity.is_ready(&self.threads, now, now - since)
+        };
+        let is_done = || self.table.lock().inodes.get(&inode).is_none_or(is_ready);
+        self.threads.until(is_done).await;
     }
 
     /// Records an invalidation that includes the inode's attributes.
     pub(crate) fn note_invalidation(&self, inode: InodeId) {
-        if let Some(activity) = self.0.lock().inodes.get_mut(&inode) {
-            activity.invalidate(Instant::now());
+        if let Some(activity) = self.table.lock().inodes.get_mut(&inode) {
+            activity.invalidate(&self.threads, Instant::now());
         }
     }
 }
@@ -371,6 +402,14 @@ impl RequestTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::LazyLock;
+
+    /// Threads that send no further request.
+    static IDLE: LazyLock<Threads> = LazyLock::new(Threads::default);
+
+    fn unproven(now: Instant) -> (&'static Threads, Answer) {
+        (&IDLE, Answer(now, IDLE.receiver(7)))
+    }
 
     /// Returns a record with one request in flight.
     fn asked(now: Instant) -> Activity {
@@ -386,14 +425,14 @@ mod tests {
         let mut activity = asked(start);
         let bytes = Asks::Pages(FileRange::of(0, 1));
         let soon = start + APPLY_DELAY;
-        assert!(!activity.is_ready(soon, APPLY_DELAY));
-        assert!(activity.is_ready(start + QUIET_WAIT, QUIET_WAIT));
-        activity.end(bytes, 0, soon);
+        assert!(!activity.is_ready(&IDLE, soon, APPLY_DELAY));
+        assert!(activity.is_ready(&IDLE, start + QUIET_WAIT, QUIET_WAIT));
+        activity.end(bytes, 0, unproven(soon));
         assert!(
-            !activity.is_ready(soon, APPLY_DELAY),
+            !activity.is_ready(&IDLE, soon, APPLY_DELAY),
             "the reply is not applied yet"
         );
-        assert!(activity.is_ready(soon + APPLY_DELAY, APPLY_DELAY * 2));
+        assert!(activity.is_ready(&IDLE, soon + APPLY_DELAY, APPLY_DELAY * 2));
     }
 
     #[test]
@@ -402,23 +441,51 @@ mod tests {
         for under_way in [true, false] {
             let mut activity = asked(start);
             if under_way {
-                activity.invalidate(start);
-                activity.end(Asks::Attributes, 0, start + APPLY_DELAY);
+                activity.invalidate(&IDLE, start);
+                activity.end(Asks::Attributes, 0, unproven(start + APPLY_DELAY));
             } else {
-                activity.end(Asks::Attributes, 0, start);
-                activity.invalidate(start);
+                activity.end(Asks::Attributes, 0, unproven(start));
+                activity.invalidate(&IDLE, start);
             }
             let later = start + QUIET_WAIT;
-            assert!(!activity.is_ready(later, QUIET_WAIT), "a retry is due");
-            assert!(activity.is_ready(later, AGAIN_WAIT), "no retry came");
+            assert!(
+                !activity.is_ready(&IDLE, later, QUIET_WAIT),
+                "a retry is due"
+            );
+            assert!(activity.is_ready(&IDLE, later, AGAIN_WAIT), "no retry came");
             activity.under_way += 1;
-            activity.end(Asks::Attributes, 1, later);
-            assert!(!activity.is_ready(later, QUIET_WAIT));
+            activity.end(Asks::Attributes, 1, unproven(later));
+            assert!(!activity.is_ready(&IDLE, later, QUIET_WAIT));
             let applied = later + APPLY_DELAY;
-            assert!(activity.is_ready(applied, QUIET_WAIT));
-            activity.invalidate(applied);
-            assert!(activity.is_ready(applied, Duration::ZERO));
+            assert!(activity.is_ready(&IDLE, applied, QUIET_WAIT));
+            activity.invalidate(&IDLE, applied);
+            assert!(activity.is_ready(&IDLE, applied, Duration::ZERO));
         }
+    }
+
+    #[test]
+    fn later_requests_of_all_receivers_end_the_wait() {
+        let (threads, now) = (Threads::default(), Instant::now());
+        let answer = |thread| (&threads, Answer(now, threads.receiver(thread)));
+        let mut activity = asked(now);
+        activity.end(Asks::Attributes, 0, answer(7));
+        activity.invalidate(&threads, now);
+        threads.note(7, Proof::Applied);
+        assert!(
+            !activity.is_ready(&threads, now, Duration::ZERO),
+            "a retry may follow"
+        );
+        threads.note(7, Proof::Returned);
+        assert!(activity.is_ready(&threads, now, Duration::ZERO));
+        for thread in [7, 8] {
+            activity.under_way += 1;
+            activity.end(Asks::Attributes, 1, answer(thread));
+        }
+        threads.note(8, Proof::Returned);
+        assert!(
+            !activity.is_ready(&threads, now, Duration::ZERO),
+            "thread 7 is silent"
+        );
     }
 
     #[test]
@@ -426,13 +493,13 @@ mod tests {
         let looks = RequestTracker::default();
         for inode in 0..5000 {
             drop(looks.begin(InodeId(inode), Asks::Attributes));
-            for activity in looks.0.lock().inodes.values_mut() {
-                activity.answered -= AGAIN_WAIT * 2;
+            for activity in looks.table.lock().inodes.values_mut() {
+                activity.answered.0 -= AGAIN_WAIT * 2;
             }
         }
         let before = looks.pages_dropped(InodeId(0));
         assert!(before > Some(0), "the record was evicted");
-        assert!(looks.0.lock().inodes.len() <= INODES_MAX);
+        assert!(looks.table.lock().inodes.len() <= INODES_MAX);
     }
 
     #[test]
@@ -444,10 +511,10 @@ mod tests {
         activity.begin(Asks::Pages(of(0, 4096)), start);
         activity.begin(Asks::Attributes, start);
         assert!(activity.holds(of(100, 1), start) && !activity.holds(of(4096, 1), start));
-        activity.end(Asks::Pages(of(0, 4096)), 0, start);
+        activity.end(Asks::Pages(of(0, 4096)), 0, unproven(start));
         let applied = start + APPLY_DELAY;
         assert!(activity.holds(of(100, 1), applied), "the second read");
-        activity.end(Asks::Pages(of(0, 4096)), 0, applied);
+        activity.end(Asks::Pages(of(0, 4096)), 0, unproven(applied));
         assert!(activity.holds(of(100, 1), applied));
         assert!(!activity.holds(of(100, 1), applied + APPLY_DELAY));
     }
@@ -460,7 +527,13 @@ mod tests {
         assert!(first.is_some());
         looks.opens(inode, true);
         assert_eq!(looks.pages_dropped(inode), None);
-        looks.0.lock().inodes.get_mut(&inode).expect("known").unsure = Some(Instant::now());
+        looks
+            .table
+            .lock()
+            .inodes
+            .get_mut(&inode)
+            .expect("known")
+            .unsure = Some(Instant::now());
         let second = looks.pages_dropped(inode);
         assert!(second > first);
         looks.drops(inode);

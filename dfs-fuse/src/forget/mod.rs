@@ -7,7 +7,9 @@ mod kernel;
 mod looks;
 mod references;
 mod replied;
+mod threads;
 
 pub(crate) use invalidate::Invalidator;
 pub(crate) use looks::{Asks, BufferedWrite};
 pub(crate) use references::References;
+pub(crate) use threads::Proof;
