@@ -1,6 +1,6 @@
 //! Implements openraft's network layer on the `Consensus` service: the sending side.
 //!
-//! Only `append_entries` is implemented, so that each follower has one append in flight (G5).
+//! Appends are sent one after another, so that each follower has one in flight (G5).
 
 use super::{
     image::ImageParts,
@@ -17,19 +17,25 @@ use dfs_proto::{
     service::{AppendReply, Campaign, Envelope, StreamPart},
     wire::{DialError, within},
 };
+use futures::{
+    Stream, StreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream, Fuse},
+};
 use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     impls::BasicNode,
-    network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
+    network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use tarpc::client::RpcError;
+use tokio::time::{Instant, timeout_at};
 
 /// Maximum bytes of entries in one call.
 const PART_BYTES_MAX: usize = 6 << 20;
@@ -38,8 +44,13 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The deadline for installing an image. A later attempt finds it installed.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The time for which the news of a commit waits for entries that would carry it.
+const COMMIT_DELAY: Duration = Duration::from_millis(10);
+
 /// An entry on the wire.
 pub(super) type WireEntry = (Kind, Place, Bytes);
+
+type Replies<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// Why a call failed. Raft retries it after a pause.
 #[derive(Debug, thiserror::Error)]
@@ -243,6 +254,27 @@ fn part_of(stream: u64, offset: &mut u64, bytes: Bytes, is_last: bool) -> Stream
     }
 }
 
+/// Drops each request without entries that another follows within [`COMMIT_DELAY`], except the first.
+///
+/// The last request taken is always sent. openraft would otherwise count an earlier reply as the
+/// confirmation of a later request (M1).
+fn without_idle_commits(
+    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+) -> BoxStream<'static, AppendEntriesRequest<TypeConfig>> {
+    let next = |(mut requests, is_first): (Fuse<_>, bool)| async move {
+        let mut request: AppendEntriesRequest<TypeConfig> = requests.next().await?;
+        let until = Instant::now() + COMMIT_DELAY;
+        while !is_first
+            && request.entries.is_empty()
+            && let Ok(Some(later)) = timeout_at(until, requests.next()).await
+        {
+            request = later;
+        }
+        Some((request, (requests, false)))
+    };
+    stream::unfold((requests.fuse(), true), next).boxed()
+}
+
 fn unreachable(failed: Failed) -> RPCError<TypeConfig> {
     RPCError::Unreachable(failed.into())
 }
@@ -262,6 +294,17 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 AppendReply::HigherVote(vote) => AppendEntriesResponse::HigherVote(raft_vote(vote)),
             },
         )
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<Replies<'s>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        stream_append_sequential(self, without_idle_commits(requests), option)
     }
 
     async fn vote(
@@ -308,5 +351,42 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.resign(request).await.map(Ok).map_err(unreachable)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::types::entry, *};
+    use crate::raft::log::Stored;
+
+    /// Returns the commit indexes of the requests that are sent. An even one comes with an entry.
+    async fn sent(commits: &'static [u64]) -> Vec<u64> {
+        let at = |index| Place {
+            term: 1,
+            node: 1,
+            index,
+        };
+        let request = move |index: &u64| {
+            let blank = Stored {
+                kind: Kind::Blank,
+                place: at(index + 1),
+                payload: Default::default(),
+            };
+            AppendEntriesRequest {
+                vote: raft_vote(StoredVote::default()),
+                prev_log_id: None,
+                entries: Vec::from_iter(index.is_multiple_of(2).then(|| entry(&blank).unwrap())),
+                leader_commit: Some(entry_id(at(*index))),
+            }
+        };
+        let requests = stream::iter(commits).map(request).chain(stream::pending());
+        let sent = without_idle_commits(requests).take_until(tokio::time::sleep(COMMIT_DELAY * 2));
+        let commit = |one: AppendEntriesRequest<TypeConfig>| place(&one.leader_commit.unwrap());
+        sent.map(|one| commit(one).index).collect().await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_travels_alone_only_as_the_first_or_last_request() {
+        assert_eq!(sent(&[1, 3, 4, 5, 7, 8, 10, 11]).await, [1, 4, 8, 10, 11]);
     }
 }
