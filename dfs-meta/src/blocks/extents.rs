@@ -127,6 +127,11 @@ pub fn erase(txn: &mut Txn<'_>, map: Map, extent: &Extent) {
 /// row may disagree with the map.
 pub fn in_place(read: &impl Rows, map: Map, claimed: &Extent) -> Result<Vec<Extent>, Damage> {
     let shift = |one: &Extent| one.file_offset.wrapping_sub(u64::from(one.block_offset));
+    // The search for a predecessor would pass every row that a compaction has just erased.
+    let exact = read.row::<ExtentRow>(map.at(claimed.file_offset))?;
+    if exact == Some(claimed.into()) {
+        return Ok(vec![*claimed]);
+    }
     let mut there = Vec::new();
     map.overlapping(read, claimed.range(), |extent| {
         if extent.block == claimed.block && shift(&extent) == shift(claimed) {

@@ -4,14 +4,20 @@ use crate::{
     blocks::extents::{Map, use_of},
     tables::{
         damage::Damage,
-        key::{Key, all},
+        key::{Key, KeyRange, all},
         row,
         rows::{ExtentRow, HistoryRow, InodeRow, UseRow},
         txn::{Read, Rows, Txn},
         version::Version,
     },
 };
-use dfs_proto::{extent::Extent, id::BlockId};
+use dfs_proto::{
+    extent::Extent,
+    id::{BlockId, InodeId},
+};
+
+/// The most references that the search for a left neighbour passes. A block has few large files.
+const HOPS_MAX: usize = 8;
 
 /// A reference to a block, as its reverse row describes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -107,7 +113,7 @@ pub fn replace_present(
     for rest in whole.without(copy.range()).iter().flatten() {
         write(txn, map, row, rest, since);
     }
-    let left = map.last_before(txn, copy.file_offset)?;
+    let left = left_of(txn, map, &copy)?;
     let left = left.filter(|left| left.continues_with(&copy));
     let end = copy.range().end;
     let right = txn
@@ -126,6 +132,37 @@ pub fn replace_present(
     }
     write(txn, map, row, &copy, since);
     Ok(())
+}
+
+/// The last extent before `copy`. If that is the result of many joins, a search of the file would
+/// pass all their erased rows. This first hops along the references to the copy's block instead.
+fn left_of(txn: &Txn<'_>, map: Map, copy: &Extent) -> Result<Option<Extent>, Damage> {
+    let key = |block_offset| Key::Use {
+        block: copy.block,
+        block_offset,
+        inode: InodeId(0),
+        generation: 0,
+        file_offset: 0,
+        until: None,
+    };
+    let mut at = 0;
+    for _ in 0..HOPS_MAX {
+        if at >= copy.block_offset {
+            break;
+        }
+        let ahead = KeyRange::between(key(at), key(copy.block_offset));
+        let Some(next) = txn.page(ahead, 1, Use::of)?.pop() else {
+            break;
+        };
+        if (next.map, next.until) == (map, None) && next.extent.continues_with(copy) {
+            let row = txn.row::<ExtentRow>(map.at(next.extent.file_offset))?;
+            if row == Some((&next.extent).into()) {
+                return Ok(Some(next.extent));
+            }
+        }
+        at = next.extent.block_end();
+    }
+    map.last_before(txn, copy.file_offset)
 }
 
 fn erase(txn: &mut Txn<'_>, map: Map, row: &mut InodeRow, extent: &Extent) {
