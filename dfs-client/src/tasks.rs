@@ -27,7 +27,7 @@ use dfs_proto::{
 use futures::future::{BoxFuture, FutureExt, join, join_all};
 use std::{
     collections::{HashMap, HashSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 use tokio::{
@@ -50,6 +50,9 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Interval between background syncs of committed data.
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
+
+/// So many recalls of files at once come from an acquisition, which waits for their closes.
+const BULK_RECALLS_MIN: usize = 8;
 
 /// Interval between pings of ejected minions.
 const VISIT_INTERVAL: Duration = Duration::from_secs(1);
@@ -343,6 +346,9 @@ async fn handle_events(
     let files = file_recalls.values();
     let files = files.map(|one| one.file.give_up(one.changes, one.lease, until));
     join(forgotten, join_all(files)).await;
+    if file_recalls.len() >= BULK_RECALLS_MIN {
+        table.awaited.notify_one();
+    }
     for inode in asked {
         table.until_closed(inode).await;
     }
@@ -362,6 +368,7 @@ fn begin_recalls(
             if file.begin_recall(recall.content) {
                 with_bytes.insert(recall.inode);
             }
+            file.is_contended.store(recall.content, Ordering::Relaxed);
             table.let_go(recall.inode);
             let one = file_recalls
                 .entry(recall.inode)
@@ -487,7 +494,7 @@ async fn close(core: Arc<Core>, table: Arc<Table>) {
         .await;
         let mut next = Some(CLOSE_DELAY);
         while let Some(pause) = next {
-            sleep(pause).await;
+            let _ = timeout(pause, table.awaited.notified()).await;
             // The leases protect late changes until their delivery.
             core.master.backlog.until_clear_for(&[]).await;
             // Rate-limited, because it scans all files.

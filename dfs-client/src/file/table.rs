@@ -3,6 +3,8 @@
 //! An idle file stays open for a while if it is leased. Reopening it then needs no request and
 //! reuses its cached content.
 //!
+//! A file that mounts lock or write in turns stays open briefly even without a lease.
+//!
 //! An inode is in `files` (open at the master), in `closing`, in `opening`, or in none. Opens wait
 //! while it is in `closing` or `opening`.
 
@@ -21,7 +23,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 use tokio::sync::Notify;
@@ -49,6 +51,8 @@ pub(crate) struct Table {
     kept: Mutex<LruCache<InodeId, Duration>>,
     /// The acquired files, with the time of the acquisition.
     acquired: Mutex<LruCache<InodeId, Duration>>,
+    /// The idle files that were locked or written elsewhere, with the time at which each became idle.
+    lingering: Mutex<LruCache<InodeId, Duration>>,
     closing: Mutex<HashSet<InodeId>>,
     opening: Mutex<HashSet<InodeId>>,
     /// Files whose close did not reach the master.
@@ -59,6 +63,8 @@ pub(crate) struct Table {
     closed: Notify,
     /// Signals a new entry in `idle`.
     pub(crate) released: Notify,
+    /// Signals that another session waits for closes.
+    pub(crate) awaited: Notify,
 }
 
 impl Default for Table {
@@ -68,12 +74,14 @@ impl Default for Table {
             idle: Mutex::default(),
             kept: Mutex::new(LruCache::unbounded()),
             acquired: Mutex::new(LruCache::unbounded()),
+            lingering: Mutex::new(LruCache::unbounded()),
             closing: Mutex::default(),
             opening: Mutex::default(),
             unreported: Mutex::default(),
             unlocked: Mutex::default(),
             closed: Notify::default(),
             released: Notify::default(),
+            awaited: Notify::default(),
         }
     }
 }
@@ -233,6 +241,11 @@ impl Table {
                 } else if is_worth_keeping(core, inode) && !file.locks.ever() {
                     file.give_back_stream();
                     self.kept.lock().put(inode, now);
+                    self.lingering.lock().pop(&inode);
+                } else if is_used_in_turns(core, file) {
+                    file.give_back_stream();
+                    self.kept.lock().pop(&inode);
+                    self.lingering.lock().put(inode, now);
                 } else if gone.len() >= CLOSE_MAX {
                     stay.push(inode);
                 } else {
@@ -324,6 +337,20 @@ impl Table {
 fn is_worth_keeping(core: &Core, inode: InodeId) -> bool {
     let known = core.attrs.attr(inode, core.now());
     !core.is_leaving() && known.is_some_and(|(attr, _)| attr.links > 0)
+}
+
+/// Whether an idle file is likely to be locked or written again soon, and its close would release nothing.
+fn is_used_in_turns(core: &Core, file: &File) -> bool {
+    let is_named = || {
+        core.attrs
+            .old_attr(file.inode)
+            .is_some_and(|attr| attr.links > 0)
+    };
+    file.is_contended.load(Ordering::Relaxed)
+        && file.locks.are_released()
+        && file.check_lost().is_ok()
+        && !core.is_leaving()
+        && is_named()
 }
 
 async fn close(core: &Core, gone: &[Arc<File>]) -> Result<(), Error> {

@@ -95,6 +95,11 @@ impl Book {
         self.owners.values().any(|entry| entry.holds)
     }
 
+    /// Whether the master has confirmed the end of every lock.
+    pub(super) fn is_released(&self) -> bool {
+        self.owners.is_empty() && !self.lost_track && self.authority == Authority::Master
+    }
+
     /// Whether any owner's locks are still being released.
     pub(super) fn leaving(&self) -> bool {
         self.owners.values().any(|entry| entry.leaving)

@@ -40,6 +40,7 @@ impl File {
         let until = Instant::now() + self.core.settings.operation_timeout;
         let owner = wish.owner;
         let mut refused = 0;
+        self.is_contended.store(true, Ordering::Relaxed);
         loop {
             self.settled().await?;
             self.check_lost()?;

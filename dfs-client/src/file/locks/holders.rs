@@ -92,6 +92,11 @@ impl Locks {
         self.any() || self.ever() && self.book.lock().has_moved()
     }
 
+    /// Whether the master is known to have no lock of this client.
+    pub(crate) fn are_released(&self) -> bool {
+        !self.ever() || self.book.lock().is_released()
+    }
+
     /// Whether any owner's locks are still being released.
     pub(crate) fn leaving(&self) -> bool {
         self.ever() && self.book.lock().leaving()

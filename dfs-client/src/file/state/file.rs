@@ -82,6 +82,8 @@ pub(crate) struct File {
     pub(crate) unnamed: AtomicBool,
     /// An acquisition has opened the file, and no program has since.
     pub(crate) is_unused: AtomicBool,
+    /// A lock or a recall of the content came after the last other recall.
+    pub(crate) is_contended: AtomicBool,
     /// The file's position among the upcoming ones until its first read, and otherwise 0.
     pub(crate) upcoming_at: AtomicU64,
 }
@@ -124,6 +126,7 @@ impl File {
             lane: tokio::sync::Mutex::new(()),
             unnamed: AtomicBool::new(false),
             is_unused: AtomicBool::new(false),
+            is_contended: AtomicBool::new(false),
             upcoming_at: AtomicU64::new(0),
             sync_lane: tokio::sync::Mutex::new(()),
             claiming: tokio::sync::Mutex::new(()),

@@ -63,7 +63,7 @@ impl Table {
     }
 
     pub(crate) fn has_acquired(&self) -> bool {
-        !self.acquired.lock().is_empty()
+        !self.acquired.lock().is_empty() || !self.lingering.lock().is_empty()
     }
 
     /// Has all unused acquired files closed in the next round.
@@ -75,20 +75,23 @@ impl Table {
         self.released.notify_one();
     }
 
-    /// Moves the expired files that no program has opened to `gone` and `closing`.
+    /// Moves the expired files to `gone` and `closing`: the lingering ones, and the acquired ones that
+    /// no program has opened.
     pub(super) fn take_unused(&self, now: Duration, gone: &mut Vec<Arc<File>>) {
-        let (mut files, mut acquired) = (self.files.lock(), self.acquired.lock());
-        while gone.len() < CLOSE_MAX
-            && let Some((&inode, &since)) = acquired.peek_lru()
-            && since + ACQUIRED_IDLE_MAX <= now
-        {
-            acquired.pop_lru();
-            if files
-                .get(&inode)
-                .is_some_and(|file| file.is_unused.load(Ordering::Relaxed) && file.is_idle())
+        let mut files = self.files.lock();
+        for (list, may_be_used) in [(&self.acquired, false), (&self.lingering, true)] {
+            let mut list = list.lock();
+            while gone.len() < CLOSE_MAX
+                && let Some((&inode, &since)) = list.peek_lru()
+                && since + ACQUIRED_IDLE_MAX <= now
             {
-                self.closing.lock().insert(inode);
-                gone.extend(files.remove(&inode));
+                list.pop_lru();
+                if files.get(&inode).is_some_and(|file| {
+                    (may_be_used || file.is_unused.load(Ordering::Relaxed)) && file.is_idle()
+                }) {
+                    self.closing.lock().insert(inode);
+                    gone.extend(files.remove(&inode));
+                }
             }
         }
     }
