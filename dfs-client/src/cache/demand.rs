@@ -17,8 +17,10 @@ const CREDIT_MAX: i64 = 2 * ACQUIRED_MAX as i64;
 const REQUEST_COST: i64 = 16;
 /// The fewest inodes that a request asks for.
 const INODES_MIN: u32 = 32;
-/// The credit after an acquisition was refused or recalled.
-const CONTENDED_CREDIT: i64 = -128;
+/// The first and the largest debt after an acquisition was refused, or recalled before it paid off.
+const DEBTS: (i64, i64) = (8, 128);
+/// The uses with which an acquisition has paid off.
+const USES_MIN: u32 = 8;
 /// Misses in so many directories reveal a walk over a tree.
 const WALK_DIRECTORIES: usize = 4;
 /// The pause after which a program starts without credit.
@@ -28,6 +30,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(crate) struct Demand {
     credit: i64,
+    /// The debt of the last setback, and the uses since then.
+    debt: i64,
+    uses: u32,
     active: Duration,
     /// The last directories with a miss, newest first.
     directories: Vec<InodeId>,
@@ -61,6 +66,7 @@ impl Demand {
     /// Counts a use of an acquired inode.
     pub(crate) fn used(&mut self, now: Duration) {
         self.earn(USE_CREDIT, now);
+        self.uses = self.uses.saturating_add(1);
     }
 
     /// Counts a miss. If an acquisition is due, returns its size, and for a walk the previous
@@ -89,9 +95,13 @@ impl Demand {
         }
     }
 
-    /// Backs off, because another client uses the same inodes.
+    /// Backs off, because another client uses the same inodes. The debt doubles while that recurs soon.
     pub(crate) fn contended(&mut self) {
-        self.credit = CONTENDED_CREDIT;
+        self.debt = match std::mem::take(&mut self.uses) {
+            USES_MIN.. => 0,
+            _ => (self.debt * 2).clamp(DEBTS.0, DEBTS.1),
+        };
+        self.credit = -self.debt;
     }
 }
 
@@ -125,6 +135,18 @@ mod tests {
         let mut previous = |directory| demand.missed(InodeId(directory), Duration::ZERO)?.1;
         assert!((0..99).all(|miss| previous(miss % 3).is_none()));
         assert_eq!(previous(7), Some(InodeId(2)));
+    }
+
+    #[test]
+    fn only_repeated_early_recalls_delay_the_next_acquisition() {
+        let mut demand = Demand::default();
+        let mut misses_after = |uses| {
+            (0..uses).for_each(|_| demand.used(Duration::ZERO));
+            demand.contended();
+            (1..).find(|_| demand.missed(InodeId(5), Duration::ZERO).is_some())
+        };
+        let misses = [8, 7, 0, 0, 0, 0, 0, 8].map(&mut misses_after);
+        assert_eq!(misses, [8, 12, 16, 24, 40, 72, 72, 8].map(Some));
     }
 
     #[test]

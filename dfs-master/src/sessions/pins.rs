@@ -1,4 +1,4 @@
-//! Orders acquisitions against other sessions: their requests in progress, and their idle read leases.
+//! Orders acquisitions against other sessions: their requests in progress, and their idle leases.
 
 use super::state::Sessions;
 use dfs_proto::{
@@ -9,7 +9,7 @@ use futures::future::join_all;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::timeout;
 
-/// The longest wait for idle readers. The acquisition then goes without their inodes.
+/// The longest wait for idle holders. The acquisition then goes without their inodes.
 const EVICTION_WAIT: Duration = Duration::from_millis(250);
 
 /// Inodes on which no other request acquires a write lease while this guard lives (W7).
@@ -36,6 +36,49 @@ impl Sessions {
         }
     }
 
+    /// Recalls other sessions' write leases. Unlike [`Sessions::share`], this fences no writer.
+    pub(crate) async fn evict_writers(&self, session: SessionId, inodes: &[InodeId]) {
+        let sharing = async {
+            for (inode, writer, claim, number) in self.ask_to_share(session, inodes) {
+                if self.wait_until_heard(writer, number).await {
+                    self.leases.lock().shared(inode, claim);
+                }
+            }
+        };
+        let _ = timeout(EVICTION_WAIT, sharing).await;
+    }
+
+    /// Recalls the attributes of files, so that other sessions close those that they only retain.
+    /// No lease ends, so nothing waits for the acknowledgements.
+    pub(crate) fn ask_to_close(&self, session: SessionId, inodes: &[InodeId]) {
+        let recalls = inodes.iter().map(|inode| recall_of(*inode, false, false));
+        for (reader, recalls) in self.by_reader(session, recalls) {
+            self.send_recalls(reader, &recalls);
+        }
+    }
+
+    fn by_reader(
+        &self,
+        session: SessionId,
+        recalls: impl Iterator<Item = Recall>,
+    ) -> BTreeMap<SessionId, Vec<Recall>> {
+        let mut recalled: BTreeMap<SessionId, Vec<Recall>> = BTreeMap::new();
+        for recall in recalls {
+            let holders = self.leases.lock().holders(recall.inode);
+            for reader in holders.into_iter().filter(|one| *one != session) {
+                recalled.entry(reader).or_default().push(recall.clone());
+            }
+        }
+        recalled
+    }
+
+    /// Returns the number of the last event.
+    fn send_recalls(&self, reader: SessionId, recalls: &[Recall]) -> Option<u64> {
+        let mut table = self.table.lock();
+        let send = |recall: &Recall| table.send_event(reader, Event::Recall(recall.clone()));
+        recalls.iter().filter_map(send).max()
+    }
+
     /// Recalls the read leases that other sessions got before `since`. Each inode comes with whether
     /// it is a directory.
     pub(crate) async fn evict_readers(
@@ -44,28 +87,12 @@ impl Sessions {
         inodes: &[(InodeId, bool)],
         since: Duration,
     ) {
-        let mut recalled: BTreeMap<SessionId, Vec<Recall>> = BTreeMap::new();
-        for &(inode, whole) in inodes {
-            let holders = self.leases.lock().holders(inode);
-            for reader in holders.into_iter().filter(|one| *one != session) {
-                let recall = Recall {
-                    inode,
-                    names: Vec::new(),
-                    whole,
-                    content: !whole,
-                    writes: None,
-                };
-                recalled.entry(reader).or_default().push(recall);
-            }
-        }
+        let recalls = inodes
+            .iter()
+            .map(|&(inode, whole)| recall_of(inode, whole, !whole));
+        let recalled = self.by_reader(session, recalls);
         let evictions = recalled.into_iter().map(async |(reader, recalls)| {
-            let last = {
-                let mut table = self.table.lock();
-                let send =
-                    |recall: &Recall| table.send_event(reader, Event::Recall(recall.clone()));
-                recalls.iter().filter_map(send).max()
-            };
-            if let Some(last) = last {
+            if let Some(last) = self.send_recalls(reader, &recalls) {
                 self.wait_until_heard(reader, last).await;
             }
             let mut leases = self.leases.lock();
@@ -74,5 +101,15 @@ impl Sessions {
                 .for_each(|recall| leases.evict(reader, recall.inode, since));
         });
         let _ = timeout(EVICTION_WAIT, join_all(evictions)).await;
+    }
+}
+
+fn recall_of(inode: InodeId, whole: bool, content: bool) -> Recall {
+    Recall {
+        inode,
+        names: Vec::new(),
+        whole,
+        content,
+        writes: None,
     }
 }

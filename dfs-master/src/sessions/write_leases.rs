@@ -196,6 +196,18 @@ impl Sessions {
 
     /// Makes the writers of these files commit and release their write leases.
     pub(crate) async fn share(&self, session: SessionId, written: &[InodeId]) {
+        for (inode, writer, claim, number) in self.ask_to_share(session, written) {
+            self.wait_until_shared(writer, number, true).await;
+            self.leases.lock().shared(inode, claim);
+        }
+    }
+
+    /// Sends `Share` to the writers. Returns each inode with its writer, its lease and the event's number.
+    pub(super) fn ask_to_share(
+        &self,
+        session: SessionId,
+        written: &[InodeId],
+    ) -> Vec<(InodeId, SessionId, u64, u64)> {
         let mut pending = Vec::with_capacity(written.len());
         for inode in written {
             let writer = self.leases.lock().writer(*inode, session);
@@ -220,17 +232,12 @@ impl Sessions {
                     number
                 }
             };
-            pending.push((*inode, writer, claim, number));
-        }
-        for (inode, writer, claim, number) in pending {
             match number {
-                Some(number) => {
-                    self.wait_until_shared(writer, number, true).await;
-                    self.leases.lock().shared(inode, claim);
-                }
-                None => self.leases.lock().closed(writer, &[inode]),
+                Some(number) => pending.push((*inode, writer, claim, number)),
+                None => self.leases.lock().closed(writer, &[*inode]),
             }
         }
+        pending
     }
 
     /// Waits until the session acknowledges an event or its leases expire. Returns whether it has.

@@ -1,8 +1,8 @@
 //! Opens the chosen inodes in one log entry, and then leases those that are still free.
 //!
-//! The open rows let the next leader restore the write leases. An acquisition recalls no writer.
+//! The open rows let the next leader restore the write leases. An acquisition fences no session.
 
-use super::walk::{self, CONTENT_BYTES_MAX, Chosen};
+use super::walk::{self, CONTENT_BYTES_MAX, Chosen, RESUME_AFTER};
 use crate::{
     leader::Leader,
     leadership::{ACQUIRE_LEVEL, unexpected},
@@ -25,9 +25,13 @@ use dfs_proto::{
     session::acquire::{ACQUIRED_MAX, Acquired, Acquisition, Intent},
 };
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
-/// The age of a read lease from which its holder counts as a past visitor.
-const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// The fewest retained inodes that are worth a recall. Fewer are often files that programs have open.
+const RETAINED_MIN: usize = 8;
+/// The longest wait for other sessions to close their retained files, and the interval of its checks.
+const CLOSE_WAIT: Duration = Duration::from_millis(100);
+const CLOSE_POLL: Duration = Duration::from_millis(2);
 /// The most entries of all listings in a reply, for each inode that the request asks for.
 const LISTED_PER_INODE: u64 = 4;
 
@@ -41,11 +45,11 @@ impl Leader {
         let (session, changes) = (ticket.session, request.intent == Intent::Change);
         self.require_level(ACQUIRE_LEVEL)
             .or(Err(FsError::NotPermitted))?;
-        let since = self.now().saturating_sub(IDLE_AFTER);
+        let since = self.now().saturating_sub(RESUME_AFTER);
         let quota = self.space.quota_of(request.directory)?;
         let mut chosen = Vec::new();
         if !self.reader.has_answered(ticket)? && self.may_acquire(session, changes, quota)? {
-            chosen = walk::choose(&self.sessions, session, request, since)?;
+            chosen = self.choose(session, request).await?;
         }
         let _pinned = self.sessions.pin(chosen.iter().map(|one| one.inode));
         // A second open of a written inode would keep the next leader from restoring its lease.
@@ -74,6 +78,7 @@ impl Leader {
                 inode,
                 kind: FileKind::File,
                 place: None,
+                is_retained: false,
             };
             chosen = held.into_iter().map(bare).collect();
         }
@@ -97,6 +102,40 @@ impl Leader {
             index: self.positions.position(logged.index),
             ..logged
         })
+    }
+
+    /// Chooses free inodes, after other sessions have released those that they retain.
+    async fn choose(
+        &self,
+        session: SessionId,
+        request: &Acquisition,
+    ) -> Result<Vec<Chosen>, FsError> {
+        let chosen = walk::choose(&self.sessions, session, request, true)?;
+        let retained = chosen.iter().filter(|one| one.is_retained);
+        let mut retained = Vec::from_iter(retained.map(|one| one.inode));
+        if retained.is_empty() {
+            return Ok(chosen);
+        }
+        if retained.len() >= RETAINED_MIN {
+            self.sessions.evict_writers(session, &retained).await;
+        }
+        if retained.len() >= RETAINED_MIN && request.intent == Intent::Change {
+            self.sessions.ask_to_close(session, &retained);
+            let until = Instant::now() + CLOSE_WAIT;
+            while retained.len() >= RETAINED_MIN && Instant::now() < until {
+                sleep(CLOSE_POLL).await;
+                retained.retain(|inode| self.is_shared_file(session, *inode) == Ok(true));
+            }
+        }
+        walk::choose(&self.sessions, session, request, false)
+    }
+
+    /// Whether another session has a file open.
+    fn is_shared_file(&self, session: SessionId, inode: InodeId) -> Result<bool, FsError> {
+        let view = self.reader.view_tables();
+        let own = u32::from(view.has::<OpenRow>((session, inode))?);
+        let row = view.row::<InodeRow>(inode)?;
+        Ok(row.is_some_and(|row| row.kind == FileKind::File && row.opens > own))
     }
 
     fn may_acquire(

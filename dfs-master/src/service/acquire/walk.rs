@@ -19,6 +19,7 @@ use dfs_proto::{
     id::{InodeId, SessionId},
     name::Name,
     session::acquire::{ACQUIRED_MAX, Acquisition, Intent},
+    time::Timestamp,
     view::{Cookie, Entry},
 };
 use std::{
@@ -39,11 +40,19 @@ const EXTENT_BYTES: u64 = 1024;
 /// The content in one reply. With names and listings, it must fit into a message of 2 MiB.
 pub(super) const CONTENT_BYTES_MAX: u64 = 1 << 20;
 
+/// The age of a lease or a change from which its session counts as a past visitor.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// The same for a read lease on the requested directory, where a visit has just ended the deferral.
+/// The client backs off if visits are frequent.
+pub(super) const RESUME_AFTER: Duration = Duration::from_millis(20);
+
 /// An inode that the walk has chosen.
 pub(super) struct Chosen {
     pub(super) inode: InodeId,
     pub(super) kind: FileKind,
     pub(super) place: Option<(InodeId, Name)>,
+    /// Another session must first release the inode, which it no longer seems to use.
+    pub(super) is_retained: bool,
 }
 
 /// The size of a file's content in a reply, unless it has too many extents.
@@ -71,12 +80,12 @@ pub(super) fn permitted(
     Ok((is_inside && !is_squashed).then_some(row))
 }
 
-/// Returns the inodes for a request. Read leases of other sessions from `since` on count as in use.
+/// Returns the inodes for a request. It includes retained ones only `with_retained`.
 pub(super) fn choose(
     sessions: &Sessions,
     session: SessionId,
     request: &Acquisition,
-    since: Duration,
+    with_retained: bool,
 ) -> Result<Vec<Chosen>, FsError> {
     let most = request.most.min(ACQUIRED_MAX) as usize;
     let mut ended = sessions.leases.lock().sessions();
@@ -88,7 +97,11 @@ pub(super) fn choose(
         sessions,
         session,
         request,
-        since,
+        since: sessions.now().saturating_sub(IDLE_AFTER),
+        retained_before: with_retained.then(|| {
+            let idle = i128::try_from(IDLE_AFTER.as_nanos()).expect("a second");
+            Timestamp::from_nanos(sessions.proposer.now().as_nanos() - idle)
+        }),
         most,
         examined: 0,
         bytes: 0,
@@ -105,7 +118,10 @@ struct Walk<'a> {
     session: SessionId,
     request: &'a Acquisition,
     now: Duration,
+    /// Read leases of other sessions from this time on count as in use.
     since: Duration,
+    /// An inode with an earlier change time may count as retained.
+    retained_before: Option<Timestamp>,
     most: usize,
     examined: usize,
     bytes: u64,
@@ -122,9 +138,11 @@ impl Walk<'_> {
             ..
         } = *self.request;
         // The entries of a shared directory are likely to be shared too.
+        let since = std::mem::replace(&mut self.since, self.now.saturating_sub(RESUME_AFTER));
         if !self.consider(directory, None, true)? {
             return Ok(());
         }
+        self.since = since;
         let mut cookie = 0;
         if let Some(name) = name
             && let Some(first) = directory::entry(&self.view, directory, name)?
@@ -249,7 +267,7 @@ impl Walk<'_> {
     }
 
     /// Chooses an inode that is free, and either new to the session or `is_needed`. Returns whether it
-    /// is free.
+    /// is free. A retained one counts as free.
     fn consider(
         &mut self,
         inode: InodeId,
@@ -268,21 +286,25 @@ impl Walk<'_> {
         let mut leases = self.sessions.leases.lock();
         leases.drop_ended(inode, &self.ended);
         leases.cool(session, inode, since);
-        let (is_unshared, is_held) = match self.request.intent {
-            Intent::Read => (true, own.is_some()),
+        let (is_unshared, is_unread, is_held) = match self.request.intent {
+            Intent::Read => (true, true, own.is_some()),
             Intent::Change => (
-                row.opens == u32::from(own.is_some())
-                    && !leases.is_read_since(session, inode, since),
+                row.opens == u32::from(own.is_some()),
+                !leases.is_read_since(session, inode, since),
                 own.is_some_and(|open| open.deferring) && leases.writes(session, inode),
             ),
         };
-        let is_free = is_unshared && leases.is_calm(session, inode, self.now);
+        let is_retained = !is_unshared || leases.writer(inode, session).is_some();
+        let is_free = is_unread
+            && leases.is_quiet(inode, self.now)
+            && (!is_retained || Some(row.ctime) < self.retained_before);
         if is_free && (is_needed || !is_held) {
             self.bytes += content_bytes(&row).unwrap_or(0);
             self.chosen.push(Chosen {
                 inode,
                 kind: row.kind,
                 place,
+                is_retained,
             });
         }
         Ok(is_free)

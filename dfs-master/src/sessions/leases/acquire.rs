@@ -41,11 +41,14 @@ impl Leases {
 
     /// Whether an inode is neither changing nor contended, and no other session writes it.
     pub(crate) fn is_calm(&self, session: SessionId, inode: InodeId, now: Duration) -> bool {
-        self.held(inode).is_none_or(|held| {
-            held.foreign_writer(session).is_none()
-                && held.changers.is_empty()
-                && now >= held.hot_until
-        })
+        let held = self.held(inode);
+        self.is_quiet(inode, now) && held.is_none_or(|held| held.foreign_writer(session).is_none())
+    }
+
+    /// Whether an inode is neither changing nor contended.
+    pub(crate) fn is_quiet(&self, inode: InodeId, now: Duration) -> bool {
+        self.held(inode)
+            .is_none_or(|held| held.changers.is_empty() && now >= held.hot_until)
     }
 
     /// Whether another session holds a read lease that was granted at `since` or later.
