@@ -41,7 +41,7 @@ impl File {
         let buffer = &mut state.buffer;
         let put = buffer.put(offset, data, mtime, kill_privileges, charge.take());
         let starts_aging = buffer.start_aging();
-        state.lease.note_write(now);
+        state.lease.note_write(now, data.len());
         let was_committing = std::mem::take(&mut state.base.stamp.commits_all);
         if is_first || !claimed {
             // The time at which a page was changed is unknown.

@@ -9,6 +9,12 @@ const HELD_MIN: Duration = Duration::from_millis(10);
 /// A writer that pauses this long is not continuous.
 const PAUSE_MAX: Duration = Duration::from_micros(500);
 
+/// The kernel splits a large write into requests of about 1 MiB, with longer pauses. These limits
+/// apply after a request of at least this size, so that a handover rarely splits a system call.
+const PART_BYTES_MIN: usize = 1000 << 10;
+const PART_HELD_MIN: Duration = Duration::from_millis(20);
+const PART_PAUSE_MAX: Duration = Duration::from_millis(5);
+
 /// The client's side of a write lease.
 #[derive(Debug, Default)]
 pub(crate) struct WriteLease {
@@ -19,6 +25,8 @@ pub(crate) struct WriteLease {
     /// The times of the last grant and the last write.
     granted_at: Duration,
     written_at: Duration,
+    /// The last write may be a part of a larger one.
+    is_part: bool,
     /// Writes that claimed the lease and are not buffered yet.
     pending_writes: u32,
     /// The lease is being released, so writes wait.
@@ -88,15 +96,19 @@ impl WriteLease {
         self.pending_writes > 0
     }
 
-    pub(crate) fn note_write(&mut self, now: Duration) {
-        self.written_at = now;
+    pub(crate) fn note_write(&mut self, now: Duration, bytes: usize) {
+        (self.written_at, self.is_part) = (now, bytes >= PART_BYTES_MIN);
     }
 
     /// Whether a continuous writer has held lease `number` too briefly to justify a handover.
     pub(crate) fn defers_handover(&self, number: u64, now: Duration) -> bool {
         let held = now.saturating_sub(self.granted_at);
         let pause = now.saturating_sub(self.written_at);
-        self.granted == number && held < HELD_MIN && pause < PAUSE_MAX
+        self.granted == number
+            && match self.is_part {
+                true => held < PART_HELD_MIN && pause < PART_PAUSE_MAX,
+                false => held < HELD_MIN && pause < PAUSE_MAX,
+            }
     }
 }
 
@@ -124,9 +136,14 @@ mod tests {
         let mut lease = WriteLease::default();
         lease.grant(1, Duration::ZERO, true);
         assert!(!lease.defers_handover(1, PAUSE_MAX));
-        lease.note_write(PAUSE_MAX);
+        lease.note_write(PAUSE_MAX, 1);
         assert!(lease.defers_handover(1, PAUSE_MAX));
-        lease.note_write(HELD_MIN);
+        lease.note_write(HELD_MIN, 1);
         assert!(!lease.defers_handover(1, HELD_MIN));
+        lease.note_write(HELD_MIN, 1 << 20);
+        assert!(lease.defers_handover(1, HELD_MIN + PAUSE_MAX));
+        assert!(!lease.defers_handover(1, HELD_MIN + PART_PAUSE_MAX));
+        lease.note_write(PART_HELD_MIN, 1 << 20);
+        assert!(!lease.defers_handover(1, PART_HELD_MIN));
     }
 }
