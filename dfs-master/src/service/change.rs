@@ -87,6 +87,10 @@ impl Leader {
         let leased = (self.sessions.end_change(&pending, fresh) || opens) && fresh;
         let writes = match attempt.filter(|_| leased) {
             Some(attempt) => attempt.keeps_locks()?,
+            // A contended directory does not deny the lease of its new file.
+            None if fresh && new.is_some() && writable == new => {
+                self.write_lease(session, writable, None, true)
+            }
             None => self.write_lease(session, writable, deferring, leased),
         };
         let answer = answer?;

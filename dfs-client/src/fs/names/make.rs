@@ -32,9 +32,12 @@ impl Dfs {
             mode,
             caller,
         };
+        let stamp = self.core.master.lease.stamp();
         let learn = |session: &Arc<Session>, made: Result<Reply<Changed>, Error>| {
             let writes = made.as_ref().ok().and_then(|reply| reply.writes);
-            let (attr, source) = self.made(parent, name, made)?;
+            let (attr, mut source) = self.made(parent, name, made)?;
+            // A write lease includes the file's read lease, even if the directory gets none.
+            source.stamp = source.stamp.or(writes.and(Some(stamp)));
             let created = self.open_created(session, attr, source, writes)?;
             self.core.attrs.learn_place(created.0.inode, parent, name);
             Ok(created)
