@@ -19,7 +19,7 @@ use dfs_proto::{
     view::EXTENTS_PER_COMMIT_MAX,
 };
 use futures::future::join_all;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// The contents of the next commit.
@@ -188,12 +188,28 @@ impl File {
         Ok(())
     }
 
+    /// Syncs the blocks of an overwrite, once the master has refused one of this file for that (D3).
+    async fn sync_overwrites(&self, proposal: &Proposal) -> Result<(), Error> {
+        let size = {
+            let state = self.state.lock();
+            u64::from(state.durability.overwrites) * state.committed.attr.size
+        };
+        let over = proposal.extents.iter().filter(|one| one.file_offset < size);
+        let mut ends = BTreeMap::new();
+        for extent in over {
+            let end = ends.entry(extent.block).or_default();
+            *end = extent.block_end().max(*end);
+        }
+        self.core.blocks.sync(ends).await
+    }
+
     async fn propose(
         self: &Arc<Self>,
         (proposal, round): (&Proposal, u64),
         first: &[(BlockId, u32)],
         durable: bool,
     ) -> Result<(), Error> {
+        self.sync_overwrites(proposal).await?;
         let mut blocks = proposal.blocks.clone();
         blocks.extend(self.state.lock().durability.unsynced().keys());
         blocks.sort_unstable();

@@ -25,10 +25,15 @@ impl File {
             let state = self.state.lock();
             state.buffer.is_empty() && !state.is_collected
         };
-        is_sent || draft::attempt(&self.core, |draft| self.defer_commit(draft)).is_some()
+        is_sent || draft::attempt(&self.core, |draft| self.defer_commit(draft, false)).is_some()
     }
 
-    fn defer_commit(&self, draft: &mut Draft<'_>) -> Option<()> {
+    /// Like [`File::defer_flush`], and the batch syncs the content before it commits it.
+    pub(super) fn defer_synced(&self) {
+        draft::attempt(&self.core, |draft| self.defer_commit(draft, true));
+    }
+
+    fn defer_commit(&self, draft: &mut Draft<'_>, sync: bool) -> Option<()> {
         let _lane = self.lane.try_lock().ok()?;
         let file = draft.leased(self.inode).filter(|file| file.xattrs == 0)?;
         // The truncation has destroyed the old content, so the new one must not be lost after its close.
@@ -80,8 +85,12 @@ impl File {
             bytes,
         };
         let (mode, space) = (file.mode, std::mem::take(&mut batch.charges));
-        let (attr, source) =
-            draft.defer_commit((file, end), commit, whole, (space, state.base.writer));
+        let (attr, source) = draft.defer_commit(
+            (file, end),
+            commit,
+            (whole, sync),
+            (space, state.base.writer),
+        );
         state.committed.attr.clone_from(&attr);
         state.committed.deferred = source.deferred;
         state.note_sent();

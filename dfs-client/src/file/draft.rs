@@ -299,16 +299,19 @@ impl Draft<'_> {
     }
 
     /// Defers the commit of bytes that end at offset `end` of `file`, which has no extended
-    /// attributes. A `content` becomes the commit's extents. Returns the new attributes.
+    /// attributes. A `content` becomes the commit's extents, on disk if `sync`. Returns the new attributes.
     pub(crate) fn defer_commit(
         &mut self,
         (file, end): (Attr, u64),
         mut commit: FileCommit,
-        content: Option<Bytes>,
+        (content, sync): (Option<Bytes>, bool),
         (space, writer): (Vec<Charge>, Option<Writer>),
     ) -> (Attr, Source) {
         commit.mtime = commit.mtime.min(self.time);
-        let (found, needs_sync) = (Stamp::of(&file), content.is_some() && file.stored > 0);
+        let (found, needs_sync) = (
+            Stamp::of(&file),
+            content.is_some() && (sync || file.stored > 0),
+        );
         let attr = predict::commit(file, end, commit.kill_privileges, commit.mtime);
         let since = commit.mtime;
         let mut entry = Entry {

@@ -1,17 +1,22 @@
 //! fsync: syncs written data on every live replica, then commits it to the master's synced log.
 
 use super::state::{Batch, File, State};
-use crate::{error::Error, link::ask, write::OTHERS_SYNC};
+use crate::{
+    error::Error,
+    link::ask,
+    write::{OTHERS_SYNC, RIDE_BYTES},
+};
 use dfs_proto::{change::Change, id::BlockId};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
-/// Maximum dirty bytes for which the append carries the sync, saving a round trip.
-const RIDE_BYTES: u64 = 256 << 10;
-
 impl File {
     /// Makes all earlier writes durable. Concurrent callers share one sync and one commit.
     pub(crate) async fn fsync(self: &Arc<Self>) -> Result<(), Error> {
+        if self.session().window.unapplied(None).is_some() {
+            // The window must be sent anyway, so the commit needs no log entry of its own.
+            self.defer_synced();
+        }
         self.core.master.drain_current().await?;
         self.core.master.follow_backlog(&[self.inode]).await?;
         self.settled().await?;

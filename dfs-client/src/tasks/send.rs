@@ -6,7 +6,7 @@ use crate::{
     file::{core::Core, table::Table},
     link::Session,
     outbox::Entry,
-    write::{Owner, Sent},
+    write::{Owner, RIDE_BYTES, Sent},
 };
 use bytes::Bytes;
 use dfs_proto::{
@@ -115,7 +115,9 @@ async fn store(
                 .map(|(at, bytes)| (entry.step.subject, *at, bytes.clone()))
         })
         .collect();
-    let mut all = append(core, session, owner, &segments).await?;
+    let bytes: usize = segments.iter().map(|(.., bytes)| bytes.len()).sum();
+    let rides = bytes as u64 <= RIDE_BYTES && entries.iter().any(|entry| entry.needs_sync);
+    let mut all = append(core, session, (owner, rides), &segments).await?;
     for (entry, step) in entries
         .iter()
         .zip(&mut steps)
@@ -148,7 +150,7 @@ async fn store(
 async fn append(
     core: &Core,
     session: &Arc<Session>,
-    owner: Owner,
+    (owner, sync): (Owner, bool),
     segments: &[(InodeId, u64, Bytes)],
 ) -> Result<Sent, Error> {
     let since = Instant::now();
@@ -157,7 +159,7 @@ async fn append(
         // A cancelled allocation would suspend the session's lease.
         let sent = core.runtime.spawn(async move {
             let share = blocks.shared(owner.policy);
-            blocks.send(&share, &session, owner, segments, false).await
+            blocks.send(&share, &session, owner, segments, sync).await
         });
         match sent.await.unwrap_or(Err(Error::ShutDown)) {
             Err(error @ Error::TimedOut { .. }) => {

@@ -25,7 +25,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -128,6 +128,8 @@ pub(crate) struct Blocks {
     logged: AtomicU64,
     /// The master refused the last allocation for lack of minions or space.
     is_starved: AtomicBool,
+    /// The number of further appends that do not carry their sync, because one was slow.
+    pub(super) separate_syncs: AtomicU32,
 }
 
 impl Blocks {
@@ -152,6 +154,7 @@ impl Blocks {
             turn: AtomicU64::new(0),
             logged: AtomicU64::new(0),
             is_starved: AtomicBool::new(false),
+            separate_syncs: AtomicU32::new(0),
         })
     }
 
@@ -184,10 +187,10 @@ impl Blocks {
         segments: Vec<Segment>,
         sync: bool,
     ) -> Result<Sent, Error> {
-        let loads = loads(segments);
+        let (loads, rides) = (loads(segments), sync && self.may_ride());
         let parts = loads
             .iter()
-            .map(|load| self.send_load(share, session, (owner, load), sync));
+            .map(|load| self.send_load(share, session, (owner, load), rides));
         let mut sent = Sent {
             extents: Vec::new(),
             places: Vec::new(),
@@ -201,6 +204,9 @@ impl Blocks {
             }
             sent.extents.extend(acknowledged.extents);
             sent.places.push(block.place.clone());
+        }
+        if sync && !rides {
+            self.sync(std::mem::take(&mut sent.unsynced)).await?;
         }
         Ok(sent)
     }
@@ -224,8 +230,12 @@ impl Blocks {
             let (in_flight, block, reserved) = room.await?;
             let first = self.pieces.fetch_add(1024, Ordering::Relaxed);
             let sent = block.append(&self.minions, (owner.inode, load), reserved, first, sync);
+            let began = Instant::now();
             let failure = match sent.await {
                 Ok(acknowledged) => {
+                    if sync {
+                        self.note_ride(began.elapsed());
+                    }
                     in_flight.have_arrived();
                     self.seal_if_closed(&block);
                     return Ok((block, acknowledged));

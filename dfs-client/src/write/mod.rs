@@ -12,4 +12,4 @@ pub(crate) use blocks::{Blocks, Owner, Sent, Share};
 pub(crate) use dirty::{Buffers, Dirty};
 pub(crate) use grants::{Account, Charge, Grants};
 pub(crate) use room::Room;
-pub(crate) use syncs::OTHERS_SYNC;
+pub(crate) use syncs::{OTHERS_SYNC, RIDE_BYTES};

@@ -12,16 +12,42 @@ use dfs_proto::{
     service::MasterClient,
 };
 use futures::future::{join_all, try_join_all};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 /// Interval for polling whether another session has synced its writes.
 pub(crate) const OTHERS_SYNC: Duration = Duration::from_millis(200);
 
+/// Maximum bytes for which an append carries their sync, saving a round trip.
+pub(crate) const RIDE_BYTES: u64 = 256 << 10;
+
 /// Timeout of a sync on one replica.
 const SYNC_MAX: Duration = Duration::from_secs(3);
 
+/// An append that carries its sync does not show which replica is slow. After one of this duration,
+/// so many appends are followed by a sync call to each replica.
+const SLOW_RIDE: Duration = Duration::from_millis(250);
+const SEPARATE_SYNCS: u32 = 16;
+
 impl Blocks {
+    /// Whether the next append may carry its sync.
+    pub(super) fn may_ride(&self) -> bool {
+        let count_down = |left: u32| left.checked_sub(1);
+        self.separate_syncs
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down)
+            .is_err()
+    }
+
+    /// Records the duration of an append that has carried its sync.
+    pub(super) fn note_ride(&self, took: Duration) {
+        if took > SLOW_RIDE {
+            self.separate_syncs.store(SEPARATE_SYNCS, Ordering::Relaxed);
+        }
+    }
+
     /// Syncs these blocks at least up to these ends, on every live replica.
     pub(crate) async fn sync(
         &self,

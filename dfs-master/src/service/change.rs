@@ -36,6 +36,9 @@ impl Leader {
         let session = ticket.session;
         let footprint = footprint(&change);
         self.admit(ticket, &change, &footprint).await?;
+        if let Some(reply) = self.answer_synced(session, &change)? {
+            return Ok(reply);
+        }
         let _pinned = footprint.read_lease.map(|file| self.sessions.pin([file]));
         let attempt = self.sessions.attempt(session, &change).await?;
         let unlocking = Unlocking::of(session, &change);
@@ -85,13 +88,11 @@ impl Leader {
         // A reply from the reply cache may be stale.
         let fresh = answer.is_ok() && index == entry && !pending.is_disowned;
         let leased = (self.sessions.end_change(&pending, fresh) || opens) && fresh;
+        // A contended directory does not deny the lease of its new file.
+        let is_own = leased || fresh && new.is_some() && writable == new;
         let writes = match attempt.filter(|_| leased) {
             Some(attempt) => attempt.keeps_locks()?,
-            // A contended directory does not deny the lease of its new file.
-            None if fresh && new.is_some() && writable == new => {
-                self.write_lease(session, writable, None, true)
-            }
-            None => self.write_lease(session, writable, deferring, leased),
+            None => self.write_lease(session, writable, deferring, is_own),
         };
         let answer = answer?;
         // A late duplicate must not end a newer lease.
@@ -104,10 +105,34 @@ impl Leader {
         self.reply(index, leased, writes, answer)
     }
 
+    /// Answers a change that only syncs the log, if the log is a group's: all that it has applied is synced (M5).
+    fn answer_synced(
+        &self,
+        session: SessionId,
+        change: &Change,
+    ) -> Result<Option<Logged<Changed>>, FsError> {
+        let answer = match change {
+            Change::Sync => Changed::Done,
+            Change::Commit { files, synced, .. } if files.is_empty() && synced.is_empty() => {
+                Changed::Committed(Vec::new())
+            }
+            _ => return Ok(None),
+        };
+        let group = &self.host.group;
+        if !group.is_replicated() || self.sessions.check_lapse(session).is_err() {
+            return Ok(None);
+        }
+        self.reply(group.durable(), false, None, answer).map(Some)
+    }
+
     /// Ends the write leases of closed inodes. A reset ends all of them, and the space grants.
     fn release(&self, session: SessionId, closed: &[InodeId], resets: bool) -> Result<(), FsError> {
         if resets {
             self.space.grants.lock().report(session, Vec::new());
+            self.sessions
+                .table
+                .lock()
+                .set_checks_replies(session, false);
             self.sessions.note_reset(session)?;
         } else if !closed.is_empty() {
             self.sessions.leases.lock().closed(session, closed);
@@ -143,7 +168,7 @@ impl Leader {
     }
 
     /// Grants the write lease on a `file` that a change created or emptied, or confirms that on a
-    /// new `directory`. Only a `leased` reply carries one.
+    /// new `directory`. Only a `leased` inode gets one.
     fn write_lease(
         &self,
         session: SessionId,

@@ -1,15 +1,15 @@
 //! Tests hedged reads: random cold reads while one of three minions runs 10 % of the time or has a
 //! slow disk.
 
+use super::disk::SlowDisk;
 use dfs_tests::{
     cluster::{Cluster, Shape},
     kernel, logs, long, pattern,
     process::Duty,
-    shell,
     wait::{self, Stopwatch},
 };
 use std::{
-    fs::{self, File},
+    fs::File,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
@@ -21,42 +21,6 @@ const READ_BYTES: usize = 16 << 10;
 
 /// The delay added to each read of a slow disk.
 const SLOW_DISK: Duration = Duration::from_millis(150);
-
-/// Delays a minion's disk reads until dropped.
-struct SlowDisk {
-    tracer: u32,
-    strace: Option<shell::Running>,
-}
-
-impl SlowDisk {
-    fn of(cluster: &Cluster, minion: usize) -> SlowDisk {
-        let (pid, delay) = (cluster.minions[minion].pid(), SLOW_DISK.as_micros());
-        let traced = || {
-            let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-            let tracer = status.lines().find_map(|l| l.strip_prefix("TracerPid:"))?;
-            tracer.trim().parse().ok().filter(|pid| *pid != 0)
-        };
-        let calls = "pread64,preadv2";
-        let strace = shell::start(&format!(
-            "exec strace -f -qq -o /dev/null -e trace={calls} \
-             -e inject={calls}:delay_enter={delay} -p {pid}"
-        ));
-        let tracer = wait::poll(Duration::from_secs(20), traced).expect("strace traces");
-        SlowDisk {
-            tracer,
-            strace: Some(strace),
-        }
-    }
-}
-
-impl Drop for SlowDisk {
-    fn drop(&mut self) {
-        kernel::signal(self.tracer, libc::SIGTERM).expect("it traces");
-        if let Some(strace) = self.strace.take() {
-            strace.end(Duration::from_secs(20));
-        }
-    }
-}
 
 /// The latency allowed beyond three times the usual.
 ///
@@ -208,7 +172,7 @@ mod alone_as_root {
         let usual = read_cold(&path, bytes, 2, reads);
         let mut slow: Vec<Duration> = Vec::new();
         for (round, minion) in (3..).zip(0..3) {
-            let disk = SlowDisk::of(&cluster, minion);
+            let disk = SlowDisk::of(&cluster, minion, "pread64,preadv2", SLOW_DISK);
             slow.extend(read_cold(&path, bytes, round, reads));
             drop(disk);
         }

@@ -1,6 +1,7 @@
 //! Tests outlier ejection: writers avoid a minion that runs 10 % of the time, if enough replicas
 //! remain.
 
+use super::disk::SlowDisk;
 use dfs_tests::{
     cluster::{Cluster, Shape},
     logs, long, pattern,
@@ -9,7 +10,7 @@ use dfs_tests::{
     stall::Meter,
     wait::{self, Stopwatch},
 };
-use std::{path::Path, time::Duration};
+use std::{fs::File, io::Write, path::Path, time::Duration};
 
 /// The longest stall allowed for an application.
 const STALL: Duration = Duration::from_secs(6);
@@ -88,6 +89,26 @@ fn writers_eject_a_slow_minion_and_regain_their_throughput() {
         pattern::write(&folder.join("again"), 9, 4 << 20).expect("is written");
         copies(&cluster, "/again")[0] == "3"
     });
+    cluster.end();
+}
+
+#[test]
+fn a_writer_of_small_synced_records_ejects_a_minion_with_slow_syncs() {
+    let mut cluster = Cluster::without_snapshots();
+    cluster.announce(logs::MINION_DOWN);
+    let mut log = File::create(cluster.path().join("log")).expect("is made");
+    let mut record = || {
+        log.write_all(&[7; 8192]).expect("is written");
+        log.sync_all().expect("is synced");
+    };
+    record();
+    let slow = SlowDisk::of(&cluster, 1, "fsync,fdatasync", Duration::from_millis(600));
+    let is_ejected = (0..40).any(|_| {
+        record();
+        copies(&cluster, "/log").iter().any(|copies| copies == "2")
+    });
+    assert!(is_ejected);
+    drop((slow, log));
     cluster.end();
 }
 

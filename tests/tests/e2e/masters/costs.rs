@@ -1,0 +1,61 @@
+//! Counts the log commands that work costs a group of masters.
+
+use crate::daemons::up::{ROOT, on_a_machine};
+use dfs_tests::process::binary;
+
+/// `cost(work, metric)` is the growth of a counter, summed over all masters, for each of 200 calls.
+const COUNTERS: &str = r#"
+import glob, mmap, os, re, sys, threading, urllib.request
+def total(metric):
+    pages = (urllib.request.build_opener(urllib.request.ProxyHandler({})).open("http://" + open(path).read().split("/")[2] + "/metrics").read().decode()
+             for path in glob.glob(sys.argv[1] + "/master*/http"))
+    return sum(float(value) for page in pages for value in re.findall("^" + metric + r" (\S+)$", page, re.M))
+def cost(work, metric="dfs_master_log_commands_total"):
+    before = total(metric); [work(i) for i in range(200)]
+    return (total(metric) - before) / 200
+def synced(name, size):
+    fd = os.open(name, os.O_RDWR | os.O_CREAT); os.write(fd, bytes(size)); os.fsync(fd)
+    return fd
+os.chdir("dfs"); os.mkdir("own"); os.chdir("own"); os.close(synced("first", 8192))
+"#;
+
+fn in_a_group(python: &str) {
+    let script = format!(
+        r#"dfs up --masters 3 --metrics | grep ^healthy
+        timeout 60 bash -c "until dfs master list | grep '3 of 3 answer'; do sleep 0.05; done"
+        python3 -c '{COUNTERS}{python}' "$DATA""#
+    );
+    on_a_machine(&binary("dfs"), ROOT, &script);
+}
+
+mod alone_as_root {
+    use super::*;
+
+    /// A batch leaves after 10 ms, so a program that pauses for longer causes another one.
+    #[test]
+    fn an_fsync_costs_one_command_or_none() {
+        in_a_group(
+            r#"
+folder, table = os.open(".", os.O_RDONLY), synced("table", 1 << 20)
+assert 1 <= (new := cost(lambda i: os.close(synced(f"{i}.new", 8192)))) < 1.5, new
+assert 1 <= (moved := cost(lambda i: (os.rename(f"{i}.new", f"{i}"), os.fsync(folder)))) < 1.5, moved
+assert (idle := cost(lambda i: os.fsync(folder))) < 0.5, idle
+assert 1 <= (large := cost(lambda i: (os.pwrite(table, bytes(1 << 20), 0), os.fsync(table)))) < 1.5, large"#,
+        );
+    }
+
+    #[test]
+    fn direct_synced_writers_of_one_file_share_their_commits() {
+        in_a_group(
+            r#"
+os.close(synced("image", 16 << 12)); fd = os.open("image", os.O_RDWR | os.O_DIRECT | os.O_DSYNC)
+def write(k):
+    page = mmap.mmap(-1, 4096); page.write(bytes([k]) * 4096); os.pwrite(fd, page, k << 12)
+def together(_):
+    threads = [threading.Thread(target=write, args=(k,)) for k in range(16)]
+    [one.start() for one in threads]; [one.join() for one in threads]
+assert (commands := cost(together)) < 12, commands
+assert open("image", "rb").read() == b"".join(bytes([k]) * 4096 for k in range(16))"#,
+        );
+    }
+}
