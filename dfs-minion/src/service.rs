@@ -20,9 +20,13 @@ use dfs_proto::{
     id::{BlockId, MinionId},
     log::{STANDBY_PART_MAX, StandbyCopy, StandbyFile},
     payload::Payload,
-    service::{Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked, Minion},
+    service::{
+        Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked, Minion,
+        RANGES_MAX,
+    },
     wire::{Caller, Welcome, probe},
 };
+use futures::future::try_join_all;
 use parking_lot::RwLock;
 use std::{sync::Arc, time::Duration};
 use tarpc::context::Context;
@@ -85,6 +89,42 @@ impl Service {
     }
 }
 
+impl Service {
+    /// Reads ranges at once, within the link's memory budget.
+    async fn read_all(
+        &self,
+        block: BlockId,
+        ranges: &[(u32, u32)],
+    ) -> Result<Vec<BlockBytes>, BlockError> {
+        self.pace.request();
+        let kib =
+            |(start, end): &(u32, u32)| end.saturating_sub(*start).min(READ_BYTES_MAX) / 1024 + 128;
+        // One acquisition for all ranges, or two calls could each wait for the other's part.
+        let permits = Arc::clone(&self.reads).acquire_many_owned(ranges.iter().map(kib).sum());
+        // A read is safe to cancel, so it needs no task of its own.
+        let read = async {
+            let mut permits = permits.await.ok();
+            let reads = ranges.iter().map(|range| {
+                let permit = permits
+                    .as_mut()
+                    .and_then(|all| all.split(kib(range) as usize));
+                self.store.read(block, range.0, range.1, permit)
+            });
+            try_join_all(reads).await
+        };
+        let reading = async {
+            match timeout(WAIT_MAX, read).await {
+                Ok(read) => read,
+                Err(_) => Err(BlockError::Unavailable("the disk does not answer".into())),
+            }
+        };
+        let read = self.store.metrics.time(Verb::Read, reading).await?;
+        let bytes = read.iter().map(|one| one.bytes.len() as u64).sum();
+        self.store.metrics.read_bytes.inc_by(bytes);
+        Ok(read)
+    }
+}
+
 impl Minion for Service {
     async fn append(self, _: Context, append: Append) -> Result<Appended, BlockError> {
         self.pace.request();
@@ -123,26 +163,25 @@ impl Minion for Service {
         start: u32,
         end: u32,
     ) -> Result<BlockBytes, BlockError> {
-        self.pace.request();
-        let kib = end.saturating_sub(start).min(READ_BYTES_MAX) / 1024 + 128;
-        let permit = Arc::clone(&self.reads).acquire_many_owned(kib);
-        // A read is safe to cancel, so it needs no task of its own.
-        let read = async {
-            let permit = permit.await.ok();
-            self.store.read(block, start, end, permit).await
-        };
-        let reading = async {
-            match timeout(WAIT_MAX, read).await {
-                Ok(read) => read,
-                Err(_) => Err(BlockError::Unavailable("the disk does not answer".into())),
-            }
-        };
-        let read = self.store.metrics.time(Verb::Read, reading).await?;
-        self.store
-            .metrics
-            .read_bytes
-            .inc_by(read.bytes.len() as u64);
-        Ok(read)
+        let mut read = self.read_all(block, &[(start, end)]).await?;
+        Ok(read.pop().expect("one for each range"))
+    }
+
+    async fn read_ranges(
+        self,
+        _: Context,
+        _: Capability,
+        block: BlockId,
+        ranges: Vec<(u32, u32)>,
+    ) -> Result<Vec<BlockBytes>, BlockError> {
+        let bytes = ranges
+            .iter()
+            .map(|(start, end)| u64::from(end.saturating_sub(*start)));
+        if ranges.len() > RANGES_MAX || bytes.sum::<u64>() > u64::from(READ_BYTES_MAX) {
+            let why = format!("a read has at most {RANGES_MAX} ranges, with 1 MiB in all");
+            return Err(BlockError::Malformed(why));
+        }
+        self.read_all(block, &ranges).await
     }
 
     async fn measure(

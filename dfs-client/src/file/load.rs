@@ -6,7 +6,8 @@ use crate::{
     error::Error,
     link::{Reply, ask},
     read::{
-        Fetcher, LOAN_READ_BYTES_MAX, Plan, Source, Span, UNIT_BYTES, Unit, Unread, gather, zeros,
+        Fetcher, LOAN_READ_BYTES_MAX, Plan, SCATTERED_MIN, Source, Span, UNIT_BYTES, Unit, Unread,
+        gather, zeros,
     },
 };
 use bytes::Bytes;
@@ -154,9 +155,7 @@ impl File {
                     continue;
                 }
             };
-            let fetcher = &self.core.fetcher;
-            let fetches = plan.spans.iter().map(|s| fetch(fetcher, s, sequential));
-            let (block, unread) = match try_join_all(fetches).await {
+            let (block, unread) = match fetch_all(&self.core.fetcher, &plan, sequential).await {
                 // A recall waits for cached reads, but only for a bounded time.
                 Ok(parts) if how == Use::Kept && self.state.lock().pages.recalls() > recalls => {
                     overtaken += 1;
@@ -198,15 +197,9 @@ impl File {
     /// Returns the fetch units of the stored parts of `range`, if its layout is cached.
     pub(crate) fn units(&self, range: FileRange) -> impl Iterator<Item = Unit> + use<> {
         let plan = self.state.lock().plan(range).unwrap_or_default();
-        plan.spans.into_iter().filter_map(|span| match span.source {
-            Source::Stored {
-                place,
-                offset,
-                around,
-                ..
-            } => Some((place, unit(offset, around))),
-            Source::Zeros | Source::Bytes(_) => None,
-        })
+        plan.spans
+            .into_iter()
+            .filter_map(|span| unit_of(&span, true))
     }
 
     /// Whether the cached content and size are valid under a lease.
@@ -257,6 +250,20 @@ impl File {
     }
 }
 
+/// Returns the bytes of each span. Scattered ones share their requests.
+async fn fetch_all(
+    fetcher: &Arc<Fetcher>,
+    plan: &Plan,
+    sequential: bool,
+) -> Result<Vec<Bytes>, (BlockId, Unread)> {
+    let spans = plan.spans.iter();
+    if spans.len() >= SCATTERED_MIN {
+        let units = spans.clone().filter_map(|span| unit_of(span, sequential));
+        fetcher.gather(&Vec::from_iter(units), false);
+    }
+    try_join_all(spans.map(|span| fetch(fetcher, span, sequential))).await
+}
+
 async fn fetch(
     fetcher: &Arc<Fetcher>,
     span: &Span,
@@ -265,21 +272,33 @@ async fn fetch(
     match &span.source {
         Source::Zeros => Ok(zeros(span.range.len())),
         Source::Bytes(bytes) => Ok(bytes.clone()),
-        Source::Stored {
-            place,
-            offset,
-            around,
-            along,
-        } => {
-            let wanted = stored(*offset, span);
-            let unit = match sequential {
-                true => unit(*offset, *around),
-                false => *along,
-            };
-            let got = fetcher.get(place, wanted, unit).await;
+        Source::Stored { offset, .. } => {
+            let (place, unit) = unit_of(span, sequential).expect("the span is stored");
+            let got = fetcher.get(&place, stored(*offset, span), unit).await;
             got.map_err(|unread| (place.block, unread))
         }
     }
+}
+
+/// The range that a miss of a stored span fetches.
+fn unit_of(span: &Span, sequential: bool) -> Option<Unit> {
+    let Source::Stored {
+        place,
+        offset,
+        around,
+        along,
+    } = &span.source
+    else {
+        return None;
+    };
+    Some((
+        place.clone(),
+        if sequential {
+            unit(*offset, *around)
+        } else {
+            *along
+        },
+    ))
 }
 
 /// The range in the block of a stored span.

@@ -265,6 +265,7 @@ impl Master {
             synced: AtomicU64::new(0),
             has_outbox: AtomicBool::new(false),
             has_short_leases: AtomicBool::new(false),
+            confirmed_epoch: AtomicU64::new(0),
         });
         tracing::info!(session = %session.id, "opened a session");
         // Leases do not carry over from an earlier session.
@@ -380,9 +381,11 @@ impl Master {
                 self.follow_for(what, about.as_slice()).await?;
             }
             let (id, round) = (session.id, self.backlog.fenced());
-            let asked = self
-                .until_answered(what, None, |link, context| ask(link.client, context, id))
-                .await;
+            let send = |link: Revised<MasterClient>, context| {
+                let query = ask(link.client.clone(), context, id);
+                self.checked(&session, (link, context), query)
+            };
+            let asked = self.until_answered(what, None, send).await;
             match asked {
                 Err(Error::Refused(FsError::SessionEnded(_))) => self.end(&session),
                 Err(Error::Refused(FsError::Lapsed)) => self.outwait_lapse(&session, round).await?,

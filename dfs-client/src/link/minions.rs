@@ -16,7 +16,9 @@ use super::{
 use crate::settings::Settings;
 use dfs_host::clock::Clock;
 use dfs_proto::wire::Client;
-use dfs_proto::wire::{Greeting, MACHINES_REVISION, Revised, ServiceKind, dial_as};
+use dfs_proto::wire::{
+    Greeting, MACHINES_REVISION, Revised, SHARING_REVISION, ServiceKind, dial_as,
+};
 use dfs_proto::{
     block::BlockPlace,
     error::BlockError,
@@ -27,6 +29,7 @@ use dfs_proto::{
 };
 use flows::Flows;
 pub(crate) use flows::Transfer;
+use futures::future::try_join_all;
 use parking_lot::{Mutex, RwLock};
 pub(crate) use reads::Patience;
 pub(crate) use stalls::STALL_MIN;
@@ -132,7 +135,7 @@ fn medians(
 
 /// The minions of the cluster.
 pub(crate) struct Minions {
-    pool: Pool<MinionClient>,
+    pool: Pool<Revised<MinionClient>>,
     clock: Arc<dyn Clock>,
     /// Current waits, for diagnostics.
     waits: Waits,
@@ -303,8 +306,8 @@ impl Minions {
     ) -> Result<Appended, MinionFailure> {
         let key = append.block.0;
         let what = ("an append", timeout);
-        let appending = self.call(head, Some(key), what, |client, context| async move {
-            client.append(context, append).await
+        let appending = self.call(head, Some(key), what, |link, context| async move {
+            link.client.append(context, append).await
         });
         appending.await.inspect_err(|failed| {
             if let (Failure::TimedOut(_), Some(peer)) =
@@ -327,8 +330,8 @@ impl Minions {
         let (capability, block) = (place.capability.clone(), place.block);
         let what = ("a sync", timeout);
         let began = self.clock.monotonic();
-        let sync = self.call(minion, None, what, |client, context| async move {
-            client.sync(context, capability, block, end).await
+        let sync = self.call(minion, None, what, |link, context| async move {
+            link.client.sync(context, capability, block, end).await
         });
         sync.await?;
         self.record(minion, Signal::Sync, began);
@@ -340,23 +343,32 @@ impl Minions {
         &self,
         minion: MinionId,
         place: &BlockPlace,
-        start: u32,
-        end: u32,
+        ranges: &[(u32, u32)],
         timeout: Duration,
-    ) -> Result<BlockBytes, MinionFailure> {
-        let (capability, block): (_, BlockId) = (place.capability.clone(), place.block);
+    ) -> Result<Vec<BlockBytes>, MinionFailure> {
+        let (capability, block): (_, BlockId) = (&place.capability, place.block);
         // Neighbouring megabytes go over different links.
-        let key = block.0 ^ u64::from(start >> 20);
+        let key = block.0 ^ u64::from(ranges.first().map_or(0, |(start, _)| start >> 20));
+        let bytes = ranges.iter().map(|(start, end)| end - start).sum();
         let what = ("a read", timeout);
         let began = self.clock.monotonic();
-        let fetching = self.fetching(end - start);
-        let read = self.call(minion, Some(key), what, |client, context| async move {
-            client.read(context, capability, block, start, end).await
+        let fetching = self.fetching(bytes);
+        let read = self.call(minion, Some(key), what, |link, context| async move {
+            let Revised { client, revision } = link;
+            if ranges.len() > 1 && revision >= SHARING_REVISION {
+                let read = client.read_ranges(context, capability.clone(), block, ranges.to_vec());
+                return read.await;
+            }
+            let read = |&(start, end)| client.read(context, capability.clone(), block, start, end);
+            Ok(try_join_all(ranges.iter().map(read))
+                .await?
+                .into_iter()
+                .collect())
         });
-        let bytes = read.await?;
+        let read = read.await?;
         fetching.have_arrived();
-        self.record(minion, Signal::read(end - start), began);
-        Ok(bytes)
+        self.record(minion, Signal::read(bytes), began);
+        Ok(read)
     }
 
     /// Records the latency of a request that has just succeeded.
@@ -396,7 +408,7 @@ impl Minions {
         call: F,
     ) -> Result<T, MinionFailure>
     where
-        F: FnOnce(MinionClient, Context) -> Answer,
+        F: FnOnce(Revised<MinionClient>, Context) -> Answer,
         Answer: Future<Output = Result<Result<T, BlockError>, RpcError>>,
     {
         let fail = |failure| MinionFailure { minion, failure };

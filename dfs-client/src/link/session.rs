@@ -26,6 +26,8 @@ pub(crate) struct Session {
     pub(super) synced: AtomicU64,
     /// Whether the session renews its caches for the short term of a group of masters.
     pub(super) has_short_leases: AtomicBool,
+    /// The epoch of the last leader that knows that the session checks the replies to its queries.
+    pub(super) confirmed_epoch: AtomicU64,
 }
 
 impl Session {

@@ -13,11 +13,12 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use dfs_proto::{
-    block::BlockPlace, error::BlockError, extent::Extent, id::BlockId, session::BadReplica,
+    block::BlockPlace, error::BlockError, extent::Extent, id::BlockId, service::RANGES_MAX,
+    session::BadReplica,
 };
 use futures::{
     FutureExt,
-    future::{BoxFuture, Shared},
+    future::{BoxFuture, Shared, join_all},
 };
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
@@ -28,6 +29,10 @@ use tokio::{
 
 /// Maximum size of one minion read, and the alignment of read-ahead units.
 pub(crate) const UNIT_BYTES: u32 = 1 << 20;
+
+/// Units up to this size share a request, if a read misses at least so many.
+const SCATTERED_BYTES_MAX: u32 = 128 << 10;
+pub(crate) const SCATTERED_MIN: usize = 4;
 
 /// Minimum range when halving after an oversized reply.
 const HALVED_MIN: u32 = 4096;
@@ -129,15 +134,45 @@ impl Fetcher {
     pub(crate) fn read_ahead(self: &Arc<Self>, units: impl Iterator<Item = Unit>) {
         let is_missing =
             |(place, (start, end)): &Unit| self.runs.get(place.block, *start, *end).is_none();
-        let mut units = units.filter(is_missing).peekable();
+        let (mut units, mut joined) = (units.filter(is_missing).peekable(), Vec::new());
         while let Some((place, (start, mut end))) = units.next() {
             while let Some((_, next)) = units
                 .next_if(|(other, next)| next.0 == end && end % UNIT_BYTES != 0 && *other == place)
             {
                 end = next.1;
             }
+            joined.push((place, (start, end)));
+        }
+        self.gather(&joined, true);
+        for (place, unit) in joined {
             if self.minions.may_fetch_ahead() {
-                drop(self.flight(&place, (start, end), (start, end), true));
+                drop(self.flight(&place, unit, unit, true));
+            }
+        }
+    }
+
+    /// Starts the fetches of small missing units, with one request for many of a block.
+    pub(crate) fn gather(self: &Arc<Self>, units: &[Unit], ahead: bool) {
+        let is_wanted = |(place, (start, end)): &&Unit| {
+            end - start <= SCATTERED_BYTES_MAX && self.runs.get(place.block, *start, *end).is_none()
+        };
+        let mut small = Vec::from_iter(units.iter().filter(is_wanted));
+        small.sort_by_key(|(place, unit)| (place.block, *unit));
+        small.dedup_by_key(|(place, unit)| (place.block, *unit));
+        let of_blocks = small.chunk_by(|(one, _), (other, _)| one == other);
+        for mut rest in of_blocks.filter(|all| all.len() >= SCATTERED_MIN) {
+            while !rest.is_empty() && (!ahead || self.minions.may_fetch_ahead()) {
+                let mut bytes = 0;
+                let fitting = rest
+                    .iter()
+                    .take(RANGES_MAX)
+                    .take_while(|(_, (start, end))| {
+                        bytes += end - start;
+                        bytes <= UNIT_BYTES
+                    });
+                let (now, later) = rest.split_at(fitting.count());
+                self.start(&now[0].0, now.iter().map(|(_, unit)| (*unit, *unit)), ahead);
+                rest = later;
             }
         }
     }
@@ -150,43 +185,86 @@ impl Fetcher {
         unit: (u32, u32),
         ahead: bool,
     ) -> Fetched {
-        let mut flights = self.flights.lock();
-        let in_flight = flights.get(&place.block);
-        let brings = |f: &&Flight| f.start <= wanted.0 && wanted.1 <= f.end;
-        if let Some(flight) = in_flight.and_then(|all| all.iter().find(brings)) {
-            return flight.fetched.clone();
+        let mut fetched = self.start(place, [(wanted, unit)].into_iter(), ahead);
+        fetched.pop().unwrap_or_else(no_room)
+    }
+
+    /// Like [`Fetcher::flight`] for pairs of a wanted range and its unit, with one request for all.
+    /// Omits those that exceed the read-ahead limit.
+    fn start(
+        self: &Arc<Self>,
+        place: &Arc<BlockPlace>,
+        units: impl Iterator<Item = ((u32, u32), (u32, u32))>,
+        ahead: bool,
+    ) -> Vec<Fetched> {
+        let (mut flights, mut all) = (self.flights.lock(), Vec::new());
+        let (mut parts, mut senders) = (Vec::new(), Vec::new());
+        for (wanted, (start, end)) in units {
+            let brings = |f: &&Flight| f.start <= wanted.0 && wanted.1 <= f.end;
+            if let Some(flight) = flights
+                .get(&place.block)
+                .and_then(|all| all.iter().find(brings))
+            {
+                all.push(flight.fetched.clone());
+                continue;
+            }
+            let room = ahead.then(|| self.ahead.clone().try_acquire_many_owned(end - start));
+            let Ok(room) = room.transpose() else {
+                break;
+            };
+            let (sender, receiver) = oneshot::channel();
+            let fetched = receiver
+                .map(|result| result.unwrap_or_else(|_| Err(cut_short())))
+                .boxed()
+                .shared();
+            all.push(fetched.clone());
+            flights.entry(place.block).or_default().push(Flight {
+                start,
+                end,
+                fetched,
+            });
+            parts.push((start, end));
+            senders.push((sender, room));
         }
-        let (start, end) = unit;
-        let room = match ahead {
-            false => None,
-            true => match self.ahead.clone().try_acquire_many_owned(end - start) {
-                Ok(room) => Some(room),
-                Err(_) => return no_room(),
-            },
-        };
-        let (sender, receiver) = oneshot::channel();
-        let fetched = receiver
-            .map(|result| result.unwrap_or_else(|_| Err(cut_short())))
-            .boxed()
-            .shared();
-        flights.entry(place.block).or_default().push(Flight {
-            start,
-            end,
-            fetched: fetched.clone(),
-        });
         drop(flights);
+        if parts.is_empty() {
+            return all;
+        }
         let (fetcher, place) = (self.clone(), place.clone());
         self.runtime.spawn(async move {
-            let fetched = fetcher.fetch_all(&place, start, end).await.map(Arc::new);
-            if let Ok(run) = &fetched {
-                fetcher.runs.put(place.block, run.clone());
+            let results = fetcher.fetch_parts(&place, &parts).await;
+            for ((unit, (sender, _room)), fetched) in parts.into_iter().zip(senders).zip(results) {
+                let fetched = fetched.map(Arc::new);
+                if let Ok(run) = &fetched {
+                    fetcher.runs.put(place.block, run.clone());
+                }
+                fetcher.landed(place.block, unit);
+                // A prefetch may have no receiver; its data is in the cache.
+                let _ = sender.send(fetched);
             }
-            fetcher.landed(place.block, unit);
-            drop(room);
-            // A prefetch may have no receiver; its data is in the cache.
-            let _ = sender.send(fetched);
         });
-        fetched
+        all
+    }
+
+    /// Fetches parts together. After a failure each gets its own request, since each replica may
+    /// lack another one.
+    async fn fetch_parts(
+        &self,
+        place: &BlockPlace,
+        parts: &[(u32, u32)],
+    ) -> Vec<Result<Run, Unread>> {
+        if parts.len() > 1 {
+            self.loans.note_fetch(&self.minions, place, &self.runtime);
+            if let Ok(runs) = Box::pin(self.fetch(place, parts)).await {
+                return runs.into_iter().map(Ok).collect();
+            }
+        }
+        join_all(
+            parts
+                .iter()
+                .map(|(start, end)| self.fetch_all(place, *start, *end)),
+        )
+        .await
     }
 
     fn landed(&self, block: BlockId, unit: (u32, u32)) {
@@ -211,7 +289,8 @@ impl Fetcher {
         let (mut at, mut step) = (start, end - start);
         while at < end {
             let next = (at + step).min(end);
-            match self.fetch(place, at, next).await {
+            let fetched = self.fetch(place, &[(at, next)]).await;
+            match fetched.map(|mut runs| runs.pop().expect("one for each part")) {
                 Ok(run) if (at, next) == (start, end) => return Ok(run),
                 Ok(run) => {
                     bytes.extend_from_slice(&run.slice(at, next));
@@ -224,8 +303,8 @@ impl Fetcher {
         Run::of(start, bytes.freeze()).ok_or_else(cut_short)
     }
 
-    async fn fetch(&self, place: &BlockPlace, start: u32, end: u32) -> Result<Run, Unread> {
-        let range = Range { place, start, end };
+    async fn fetch(&self, place: &BlockPlace, parts: &[(u32, u32)]) -> Result<Vec<Run>, Unread> {
+        let range = Range { place, parts };
         let report = |failure: &MinionFailure| self.report(place.block, failure);
         let won = hedge(&self.minions, range, &self.runtime, report).await;
         won.map_err(|failures| unread(place, &failures))

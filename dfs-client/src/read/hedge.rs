@@ -20,17 +20,16 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(3);
 /// Interval for rechecking the budget and the minion's responsiveness.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The block range to read.
+/// The ranges of a block that one request reads.
 #[derive(Clone, Copy)]
 pub(crate) struct Range<'a> {
     pub(crate) place: &'a BlockPlace,
-    pub(crate) start: u32,
-    pub(crate) end: u32,
+    pub(crate) parts: &'a [(u32, u32)],
 }
 
 impl Range<'_> {
     fn bytes(&self) -> u32 {
-        self.end - self.start
+        self.parts.iter().map(|(start, end)| end - start).sum()
     }
 }
 
@@ -49,14 +48,14 @@ impl Asked {
     }
 }
 
-/// Returns the range from the first replica that delivers it, or else all failures. Calls `report`
+/// Returns a run for each part from the first replica that delivers all, or else all failures. Calls `report`
 /// for each failure as it occurs.
 pub(crate) async fn hedge(
     minions: &Arc<Minions>,
     range: Range<'_>,
     runtime: &Handle,
     report: impl Fn(&MinionFailure),
-) -> Result<Run, Vec<MinionFailure>> {
+) -> Result<Vec<Run>, Vec<MinionFailure>> {
     let Order { replicas, trial } = minions.order(range.place, range.bytes());
     if let Some(minion) = trial {
         spawn_probe(minions, range, runtime, minion);
@@ -140,11 +139,15 @@ async fn attempt(
     minions: &Minions,
     range: Range<'_>,
     minion: MinionId,
-) -> (MinionId, Result<Run, MinionFailure>) {
-    let Range { place, start, end } = range;
-    let read = minions.read(minion, place, start, end, ATTEMPT_MAX);
-    let verified = read.await.and_then(|bytes| {
-        verify(bytes, start, end).map_err(|why| MinionFailure {
+) -> (MinionId, Result<Vec<Run>, MinionFailure>) {
+    let read = minions.read(minion, range.place, range.parts, ATTEMPT_MAX);
+    let verified = read.await.and_then(|answers| {
+        let mut answers = answers.into_iter();
+        let runs = range.parts.iter().map(|&(start, end)| {
+            let missing = || format!("it lacks [{start}, {end})");
+            verify(answers.next().ok_or_else(missing)?, start, end)
+        });
+        runs.collect::<Result<_, _>>().map_err(|why| MinionFailure {
             minion,
             failure: Failure::Damaged(why),
         })
@@ -155,12 +158,11 @@ async fn attempt(
 /// Sends a background probe read. Its data is discarded, but its latency or failure is recorded.
 fn spawn_probe(minions: &Arc<Minions>, range: Range<'_>, runtime: &Handle, minion: MinionId) {
     let (minions, place) = (minions.clone(), range.place.clone());
-    let (start, end) = (range.start, range.end);
+    let parts = range.parts.to_vec();
     runtime.spawn(async move {
         let range = Range {
             place: &place,
-            start,
-            end,
+            parts: &parts,
         };
         if let (minion, Err(failure)) = attempt(&minions, range, minion).await {
             tracing::debug!(%minion, "probe read of a slow minion failed: {failure}");

@@ -12,9 +12,9 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         Asked::Batch { ticket, .. } => (ticket.session, Verb::Batch),
         Asked::Late { session, .. } => (*session, Verb::Batch),
         Asked::Acquire { ticket, .. } => (ticket.session, Verb::Acquire),
-        Asked::Events { session, .. } | Asked::ShortenLeases { session } => {
-            (*session, Verb::Events)
-        }
+        Asked::Events { session, .. }
+        | Asked::ShortenLeases { session }
+        | Asked::Confirm { session } => (*session, Verb::Events),
         Asked::Committed { session, .. } => (*session, Verb::Committed),
         Asked::Lookup { session, .. } => (*session, Verb::Lookup),
         Asked::Parent { session, .. } => (*session, Verb::Parent),

@@ -16,5 +16,5 @@ mod rights;
 pub use calls::{JoinService, TrustService};
 pub(crate) use guard::{Guard, Guards};
 
-pub(crate) use confirmed::Confirmed;
+pub(crate) use confirmed::{Confirmed, Proof, of_client};
 pub(crate) use consensus::{ConsensusService, admit_master};

@@ -4,14 +4,17 @@
 //! services, and decides nothing from its tables (M14).
 
 use crate::{
-    access::{Confirmed, ConsensusService, Guard, Guards, JoinService, TrustService, admit_master},
+    access::{
+        Confirmed, ConsensusService, Guard, Guards, JoinService, Proof, TrustService, admit_master,
+        of_client,
+    },
     leader::Leader,
     members::Member,
     service::{AdminService, ControlService, LocatorService, MasterService},
 };
 use dfs_proto::wire::{self, Link};
 use dfs_proto::{
-    service::{Consensus, Locator, MasterResponse},
+    service::{Consensus, Locator},
     wire::{Accepted, Address, Caller, Listener, ServiceKind, Welcome, answer, channel, serve},
 };
 use futures::FutureExt;
@@ -238,9 +241,9 @@ async fn relay(member: Arc<Member>, link: Link) -> Option<()> {
 impl Serving {
     fn confirmed<S: Serve>(&self, service: S) -> Confirmed<S> {
         Confirmed {
-            term: Arc::clone(&self.leader.term),
+            leader: Arc::clone(&self.leader),
             service,
-            is_committed: |_| false,
+            proof: |_, _| Proof::AfterReply(|_| false),
         }
     }
 
@@ -273,12 +276,7 @@ impl Serving {
         let serving = match service {
             ServiceKind::Master => {
                 let mut service = self.confirmed(guard.around(MasterService { leader }));
-                service.is_committed = |reply| {
-                    matches!(
-                        reply,
-                        MasterResponse::Change(Ok(_)) | MasterResponse::Batch(Ok(_))
-                    )
-                };
+                service.proof = of_client;
                 answer(channel(link).execute(service), ending).boxed()
             }
             ServiceKind::Control => {

@@ -268,6 +268,18 @@ impl Term {
         self.shared.is_replicated()
     }
 
+    /// Whether a majority has acknowledged a message that this leader sent after `instant` (M1).
+    pub fn is_confirmed_since(&self, instant: Instant) -> bool {
+        let (age, metrics) = (instant.elapsed(), self.raft.metrics());
+        let metrics = metrics.borrow_watched();
+        !self.ended.is_cancelled()
+            && leads(&metrics)
+            && metrics.vote == self.vote
+            && metrics
+                .last_quorum_acked
+                .is_some_and(|sent| sent.elapsed() < age)
+    }
+
     /// Waits until a majority has acknowledged a later heartbeat (M1). Never returns if none does.
     pub async fn confirm(&self) {
         while self.needs_confirmation() {

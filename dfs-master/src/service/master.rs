@@ -230,6 +230,12 @@ impl Master for MasterService {
         Ok(())
     }
 
+    async fn confirm(self, _: Context, session: SessionId) -> Result<(), FsError> {
+        let mut table = self.leader.sessions.table.lock();
+        table.set_checks_replies(session, true);
+        Ok(())
+    }
+
     async fn change(
         self,
         _: Context,

@@ -24,6 +24,8 @@ struct SessionEntry {
     is_ending: bool,
     /// It caches only for a short lease after each renewal.
     has_short_leases: bool,
+    /// It has a reply confirmed unless its lease covers the reply (M1).
+    checks_replies: bool,
     renewed: Duration,
     /// The part of the lease wait that had passed at the election (M6). A renewal ends it.
     waited: Duration,
@@ -210,6 +212,7 @@ impl SessionTable {
             SessionEntry {
                 is_ending: false,
                 has_short_leases: false,
+                checks_replies: false,
                 renewed: now,
                 waited: Duration::ZERO,
                 dormant: false,
@@ -284,6 +287,19 @@ impl SessionTable {
         if let Some(entry) = self.session_table.get_mut(&session) {
             entry.has_short_leases = true;
         }
+    }
+
+    /// Records whether a session's process checks the replies to its queries.
+    pub fn set_checks_replies(&mut self, session: SessionId, checks: bool) {
+        if let Some(entry) = self.session_table.get_mut(&session) {
+            entry.checks_replies = checks;
+        }
+    }
+
+    /// Whether a session's queries need no confirmation of the leader.
+    pub fn checks_replies(&self, session: SessionId) -> bool {
+        let entry = self.session_table.get(&session);
+        entry.is_some_and(|entry| entry.checks_replies)
     }
 
     /// Whether a session uses short leases.

@@ -24,20 +24,25 @@ pub(crate) struct Guarded<S> {
     pub(crate) service: S,
 }
 
-/// The block range that a reply must stay within, if the caller is limited.
-type Limit = Option<Range<u32>>;
+/// The block range that the reply for each range must stay within. Empty unless the caller is limited.
+type Limits = Vec<Range<u32>>;
 
 impl<S: Serve<Req = Call, Resp = Reply>> Serve for Guarded<S> {
     type Req = Call;
     type Resp = Reply;
 
     async fn serve(self, context: Context, mut call: Call) -> Result<Reply, ServerError> {
-        let limit = match self.admit(&mut call) {
-            Ok(limit) => limit,
+        let limits = match self.admit(&mut call) {
+            Ok(limits) => limits,
             Err(error) => return Ok(table::rejection(&call, error)),
         };
         let mut reply = self.service.serve(context, call).await?;
-        if let (Some(limit), Reply::Read(Ok(bytes))) = (limit, &mut reply) {
+        let read = match &mut reply {
+            Reply::Read(Ok(bytes)) => std::slice::from_mut(bytes),
+            Reply::ReadRanges(Ok(all)) => all,
+            _ => &mut [],
+        };
+        for (bytes, limit) in read.iter_mut().zip(limits) {
             trim(bytes, limit);
         }
         Ok(reply)
@@ -45,11 +50,11 @@ impl<S: Serve<Req = Call, Resp = Reply>> Serve for Guarded<S> {
 }
 
 impl<S> Guarded<S> {
-    fn admit(&self, call: &mut Call) -> Result<Limit, BlockError> {
+    fn admit(&self, call: &mut Call) -> Result<Limits, BlockError> {
         let principal = match self.caller {
             Caller::Certified { principal, .. } => principal,
-            Caller::Local { .. } => return Ok(None),
-            Caller::Open if self.keyring.allows_plain() => return Ok(None),
+            Caller::Local { .. } => return Ok(Limits::new()),
+            Caller::Open if self.keyring.allows_plain() => return Ok(Limits::new()),
             Caller::Open | Caller::Anonymous => {
                 return Err(BlockError::Denied("the caller has no identity".to_owned()));
             }
@@ -61,18 +66,32 @@ impl<S> Guarded<S> {
         }
         if self.keyring.allows_plain() {
             // Until all machines have joined, chains carry appends of mounts without an identity.
-            return Ok(None);
+            return Ok(Limits::new());
         }
         self.authorize(principal.id, call)
     }
 
-    fn authorize(&self, caller: IdentityId, call: &mut Call) -> Result<Limit, BlockError> {
+    fn authorize(&self, caller: IdentityId, call: &mut Call) -> Result<Limits, BlockError> {
         let holds = |capability: &Capability, block: BlockId, rights: &[Right]| {
             let verified = self.gate.verify(capability, block)?;
             let terms = verified.terms();
             let fits = terms.identity == caller && rights.contains(&terms.right);
             fits.then_some(verified)
                 .ok_or(BlockError::Unauthorized(block))
+        };
+        let readable = |capability: &Capability, block: BlockId, wanted: &[(u32, u32)]| {
+            // A writer may read its block, which contains only its own bytes.
+            let verified = holds(capability, block, &[Read, Write])?;
+            let Some(ranges) = &verified.terms().ranges else {
+                return Ok(Limits::new());
+            };
+            let around = |(start, end): &(u32, u32)| {
+                let found = ranges
+                    .iter()
+                    .find(|range| range.start <= *start && *end <= range.end);
+                found.cloned().ok_or(BlockError::Unauthorized(block))
+            };
+            wanted.iter().map(around).collect()
         };
         match call {
             Call::Append { append } => self.authorize_append(caller, append)?,
@@ -84,19 +103,12 @@ impl<S> Guarded<S> {
                 block,
                 start,
                 end,
-            } => {
-                // A writer may read its block, which contains only its own bytes.
-                let verified = holds(capability, *block, &[Read, Write])?;
-                if let Some(ranges) = &verified.terms().ranges {
-                    let around = ranges
-                        .iter()
-                        .find(|range| range.start <= *start && *end <= range.end);
-                    return around
-                        .cloned()
-                        .map(Some)
-                        .ok_or(BlockError::Unauthorized(*block));
-                }
-            }
+            } => return readable(capability, *block, &[(*start, *end)]),
+            Call::ReadRanges {
+                capability,
+                block,
+                ranges,
+            } => return readable(capability, *block, ranges),
             Call::GivenUp { capability, block } => drop(holds(capability, *block, &[Read])?),
             Call::Measure { capability, .. }
             | Call::Look { capability, .. }
@@ -111,7 +123,7 @@ impl<S> Guarded<S> {
             | Call::Master { .. }
             | Call::Lineage { .. } => {}
         }
-        Ok(None)
+        Ok(Limits::new())
     }
 
     /// Accepts an append from the capability's holder, or from a minion earlier in its chain.

@@ -14,7 +14,7 @@ pub(super) fn roles(call: &Call) -> &'static [Role] {
         Call::Measure { .. } | Call::Look { .. } | Call::Held { .. } => &[Master, Admin],
         Call::Standby { .. } | Call::ReadStandby { .. } | Call::Lineage { .. } => &[Master],
         Call::Summon { .. } => &[Master],
-        Call::Master { .. } => &[Client],
+        Call::Master { .. } | Call::ReadRanges { .. } => &[Client],
         Call::Probe { .. } => &[Admin],
         Call::Whoami { .. } => &[Client, Minion, Master, Admin],
     }
@@ -26,6 +26,7 @@ pub(super) fn rejection(call: &Call, error: BlockError) -> Reply {
         Call::Append { .. } => Reply::Append(Err(error)),
         Call::Sync { .. } => Reply::Sync(Err(error)),
         Call::Read { .. } => Reply::Read(Err(error)),
+        Call::ReadRanges { .. } => Reply::ReadRanges(Err(error)),
         Call::GivenUp { .. } => Reply::GivenUp(Err(error)),
         Call::Measure { .. } => Reply::Measure(Err(error)),
         Call::Look { .. } => Reply::Look(Err(error)),

@@ -170,4 +170,9 @@ pub trait Master {
     /// Applies a prefix of late changes, and stores the others for their writers. Each change is
     /// delivered once and durably, however many sessions send it. Needs revision 5.
     async fn late(session: SessionId, late: Late) -> Result<Option<SetAside>, FsError>;
+
+    /// Returns once a majority has confirmed this leader, which then answers the session's `lookup`,
+    /// `getattr`, `view` and `readdir` without that wait. The session promises to repeat this call
+    /// before it uses such a reply that its lease does not cover (M1). Needs revision 7.
+    async fn confirm(session: SessionId) -> Result<(), FsError>;
 }

@@ -87,6 +87,9 @@ pub struct Looked {
 /// The maximum number of replicas in one reply of [`Minion::held`].
 pub const HELD_PER_ANSWER_MAX: u32 = 4096;
 
+/// The maximum number of ranges in one call of [`Minion::read_ranges`].
+pub const RANGES_MAX: usize = 32;
+
 /// The calls that clients and other minions make to a minion.
 #[tarpc::service(derive = [Serialize, Deserialize])]
 pub trait Minion {
@@ -145,4 +148,12 @@ pub trait Minion {
 
     /// The address of the master that this minion follows, if it has moved.
     async fn master() -> Result<Option<String>, BlockError>;
+
+    /// Like `read`, for at most [`RANGES_MAX`] ranges with 1 MiB in all. Fails if one of them does.
+    /// Needs revision 7.
+    async fn read_ranges(
+        capability: Capability,
+        block: BlockId,
+        ranges: Vec<(u32, u32)>,
+    ) -> Result<Vec<BlockBytes>, BlockError>;
 }

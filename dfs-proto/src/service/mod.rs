@@ -49,7 +49,9 @@ pub use machines::{
     ClusterEvent, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances, Leave, MachineStatus, Presence, Reach,
 };
 pub use master::{Master, MasterClient, MasterRequest, MasterResponse};
-pub use minion::{Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked};
+pub use minion::{
+    Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked, RANGES_MAX,
+};
 pub use minion::{Minion, MinionClient, MinionRequest, MinionResponse};
 pub use space::{DirectorySpace, Eviction, EvictionCause, SnapshotSpace};
 pub use trust::{AUDIT_ENTRIES_PER_ANSWER_MAX, Invite, Revocation};

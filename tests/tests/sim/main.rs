@@ -11,6 +11,7 @@
 
 mod book;
 mod client;
+mod deposed;
 mod faults;
 mod halves;
 mod invariants;

@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::time::sleep;
+use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 /// The interval between snapshots. Shorter than most lives of a master.
@@ -39,6 +39,8 @@ pub(crate) struct Masters {
     was_set_back: Cell<bool>,
     clone_tables: Arc<MemoryTables>,
     was_cloned: Cell<bool>,
+    /// Asks a follower to take the lead with this election timeout.
+    pub(crate) usurper: (Cell<Option<(Place, Duration)>>, Notify),
 }
 
 impl Masters {
@@ -52,6 +54,7 @@ impl Masters {
             set_back: RefCell::default(),
             was_set_back: Cell::default(),
             clone_tables: Arc::default(),
+            usurper: Default::default(),
             was_cloned: Cell::default(),
         }
     }
@@ -74,6 +77,17 @@ impl Masters {
         let epoch = leader.trust.ids.epoch();
         self.epoch.set(self.epoch.get().max(epoch));
         (epoch == self.epoch.get()).then_some((place, leader))
+    }
+
+    /// The election timeout of a running master.
+    pub(crate) fn election_timeout(&self, place: Place) -> Option<Duration> {
+        self.running
+            .borrow()
+            .get(&place)?
+            .member
+            .host
+            .group
+            .election_timeout()
     }
 
     pub(crate) fn leader(&self) -> Option<Arc<Leader>> {
@@ -296,6 +310,27 @@ async fn run(world: &World, place: Place) -> Result<(), DaemonError> {
         biased;
         ended = running.ended => ended.map_err(|panic| DaemonError::Stopped(panic.to_string()))?,
         () = reopen_at_random(world, machine.place, &services) => unreachable!("it never returns"),
+        () = usurp(world, place, &services) => unreachable!("it never returns"),
+    }
+}
+
+/// Serves [`Masters::usurper`]. A follower soon shortens its timeout again, unless it leads by then.
+async fn usurp(world: &World, place: Place, services: &Services) {
+    let (wanted, signal) = &world.masters.usurper;
+    loop {
+        signal.notified().await;
+        if let Some((_, timeout)) = wanted.get().filter(|(one, _)| *one == place)
+            && let Some(leader) = world.masters.leader()
+            && services
+                .member
+                .host
+                .group
+                .set_election_timeout(timeout)
+                .await
+                .is_ok()
+        {
+            leader.trust.term.resign(services.member.id());
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     world::{Place, World},
 };
 use dfs_client::{Dfs, Error, OpenHow};
-use dfs_proto::id::InodeId;
+use dfs_proto::{id::InodeId, name::Name};
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
@@ -37,6 +37,14 @@ pub(crate) struct Progress {
     files: Cell<u64>,
     /// The writer and the number of each synced file.
     synced: RefCell<Vec<(usize, u64)>>,
+}
+
+impl Progress {
+    /// The name of the file that was synced last.
+    pub(crate) fn newest(&self) -> Option<Name> {
+        let (_, number) = *self.synced.borrow().last()?;
+        Some(name(&format!("synced-{number}")))
+    }
 }
 
 /// The content of a file. Each exceeds one packet, and every second one is stored on minions.

@@ -56,6 +56,7 @@ scenarios! {
     no_half_failure_of_a_master_stops_a_client: |run| run.endure(run.draw_half()),
     no_half_failure_of_a_minion_stops_a_client:
         |run| run.endure(Half::draw(Place::Minion(1 + below(4)), Place::Client(1))),
+    a_client_of_a_deposed_leader_reads_nothing_stale: crate::deposed::stay_with_leader,
     a_stale_minority_catches_up_each_time: stale_minority,
     a_stale_majority_follows_the_intact_master: beside_intact_master,
     a_stale_majority_waits_beside_a_restarted_minion: |run| beside(run, Place::Minion(1)),

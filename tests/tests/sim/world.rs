@@ -69,9 +69,16 @@ impl Place {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MachineClock {
     off_ms: Arc<AtomicI64>,
+    /// The time at which the clock stands still.
+    stopped: Arc<parking_lot::Mutex<Option<Duration>>>,
 }
 
 impl MachineClock {
+    /// Stops the clock, or lets it jump to the present.
+    pub(crate) fn stop(&self, stops: bool) {
+        *self.stopped.lock() = stops.then(|| self.monotonic());
+    }
+
     /// Sets the wall clock's offset.
     pub(crate) fn step(&self, by_ms: i64) {
         self.off_ms.store(by_ms, Ordering::Relaxed);
@@ -80,7 +87,8 @@ impl MachineClock {
 
 impl Clock for MachineClock {
     fn monotonic(&self) -> Duration {
-        EPOCH + turmoil::sim_elapsed().unwrap_or_else(machine::elapsed)
+        let running = || EPOCH + turmoil::sim_elapsed().unwrap_or_else(machine::elapsed);
+        self.stopped.lock().unwrap_or_else(running)
     }
 
     fn wall(&self) -> Timestamp {

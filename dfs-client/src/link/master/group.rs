@@ -1,15 +1,18 @@
 //! The parts of the connection that serve a group of masters: the changing leader, its saved
-//! addresses and short leases.
+//! addresses, its confirmation and short leases.
 
 use super::{Lane, Master, REPORT_MAX};
 use crate::link::session::Session;
 use dfs_host::threads;
 use dfs_proto::{
+    change::Logged,
+    error::FsError,
     id::COUNTER_BITS,
     service::MasterClient,
-    wire::{DialError, GROUP_REVISION, Masters, Revised, Target, within},
+    wire::{DialError, GROUP_REVISION, Masters, Revised, SHARING_REVISION, Target, within},
 };
 use std::{pin::pin, sync::atomic::Ordering, time::Duration};
+use tarpc::{client::RpcError, context::Context};
 use tokio::time::sleep;
 
 /// Interval between checks for a session that has not yet announced its short leases.
@@ -58,6 +61,38 @@ impl Master {
             true => session.timing.short_lease(),
             false => session.timing.lease,
         }
+    }
+
+    /// Sends a query, whose reply a deposed leader may send without a confirmation (M1).
+    ///
+    /// A successor changes nothing until this session has acknowledged it, or its lease has expired
+    /// (M6). If neither had happened at the request, the reply is as current as the cache. Otherwise
+    /// this has the leader confirmed, on the same link.
+    pub(super) async fn checked<T>(
+        &self,
+        session: &Session,
+        (link, context): (Revised<MasterClient>, Context),
+        query: impl Future<Output = Result<Result<Logged<T>, FsError>, RpcError>>,
+    ) -> Result<Result<Logged<T>, FsError>, RpcError> {
+        // The lease comes first: a successor's renewal follows the acknowledgement.
+        let is_leased = !self.lease.left(self.clock.monotonic()).is_zero();
+        let latest = [&self.heard, &self.seen_index].map(|one| one.load(Ordering::Acquire));
+        let reply = query.await?;
+        // A refusal is confirmed, and a reply without a position describes no file.
+        let epoch = reply
+            .as_ref()
+            .map_or(0, |logged| logged.index >> COUNTER_BITS);
+        let is_covered = is_leased
+            && latest.iter().all(|one| one >> COUNTER_BITS <= epoch)
+            && session.confirmed_epoch.load(Ordering::Relaxed) == epoch;
+        if is_covered || epoch == 0 || link.revision < SHARING_REVISION {
+            return Ok(reply);
+        }
+        let confirmed = Box::pin(link.client.confirm(context, session.id)).await?;
+        Ok(confirmed.and_then(|()| {
+            session.confirmed_epoch.store(epoch, Ordering::Relaxed);
+            reply
+        }))
     }
 
     /// Moves an accepted position into the leader's epoch, because masters forget old epochs.

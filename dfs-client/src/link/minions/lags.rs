@@ -65,12 +65,12 @@ impl Minions {
         };
         let began = self.clock.monotonic();
         let answer = async {
-            let client = self
+            let link = self
                 .pool
                 .control_of((minion, identity), &addresses)
                 .await
                 .ok()?;
-            client.whoami(within(PING_MAX * 2)).await.ok()
+            link.client.whoami(within(PING_MAX * 2)).await.ok()
         };
         let answer = tokio::time::timeout(PING_MAX, answer).await;
         let now = self.clock.monotonic();

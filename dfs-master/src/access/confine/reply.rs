@@ -70,6 +70,7 @@ impl Reply<'_> {
             | To::Late(Ok(_))
             | To::ReportBad(_)
             | To::Committed(_)
+            | To::Confirm(_)
             | To::ShortenLeases(_) => {}
         }
     }

@@ -56,6 +56,7 @@ impl Bounds<'_> {
         let (inode, need) = match request {
             Call::OpenSession { .. }
             | Call::Committed { .. }
+            | Call::Confirm { .. }
             | Call::ShortenLeases { .. }
             | Call::Holdings { .. } => {
                 return Ok(None);

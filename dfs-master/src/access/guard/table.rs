@@ -79,7 +79,7 @@ permit! { MasterRequest, MasterResponse,
     [OPEN, CLIENT] => [
         OpenSession, Events, Committed, Change, Lookup, Parent, Getattr, View, Claim, GrantSpace,
         Locate, Unsynced, Readdir, Readlink, Getxattr, Listxattr, Statfs, ReportBad, TestLock,
-        AwaitLock, Batch, ShortenLeases, Acquire, Holdings, Late,
+        AwaitLock, Batch, ShortenLeases, Acquire, Holdings, Late, Confirm,
     ],
 }
 

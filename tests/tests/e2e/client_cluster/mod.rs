@@ -10,6 +10,7 @@ mod late;
 mod locks;
 mod removers;
 mod sessions;
+mod sharing;
 mod stalls;
 mod tap;
 mod tapped;

@@ -88,6 +88,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] Batch { ticket, changes: vec![] }
         [Client] Committed { session, number: 0 }
         [Client] ShortenLeases { session }
+        [Client] Confirm { session }
         [Client] Holdings { session, after: InodeId(0) }
         [Client] Acquire { ticket, request }
         [Client] Late { session, late: late(session) }
@@ -227,6 +228,7 @@ pub(super) fn minion() -> Calls<MinionRequest> {
         [Client, Minion] Append { append }
         [Client, Minion] Sync { capability: none(), block, end: 0 }
         [Client, Minion] Read { capability: none(), block, start: 0, end: 1 }
+        [Client] ReadRanges { capability: none(), block, ranges: vec![(0, 1)] }
         [Minion] GivenUp { capability: none(), block }
         [Master, Admin] Measure { capability: none(), block }
         [Master, Admin] Look { capability: none(), block, look }
