@@ -60,13 +60,18 @@ pub(crate) async fn after_start(
     masters: usize,
     minions: usize,
 ) -> Result<String, Failure> {
-    let admin = Admin::of(master).await?;
+    // A leader that had lost its majority may resign just as the other masters return.
+    let settled = Admin::inquire(master, async |admin| settle(admin, masters, minions).await);
+    Ok(settled.await?.1)
+}
+
+async fn settle(admin: &Admin, masters: usize, minions: usize) -> Result<String, Failure> {
     let (deadline, mut poll) = (Instant::now() + SETTLE_TIMEOUT, interval(POLL_INTERVAL));
     loop {
         poll.tick().await;
         let mut status = admin.status_again().await?;
         let voters = admin.group().await?.map_or(1, |group| group.voters().0);
-        let fleet = check_reach(&admin, &mut status).await;
+        let fleet = check_reach(admin, &mut status).await;
         let (health, sentence) = health(&status, &fleet);
         // A single copy raises a permanent alarm.
         let expected = if status.copies == 1 {
