@@ -2,8 +2,8 @@
 //!
 //! The first valid reply wins, and the other requests are cancelled on the wire. A replica is late
 //! beyond about its p95 latency. A budget limits hedging, so that an overloaded cluster gets little
-//! extra load. An unresponsive minion is bypassed regardless of the budget, because a freeze is not
-//! overload. Each piece's checksum is verified once, on arrival.
+//! extra load, and a congested link none. An unresponsive minion is bypassed regardless of the budget,
+//! because a freeze is not overload. Each piece's checksum is verified once, on arrival.
 
 use crate::{
     cache::Run,
@@ -121,8 +121,9 @@ fn lose(minions: &Minions, range: Range<'_>, waiting: &[Asked]) {
 /// Waits until this request should be hedged.
 async fn lateness(minions: &Minions, asked: Asked) {
     sleep(asked.late_at().saturating_sub(minions.now())).await;
-    let silence = asked.patience.silent;
     while !minions.may_ask_more() {
+        // On a slow link, the reply itself may take longer than the delay at the request.
+        let silence = asked.patience.silent.max(minions.behind());
         let waited = minions.now().saturating_sub(asked.at);
         if waited >= silence && !minions.has_answered(asked.minion, asked.at) {
             return minions.passed_over(asked.minion);

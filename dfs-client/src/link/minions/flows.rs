@@ -88,6 +88,11 @@ impl Minions {
         self.flows.outbound.lock().behind() + self.flows.inbound.lock().behind()
     }
 
+    /// Whether replies queue on this client's own link. An extra read would only delay the others.
+    pub(super) fn is_congested(&self) -> bool {
+        !self.flows.inbound.lock().behind().is_zero()
+    }
+
     /// Bytes that can be sent within `time`, if that is known.
     pub(crate) fn sent_within(&self, time: Duration) -> Option<u64> {
         self.flows.outbound.lock().within(time)

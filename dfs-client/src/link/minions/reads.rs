@@ -92,7 +92,7 @@ impl Minions {
     }
 
     fn may_try(&self) -> bool {
-        let may = self.budget.lock().take_spare();
+        let may = !self.is_congested() && self.budget.lock().take_spare();
         if may {
             Counts::count(&self.counts.trials);
         }
@@ -101,7 +101,7 @@ impl Minions {
 
     /// Takes one extra read from the budget, if it allows one, and counts it.
     pub(crate) fn may_ask_more(&self) -> bool {
-        let may = self.budget.lock().take();
+        let may = !self.is_congested() && self.budget.lock().take();
         if may {
             Counts::count(&self.counts.hedged);
         }
