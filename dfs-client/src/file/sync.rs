@@ -18,7 +18,13 @@ impl File {
             self.defer_synced();
         }
         self.core.master.drain_current().await?;
-        self.core.master.follow_backlog(&[self.inode]).await?;
+        let (inodes, mut is_denied) = ([self.inode], self.core.master.is_denied.subscribe());
+        let denied = async { is_denied.wait_for(|is_denied| *is_denied).await.is_ok() };
+        tokio::select! {
+            biased;
+            followed = self.core.master.follow_backlog(&inodes) => followed?,
+            true = denied => return Err(Error::HandleLost(self.inode)),
+        }
         self.settled().await?;
         let wanted = self.state.lock().buffer.writes();
         let until = Instant::now() + self.core.settings.operation_timeout;

@@ -98,6 +98,8 @@ pub(crate) struct Master {
     grant: Mutex<Option<SessionGrant>>,
     /// Whether the last call reached the master.
     is_linked: AtomicBool,
+    /// Whether the master denies this client a new session, so that the backlog cannot be delivered.
+    pub(crate) is_denied: watch::Sender<bool>,
     /// Acknowledged changes that no lease covers.
     pub(crate) backlog: Backlog,
     /// Acknowledged changes that are or may be lost.
@@ -180,6 +182,7 @@ impl Master {
             losses: watch::Sender::new(0),
             grant: Mutex::new(None),
             is_linked: AtomicBool::new(true),
+            is_denied: watch::Sender::new(false),
             backlog: Backlog::new(journal.clone()),
             lost: Losses::new(journal.clone()),
             journal,
@@ -270,6 +273,7 @@ impl Master {
         tracing::info!(session = %session.id, "opened a session");
         // Leases do not carry over from an earlier session.
         self.lease.forget_all();
+        self.is_denied.send_replace(false);
         self.heard.store(0, Ordering::Release);
         *self.withheld.lock() = None;
         let unsynced = self.lost.begin(session.id, self.clock.monotonic());

@@ -32,6 +32,7 @@ pub(super) async fn next_session(core: &Core, table: &Table, ended: &Session) ->
             // A revoked client gets no session, so its open files must not wait for one.
             collect(core, table, ended, core.master.backlog.round());
             table.all().iter().for_each(|file| drop_file(table, file));
+            core.master.is_denied.send_replace(true);
         }
         logged = Some(error);
         sleep(Duration::from_secs(1)).await;
