@@ -34,6 +34,8 @@ pub struct Minions {
     pub(crate) sessions: Arc<Sessions>,
     /// The registered minions.
     pub roster: Mutex<Roster>,
+    /// Held from the reading of the roster to its broadcast, so that no older roster follows a newer one.
+    broadcasting: Mutex<()>,
     /// The time at which the roster was read from the tables.
     serving_since: Duration,
 }
@@ -56,6 +58,7 @@ impl Minions {
             trust: Arc::clone(trust),
             sessions: Arc::clone(sessions),
             roster: Mutex::new(roster),
+            broadcasting: Mutex::default(),
             serving_since: now,
         };
         minions.broadcast_roster();
@@ -136,6 +139,7 @@ impl Minions {
 
     /// Sends the current roster to all sessions.
     pub fn broadcast_roster(&self) {
+        let _broadcasting = self.broadcasting.lock();
         let entries = self.roster_entries();
         self.sessions
             .table
