@@ -223,8 +223,8 @@ impl Block {
             return Err(BlockError::Short { block, length: has });
         }
         let tail = state.tail.as_mut().ok_or(BlockError::NotHere(block))?;
-        let damaged = BlockError::Damaged { block, offset: 0 };
-        let file = tail.file.clone().ok_or(damaged)?;
+        // The file is created with the first piece.
+        let file = tail.file.clone().ok_or(BlockError::NotHere(block))?;
         let index = tail.index.cut(length).ok_or_else(|| {
             BlockError::Malformed(format!("no piece of block {block} ends at {length}"))
         })?;

@@ -101,6 +101,17 @@ async fn filled(seed: u64) -> (World, BlockId) {
 }
 
 #[test]
+fn a_replica_without_its_first_append_is_absent_and_not_damaged() {
+    runtime().block_on(async {
+        let (world, block) = (World::new(1), BlockId(7));
+        let gap = world.append(block, 700, &[5], false).await;
+        assert_eq!(gap, Err(BlockError::Gap { block, length: 0 }));
+        let sealed = world.store.seal(block, 0).await;
+        assert_eq!(sealed, Err(BlockError::NotHere(block)));
+    });
+}
+
+#[test]
 fn gaps_foreign_sessions_and_appends_after_a_seal_are_rejected() {
     runtime().block_on(async {
         let (world, block) = filled(1).await;
