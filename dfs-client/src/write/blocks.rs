@@ -297,6 +297,7 @@ impl Blocks {
         avoid: &[MinionId],
         until: Instant,
     ) -> Result<(Transfer<'_>, Arc<OpenBlock>, Reserved), Error> {
+        let mut avoid = avoid.to_vec();
         loop {
             let in_flight = timeout_at(until, self.minions.send_soon(bytes)).await;
             let in_flight = in_flight.map_err(|_| self.waited_for_others())?;
@@ -309,8 +310,11 @@ impl Blocks {
             if share.block.lock().is_none() {
                 let block = match self.spare(owner.policy) {
                     Some(spare) => spare,
-                    None => self.allocate(session, owner, avoid, until).await?,
+                    None => self.allocate(session, owner, &avoid, until).await?,
                 };
+                // The roster may not list a minion yet, and every block on it would be closed at once.
+                let replicas = block.place.replicas.iter();
+                avoid.extend(replicas.filter(|m| self.minions.is_doubted(**m)));
                 *share.block.lock() = Some(block);
             }
         }
@@ -396,7 +400,7 @@ impl Blocks {
             let change = Change::Allocate {
                 inode: owner.inode,
                 policy: owner.policy,
-                avoid,
+                avoid: avoid.clone(),
                 near,
             };
             let placed = self.master.change(session, change).await;
@@ -407,7 +411,9 @@ impl Blocks {
                     let Changed::Placed { place, copies } = logged.answer else {
                         return Err(Error::Unfitting("to Allocate".to_owned()));
                     };
-                    let known = (self.minions.doubted(), self.minions.sound());
+                    avoid.retain(|minion| self.minions.is_doubted(*minion));
+                    avoid.extend(self.minions.doubted());
+                    let known = (avoid, self.minions.sound());
                     let wants = (owner.policy, copies);
                     let block = OpenBlock::new(place, session.clone(), wants, known);
                     self.all.lock().insert(block.id(), block.clone());

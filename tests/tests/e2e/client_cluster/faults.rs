@@ -10,6 +10,7 @@ use dfs_proto::{
     id::InodeId,
     payload::Gathered,
     service::{MasterRequest, MasterResponse, MinionResponse},
+    session::Event,
     view::EXTENTS_PER_ANSWER_MAX,
 };
 use dfs_tests::wait::{PATIENCE, eventually};
@@ -84,6 +85,28 @@ async fn concurrent_synced_writes_share_syncs_and_commits() {
     for (i, page) in all.chunks(4096).enumerate() {
         assert!(page.iter().all(|b| usize::from(*b) == i / 50));
     }
+}
+
+#[tokio::test]
+async fn a_write_avoids_a_minion_that_the_roster_does_not_list_yet() {
+    let cluster = Tapped::simulated().await;
+    cluster.master.on_reply(|reply| {
+        match reply {
+            MasterResponse::OpenSession(Ok(grant)) => grant.roster.truncate(2),
+            MasterResponse::Events(Ok(poll)) => {
+                poll.events.retain(|one| !matches!(one, Event::Roster(_)));
+            }
+            _ => {}
+        }
+        true
+    });
+    let dfs = cluster.client().await;
+    let allocations = cluster.master.count(is_change!(Change::Allocate { .. }));
+    let (file, data) = (create(&dfs, "file").await, bytes(1, 100_000));
+    write(&file, 0, &data).await;
+    file.fsync().await.unwrap();
+    assert_eq!(allocations(), 2);
+    assert!(whole(&cluster.client().await, file.inode()).await == data);
 }
 
 /// Concurrent changes share a log index, and their replies arrive in any order.
