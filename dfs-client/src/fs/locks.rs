@@ -123,6 +123,12 @@ impl OpenFile {
         file::is_locked(error)
     }
 
+    /// Whether a blocking request should call [`OpenFile::wait_for_lock`] before its first attempt,
+    /// because recent ones were refused. A conversion never does: its attempt may release a lock.
+    pub fn expects_conflict(&self, wish: &LockWish) -> bool {
+        !self.may_hold(wish.owner) && self.file.locks.count_blocking()
+    }
+
     /// Waits without a deadline until [`OpenFile::lock`] is worth retrying. Fails if the master is
     /// unreachable or the wait would deadlock. Cancel-safe.
     pub async fn wait_for_lock(&self, wish: LockWish) -> Result<(), Error> {

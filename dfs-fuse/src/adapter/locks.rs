@@ -185,7 +185,14 @@ async fn lock_or_wait<'a>(
     caller: &Interruptible,
     attempts: &'a RwLock<()>,
 ) -> Result<Option<(Locked, RwLockReadGuard<'a, ()>)>, Error> {
+    let mut waits = file.expects_conflict(&wish);
     loop {
+        if std::mem::replace(&mut waits, true) {
+            tokio::select! {
+                waited = file.wait_for_lock(wish) => waited?,
+                () = caller.interrupted() => return Ok(None),
+            }
+        }
         let attempt = tokio::select! {
             biased;
             attempt = attempts.read() => attempt,
@@ -199,11 +206,6 @@ async fn lock_or_wait<'a>(
         // As on a local disk, a flock conversion drops the old lock, so two upgrades cannot deadlock.
         if wish.range == FLOCK_RANGE && file.may_hold(wish.owner) {
             file.unlock(wish.owner, FLOCK_RANGE).await?;
-        }
-        drop(attempt);
-        tokio::select! {
-            waited = file.wait_for_lock(wish) => waited?,
-            () = caller.interrupted() => return Ok(None),
         }
     }
 }

@@ -40,6 +40,8 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
                 )
             })
         }
+        // The reply is a hint, and the log decides the lock.
+        Call::AwaitLock { .. } => Proof::AfterReply(|reply| matches!(reply, To::AwaitLock(Ok(_)))),
         // Their commit is the proof.
         _ => Proof::AfterReply(|reply| {
             matches!(

@@ -62,6 +62,9 @@ impl File {
             };
             let locked = self.core.master.change(&session, lock).await;
             self.locks.book.lock().tried(&wish, outcome(&locked));
+            if locked.as_ref().is_err_and(is_locked) {
+                self.locks.note_conflict();
+            }
             match locked {
                 // The granting session has ended. The file may already be in the next session,
                 // which holds no lock.

@@ -15,6 +15,10 @@ use tokio::{sync::Notify, time::Instant};
 /// doubles, because each request costs the other users of a shared file their caches.
 const DELEGATION_EVERY: (u32, u32) = (8, 1024);
 
+/// The blocking requests after a conflict that join the queue without a first attempt. A refused
+/// attempt costs more than a needless wait, and a refusal is certain while others are queued.
+const QUEUED_AFTER_CONFLICT: u32 = 16;
+
 /// The lock owners of a file.
 #[derive(Debug, Default)]
 pub(crate) struct Locks {
@@ -29,6 +33,8 @@ pub(crate) struct Locks {
     pub(super) outlast_loss: AtomicBool,
     /// The exclusive locks that the master has granted.
     granted: AtomicU32,
+    /// The number of further blocking requests that join the queue first.
+    queued: AtomicU32,
     /// The file's write count at the last unlock that waited for the master.
     pub(crate) delivered: AtomicU64,
     /// Held during a handover to the master.
@@ -70,6 +76,19 @@ impl Locks {
         let (first, longest) = DELEGATION_EVERY;
         let count = self.granted.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
         count >= first && (count.is_power_of_two() || count.is_multiple_of(longest))
+    }
+
+    /// Notes that the master has refused a lock.
+    pub(super) fn note_conflict(&self) {
+        self.queued.store(QUEUED_AFTER_CONFLICT, Ordering::Relaxed);
+    }
+
+    /// Counts a blocking request. Returns whether it should join the queue first.
+    pub(crate) fn count_blocking(&self) -> bool {
+        let count_down = |left: u32| left.checked_sub(1);
+        self.queued
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down)
+            .is_ok()
     }
 
     /// Whether a lock was ever requested.

@@ -45,6 +45,27 @@ assert 1 <= (large := cost(lambda i: (os.pwrite(table, bytes(1 << 20), 0), os.fs
     }
 
     #[test]
+    fn a_lock_that_mounts_take_in_turns_is_seldom_refused() {
+        in_a_group(
+            r#"
+import fcntl, subprocess
+os.mkdir("../../second"); subprocess.run(["dfs", "mount", "../../second", "--master", ",".join(open(path).readline().strip() for path in glob.glob(sys.argv[1] + "/master*/address"))], check=True)
+open("lock", "w").close(); open("counter", "w").write("0")
+def count(folder):
+    for _ in range(50):
+        with open(folder + "/lock", "r+") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            with open(folder + "/counter", "r+") as file:
+                value = int(file.read()); file.seek(0); file.write(str(value + 1))
+threads = [threading.Thread(target=count, args=(folder,)) for folder in (".", "../../second/own") * 2]
+calls = re.escape("dfs_master_operation_duration_seconds_count{operation=\"lock\"}")
+[one.start() for one in threads]; [one.join() for one in threads]
+assert open("counter").read() == "200"
+assert 0 < total(calls) < 300, total(calls)"#,
+        );
+    }
+
+    #[test]
     fn direct_synced_writers_of_one_file_share_their_commits() {
         in_a_group(
             r#"
