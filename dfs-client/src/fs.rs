@@ -348,7 +348,7 @@ impl Dfs {
 
     /// Opens a file.
     pub async fn open(&self, inode: InodeId, how: OpenHow) -> Result<Opened, Error> {
-        if !how.truncate && self.table.get(inode).is_none() {
+        if self.table.get(inode).is_none() {
             Box::pin(acquire::before_open(&self.core, &self.table, inode)).await;
         }
         let (held, reopened) = match self.hold(inode).await? {
@@ -511,6 +511,11 @@ impl Dfs {
                 attrs.learn_name(inode, &entry.name, named, source, now);
                 entry.attr = Some(self.learn(attr, source));
                 attrs.learn_place(entry.inode, inode, &entry.name);
+                // A newer reply may have moved the directory.
+                let is_here = || attrs.old_name(inode, &entry.name) == named;
+                if entry.kind == FileKind::Directory && is_here() {
+                    attrs.learn_parent(entry.inode, inode);
+                }
             }
         }
         Ok(listing)

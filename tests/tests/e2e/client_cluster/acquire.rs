@@ -125,6 +125,48 @@ async fn an_old_tree_is_changed_without_a_request_for_each_file_and_then_returne
 }
 
 #[tokio::test]
+async fn files_that_are_rewritten_in_place_need_no_lookup_each() {
+    let tapped = Tapped::simulated().await;
+    let files = old_tree(&tapped.cluster, 100, 4).await;
+    let ours = tapped.writer().await;
+    let lookups = tapped
+        .master
+        .count(|request| matches!(request, MasterRequest::Lookup { .. }));
+    let how = OpenHow {
+        truncate: true,
+        ..OpenHow::default()
+    };
+    for (directory, text, file) in &files {
+        ours.lookup(*directory, &name(text)).await.unwrap();
+        let handle = ours.open(*file, how).await.unwrap().file;
+        super::write(&handle, 0, text.as_bytes()).await;
+        handle.flush().await.unwrap();
+    }
+    assert!(lookups() < 100, "{} lookups for 400 files", lookups());
+    let theirs = tapped.client().await;
+    for (_, text, file) in files {
+        assert_eq!(content(&theirs, file).await, text.as_bytes());
+    }
+}
+
+#[tokio::test]
+async fn a_listing_gives_the_parent_of_each_subdirectory_until_it_moves() {
+    let tapped = Tapped::simulated().await;
+    let directory = old_tree(&tapped.cluster, 1, 1).await[0].0;
+    let (ours, theirs) = (tapped.client().await, tapped.client().await);
+    let top = ours.lookup(InodeId::ROOT, &name("top")).await.unwrap();
+    ours.readdir(top.inode, 0, 10, true).await.unwrap();
+    let asked = tapped
+        .master
+        .count(|request| matches!(request, MasterRequest::Parent { .. }));
+    assert_eq!((ours.parent(directory).await, asked()), (Ok(top.inode), 0));
+    let text = name("0");
+    let moved = theirs.rename(top.inode, &text, InodeId::ROOT, &text, RenameMode::Replace);
+    moved.await.unwrap();
+    assert_eq!(ours.parent(directory).await, Ok(InodeId::ROOT));
+}
+
+#[tokio::test]
 async fn a_reader_of_many_files_prefetches_them_and_a_reader_of_one_does_not() {
     let tapped = Tapped::simulated().await;
     let (files, ours) = (
