@@ -8,6 +8,8 @@ pub(crate) use crate::metrics::Request;
 
 use crate::{
     errno,
+    handles::Handles,
+    listing::OpenDirectory,
     metrics::{Metrics, Verb},
 };
 use dfs_client::Error;
@@ -16,6 +18,7 @@ use dfs_host::{
     board::{Board, Row},
     monitor::Operation,
 };
+use dfs_proto::{error::FsError, id::InodeId};
 use fuser::Errno;
 use futures::FutureExt;
 use std::{
@@ -73,6 +76,8 @@ pub(crate) struct Answers {
     pub(crate) board: Arc<Board<Request>>,
     /// The counters of finished requests.
     pub(crate) metrics: Arc<Metrics>,
+    /// The open directories.
+    pub(crate) directories: Arc<Handles<OpenDirectory>>,
 }
 
 impl Answers {
@@ -84,6 +89,7 @@ impl Answers {
             tasks: Arc::default(),
             board,
             metrics: Arc::default(),
+            directories: Arc::new(Handles::new()),
         }
     }
 
@@ -135,11 +141,15 @@ impl Answers {
             }
         }
         let (row, tasks) = (self.unanswered(request), self.tasks.clone());
+        let directories = self.directories.clone();
         tasks.fetch_add(1, Ordering::Relaxed);
         self.runtime.spawn(Program::carry(async move { let outcome = tokio::time::timeout(deadline, &mut work).await;
             metrics.record(request, since.elapsed());
             match outcome {
                 Ok(Ok(value)) => done(reply, value),
+                Ok(Err(error)) if is_in_removed(&directories, request, &error) => {
+                    refuse(&metrics, request, reply, &FsError::NotFound.into());
+                }
                 Ok(Err(error)) => refuse(&metrics, request, reply, &error),
                 Err(_) => {
                     let (verb, inode) = (request.verb.name(), request.inode);
@@ -153,6 +163,20 @@ impl Answers {
             }
             tasks.fetch_sub(1, Ordering::Release); }));
     }
+}
+
+/// Whether a request met an open directory that another mount has removed. It is then empty, as on a
+/// local disk. Any other directory gets ESTALE, on which the kernel resolves the path again.
+fn is_in_removed(directories: &Handles<OpenDirectory>, request: Request, error: &Error) -> bool {
+    let mut is_open = false;
+    // A create reports a lost race in the same way. A removed root must not look empty.
+    if let Error::Refused(FsError::Stale(inode)) = *error
+        && request.verb != Verb::Create
+        && inode != InodeId::ROOT
+    {
+        directories.each(|directory| is_open |= directory.inode == inode);
+    }
+    is_open
 }
 
 /// Whether leases often let the client finish this request without waiting.

@@ -299,6 +299,20 @@ fn an_open_inode_survives_removal_by_any_mount() {
     cluster.end();
 }
 
+/// Models `rm -rf` of one tree on two mounts, which accepts only ENOENT.
+#[test]
+fn an_open_directory_that_another_mount_has_removed_is_empty() {
+    let cluster = Cluster::with_mounts(2);
+    let [here, there] = [0, 1].map(|n: usize| cluster.mounts[n].path().join("folder"));
+    shell::ok(&format!(
+        r#"mkdir {there:?}; touch {there:?}/{{seen,unseen}}; ls {here:?}/seen
+        exec 3< {here:?}; rm -r {there:?}
+        rm -f /proc/self/fd/3/{{seen,unseen}}
+        python3 -c 'import os; assert os.listdir(3) == []'"#
+    ));
+    cluster.end();
+}
+
 /// Editors save by rename. A listing in progress must not miss the replaced file.
 #[test]
 fn a_file_that_is_replaced_is_in_every_listing() {
