@@ -357,7 +357,9 @@ impl CacheHolder for Invalidator {
                 .for_each(|inode| shared.notify_attributes(inode));
             let listed = names.iter().map(|(parent, _)| *parent).collect();
             shared.invalidate_listings(listed, NAMES_WAIT).await;
-            shared.forget_all(names, NAMES_WAIT).await;
+            let queue = |(parent, names)| (parent, shared.name_soon(parent, names));
+            let queued = names.into_iter().map(queue).collect();
+            shared.await_names(queued, NAMES_WAIT).await;
         })
     }
 
@@ -402,11 +404,8 @@ impl Shared {
 
     /// Invalidates the recalled state and waits, except for entries in locally held directories.
     async fn forget(self: &Arc<Self>, recalls: &[Recall], places: &[(InodeId, Name)]) {
-        let mut waits = Vec::new();
-        let mut names = |parent, names| {
-            let done = self.name_soon(parent, names);
-            waits.extend((!self.is_held(parent)).then_some(done));
-        };
+        let mut queued = Vec::new();
+        let mut names = |parent, names| queued.push((parent, self.name_soon(parent, names)));
         for recall in recalls {
             self.notify_attributes(recall.inode);
             if recall.whole || !recall.names.is_empty() {
@@ -420,13 +419,11 @@ impl Shared {
         // Force a lookup, because the kernel checks a setattr against its cached owner.
         (places.iter()).for_each(|(parent, name)| names(*parent, vec![name.clone()]));
         // A slower invalidation is blocked by a newer operation, and completes after it.
-        let _ = timeout(NAME_WAIT, join_all(waits)).await;
+        self.await_names(queued, NAME_WAIT).await;
     }
 
-    /// Invalidates entries and waits, except in directories that are or become locally held.
-    async fn forget_all(&self, names: Vec<(InodeId, Vec<Name>)>, within: Duration) {
-        let queue = |(parent, names)| (parent, self.name_soon(parent, names));
-        let queued: Vec<_> = names.into_iter().map(queue).collect();
+    /// Waits for queued entry invalidations, except in directories that are or become locally held.
+    async fn await_names(&self, queued: Vec<(InodeId, oneshot::Receiver<()>)>, within: Duration) {
         let until = Instant::now() + within;
         for (parent, mut done) in queued {
             while !self.is_held(parent) && Instant::now() < until {
@@ -597,3 +594,7 @@ impl Shared {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "invalidate_tests.rs"]
+mod tests;
