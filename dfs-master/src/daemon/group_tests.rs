@@ -140,6 +140,26 @@ async fn group(name: &str) -> ([Master; 3], Arc<Leader>) {
     (masters, leader)
 }
 
+/// A master that takes itself for the only voter discards its log when it meets the others.
+#[tokio::test]
+async fn a_restarted_founder_knows_its_group_between_two_instances() {
+    let (mut masters, _) = group("founder").await;
+    masters.sort_by(|one, other| one.address.cmp(&other.address));
+    let founder = masters[0].services().member.host.group.clone();
+    until("its sync", || {
+        (founder.own_synced() >= founder.membership().index).then_some(())
+    })
+    .await;
+    for master in &mut masters {
+        master.cut_power().await;
+    }
+    masters[0].start(&[]).await;
+    let group = &masters[0].services().member.host.group;
+    group.stop().await.unwrap();
+    assert_eq!(group.membership().voters.len(), 1, "the checkpoint is old");
+    assert_eq!(group.latest_membership().voters.len(), 3);
+}
+
 #[tokio::test]
 async fn g1_a_leader_that_lost_its_unsynced_entries_does_not_resume_its_term() {
     let (mut masters, first) = group("g1").await;

@@ -99,6 +99,8 @@ pub struct Group {
     pub(super) disk: Arc<dyn Disk>,
     /// `None` during a reopening, and after the stop.
     pub(super) instance: watch::Sender<Option<Instance>>,
+    /// The last membership in the log of the previous instance.
+    logged: Mutex<Membership>,
     pub(super) arriving: tokio::sync::Mutex<Option<Arriving>>,
     /// Held while the instance changes. Holds the election timeout of the next one.
     reopening: tokio::sync::Mutex<Duration>,
@@ -168,6 +170,7 @@ impl Group {
             shared: Arc::new(shared),
             disk: opening.disk,
             instance: watch::Sender::new(None),
+            logged: Mutex::default(),
             arriving: tokio::sync::Mutex::default(),
             reopening: tokio::sync::Mutex::new(ELECTION_TIMEOUT_MIN),
             is_shared: opening.is_shared.into(),
@@ -232,6 +235,8 @@ impl Group {
 
     /// Shuts down the instance, and waits for its applier. Returns whether there was one.
     async fn end(&self) -> Result<bool, GroupError> {
+        let latest = self.latest_membership();
+        *self.logged.lock() = latest;
         let Some(instance) = self.instance.send_replace(None) else {
             return Ok(false);
         };
@@ -333,7 +338,12 @@ impl Group {
     pub fn latest_membership(&self) -> Membership {
         let latest =
             |raft: Raft| membership_of(&raft.server_metrics().borrow_watched().membership_config);
-        self.raft().map_or_else(|_| self.membership(), latest)
+        // The applied one may be far older after a restart, and newer after an image.
+        let between_instances = |_| {
+            let logged = self.logged.lock().clone();
+            std::cmp::max_by_key(logged, self.membership(), |one| one.index)
+        };
+        self.raft().map_or_else(between_instances, latest)
     }
 
     /// Whether the group has several members.
