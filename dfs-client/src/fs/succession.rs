@@ -255,6 +255,8 @@ pub struct Resumed {
     pub lost: Vec<InodeId>,
     /// Whether the predecessor had finished a handover.
     pub was_handed_over: bool,
+    /// Whether the predecessor's session had ended, so that the client continues in a new one.
+    pub has_new_session: bool,
     /// Drop this once the cache holder takes invalidations. Other clients wait until then.
     pub detached: DropGuard,
 }
@@ -332,7 +334,7 @@ impl Successor {
             }
         };
 
-        let lost = inheritance.pass_losses(core);
+        let (lost, has_new_session) = (inheritance.pass_losses(core), session.ended.is_cancelled());
         let handles = self.reopen(&session, &inheritance, &held);
         self.close_unused(&session, &held);
         let (attached, until) = (
@@ -359,6 +361,7 @@ impl Successor {
             locks,
             lost,
             was_handed_over: record.is_handed_over,
+            has_new_session,
             detached,
         })
     }

@@ -410,7 +410,12 @@ impl World {
             self.book()
                 .note(&format!("client-{number} succession"), resumed.is_ok());
             match resumed {
-                Ok(resumed) => return Some(resumed),
+                Ok(resumed) => {
+                    if resumed.has_new_session {
+                        self.shared().lose_session(number);
+                    }
+                    return Some(resumed);
+                }
                 Err(HandoverError::Cluster(Error::TimedOut { .. })) => {
                     tokio::time::sleep(RESTART).await
                 }

@@ -64,6 +64,11 @@ impl Model {
         self.writes.crash(client, now, loses_power);
     }
 
+    /// Records that a client's next process could not continue its session.
+    pub(crate) fn lose_session(&mut self, client: usize) {
+        self.writes.lose_session(client);
+    }
+
     /// Records that another program has kept a minion's disk full `since` a time. Flushes of open files may
     /// have been refused, which only their close and fsync report.
     pub(crate) fn excuse_full_disk(&mut self, since: Duration) {

@@ -185,7 +185,7 @@ fn check_copy(model: &Model, file: &Parsed<'_>, files: &[Parsed<'_>]) -> Result<
         .iter()
         .find(|other| other.found.path != found.path && other.holds(last))
     {
-        // A power loss can leave a saved copy of an open file's bytes that were committed just before.
+        // A crash that ends the session can leave a saved copy of an open file's bytes that were committed just before.
         Some(other)
             if !last.call.is_doubtful && last.owed_since.is_some() && !last.may_stay_saved =>
         {

@@ -39,7 +39,9 @@ pub(super) struct Write {
     is_unsaved: bool,
     /// When it was first synced or seen.
     arrived: Option<Duration>,
-    /// Whether its machine lost power so soon afterwards that a saved copy may remain.
+    /// Whether its process may have ended between its arrival and the removal of its saved copy.
+    has_saved_copy: bool,
+    /// Whether the next process may adopt that copy, because it does not continue the session.
     pub(super) may_stay_saved: bool,
 }
 
@@ -150,11 +152,19 @@ impl Writes {
             .filter(|one| one.call.client == client)
         {
             write.is_unsaved |= write.closed.is_none_or(|at| now < at + SAVED_AFTER);
-            write.may_stay_saved |=
-                loses_power && write.arrived.is_some_and(|at| now < at + DELETED_AFTER);
+            let is_recent = write.arrived.is_some_and(|at| now < at + DELETED_AFTER);
+            write.has_saved_copy = is_recent || write.arrived.is_none() && write.is_unsaved;
+            write.may_stay_saved |= loses_power && is_recent;
             if loses_power && write.is_unsaved && !write.is_synced && !write.is_seen {
                 write.owed_since = None;
             }
+        }
+    }
+
+    /// Records that the session of a client's killed process has ended.
+    pub(super) fn lose_session(&mut self, client: usize) {
+        for write in self.all.values_mut() {
+            write.may_stay_saved |= write.call.client == client && write.has_saved_copy;
         }
     }
 
