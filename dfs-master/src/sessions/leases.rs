@@ -40,8 +40,11 @@ const HEAT_RECALLS: u8 = 4;
 const HEAT_GAP: Duration = Duration::from_millis(25);
 /// Every so many recalls end a directory's leases entirely, so that idle holders drop out.
 const WHOLE_EVERY: u8 = 64;
-/// How long a directory stays hot.
+/// How long a directory stays hot after its last recall, and after its last change. Mounts that
+/// start a job together change a directory in a burst, and then only pass through it.
 const HEAT_TIME: Duration = Duration::from_secs(2);
+const HEAT_PAUSE: Duration = Duration::from_millis(250);
+
 /// How long the counts of a directory's recalls outlast the last one.
 const COUNTED_FOR: Duration = Duration::from_secs(60);
 /// The owner of changes whose reply goes to no session.
@@ -164,7 +167,7 @@ impl Held {
         self.recalls = self.recalls.wrapping_add(1);
         self.recalled = now;
         if self.quick_recalls >= HEAT_RECALLS {
-            self.hot_until = now + HEAT_TIME;
+            self.hot_until = now + HEAT_PAUSE;
         }
         self.recalls.is_multiple_of(WHOLE_EVERY)
     }
@@ -361,7 +364,11 @@ impl Leases {
             held.changers.push(session);
             writers.extend(held.foreign_writer(session));
             let is_due = directory && !others.is_empty() && held.heat(now);
-            let whole = directory && (is_due || now < held.hot_until);
+            let is_hot = now < held.hot_until;
+            if is_hot {
+                held.hot_until = (now + HEAT_PAUSE).min(held.recalled + HEAT_TIME);
+            }
+            let whole = directory && (is_due || is_hot);
             let recall = Recall {
                 inode,
                 names,

@@ -102,8 +102,8 @@ fn a_contended_directory_is_not_leased_for_a_while() {
         leases.end(&begun, true, now);
     }
     assert_eq!(whole, 1);
-    assert!(!lent(&mut leases, B, [DIR], at(2)));
-    assert!(lent(&mut leases, B, [DIR], at(3)));
+    assert!(!lent(&mut leases, B, [DIR], at(1)));
+    assert!(lent(&mut leases, B, [DIR], at(2)));
 }
 
 #[test]
@@ -184,6 +184,23 @@ fn only_an_active_reader_keeps_acquisitions_off_a_hot_directory() {
         ));
         leases.cool(A, DIR, at(4));
         assert_eq!(leases.is_calm(A, DIR, at(5)), !is_active);
+    }
+}
+
+#[test]
+fn a_hot_directory_is_leased_again_after_a_pause_or_its_longest_time() {
+    let gap = HEAT_PAUSE / 2;
+    for (changes, hot_for) in [(0, HEAT_PAUSE), (4, HEAT_PAUSE * 3), (15, HEAT_TIME)] {
+        let mut leases = Leases::of(0);
+        assert!(lent(&mut leases, B, [DIR], at(0)));
+        let burst = (0..HEAT_RECALLS).map(|_| at(5));
+        for now in burst.chain((1..=changes).map(|turn| at(5) + gap * turn)) {
+            let begun = leases.begin(A, entry("x"), now);
+            leases.end(&begun, true, now);
+        }
+        let end = at(5) + hot_for;
+        assert!(!lent(&mut leases, B, [DIR], end - gap / 2), "{changes}");
+        assert!(lent(&mut leases, B, [DIR], end), "{changes}");
     }
 }
 
