@@ -19,8 +19,9 @@ use dfs_proto::{
     wire::{Address, Client, GROUP_REVISION, Keyring, Revised, within},
 };
 use dfs_proto::{
-    service::{Fleet, MachineStatus},
-    wire::MACHINES_REVISION,
+    id::MinionId,
+    service::{Condition, Fleet, LastCopies, MachineStatus},
+    wire::{MACHINES_REVISION, UPKEEP_REVISION},
 };
 use futures::future::OptionFuture;
 use nix::{
@@ -199,18 +200,85 @@ impl Admin {
     /// The machines.
     pub(crate) async fn fleet(&self) -> Result<Fleet, Failure> {
         self.require_machines()?;
-        // A relay of an earlier build closes the link, so this call gets its own.
-        let own = OptionFuture::from(
-            self.relayed
-                .as_ref()
-                .and(self.masters.mount.as_deref())
-                .map(relay),
-        )
-        .await
-        .flatten();
-        let client = own.as_ref().map_or(&self.client, |own| &own.client);
+        let client = self.own_link().await;
         self.call("the machines", client.fleet(within(PAGE_TIMEOUT)))
             .await
+    }
+
+    /// A relay of an earlier build closes the link on a later call, so such a call gets its own.
+    async fn own_link(&self) -> AdminClient {
+        let point = self.relayed.as_ref().and(self.masters.mount.as_deref());
+        let own = OptionFuture::from(point.map(relay)).await.flatten();
+        own.map_or_else(|| self.client.clone(), |own| own.client)
+    }
+
+    /// Whether the leader has the calls of revision 8.
+    pub(crate) fn has_upkeep(&self) -> bool {
+        self.revision >= UPKEEP_REVISION
+    }
+
+    /// Rejects the calls of revision 8 for an earlier master, which would close the link.
+    pub(crate) fn require_upkeep(&self) -> Result<(), Failure> {
+        let earlier = || "the leading master runs an earlier build; upgrade it first".to_owned();
+        let why = || Failure::Declined(self.relayed.clone().unwrap_or_else(earlier));
+        self.has_upkeep().then_some(()).ok_or_else(why)
+    }
+
+    /// The cluster's health. With an earlier master or relay, it has no labels, mounts and drains.
+    pub(crate) async fn condition(&self, is_first: bool) -> Result<Condition, Failure> {
+        let left = match is_first {
+            true => self.first.duration_since(Instant::now()),
+            false => PAGE_TIMEOUT,
+        };
+        if self.has_upkeep() || self.relayed.is_some() {
+            let client = self.own_link().await;
+            match self
+                .call("status", client.condition(within(left), true))
+                .await
+            {
+                Err(Failure::Untrusted(_) | Failure::Refused { .. }) if self.relayed.is_some() => {}
+                answer => return answer,
+            }
+        }
+        Ok(Condition {
+            status: ask!(self, "status", status(), left).await?,
+            fleet: self.fleet().await.unwrap_or_default(),
+            mounts: Vec::new(),
+            drains: Vec::new(),
+        })
+    }
+
+    /// The data that only these minions have, if there is any and the master can tell.
+    pub(crate) async fn last_copies(
+        &self,
+        minions: &[MinionId],
+        leave: bool,
+    ) -> Result<Option<LastCopies>, Failure> {
+        if minions.is_empty() || !self.has_upkeep() {
+            return Ok(None);
+        }
+        let last = ask!(
+            self,
+            "the last copies",
+            last_copies(minions.to_vec(), leave),
+            SCAN_TIMEOUT
+        );
+        Ok(Some(last.await?).filter(|last| last.blocks > 0))
+    }
+
+    /// Names the files that --lose-blocks is about to give up.
+    pub(crate) async fn announce_loss(
+        &self,
+        minions: &[MinionId],
+        leave: bool,
+    ) -> Result<(), Failure> {
+        if let Some(last) = self.last_copies(minions, leave).await? {
+            eprintln!(
+                "dfs: giving up {}",
+                dfs_host::report::last_copies_lines(&last)
+            );
+        }
+        Ok(())
     }
 
     /// The reasons against stopping a machine now.

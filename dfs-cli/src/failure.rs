@@ -225,7 +225,7 @@ pub(crate) enum Failure {
     /// The output pipe was closed. The exit code is 0.
     #[error("the output was closed")]
     OutputClosed,
-    /// `check` found faults or is incomplete.
+    /// `check` found faults or is incomplete, or the program of `machine run` has failed.
     #[error("{said}")]
     Found {
         /// The summary.

@@ -108,6 +108,7 @@ fn is_repeatable(command: &Command) -> bool {
             | Command::Policy(Policy::Set(_) | Policy::Show(_) | Policy::List(_))
             | Command::Minion(Minion::List(_) | Minion::Undrain(_))
             | Command::Machine(Machines::List(_))
+            | Command::Disk(args::Disk::List(_))
     )
 }
 
@@ -153,6 +154,9 @@ async fn dispatch(line: &Line, is_repeat: bool, out: &mut dyn Write) -> Result<(
         Command::Completions(args) => complete::completions(args, out),
         Command::Candidates(args) => complete::candidates(args, out).await,
         Command::Manual(args) => manual::run(args),
+        Command::Mounts(args) if args.all || args.clear.is_some() => {
+            machine::mounts(args, out).await
+        }
         Command::Mounts(args) => mounts::run(args, out).await,
     }
 }

@@ -135,7 +135,23 @@ fn is_local(path: &Path) -> bool {
     path.is_relative() || first.parent().is_some() && first.symlink_metadata().is_ok()
 }
 
-/// A path from the root of the masters' file system.
+/// Refuses an absolute path whose disk is not mounted: one of /etc/fstab, or the `expected` one.
+pub(crate) fn refuse_bare(path: &Path, expected: Option<&Path>) -> Result<(), Failure> {
+    let all = mounts::all().unwrap_or_default();
+    let missing = expected.filter(|point| all.iter().all(|mount| mount.point != *point));
+    match missing
+        .map(Path::to_owned)
+        .or_else(|| dfs_host::boot::bare_above(path))
+    {
+        Some(point) => Err(Failure::Declined(format!(
+            "nothing is mounted on {}, so {} would be on another disk; mount it first",
+            crate::text::shell_word(point),
+            crate::text::shell_word(path)
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Refuses a folder inside a dfs mount for data that the file system itself depends on.
 pub(crate) fn refuse_mounted(folder: &Path) -> Result<(), Failure> {
     let all = mounts::all().unwrap_or_default();
@@ -147,6 +163,7 @@ pub(crate) fn refuse_mounted(folder: &Path) -> Result<(), Failure> {
     }
 }
 
+/// A path from the root of the masters' file system.
 fn rooted(masters: Masters, path: &Path) -> Result<Place, Failure> {
     if !path.is_absolute() {
         return Err(Failure::NotAbsolute(path.to_owned()));

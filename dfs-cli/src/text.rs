@@ -1,14 +1,12 @@
-//! Formats tables and names for a terminal.
+//! Formats tables for a terminal.
 
 use crate::failure::{Failure, machine};
 use std::{
-    ffi::OsStr,
     fmt::{Display, Write},
     io,
-    os::unix::ffi::OsStrExt,
 };
 
-pub(crate) use dfs_host::report::{count, moment, span, thousands};
+pub(crate) use dfs_host::report::{count, moment, printable, shell_word, span, thousands};
 
 /// Prints text or indented JSON, and ends the line.
 pub(crate) fn print(out: &mut dyn io::Write, shown: impl Display) -> Result<(), Failure> {
@@ -67,28 +65,18 @@ impl Table {
     }
 }
 
+/// Renders rows of any texts below headings, without a last line break.
+pub(crate) fn table<const N: usize>(
+    headings: [&'static str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> String {
+    let mut table = Table::new(&headings);
+    rows.for_each(|cells| table.line(cells.map(|cell| printable(cell.as_bytes())).into()));
+    table.render().trim_end().to_owned()
+}
+
 fn width(text: &str) -> usize {
     text.chars().count()
-}
-
-/// Escapes a name where needed to print it on one line.
-pub(crate) fn printable(bytes: &[u8]) -> String {
-    match std::str::from_utf8(bytes) {
-        Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
-        _ => bytes.escape_ascii().to_string(),
-    }
-}
-
-/// Quotes a word where needed, so that a shell reads it back and a terminal only displays it.
-pub(crate) fn shell_word(word: impl AsRef<OsStr>) -> String {
-    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-:+@%,".contains(letter);
-    match word.as_ref().to_str() {
-        Some(text) if !text.is_empty() && text.chars().all(is_plain) => text.to_owned(),
-        Some(text) if !text.contains(char::is_control) => {
-            format!("'{}'", text.replace('\'', r"'\''"))
-        }
-        _ => format!("$'{}'", word.as_ref().as_bytes().escape_ascii()),
-    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! blocks or the namespace belongs elsewhere.
 
 pub mod board;
+pub mod boot;
 pub mod buffers;
 pub mod clock;
 pub mod disk;

@@ -55,3 +55,10 @@ async fn next(signal: &mut Option<Signal>) {
         None => std::future::pending().await,
     }
 }
+
+/// Kills the process group that a child leads.
+pub fn kill_group(child: u32) -> std::io::Result<()> {
+    use nix::sys::signal::{Signal, killpg};
+    let group = nix::unistd::Pid::from_raw(child.cast_signed());
+    Ok(killpg(group, Signal::SIGKILL)?)
+}

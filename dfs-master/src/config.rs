@@ -10,7 +10,10 @@ use dfs_host::{
     },
 };
 use dfs_proto::timing::Timing;
-use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap, ops::RangeInclusive, os::unix::fs::MetadataExt, path::PathBuf,
+    time::Duration,
+};
 
 /// Allowed sizes of a log segment.
 const SEGMENT_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 30;
@@ -122,6 +125,10 @@ pub struct Settings {
     #[arg(long, value_name = "ADDRESS")]
     pub metrics: Option<MetricsAddress>,
 
+    /// Program to run when an alarm begins or ends, with the alarm as JSON on its input
+    #[arg(long, value_name = "PROGRAM", value_parser = parse_path)]
+    pub on_alarm: Option<PathBuf>,
+
     /// Logging settings.
     #[command(flatten)]
     pub logs: LogSettings,
@@ -182,6 +189,15 @@ impl Settings {
             let problem = "copies-min cannot exceed copies; lower copies-min or raise copies";
             findings.push(Finding::warning(&["copies", "copies-min"], problem));
         }
+        let is_program = |known: std::fs::Metadata| known.is_file() && known.mode() & 0o111 != 0;
+        if let Some(program) = self
+            .on_alarm
+            .as_ref()
+            .filter(|at| !at.metadata().is_ok_and(is_program))
+        {
+            let problem = format!("{program:?} is no executable file; name one, without arguments");
+            findings.push(Finding::warning(&["on-alarm"], problem));
+        }
         if self.reserve > 0 {
             findings.extend(Finding::small("reserve", self.reserve, 4 << 10));
         }
@@ -223,6 +239,10 @@ impl Settings {
                 ("spare-unknown-for", time(of.spare_unknown_for)),
                 ("snapshot-every", time(of.snapshot_every)),
                 ("session-term", time(of.session_term)),
+                (
+                    "on-alarm",
+                    of.on_alarm.iter().map(|at| at.to_string_lossy()).collect(),
+                ),
                 ("sync", format!("{:?}", of.sync).to_lowercase()),
             ]
         };

@@ -182,6 +182,11 @@ async fn serve(
             .clone()
             .run_until_cancelled_owned(Arc::clone(&member).run()),
     );
+    accepting.spawn(
+        shutdown
+            .clone()
+            .run_until_cancelled_owned(watch::for_leader(Arc::clone(&member))),
+    );
     let leading = tokio::spawn(lead::run(Arc::clone(&services), first, shutdown.clone()));
     let running = Running {
         addresses,

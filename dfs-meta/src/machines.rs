@@ -1,13 +1,18 @@
 //! The log commands of routine administration, and the event log.
 
 use crate::tables::{
-    rows::{Absence, EventRow, Fact, FactsRow, MachinesRow, StoredToken},
+    rows::{Absence, EventRow, Fact, FactsRow, MachinesRow, MountRecord, StoredToken, UpkeepRow},
     txn::{Rows, Txn},
 };
-use dfs_proto::{error::FsError, id::MinionId, service::ClusterEvent, time::Timestamp};
+use dfs_proto::{
+    error::FsError,
+    id::MinionId,
+    service::{Alarm, ClusterEvent},
+    time::Timestamp,
+};
 use dfs_trust::{IdentityId, KeyHash};
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 /// The number of events retained.
 pub const EVENTS_MAX: u64 = 10_000;
@@ -15,7 +20,7 @@ pub const EVENTS_MAX: u64 = 10_000;
 /// New, changed and ended facts, by kind and subject.
 pub type News = Vec<((String, String), Option<Fact>)>;
 
-/// A change of [`MachinesRow`] or [`FactsRow`]. Add new variants at the end.
+/// A change of [`MachinesRow`], [`FactsRow`] or [`UpkeepRow`]. Add new variants at the end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MachinesChange {
     /// Sets or ends a machine's absence.
@@ -34,6 +39,10 @@ pub enum MachinesChange {
     Facts(News),
     /// Lets a client manage its subtree.
     Managing(IdentityId),
+    /// Sets or removes the record of a mount. This and the next variant need format level 6.
+    Mount((String, String), Option<MountRecord>),
+    /// Replaces the notified alarms.
+    Notified(BTreeMap<(String, String), Alarm>),
 }
 
 /// Applies a change.
@@ -56,7 +65,19 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &MachinesChange) -> Resu
         MachinesChange::Backup(every) => row.backup = every.map(|every| (now, every)),
         MachinesChange::Managing(client) => _ = row.managing.insert(client),
         MachinesChange::Facts(news) => record(txn, now, news)?,
+        MachinesChange::Mount(key, Some(record)) => {
+            update(txn, |row| _ = row.mounts.insert(key, record))?
+        }
+        MachinesChange::Mount(key, None) => update(txn, |row| _ = row.mounts.remove(&key))?,
+        MachinesChange::Notified(alarms) => update(txn, |row| row.notified = alarms)?,
     }
+    txn.put((), &row);
+    Ok(())
+}
+
+fn update(txn: &mut Txn<'_>, change: impl FnOnce(&mut UpkeepRow)) -> Result<(), FsError> {
+    let mut row: UpkeepRow = txn.row(())?.unwrap_or_default();
+    change(&mut row);
     txn.put((), &row);
     Ok(())
 }

@@ -389,6 +389,11 @@ impl Reader {
         Ok(space::is_used(&self.tables.view(), block)?)
     }
 
+    /// Whether a present file references a block.
+    pub fn is_present(&self, block: BlockId) -> Result<bool, FsError> {
+        Ok(space::is_present(&self.tables.view(), block)?)
+    }
+
     /// A block's punched ranges; `None` if it has none, or if they overlap live bytes.
     pub fn holes(&self, block: BlockId) -> Result<Option<Holes>, FsError> {
         let view = self.tables.view();

@@ -14,6 +14,7 @@ use crate::{
     flights::Flights,
     guard::{Gate, Guarded, secured},
     heartbeat::{HeartbeatLoop, Introduction},
+    hotplug::{Hotplug, is_accepted},
     masters,
     orders::Orders,
     pace::Pace,
@@ -40,7 +41,12 @@ use dfs_proto::{
 };
 use dfs_trust::Role;
 use parking_lot::RwLock;
-use std::{io, path::Path, sync::Arc};
+use std::{
+    io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 use tarpc::server::Channel;
 use tokio::{
     sync::{Semaphore, watch},
@@ -67,7 +73,7 @@ pub async fn start(
     clock: Arc<dyn Clock>,
     shutdown: CancellationToken,
 ) -> Result<Running, DaemonError> {
-    let (disks, locks, home) = disks::lock(&settings.data)?;
+    let (disks, locks, home) = disks::lock(&settings)?;
     let mut seed = [0; 8];
     read_random(&mut seed).map_err(|why| machine("cannot draw a random number".into(), why))?;
     let socket = socket_path(&settings, home);
@@ -116,11 +122,20 @@ pub async fn start_on_disks(
     start_on(settings, disks, None, Vec::new(), clock, seed, shutdown).await
 }
 
+async fn bind(settings: &Settings, socket: Option<Address>) -> Result<Vec<Listener>, DaemonError> {
+    let mut listeners = vec![Listener::bind(&settings.listen.parse()?).await?];
+    let in_memory = matches!(listeners[0].address(), Address::Memory(_));
+    if let Some(socket) = socket.filter(|socket| !in_memory && *socket != listeners[0].address()) {
+        listeners.push(Listener::bind(&socket).await?);
+    }
+    Ok(listeners)
+}
+
 async fn start_on(
     settings: Settings,
     disks: Vec<DataDisk>,
     socket: Option<Address>,
-    locks: Vec<FolderLock>,
+    locks: Vec<Option<FolderLock>>,
     clock: Arc<dyn Clock>,
     seed: u64,
     shutdown: CancellationToken,
@@ -138,11 +153,10 @@ async fn start_on(
         keyring.require_identity();
     }
     let store = Arc::new(store);
-    let mut listeners = vec![Listener::bind(&settings.listen.parse()?).await?];
-    let in_memory = matches!(listeners[0].address(), Address::Memory(_));
-    if let Some(socket) = socket.filter(|socket| !in_memory && *socket != listeners[0].address()) {
-        listeners.push(Listener::bind(&socket).await?);
+    for (drive, lock) in store.drives().iter().zip(locks) {
+        drive.hold(lock);
     }
+    let listeners = bind(&settings, socket).await?;
     let bound: Vec<Address> = listeners.iter().map(Listener::address).collect();
     let addresses: Vec<String> = bound.iter().map(Address::to_string).collect();
     let gate = Gate::new(Arc::clone(&clock));
@@ -175,6 +189,7 @@ async fn start_on(
     let ended = tokio::spawn(async move {
         let ended = tokio::select! {
             () = scrubber.run() => Ok(()),
+            () = Arc::clone(&heartbeats.orders).drain_disks() => Ok(()),
             () = follower.run() => Ok(()),
             () = renewer.run() => Ok(()),
             () = remembering => Ok(()),
@@ -183,7 +198,9 @@ async fn start_on(
         };
         stop.cancel();
         while serving.join_next().await.is_some() {}
-        drop((parts, locks));
+        for drive in parts.store.drives() {
+            drive.hold(None);
+        }
         ended
     });
     Ok(Running {
@@ -201,6 +218,7 @@ struct Parts {
     gate: Arc<Gate>,
     own_identity: SharedIdentity,
     catalog: Arc<Catalog>,
+    hotplug: Arc<Hotplug>,
     pace: Arc<Pace>,
     flights: Flights,
     whereabouts: Arc<masters::Whereabouts>,
@@ -239,7 +257,14 @@ impl Parts {
         });
         let kib = usize::try_from(settings.flight / 1024).unwrap_or(usize::MAX);
         let flights = Flights::of(kib.clamp(16 << 10, Semaphore::MAX_PERMITS));
+        let threads = usize::from(settings.disk_threads);
         Parts {
+            hotplug: Arc::new(Hotplug::new(
+                Arc::clone(&store),
+                threads,
+                settings.reserve,
+                seed,
+            )),
             store,
             appender,
             fenced,
@@ -302,13 +327,14 @@ impl Parts {
                         .store
                         .drives()
                         .iter()
-                        .all(|drive| !drive.is_marked() && disks::is_accepted(&*drive.disk)),
+                        .all(|drive| !drive.is_marked() && is_accepted(&*drive.disk)),
                 build: build(),
             },
             reporter: Reporter::new(self.gate.now()),
             lost: Vec::new(),
             whereabouts: Arc::clone(&self.whereabouts),
-            failed: vec![false; self.store.drives().len()],
+            failed: Default::default(),
+            started: self.gate.now(),
         };
         Ok((heartbeats, follower))
     }
@@ -327,6 +353,7 @@ impl Parts {
             catalog: Arc::clone(&self.catalog),
             pace: Arc::clone(&self.pace),
             flights: self.flights.clone(),
+            hotplug: Arc::clone(&self.hotplug),
             whereabouts: Arc::clone(&self.whereabouts),
             reads: Arc::new(Semaphore::new(0)),
         };
@@ -424,8 +451,17 @@ fn socket_path(settings: &Settings, home: Option<&Path>) -> Option<Address> {
     match settings.socket.as_deref() {
         Some("none") => None,
         Some(path) => Some(Address::Unix(path.into())),
-        None => Some(Address::Unix(home?.join("socket"))),
+        None => Some(Address::Unix(socket_folder(home?).join("socket"))),
     }
+}
+
+/// A socket prevents the unmounting of its disk, so a unit's minion puts none on a separate disk.
+fn socket_folder(home: &Path) -> PathBuf {
+    let device = |path: &Path| path.metadata().ok().map(|known| known.dev());
+    let is_separate = device(home) != device(Path::new("/var/lib"));
+    let runtime = std::env::var_os("RUNTIME_DIRECTORY").map(PathBuf::from);
+    let runtime = runtime.filter(|folder| is_separate && folder.ends_with("dfs-minion"));
+    runtime.unwrap_or_else(|| home.to_owned())
 }
 
 fn host_name() -> String {

@@ -3,6 +3,8 @@
 //! One task retries indefinitely. If a heartbeat gets no reply, the next one repeats its updates.
 //! The minion serves without a master, but accepts capabilities only for a limited time (T6).
 
+mod state;
+
 use crate::masters::Whereabouts;
 use crate::{
     append::Fenced,
@@ -19,11 +21,11 @@ use dfs_proto::{
     activity::{ActivityReport, Reporter},
     error::FsError,
     id::{BlockId, DiskId},
-    minion::{
-        DiskState, Heartbeat, HeartbeatAnswer, REPORT_PAGE_MAX, Registered, Registration, Report,
-    },
+    minion::{Heartbeat, HeartbeatAnswer, REPORT_PAGE_MAX, Registered, Registration, Report},
     service::ControlClient,
-    wire::{Address, DialError, Masters, Pool, Target, trim_buffers, within},
+    wire::{
+        Address, DialError, Masters, Pool, Revised, Target, UPKEEP_REVISION, trim_buffers, within,
+    },
 };
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 use tarpc::client::RpcError;
@@ -83,7 +85,7 @@ pub(crate) struct Introduction {
 pub(crate) struct HeartbeatLoop {
     pub(crate) masters: Masters,
     pub(crate) whereabouts: Arc<Whereabouts>,
-    pub(crate) control: Pool<ControlClient>,
+    pub(crate) control: Pool<Revised<ControlClient>>,
     pub(crate) store: Arc<Store>,
     pub(crate) scrub: Arc<Late>,
     pub(crate) orders: Arc<Orders>,
@@ -96,8 +98,10 @@ pub(crate) struct HeartbeatLoop {
     pub(crate) registered: watch::Sender<Option<Master>>,
     /// Blocks on failed drives that are not yet reported to the master.
     pub(crate) lost: Vec<BlockId>,
-    /// Whether each drive's failure is recorded, indexed like the store's drives.
-    pub(crate) failed: Vec<bool>,
+    /// The drives whose failure is recorded.
+    pub(crate) failed: BTreeSet<DiskId>,
+    /// The start of this process, on the gate's clock.
+    pub(crate) started: Duration,
 }
 
 /// One address of the leader.
@@ -116,6 +120,8 @@ enum Ended {
     Unregistered,
     /// The minion has a new identity, which the link does not carry.
     Joined,
+    /// The disks differ from those of the registration.
+    Rearranged,
     /// The error is permanent.
     Fatal(HeartbeatError),
 }
@@ -171,7 +177,7 @@ impl HeartbeatLoop {
             };
             match self.converse(&chosen, &mut outage).await {
                 Ended::Fatal(error) => return error,
-                Ended::Superseded => continue,
+                Ended::Superseded | Ended::Rearranged => continue,
                 Ended::Unregistered => {
                     tracing::info!(%master, "the master no longer knows this minion; registering again");
                 }
@@ -212,7 +218,10 @@ impl HeartbeatLoop {
             .target
             .until_superseded(self.control.control(&peer))
             .await;
-        let mut client = client
+        let Revised {
+            mut client,
+            revision,
+        } = client
             .ok_or(Ended::Superseded)?
             .map_err(|error| match error {
                 DialError::WrongFilesystem { .. } => refused(master, &error),
@@ -227,13 +236,13 @@ impl HeartbeatLoop {
         {
             return Err(Ended::Lost("it has not confirmed that it leads".to_owned()));
         }
-        let sent = self.gate.now();
+        let (sent, mut rearranged) = (self.gate.now(), self.store.rearranged.subscribe());
         let mut registered = self.register(master, &client).await?;
         if let Some(access) = registered.access.take() {
             self.gate.update(registered.filesystem, access, sent);
         }
         // Report lost blocks again: after a new registration the master may not know them.
-        self.failed.fill(false);
+        self.failed.clear();
         self.lost.clear();
         self.join(&registered).await?;
         if self.control.keyring().principal().is_some() {
@@ -242,12 +251,13 @@ impl HeartbeatLoop {
         *outage = Outage::new();
         self.announce(master, &registered);
         let interval = Duration::from_millis(u64::from(registered.heartbeat_interval_ms.max(10)));
-        let mut ticks = tokio::time::interval(interval);
+        let (mut ticks, mut is_described) = (tokio::time::interval(interval), false);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
                 () = self.orders.ended.notified() => {}
+                _ = rearranged.changed() => return Err(Ended::Rearranged),
                 () = master.target.superseded() => return Err(Ended::Superseded),
             }
             if self.control.keyring().principal() != principal {
@@ -256,25 +266,57 @@ impl HeartbeatLoop {
             if self.control.keyring().credentials() != credentials {
                 // The master closes the links of an ended CA. The registration stays valid.
                 credentials = self.control.keyring().credentials();
-                client = self.control.control(&peer).await.unwrap_or(client);
+                client = self
+                    .control
+                    .control(&peer)
+                    .await
+                    .map_or(client, |link| link.client);
             }
-            let (sent, enforced) = (self.gate.now(), self.gate.revocations());
-            let answer = self.heartbeat(master, &client, &registered).await?;
-            if let Some(access) = answer.access {
-                self.gate.update(registered.filesystem, access, sent);
+            if revision >= UPKEEP_REVISION && !is_described {
+                is_described = self.describe(master, &client, &registered).await?;
             }
-            if self.gate.revocations() != enforced {
+            if self.exchange(master, &client, &registered).await? {
                 // `dfs revoke` waits for the confirmation.
                 ticks.reset_immediately();
             }
-            self.whereabouts.summoned.lock().take();
-            trim_buffers();
-            self.fenced.set(&answer.fenced);
-            self.orders.carry_out(answer.orders);
-            if answer.report {
-                self.report(master, &client, &registered).await?;
-            }
         }
+    }
+
+    /// Sends a heartbeat, and follows its answer. Returns whether that had new revocations.
+    async fn exchange(
+        &mut self,
+        master: &Chosen,
+        client: &ControlClient,
+        registered: &Registered,
+    ) -> Result<bool, Ended> {
+        let (sent, enforced) = (self.gate.now(), self.gate.revocations());
+        let answer = self.heartbeat(master, client, registered).await?;
+        if let Some(access) = answer.access {
+            self.gate.update(registered.filesystem, access, sent);
+        }
+        self.whereabouts.summoned.lock().take();
+        trim_buffers();
+        self.fenced.set(&answer.fenced);
+        self.orders.carry_out(answer.orders);
+        if answer.report {
+            self.report(master, client, registered).await?;
+        }
+        Ok(self.gate.revocations() != enforced)
+    }
+
+    /// Returns whether the description stays valid for this registration: no disk drains.
+    async fn describe(
+        &self,
+        master: &Chosen,
+        client: &ControlClient,
+        registered: &Registered,
+    ) -> Result<bool, Ended> {
+        let up = self.gate.now().saturating_sub(self.started);
+        let description = state::description(&self.store, registered, up);
+        let is_final = description.drains.is_empty();
+        let answer = client.describe(within(TIMEOUT), description);
+        self.answered(master, master.target.call(answer).await)?;
+        Ok(is_final)
     }
 
     /// Logs and publishes a registration.
@@ -319,7 +361,7 @@ impl HeartbeatLoop {
             host: self.introduction.host.clone(),
             rack: self.introduction.rack.clone(),
             build: self.introduction.build.clone(),
-            disks: disks(&self.store),
+            disks: state::disks(&self.store),
         }
     }
 
@@ -384,7 +426,7 @@ impl HeartbeatLoop {
         registered: &Registered,
     ) -> Result<HeartbeatAnswer, Ended> {
         self.note_failures();
-        measure(&self.store);
+        state::measure(&self.store);
         let finished = self.orders.finished();
         let acknowledged = finished.len();
         let changed = self.store.take_changed(REPORT_PAGE_MAX);
@@ -423,7 +465,7 @@ impl HeartbeatLoop {
         let writes = self
             .store
             .drives()
-            .iter()
+            .into_iter()
             .filter_map(|drive| drive.longest_write());
         report.waiting.longest = writes.max().unwrap_or_default();
         Some(report)
@@ -434,9 +476,9 @@ impl HeartbeatLoop {
         Heartbeat {
             minion: registered.minion,
             incarnation: registered.incarnation,
-            disks: disks(&self.store),
+            disks: state::disks(&self.store),
             scrub_late_ms: self.scrub.millis(),
-            volumes: volumes(&self.store),
+            volumes: state::volumes(&self.store),
             finished: Vec::new(),
             changed: Vec::new(),
             lost: Vec::new(),
@@ -446,12 +488,12 @@ impl HeartbeatLoop {
     }
 
     fn note_failures(&mut self) {
-        let drives: Vec<Arc<Drive>> = self.store.drives().to_vec();
-        for (drive, noted) in drives.iter().zip(&mut self.failed) {
-            if drive.failed().is_some() && !std::mem::replace(noted, true) {
-                self.lost.extend(self.store.blocks_on(drive));
+        for drive in self.store.drives() {
+            if drive.failed().is_some() && self.failed.insert(drive.id) {
+                self.lost.extend(self.store.blocks_on(&drive));
             }
         }
+        self.lost.extend(self.store.take_abandoned());
     }
 
     async fn report(
@@ -519,40 +561,6 @@ fn refused(master: &Chosen, why: &dyn std::error::Error) -> Ended {
         master: master.address.clone(),
         why: why.to_string(),
     })
-}
-
-fn volumes(store: &Store) -> Vec<(DiskId, u64)> {
-    let drives = store.drives().iter();
-    drives
-        .filter_map(|drive| Some((drive.id, drive.disk.volume()?)))
-        .collect()
-}
-
-fn disks(store: &Store) -> Vec<DiskState> {
-    let state = |drive: &Arc<Drive>| {
-        let (bytes_total, bytes_free) = drive.room();
-        let (bytes_used, blocks) = drive.held();
-        DiskState {
-            disk: drive.id,
-            path: drive.path.clone(),
-            bytes_total,
-            bytes_free,
-            bytes_used,
-            blocks,
-            failed: drive.failed().map(str::to_owned),
-        }
-    };
-    store.drives().iter().map(state).collect()
-}
-
-/// Checks each drive for a hang and refreshes its free space for the next heartbeat.
-fn measure(store: &Store) {
-    for drive in store.drives() {
-        drive.watch();
-        let measured = Arc::clone(drive);
-        // If the disk queue is full, the previous figures suffice.
-        let _ = drive.threads.submit(move || measured.measure());
-    }
 }
 
 #[cfg(test)]

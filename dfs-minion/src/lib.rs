@@ -14,6 +14,7 @@ mod heartbeat;
 pub mod hostile;
 #[cfg(test)]
 mod hostile_tests;
+mod hotplug;
 mod marker;
 mod masters;
 mod metrics;

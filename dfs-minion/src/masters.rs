@@ -14,7 +14,7 @@ const BYTES_MAX: usize = 8192;
 
 /// Reads the latest membership on any disk. Blocking.
 pub(crate) fn load(store: &Store, ours: Option<FilesystemId>) -> Option<Remembered> {
-    let found = store.drives().iter().filter_map(|drive| {
+    let found = store.drives().into_iter().filter_map(|drive| {
         let mut bytes = vec![0; BYTES_MAX];
         let read = drive
             .disk

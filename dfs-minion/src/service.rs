@@ -7,6 +7,7 @@
 use crate::{
     append::Appender,
     flights::Flights,
+    hotplug::Hotplug,
     masters,
     metrics::Verb,
     pace::{Pace, Urgency},
@@ -21,8 +22,8 @@ use dfs_proto::{
     log::{STANDBY_PART_MAX, StandbyCopy, StandbyFile},
     payload::Payload,
     service::{
-        Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked, Minion,
-        RANGES_MAX,
+        Append, Appended, BlockBytes, DiskChange, DiskRefusal, GivenUp, HELD_PER_ANSWER_MAX, Look,
+        Looked, Minion, RANGES_MAX,
     },
     wire::{Caller, Welcome, probe},
 };
@@ -46,6 +47,7 @@ pub(crate) struct Service {
     pub(crate) own_identity: SharedIdentity,
     pub(crate) whereabouts: Arc<masters::Whereabouts>,
     pub(crate) catalog: Arc<Catalog>,
+    pub(crate) hotplug: Arc<Hotplug>,
     /// Throttles background work while requests arrive.
     pub(crate) pace: Arc<Pace>,
     /// The budgets for appends in flight.
@@ -257,6 +259,19 @@ impl Minion for Service {
 
     async fn master(self, _: Context) -> Result<Option<String>, BlockError> {
         Ok(self.whereabouts.registered.lock().clone())
+    }
+
+    async fn change_disk(
+        self,
+        _: Context,
+        path: String,
+        change: DiskChange,
+    ) -> Result<(), DiskRefusal> {
+        let own = self.own_identity.read().clone();
+        let unregistered = || DiskRefusal::Declined("the minion has not registered yet".to_owned());
+        let owner = own.filesystem.zip(own.minion).ok_or_else(unregistered)?;
+        let changed = tokio::spawn(self.hotplug.change(owner, path, change)).await;
+        changed.map_err(|error| DiskRefusal::Declined(error.to_string()))?
     }
 
     async fn whoami(self, _: Context) -> Option<MinionId> {

@@ -129,6 +129,30 @@ pub struct Heartbeat {
     pub activity: Option<ActivityReport>,
 }
 
+/// The facts about a minion that registration and heartbeat have no field for.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Description {
+    /// The sender.
+    pub minion: MinionId,
+    /// The incarnation of its registration.
+    pub incarnation: u64,
+    /// Milliseconds since the start of its process.
+    pub up_ms: u64,
+    /// The disks that it empties, each with the reason why it waits.
+    pub drains: Vec<(DiskId, Option<DrainObstacle>)>,
+    /// Open blocks on those disks, which their writers should seal.
+    pub open: Vec<BlockId>,
+}
+
+/// Why a minion cannot empty a disk. It reports the greatest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum DrainObstacle {
+    /// Some replicas cannot be read.
+    Unreadable,
+    /// Its other disks lack space.
+    NoSpace,
+}
+
 /// The master's reply to a heartbeat.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HeartbeatAnswer {

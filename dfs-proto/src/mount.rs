@@ -1,4 +1,4 @@
-//! A mount's description for local tools: its source in the mount table, and a JSON report on a socket.
+//! A mount's descriptions: its source in the mount table, a JSON report on a socket, and its health.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,53 @@ pub struct Lineage {
     pub lost_files: u64,
     /// The inodes of the last such files.
     pub lost_inodes: Vec<u64>,
+    /// The number of crashes after which the programs were cut off.
+    #[serde(default)]
+    pub aborts: u64,
+}
+
+/// The words with which the purpose of a mount's session begins. The mount point follows.
+pub const PURPOSE: &str = "mount of ";
+
+/// A mount's report to the master, which cannot verify it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MountHealth {
+    /// The mount point.
+    pub point: String,
+    /// The version of the program.
+    pub build: String,
+    /// The setting that mounts it at each boot, if any.
+    pub starter: Option<Starter>,
+    /// The boot of its machine, and the process id of its supervisor.
+    pub run: (u64, u32),
+    /// See [`Lineage::handovers`].
+    pub reloads: u64,
+    /// See [`Lineage::crashes`].
+    pub crashes: u64,
+    /// See [`Lineage::aborts`].
+    pub aborts: u64,
+    /// Whether acknowledged changes have waited for a long time.
+    pub has_unsent: bool,
+    /// Set in the last report.
+    pub ending: Option<Ending>,
+}
+
+/// A setting that mounts at each boot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Starter {
+    /// An enabled instance of dfs-mount@.service.
+    Unit,
+    /// A line of /etc/fstab.
+    Fstab,
+}
+
+/// The reason for a clean end of a mount.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ending {
+    /// Its machine keeps running.
+    Unmounted,
+    /// Its machine stops.
+    Shutdown,
 }
 
 /// The result of a reload.

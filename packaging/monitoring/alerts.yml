@@ -138,8 +138,22 @@ groups:
           summary: "The mount at {{ $labels.instance }} returns I/O errors to programs."
           description: "Read the mount's log, and run `dfs status`."
 
+      - alert: DfsMountCrashed
+        expr: increase(dfs_mount_crashes_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The mount at {{ $labels.instance }} has crashed."
+          description: "Read the mount's log, and check its machine's memory."
+
+      - alert: DfsMountLostWrites
+        expr: increase(dfs_mount_lost_files_total[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Files on the mount at {{ $labels.instance }} have lost writes in a crash."
+          description: "Copy the files again that `dfs status` names."
+
       - alert: DfsAlarm
-        expr: dfs_master_alarms > 0
+        expr: max by (job) (dfs_master_alarms) > 0
         for: 15m
         labels: { severity: info }
         annotations:

@@ -112,7 +112,7 @@ const LAYERS: &[(&str, Layers)] = &[
                 0,
                 &[
                     "clock", "disk", "limits", "settings", "logs", "notify", "runtime", "signals",
-                    "buffers", "folder", "procfs", "progress", "threads", "version",
+                    "boot", "buffers", "folder", "procfs", "progress", "threads", "version",
                 ],
             ),
             (
@@ -130,7 +130,9 @@ const LAYERS: &[(&str, Layers)] = &[
             (2, &["store"]),
             (
                 3,
-                &["append", "commit", "guard", "scrub", "orders", "standby"],
+                &[
+                    "append", "commit", "guard", "hotplug", "scrub", "orders", "standby",
+                ],
             ),
             (4, &["service", "heartbeat", "masters"]),
             (5, &["daemon"]),

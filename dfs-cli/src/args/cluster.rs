@@ -130,6 +130,10 @@ pub(crate) struct Backup {
     #[arg(long, requires = "every")]
     pub(crate) no_timer: bool,
 
+    /// Fail unless the folder is on the file system with this mount point; the timer passes it
+    #[arg(long, hide = true, requires = "every")]
+    pub(crate) mounted_at: Option<PathBuf>,
+
     /// Remove this machine's timer, and the alarm
     #[arg(long, conflicts_with_all = ["file", "every"])]
     pub(crate) unschedule: bool,

@@ -52,6 +52,17 @@ pub(crate) struct Umount {
 
 #[derive(Debug, Args)]
 pub(crate) struct Mounts {
+    #[command(flatten)]
+    pub(crate) master: super::Master,
+
+    /// List the mounts of all machines, with state, build and crashes
+    #[arg(long)]
+    pub(crate) all: bool,
+
+    /// End the alarms about that machine's mounts: acknowledge crashes, and stop expecting missing ones
+    #[arg(long, value_name = "MACHINE", conflicts_with_all = ["all", "json"])]
+    pub(crate) clear: Option<String>,
+
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,

@@ -3,13 +3,23 @@
 use super::{Listing, master::Master};
 use clap::{Args, Subcommand};
 use dfs_host::settings::parse_period;
-use std::{path::PathBuf, time::Duration};
+use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 /// Subcommands of `dfs machine`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Machines {
     /// List each machine with its state, roles, addresses and build
-    List(Listing),
+    List(MachineList),
+    /// Reboot this machine as soon as the cluster can spare it
+    ///
+    /// The masters reserve the stop until the machine is back and has caught up, so any number of
+    /// machines may run this at once. The exit code is 4 if waiting cannot help.
+    Reboot(Reserving),
+    /// Run a command, such as an upgrade, as soon as the cluster can spare this machine
+    ///
+    /// The masters reserve the machine meanwhile. After the command, daemons with a replaced program
+    /// or library restart, and such mounts are reloaded. Without a command, only that happens.
+    Run(Run),
     /// Say whether a machine can be stopped now; exit with 4 if not
     ///
     /// It can if a majority of the masters, enough minions for writes, and enough copies of all data
@@ -30,6 +40,36 @@ pub(crate) enum Machines {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct MachineList {
+    #[command(flatten)]
+    pub(crate) listing: Listing,
+
+    /// Exit with 4 unless each machine is up or idle, and all daemons and mounts have one build
+    #[arg(long)]
+    pub(crate) check: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Reserving {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// Continue if waiting cannot help, as on a lone master; programs then wait for this machine
+    #[arg(long)]
+    pub(crate) force: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Run {
+    #[command(flatten)]
+    pub(crate) reserving: Reserving,
+
+    /// The program and its arguments, after --
+    #[arg(trailing_var_arg = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct MachineNamed {
     #[command(flatten)]
     pub(crate) master: Master,
@@ -43,7 +83,7 @@ pub(crate) struct CanStop {
     #[command(flatten)]
     pub(crate) one: MachineNamed,
 
-    /// Wait until it can, unless waiting cannot help
+    /// Wait until it can, unless waiting cannot help; then reserve the stop for 5 minutes
     #[arg(long)]
     pub(crate) wait: bool,
 
@@ -90,10 +130,55 @@ pub(crate) struct Retire {
 /// Subcommands of `dfs disk`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Disk {
-    /// Store blocks in one more directory of this machine, or accept a replaced disk; restarts the minion
-    Add(DiskNamed),
-    /// Stop using a directory of this machine, if its blocks have copies elsewhere; restarts the minion
-    Remove(DiskNamed),
+    /// List the disks of all machines, or of one
+    List(DiskList),
+    /// Store blocks in one more directory of this machine, or accept a repaired or replaced disk
+    Add(DiskAdd),
+    /// Move a disk's blocks to the other disks of this machine, while it serves
+    Drain(DiskDrain),
+    /// Cancel a disk's drain
+    Undrain(DiskNamed),
+    /// Stop using a directory of this machine, so that its disk can be unmounted; deletes nothing
+    Remove(DiskRemove),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DiskList {
+    #[command(flatten)]
+    pub(crate) listing: Listing,
+
+    /// The host name, as `dfs machine list` shows it
+    pub(crate) machine: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DiskAdd {
+    #[command(flatten)]
+    pub(crate) disk: DiskNamed,
+
+    /// Then drain this data directory if it still works, and remove it
+    #[arg(long, value_name = "OLD")]
+    pub(crate) replace: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DiskDrain {
+    #[command(flatten)]
+    pub(crate) disk: DiskNamed,
+
+    /// Wait until the disk is empty, and name each obstacle
+    #[arg(long)]
+    pub(crate) wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DiskRemove {
+    #[command(flatten)]
+    pub(crate) disk: DiskNamed,
+
+    /// Remove it even if it has blocks that cannot be read and have no other copy
+    #[arg(long)]
+    pub(crate) lose_blocks: bool,
 }
 
 #[derive(Debug, Args)]

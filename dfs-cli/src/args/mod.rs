@@ -24,7 +24,10 @@ pub(crate) use files::{
 pub(crate) use history::{History, Snapshot, Undo};
 pub(crate) use kubernetes::Kubernetes;
 pub(crate) use local::{Conflicts, Mount, Mounts, Reload, Settle, SyncMount, Umount};
-pub(crate) use machines::{Away, CanStop, Disk, DiskNamed, Events, MachineNamed, Machines, Retire};
+pub(crate) use machines::{
+    Away, CanStop, Disk, DiskAdd, DiskDrain, DiskList, DiskNamed, DiskRemove, Events, MachineList,
+    MachineNamed, Machines, Reserving, Retire, Run,
+};
 pub(crate) use master::Master;
 pub(crate) use masters::{MasterNamed, Masters};
 pub(crate) use tools::{Bench, Candidates, Completions, Manual, Shell};
@@ -148,10 +151,10 @@ pub(crate) enum Command {
     /// Set the number of copies for a directory tree
     #[command(subcommand)]
     Policy(Policy),
-    /// List the machines, prepare one for maintenance, or retire one
+    /// List the machines, reboot or upgrade this one safely, or retire one
     #[command(subcommand)]
     Machine(Machines),
-    /// Add or remove a data directory of this machine
+    /// List the disks, or add, empty or remove one of this machine's
     #[command(subcommand)]
     Disk(Disk),
     /// Print what has happened to machines, masters, disks, repairs and alarms
@@ -173,7 +176,7 @@ pub(crate) enum Command {
     Mount(Mount),
     /// Detach a mount, even if its daemon is dead or busy
     Umount(Umount),
-    /// List the mounts on this machine and their blocked operations
+    /// List the mounts on this machine and their blocked operations, or those of all machines
     Mounts(Mounts),
     /// Replace a mount's program and reread its settings; open files and locks stay
     ///

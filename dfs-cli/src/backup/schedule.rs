@@ -7,7 +7,7 @@ use crate::{
     failure::{Failure, machine},
     keyring,
     launch::{Daemon, has_units},
-    place,
+    mounts, place,
     text::print,
 };
 use dfs_host::{
@@ -42,6 +42,7 @@ pub(crate) async fn run(args: &args::Backup, out: &mut dyn Write) -> Result<(), 
         return unschedule(&args.master, out).await;
     };
     let path = std::path::absolute(path).map_err(machine("name the file"))?;
+    place::refuse_bare(&path, args.mounted_at.as_deref())?;
     let Some(every) = args.every else {
         return once(&args.master, path, out).await;
     };
@@ -117,7 +118,11 @@ fn unit_word(word: &OsString) -> String {
 
 fn write_units(args: &args::Backup, folder: PathBuf, every: Duration) -> io::Result<()> {
     let (seconds, retry) = (every.as_secs().max(1), every.min(RETRY).as_secs().max(1));
-    let mut words: Vec<OsString> = vec![folder.into()];
+    let mut words: Vec<OsString> = Vec::new();
+    if let Some(mount) = mounts::mount_of(&folder.canonicalize()?, &mounts::all()?) {
+        words.extend(["--mounted-at".into(), mount.point.clone().into()]);
+    }
+    words.push(folder.into());
     words.extend(
         args.master
             .master

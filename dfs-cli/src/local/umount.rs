@@ -277,7 +277,7 @@ pub(crate) async fn detach(dir: &Path, lazy: bool) -> Result<(), Failure> {
 
 /// Lists the processes with a working directory or open file in a mount, as far as this user can
 /// see.
-fn users_of(dir: &Path) -> String {
+pub(crate) fn users_of(dir: &Path) -> String {
     let mut users = Vec::new();
     for pid in processes() {
         let open = fs::read_dir(format!("/proc/{pid}/fd"))

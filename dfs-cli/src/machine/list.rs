@@ -1,21 +1,23 @@
 //! Dispatches `dfs machine`, and lists the machines and the events.
 
-use super::{maintenance, retire};
+use super::{maintenance, retire, upkeep};
 use crate::{
     admin::{Admin, ask},
     args,
     failure::Failure,
-    text::{Table, print, printable},
+    text::{print, printable, table},
 };
 use dfs_host::report::{machine_cells, moment};
-use dfs_proto::service::{ClusterEvent, MachineStatus, MasterRole};
+use dfs_proto::service::{ClusterEvent, MachineStatus, MasterRole, MountState};
 use serde_json::{Value, json};
-use std::io::Write;
+use std::{collections::BTreeSet, io::Write};
 
 /// Runs `dfs machine`.
 pub(crate) async fn run(args: &args::Machines, out: &mut dyn Write) -> Result<(), Failure> {
     match args {
         args::Machines::List(args) => list(args, out).await,
+        args::Machines::Reboot(args) => upkeep::reboot(args, out).await,
+        args::Machines::Run(args) => upkeep::run(args, out).await,
         args::Machines::CanStop(args) => maintenance::can_stop(args, out).await,
         args::Machines::Away(args) => maintenance::away(args, out).await,
         args::Machines::Back(args) => maintenance::back(args, out).await,
@@ -23,27 +25,30 @@ pub(crate) async fn run(args: &args::Machines, out: &mut dyn Write) -> Result<()
     }
 }
 
-fn table<const N: usize>(
-    headings: [&'static str; N],
-    rows: impl Iterator<Item = [String; N]>,
-) -> String {
-    let mut table = Table::new(&headings);
-    rows.for_each(|cells| table.line(cells.map(|cell| printable(cell.as_bytes())).into()));
-    table.render().trim_end().to_owned()
-}
-
-async fn list(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> {
-    let all = Admin::of(&args.master).await?.fleet().await?.machines;
-    match args.json {
-        true => print(out, all.iter().map(as_json).collect::<Value>()),
-        false => print(
-            out,
-            table(
-                ["MACHINE", "STATE", "ROLES", "ADDRESS", "BUILD"],
-                all.iter().map(machine_cells),
-            ),
-        ),
+async fn list(args: &args::MachineList, out: &mut dyn Write) -> Result<(), Failure> {
+    let admin = Admin::of(&args.listing.master).await?;
+    let all = admin.fleet().await?.machines;
+    let headings = ["MACHINE", "STATE", "ROLES", "ADDRESS", "BUILD"];
+    match args.listing.json {
+        true => print(out, all.iter().map(as_json).collect::<Value>())?,
+        false => print(out, table(headings, all.iter().map(machine_cells)))?,
     }
+    if !args.check {
+        return Ok(());
+    }
+    let mut mounts = admin.condition(false).await?.mounts;
+    mounts.retain(|one| one.state == MountState::Serves);
+    let builds = all.iter().flat_map(|one| &one.builds);
+    let builds = BTreeSet::from_iter(builds.chain(mounts.iter().map(|one| &one.health.build)));
+    let why = match all
+        .iter()
+        .find(|one| !["up", "idle"].contains(&one.state()))
+    {
+        Some(one) => format!("{} is {}", one.name, one.state()),
+        None if builds.len() > 1 => "the builds differ; see also `dfs mounts --all`".to_owned(),
+        None => return Ok(()),
+    };
+    Err(Failure::Needed(printable(why.as_bytes())))
 }
 
 fn as_json(one: &MachineStatus) -> Value {

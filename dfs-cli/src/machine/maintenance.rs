@@ -1,140 +1,89 @@
 //! `dfs machine can-stop`, `away` and `back`.
 
-use crate::admin::SCAN_TIMEOUT;
+use super::reservation::{Subject, Wish};
 use crate::{
-    admin::{Admin, ask},
     args,
     failure::Failure,
-    minion::{OUTAGE_MAX, through_outage},
-    place,
-    setup::{own_name, speak_for_minion},
-    text::{print, printable},
+    text::{print, printable, span},
 };
-use dfs_host::report::span;
-use dfs_proto::error::FsError;
-use dfs_proto::service::{Leave, Presence};
+use dfs_proto::{error::FsError, service::Leave};
 use serde_json::json;
 use std::{io::Write, time::Duration};
-use tokio::time::sleep;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// `can-stop --wait` reserves this time, in which a shutdown announces its own.
+const STOP_TIME: Duration = Duration::from_secs(300);
 
-/// Returns a link, the machine's name, and the reasons against stopping it that waiting has not removed.
-async fn judge(
-    args: &args::MachineNamed,
-    waits: bool,
-) -> Result<(Admin, String, Vec<String>), Failure> {
-    let (masters, mut said) = (place::masters(&args.master)?, String::new());
-    let typed = args.machine.clone().unwrap_or_else(own_name);
-    let ask = async || {
-        let admin = Admin::reach(masters.clone(), args.master.timeout).await?;
-        let machine = admin.machine(&typed).await?;
-        // A machine that is down takes nothing further with it.
-        let found = match machine.presence {
-            Presence::Down => Default::default(),
-            _ => admin.hindrances(&machine.name).await?,
-        };
-        Ok((admin, machine.name, found))
-    };
-    loop {
-        let (admin, name, found) = match waits {
-            true => through_outage(OUTAGE_MAX, ask).await?,
-            false => ask().await?,
-        };
-        let reasons = Vec::from_iter(found.service.into_iter().chain(found.copies));
-        if reasons.is_empty() || found.is_lasting || !waits {
-            return Ok((admin, name, reasons));
-        }
-        let kinds = reasons.concat().replace(char::is_numeric, "");
-        if std::mem::replace(&mut said, kinds) != said {
-            eprintln!("dfs: waiting: {}", printable(reasons.join("; ").as_bytes()));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn verdict(name: &str, reasons: &[String]) -> String {
-    let sentence = match reasons {
-        [] => format!("{name} can be stopped now"),
-        _ => format!("{name} cannot be stopped now: {}", reasons.join("; ")),
-    };
-    printable(sentence.as_bytes())
+fn subject(named: &args::MachineNamed) -> Result<Subject, Failure> {
+    Subject::of(&named.master, named.machine.as_ref())
 }
 
 pub(super) async fn can_stop(args: &args::CanStop, out: &mut dyn Write) -> Result<(), Failure> {
-    speak_for_minion();
-    let (_, name, reasons) = judge(&args.one, args.wait).await?;
+    let (subject, waits) = (subject(&args.one)?, args.wait);
+    let question = Wish {
+        waits,
+        ..Wish::default()
+    };
+    let time = waits.then_some(STOP_TIME);
+    let permission = match subject.request(Wish { time, ..question }).await {
+        Err(
+            Failure::Refused {
+                source: FsError::Denied(_),
+                ..
+            }
+            | Failure::Untrusted(_),
+        ) if waits => {
+            let answer = subject.request(question).await?;
+            eprintln!(
+                "dfs: this identity cannot reserve the stop, so another machine may get the same answer"
+            );
+            answer
+        }
+        answer => answer?,
+    };
+    let (name, reasons) = (&permission.name, &permission.reasons);
     if args.json {
-        print(
-            out,
-            json!({ "machine": name, "can_stop": reasons.is_empty(), "reasons": reasons }),
-        )?;
+        let answer = json!({ "machine": name, "can_stop": reasons.is_empty(), "reasons": reasons });
+        print(out, answer)?;
     }
     match (reasons.is_empty(), args.json) {
         (true, true) => Ok(()),
-        (true, false) => print(out, verdict(&name, &reasons)),
-        (false, _) => Err(Failure::Needed(verdict(&name, &reasons))),
+        (true, false) => print(out, permission.verdict()),
+        (false, _) => Err(Failure::Needed(permission.verdict())),
     }
 }
 
-async fn announce(args: &args::MachineNamed, leave: Leave) -> Result<String, Failure> {
-    let admin = Admin::of(&args.master).await?;
-    let name = admin
-        .machine(&args.machine.clone().unwrap_or_else(own_name))
-        .await?
-        .name;
-    let shown = printable(name.as_bytes());
-    ask!(admin, &shown, leave(name, leave)).await?;
-    Ok(shown)
-}
-
 pub(super) async fn away(args: &args::Away, out: &mut dyn Write) -> Result<(), Failure> {
-    speak_for_minion();
+    let subject = subject(&args.one)?;
     let name = match (args.at_shutdown, args.force) {
-        (true, _) => announce(&args.one, Leave::Now(args.time)).await?,
-        (_, true) => announce(&args.one, Leave::Planned(args.time)).await?,
-        _ => loop {
-            let (admin, name, reasons) = judge(&args.one, args.wait).await?;
-            if !reasons.is_empty() {
+        (true, _) => subject.announce(Leave::Now(args.time)).await?,
+        (_, true) => subject.announce(Leave::Planned(args.time)).await?,
+        _ => {
+            let wish = Wish {
+                waits: args.wait,
+                time: Some(args.time),
+                is_forced: false,
+            };
+            let permission = subject.request(wish).await?;
+            let verdict = permission.verdict();
+            if !permission.reasons.is_empty() {
                 return Err(Failure::Needed(format!(
-                    "{}\nTo announce it anyway, use --force.",
-                    verdict(&name, &reasons)
+                    "{verdict}\nTo announce it anyway, use --force."
                 )));
             }
-            let shown = printable(name.as_bytes());
-            match ask!(
-                admin,
-                &shown,
-                leave(name, Leave::IfSafe(args.time)),
-                SCAN_TIMEOUT
-            )
-            .await
-            {
-                // Another machine was faster.
-                Err(Failure::Refused {
-                    source: FsError::Unavailable(_),
-                    ..
-                }) => sleep(POLL_INTERVAL).await,
-                done => break done.map(|()| shown)?,
+            if !permission.is_reserved {
+                return print(out, format!("{verdict}: it has no master and no minion"));
             }
-        },
+            printable(permission.name.as_bytes())
+        }
     };
+    let time = span(args.time.as_secs() * 1000);
     print(
         out,
-        format!(
-            "{name} is away until it has stopped and returned, for at most {}",
-            span(args.time.as_secs() * 1000)
-        ),
+        format!("{name} is away until it has stopped and returned, for at most {time}"),
     )
 }
 
 pub(super) async fn back(args: &args::MachineNamed, out: &mut dyn Write) -> Result<(), Failure> {
-    speak_for_minion();
-    print(
-        out,
-        format!(
-            "{} is no longer away",
-            announce(args, Leave::Cancelled).await?
-        ),
-    )
+    let name = subject(args)?.announce(Leave::Cancelled).await?;
+    print(out, format!("{name} is no longer away"))
 }

@@ -1,20 +1,21 @@
 //! `dfs machine retire`: drains a machine, and then removes its daemons and identities.
 
 use crate::{
-    admin::{Admin, ask},
+    admin::{Admin, SCAN_TIMEOUT, ask},
     args,
     failure::Failure,
     keyring::keyring,
-    masters, minion,
+    masters, minion, network,
     text::{print, printable, shell_word},
     trust::link::{Trust, after_marking},
 };
+use dfs_host::report::last_copies_lines;
 use dfs_proto::{
     minion::Liveness,
-    service::{GroupStatus, MachineStatus, Presence},
+    service::{Fleet, GroupStatus, MachineStatus, Presence, Status},
 };
 use dfs_trust::{IdentityId, Role};
-use std::io::Write;
+use std::{collections::BTreeSet, io::Write};
 
 pub(super) async fn run(args: &args::Retire, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
@@ -27,7 +28,18 @@ pub(super) async fn run(args: &args::Retire, out: &mut dyn Write) -> Result<(), 
         &admin.group().await?.unwrap_or_default(),
         &identities,
     )
+    .and(check_others(&machine, &status, &admin.fleet().await?))
     .map_err(|why| Failure::Declined(format!("{name} {why}")))?;
+    // A drain cannot move these, so nothing changes before the answer.
+    if args.lose_blocks {
+        admin.announce_loss(&machine.minions, false).await?;
+    } else if let Some(last) = admin.last_copies(&machine.minions, false).await? {
+        return Err(Failure::Declined(format!(
+            "{name} stays: its silent minion or failed disk has {}\nStart that minion, or return its disk. \
+             To give that data up instead, use --lose-blocks",
+            last_copies_lines(&last)
+        )));
+    }
 
     let running = status.minions.iter().filter(|one| {
         one.host == machine.name
@@ -48,7 +60,13 @@ pub(super) async fn run(args: &args::Retire, out: &mut dyn Write) -> Result<(), 
     .await?;
     if identities.is_empty() {
         for minion in &machine.minions {
-            ask!(admin, &name, remove_minion(*minion, args.lose_blocks)).await?;
+            ask!(
+                admin,
+                &name,
+                remove_minion(*minion, args.lose_blocks),
+                SCAN_TIMEOUT
+            )
+            .await?;
         }
     } else {
         let trust = Trust::beside(admin).await?;
@@ -98,6 +116,28 @@ fn check(
             shell_word(&other.machine)
         )),
         Some(_) => Ok(()),
+    }
+}
+
+/// Refuses a name that covers two machines, and the removal of a voter while another may stop.
+fn check_others(machine: &MachineStatus, status: &Status, fleet: &Fleet) -> Result<(), String> {
+    let own = status.minions.iter().filter(|one| one.host == machine.name);
+    let hosts = own.filter_map(|one| Some(network::split(one.addresses.first()?)?.0));
+    let hosts = BTreeSet::from_iter(hosts.filter(|host| !host.starts_with("unix")));
+    if hosts.len() > 1 {
+        return Err(format!(
+            "names several machines, at {}; rename one, or remove a minion by its number in `dfs minion list`",
+            printable(Vec::from_iter(hosts).join(" and ").as_bytes())
+        ));
+    }
+    let votes = |one: &MachineStatus| one.masters.values().any(|role| role.votes());
+    let mut others = fleet.machines.iter().filter(|one| one.name != machine.name);
+    match others.find(|one| votes(one) && votes(machine) && one.away_ms.is_some()) {
+        Some(away) => Err(format!(
+            "is needed while {} is away",
+            printable(away.name.as_bytes())
+        )),
+        None => Ok(()),
     }
 }
 

@@ -148,9 +148,25 @@ pub(super) const EXAMPLES: &[Example] = &[
     ),
     ("dfs machine list", "Show each machine's state."),
     (
-        "sudo dfs machine can-stop --wait",
-        "Wait until this machine can be rebooted.",
+        "sudo dfs machine reboot",
+        "Reboot this machine once the cluster can spare it.",
     ),
+    (
+        "sudo dfs machine run -- apt install -y ./dfs.deb",
+        "Upgrade this machine once the cluster can spare it.",
+    ),
+    (
+        "dfs machine can-stop store3",
+        "Ask whether a machine could be stopped now.",
+    ),
+    ("sudo dfs mounts --all", "Show the mounts of all machines."),
+    ("dfs disk list", "Show each disk's state and free space."),
+    (
+        "sudo dfs disk add /disk3/dfs --replace /disk2/dfs",
+        "Move a disk's blocks to its successor.",
+    ),
+    ("sudo dfs disk drain /disk2/dfs --wait", "Empty a disk."),
+    ("sudo dfs disk undrain /disk2/dfs", "Cancel that."),
     (
         "sudo dfs machine away store3 --for 2h",
         "Prepare a longer maintenance.",

@@ -2,7 +2,7 @@
 
 use crate::network;
 use crate::{
-    admin::{Admin, ask},
+    admin::{Admin, SCAN_TIMEOUT, ask},
     args,
     failure::{Failure, machine},
     place,
@@ -10,8 +10,8 @@ use crate::{
     text::count,
 };
 use dfs_host::progress::{Progress, Unit};
-use dfs_host::report::is_drained;
-use dfs_proto::{error::FsError, id::MinionId};
+use dfs_host::report::{is_drained, last_copies_lines, minion_drain_note};
+use dfs_proto::{error::FsError, id::MinionId, service::Alarm};
 use std::{
     io::{self, IsTerminal, Write},
     time::Duration,
@@ -47,6 +47,13 @@ async fn drain(args: &args::MinionDrain, out: &mut dyn Write) -> Result<(), Fail
     set_draining(&admin, minion, true).await?;
     if args.wait {
         await_drained(&admin.masters, args.one.master.timeout, minion, out).await?;
+        let admin = Admin::reach(admin.masters, args.one.master.timeout).await?;
+        if let Some(last) = admin.last_copies(&[minion], true).await? {
+            return Err(Failure::Needed(format!(
+                "minion {minion} is not drained: its failed disks have {}\nReturn those disks with `sudo dfs disk add`",
+                last_copies_lines(&last)
+            )));
+        }
     }
     let state = match args.wait {
         true => "drained: it may be stopped, and removed",
@@ -86,7 +93,7 @@ pub(crate) async fn await_drained(
         let said = writeln!(out, "minion {minion}: {what}").and_then(|()| out.flush());
         said.map_err(machine("print"))
     };
-    let (mut printed, mut progress) = (None, None);
+    let (mut printed, mut progress, mut obstacles) = (None, None, Obstacles::default());
     loop {
         // Reconnect for each poll, because the master may have been replaced.
         let status = through_outage(OUTAGE_MAX, async || connect().await?.status().await).await?;
@@ -97,6 +104,7 @@ pub(crate) async fn await_drained(
         if is_drained(one, &status) {
             return Ok(());
         }
+        obstacles.observe(minion_drain_note(&status, one).filter(|_| status.surveyed));
         let left = status.surveyed.then_some(one.replicas);
         if let Some(left) = left.filter(|left| printed != Some(*left)) {
             let begin = || Progress::begin("replicas moved", Unit::Items, Some(left));
@@ -109,6 +117,30 @@ pub(crate) async fn await_drained(
             printed = Some(left);
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Prints each lasting obstacle of a drain once.
+#[derive(Default)]
+pub(crate) struct Obstacles {
+    last: Option<Alarm>,
+    polls: u32,
+}
+
+impl Obstacles {
+    /// The successive polls that must find an obstacle. Copies pause briefly between two scans.
+    const POLLS: u32 = 3;
+
+    pub(crate) fn observe(&mut self, note: Option<Alarm>) {
+        self.polls = if note == self.last {
+            self.polls.saturating_add(1)
+        } else {
+            1
+        };
+        if let Some(note) = note.as_ref().filter(|_| self.polls == Obstacles::POLLS) {
+            eprintln!("dfs: {} {}", note.what, note.remedy);
+        }
+        self.last = note;
     }
 }
 
@@ -160,7 +192,16 @@ async fn remove(args: &args::MinionRemove, out: &mut dyn Write) -> Result<(), Fa
     let admin = Admin::of(&args.one.master).await?;
     let minion = choose(&admin, &args.one.minion).await?;
     let what = format!("minion {minion}");
-    ask!(admin, &what, remove_minion(minion, args.lose_blocks)).await?;
+    if args.lose_blocks {
+        admin.announce_loss(&[minion], true).await?;
+    }
+    ask!(
+        admin,
+        &what,
+        remove_minion(minion, args.lose_blocks),
+        SCAN_TIMEOUT
+    )
+    .await?;
     writeln!(out, "minion {minion}: removed").map_err(machine("print"))
 }
 

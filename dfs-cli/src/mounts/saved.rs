@@ -2,6 +2,7 @@
 
 use crate::text::printable;
 use dfs_client::{SavedChanges, saved_changes};
+use dfs_host::report::Problem;
 use dfs_proto::{id::FilesystemId, service::Alarm};
 use std::os::unix::ffi::OsStrExt;
 
@@ -17,21 +18,9 @@ pub(crate) fn alarms(filesystem: Option<FilesystemId>) -> Vec<Alarm> {
     };
     let alarm = |SavedChanges { file, paths }| {
         let file = printable(file.as_os_str().as_bytes());
-        match paths {
-            Ok(paths) => Alarm {
-                what: format!(
-                    "Saved changes of {} have not reached the cluster.",
-                    printable(paths.as_bytes())
-                ),
-                remedy: format!(
-                    "Mount the cluster on this machine as before; that mount's log names any obstacle. Removing {file} discards them."
-                ),
-            },
-            Err(why) => Alarm {
-                what: format!("The saved changes in {file} cannot be read: {why}."),
-                remedy: "Mount with the release that saved them, or remove that file.".to_owned(),
-            },
-        }
+        let paths = paths.map(|paths| printable(paths.as_bytes()));
+        let paths = paths.map_err(|why| why.to_string());
+        Problem::ChangesSaved { file, paths }.alarm()
     };
     all.into_iter()
         .flatten()

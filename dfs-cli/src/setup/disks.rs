@@ -22,9 +22,9 @@ use std::{
 };
 
 /// The entries that a minion creates in a data folder. The marker comes last, as it must in a removal.
-pub(super) const MINION_ENTRIES: [&str; 11] = [
+pub(super) const MINION_ENTRIES: [&str; 12] = [
     "blocks", "keepsake", "scrubbed", "secured", "masters", "address", "http", "socket", "lock",
-    "accepted", "marker",
+    "accepted", "draining", "marker",
 ];
 
 /// The user of the units of master and minion.

@@ -49,7 +49,7 @@ impl Founder {
         args: &args::Machine,
     ) -> Result<Founder, Failure> {
         let masters = vec![socket.to_string()];
-        let trust = Trust::at(socket).await?;
+        let trust = Trust::at(socket.clone()).await?;
         trust.require_socket().await?;
         if args.advertise.is_none() && network::own_host().is_none() {
             return Err(Obstacle::NoAddress.into());
@@ -61,6 +61,8 @@ impl Founder {
                 trust.client.init(soon(), machine.to_owned(), listen),
             )
             .await?;
+        // A new authority revokes the identity of this link.
+        let trust = Trust::at(socket).await?;
         let status = trust.admin.status_again().await?;
         let address = master_address(&status, &masters[0], args.advertise.as_deref())?;
         let (host, _) = network::split(&address).expect("the address has a port");

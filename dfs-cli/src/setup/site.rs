@@ -41,7 +41,7 @@ pub(super) struct Installation {
 }
 
 /// Whether the caller may write the installation's files.
-pub(super) fn may_install() -> bool {
+pub(crate) fn may_install() -> bool {
     geteuid().is_root() || paths::root().is_some()
 }
 
@@ -211,6 +211,7 @@ impl Part {
         self.data.retain(|folder| folder.join("marker").exists());
         for folder in named {
             let folder = std::path::absolute(folder).map_err(machine("resolve --data"))?;
+            crate::place::refuse_bare(&folder, None)?;
             if !self.data.contains(&folder) {
                 self.data.push(folder);
             }

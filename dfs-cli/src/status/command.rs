@@ -8,7 +8,7 @@ use crate::{
     history::space::Summary,
 };
 use dfs_host::report::{Health, health};
-use dfs_proto::minion::Liveness;
+use dfs_proto::{minion::Liveness, service::Condition};
 use std::{io::Write, time::Duration};
 use tokio::time::{Instant, interval};
 
@@ -20,8 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Runs `dfs status`.
 pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), Failure> {
     let questions = async |admin: &Admin| {
-        let mut status = admin.status().await?;
-        let fleet = check_reach(admin, &mut status).await;
+        let mut condition = admin.condition(true).await?;
+        check_reach(admin, &mut condition).await;
+        let Condition { status, fleet, .. } = condition;
         let snapshots = Summary::of(admin).await;
         let group = admin.group().await?.unwrap_or_default();
         Ok((status, fleet, snapshots, group))
@@ -69,9 +70,10 @@ async fn settle(admin: &Admin, masters: usize, minions: usize) -> Result<String,
     let (deadline, mut poll) = (Instant::now() + SETTLE_TIMEOUT, interval(POLL_INTERVAL));
     loop {
         poll.tick().await;
-        let mut status = admin.status_again().await?;
+        let mut condition = admin.condition(false).await?;
         let voters = admin.group().await?.map_or(1, |group| group.voters().0);
-        let fleet = check_reach(admin, &mut status).await;
+        check_reach(admin, &mut condition).await;
+        let Condition { status, fleet, .. } = condition;
         let (health, sentence) = health(&status, &fleet);
         // A single copy raises a permanent alarm.
         let expected = if status.copies == 1 {

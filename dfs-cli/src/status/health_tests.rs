@@ -153,7 +153,7 @@ fn each_cause_of_degradation_is_named() {
             |s| {
                 s.alarms.push(Alarm {
                     what: "The clock is off.".into(),
-                    remedy: String::new(),
+                    ..Alarm::default()
                 })
             },
             Health::Weakened,

@@ -19,7 +19,10 @@ pub(crate) fn render(
     sentence: &str,
     snapshots: Option<&Summary>,
 ) -> String {
-    let advice = |one: &Alarm| json!({ "what": one.what, "remedy": one.remedy });
+    let advice = |one: &Alarm| {
+        let (kind, subject) = one.key();
+        json!({ "what": one.what, "remedy": one.remedy, "kind": kind, "subject": subject })
+    };
     let (last, applied, synced) = status.log;
     let value = json!({
         "health": health.word(),

@@ -3,7 +3,7 @@
 use crate::{
     admin::leader,
     history::space::Summary,
-    text::{Table, count, printable, span, thousands},
+    text::{Table, count, printable, shell_word, span, thousands},
 };
 use dfs_host::{report::minion_state, settings::show_bytes};
 use dfs_proto::service::Alarm;
@@ -168,11 +168,11 @@ pub(crate) fn failed_disks(status: &Status) -> String {
     for minion in &status.minions {
         for disk in &minion.disks {
             if let Some(why) = &disk.failed {
-                let (minion, path) = (minion.minion, &disk.path);
+                let (minion, path, word) = (minion.minion, &disk.path, shell_word(&disk.path));
                 writeln!(
                     text,
                     "disk {path} of minion {minion} is out of service: {why}; repair it or \
-                     replace it with an empty disk, then run `sudo dfs disk add {path}` there"
+                     replace it with an empty disk, then run `sudo dfs disk add {word}` there"
                 )
                 .expect("writes to a String succeed");
             }
@@ -348,6 +348,7 @@ mod tests {
         status.alarms.push(Alarm {
             what: "The disk of the master is full.".to_owned(),
             remedy: "Delete files or give it space.".to_owned(),
+            ..Alarm::default()
         });
         let page = render(&status, &GroupStatus::default(), "m:1", "failing: x.", None);
         for part in [

@@ -2,18 +2,17 @@
 
 use crate::{admin::Admin, keyring::keyring};
 use dfs_host::report::{probe_all, reach_alarm};
-use dfs_proto::service::{Fleet, Status};
+use dfs_proto::service::Condition;
 
-/// Fetches the leader's findings, and adds an alarm for each further minion that is out of reach.
-/// Also adds those about the changes that are saved on this machine.
-pub(crate) async fn check_reach(admin: &Admin, status: &mut Status) -> Fleet {
-    let mut fleet = admin.fleet().await.unwrap_or_default();
+/// Adds an alarm for each further minion that is out of reach, and for the changes that are saved on
+/// this machine.
+pub(crate) async fn check_reach(admin: &Admin, Condition { status, fleet, .. }: &mut Condition) {
     status
         .alarms
         .extend(crate::mounts::saved::alarms(Some(status.filesystem)));
     // A user without a key cannot dial the minions.
     if admin.relayed.is_some() {
-        return fleet;
+        return;
     }
     let own = probe_all(keyring(), status).await;
     let further = status
@@ -31,5 +30,4 @@ pub(crate) async fn check_reach(admin: &Admin, status: &mut Status) -> Fleet {
         fleet.reach.from_here = own.from_here;
     }
     fleet.reach.from_peer.extend(own.from_peer);
-    fleet
 }

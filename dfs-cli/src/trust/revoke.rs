@@ -32,6 +32,10 @@ pub(crate) async fn run(args: &args::Revoke, out: &mut dyn Write) -> Result<(), 
         .partition(|one| is_named(one) && is_replaced(&all, &members, one));
     let mut chosen = select(&current, "identity", &args.names)?;
     chosen.extend(&replaced);
+    if args.lose_blocks {
+        let minions = Vec::from_iter(chosen.iter().filter_map(|one| one.minion));
+        trust.admin.announce_loss(&minions, true).await?;
+    }
     let ids = chosen.iter().map(|one| one.principal.id).collect();
     let call = trust.client.revoke(soon(), ids, args.lose_blocks);
     let done = trust.call("revoke", trust.renewing(call)).await?;

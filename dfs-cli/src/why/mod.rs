@@ -39,10 +39,10 @@ pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), F
 /// Diagnoses a path. Requires a reachable master.
 async fn diagnose(place: &Place, within: Duration) -> Result<Vec<String>, Failure> {
     let admin = Admin::of_place(place, within).await?;
-    let mut status = admin.status().await?;
-    check_reach(&admin, &mut status).await;
+    let mut condition = admin.condition(true).await?;
+    check_reach(&admin, &mut condition).await;
     let attr = admin.find(place, true).await?;
-    let mut facts = Facts::of(&status, attr.policy);
+    let mut facts = Facts::of(&condition.status, attr.policy);
     for quota in ask!(admin, "quotas", quotas_of(attr.inode)).await? {
         facts.quota(&quota);
     }

@@ -389,7 +389,7 @@ impl Blocks {
         avoid: &[MinionId],
         until: Instant,
     ) -> Result<Arc<OpenBlock>, Error> {
-        let mut wait = Duration::from_millis(50);
+        let (mut wait, mut row) = (Duration::from_millis(50), None);
         loop {
             let mut avoid: Vec<MinionId> = avoid.to_vec();
             avoid.extend(self.minions.doubted());
@@ -423,7 +423,7 @@ impl Blocks {
                 Err(Error::Refused(why @ FsError::TooFewMinions { .. }))
                     if Instant::now() + wait < until =>
                 {
-                    let _row = self.waits.write(Wait::Replicas(why.to_string()));
+                    row.get_or_insert_with(|| self.waits.write(Wait::Replicas(why.to_string())));
                     sleep(wait).await;
                     wait = (wait * 2).min(Duration::from_secs(1));
                 }

@@ -6,6 +6,7 @@ mod connection;
 mod device;
 mod error;
 mod handover;
+mod health;
 mod monitor;
 mod options;
 mod point;

@@ -10,6 +10,7 @@ use super::{
     device,
     error::MountError,
     handover::Predecessor,
+    health::Reporter,
     options::{self, MountOptions},
     relay, report, requests,
 };
@@ -31,7 +32,10 @@ use dfs_host::{
     procfs::{self, mounts},
     settings::paths,
 };
-use dfs_proto::{mount::Lineage, wire::Keyring};
+use dfs_proto::{
+    mount::{Lineage, PURPOSE},
+    wire::Keyring,
+};
 use dfs_trust::Role;
 use fuser::{Config, Session, SessionACL};
 use std::{
@@ -173,10 +177,12 @@ pub(super) async fn run(
     } = serving;
     let (Parts { dfs, answers, .. }, dir) = (&parts, point.dir());
     resumption.add_to(&mut lineage);
+    let health = Reporter::new(dfs, dir, &lineage);
     answers.metrics.lineage.get_or_init(|| lineage);
     let _activity = activity::start(dfs, answers, process.clock.clone());
     let waiting = report::listen_for_outcome(&point.device);
-    let reports = AbortOnDropHandle::new(tokio::spawn(futures::future::join3(
+    let reports = AbortOnDropHandle::new(tokio::spawn(futures::future::join4(
+        health.clone().run(),
         relay::serve(point.device.clone(), dir.to_owned(), dfs.clone()),
         report::serve(point.device.clone(), dfs.clone(), answers.clone()),
         requests::record_progress(dfs.journal().clone(), answers.clone()),
@@ -207,6 +213,7 @@ pub(super) async fn run(
     parts.handoff.stop();
     // The mount is gone, and its device number may soon be reused.
     drop(reports);
+    health.end().await;
     finish(dfs, left, waiting).await.and(outcome)
 }
 
@@ -237,7 +244,7 @@ pub(super) fn client_settings(settings: &Settings, dir: &Path) -> dfs_client::Se
     dfs_client::Settings {
         master: settings.master.clone(),
         host: (settings.host.clone().or_else(procfs::host_name)).unwrap_or_default(),
-        purpose: format!("mount of {}", dir.display()),
+        purpose: format!("{PURPOSE}{}", dir.display()),
         operation_timeout: settings.op_timeout.saturating_sub(CLIENT_TIMEOUT_MARGIN),
         cache_bytes: settings.cache_bytes,
         dirty_bytes: settings.dirty_bytes,

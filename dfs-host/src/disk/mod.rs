@@ -72,6 +72,10 @@ pub trait Disk: Send + Sync + 'static {
     fn volume(&self) -> Option<u64> {
         None
     }
+
+    /// Detaches all open files from the file system, so that it can be unmounted. Every later call
+    /// fails, also on those files. Does not block.
+    fn release(&self) {}
 }
 
 /// Removes a file if it exists. Durable only after [`Disk::sync_folder`].

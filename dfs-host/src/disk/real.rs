@@ -9,15 +9,20 @@ use parking_lot::Mutex;
 use std::{
     fs::{self, File, OpenOptions},
     io,
-    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
+    },
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
 /// The files below one directory of the machine.
 pub struct RealDisk {
     root: PathBuf,
     volume: Option<u64>,
+    /// The files that may still be open; `None` after the release.
+    open: Mutex<Option<Vec<Weak<RealFile>>>>,
 }
 
 impl RealDisk {
@@ -29,55 +34,84 @@ impl RealDisk {
             return Err(named("open", path)(why));
         }
         let volume = volume_of(&root);
-        Ok(Arc::new(RealDisk { root, volume }))
+        let open = Mutex::new(Some(Vec::new()));
+        Ok(Arc::new(RealDisk { root, volume, open }))
     }
 
-    fn path(&self, name: &str) -> PathBuf {
-        self.root.join(name)
+    /// Fails after the release, when the directory may be a bare mount point or another disk.
+    fn path(&self, name: &str) -> io::Result<PathBuf> {
+        let is_held = self.open.lock().is_some();
+        is_held.then(|| self.root.join(name)).ok_or_else(released)
     }
 
-    fn file(&self, name: &str, options: &OpenOptions, verb: &'static str) -> io::Result<RealFile> {
-        let path = self.path(name);
-        let file = options.open(&path).map_err(named(verb, &path))?;
-        Ok(RealFile {
-            file,
+    fn file(
+        &self,
+        name: &str,
+        options: &OpenOptions,
+        verb: &'static str,
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let path = self.path(name)?;
+        let file = Arc::new(RealFile {
+            file: options.open(&path).map_err(named(verb, &path))?,
             path,
             sync_failed: Mutex::new(false),
-        })
+        });
+        let mut open = self.open.lock();
+        let open = open.as_mut().ok_or_else(released)?;
+        if open.len() == open.capacity() {
+            open.retain(|file| file.strong_count() > 0);
+            open.reserve(open.len());
+        }
+        open.push(Arc::downgrade(&file));
+        Ok(file)
     }
+}
+
+fn released() -> io::Error {
+    io::Error::other("the disk is released")
+}
+
+/// Replaces each descriptor with one on which all I/O fails. Closing may block on a hung disk.
+fn detach(files: Vec<Weak<RealFile>>) -> io::Result<()> {
+    let inert = File::options()
+        .read(true)
+        .custom_flags(libc::O_PATH)
+        .open("/")?;
+    let mut open = files.iter().filter_map(Weak::upgrade);
+    open.try_for_each(|one| syscalls::redirect(one.file.as_raw_fd(), &inert))
 }
 
 impl Disk for RealDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true).mode(0o600);
-        Ok(Arc::new(self.file(name, &options, "create")?))
+        self.file(name, &options, "create")
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         options.read(true).write(true);
-        Ok(Arc::new(self.file(name, &options, "open")?))
+        self.file(name, &options, "open")
     }
 
     fn open_to_lend(&self, name: &str) -> io::Result<File> {
-        let file = File::open(self.path(name))?;
+        let file = File::open(self.path(name)?)?;
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM)?;
         Ok(file)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let path = self.path(from);
-        fs::rename(&path, self.path(to)).map_err(named("rename", &path))
+        let path = self.path(from)?;
+        fs::rename(&path, self.path(to)?).map_err(named("rename", &path))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let path = self.path(name);
+        let path = self.path(name)?;
         fs::remove_file(&path).map_err(named("remove", &path))
     }
 
     fn create_folder(&self, name: &str) -> io::Result<()> {
-        let path = self.path(name);
+        let path = self.path(name)?;
         match fs::DirBuilder::new().mode(0o700).create(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
             made => made.map_err(named("create folder", &path))?,
@@ -86,7 +120,7 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        let path = self.path(folder);
+        let path = self.path(folder)?;
         let mut names = Vec::new();
         for entry in fs::read_dir(&path).map_err(named("list", &path))? {
             let entry = entry.map_err(named("list", &path))?;
@@ -100,7 +134,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        let path = self.path(folder);
+        let path = self.path(folder)?;
         let opened = File::open(&path).map_err(named("sync", &path))?;
         opened.sync_all().map_err(named("sync", &path))
     }
@@ -112,13 +146,26 @@ impl Disk for RealDisk {
     fn volume(&self) -> Option<u64> {
         self.volume
     }
+
+    fn release(&self) {
+        let Some(files) = self.open.lock().take() else {
+            return;
+        };
+        let root = self.root.display().to_string();
+        let closing = std::thread::Builder::new().spawn(move || {
+            if let Err(error) = detach(files) {
+                tracing::warn!("cannot close the files of {root}: {error}; restart the daemon");
+            }
+        });
+        if let Err(error) = closing {
+            tracing::warn!("cannot release a disk: {error}; restart the daemon");
+        }
+    }
 }
 
 /// Combines the device number with the kernel's boot id, which the containers of a machine share.
 fn volume_of(path: &Path) -> Option<u64> {
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    let boot = u64::from_str_radix(boot.replace('-', "").get(..16)?, 16).ok()?;
-    Some(boot ^ fs::metadata(path).ok()?.dev())
+    Some(crate::boot::id()? ^ fs::metadata(path).ok()?.dev())
 }
 
 /// Reads from the page cache only. A miss starts the disk read, and fails with `WouldBlock`.

@@ -72,7 +72,7 @@ fn mount(line: &[u8]) -> Option<Mount> {
 }
 
 /// Decodes the octal escapes of mountinfo.
-fn unescaped(field: &[u8]) -> OsString {
+pub(crate) fn unescaped(field: &[u8]) -> OsString {
     let mut out = Vec::new();
     let mut rest = field;
     while let Some((first, after)) = rest.split_first() {

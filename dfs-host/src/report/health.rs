@@ -4,7 +4,7 @@ use super::text::{count, span};
 use dfs_proto::{
     extent::BLOCK_BYTES_MAX,
     minion::{DiskState, Liveness},
-    service::{Alarm, Fleet, MinionStatus, Presence, Reach, Status},
+    service::{Fleet, MinionStatus, Presence, Reach, Status},
 };
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub enum Health {
     Well,
     /// The cluster works but is degraded.
     Weakened,
-    /// Some reads or writes are impossible now.
+    /// A present file cannot be read or written now.
     Failing,
 }
 
@@ -49,17 +49,16 @@ pub fn health(status: &Status, fleet: &Fleet) -> (Health, String) {
             );
         }
     }
-    for alarm in &status.alarms {
-        if let Some(rest) = alarm.what.strip_prefix(Alarm::SILENT_MASTERS) {
-            let (answering, rest) = rest.split_once(';').unwrap_or((rest, ""));
-            say(
-                Health::Weakened,
-                format!("{answering} masters answer:{}", rest.trim_end_matches('.')),
-            );
-        }
+    for clause in status.alarms.iter().flat_map(|one| &one.label.clause) {
+        say(Health::Weakened, clause.clone());
     }
     bytes(status, &mut say);
     minions(status, fleet, &mut say);
+    if let Some(alarm) = status.alarms.iter().find(|one| one.label.is_failure)
+        && found.iter().all(|(health, _)| *health != Health::Failing)
+    {
+        found.push((Health::Failing, alarm.what.trim_end_matches('.').to_owned()));
+    }
     // Most alarms repeat the findings above, and all are printed separately anyway.
     if let (true, [first, rest @ ..]) = (found.is_empty(), status.alarms.as_slice()) {
         let what = first.what.trim_end_matches('.');

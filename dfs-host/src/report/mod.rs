@@ -1,13 +1,19 @@
-//! The wording that `dfs status` and the master's page share: the verdict, counts and times.
+//! The wording that `dfs status` and the master's page share: the verdict, alarms, counts and times.
 
+mod drain;
 mod eviction;
 mod health;
+mod last_copies;
 mod machine;
+mod problem;
 mod reach;
 mod text;
 
+pub use drain::{disk_drain_note, minion_drain_note};
 pub use eviction::evicted;
 pub use health::{Health, health, is_drained, is_full, minion_state};
+pub use last_copies::last_copies_lines;
 pub use machine::machine_cells;
+pub use problem::{Problem, kind};
 pub use reach::{probe_all, reach_alarm};
-pub use text::{count, moment, span, thousands};
+pub use text::{count, moment, printable, shell_word, span, thousands};

@@ -3,6 +3,7 @@
 //! A heartbeat proves only that a minion reaches the master. A firewall or a wrong `advertise` can
 //! still block every connection to that minion.
 
+use super::problem::Problem;
 use dfs_proto::{
     minion::Liveness,
     service::{Alarm, MinionStatus, Reach, Status},
@@ -78,12 +79,12 @@ pub fn reach_alarm(reach: &Reach, prober: &str, one: &MinionStatus) -> Option<Al
         (None, Some((peer, why))) => (format!("minion {peer}"), why),
         (None, None) => return None,
     };
-    let remedy = match one.addresses.iter().all(|at| at.starts_with("unix:")) {
-        true => "Start the minion; `dfs up` does that for a cluster of its own.",
-        false => "Check that the minion runs, its `listen` and `advertise`, and the firewall.",
+    let problem = Problem::MinionUnreachable {
+        minion,
+        host: host.clone(),
+        from,
+        why: why.clone(),
+        is_local: one.addresses.iter().all(|at| at.starts_with("unix:")),
     };
-    Some(Alarm {
-        what: format!("Minion {minion} on {host} is unreachable from {from}: {why}."),
-        remedy: remedy.to_owned(),
-    })
+    Some(problem.alarm())
 }

@@ -1,7 +1,8 @@
-//! Formats counts, durations and timestamps for display.
+//! Formats counts, durations, timestamps and names for display.
 
 use chrono::{DateTime, Datelike};
 use dfs_proto::time::Timestamp;
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
 /// `1 block`, `2 blocks`, `1,234 blocks`.
 pub fn count(number: u64, singular: &str) -> String {
@@ -43,6 +44,26 @@ pub fn moment(at: Timestamp) -> String {
     let time = DateTime::from_timestamp(at.seconds.rem_euclid(ERA_SECONDS), 0).expect("in range");
     let year = i64::from(time.year()) + 400 * at.seconds.div_euclid(ERA_SECONDS);
     format!("{year:04}-{}", time.format("%m-%d %T"))
+}
+
+/// Escapes a name where needed to print it on one line.
+pub fn printable(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
+        _ => bytes.escape_ascii().to_string(),
+    }
+}
+
+/// Quotes a word where needed, so that a shell reads it back and a terminal only displays it.
+pub fn shell_word(word: impl AsRef<OsStr>) -> String {
+    let is_plain = |letter: char| letter.is_alphanumeric() || "/._-:+@%,".contains(letter);
+    match word.as_ref().to_str() {
+        Some(text) if !text.is_empty() && text.chars().all(is_plain) => text.to_owned(),
+        Some(text) if !text.contains(char::is_control) => {
+            format!("'{}'", text.replace('\'', r"'\''"))
+        }
+        _ => format!("$'{}'", word.as_ref().as_bytes().escape_ascii()),
+    }
 }
 
 #[cfg(test)]

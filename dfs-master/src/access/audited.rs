@@ -56,7 +56,7 @@ pub(crate) fn audited(call: &Call) -> Option<(&'static str, String)> {
         }
         Call::Leave {
             machine,
-            leave: Leave::Planned(time) | Leave::IfSafe(time),
+            leave: Leave::Planned(time) | Leave::IfSafe(time) | Leave::IfSafest(time),
         } => ("away", format!("{machine}: {} s", time.as_secs())),
         Call::Backup { at: None } => ("backup", "started".to_owned()),
         _ => return None,

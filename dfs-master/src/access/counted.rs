@@ -14,6 +14,7 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
         Asked::Acquire { ticket, .. } => (ticket.session, Verb::Acquire),
         Asked::Events { session, .. }
         | Asked::ShortenLeases { session }
+        | Asked::DescribeMount { session, .. }
         | Asked::Confirm { session } => (*session, Verb::Events),
         Asked::Committed { session, .. } => (*session, Verb::Committed),
         Asked::Lookup { session, .. } => (*session, Verb::Lookup),

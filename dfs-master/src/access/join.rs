@@ -117,6 +117,10 @@ async fn admit(
         awaited_as.push(host);
         inherited = Some(minion);
     }
+    if replaced.is_empty() && (keys.contains_key(&Role::Minion) || keys.contains_key(&Role::Master))
+    {
+        rejoin::refuse_namesake(leader, access, &machine)?;
+    }
     rejoin::end_former(
         leader,
         access,

@@ -1,13 +1,15 @@
 //! Handles a machine that joins under a known name: for a second time, or after a reinstallation.
 
 use super::revoke::{self, Terms};
-use crate::{leader::Leader, machines, trust::Access};
+use crate::{leader::Leader, machines, repair::last_copies, trust::Access};
+use dfs_host::report::shell_word;
 use dfs_proto::{
     error::FsError,
     id::MinionId,
     service::{IdentityState, Presence},
 };
 use dfs_trust::{IdentityId, JoinSecret, Role};
+use std::net::{IpAddr, SocketAddr};
 
 /// The token's roles for which the machine holds no identity with the token's rights.
 pub(super) fn missing_roles(
@@ -39,6 +41,33 @@ pub(super) fn missing_roles(
         .collect())
 }
 
+/// Refuses the name of a machine whose daemons run at another address. Commands name machines, and
+/// would reach both.
+pub(super) fn refuse_namesake(leader: &Leader, access: &Access, name: &str) -> Result<(), FsError> {
+    let ip_of = |at: &str| Some(at.parse::<SocketAddr>().ok()?.ip().to_canonical());
+    let running = machines::find(leader, name)
+        .ok()
+        .filter(|known| known.presence != Presence::Down);
+    let (Some(known), Some(from)) = (running, ip_of(access.from())) else {
+        return Ok(());
+    };
+    let mut theirs: Vec<IpAddr> = known.addresses.iter().filter_map(|at| ip_of(at)).collect();
+    let roster = leader.minions.roster.lock();
+    let minions = known.minions.iter().flat_map(|minion| roster.get(*minion));
+    theirs.extend(minions.filter_map(|member| member.origin.1));
+    theirs.retain(|ip| !ip.is_loopback() && !ip.is_unspecified());
+    let is_same = from.is_loopback()
+        || theirs.contains(&from)
+        || name == leader.host.name && *leader.own_ip.lock() == Some(from);
+    match theirs.first().filter(|_| !is_same) {
+        None => Ok(()),
+        Some(other) => Err(FsError::Invalid(format!(
+            "the machine at {other} already has the name {name:?}. Give this one another with \
+             `sudo hostnamectl hostname NAME`, and repeat the command; the token is unused"
+        ))),
+    }
+}
+
 /// Retires the silent machine of this name, in the roles that its successor gets. A client's token
 /// retires nothing, and no last copy of a block is given up.
 pub(super) async fn end_former(
@@ -67,14 +96,16 @@ pub(super) async fn end_former(
         .iter()
         .flat_map(|id| leader.trust.owners.minions_of(*id))
         .collect();
-    revoke::require_other_copies(leader, &minions).await.map_err(|error| match error {
-        FsError::Invalid(_) => FsError::Invalid(format!(
+    let last = last_copies::find(&leader.repair, &minions, true).await?;
+    if last.blocks > 0 {
+        // The applicant has only a token, so it learns no names.
+        return Err(FsError::Invalid(format!(
             "the earlier {name} has the only copy of some blocks. Mount its disks and name them with \
-             --data, or start the other machines. To give those blocks up, run on a master's machine: \
-             sudo dfs machine retire {name} --lose-blocks"
-        )),
-        other => other,
-    })?;
+             --data, or start the other machines. To see their files, and the way to give them up, run \
+             on a master's machine: sudo dfs machine retire {}",
+            shell_word(name)
+        )));
+    }
     revoke::cut_off(leader, &access.actor(), &former, Terms::default())
         .await
         .map(drop)

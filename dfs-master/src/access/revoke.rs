@@ -6,16 +6,13 @@
 use crate::{
     leader::Leader,
     members,
-    repair::retire,
+    repair::{last_copies, retire},
     trust::{group, renewal},
 };
-use dfs_meta::{
-    identity::TrustChange,
-    reader::{BlockRow, ReplicaHealth},
-};
+use dfs_meta::identity::TrustChange;
 use dfs_proto::{
     error::FsError,
-    id::{BlockId, MinionId},
+    id::MinionId,
     service::{Actor, RenewalStep, Revocation},
 };
 use dfs_trust::IdentityId;
@@ -26,8 +23,6 @@ use tokio::time::{Instant, timeout};
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(8);
 /// The interval at which the wait notices that a minion has fallen silent.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(250);
-/// Blocks examined between two yields.
-const PAGE: usize = 1024;
 
 /// The manner of a revocation.
 #[derive(Clone, Copy, Default)]
@@ -88,7 +83,7 @@ pub(super) async fn cut_off(
         .collect();
     leaving.retain(|minion| leader.minions.roster.lock().get(*minion).is_some());
     if !terms.lose_blocks && !leaving.is_empty() {
-        require_other_copies(leader, &leaving).await?;
+        last_copies::refuse_loss(&leader.repair, &leaving).await?;
     }
     let no_admission = members::expel(leader, identities).await?;
     if terms.is_suspected && leader.host.group.is_shared() {
@@ -130,48 +125,6 @@ fn check(leader: &Leader, actor: &Actor, identities: &[IdentityId]) -> Result<()
     } else {
         Ok(())
     }
-}
-
-/// Fails if the leaving minions hold the last usable copy of a block that a file references.
-pub(super) async fn require_other_copies(
-    leader: &Leader,
-    leaving: &[MinionId],
-) -> Result<(), FsError> {
-    let (mut after, mut lost) = (BlockId(0), 0_u64);
-    loop {
-        let page = leader.reader.blocks(after, PAGE)?;
-        let Some((last, _)) = page.last() else { break };
-        after = *last;
-        for (block, row) in &page {
-            lost += u64::from(
-                depends_on(leader, *block, row, leaving) && leader.reader.is_used(*block)?,
-            );
-        }
-        tokio::task::yield_now().await;
-    }
-    match lost {
-        0 => Ok(()),
-        _ => Err(FsError::Invalid(format!(
-            "nothing was revoked: blocks without a copy on another running minion: {lost}. Start that \
-             minion and run `dfs minion drain`, or see their files in `dfs check --quick` and accept their loss with --lose-blocks"
-        ))),
-    }
-}
-
-fn depends_on(leader: &Leader, block: BlockId, row: &BlockRow, leaving: &[MinionId]) -> bool {
-    let (roster, damaged) = (
-        leader.minions.roster.lock(),
-        leader.repair.replicas.damaged.lock(),
-    );
-    let held = row
-        .replicas
-        .iter()
-        .filter(|(_, health)| *health != ReplicaHealth::Lost);
-    let mut holders = held.map(|(minion, _)| *minion);
-    let remains = |minion| {
-        !leaving.contains(&minion) && roster.is_alive(minion) && !damaged.contains(&(block, minion))
-    };
-    holders.clone().any(|minion| leaving.contains(&minion)) && !holders.any(remains)
 }
 
 /// Minions with their hosts.

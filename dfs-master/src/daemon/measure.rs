@@ -1,12 +1,16 @@
 //! Lists the master's metrics. The cluster's figures have the same source as `dfs status`.
 
-use crate::{leader::Leader, members::Member, service::AdminService};
-use dfs_host::monitor::Scrape;
-use dfs_proto::{
-    minion::Liveness,
-    service::{MasterStatus, MinionStatus, Status},
+use crate::{leader::Leader, members::Member};
+use dfs_host::{
+    monitor::Scrape,
+    report::{Health, health},
 };
-use std::sync::{Arc, atomic::Ordering};
+use dfs_proto::{
+    error::FsError,
+    minion::Liveness,
+    service::{Alarm, Condition, MasterStatus, MinionStatus, Status},
+};
+use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 /// Adds the metrics that every master has.
 pub(super) fn member(member: &Member, scrape: &mut Scrape<'_>) {
@@ -60,51 +64,69 @@ pub(super) fn member(member: &Member, scrape: &mut Scrape<'_>) {
 }
 
 /// Adds the leader's metrics. The cost grows with the minions, but not with files or sessions.
-pub(super) fn leader(leader: &Arc<Leader>, scrape: &mut Scrape<'_>) {
+pub(super) fn leader(leader: &Leader, condition: Option<Condition>, scrape: &mut Scrape<'_>) {
     requests(leader, scrape);
     sessions(leader, scrape);
     snapshots(leader, scrape);
-    let admin = AdminService {
-        leader: Arc::clone(leader),
-    };
-    let status = admin.overview();
-    // Unreadable tables count as one alarm, and `dfs status` shows the error.
-    let alarms = status.as_ref().map_or(1, |status| status.alarms.len());
-    scrape.gauge("dfs_master_alarms", "Alarms in `dfs status`.", alarms);
     let read_only = u32::from(leader.space.reserve.lock().read_only());
     scrape.gauge(
         "dfs_master_read_only",
         "1 if the master's disk is full.",
         read_only,
     );
-    if let Ok(status) = status {
-        machines(leader, &status, scrape);
+    if let Some(Condition { status, fleet, .. }) = condition {
+        scrape.gauge(
+            "dfs_master_backup_timestamp_seconds",
+            "Time of the last scheduled backup, or 0.",
+            fleet.backed_up.map_or(0, |at| at.seconds),
+        );
         contents(&status, scrape);
         repair(&status, scrape);
         minions(&status, scrape);
     }
 }
 
-fn machines(leader: &Leader, status: &Status, scrape: &mut Scrape<'_>) {
-    let fleet = crate::machines::fleet(leader).unwrap_or_default();
-    let level = dfs_host::report::health(status, &fleet).0 as u32;
+/// Adds the leader's verdict and alarms. A follower that cannot fetch them omits them.
+pub(super) fn verdict(
+    member: &Member,
+    condition: Option<&Result<Condition, FsError>>,
+    scrape: &mut Scrape<'_>,
+) {
+    let level = match condition {
+        Some(Ok(all)) => health(&all.status, &all.fleet).0,
+        None if member.has_leader() => return,
+        _ => Health::Failing,
+    };
     scrape.gauge(
         "dfs_master_health",
         "The verdict of `dfs status`: 0 healthy, 1 weakened, 2 failing.",
-        level,
+        level as u32,
     );
-    let is_expected =
-        status.alarms.is_empty() && fleet.machines.iter().any(|one| one.away_ms.is_some());
+    let Some(condition) = condition else { return };
+    // Unreadable tables count as one alarm, and `dfs status` shows the error.
+    let number = condition.as_ref().map_or(1, |all| all.status.alarms.len());
+    scrape.gauge("dfs_master_alarms", "Alarms in `dfs status`.", number);
+    let Ok(Condition { status, fleet, .. }) = condition else {
+        return;
+    };
+    let keys = BTreeMap::from_iter(
+        status
+            .alarms
+            .iter()
+            .map(Alarm::key)
+            .zip(std::iter::repeat(1)),
+    );
+    scrape.gauges(
+        "dfs_master_alarm",
+        "1 for each alarm in `dfs status`.",
+        keys.into_iter()
+            .map(|((kind, subject), one): (_, u32)| ([("kind", kind), ("subject", subject)], one)),
+    );
+    let is_expected = number == 0 && fleet.machines.iter().any(|one| one.away_ms.is_some());
     scrape.gauge(
         "dfs_master_maintenance",
         "1 while a machine is away and there is no alarm.",
         u32::from(is_expected),
-    );
-    let last = fleet.backed_up.map_or(0, |at| at.seconds);
-    scrape.gauge(
-        "dfs_master_backup_timestamp_seconds",
-        "Time of the last scheduled backup, or 0.",
-        last,
     );
 }
 

@@ -1,7 +1,7 @@
 //! Opens the master's HTTP endpoint: at startup, or when `dfs init` opens the first TCP port.
 
 use super::{listen::Services, measure};
-use crate::{leadership::Host, metrics::Metrics, page::Page};
+use crate::{leadership::Host, metrics::Metrics, page::Page, service::verdict};
 use dfs_host::monitor::{Endpoint, EndpointError, Reply, Scrape, Site, note_url};
 use dfs_proto::wire::{Address, Listener};
 use std::{path::PathBuf, sync::Arc};
@@ -16,9 +16,12 @@ struct Monitor {
 
 impl Site for Monitor {
     fn measure(&self, scrape: &mut Scrape<'_>) {
-        measure::member(&self.services.member, scrape);
-        if let Some(leader) = self.services.leader() {
-            measure::leader(&leader, scrape);
+        let (member, leader) = (&self.services.member, self.services.leader());
+        let condition = verdict::condition(member, leader.as_ref(), false);
+        measure::member(member, scrape);
+        measure::verdict(member, condition.as_ref(), scrape);
+        if let Some(leader) = leader {
+            measure::leader(&leader, condition.and_then(Result::ok), scrape);
         }
     }
 

@@ -1,8 +1,13 @@
-//! The leader's periodic look at the machines: maintenance times, events and probes.
+//! The periodic look at the machines: reservations, mounts, events, notifications and probes.
 
 use crate::{
     leader::Leader,
-    machines::{absence, events, reach::Prober},
+    machines::{
+        absence, events, mounts,
+        notify::{self, Notifier},
+        reach::Prober,
+    },
+    members::Member,
     service::AdminService,
 };
 use std::{sync::Arc, time::Duration};
@@ -34,12 +39,32 @@ pub(super) async fn watch(leader: &Arc<Leader>, dials: bool) {
             }
             let step = async {
                 events::record(leader, &admin.overview()?).await?;
-                absence::review(leader).await
+                absence::review(leader).await?;
+                mounts::review(leader).await
             };
             if let Err(error) = step.await {
                 tracing::debug!("events are not recorded: {error}");
             }
         }
     };
-    tokio::join!(probing, recording);
+    let notifying = async {
+        let Some(program) = &leader.host.settings.on_alarm else {
+            return;
+        };
+        let mut notifier = Notifier::new(leader);
+        loop {
+            sleep(INTERVAL).await;
+            if let Ok(status) = admin.overview() {
+                notifier.step(leader, program, status.alarms).await;
+            }
+        }
+    };
+    tokio::join!(probing, recording, notifying);
+}
+
+/// Runs on every master until it is dropped.
+pub(super) async fn for_leader(member: Arc<Member>) {
+    if let Some(program) = &member.host.settings.on_alarm {
+        notify::watch_for_leader(&member, program).await;
+    }
 }

@@ -19,7 +19,7 @@ use crate::{
 use dfs_meta::history::space::USEFUL_BYTES_MIN;
 use dfs_proto::service::Reach;
 use dfs_proto::{block::Copies, error::FsError, view::Space};
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// The state that the services and the ticks share.
 pub struct Leader {
@@ -50,6 +50,12 @@ pub struct Leader {
     pub own_ip: parking_lot::Mutex<Option<std::net::IpAddr>>,
     /// Held from the reading of an absence until its change is logged.
     pub announcing: tokio::sync::Mutex<()>,
+    /// The same for the record of a mount.
+    pub describing: tokio::sync::Mutex<()>,
+    /// The time since which each mount should serve, and does not.
+    pub unserved: parking_lot::Mutex<BTreeMap<(String, String), Duration>>,
+    /// Why the last notification has failed, while it is due.
+    pub notification_fault: parking_lot::Mutex<Option<String>>,
 }
 
 derefs_to_leadership!(Leader);
@@ -82,6 +88,9 @@ impl Leader {
             reach: Default::default(),
             own_ip: Default::default(),
             announcing: Default::default(),
+            describing: Default::default(),
+            unserved: Default::default(),
+            notification_fault: Default::default(),
             leadership,
             member: Arc::clone(member),
             trust,

@@ -11,6 +11,8 @@ pub(crate) const MACHINES_LEVEL: u32 = 3;
 pub(crate) const LATE_LEVEL: u32 = 4;
 /// The first level with chapters.
 pub(crate) const CHAPTER_LEVEL: u32 = 5;
+/// The first level with the records of mounts and notifications.
+pub(crate) const UPKEEP_LEVEL: u32 = 6;
 
 impl Leadership {
     /// Fails while a master that answers has a lower level.

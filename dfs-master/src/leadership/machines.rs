@@ -1,9 +1,12 @@
 //! Reads and changes the stored state of routine administration, which several features consult.
 
-use super::{Leadership, MACHINES_LEVEL};
+use super::{Leadership, MACHINES_LEVEL, UPKEEP_LEVEL};
 use dfs_meta::{
     command::{Act, MachinesChange},
-    tables::{rows::MachinesRow, txn::Rows},
+    tables::{
+        rows::{MachinesRow, UpkeepRow},
+        txn::Rows,
+    },
 };
 use dfs_proto::error::FsError;
 use std::collections::BTreeSet;
@@ -27,18 +30,39 @@ impl Leadership {
             .collect()
     }
 
-    /// Logs a change. The first one waits until each member has shown that it can apply it (M10).
-    pub(crate) async fn change_machines(&self, change: MachinesChange) -> Result<(), FsError> {
+    /// The row, with the same tolerance.
+    pub(crate) fn upkeep(&self) -> UpkeepRow {
+        let row = self.reader.view_tables().row(());
+        row.ok().flatten().unwrap_or_default()
+    }
+
+    fn have_all_shown(&self, level: u32) -> bool {
         let (group, peers) = (&self.host.group, self.host.group.peers.all());
         let is_able = |id: &u32| {
             *id == group.peers.member
                 || peers
                     .get(id)
-                    .is_some_and(|peer| peer.state.format_level >= MACHINES_LEVEL)
+                    .is_some_and(|peer| peer.state.format_level >= level)
         };
-        if !self.reader.view_tables().has::<MachinesRow>(())?
-            && !group.membership().members.keys().all(is_able)
-        {
+        group.membership().members.keys().all(is_able)
+    }
+
+    /// Whether [`UpkeepRow`] can be changed.
+    pub(crate) fn has_upkeep(&self) -> Result<bool, FsError> {
+        let exists = self.reader.view_tables().has::<UpkeepRow>(())?;
+        Ok(exists || self.have_all_shown(UPKEEP_LEVEL))
+    }
+
+    /// Logs a change. The first of a row waits until each member has shown that it can apply it (M10).
+    pub(crate) async fn change_machines(&self, change: MachinesChange) -> Result<(), FsError> {
+        let is_possible = match change {
+            MachinesChange::Mount(..) | MachinesChange::Notified(_) => self.has_upkeep()?,
+            _ => {
+                let exists = self.reader.view_tables().has::<MachinesRow>(())?;
+                exists || self.have_all_shown(MACHINES_LEVEL)
+            }
+        };
+        if !is_possible {
             return Err(FsError::Invalid(
                 "a master is silent or runs an earlier release; upgrade all masters first"
                     .to_owned(),

@@ -21,33 +21,39 @@ pub(crate) async fn announce(leader: &Leader, name: String, leave: Leave) -> Res
         .get(&name)
         .map_or(since, |known| known.until);
     let refuse = |why: &str| Err(FsError::Invalid(why.to_owned()));
+    let is_forced = matches!(leave, Leave::IfSafest(_));
+    let (until, has_left) = (since.after(leave.time()), false);
     let absence = match leave {
         Leave::Cancelled => None,
         _ if machine.masters.is_empty() && machine.minions.is_empty() => {
             return refuse("it has no master and no minion, and can stop at any time");
         }
-        Leave::Planned(time) | Leave::IfSafe(time) | Leave::IfCopied(time) | Leave::Now(time)
-            if time > ABSENCE_MAX =>
-        {
+        _ if leave.time() > ABSENCE_MAX => {
             return refuse("the limit is 7d; for longer, use `dfs machine retire`");
         }
-        Leave::IfSafe(_)
+        Leave::IfSafe(_) | Leave::IfSafest(_)
             if machine.presence != Presence::Down
-                && hindrances(leader, &name).await? != Default::default() =>
+                && hindrances(leader, &name, is_forced).await? != Default::default() =>
         {
             return Err(FsError::Unavailable("the machine is needed".to_owned()));
         }
-        Leave::Planned(time) | Leave::IfSafe(time) => Some(Absence {
+        Leave::Planned(_) | Leave::IfSafe(_) | Leave::IfSafest(_) => Some(Absence {
             since,
-            until: since.after(time),
-            has_left: false,
+            until,
+            has_left,
         }),
-        Leave::IfCopied(_) if let Some(why) = hindrances(leader, &name).await?.copies => {
+        // No daemon starts after this `since` within the absence.
+        Leave::Held(_) => Some(Absence {
+            since: until,
+            until,
+            has_left,
+        }),
+        Leave::IfCopied(_) if let Some(why) = hindrances(leader, &name, false).await?.copies => {
             return refuse(&why);
         }
-        Leave::Now(time) | Leave::IfCopied(time) => Some(Absence {
+        Leave::Now(_) | Leave::IfCopied(_) => Some(Absence {
             since,
-            until: since.after(time).max(planned),
+            until: until.max(planned),
             has_left: true,
         }),
     };
@@ -56,23 +62,30 @@ pub(crate) async fn announce(leader: &Leader, name: String, leave: Leave) -> Res
         .await
 }
 
-/// Whether a daemon of the machine has started within this time.
-fn has_started(leader: &Leader, machine: &MachineStatus, within_ms: u64) -> bool {
-    let mut masters = leader
-        .host
-        .group
-        .peers
-        .answering(|state| (state.member, state.up_ms));
+/// Whether the machine's daemons have started within this time: one after its departure, or else all.
+/// A failover makes each minion register, so only the age of its process proves a start.
+fn has_returned(
+    leader: &Leader,
+    machine: &MachineStatus,
+    has_left: bool,
+    within: Duration,
+) -> bool {
+    let peers = &leader.host.group.peers;
+    let mut masters = peers.answering(|state| (state.member, state.up_ms));
     masters.push((leader.member.id(), leader.member.state().up_ms));
+    masters.retain(|(id, _)| machine.masters.contains_key(id));
     let (roster, now) = (leader.minions.roster.lock(), leader.now());
-    let mut minions = machine
-        .minions
-        .iter()
-        .flat_map(|minion| roster.get(*minion));
-    masters
-        .iter()
-        .any(|(id, up_ms)| machine.masters.contains_key(id) && *up_ms < within_ms)
-        || minions.any(|member| now < member.since + Duration::from_millis(within_ms))
+    let minions = machine.minions.iter().flat_map(|one| roster.get(*one));
+    let minions = minions.map(|member| {
+        let before = member.age.or(has_left.then_some(Duration::ZERO));
+        before.map_or(Duration::MAX, |age| age + now.saturating_sub(member.since))
+    });
+    let masters = masters.iter().map(|(_, up)| Duration::from_millis(*up));
+    let mut ages = masters.chain(minions);
+    match has_left {
+        true => ages.any(|age| age < within),
+        false => ages.all(|age| age < within),
+    }
 }
 
 /// Records departures and returns.
@@ -80,6 +93,7 @@ pub(crate) async fn review(leader: &Leader) -> Result<(), FsError> {
     let _changing = leader.announcing.lock().await;
     let now = leader.host.clock.wall();
     for (name, absence) in leader.machines().away {
+        let lasted = Duration::from_millis(now.millis_since(absence.since));
         let changed = match find(leader, &name).ok().filter(|_| absence.until > now) {
             None => None,
             Some(machine) => match (machine.presence, absence.has_left) {
@@ -87,9 +101,7 @@ pub(crate) async fn review(leader: &Leader) -> Result<(), FsError> {
                     has_left: true,
                     ..absence
                 }),
-                (Presence::Up, true)
-                    if has_started(leader, &machine, now.millis_since(absence.since)) =>
-                {
+                (Presence::Up, has_left) if has_returned(leader, &machine, has_left, lasted) => {
                     None
                 }
                 _ => continue,

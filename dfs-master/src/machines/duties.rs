@@ -1,7 +1,8 @@
 //! The alarms about overdue exports and backups, and the notes, which leave the verdict alone.
 
-use crate::leader::Leader;
-use dfs_host::report::{count, span};
+use crate::{leader::Leader, repair::last_copies::NAMES_MAX};
+use dfs_host::report::Problem;
+use dfs_meta::history::space::path_of;
 use dfs_meta::tables::{rows::FactsRow, txn::Rows};
 use dfs_proto::service::Alarm;
 use std::time::Duration;
@@ -22,10 +23,8 @@ pub(super) fn unexported(leader: &Leader) -> Option<Alarm> {
         .lock()
         .iter()
         .any(|(_, member)| leader.host.is_remote(&member.registration));
-    (!is_saved && has_others).then(|| Alarm {
-        what: "The authority has no current export: if the master is lost, every machine must join again.".to_owned(),
-        remedy: format!("Run `sudo dfs authority export FILE` on {}, and store the file elsewhere.", leader.host.name),
-    })
+    let host = leader.host.name.clone();
+    (!is_saved && has_others).then(|| Problem::AuthorityUnexported { host }.alarm())
 }
 
 fn is_export_overdue(leader: &Leader) -> bool {
@@ -48,34 +47,49 @@ pub(crate) fn alarms(leader: &Leader) -> impl Iterator<Item = Alarm> {
         .machines()
         .backup
         .filter(|(at, every)| at.after(*every).after(*every) < now);
-    let late = late.map(|(at, _)| Alarm {
-        what: format!(
-            "The last scheduled backup is {} old.",
-            span(now.millis_since(at))
-        ),
-        remedy:
-            "See `journalctl -u dfs-backup` on the machine that makes them, or end the schedule \
-                 with `sudo dfs backup --unschedule`."
-                .to_owned(),
+    let late = late.map(|(at, _)| Problem::BackupLate {
+        age_ms: now.millis_since(at),
     });
-    late.into_iter()
-        .chain(unexported(leader).filter(|_| is_export_overdue(leader)))
+    let fault = leader.notification_fault.lock().clone();
+    let fault = fault.map(|why| Problem::NotificationFailed {
+        host: leader.host.name.clone(),
+        why,
+    });
+    let problems = late.into_iter().chain(fault).map(Problem::alarm);
+    problems.chain(unexported(leader).filter(|_| is_export_overdue(leader)))
+}
+
+/// The note about blocks without a good copy that only snapshots use. It names the first file.
+fn unreadable_past(leader: &Leader) -> Option<Alarm> {
+    let (number, block) = leader
+        .repair
+        .replicas
+        .survey
+        .lock()
+        .last()?
+        .unreadable_past?;
+    let file = *leader.reader.users(block, 1).ok()?.first()?;
+    let path = path_of(&leader.reader.view_tables(), file, NAMES_MAX).ok()?;
+    let problem = Problem::PastUnreadable {
+        number,
+        path: path.map(Vec::from),
+        master: leader.member.status().leader()?.address.clone(),
+    };
+    Some(problem.alarm())
 }
 
 pub(super) fn notes(leader: &Leader) -> Vec<Alarm> {
-    let spared = leader.repair.replicas.spared.lock().len() as u64;
-    let spared = (spared > 0 && leader.recovered.is_some()).then(|| Alarm {
-        what: format!(
-            "The minions spare {} of blocks that are unknown since the recovery.",
-            count(spared, "replica")
-        ),
-        remedy:
-            "They may hold the last writes before it, and are dropped after `spare-unknown-for`."
-                .to_owned(),
-    });
+    let number = leader.repair.replicas.spared.lock().len() as u64;
+    let spared = (number > 0 && leader.recovered.is_some())
+        .then(|| Problem::BlocksSpared { number }.alarm());
     let export = unexported(leader).filter(|_| !is_export_overdue(leader));
-    [export, spared, leader.trust.refusal()]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        export,
+        spared,
+        unreadable_past(leader),
+        leader.trust.refusal(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }

@@ -2,9 +2,9 @@
 //!
 //! A new leader therefore continues the log, and repeats nothing.
 
-use super::duties;
+use super::{duties, mounts};
 use crate::leader::Leader;
-use dfs_host::report::moment;
+use dfs_host::report::{count, kind, moment};
 use dfs_meta::{
     command::MachinesChange,
     machines::News,
@@ -16,7 +16,7 @@ use dfs_meta::{
 use dfs_proto::{
     error::FsError,
     minion::Liveness,
-    service::{IdentityState, MasterRole, Status},
+    service::{IdentityState, MasterRole, MountState, MountStatus, Status},
 };
 use std::collections::BTreeMap;
 
@@ -114,16 +114,37 @@ impl Facts {
             );
         }
     }
+
+    fn of_mount(&mut self, mount: &MountStatus) {
+        let health = &mount.health;
+        let name = format!("the mount {} on {}", health.point, mount.machine);
+        let state = match (mount.state, health.reloads) {
+            _ if health.build.is_empty() => return,
+            (MountState::Serves, 0) => format!("serves, build {}", health.build),
+            (MountState::Serves, reloads) => {
+                format!(
+                    "serves after {}, build {}",
+                    count(reloads, "reload"),
+                    health.build
+                )
+            }
+            (other, _) => format!("is {}", other.word()),
+        };
+        let end = format!("{name} is no longer expected");
+        let end = health.starter.map_or(format!("{name} has ended"), |_| end);
+        self.add("mount", &name, format!("{name} {state}"), end);
+        if mount.crashes > 0 {
+            let text = format!(
+                "{name} has crashed, {} in all",
+                count(mount.crashes, "time")
+            );
+            self.add("mount", format!("{name}\tcrashes"), text, String::new());
+        }
+    }
 }
 
-/// An alarm's words without its numbers and their units, which change while it lasts.
-fn subject(what: &str) -> String {
-    let mut follows_number = false;
-    let words = what.split(' ').filter(|word| {
-        let is_number = word.starts_with(|first: char| first.is_ascii_digit());
-        !(std::mem::replace(&mut follows_number, is_number) || is_number)
-    });
-    words.collect()
+fn alarm_key(kind: &str, subject: &str) -> (String, String) {
+    ("alarm".to_owned(), format!("{kind}\t{subject}"))
 }
 
 /// Logs the changes since the last call of any leader.
@@ -131,13 +152,19 @@ pub(crate) async fn record(leader: &Leader, status: &Status) -> Result<(), FsErr
     let mut now = Facts::default();
     now.of_machines(leader);
     now.of_minions(status);
+    mounts::all(leader)?
+        .iter()
+        .for_each(|one| now.of_mount(one));
+    let stored = leader.reader.view_tables().row::<FactsRow>(())?;
+    let mut stored = stored.unwrap_or_default().facts;
     for alarm in &status.alarms {
-        now.add(
-            "alarm",
-            subject(&alarm.what),
-            alarm.what.clone(),
-            format!("ended: {}", alarm.what),
-        );
+        let (subject, dead) = (&alarm.label.subject, kind::MINION_DEAD);
+        // To a new leader, a dead minion is at first only silent.
+        let is_dead = alarm.label.kind == kind::MINION_SILENT
+            && stored.contains_key(&alarm_key(dead, subject));
+        let key = alarm_key(if is_dead { dead } else { &alarm.label.kind }, subject);
+        let (text, end) = (alarm.what.clone(), format!("ended: {}", alarm.what));
+        now.0.insert(key, Fact { text, end });
     }
     if let Some(note) = duties::unexported(leader) {
         now.add(
@@ -147,12 +174,6 @@ pub(crate) async fn record(leader: &Leader, status: &Status) -> Result<(), FsErr
             String::new(),
         );
     }
-    let mut stored = leader
-        .reader
-        .view_tables()
-        .row::<FactsRow>(())?
-        .unwrap_or_default()
-        .facts;
     let mut news = News::new();
     for (key, fact) in now.0 {
         if stored
@@ -168,22 +189,5 @@ pub(crate) async fn record(leader: &Leader, status: &Status) -> Result<(), FsErr
     match news.is_empty() {
         true => Ok(()),
         false => leader.change_machines(MachinesChange::Facts(news)).await,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::subject;
-
-    #[test]
-    fn an_alarm_stays_the_same_while_its_figures_change() {
-        assert_eq!(
-            subject("b1 is silent for 59 s; 1 block"),
-            subject("b1 is silent for 1 min; 2 blocks")
-        );
-        assert_ne!(
-            subject("Minion 1 on b1 is dead."),
-            subject("Minion 2 on b2 is dead.")
-        );
     }
 }

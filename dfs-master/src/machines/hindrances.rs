@@ -1,8 +1,8 @@
 //! Finds the reasons against stopping a machine now. Machines that are away count as stopped.
 
-use super::find;
+use super::{find, list::LAG_MAX};
 use crate::leader::Leader;
-use dfs_host::report::count;
+use dfs_host::report::{count, shell_word};
 use dfs_meta::tables::rows::ReplicaHealth;
 use dfs_proto::{
     error::FsError,
@@ -14,10 +14,12 @@ use std::collections::BTreeSet;
 /// Blocks examined between two yields.
 const PAGE: usize = 1024;
 
-/// A master that lacks more entries would delay all changes until it has them.
-const LAG_MAX: u64 = 1000;
-
-pub(crate) async fn hindrances(leader: &Leader, name: &str) -> Result<Hindrances, FsError> {
+/// With `is_forced`, the lasting reasons are waived: it suffices that all other daemons are ready.
+pub(crate) async fn hindrances(
+    leader: &Leader,
+    name: &str,
+    is_forced: bool,
+) -> Result<Hindrances, FsError> {
     let (machine, away, mut found) = (find(leader, name)?, leader.away(), Hindrances::default());
     if machine.masters.values().any(|role| role.votes()) {
         let group = leader.member.status();
@@ -34,18 +36,21 @@ pub(crate) async fn hindrances(leader: &Leader, name: &str) -> Result<Hindrances
         require(
             &mut found,
             ("the file system needs", "master"),
-            group.voters().1 / 2 + 1,
+            (group.voters().1 / 2 + 1, is_forced),
             others.collect(),
         );
     }
     if machine.minions.is_empty() {
         return Ok(found);
     }
-    let (mut serving, mut others) = (BTreeSet::new(), Vec::new());
+    let (mut serving, mut others, mut leaving) = (BTreeSet::new(), Vec::new(), None);
     let unreachable = leader.reach.lock().from_here.clone();
     for (minion, member) in leader.minions.roster.lock().iter() {
         let host = &member.registration.host;
         let serves = member.serves() && !away.contains(host) && !unreachable.contains_key(&minion);
+        if host != name && away.contains(host) && member.runs() {
+            leaving = Some(host.clone());
+        }
         serving.extend((serves && host != name).then_some(minion));
         others.extend(
             (!member.drains && host != name).then(|| (host.clone(), serves && member.free() > 0)),
@@ -54,10 +59,15 @@ pub(crate) async fn hindrances(leader: &Leader, name: &str) -> Result<Hindrances
     require(
         &mut found,
         ("writes need", "minion"),
-        leader.minions.copies(None).least as usize,
+        (leader.minions.copies(None).least as usize, is_forced),
         others,
     );
-    count_copies(leader, &machine, &serving, &mut found).await?;
+    count_copies(leader, (&machine, is_forced), &serving, &mut found).await?;
+    // A new block could be placed on both machines before they stop.
+    if let Some(other) = leaving.filter(|_| found == Hindrances::default()) {
+        let why = format!("{other} has permission to stop, and still runs");
+        found.service.push(why);
+    }
     Ok(found)
 }
 
@@ -65,7 +75,7 @@ pub(crate) async fn hindrances(leader: &Leader, name: &str) -> Result<Hindrances
 fn require(
     found: &mut Hindrances,
     (subject, daemon): (&str, &str),
-    needed: usize,
+    (needed, is_forced): (usize, bool),
     others: Vec<(String, bool)>,
 ) {
     let missing: Vec<&str> = others
@@ -74,7 +84,7 @@ fn require(
         .map(|(name, _)| name.as_str())
         .collect();
     let left = others.len() - missing.len();
-    if left < needed {
+    if left < needed && !(is_forced && missing.is_empty()) {
         let names = match missing.is_empty() {
             true => String::new(),
             false => format!(" (down, away or not ready: {})", missing.join(", ")),
@@ -83,14 +93,14 @@ fn require(
             "{subject} {}, and {left} would be left{names}",
             count(needed as u64, daemon)
         ));
-        found.is_lasting |= others.len() < needed;
+        found.is_lasting |= others.len() < needed && !is_forced;
     }
 }
 
 /// A block may lose one of its wanted copies, or all but those that a write needs, but never its last.
 async fn count_copies(
     leader: &Leader,
-    machine: &MachineStatus,
+    (machine, is_forced): (&MachineStatus, bool),
     serving: &BTreeSet<MinionId>,
     found: &mut Hindrances,
 ) -> Result<(), FsError> {
@@ -116,7 +126,8 @@ async fn count_copies(
             };
             let wanted = row.wants.copies(usual.wanted as usize, staying);
             let needed = wanted.saturating_sub(1).min(usual.least as usize).max(1);
-            if holders.clone().filter(is_good).count() < needed
+            if !(is_forced && wanted == 1)
+                && holders.clone().filter(is_good).count() < needed
                 && holders.any(|minion| machine.minions.contains(minion))
                 && leader.reader.is_used(*block)?
             {
@@ -136,7 +147,7 @@ async fn count_copies(
         _ => Some(format!(
             "it has the only copy of {}, which `dfs minion drain {} --wait` moves away",
             count(single, "block"),
-            machine.name
+            shell_word(&machine.name)
         )),
     };
     Ok(())

@@ -11,10 +11,13 @@ use dfs_trust::Role;
 use std::{collections::BTreeMap, time::Duration};
 
 /// Maximum sessions examined.
-const SESSIONS_MAX: usize = 1000;
+pub(super) const SESSIONS_MAX: usize = 1000;
 
 /// A session counts as a live mount for this long after a renewal.
-const MOUNT_SILENCE: Duration = Duration::from_secs(10);
+pub(super) const MOUNT_SILENCE: Duration = Duration::from_secs(10);
+
+/// A master that lacks more entries would delay all changes until it has them.
+pub(super) const LAG_MAX: u64 = 1000;
 
 /// The identities of one `dfs init` or `dfs join` are admitted within this time.
 const JOIN_TIME: Duration = Duration::from_secs(10);
@@ -90,17 +93,18 @@ fn add_identities(leader: &Leader, all: &mut Machines) {
     }
 }
 
-fn list(leader: &Leader) -> Result<Vec<MachineStatus>, FsError> {
+/// All machines, ordered by name.
+pub(crate) fn list(leader: &Leader) -> Result<Vec<MachineStatus>, FsError> {
     let mut all = Machines::default();
     for one in leader.member.status().masters {
         let machine = all.with(&one.machine, Role::Master);
         machine.masters.insert(one.member, one.role);
-        add_daemon(
-            machine,
-            Some(&one.address),
-            &one.build,
-            one.silent_ms.map_or(Presence::Up, |_| Presence::Down),
-        );
+        let presence = match one.silent_ms {
+            Some(_) => Presence::Down,
+            None if one.lag > LAG_MAX => Presence::Starting,
+            None => Presence::Up,
+        };
+        add_daemon(machine, Some(&one.address), &one.build, presence);
     }
     for (minion, member) in leader.minions.roster.lock().iter() {
         let (known, presence) = (

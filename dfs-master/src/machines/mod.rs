@@ -1,11 +1,13 @@
-//! The cluster by host names: the list of machines, their maintenance times and addresses, and the event log.
+//! The cluster by host names: the list of machines, their reservations, addresses and mounts, the event log and notifications.
 
 pub(crate) mod absence;
 pub(crate) mod duties;
 pub(crate) mod events;
 mod hindrances;
 mod list;
+pub(crate) mod mounts;
+pub(crate) mod notify;
 pub(crate) mod reach;
 
 pub(crate) use hindrances::hindrances;
-pub(crate) use list::{find, fleet};
+pub(crate) use list::{find, fleet, list};

@@ -6,6 +6,7 @@ use super::{
     state::{Member, millis},
 };
 use crate::raft::ANSWERS_FOR;
+use dfs_host::report::Problem;
 use dfs_proto::service::{Alarm, GroupStatus, Holder, LinkFault};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -58,26 +59,16 @@ impl Member {
                 .get(&to)
                 .map_or("", |record| &record.address);
             let (from, to) = (name(&status, from), name(&status, to));
-            alarms.push(match fault {
-                LinkFault::Silent => Alarm {
-                    what: format!("Master {from} cannot reach master {to} at {address}, although {to} runs."),
-                    remedy: format!("Check the firewalls of both, and the network between {from} and {to}."),
-                },
-                LinkFault::DropsLarge => Alarm {
-                    what: format!("Large packets from {from} to {to} are lost, while small ones arrive."),
-                    remedy: format!("Check the MTU of {from}, of {to}, and of the switches and tunnels between them."),
-                },
-            });
+            let address = address.to_owned();
+            let problem = match fault {
+                LinkFault::Silent => Problem::LinkSilent { from, to, address },
+                LinkFault::DropsLarge => Problem::LinkDropsLarge { from, to },
+            };
+            alarms.push(problem.alarm());
         }
         if self.is_kept.load(Ordering::Relaxed) {
-            alarms.push(Alarm {
-                what: format!(
-                    "Only master {} votes since `dfs master keep`.",
-                    self.host.name
-                ),
-                remedy: "Start the other masters, or add new ones with `sudo dfs invite master`."
-                    .to_owned(),
-            });
+            let name = self.host.name.clone();
+            alarms.push(Problem::MasterKept { name }.alarm());
         }
         let peers = &self.host.group.peers;
         let namesakes = peers
@@ -86,14 +77,8 @@ impl Member {
             .filter(|peer| peer.answers(self.now()))
             .filter_map(|peer| Some((self.original_of(&peer.state)?, peer.claimed?)));
         for (id, address) in peers.clones(APPLICANT_TIMEOUT).into_iter().chain(namesakes) {
-            alarms.push(Alarm {
-                what: format!(
-                    "A clone of master {} runs at {address}, and is refused.",
-                    name(&status, id)
-                ),
-                remedy: "Switch the clone off. If it replaces a lost original, reboot it."
-                    .to_owned(),
-            });
+            let name = name(&status, id);
+            alarms.push(Problem::MasterCloned { name, address }.alarm());
         }
         alarms
     }
@@ -131,29 +116,17 @@ impl Member {
             .fork()
             .or(history.ahead_of(last).filter(|_| is_stuck))
         else {
-            return (is_stuck && is_awaited ).then(|| Alarm {
-                what: "Too few masters still have their logs: one or more were emptied or put back to an earlier state.".to_owned(),
-                remedy: format!("Start any master that is off. If none is, run on {newest}: sudo dfs master keep"),
-            });
+            return (is_stuck && is_awaited).then(|| Problem::LogsLost { newest }.alarm());
         };
-        let what = match history.fork() {
-            Some(_) => format!(
-                "Masters were put back to an earlier state, and have continued without changes that {} knows.",
-                describe(holder)
-            ),
-            None => format!(
-                "Master {own} lacks changes that {} knows: it was off, or put back to an earlier state.",
-                describe(holder)
-            ),
+        let problem = Problem::RolledBack {
+            behind: history.fork().is_none().then(|| own.clone()),
+            holder: describe(holder),
+            newer: match history.fork() {
+                Some(Holder::Master(machine)) => Some(machine.clone()),
+                _ => None,
+            },
+            newest,
         };
-        let remedy = match (holder, history.fork()) {
-            (Holder::Master(machine), Some(_)) => format!(
-                "To keep those changes, and lose the ones since the rollback, run on {machine}: sudo dfs master keep"
-            ),
-            _ => format!(
-                "Start the masters that are off. Only if none has those changes, give them up on {newest}: sudo dfs master keep"
-            ),
-        };
-        Some(Alarm { what, remedy })
+        Some(problem.alarm())
     }
 }

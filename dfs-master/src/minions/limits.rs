@@ -5,7 +5,8 @@
 
 use dfs_proto::{
     error::FsError,
-    minion::{DiskState, Heartbeat, REPORT_PAGE_MAX, Registration, Report},
+    minion::{Description, DiskState, Heartbeat, REPORT_PAGE_MAX, Registration, Report},
+    mount::MountHealth,
     session::{BadReplica, SessionHello},
 };
 
@@ -50,6 +51,19 @@ pub(crate) fn heartbeat(heartbeat: &mut Heartbeat) -> Result<(), FsError> {
 /// Rejects an oversized page of a report.
 pub(crate) fn report(report: &Report) -> Result<(), FsError> {
     at_most(report.replicas.len(), REPORT_PAGE_MAX, "replicas")
+}
+
+/// Rejects an oversized description.
+pub(crate) fn description(description: &Description) -> Result<(), FsError> {
+    at_most(description.drains.len(), DISKS_MAX, "drains")?;
+    at_most(description.open.len(), REPORT_PAGE_MAX, "open blocks")
+}
+
+/// Trims the texts and figures of a mount's report.
+pub(crate) fn mount(health: &mut MountHealth) {
+    trim(&mut health.point, SESSION_TEXT_BYTES_MAX);
+    trim(&mut health.build, SESSION_TEXT_BYTES_MAX);
+    health.crashes = health.crashes.min(FIGURE_MAX);
 }
 
 /// Trims the texts of a new session.

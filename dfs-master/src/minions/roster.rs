@@ -3,7 +3,7 @@
 use super::{liveness::LivenessTimeouts, placement::Candidate};
 use dfs_proto::{
     id::{DiskId, MinionId},
-    minion::{DiskState, Liveness, MinionEntry, Registration},
+    minion::{DiskState, DrainObstacle, Liveness, MinionEntry, Registration},
 };
 use std::net::IpAddr;
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
@@ -29,6 +29,8 @@ pub struct Member {
     pub liveness: Liveness,
     /// The minion must send a full report.
     pub report_wanted: bool,
+    /// It may have lost replicas that the tables still list, because a heartbeat carries only a page.
+    pub owes_losses: bool,
     /// The minion is draining: it gets no new blocks, and its replicas move to other minions.
     pub drains: bool,
     /// Heartbeats that this master has received since the registration.
@@ -37,6 +39,10 @@ pub struct Member {
     pub link: Option<Weak<()>>,
     /// The first address that the minion has stated, and the IP address of that link.
     pub origin: (String, Option<IpAddr>),
+    /// The age of its process at the time `since`, unless its build is earlier.
+    pub age: Option<Duration>,
+    /// The disks that it empties, each with the reason why it waits.
+    pub disk_drains: BTreeMap<DiskId, Option<DrainObstacle>>,
 }
 
 impl Member {
@@ -110,9 +116,12 @@ impl Roster {
             scrub_late_ms: 0,
             liveness: Liveness::Alive,
             report_wanted: true,
+            owes_losses: true,
             heartbeats: 0,
             link: None,
             origin: Default::default(),
+            age: None,
+            disk_drains: BTreeMap::new(),
             drains: self.get(minion).is_some_and(|known| known.drains),
         };
         self.members.insert(minion, member);
@@ -157,9 +166,16 @@ impl Roster {
         disks: Vec<DiskState>,
         now: Duration,
     ) -> Option<bool> {
+        let failed = |all: &[DiskState]| all.iter().filter(|one| one.failed.is_some()).count();
         let member = self.current(minion, incarnation)?;
         member.heard = now;
+        member.owes_losses |= failed(&disks) > failed(&member.disks);
         member.disks = disks;
+        for disk in &mut member.disks {
+            if member.disk_drains.contains_key(&disk.disk) {
+                disk.bytes_free = 0;
+            }
+        }
         member.heartbeats += 1;
         let back = member.liveness != Liveness::Alive;
         // Its blocks may have changed without it while it was dead.

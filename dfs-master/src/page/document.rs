@@ -11,68 +11,78 @@ use super::{
     tables::{minions, mounts},
     verdict::{alarms, banner, next_step},
 };
-use crate::machines::fleet;
 use crate::{leader::Leader, members::Member};
 use dfs_host::{
     report::{Health, count, health, moment, span, thousands},
     settings::show_bytes,
 };
-use dfs_proto::{error::FsError, minion::Liveness, service::Status, time::Timestamp};
+use dfs_proto::{
+    error::FsError,
+    minion::Liveness,
+    service::{Condition, Status},
+    time::Timestamp,
+};
 use maud::{DOCTYPE, Markup, html};
 
-/// The page of a cluster.
-pub(super) fn document(status: &Status, leader: &Leader) -> Markup {
-    let (activity, now) = (&leader.activity, leader.now());
-    let read_only = leader.space.reserve.lock().read_only();
-    let fleet = fleet(leader).unwrap_or_default();
-    let (health, sentence) = health(status, &fleet);
+/// The page of a cluster. Only the leader's has the sections on present work.
+pub(super) fn document(condition: &Condition, member: &Member, leader: Option<&Leader>) -> Markup {
+    let (Condition { status, fleet, .. }, group) = (condition, member.status());
+    let (health, sentence) = health(status, fleet);
+    let held = leader.map(|leader| leader.snapshots.held().unwrap_or(0));
+    let of_leader = |title, content: &dyn Fn(&Leader) -> Markup| {
+        let elsewhere = || {
+            html! {
+                p.card.note {
+                    "This master follows " bdi { (group.leader().map(|one| group.name(one)).unwrap_or_default()) }
+                    ", whose page has this section."
+                }
+            }
+        };
+        section(title, leader.map_or_else(elsewhere, content))
+    };
     let content = html! {
-        (banner(health, &sentence, next_step(status, &fleet, read_only)))
-        (figures(status, leader.snapshots.held().unwrap_or(0)))
+        (banner(health, &sentence, next_step(status, fleet)))
+        (figures(status, held))
         (alarms(status))
-        (machines::notes(&fleet))
-        (section("Machines", machines::table(&fleet)))
-        (masters(&leader.member.status()))
-        (section("Replication", replication(status, leader.host.group.has_several_voters())))
-        (section("Activity", history(&activity.history(now))))
-        (section("Minions", minions(status, activity, now)))
-        (section("Mounts", mounts(status, activity, now)))
-        (section("Events", machines::events(leader)))
+        (machines::notes(fleet))
+        (section("Machines", machines::table(fleet)))
+        (masters(&group))
+        (section("Replication", replication(status, member.host.group.has_several_voters())))
+        (of_leader("Activity", &|leader| history(&leader.activity.history(leader.now()))))
+        (of_leader("Minions", &|leader| minions(status, &leader.activity, leader.now())))
+        (of_leader("Mounts", &|leader| mounts(status, &leader.activity, leader.now())))
+        (section("Events", machines::events(member)))
         p.about {
             "Master up " (span(status.up_ms)) " · " (status.build)
             " · file system " (status.filesystem)
             @if let Some(at) = fleet.backed_up { " · last backup " (moment(at)) " UTC" }
         }
     };
-    frame(health, leader.host.clock.wall(), content)
+    frame(health, member.host.clock.wall(), content)
 }
 
-/// The page of a master that does not lead.
-pub(super) fn of_follower(member: &Member) -> Markup {
+/// The page of a master that gets no verdict from a leader.
+pub(super) fn without_leader(member: &Member) -> Markup {
     let status = member.status();
     let (health, sentence, next_step) = match status.leader() {
-        Some(leader) => {
-            let page = leader.page.as_deref().unwrap_or("its machine");
-            let level = if status.voters().0 < status.voters().1 {
-                Health::Weakened
-            } else {
-                Health::Well
-            };
-            let sentence = format!("This master follows {}.", status.name(leader));
-            (
-                level,
-                sentence,
-                format!("The leader's page shows the cluster: {page}"),
-            )
-        }
-        None => {
-            let sentence = format!("failing: no master leads; {}.", status.margin());
-            (
-                Health::Failing,
-                sentence,
-                "Start the silent masters.".to_owned(),
-            )
-        }
+        Some(leader) => (
+            Health::Weakened,
+            format!(
+                "This master follows {}, but gets no verdict from it.",
+                status.name(leader)
+            ),
+            "The leader is busy, or runs an earlier build. Run `dfs status`.".to_owned(),
+        ),
+        None => (
+            Health::Failing,
+            format!("failing: no master leads; {}.", status.margin()),
+            member
+                .findings()
+                .first()
+                .map_or("Start the silent masters.".to_owned(), |one| {
+                    format!("{} {}", one.what, one.remedy)
+                }),
+        ),
     };
     let content = html! { (banner(health, &sentence, &next_step)) (masters(&status)) };
     frame(health, member.host.clock.wall(), content)
@@ -122,7 +132,7 @@ fn frame(health: Health, taken: Timestamp, content: Markup) -> Markup {
     }
 }
 
-fn figures(status: &Status, held: u64) -> Markup {
+fn figures(status: &Status, held: Option<u64>) -> Markup {
     let (free, total) = (status.space.bytes_free, status.space.bytes_total);
     let all = &status.minions;
     let alive = all
@@ -134,7 +144,7 @@ fn figures(status: &Status, held: u64) -> Markup {
             div.card {
                 dt { "Free space" }
                 dd.figure { (show_bytes(free)) }
-                dd { "of " (show_bytes(total)) " for files; snapshots hold " (show_bytes(held)) }
+                dd { "of " (show_bytes(total)) " for files" @if let Some(held) = held { "; snapshots hold " (show_bytes(held)) } }
                 dd.failing[free == 0] { (bar(total.saturating_sub(free), free, total)) }
             }
             div.card {

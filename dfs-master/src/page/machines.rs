@@ -1,7 +1,7 @@
 //! The machines, the notes and the latest events.
 
 use super::parts::{badge, with_commands};
-use crate::leader::Leader;
+use crate::members::Member;
 use dfs_host::report::{Health, machine_cells, moment};
 use dfs_proto::service::{Fleet, Presence};
 use maud::{Markup, html};
@@ -39,13 +39,21 @@ pub(super) fn notes(fleet: &Fleet) -> Markup {
     html! {
         section id="notes" hidden[fleet.notes.is_empty()] {
             h2 { "Notes" }
-            @for note in &fleet.notes { p.card.note { (with_commands(&note.what)) " " (with_commands(&note.remedy)) } }
+            @for note in &fleet.notes {
+                // A private remedy may name a file.
+                @let remedy = if note.label.is_private { "`sudo dfs status` has the remedy." } else { &note.remedy };
+                p.card.note { (with_commands(&note.what)) " " (with_commands(remedy)) }
+            }
         }
     }
 }
 
-pub(super) fn events(leader: &Leader) -> Markup {
-    let latest = dfs_meta::machines::events(&leader.reader.view_tables(), u64::MAX, EVENTS_SHOWN);
+pub(super) fn events(member: &Member) -> Markup {
+    let latest = dfs_meta::machines::events(
+        &member.host.group.reader().view_tables(),
+        u64::MAX,
+        EVENTS_SHOWN,
+    );
     html! {
         table.card {
             thead { tr { @for heading in ["Time (UTC)", "Kind", "Event"] { th scope="col" { (heading) } } } }

@@ -1,7 +1,7 @@
 //! Maps request paths to the page and its embedded assets, and limits the time spent on rendering.
 
-use super::document::{document, of_follower, unavailable};
-use crate::{leader::Leader, members::Member, service::AdminService};
+use super::document::{document, unavailable, without_leader};
+use crate::{leader::Leader, members::Member, service::verdict};
 use dfs_host::monitor::Reply;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
@@ -30,10 +30,7 @@ impl Page {
         let (content_type, body) = match path {
             "/" => (
                 "text/html; charset=utf-8",
-                self.cached(
-                    || member.now(),
-                    || leader.map_or_else(|| of_follower(member).into_string(), render),
-                ),
+                self.cached(|| member.now(), || render(member, leader)),
             ),
             "/page.css" => ("text/css", include_str!("assets/page.css").to_owned()),
             "/page.js" => ("text/javascript", include_str!("assets/page.js").to_owned()),
@@ -55,14 +52,13 @@ impl Page {
     }
 }
 
-fn render(leader: &Arc<Leader>) -> String {
-    let admin = AdminService {
-        leader: leader.clone(),
+fn render(member: &Member, leader: Option<&Arc<Leader>>) -> String {
+    let page = match verdict::condition(member, leader, true) {
+        Some(Ok(condition)) => document(&condition, member, leader.map(|leader| &**leader)),
+        Some(Err(error)) => unavailable(&error, member.host.clock.wall()),
+        None => without_leader(member),
     };
-    match admin.report() {
-        Ok(status) => document(&status, leader).into_string(),
-        Err(error) => unavailable(&error, leader.host.clock.wall()).into_string(),
-    }
+    page.into_string()
 }
 
 #[cfg(test)]

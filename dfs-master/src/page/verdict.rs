@@ -1,12 +1,8 @@
 //! The top of the page: the verdict of `dfs status`, the operator's next step, and the alarms.
 
 use super::parts::with_commands;
-use dfs_host::report::{Health, count, is_full};
-use dfs_proto::service::Fleet;
-use dfs_proto::{
-    minion::Liveness,
-    service::{Alarm, Status},
-};
+use dfs_host::report::{Health, count};
+use dfs_proto::service::{Alarm, Fleet, Status};
 use maud::{Markup, html};
 
 /// Further alarms are folded away, so that a failed rack does not fill the screen.
@@ -23,42 +19,22 @@ pub(super) fn banner(health: Health, sentence: &str, next_step: &str) -> Markup 
 }
 
 /// Returns the remedy for the most urgent cause.
-pub(super) fn next_step<'a>(status: &'a Status, fleet: &Fleet, read_only: bool) -> &'a str {
+pub(super) fn next_step<'a>(status: &'a Status, fleet: &Fleet) -> &'a str {
     let minions = || status.minions.iter();
-    let disks = || minions().flat_map(|minion| &minion.disks);
     let lacking = status.under_replicated.iter().any(|blocks| *blocks > 0);
-    if read_only {
-        "Make space on the master's disk: the file system is read-only until then."
-    } else if let Some(alarm) = status
-        .alarms
-        .iter()
-        .find(|one| one.what.starts_with(Alarm::SILENT_MASTERS))
-    {
+    let failure = status.alarms.iter().find(|one| one.label.is_failure);
+    if let Some(alarm) = failure.or(status.alarms.first()) {
         &alarm.remedy
-    } else if status.alarms.is_empty() && fleet.machines.iter().any(|one| one.away_ms.is_some()) {
-        "Finish the maintenance. Ask `dfs machine can-stop` before you stop another machine."
-    } else if status.minions.is_empty() {
-        "Start a minion, or add a machine with `dfs invite`."
-    } else if minions().any(|one| one.liveness == Liveness::Dead) {
-        "Start each dead minion again. If one is lost for good, run `dfs machine retire NAME`."
-    } else if minions().any(|one| one.liveness == Liveness::Suspect || !one.confirmed) {
+    } else if fleet.machines.iter().any(|one| one.away_ms.is_some()) {
+        "Finish the maintenance. `dfs machine reboot` waits until another machine can stop."
+    } else if minions().any(|one| !one.confirmed) {
         "Check that each silent minion runs and reaches the master."
-    } else if disks().any(|disk| disk.failed.is_some()) {
-        "Repair or replace each failed disk, then run `dfs disk add DIR` on its machine."
-    } else if status
-        .under_replicated
-        .first()
-        .is_some_and(|lost| *lost > 0)
-    {
-        "Run `dfs check` to list the affected files."
     } else if minions().filter(|one| !one.drains).count() < status.copies_min as usize {
         "Add minions, or cancel a drain."
-    } else if status.space.bytes_free == 0 || (lacking && disks().any(is_full)) {
+    } else if status.space.bytes_free == 0 {
         "Delete files, or add disks or minions."
     } else if lacking {
         "Wait for the repair. If it makes no progress, run `dfs check`."
-    } else if let Some(alarm) = status.alarms.first() {
-        &alarm.remedy
     } else if status.blocks > 0 && !status.surveyed {
         "Wait until the master has counted the copies."
     } else if status.security.notice().is_some() {

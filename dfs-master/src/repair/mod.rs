@@ -5,6 +5,7 @@ mod compare;
 mod fragmentation;
 mod garbage;
 mod jobs;
+pub(crate) mod last_copies;
 pub(crate) mod policies;
 mod replica_plan;
 mod replicas;

@@ -3,6 +3,7 @@
 use super::{
     replica_plan::{RepairMinion, ReplicaPlan, Wanted, replica_plan},
     state::{PAGE, Repair, STEPS_MAX},
+    survey::Use,
 };
 use dfs_meta::{
     command::{Act, ReplicaNews},
@@ -234,12 +235,16 @@ pub(crate) async fn survey(repair: &Repair) -> Result<(), FsError> {
             let alive = liveness.get(&minion) == Some(&Liveness::Alive);
             alive && !repair.replicas.is_damaged(block, minion)
         };
-        let is_used = |block| repair.reader.is_used(block).unwrap_or(true);
+        let use_of = |block, good| match repair.reader.is_used(block) {
+            Ok(false) => Use::Nothing,
+            _ if good == 0 && repair.reader.is_present(block) == Ok(false) => Use::Past,
+            _ => Use::Present,
+        };
         repair
             .replicas
             .survey
             .lock()
-            .page(&page, copies, there, is_used);
+            .page(&page, copies, there, use_of);
         found.look(repair, &page, &repair_minions);
         if page.is_empty() {
             break;

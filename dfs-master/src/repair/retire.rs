@@ -1,6 +1,6 @@
 //! Admin requests that drain and remove minions.
 
-use super::{state::Repair, survey::Survey};
+use super::{last_copies, state::Repair, survey::Survey};
 use crate::minions::{self, Roster};
 use dfs_meta::command::Act;
 use dfs_proto::{error::FsError, id::MinionId, minion::Liveness};
@@ -53,6 +53,9 @@ pub(crate) async fn remove(repair: &Repair, minion: MinionId, lose: bool) -> Res
         minion,
         lose,
     )?;
+    if !lose {
+        last_copies::refuse_loss(repair, &[minion]).await?;
+    }
     forget(repair, minion).await
 }
 
@@ -99,20 +102,14 @@ fn may_remove(
         Liveness::Suspect => {
             refuse("the minion is not known to be dead yet: wait, or start it and drain it")
         }
-        Liveness::Dead => match tally.under_replicated.first() {
-            Some(blocks) if *blocks > 0 => refuse(&format!(
-                "{blocks} blocks have no copy on the other minions: start it again, or accept \
-                 their loss with --lose-blocks"
-            )),
-            _ => Ok(()),
-        },
+        Liveness::Dead => Ok(()),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::minions::LivenessTimeouts;
+    use crate::{minions::LivenessTimeouts, repair::survey::Use};
     use dfs_meta::reader::{BlockRow, BlockState, ReplicaHealth, Wants};
     use dfs_proto::{
         id::{BlockId, SessionId},
@@ -161,9 +158,14 @@ mod tests {
             &[(BlockId(1), row)],
             (2, 3),
             |_, of| roster.is_alive(of),
-            |_| true,
+            |_, _| Use::Present,
         );
-        survey.page(&[], (2, 3), |_, of| roster.is_alive(of), |_| true);
+        survey.page(
+            &[],
+            (2, 3),
+            |_, of| roster.is_alive(of),
+            |_, _| Use::Present,
+        );
         survey
     }
 
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_stopped_and_unneeded_minion_can_be_removed() {
+    fn only_a_drained_or_dead_minion_can_be_removed() {
         let mut roster = roster(3);
         let remove = |roster: &Roster, survey: &Survey, lose| may_remove(roster, survey, ONE, lose);
         let said = refusal(remove(&roster, &Survey::default(), true));
@@ -208,9 +210,5 @@ mod tests {
 
         roster.judge(&patience, at(30));
         assert_eq!(remove(&roster, &survey(&roster, &[1, 2]), false), Ok(()));
-        let only = survey(&roster, &[1]);
-        let said = refusal(remove(&roster, &only, false));
-        assert!(said.contains("1 blocks have no copy"), "{said}");
-        assert_eq!(remove(&roster, &only, true), Ok(()));
     }
 }

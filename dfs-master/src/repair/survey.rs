@@ -13,6 +13,19 @@ pub struct Tally {
     pub replicas: BTreeMap<MinionId, u64>,
     /// The number of blocks.
     pub blocks: u64,
+    /// The number of blocks without a good copy that only snapshots use, and the first one.
+    pub unreadable_past: Option<(u64, BlockId)>,
+}
+
+/// The users of a block.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Use {
+    /// No file.
+    Nothing,
+    /// Only snapshots. This matters only for a block without a good copy.
+    Past,
+    /// A present file.
+    Present,
 }
 
 impl Tally {
@@ -23,7 +36,7 @@ impl Tally {
         (block, row): &(BlockId, BlockRow),
         (usual, minions): (usize, usize),
         there: impl Fn(BlockId, MinionId) -> bool,
-        is_used: impl Fn(BlockId) -> bool,
+        use_of: impl Fn(BlockId, usize) -> Use,
     ) {
         if row.state == BlockState::Collecting {
             return;
@@ -37,11 +50,18 @@ impl Tally {
             *self.replicas.entry(*minion).or_default() += 1;
             good += usize::from(there(*block, *minion));
         }
-        if good < row.wants.copies(usual, minions) && is_used(*block) {
-            if self.under_replicated.len() <= good {
-                self.under_replicated.resize(good + 1, 0);
+        if good >= row.wants.copies(usual, minions) {
+            return;
+        }
+        match use_of(*block, good) {
+            Use::Nothing => {}
+            Use::Past if good == 0 => self.unreadable_past.get_or_insert((0, *block)).0 += 1,
+            Use::Past | Use::Present => {
+                if self.under_replicated.len() <= good {
+                    self.under_replicated.resize(good + 1, 0);
+                }
+                self.under_replicated[good] += 1;
             }
-            self.under_replicated[good] += 1;
         }
     }
 }
@@ -89,13 +109,13 @@ impl Survey {
         page: &[(BlockId, BlockRow)],
         copies: (usize, usize),
         there: impl Fn(BlockId, MinionId) -> bool,
-        is_used: impl Fn(BlockId) -> bool,
+        use_of: impl Fn(BlockId, usize) -> Use,
     ) {
         for one in page {
             if self.wrapped && self.from.is_none_or(|from| one.0 > from) {
                 self.end();
             }
-            self.tally.count(one, copies, &there, &is_used);
+            self.tally.count(one, copies, &there, &use_of);
         }
         self.after = page.last().map(|(block, _)| *block);
         if page.is_empty() {
@@ -145,28 +165,28 @@ mod tests {
         ];
         let dead = |_, of| of != MinionId(3);
         let mut survey = Survey::default();
-        survey.page(&page, (3, 3), dead, |_| true);
+        survey.page(&page, (3, 3), dead, |_, _| Use::Present);
         assert_eq!((survey.last(), survey.after), (None, Some(BlockId(3))));
-        survey.page(&[], (3, 3), dead, |_| true);
+        survey.page(&[], (3, 3), dead, |_, _| Use::Present);
         let tally = survey.last().expect("a round");
         assert_eq!(tally.under_replicated, [1, 1, 1]);
         assert_eq!((tally.blocks, tally.replicas[&MinionId(3)]), (3, 3));
         survey.restart();
-        survey.page(&page[..2], (2, 3), |_, _| true, |_| true);
-        survey.page(&[], (2, 3), |_, _| true, |_| true);
+        survey.page(&page[..2], (2, 3), |_, _| true, |_, _| Use::Present);
+        survey.page(&[], (2, 3), |_, _| true, |_, _| Use::Present);
         assert_eq!(survey.last().expect("a round").under_replicated, [0u64; 0]);
         // A round restarted after the second block wraps around to that block.
-        survey.page(&page[..2], (3, 3), dead, |_| true);
+        survey.page(&page[..2], (3, 3), dead, |_, _| Use::Present);
         survey.restart();
-        survey.page(&page[2..], (3, 3), dead, |_| true);
-        survey.page(&[], (3, 3), dead, |_| true);
+        survey.page(&page[2..], (3, 3), dead, |_, _| Use::Present);
+        survey.page(&[], (3, 3), dead, |_, _| Use::Present);
         assert_eq!(
             survey.last().expect("a round").blocks,
             2,
             "the previous round"
         );
-        survey.page(&page[..2], (3, 3), dead, |_| true);
-        survey.page(&page[2..], (3, 3), dead, |_| true);
+        survey.page(&page[..2], (3, 3), dead, |_, _| Use::Present);
+        survey.page(&page[2..], (3, 3), dead, |_, _| Use::Present);
         let tally = survey.last().expect("a round");
         assert_eq!(
             (tally.blocks, &tally.under_replicated[..]),

@@ -1,244 +1,44 @@
 //! The master's admin RPC service, called by the `dfs` command.
 
-use super::alarms::{Health, alarms, of_hanging_disk};
-use crate::machines::{self, absence, duties};
+use super::overview::AdminService;
+use crate::machines::{self, absence, mounts};
 use crate::{
     activity::overview,
     fsck::{blocks, tables},
-    leader::Leader,
     leadership::paths,
     members,
-    repair::{Replicated, policies, retire},
+    repair::{last_copies, policies, retire},
     snapshots::{requests, undo, usage},
     space::quotas,
     standby::stream,
 };
 use bytes::Bytes;
-use dfs_host::report::reach_alarm;
 use dfs_meta::history::space::SpaceChange;
 use dfs_meta::machines::{MachinesChange, events};
+use dfs_proto::service::{
+    ClusterEvent, Condition, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances, LastCopies, Leave,
+};
 use dfs_proto::{
     activity::Overview,
     attr::Attr,
     block::{Capability, Copies, ReplicaState},
     error::FsError,
-    id::{BlockId, InodeId, MinionId, SessionId},
-    log::{BackupPart, StandbyStatus, StreamSpot},
+    id::{BlockId, InodeId, MinionId},
+    log::{BackupPart, StreamSpot},
     name::Name,
     service::{
-        Admin, Asker, BlockRecord, DirectorySpace, Eviction, Forgotten, GroupStatus, MinionStatus,
-        PastEntries, PolicyStatus, QuotaStatus, RepairProgress, Retention, SessionStatus,
-        SnapshotSpace, Snapshots, Status, Subject, TablesCheck, TablesCheckRequest, UndoAnswer,
-        UndoRequest, UndoState,
+        Admin, Asker, BlockRecord, DirectorySpace, Eviction, Forgotten, GroupStatus, PastEntries,
+        PolicyStatus, QuotaStatus, Retention, SnapshotSpace, Snapshots, Status, Subject,
+        TablesCheck, TablesCheckRequest, UndoAnswer, UndoRequest, UndoState,
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
 };
-use dfs_proto::{
-    minion::Liveness,
-    service::{Alarm, ClusterEvent, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances, Leave},
-};
 use std::{sync::Arc, time::Duration};
 use tarpc::context::Context;
 
-/// Maximum sessions listed in the status.
-const SESSIONS_MAX: usize = 1000;
-/// Maximum open inodes counted per session.
-const OPENS_MAX: usize = 100_000;
 /// The group `nogroup`.
 const NO_GROUP: u32 = 65534;
-
-/// The service that the `dfs` command calls.
-#[derive(Clone)]
-pub struct AdminService {
-    /// The leader's state.
-    pub leader: Arc<Leader>,
-}
-
-fn repairs(leader: &Leader) -> RepairProgress {
-    let now = leader.now();
-    let jobs = leader.repair.jobs.lock();
-    let (wanting, moving, under_way) = jobs.copy_counts();
-    let Replicated {
-        copies,
-        bytes,
-        failures,
-    } = jobs.replicated;
-    RepairProgress {
-        wanting: wanting as u64,
-        moving: moving as u64,
-        under_way: under_way as u64,
-        copies,
-        bytes,
-        failures,
-        bytes_per_s: jobs.rate.bytes(now),
-        left_ms: jobs.rate.left((wanting + moving) as u64, now).map(millis),
-    }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-impl AdminService {
-    fn minions(&self, now: Duration) -> Vec<MinionStatus> {
-        let replicas = {
-            let survey = self.leader.repair.replicas.survey.lock();
-            survey
-                .last()
-                .map(|tally| tally.replicas.clone())
-                .unwrap_or_default()
-        };
-        let roster = self.leader.minions.roster.lock();
-        let status = roster.iter().map(|(minion, member)| MinionStatus {
-            minion,
-            host: member.registration.host.clone(),
-            rack: member.registration.rack.clone(),
-            addresses: member.registration.addresses.clone(),
-            liveness: member.liveness,
-            confirmed: member.heartbeats > 0,
-            heartbeat_age_ms: millis(now.saturating_sub(member.heard)),
-            up_ms: millis(now.saturating_sub(member.since)),
-            disks: member.disks.clone(),
-            scrub_late_ms: member.scrub_late_ms,
-            replicas: replicas.get(&minion).copied().unwrap_or(0),
-            drains: member.drains,
-            build: member.registration.build.clone(),
-        });
-        status.collect()
-    }
-
-    fn sessions(&self, now: Duration) -> Result<Vec<SessionStatus>, FsError> {
-        let rows = self.leader.reader.sessions(SessionId(0), SESSIONS_MAX)?;
-        let mut sessions = Vec::with_capacity(rows.len());
-        for (session, row) in rows.into_iter().filter(|(_, row)| !row.ended) {
-            let silence = self.leader.sessions.table.lock().silence(session, now);
-            let opens = self
-                .leader
-                .reader
-                .opens(session, InodeId(0), OPENS_MAX)?
-                .len();
-            sessions.push(SessionStatus {
-                session,
-                host: row.host,
-                purpose: row.purpose,
-                renewed_age_ms: silence.map_or(u64::MAX, millis),
-                open_inodes: opens as u64,
-                calls: self.leader.host.metrics.calls.of(session),
-            });
-        }
-        Ok(sessions)
-    }
-
-    /// The state of the cluster.
-    pub fn report(&self) -> Result<Status, FsError> {
-        Ok(Status {
-            sessions: self.sessions(self.leader.now())?,
-            ..self.overview()?
-        })
-    }
-
-    /// The standby copies, and the number that is missing. A group needs none.
-    fn standbys(&self, durable: u64, now: Duration) -> (Vec<StandbyStatus>, usize) {
-        if self.leader.host.group.has_several_voters() {
-            return (Vec::new(), 0);
-        }
-        let all = self.leader.standby.standby_candidates();
-        let standbys = self.leader.standby.holders.lock();
-        let missing = standbys.missing(all.len(), now);
-        (standbys.status(&all, durable, now), missing)
-    }
-
-    fn alarms(&self, health: &Health<'_>) -> Result<Vec<Alarm>, FsError> {
-        let leader = &self.leader;
-        let mut all = leader.trust.alarms();
-        all.extend(leader.member.alarms(&leader.trust));
-        all.extend(alarms(health));
-        let reach = leader.reach.lock().clone();
-        let present = health
-            .minions
-            .iter()
-            .filter(|one| one.liveness == Liveness::Alive && !health.away.contains(&one.host));
-        for one in present {
-            all.extend(reach_alarm(&reach, "the leader", one));
-            let load = leader.activity.minion(one.minion, leader.now());
-            all.extend(load.and_then(|load| of_hanging_disk(one, millis(load.waiting.longest))));
-        }
-        all.extend(leader.conflicts_alarm());
-        all.extend(requests::alarm(&leader.snapshots)?);
-        all.extend(duties::alarms(leader));
-        Ok(all)
-    }
-
-    /// The state of the cluster without the sessions, which are costly to list.
-    pub fn overview(&self) -> Result<Status, FsError> {
-        let leader = &self.leader;
-        let now = leader.now();
-        let copies = leader.minions.copies(None);
-        let (under_replicated, surveyed) = {
-            let survey = leader.repair.replicas.survey.lock();
-            let last = survey.last();
-            (
-                last.map(|tally| tally.under_replicated.clone())
-                    .unwrap_or_default(),
-                survey.is_current(),
-            )
-        };
-        let minions = self.minions(now);
-        let log = leader.host.group.progress();
-        let (standby_copies, missing_standbys) = self.standbys(log.2, now);
-        let damaged_replicas = leader.repair.count_damaged();
-        let unwritable = policies::unwritable(&leader.repair)?;
-        let mut waiting = leader.repair.replicas.unsettled.lock().waiting.clone();
-        let away = leader.away();
-        let is_any_missed = minions
-            .iter()
-            .any(|one| one.liveness != Liveness::Alive && !away.contains(&one.host));
-        waiting.retain(|block| is_any_missed && leader.reader.is_used(*block).unwrap_or(true));
-        let read_only = leader.space.reserve.lock().read_only();
-        let reserve = leader.space.reserve.lock().held();
-        let preserved = leader.standby.preserved.lock().iter().copied().collect();
-        let health = Health {
-            copies: (leader.host.settings.copies.unwrap_or(3), copies),
-            minions: &minions,
-            damaged_replicas,
-            under_replicated: &under_replicated,
-            waiting: waiting.len(),
-            read_only,
-            is_group: leader.host.group.has_several_voters(),
-            reserve,
-            missing_standbys,
-            unconfirmed: leader.standby.is_unconfirmed(),
-            preserved,
-            unwritable,
-            away,
-            checkpoint_failure: leader
-                .reader
-                .checkpoint_failure()
-                .map(|why| why.to_string()),
-        };
-        Ok(Status {
-            alarms: self.alarms(&health)?,
-            filesystem: leader.host.filesystem,
-            build: leader.host.build.clone(),
-            up_ms: millis(now.saturating_sub(leader.since)),
-            space: leader.statfs(None)?,
-            copies: copies.wanted,
-            copies_min: copies.least,
-            sessions: Vec::new(),
-            blocks: leader.reader.totals()?.blocks,
-            under_replicated,
-            repairs: repairs(leader),
-            damaged_replicas,
-            surveyed,
-            log,
-            minions,
-            standby_copies,
-            security: leader.trust.security(),
-            page: leader.host.metrics.page.get().cloned(),
-        })
-    }
-}
 
 impl Admin for AdminService {
     async fn status(self, _: Context) -> Result<Status, FsError> {
@@ -547,7 +347,7 @@ impl Admin for AdminService {
     }
 
     async fn hindrances(self, _: Context, machine: String) -> Result<Hindrances, FsError> {
-        machines::hindrances(&self.leader, &machine).await
+        machines::hindrances(&self.leader, &machine, false).await
     }
 
     async fn events(
@@ -567,5 +367,22 @@ impl Admin for AdminService {
         self.leader
             .change_machines(MachinesChange::Backup(within))
             .await
+    }
+
+    async fn condition(self, _: Context, lists_sessions: bool) -> Result<Condition, FsError> {
+        self.assess(lists_sessions)
+    }
+
+    async fn last_copies(
+        self,
+        _: Context,
+        minions: Vec<MinionId>,
+        leave: bool,
+    ) -> Result<LastCopies, FsError> {
+        last_copies::find(&self.leader.repair, &minions, leave).await
+    }
+
+    async fn clear_mounts(self, _: Context, machine: String) -> Result<(), FsError> {
+        mounts::clear(&self.leader, &machine).await
     }
 }

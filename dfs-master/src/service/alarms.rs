@@ -1,11 +1,11 @@
 //! Derives the alarms of `dfs status` from the leader's state. Pure.
 
-use dfs_host::report::{count, is_full, span};
+use dfs_host::report::{Problem, is_full};
 use dfs_proto::{
     block::Copies,
     id::MinionId,
     minion::Liveness,
-    service::{Alarm, MinionStatus},
+    service::{Alarm, DrainStatus, MachineStatus, MinionStatus, Presence},
 };
 use std::collections::BTreeSet;
 
@@ -18,6 +18,10 @@ pub(super) struct Health<'a> {
     pub(super) copies: (u32, Copies),
     /// The minions.
     pub(super) minions: &'a [MinionStatus],
+    /// The machines.
+    pub(super) machines: &'a [MachineStatus],
+    /// The disks that are being emptied.
+    pub(super) drains: &'a [DrainStatus],
     /// Replicas known to be damaged.
     pub(super) damaged_replicas: u64,
     /// Blocks with too few copies, by how many are left.
@@ -44,160 +48,95 @@ pub(super) struct Health<'a> {
     pub(super) checkpoint_failure: Option<String>,
 }
 
-fn alarm(what: String, remedy: &str) -> Alarm {
-    Alarm {
-        what,
-        remedy: remedy.to_owned(),
-    }
-}
-
 /// The alarms, worst first.
 pub(super) fn alarms(health: &Health<'_>) -> Vec<Alarm> {
-    let mut alarms = Vec::new();
-    of_master(health, &mut alarms);
-    of_recovery(health, &mut alarms);
-    of_minions(health, &mut alarms);
-    of_blocks(health, &mut alarms);
-    alarms
+    let mut found = Vec::new();
+    of_master(health, &mut found);
+    of_minions(health, &mut found);
+    of_blocks(health, &mut found);
+    found.into_iter().map(Problem::alarm).collect()
 }
 
-fn of_master(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
-    if health.read_only && health.is_group {
-        let what = "Too few masters have disk space: the file system is read-only.".to_owned();
-        alarms.push(alarm(
-            what,
-            "Make space on the full masters, or delete files.",
-        ));
-    } else if health.read_only {
-        let what = "The disk of the master is full: the file system is read-only.".to_owned();
-        alarms.push(alarm(
-            what,
-            "Delete files, or make space on the disk with the master's data.",
-        ));
+fn of_master(health: &Health<'_>, found: &mut Vec<Problem>) {
+    let (is_group, number) = (health.is_group, health.missing_standbys);
+    if health.read_only {
+        found.push(Problem::ReadOnly { is_group });
     } else if health.reserve.0 < health.reserve.1 {
-        let what = "The reserve on the master's disk has been used.".to_owned();
-        alarms.push(alarm(
-            what,
-            "Make space on the disk with the master's data.",
-        ));
+        found.push(Problem::ReserveUsed {});
     }
-    if health.missing_standbys > health.away.len() {
-        let what = format!(
-            "{} of the minions that should keep a copy of the master's log {}.",
-            health.missing_standbys,
-            if health.missing_standbys == 1 {
-                "has none"
-            } else {
-                "have none"
-            }
-        );
-        alarms.push(alarm(
-            what,
-            "Check the minions' logs and the free space on their disks.",
-        ));
+    if number > health.away.len() {
+        found.push(Problem::StandbysMissing { number });
     }
-    if let Some(why) = &health.checkpoint_failure {
-        let what = format!("The master could not write its tables: {why}.");
-        alarms.push(alarm(
-            what,
-            "Check the disk with the master's data; nothing is lost yet.",
-        ));
+    if let Some(why) = health.checkpoint_failure.clone() {
+        found.push(Problem::CheckpointFailed { why });
     }
-}
-
-fn of_recovery(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
     if health.unconfirmed {
-        let what = "No minion of another machine has reached this master: changes wait.";
-        alarms.push(alarm(
-            what.to_owned(),
-            "If another master has replaced this one, stop this one. Otherwise start such a \
-             minion, or remove the lost ones with `dfs minion remove`.",
-        ));
+        let mut minions = health.minions.iter();
+        let lost = minions.find(|one| one.liveness == Liveness::Dead);
+        let lost = lost.map(|one| one.minion);
+        found.push(Problem::MasterUnconfirmed { lost });
     }
-    for minion in &health.preserved {
-        let what =
-            format!("The standby copy of minion {minion} has changes that this master lacks.");
-        alarms.push(alarm(
-            what,
-            "To discard that copy, stop the minion, remove keepsake/ from its data, and start it. \
-             To return to it and lose all later changes, recover the master from that minion alone, \
-             with --discard-newer.",
-        ));
+    for &minion in &health.preserved {
+        found.push(Problem::StandbyNewer { minion });
     }
 }
 
-fn of_minions(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
-    let alive = health
-        .minions
-        .iter()
-        .filter(|m| m.liveness == Liveness::Alive)
-        .count();
+fn of_minions(health: &Health<'_>, found: &mut Vec<Problem>) {
+    let is_alive = |one: &&MinionStatus| one.liveness == Liveness::Alive;
+    let (all, alive) = (
+        health.minions.len(),
+        health.minions.iter().filter(is_alive).count(),
+    );
     let least = usize::try_from(health.copies.1.least).unwrap_or(usize::MAX);
-    if health.minions.is_empty() {
-        let what = "There are no minions: no bytes can be stored.".to_owned();
-        alarms.push(alarm(what, "Start dfs-minion on at least one machine."));
-    } else if alive < least {
-        let what = format!(
-            "{alive} of {} minions are alive, {least} are needed to write.",
-            health.minions.len()
-        );
-        alarms.push(alarm(what, "Start the missing minions."));
+    if all == 0 || alive < least {
+        found.push(Problem::TooFewMinions { alive, all, least });
     }
-    if health.unwritable > 0 {
-        let what = format!(
-            "{} directories have a policy that demands more copies at once than there are minions: writes \
-             below them wait.",
-            health.unwritable
-        );
-        alarms.push(alarm(
-            what,
-            "`dfs policy list` says which. Start the missing minions, or set a lower --copies-min.",
-        ));
+    if let directories @ 1.. = health.unwritable {
+        found.push(Problem::PolicyUnmet { directories });
     }
     for minion in health.minions {
-        of_minion(minion, health.away.contains(&minion.host), alarms);
+        of_minion(health, minion, found);
+        of_disks(health, minion, found);
     }
 }
 
-fn of_minion(minion: &MinionStatus, is_away: bool, alarms: &mut Vec<Alarm>) {
-    match minion.liveness {
-        Liveness::Alive => {}
-_ if is_away => {}
-        Liveness::Suspect => alarms.push(alarm(
-            format!(
-                "Minion {} on {} has been silent for some seconds.",
-                minion.minion, minion.host
-            ),
-            "Check that it is running and reachable.",
-        )),
-        Liveness::Dead => alarms.push(alarm(
-            format!("Minion {} on {} is dead.", minion.minion, minion.host),
-            &format!("Start it again. If its machine is lost, run `sudo dfs machine retire {}` on a master's machine.", minion.host),
-        )),
-    }
-    let days = minion.scrub_late_ms / (24 * 3_600_000);
-    if minion.liveness == Liveness::Alive && days > 0 {
-        let what = format!(
-            "Minion {} on {} is {days} d behind with scrubbing: bit rot may go unnoticed.",
-            minion.minion, minion.host
-        );
-        let remedy = "It catches up by itself; if it does not, raise its --background-rate.";
-        alarms.push(alarm(what, remedy));
-    }
-    for disk in &minion.disks {
-        let at = format!(
-            "{} of minion {} on {}",
-            disk.path, minion.minion, minion.host
-        );
-        match &disk.failed {
-            Some(why) => alarms.push(alarm(
-                format!("Disk {at} is out of service: {why}."),
-                &format!("Its blocks are copied from other minions. On {}, mount the repaired or a new disk \
-                     and run `sudo dfs disk add {path}`, or run `sudo dfs disk remove {path}`.", minion.host, path = disk.path),
-            )),
-            None if is_full(disk) => {
-                let remedy = "Delete files, or add disks or minions.";
-                alarms.push(alarm(format!("Disk {at} is full."), remedy));
+fn of_minion(health: &Health<'_>, one: &MinionStatus, found: &mut Vec<Problem>) {
+    let (minion, host) = (one.minion, one.host.clone());
+    // A retirement must reach nothing that still runs, and no namesake.
+    let is_machine_down = health.machines.iter().any(|machine| {
+        machine.minions == [minion] && machine.presence == Presence::Down && machine.mounts == 0
+    });
+    let days = one.scrub_late_ms / (24 * 3_600_000);
+    found.extend(match one.liveness {
+        Liveness::Alive => (days > 0).then_some(Problem::ScrubLate { minion, host, days }),
+        _ if health.away.contains(&host) => None,
+        Liveness::Suspect => Some(Problem::MinionSilent { minion, host }),
+        Liveness::Dead => Some(Problem::MinionDead {
+            minion,
+            host,
+            is_machine_down,
+        }),
+    });
+}
+
+fn of_disks(health: &Health<'_>, one: &MinionStatus, found: &mut Vec<Problem>) {
+    let is_last = one.disks.iter().all(|disk| disk.failed.is_some());
+    for disk in &one.disks {
+        let (minion, host, path) = (one.minion, one.host.clone(), disk.path.clone());
+        let drains = health
+            .drains
+            .iter()
+            .any(|drain| drain.minion == minion && drain.path == path);
+        match disk.failed.clone() {
+            Some(why) => found.push(Problem::DiskFailed {
+                minion,
+                host,
+                path,
+                why,
+                is_last,
+            }),
+            None if is_full(disk) && !drains => {
+                found.push(Problem::DiskFull { minion, host, path })
             }
             None => {}
         }
@@ -208,58 +147,42 @@ _ if is_away => {}
 pub(super) fn of_hanging_disk(minion: &MinionStatus, waited_ms: u64) -> Option<Alarm> {
     let in_service = minion.disks.iter().filter(|disk| disk.failed.is_none());
     let paths = Vec::from_iter(in_service.map(|disk| &*disk.path)).join(" or ");
-    let (number, host, waited) = (minion.minion, &minion.host, span(waited_ms));
-    let what =
-        format!("Disk {paths} of minion {number} on {host} has not finished a write for {waited}.");
-    let remedy = "Check that disk, and whether a backup has frozen its file system.";
-    (waited_ms >= HANGS_AFTER_MS && !paths.is_empty()).then(|| alarm(what, remedy))
+    let (minion, host) = (minion.minion, minion.host.clone());
+    (waited_ms >= HANGS_AFTER_MS && !paths.is_empty()).then(|| {
+        Problem::DiskHangs {
+            minion,
+            host,
+            paths,
+            waited_ms,
+        }
+        .alarm()
+    })
 }
 
-fn of_blocks(health: &Health<'_>, alarms: &mut Vec<Alarm>) {
-    if health.damaged_replicas > 0 {
-        let what = format!(
-            "Reads avoid {}.",
-            count(health.damaged_replicas, "damaged replica")
-        );
-        alarms.push(alarm(
-            what,
-            "Check the disks of the minions that reported them.",
-        ));
+fn of_blocks(health: &Health<'_>, found: &mut Vec<Problem>) {
+    if let number @ 1.. = health.damaged_replicas {
+        found.push(Problem::ReplicasDamaged { number });
     }
-    if let Some(lost) = health.under_replicated.first().filter(|lost| **lost > 0) {
-        let what = format!("No live minion has a copy of {}.", count(*lost, "block"));
-        alarms.push(alarm(
-            what,
-            "Start the minions that have them, or return a removed disk with `dfs disk add DIR`.",
-        ));
+    if let Some(&number @ 1..) = health.under_replicated.first() {
+        found.push(Problem::BlocksUnreadable { number });
     }
-    if health.waiting > 0 {
-        let what = format!(
-            "{} without a writer cannot be sealed until the minions respond.",
-            count(health.waiting as u64, "block")
-        );
-        alarms.push(alarm(what, "Start the missing minions."));
+    if let number @ 1.. = health.waiting as u64 {
+        found.push(Problem::BlocksUnsealed { number });
     }
-    let (wanted, possible) = health.copies;
-    if possible.wanted == 1 && !health.minions.is_empty() {
-        let what = "New blocks get a single copy: a failed disk loses them.".to_owned();
-        alarms.push(alarm(
-            what,
-            "Add minions, or ask for more copies with --copies.",
-        ));
-    } else if possible.wanted < wanted {
-        let what = format!(
-            "New blocks get {} copies instead of {wanted}.",
-            possible.wanted
-        );
-        let remedy = match health.minions {
-            all if all.iter().any(|one| one.drains) => {
-                "Add minions, or end a drain with `dfs minion undrain NAME`."
-            }
-            [_, _] => "Add a third machine: run `sudo dfs invite all`, and paste that line there.",
-            _ => "Add machines with `sudo dfs invite`.",
-        };
-        alarms.push(alarm(what, remedy));
+    let (wanted, possible, minions) = (
+        health.copies.0,
+        health.copies.1.wanted,
+        health.minions.len(),
+    );
+    if possible == 1 && minions > 0 || possible < wanted {
+        let draining = health.minions.iter().find(|one| one.drains);
+        let draining = draining.map(|one| one.minion);
+        found.push(Problem::FewCopies {
+            possible,
+            wanted,
+            minions,
+            draining,
+        });
     }
 }
 
@@ -278,6 +201,8 @@ mod tests {
                 },
             ),
             minions: &[],
+            machines: &[],
+            drains: &[],
             damaged_replicas: 2,
             under_replicated: &[1, 4],
             waiting: 1,

@@ -12,12 +12,12 @@ use dfs_proto::{
     error::FsError,
     id::{BlockId, MinionId},
     log::{StandbyReply, StandbyRequest},
-    minion::{Heartbeat, HeartbeatAnswer, Registered, Registration, Report},
+    minion::{Description, Heartbeat, HeartbeatAnswer, Registered, Registration, Report},
     service::Control,
 };
 use parking_lot::Mutex;
 use std::net::{IpAddr, SocketAddr};
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 use tarpc::context::Context;
 
 /// The service that minions call.
@@ -154,8 +154,11 @@ impl Control for ControlService {
         let volumes = volumes.into_iter().collect();
         leader.space.withhold_own_space(&mut disks, &volumes);
         let heard = {
+            let is_reporting = self.reports.lock().contains_key(&minion);
             let mut roster = leader.minions.roster.lock();
             if let Some(member) = roster.current(minion, incarnation) {
+                // The earlier heartbeats' losses are logged, or this one repeats them.
+                member.owes_losses = !lost.is_empty() || is_reporting || member.report_wanted;
                 member.scrub_late_ms = scrub_late_ms;
                 member.volumes = volumes;
                 // A minion with new certificates continues on another link.
@@ -196,6 +199,27 @@ impl Control for ControlService {
             report,
             access: None,
         })
+    }
+
+    async fn describe(self, _: Context, description: Description) -> Result<(), FsError> {
+        limits::description(&description)?;
+        let (leader, minion) = (&self.leader, description.minion);
+        {
+            let mut roster = leader.minions.roster.lock();
+            let member = roster.current(minion, description.incarnation);
+            let member = member.ok_or(FsError::UnknownMinion(minion))?;
+            let registered = leader.now().saturating_sub(member.since);
+            member.age = Some(Duration::from_millis(description.up_ms).saturating_sub(registered));
+            member.disk_drains = description.drains.into_iter().collect();
+        }
+        for block in description.open {
+            let row = leader.reader.block(block)?;
+            let mut holders = row.iter().flat_map(|row| &row.replicas);
+            if holders.any(|(of, _)| *of == minion) {
+                leader.repair.ending.lock().insert(block);
+            }
+        }
+        Ok(())
     }
 
     async fn keep(self, _: Context, keep: StandbyRequest) -> Result<StandbyReply, FsError> {

@@ -5,6 +5,7 @@ use crate::{
     leadership::{LATE_LEVEL, paths},
     sessions::footprint,
 };
+use dfs_host::report::Problem;
 use dfs_meta::{
     command::{Act, LateChange},
     late::{self, plan::Plan},
@@ -214,11 +215,8 @@ impl Leader {
         };
         let more =
             (!more.is_empty()).then(|| format!("Further folders of conflicts: {}.", more.len()));
-        Some(Alarm {
-            what: Vec::from_iter(named.iter().map(sentence).chain(more)).join(" "),
-            remedy: "Run `dfs conflicts` in that folder, then take or discard each file."
-                .to_owned(),
-        })
+        let folders = Vec::from_iter(named.iter().map(sentence).chain(more)).join(" ");
+        Some(Problem::Conflicts { folders }.alarm())
     }
 
     /// A folder of conflicts that a mount of an earlier release has filled.

@@ -236,6 +236,15 @@ impl Master for MasterService {
         Ok(())
     }
 
+    async fn describe_mount(
+        self,
+        _: Context,
+        session: SessionId,
+        health: dfs_proto::mount::MountHealth,
+    ) -> Result<(), FsError> {
+        crate::machines::mounts::record(&self.leader, session, health).await
+    }
+
     async fn change(
         self,
         _: Context,

@@ -8,10 +8,12 @@ mod control;
 mod late;
 mod locator;
 mod master;
+mod overview;
+pub(crate) mod verdict;
 mod write_behind;
 
-pub use admin::AdminService;
 pub use control::ControlService;
 pub use master::MasterService;
+pub use overview::AdminService;
 
 pub use locator::LocatorService;

@@ -28,8 +28,6 @@ const SURVEY_ROWS: usize = 4096;
 const REST_MIN: Duration = Duration::from_secs(1);
 /// The pause is this multiple of the last survey's duration.
 const REST_FACTOR: u32 = 10;
-/// The entries that the search for an evicted file's name visits.
-const NAMES_MAX: usize = 32_768;
 
 /// The survey and the eviction in progress.
 #[derive(Debug, Default)]
@@ -123,7 +121,11 @@ impl Evictor {
         let Some(largest) = files.first().map(|held| held.file) else {
             return Ok(());
         };
-        let path = space::path_of(&snapshots.reader.view_tables(), largest, NAMES_MAX)?;
+        let path = space::path_of(
+            &snapshots.reader.view_tables(),
+            largest,
+            crate::repair::last_copies::NAMES_MAX,
+        )?;
         let eviction = Eviction {
             at: snapshots.proposer.now(),
             cause,

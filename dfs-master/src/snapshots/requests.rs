@@ -1,6 +1,7 @@
 //! Admin requests that take, list and trim snapshots.
 
 use super::state::SnapshotState;
+use dfs_host::report::Problem;
 use dfs_meta::{
     command::{Act, HistoryChange},
     history::{
@@ -163,9 +164,6 @@ pub(crate) async fn forget_as(
 /// The alarm for a master whose disk is too full for snapshots.
 pub(crate) fn alarm(snapshots: &SnapshotState) -> Result<Option<Alarm>, FsError> {
     let is_wanted = snapshots.history_rows()?.0.retention != Retention::NONE;
-    let what =
-        "A master's disk is nearly full: no snapshots are taken, so new changes cannot be undone.";
-    let remedy = "Make space on that disk, or remove files and run `dfs forget PATH` on them.";
-    let (what, remedy) = (what.to_owned(), remedy.to_owned());
-    Ok((is_wanted && snapshots.are_snapshots_paused()?).then_some(Alarm { what, remedy }))
+    let is_paused = is_wanted && snapshots.are_snapshots_paused()?;
+    Ok(is_paused.then(|| Problem::SnapshotsPaused {}.alarm()))
 }

@@ -1,5 +1,6 @@
 //! Recent refusals by peer, for a note and for at most one log line a minute. Pure.
 
+use dfs_host::report::Problem;
 use dfs_proto::service::Alarm;
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -39,12 +40,8 @@ impl Refusals {
 
     pub(crate) fn alarm(&self, now: Duration) -> Option<Alarm> {
         let (at, peer, why) = self.latest.as_ref()?;
-        (now < *at + PERIOD).then(|| Alarm {
-            what: format!("{} {peer} within the last minute: {why}.", Alarm::REFUSED),
-            remedy: "If this repeats, stop that machine's daemons or invite it; the master's log \
-                     names all refused peers."
-                .to_owned(),
-        })
+        let (peer, why) = (peer.clone(), why.clone());
+        (now < *at + PERIOD).then(|| Problem::PeerRefused { peer, why }.alarm())
     }
 }
 

@@ -12,6 +12,7 @@ use super::{
     tokens::Tokens,
 };
 use crate::leadership::{Leadership, derefs_to_leadership};
+use dfs_host::report::Problem;
 use dfs_meta::{
     identity,
     tables::{
@@ -292,14 +293,15 @@ impl TrustState {
 
     /// The alarm of a secured master without its authority.
     pub fn lost_authority(&self) -> Option<Alarm> {
-        (self.is_secured() && self.authority().is_none()).then(|| Alarm {
-            what: format!(
-                "The authority is missing from {}: the master refuses all other machines.",
-                self.secrets.settings.folders.authority.display()
-            ),
-            remedy: "Put it back and restart the master, or run `sudo dfs init` for a new one \
-                     and join every machine again."
-                .to_owned(),
+        (self.is_secured() && self.authority().is_none()).then(|| {
+            let folder = self
+                .secrets
+                .settings
+                .folders
+                .authority
+                .display()
+                .to_string();
+            Problem::AuthorityMissing { folder }.alarm()
         })
     }
 
@@ -312,15 +314,8 @@ impl TrustState {
     pub fn alarms(&self) -> Vec<Alarm> {
         let mut waiting = self.identities();
         waiting.retain(|(_, row)| row.state == IdentityState::Unconfirmed);
-        let unconfirmed = (!waiting.is_empty()).then(|| Alarm {
-            what: format!(
-                "Identities from the backup are unconfirmed and refused: {}.",
-                waiting.len()
-            ),
-            remedy: "Review `dfs identity list`, repeat revocations made since the backup, then \
-                     run `dfs identity confirm --all`."
-                .to_owned(),
-        });
+        let number = waiting.len();
+        let unconfirmed = (number > 0).then(|| Problem::IdentitiesUnconfirmed { number }.alarm());
         [self.lost_authority(), unconfirmed]
             .into_iter()
             .flatten()

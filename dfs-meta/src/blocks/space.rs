@@ -83,6 +83,20 @@ pub fn is_used(read: &impl Rows, block: BlockId) -> Result<bool, Damage> {
     read.any(all::uses(block).prefix())
 }
 
+/// Whether a present file references the block, as opposed to only snapshots.
+pub fn is_present(read: &impl Rows, block: BlockId) -> Result<bool, Damage> {
+    let mut found = false;
+    let uses = all::uses(block).prefix();
+    read.each(uses, Direction::Up, |key, _: UseRow| {
+        found = matches!(key, Key::Use { until: None, .. });
+        match found {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    })?;
+    Ok(found)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

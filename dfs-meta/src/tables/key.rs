@@ -6,6 +6,9 @@
 //! never reused.
 
 pub mod all;
+mod counter;
+
+pub use counter::Counter;
 
 use crate::tables::damage::Damage;
 use dfs_proto::id::{BlockId, InodeId, MinionId, SessionId};
@@ -154,78 +157,6 @@ pub enum Key<'a> {
     },
     /// `C counter`: a singleton row.
     Counter(Counter),
-}
-
-/// The singleton rows.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Counter {
-    /// `C f`: the file system's identity.
-    Filesystem,
-    /// `C n`: the last epoch and minion id issued.
-    Numbers,
-    /// `C b`: the log's end at the start of each recent epoch.
-    Epochs,
-    /// `C t`: the file system's totals.
-    Totals,
-    /// `C p`: the last log entry that a checkpoint includes.
-    Position,
-    /// `C r`: the last recovery of the log from a copy.
-    Recovered,
-    /// `C i`: the end of the reserved 32-bit inode ids.
-    ReservedInodes,
-    /// `C s`: the file system is secured.
-    Security,
-    /// The number of the current block keys.
-    KeyNumber,
-    /// `C a`: the chapters of the history.
-    Chapters,
-    /// `C e`: the number of the next snapshot.
-    Era,
-    /// `C h`: the retained snapshots.
-    History,
-    /// `C u`: the latest undo.
-    Undo,
-    /// The aims of the latest and of unfinished undos.
-    Jobs,
-    /// `C o`: the space of old contents.
-    SnapshotSpace,
-    /// The progress of a renewal of the authority in a group.
-    Renewal,
-    /// The results of earlier undos.
-    Undone,
-    /// `C m`: maintenance times, tokens and schedules.
-    Machines,
-    /// `C l`: the state that the event log has reached.
-    Facts,
-    /// The pinned snapshots and the folders of late changes.
-    Late,
-}
-
-impl Counter {
-    fn letter(self) -> u8 {
-        match self {
-            Counter::Filesystem => b'f',
-            Counter::Numbers => b'n',
-            Counter::Epochs => b'b',
-            Counter::Totals => b't',
-            Counter::Position => b'p',
-            Counter::Recovered => b'r',
-            Counter::ReservedInodes => b'i',
-            Counter::Security => b's',
-            Counter::KeyNumber => b'k',
-            Counter::Chapters => b'a',
-            Counter::Era => b'e',
-            Counter::History => b'h',
-            Counter::Undo => b'u',
-            Counter::Jobs => b'j',
-            Counter::SnapshotSpace => b'o',
-            Counter::Renewal => b'w',
-            Counter::Undone => b'd',
-            Counter::Machines => b'm',
-            Counter::Facts => b'l',
-            Counter::Late => b'c',
-        }
-    }
 }
 
 /// The bytes of a key, without an allocation.
@@ -570,28 +501,6 @@ impl<'a> Parts<'a> {
     }
 
     fn counter(&mut self) -> Option<Key<'a>> {
-        Some(Key::Counter(match self.letter()? {
-            b'f' => Counter::Filesystem,
-            b'n' => Counter::Numbers,
-            b'b' => Counter::Epochs,
-            b't' => Counter::Totals,
-            b'p' => Counter::Position,
-            b'r' => Counter::Recovered,
-            b'i' => Counter::ReservedInodes,
-            b's' => Counter::Security,
-            b'k' => Counter::KeyNumber,
-            b'a' => Counter::Chapters,
-            b'w' => Counter::Renewal,
-            b'd' => Counter::Undone,
-            b'm' => Counter::Machines,
-            b'l' => Counter::Facts,
-            b'c' => Counter::Late,
-            b'e' => Counter::Era,
-            b'h' => Counter::History,
-            b'u' => Counter::Undo,
-            b'j' => Counter::Jobs,
-            b'o' => Counter::SnapshotSpace,
-            _ => return None,
-        }))
+        Counter::of(self.letter()?).map(Key::Counter)
     }
 }

@@ -6,6 +6,7 @@
 
 use super::error::{DaemonError, machine};
 use crate::{
+    hotplug::is_accepted,
     marker::{self, MarkerError, Sighting},
     settings::Settings,
     standby::Catalog,
@@ -36,26 +37,50 @@ pub struct DataDisk {
 pub(super) type Owner = Option<(FilesystemId, MinionId)>;
 
 /// The disks, their locks, and the first usable directory, which gets the socket.
-type Locked<'a> = (Vec<DataDisk>, Vec<FolderLock>, Option<&'a Path>);
+type Locked<'a> = (Vec<DataDisk>, Vec<Option<FolderLock>>, Option<&'a Path>);
 
-/// Locks the directories. Fails if one is in use, or none is usable.
-pub(super) fn lock(paths: &[PathBuf]) -> Result<Locked<'_>, DaemonError> {
-    let (mut disks, mut locks, mut home) = (Vec::new(), Vec::new(), None);
-    let mut first_error = None;
+/// The directories that are empty while a known disk is missing. Each may be a bare mount point.
+fn unmounted(paths: &[PathBuf]) -> Vec<&PathBuf> {
+    let (mut sightings, mut empty) = (Vec::new(), Vec::new());
     for path in paths {
-        let disk = match lock_one(path) {
-            Ok((lock, disk)) => {
-                locks.push(lock);
+        let is_absent = |name| path.join(name).try_exists().is_ok_and(|exists| !exists);
+        empty.extend(
+            ["marker", "accepted", BLOCKS]
+                .into_iter()
+                .all(is_absent)
+                .then_some(path),
+        );
+        let disk = RealDisk::open(path).ok();
+        sightings.extend(disk.and_then(|disk| marker::look("", &*disk, false).ok()));
+    }
+    empty.retain(|_| !marker::missing(&sightings).is_empty());
+    empty
+}
+
+/// Locks the directories, but writes nothing into an unmounted one. Fails if one is in use, or none
+/// is usable.
+pub(super) fn lock(settings: &Settings) -> Result<Locked<'_>, DaemonError> {
+    let (mut disks, mut locks, mut home) = (Vec::new(), Vec::new(), None);
+    let (mut first_error, unmounted) = (None, unmounted(&settings.data));
+    for path in &settings.data {
+        let is_bare = unmounted.contains(&path) && !settings.accept_new_disks;
+        let (lock, disk) = match (!is_bare).then(|| lock_one(path)).transpose() {
+            Ok(None) => (
+                None,
+                Arc::new(Absent(io::ErrorKind::NotFound, String::new())) as _,
+            ),
+            Ok(Some((lock, disk))) => {
                 home.get_or_insert(path.as_path());
-                disk
+                (Some(lock), disk)
             }
             Err(error @ DaemonError::Folder(FolderError::InUse { .. })) => return Err(error),
             Err(error) => {
-                let absent = Arc::new(Absent(error.to_string()));
+                let absent = Arc::new(Absent(io::ErrorKind::Other, error.to_string()));
                 first_error.get_or_insert(error);
-                absent
+                (None, absent as _)
             }
         };
+        locks.push(lock);
         let path = path.display().to_string();
         disks.push(DataDisk { path, disk });
     }
@@ -115,7 +140,7 @@ pub(super) fn open(
             },
         };
         let disk = match &failure {
-            Some(why) => Arc::new(Absent(why.clone())),
+            Some(why) => Arc::new(Absent(io::ErrorKind::Other, why.clone())),
             None => disk,
         };
         let threads = usize::from(settings.disk_threads);
@@ -133,14 +158,9 @@ pub(super) fn open(
     let filesystem = owner.map(|(filesystem, _)| filesystem);
     let store = Store::open(drives.collect(), filesystem, clock);
     let store = store.map_err(|why| machine("cannot open the blocks".into(), why))?;
-    let catalog = Catalog::open(store.drives(), filesystem);
+    let catalog = Catalog::open(store.shared_drives(), filesystem);
     let catalog = catalog.map_err(|why| machine("cannot open the standby copy".into(), why))?;
     Ok((store, catalog, owner))
-}
-
-/// Whether `dfs disk add` has declared the directory a new disk, as opposed to a bare mount point.
-pub(super) fn is_accepted(disk: &dyn Disk) -> bool {
-    disk.open("accepted").is_ok()
 }
 
 fn look(DataDisk { path, disk }: &DataDisk) -> Result<Sighting, DaemonError> {
@@ -162,11 +182,11 @@ fn is_transient(error: &DaemonError) -> bool {
 }
 
 /// A disk without space that fails every access with this reason.
-struct Absent(String);
+struct Absent(io::ErrorKind, String);
 
 impl Absent {
     fn fail<T>(&self) -> io::Result<T> {
-        Err(io::Error::other(self.0.clone()))
+        Err(io::Error::new(self.0, self.1.clone()))
     }
 }
 

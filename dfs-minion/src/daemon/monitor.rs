@@ -44,8 +44,10 @@ impl Site for Monitor {
             store.damages(),
         );
         let mut by_disk = |name: &str, help: &str, value: fn(&Drive) -> u64| {
-            let drives = store.drives().iter();
-            let series = drives.map(|drive| ([("disk", drive.path.as_str())], value(drive)));
+            let drives = store.drives();
+            let series = drives
+                .iter()
+                .map(|drive| ([("disk", drive.path.as_str())], value(drive)));
             scrape.gauges(name, help, series);
         };
         by_disk("dfs_minion_disk_size_bytes", "Size of the disk.", |drive| {

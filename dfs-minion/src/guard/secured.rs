@@ -2,7 +2,7 @@
 
 use crate::store::Store;
 use dfs_host::threads;
-use std::{io, sync::Arc};
+use std::io;
 
 const FILE: &str = "secured";
 
@@ -16,7 +16,7 @@ pub(crate) fn is_recorded(store: &Store) -> bool {
 
 /// Creates the file on each disk that lacks it. The next registration retries after a failure.
 pub(crate) fn record(store: &Store) {
-    let drives = store.drives().iter().map(Arc::clone);
+    let drives = store.drives().into_iter();
     for drive in drives.filter(|drive| drive.failed().is_none()) {
         // A stuck disk must not delay the heartbeats.
         tokio::spawn(threads::blocking(move || {

@@ -11,6 +11,7 @@ use dfs_proto::{
 use dfs_trust::{
     IdentityId,
     Right::{self, Inspect, Read, Write},
+    Role,
 };
 use std::{ops::Range, sync::Arc};
 use tarpc::{RequestName, ServerError, context::Context, server::Serve};
@@ -63,6 +64,12 @@ impl<S> Guarded<S> {
         if !table::roles(call).contains(&principal.role) {
             let why = format!("{principal} may not call {}", call.name());
             return Err(BlockError::Denied(why));
+        }
+        let is_peer = principal.role == Role::Minion && self.keyring.principal() != Some(principal);
+        if is_peer && matches!(call, Call::ChangeDisk { .. }) {
+            return Err(BlockError::Denied(
+                "it is the disk of another minion".to_owned(),
+            ));
         }
         if self.keyring.allows_plain() {
             // Until all machines have joined, chains carry appends of mounts without an identity.
@@ -117,6 +124,7 @@ impl<S> Guarded<S> {
             }
             Call::Probe { addresses, .. } => retain_tcp(addresses),
             Call::Whoami { .. }
+            | Call::ChangeDisk { .. }
             | Call::Standby { .. }
             | Call::ReadStandby { .. }
             | Call::Summon { .. }

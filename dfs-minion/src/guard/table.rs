@@ -2,7 +2,7 @@
 
 use dfs_proto::{
     error::BlockError,
-    service::{MinionRequest as Call, MinionResponse as Reply},
+    service::{DiskRefusal, MinionRequest as Call, MinionResponse as Reply},
 };
 use dfs_trust::Role::{self, Admin, Client, Master, Minion};
 
@@ -16,6 +16,7 @@ pub(super) fn roles(call: &Call) -> &'static [Role] {
         Call::Summon { .. } => &[Master],
         Call::Master { .. } | Call::ReadRanges { .. } => &[Client],
         Call::Probe { .. } => &[Admin],
+        Call::ChangeDisk { .. } => &[Minion, Admin],
         Call::Whoami { .. } => &[Client, Minion, Master, Admin],
     }
 }
@@ -35,6 +36,7 @@ pub(super) fn rejection(call: &Call, error: BlockError) -> Reply {
         Call::ReadStandby { .. } => Reply::ReadStandby(Err(error)),
         Call::Lineage { .. } => Reply::Lineage(Err(error)),
         Call::Probe { .. } => Reply::Probe(Err(error.to_string())),
+        Call::ChangeDisk { .. } => Reply::ChangeDisk(Err(DiskRefusal::Declined(error.to_string()))),
         Call::Summon { .. } => Reply::Summon(Err(error)),
         Call::Master { .. } => Reply::Master(Err(error)),
         Call::Whoami { .. } => Reply::Whoami(None),

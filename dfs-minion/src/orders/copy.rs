@@ -1,4 +1,4 @@
-//! Re-replication: copies a sealed block from other minions.
+//! Re-replication: copies a sealed block from other minions, or from a draining disk.
 //!
 //! Every piece is verified on arrival. If a source is damaged or times out, the next one is tried.
 //! Several damaged replicas can thus yield an intact one, which may replace one of them.
@@ -70,6 +70,55 @@ pub(crate) struct Target {
     pub(crate) urgency: Urgency,
 }
 
+/// The origin of a copy's bytes.
+trait Source {
+    async fn given_up(&mut self) -> Result<GivenUp, CopyError>;
+
+    /// Reads the whole pieces that cover `[at, end)`. Returns `None` if the source has punched them.
+    async fn read(&mut self, at: u32, end: u32, length: u32) -> Result<Option<Pieces>, CopyError>;
+}
+
+type Pieces = (Vec<Piece>, Bytes);
+
+/// This minion's own replica.
+struct Local<'a>(&'a Arc<Store>, BlockId);
+
+impl Source for Local<'_> {
+    async fn given_up(&mut self) -> Result<GivenUp, CopyError> {
+        Ok(self.0.given_up(self.1)?)
+    }
+
+    async fn read(&mut self, at: u32, end: u32, length: u32) -> Result<Option<Pieces>, CopyError> {
+        let read = match self.0.read(self.1, at, end, None).await {
+            Err(BlockError::Gone(_)) => return Ok(None),
+            read => read.map_err(|error| error.to_string()),
+        };
+        let checked = read.and_then(|bytes| check(bytes, at, length));
+        checked.map(Some).map_err(|errors| CopyError::NoSource {
+            at,
+            errors,
+            responded: true,
+        })
+    }
+}
+
+/// Moves a sealed replica from a draining disk to another disk of this minion.
+pub(crate) async fn relocate(
+    store: &Arc<Store>,
+    pace: &Pace,
+    block: &Arc<Block>,
+    length: u32,
+) -> Result<ReplicaState, CopyError> {
+    let target = Target {
+        block: block.id,
+        session: block.session().await?,
+        length,
+        capability: Capability::default(),
+        urgency: Urgency::Now,
+    };
+    fill(store, pace, &target, Local(store, block.id)).await
+}
+
 /// The minions to copy from, starting with the last one that succeeded.
 struct Sources<'a> {
     appender: &'a Appender,
@@ -90,7 +139,7 @@ pub(crate) async fn copy(
 ) -> Result<ReplicaState, CopyError> {
     let addresses = |of: &[String]| of.iter().filter_map(|text| text.parse().ok()).collect();
     let minions = expected(&target.capability, sources).map(|(minion, of)| (minion, addresses(of)));
-    let mut sources = Sources {
+    let sources = Sources {
         appender,
         block: target.block,
         capability: &target.capability,
@@ -100,6 +149,15 @@ pub(crate) async fn copy(
     if let Some(there) = intact_replica(store, target).await? {
         return Ok(there);
     }
+    fill(store, pace, target, sources).await
+}
+
+async fn fill(
+    store: &Arc<Store>,
+    pace: &Pace,
+    target: &Target,
+    mut sources: impl Source,
+) -> Result<ReplicaState, CopyError> {
     let copy = store.begin_copy(target.block, target.session, target.length)?;
     let mut given_up = sources.given_up().await?;
     let (mut at, mut batch) = (0, BATCH_BYTES);
@@ -228,7 +286,7 @@ fn check(answer: BlockBytes, at: u32, length: u32) -> Result<(Vec<Piece>, Bytes)
     }
 }
 
-impl Sources<'_> {
+impl Source for Sources<'_> {
     async fn given_up(&mut self) -> Result<GivenUp, CopyError> {
         let (block, capability) = (self.block, self.capability);
         let ask = |client: MinionClient| async move {
@@ -239,14 +297,7 @@ impl Sources<'_> {
         self.first(0, ask).await
     }
 
-    /// Reads the whole pieces that cover `[at, end)`. Returns `None` if the source has punched
-    /// them.
-    async fn read(
-        &mut self,
-        at: u32,
-        end: u32,
-        length: u32,
-    ) -> Result<Option<(Vec<Piece>, Bytes)>, CopyError> {
+    async fn read(&mut self, at: u32, end: u32, length: u32) -> Result<Option<Pieces>, CopyError> {
         let (block, capability) = (self.block, self.capability);
         let ask = |client: MinionClient| async move {
             let asked = client.read(within(ANSWER_MAX), capability.clone(), block, at, end);
@@ -258,7 +309,9 @@ impl Sources<'_> {
         };
         self.first(at, ask).await
     }
+}
 
+impl Sources<'_> {
     /// Returns the first successful reply. A source that fails moves to the end of the list.
     async fn first<T, Answer: Future<Output = Result<T, String>>>(
         &mut self,

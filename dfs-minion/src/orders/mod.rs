@@ -6,6 +6,7 @@
 
 mod compaction;
 mod copy;
+mod drain;
 
 use crate::{
     append::Appender,

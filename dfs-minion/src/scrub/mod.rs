@@ -86,7 +86,7 @@ impl Scrubber {
     pub(crate) async fn run(self) {
         let period = self.period.max(PART_MIN);
         let part = (period / PARTS).max(PART_MIN);
-        let drives = self.store.drives().to_vec();
+        let drives = self.store.drives();
         let marks = threads::blocking(move || marks_of(&drives)).await;
         let marks = marks.unwrap_or_default();
         for block in marks.iter().flat_map(|mark| &mark.damaged) {
@@ -162,7 +162,8 @@ impl Scrubber {
 
     /// Writes the progress and the damaged blocks to each disk in service.
     fn mark(&self, upto: Duration) {
-        let serve = (self.store.drives().iter()).filter(|drive| drive.failed().is_none());
+        let drives = self.store.drives();
+        let serve = drives.iter().filter(|drive| drive.failed().is_none());
         for drive in serve {
             let marked = Arc::clone(drive);
             let damaged = self.store.damaged_on(drive);

@@ -1,7 +1,7 @@
 //! Chooses the disk for this minion's standby copy and applies the master's replies to the copy.
 
 use super::copy::{Copy, Refused};
-use crate::store::Drive;
+use crate::store::{Drive, Drives};
 use dfs_host::disk::is_scarce;
 use dfs_proto::{
     id::FilesystemId,
@@ -43,7 +43,7 @@ struct State {
 
 /// The standby copy and its disk. All calls block.
 pub(crate) struct Catalog {
-    drives: Vec<Arc<Drive>>,
+    drives: Drives,
     state: Mutex<State>,
 }
 
@@ -55,16 +55,14 @@ fn rank(copy: &Copy) -> (bool, u64, u64) {
 
 impl Catalog {
     /// Opens the best standby copy of this file system on these drives, if any.
-    pub(crate) fn open(
-        drives: &[Arc<Drive>],
-        filesystem: Option<FilesystemId>,
-    ) -> io::Result<Catalog> {
+    pub(crate) fn open(drives: Drives, filesystem: Option<FilesystemId>) -> io::Result<Catalog> {
         let mut state = State {
             copy: None,
             drive: None,
             last_reply: Instant::now(),
         };
-        for drive in filesystem.iter().flat_map(|_| drives) {
+        let present = drives.read().clone();
+        for drive in filesystem.iter().flat_map(|_| &present) {
             let ours = filesystem.expect("checked above");
             if drive.failed().is_some() {
                 continue;
@@ -86,7 +84,7 @@ impl Catalog {
             }
         }
         Ok(Catalog {
-            drives: drives.to_vec(),
+            drives,
             state: Mutex::new(state),
         })
     }
@@ -128,6 +126,13 @@ impl Catalog {
     pub(crate) fn take(&self, ours: FilesystemId, answer: StandbyReply) -> io::Result<Taken> {
         let mut state = self.state.lock();
         state.last_reply = Instant::now();
+        if state
+            .drive
+            .take_if(|drive| drive.failed().is_some())
+            .is_some()
+        {
+            state.copy = None;
+        }
         match answer {
             StandbyReply::Nothing => Ok(Taken::Nothing),
             StandbyReply::Others => {
@@ -177,7 +182,8 @@ impl Catalog {
     fn room(&self, state: &mut State, bytes: u64) -> Option<Arc<Drive>> {
         let works = |drive: &&Arc<Drive>| drive.failed().is_none();
         if state.drive.as_ref().filter(works).is_none() {
-            let working = self.drives.iter().filter(works);
+            let drives = self.drives.read();
+            let working = drives.iter().filter(works);
             state.copy = None;
             state.drive = working.max_by_key(|drive| drive.room().1).cloned();
         }

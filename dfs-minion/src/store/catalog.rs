@@ -19,17 +19,24 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
 };
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 /// Maximum block ids remembered as barred from creation. After an id is evicted, only the master
 /// rejects the block, at commit.
 const REFUSED_MAX: NonZeroUsize = NonZeroUsize::new(1 << 16).expect("not zero");
 
+/// The drives, in the order of their addition.
+pub(crate) type Drives = Arc<RwLock<Vec<Arc<Drive>>>>;
+
 /// The blocks of this minion.
 pub(crate) struct Store {
     /// Counters of the calls that this store serves.
     pub(crate) metrics: Metrics,
-    pub(super) drives: Vec<Arc<Drive>>,
+    pub(super) drives: Drives,
+    /// Signals a new, removed or draining drive.
+    pub(crate) rearranged: watch::Sender<()>,
+    /// Open blocks that left with a drive. No block report reveals their loss.
+    pub(super) abandoned: Mutex<Vec<BlockId>>,
     pub(super) opened: OpenFiles,
     pub(super) buffers: Arc<Buffers>,
     /// Replicas that changed without an order, to report in the next heartbeat.
@@ -38,7 +45,7 @@ pub(crate) struct Store {
     pub(super) damages: AtomicU64,
     /// Incoming copies that may still be installed.
     pub(super) incoming: Mutex<HashMap<BlockId, Arc<Block>>>,
-    blocks: RwLock<HashMap<BlockId, Arc<Block>>>,
+    pub(super) blocks: RwLock<HashMap<BlockId, Arc<Block>>>,
     refused: Mutex<LruCache<BlockId, ()>>,
     pub(super) filesystem: OnceLock<FilesystemId>,
     clock: Arc<dyn Clock>,
@@ -51,7 +58,9 @@ impl Store {
         let changed = damaged.map(|block| block.id).collect();
         let blocks = found.into_iter().map(|block| (block.id, Arc::new(block)));
         Store {
-            drives,
+            drives: Arc::new(RwLock::new(drives)),
+            rearranged: watch::Sender::new(()),
+            abandoned: Mutex::default(),
             metrics: Metrics::default(),
             opened: OpenFiles::new(),
             buffers: Arc::default(),
@@ -71,9 +80,14 @@ impl Store {
         debug_assert_eq!(*joined, filesystem, "a minion has one file system");
     }
 
-    /// The drives, in the order of the settings.
-    pub(crate) fn drives(&self) -> &[Arc<Drive>] {
-        &self.drives
+    /// The present drives.
+    pub(crate) fn drives(&self) -> Vec<Arc<Drive>> {
+        self.drives.read().clone()
+    }
+
+    /// The list that follows each change of the drives.
+    pub(crate) fn shared_drives(&self) -> Drives {
+        Arc::clone(&self.drives)
     }
 
     /// Looks up a local block.
@@ -171,11 +185,12 @@ impl Store {
     }
 
     /// Chooses the drive with the most free space for a new block.
-    pub(super) fn roomiest(&self, id: BlockId) -> Result<&Arc<Drive>, BlockError> {
-        let roomy = self.drives.iter().filter(|drive| drive.takes_new());
-        let drive = roomy.max_by_key(|drive| drive.room().1);
+    pub(super) fn roomiest(&self, id: BlockId) -> Result<Arc<Drive>, BlockError> {
+        let drives = self.drives.read();
+        let roomy = drives.iter().filter(|drive| drive.takes_new());
+        let drive = roomy.max_by_key(|drive| drive.room().1).cloned();
         drive.ok_or_else(|| {
-            let failed = self.drives.iter().all(|drive| drive.failed().is_some());
+            let failed = drives.iter().all(|drive| drive.failed().is_some());
             if failed {
                 BlockError::DiskFailed(id)
             } else {
@@ -189,7 +204,7 @@ impl Store {
             return Err(BlockError::Fenced(session));
         }
         let drive = self.roomiest(id)?;
-        let fresh = Arc::new(Block::unmade(id, Arc::clone(drive), session));
+        let fresh = Arc::new(Block::unmade(id, drive, session));
         let mut blocks = self.blocks.write();
         let block = blocks.entry(id).or_insert_with(|| Arc::clone(&fresh));
         if block.is_gone() {

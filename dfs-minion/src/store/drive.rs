@@ -1,12 +1,16 @@
 //! Tracks one data directory: its I/O threads, space accounting and health.
 //!
-//! A drive that fails a read, write or sync, or disappears, stays out of service until the process
-//! restarts. The kernel may have dropped unwritten pages, so a retry could falsely succeed.
+//! A drive that fails a read, write or sync, or disappears, stays out of service, and closes its files.
+//! The kernel may have dropped unwritten pages, so a retry could falsely succeed. A repaired disk
+//! returns as a new drive.
 
 use super::{burst::Burst, threads::DiskThreads};
 use crate::marker::{self, MarkerError};
-use dfs_host::disk::{Disk, DiskSpace, is_scarce};
-use dfs_proto::id::DiskId;
+use dfs_host::{
+    disk::{self, Disk, DiskSpace, is_scarce},
+    folder::FolderLock,
+};
+use dfs_proto::{id::DiskId, minion::DrainObstacle};
 use parking_lot::Mutex;
 use std::{
     io,
@@ -20,6 +24,9 @@ use tokio::time::Instant;
 
 /// The folder with the block files.
 pub(crate) const BLOCKS: &str = "blocks";
+
+/// The file that exists while the drive is being emptied.
+pub(crate) const DRAINING: &str = "draining";
 
 /// Free bytes required beyond the reserve to accept a new block.
 const NEW_BLOCK_BYTES: u64 = 4 << 20;
@@ -42,11 +49,44 @@ pub(crate) struct Drive {
     /// The number of blocks.
     blocks: AtomicU64,
     reserve: u64,
-    failed: Arc<OnceLock<String>>,
+    tenure: Arc<Tenure>,
+    drains: AtomicBool,
+    /// Held while its marker is rewritten.
+    pub(crate) marking: Mutex<()>,
+    /// The reason why its drain waits.
+    pub(crate) obstacle: Mutex<Option<DrainObstacle>>,
     space: Mutex<DiskSpace>,
     gone: AtomicU64,
     marked: AtomicBool,
     watched: Mutex<Watchdog>,
+}
+
+/// The minion's hold on a directory, which ends once.
+struct Tenure {
+    path: String,
+    disk: Arc<dyn Disk>,
+    lock: Mutex<Option<FolderLock>>,
+    ended: OnceLock<String>,
+}
+
+impl Tenure {
+    /// Returns whether this call has ended it.
+    fn end(&self, why: &str) -> bool {
+        let is_first = self.ended.set(why.to_owned()).is_ok();
+        self.disk.release();
+        self.lock.lock().take();
+        is_first
+    }
+
+    fn fail(&self, why: &str) {
+        if self.end(why) {
+            tracing::error!(
+                disk = self.path,
+                "disk out of service: {why}; its replicas are lost and will be re-replicated. \
+                 Repair or replace the disk, and run `dfs disk add`; or run `dfs disk remove`"
+            );
+        }
+    }
 }
 
 /// Watchdog state for the drive's threads.
@@ -86,11 +126,17 @@ impl Drive {
         reserve: Option<u64>,
     ) -> io::Result<Drive> {
         let space = disk.space()?;
-        let failed = Arc::new(OnceLock::new());
+        let tenure = Arc::new(Tenure {
+            path: path.clone(),
+            disk: Arc::clone(&disk),
+            lock: Mutex::default(),
+            ended: OnceLock::new(),
+        });
         let panicked = {
-            let (failed, path) = (Arc::clone(&failed), path.clone());
-            move || fail(&failed, &path, "an I/O thread panicked")
+            let tenure = Arc::clone(&tenure);
+            move || tenure.fail("an I/O thread panicked")
         };
+        let drains = AtomicBool::new(disk.open(DRAINING).is_ok());
         let threads = DiskThreads::start("disk", threads, panicked)?;
         Ok(Drive {
             id,
@@ -102,7 +148,10 @@ impl Drive {
             used: AtomicU64::new(0),
             blocks: AtomicU64::new(0),
             reserve: reserve.unwrap_or_else(|| (space.total / 50).clamp(16 << 20, 1 << 30)),
-            failed,
+            tenure,
+            drains,
+            marking: Mutex::default(),
+            obstacle: Mutex::default(),
             space: Mutex::new(space),
             gone: AtomicU64::new(0),
             marked: AtomicBool::new(false),
@@ -124,14 +173,43 @@ impl Drive {
         self.marked.store(true, Ordering::Relaxed);
     }
 
-    /// Takes the drive out of service until restart.
+    /// Holds the directory's lock while the drive is in service, or drops it.
+    pub(crate) fn hold(&self, lock: Option<FolderLock>) {
+        let mut held = self.tenure.lock.lock();
+        *held = lock.filter(|_| self.failed().is_none());
+    }
+
+    /// Takes the drive out of service after a fault.
     pub(crate) fn fail(&self, why: &str) {
-        fail(&self.failed, &self.path, why);
+        self.tenure.fail(why);
+    }
+
+    /// Takes the drive out of service on request.
+    pub(super) fn retire(&self) {
+        self.tenure.end("it was removed");
+        self.threads.abandon();
     }
 
     /// Why it is out of service, if it is.
     pub(crate) fn failed(&self) -> Option<&str> {
-        self.failed.get().map(String::as_str)
+        self.tenure.ended.get().map(String::as_str)
+    }
+
+    /// Whether it is in service, and is being emptied.
+    pub(crate) fn drains(&self) -> bool {
+        self.drains.load(Ordering::Relaxed) && self.failed().is_none()
+    }
+
+    /// Begins or ends a drain, durably. Blocking.
+    pub(crate) fn set_draining(&self, drains: bool) -> io::Result<()> {
+        disk::remove_if_there(&*self.disk, DRAINING)?;
+        if drains {
+            self.disk.create(DRAINING)?;
+        }
+        self.disk.sync_folder("")?;
+        self.drains.store(drains, Ordering::Relaxed);
+        *self.obstacle.lock() = None;
+        Ok(())
     }
 
     /// Runs a write or a sync, for [`Drive::longest_write`].
@@ -234,23 +312,12 @@ impl Drive {
     pub(crate) fn has_room_beside(&self, bytes: u64) -> bool {
         let gone = self.gone.load(Ordering::Relaxed);
         let free = self.space.lock().free.saturating_sub(gone);
-        self.failed().is_none() && free >= bytes + self.reserve / 2
+        self.failed().is_none() && !self.drains() && free >= bytes + self.reserve / 2
     }
 
     /// Whether the drive accepts new blocks.
     pub(crate) fn takes_new(&self) -> bool {
-        self.failed().is_none() && self.room().1 >= NEW_BLOCK_BYTES
-    }
-}
-
-fn fail(failed: &OnceLock<String>, path: &str, why: &str) {
-    if failed.set(why.to_owned()).is_ok() {
-        tracing::error!(
-            disk = path,
-            "disk out of service: {why}; its replicas are lost and will be re-replicated. \
-             Repair the disk or replace it with an empty one, and restart the minion; or remove \
-             it from --data"
-        );
+        self.failed().is_none() && !self.drains() && self.room().1 >= NEW_BLOCK_BYTES
     }
 }
 

@@ -35,7 +35,7 @@ impl Store {
         let here = self.block(id).filter(|block| !block.is_gone());
         let drive = match here {
             Some(here) if here.drive.has_room_beside(u64::from(length)) => Arc::clone(&here.drive),
-            _ => Arc::clone(self.roomiest(id)?),
+            _ => self.roomiest(id)?,
         };
         let copy = Arc::new(Block::unmade(id, drive, session));
         copy.incoming.store(true, Ordering::Relaxed);
@@ -157,6 +157,10 @@ impl Store {
         // Retain the old replica if the copy's disk has failed meanwhile. The next start picks the
         // better one.
         copy.in_service()?;
+        if let Some(before) = &before {
+            let order = before.block().state.lock().order;
+            copy.note_order(order);
+        }
         if let Some(replaced) = self.put(copy) {
             replaced.retire();
             if !Arc::ptr_eq(&replaced.drive, &copy.drive) {
@@ -193,11 +197,13 @@ impl Block {
         let removed = disk.remove(&file_name(self.id));
         let removed = removed.and_then(|()| holes::forget(disk, self.id));
         let (block, on) = (self.id.0, &self.drive.path);
-        tracing::info!(block, disk = %on, ?removed, "duplicate dropped: another disk has a better replica");
+        if removed.is_err() || !self.drive.drains() {
+            tracing::info!(block, disk = %on, ?removed, "duplicate dropped: another disk has a better replica");
+        }
     }
 
     /// Marks a replaced replica as gone.
-    fn retire(&self) {
+    pub(super) fn retire(&self) {
         let mut state = self.state.lock();
         state.phase = Phase::Gone;
         let tail = state.tail.take();

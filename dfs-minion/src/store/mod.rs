@@ -2,6 +2,7 @@
 //!
 //! [`Store`] is the facade and maps blocks to drives. Each block holds its own state.
 
+mod attach;
 mod block;
 mod burst;
 mod catalog;
@@ -18,8 +19,8 @@ mod threads;
 mod write;
 
 pub(crate) use block::{Block, Pending};
-pub(crate) use catalog::Store;
-pub(crate) use drive::{BLOCKS, Drive, is_full};
+pub(crate) use catalog::{Drives, Store, on_drive};
+pub(crate) use drive::{BLOCKS, DRAINING, Drive, is_full};
 pub(crate) use read::READ_BYTES_MAX;
 pub(crate) use write::Accepted;
 

@@ -106,7 +106,11 @@ fn rank(block: &Block) -> (bool, bool, u32, Option<Timestamp>) {
     (in_service, is_whole, state.length, created)
 }
 
-fn blocks_of(drive: &Arc<Drive>, filesystem: Option<FilesystemId>) -> io::Result<Vec<Block>> {
+/// Recovers the blocks of one drive. Blocking.
+pub(super) fn blocks_of(
+    drive: &Arc<Drive>,
+    filesystem: Option<FilesystemId>,
+) -> io::Result<Vec<Block>> {
     let names: BTreeSet<String> = drive.disk.list(BLOCKS)?.into_iter().collect();
     for name in names.iter().filter(|name| is_partial_copy(name)) {
         drive.disk.remove(&format!("{BLOCKS}/{name}"))?;

@@ -1,7 +1,11 @@
 //! A bounded LRU cache of the open files and indexes of sealed blocks.
 
+use super::block::Block;
 use dfs_host::{disk::DiskFile, limits};
-use dfs_proto::{block_file::Index, id::BlockId};
+use dfs_proto::{
+    block_file::Index,
+    id::{BlockId, DiskId},
+};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::{num::NonZeroUsize, sync::Arc};
@@ -14,6 +18,8 @@ const INDEX_BYTES_MAX: usize = 8 << 20;
 
 /// A sealed block's file with its index.
 pub(crate) struct Opened {
+    /// The disk with the file. A block may have moved since.
+    pub(crate) disk: DiskId,
     /// The file.
     pub(crate) file: Arc<dyn DiskFile>,
     /// The piece index.
@@ -44,8 +50,9 @@ impl OpenFiles {
     }
 
     /// Returns a block's open file, if cached.
-    pub(crate) fn get(&self, block: BlockId) -> Option<Arc<Opened>> {
-        self.cache.lock().by_block.get(&block).cloned()
+    pub(crate) fn get(&self, block: &Block) -> Option<Arc<Opened>> {
+        let cached = self.cache.lock().by_block.get(&block.id).cloned();
+        cached.filter(|opened| opened.disk == block.drive.id)
     }
 
     /// Inserts an entry and evicts the least recently used ones over the limits.

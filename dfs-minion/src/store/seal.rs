@@ -89,7 +89,14 @@ impl Store {
                 block.become_sealed(seal_plan.index.length(), file_bytes);
                 let SealPlan { file, index, .. } = seal_plan;
                 if !is_coming {
-                    self.opened.keep(block.id, Arc::new(Opened { file, index }));
+                    self.opened.keep(
+                        block.id,
+                        Arc::new(Opened {
+                            disk: block.drive.id,
+                            file,
+                            index,
+                        }),
+                    );
                 }
                 Ok(())
             }

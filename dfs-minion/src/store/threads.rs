@@ -28,6 +28,7 @@ struct Queue {
     jobs: VecDeque<Job>,
     idle: usize,
     closed: bool,
+    is_abandoned: bool,
     /// The number of completed jobs.
     ended: u64,
 }
@@ -56,6 +57,7 @@ impl DiskThreads {
                 jobs: VecDeque::new(),
                 idle: 0,
                 closed: false,
+                is_abandoned: false,
                 ended: 0,
             }),
             work: Condvar::new(),
@@ -82,6 +84,11 @@ impl DiskThreads {
     pub(crate) fn resume(&self, job: impl FnOnce() + Send + 'static) {
         let queued = self.queue(Box::new(job), usize::MAX);
         debug_assert_eq!(queued, Ok(()), "nothing is refused without a bound");
+    }
+
+    /// Lets the pool end without waiting for its threads, which a hung disk may block.
+    pub(crate) fn abandon(&self) {
+        self.shared.queue.lock().is_abandoned = true;
     }
 
     /// The number of completed jobs.
@@ -130,6 +137,9 @@ impl Drop for DiskThreads {
     fn drop(&mut self) {
         self.shared.queue.lock().closed = true;
         self.shared.work.notify_all();
+        if self.shared.queue.lock().is_abandoned {
+            return;
+        }
         let me = std::thread::current().id();
         for thread in self.threads.drain(..) {
             // A job may drop the pool. Its thread cannot join itself and exits on its own.

@@ -7,7 +7,10 @@ use dfs_proto::{
     error::{BlockError, FsError},
     id::{BlockId, FilesystemId, InodeId, MinionId, SessionId},
     log::{StandbyReply, StandbyRequest},
-    minion::{Finished, Heartbeat, HeartbeatAnswer, Order, Registered, Registration, Report, Task},
+    minion::{
+        Description, Finished, Heartbeat, HeartbeatAnswer, Order, Registered, Registration, Report,
+        Task,
+    },
     payload::Payload,
     service::{Append, Appended, Control, MinionClient},
     wire::{
@@ -66,6 +69,10 @@ impl Control for Master {
             incarnation: 1,
             access: None,
         })
+    }
+
+    async fn describe(self, _: Context, _: Description) -> Result<(), FsError> {
+        Ok(())
     }
 
     async fn heartbeat(self, _: Context, heartbeat: Heartbeat) -> Result<HeartbeatAnswer, FsError> {

@@ -268,7 +268,10 @@ async fn a_minion_starts_without_a_missing_disk_and_stores_nothing_in_its_place(
         running.ended.await.expect("no panic").expect("stops well");
         match case {
             "is empty" => fs::rename(&place, &away),
-            "is damaged" => fs::write(place.join("marker"), "rot"),
+            // The minion has not created the missing folder.
+            "is damaged" => {
+                fs::create_dir(&place).and_then(|()| fs::write(place.join("marker"), "rot"))
+            }
             _ => fs::remove_dir_all(&place).and_then(|()| fs::write(&place, "")),
         }
         .expect("prepared");

@@ -1,19 +1,46 @@
-//! Alarms and notes: a finding with its remedy.
+//! Alarms and notes: a finding with its remedy and its label.
 
 use serde::{Deserialize, Serialize};
 
 /// A problem that needs an operator's attention.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Alarm {
     /// The problem, in one sentence.
     pub what: String,
     /// The remedy, in one sentence.
     pub remedy: String,
+    /// Only a [`Condition`](super::Condition) carries it over the wire.
+    #[serde(skip)]
+    pub label: AlarmLabel,
+}
+
+/// The facts by which programs distinguish alarms. The default stands for an earlier build's alarm.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct AlarmLabel {
+    /// A name from docs/reference/alarms.md. It is a text, so that a peer can read later kinds.
+    pub kind: String,
+    /// The minion, disk, master or mount. It stays the same while the alarm lasts.
+    pub subject: String,
+    /// Whether a present file cannot be read or written.
+    pub is_failure: bool,
+    /// Whether only administrators may read the text.
+    pub is_private: bool,
+    /// Words that the verdict always includes.
+    pub clause: Option<String>,
 }
 
 impl Alarm {
-    /// The opening words of the note that names a refused machine.
-    pub const REFUSED: &str = "The master refused";
-    /// The first words of the alarm about silent voters, which the verdict always includes.
-    pub const SILENT_MASTERS: &str = "Masters answering: ";
+    /// The kind and the subject.
+    pub fn key(&self) -> (String, String) {
+        (self.label.kind.clone(), self.label.subject.clone())
+    }
+
+    /// Replaces a private text. The alarm stays, so that all callers get the same verdict.
+    pub(super) fn conceal(&mut self) {
+        if self.label.is_private {
+            self.what = "An alarm concerns a mount.".to_owned();
+            self.remedy = "Run `sudo dfs status` on a master's machine.".to_owned();
+            self.label.subject.clear();
+        }
+    }
 }

@@ -3,7 +3,7 @@
 use crate::{
     error::FsError,
     log::{StandbyReply, StandbyRequest},
-    minion::{Heartbeat, HeartbeatAnswer, Registered, Registration, Report},
+    minion::{Description, Heartbeat, HeartbeatAnswer, Registered, Registration, Report},
 };
 use serde::{Deserialize, Serialize};
 
@@ -31,4 +31,7 @@ pub trait Control {
     /// Returns the log or snapshot bytes that follow the minion's position. Long-polls for at most
     /// 2.5 s.
     async fn keep(keep: StandbyRequest) -> Result<StandbyReply, FsError>;
+
+    /// Follows each registration, and each change of a drain. Needs revision 8.
+    async fn describe(description: Description) -> Result<(), FsError>;
 }

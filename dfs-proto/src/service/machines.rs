@@ -20,7 +20,7 @@ pub enum Presence {
     Idle,
     /// All of them serve.
     Up,
-    /// All answer, but a minion has not reported its blocks yet.
+    /// All answer, but a minion has not reported its blocks yet, or a master lags.
     Starting,
     /// Some are silent.
     Partial,
@@ -97,12 +97,11 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Prepares the reply for a client: removes the other clients, and refused peers.
+    /// Prepares the reply for a client: removes the other clients, and private notes.
     pub fn reduce_to_health(&mut self) {
         self.machines
             .retain(|one| one.masters.len() + one.minions.len() > 0);
-        self.notes
-            .retain(|note| !note.what.starts_with(Alarm::REFUSED));
+        self.notes.retain(|note| !note.label.is_private);
     }
 
     /// Whether a machine has announced its absence.
@@ -126,6 +125,25 @@ pub enum Leave {
     Now(Duration),
     /// Its absence is over.
     Cancelled,
+    /// Like `IfSafe`, but waives the lasting reasons. This and the next variant need revision 8.
+    IfSafest(Duration),
+    /// Like `Planned`, but a restart of its daemons does not end the absence.
+    Held(Duration),
+}
+
+impl Leave {
+    /// The longest time of the absence.
+    pub fn time(self) -> Duration {
+        match self {
+            Leave::Planned(time)
+            | Leave::IfSafe(time)
+            | Leave::IfCopied(time)
+            | Leave::Now(time)
+            | Leave::IfSafest(time)
+            | Leave::Held(time) => time,
+            Leave::Cancelled => Duration::ZERO,
+        }
+    }
 }
 
 /// The reasons against stopping a machine now, each as a clause.

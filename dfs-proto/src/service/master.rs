@@ -8,6 +8,7 @@ use crate::{
     error::FsError,
     extent::FileRange,
     id::{BlockId, InodeId, SessionId},
+    mount::MountHealth,
     name::Name,
     session::{
         BadReplica, Events, Holdings, LockHeld, LockWish, SessionGrant, SessionHello,
@@ -175,4 +176,7 @@ pub trait Master {
     /// `getattr`, `view` and `readdir` without that wait. The session promises to repeat this call
     /// before it uses such a reply that its lease does not cover (M1). Needs revision 7.
     async fn confirm(session: SessionId) -> Result<(), FsError>;
+
+    /// Records the health of the mount that has this session. Needs revision 8.
+    async fn describe_mount(session: SessionId, health: MountHealth) -> Result<(), FsError>;
 }

@@ -90,6 +90,26 @@ pub const HELD_PER_ANSWER_MAX: u32 = 4096;
 /// The maximum number of ranges in one call of [`Minion::read_ranges`].
 pub const RANGES_MAX: usize = 32;
 
+/// A change of a running minion's disks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum DiskChange {
+    /// Takes a directory into service. It needs the minion's marker, or the file `accepted`.
+    Add,
+    /// Begins or ends the move of its replicas to the minion's other disks.
+    Drain(bool),
+    /// Forgets the directory and closes its files. Deletes nothing.
+    Remove,
+}
+
+/// Why a minion has not changed a disk.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum DiskRefusal {
+    /// The minion does not see the directory, as when a mount has not reached its namespace.
+    Unseen,
+    /// The reason, as a clause.
+    Declined(String),
+}
+
 /// The calls that clients and other minions make to a minion.
 #[tarpc::service(derive = [Serialize, Deserialize])]
 pub trait Minion {
@@ -156,4 +176,7 @@ pub trait Minion {
         block: BlockId,
         ranges: Vec<(u32, u32)>,
     ) -> Result<Vec<BlockBytes>, BlockError>;
+
+    /// Changes the disk at a path while the minion serves. Needs revision 8.
+    async fn change_disk(path: String, change: DiskChange) -> Result<(), DiskRefusal>;
 }

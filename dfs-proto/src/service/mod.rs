@@ -3,6 +3,7 @@
 mod admin;
 mod alarm;
 mod check;
+mod condition;
 mod consensus;
 mod control;
 mod history;
@@ -13,19 +14,21 @@ mod machines;
 mod master;
 mod minion;
 mod space;
+mod status;
 mod trust;
 mod user;
 
 pub use admin::{Admin, AdminClient, AdminRequest, AdminResponse};
 pub use admin::{
-    INODES_PER_QUESTION_MAX, MinionStatus, POLICIES_PER_ANSWER_MAX, PolicyStatus,
-    QUOTAS_PER_ANSWER_MAX, QuotaStatus, RepairProgress, SessionStatus, Status,
+    INODES_PER_QUESTION_MAX, POLICIES_PER_ANSWER_MAX, PolicyStatus, QUOTAS_PER_ANSWER_MAX,
+    QuotaStatus,
 };
-pub use alarm::Alarm;
+pub use alarm::{Alarm, AlarmLabel};
 pub use check::{
     BLOCKS_PER_ANSWER_MAX, BlockRecord, ReplicaRecord, Standing, TableFault, TablesCheck,
     TablesCheckRequest,
 };
+pub use condition::{Condition, DrainStatus, LastCopies, MountState, MountStatus};
 pub use consensus::{
     AppendReply, Campaign, Consensus, ConsensusClient, ConsensusRequest, ConsensusResponse,
     Envelope, Holder, LinkFault, MemberRecord, MemberState, Membership, Sight, StreamPart,
@@ -50,10 +53,12 @@ pub use machines::{
 };
 pub use master::{Master, MasterClient, MasterRequest, MasterResponse};
 pub use minion::{
-    Append, Appended, BlockBytes, GivenUp, HELD_PER_ANSWER_MAX, Look, Looked, RANGES_MAX,
+    Append, Appended, BlockBytes, DiskChange, DiskRefusal, GivenUp, HELD_PER_ANSWER_MAX, Look,
+    Looked, RANGES_MAX,
 };
 pub use minion::{Minion, MinionClient, MinionRequest, MinionResponse};
 pub use space::{DirectorySpace, Eviction, EvictionCause, SnapshotSpace};
+pub use status::{MinionStatus, RepairProgress, SessionStatus, Status};
 pub use trust::{AUDIT_ENTRIES_PER_ANSWER_MAX, Invite, Revocation};
 pub use trust::{RENEWAL_POLL, Renewal, RenewalStep, Unrenewed};
 pub use trust::{Trust, TrustClient, TrustRequest, TrustResponse};

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub const PROTOCOL_VERSION: u16 = 7;
 
 /// Counts the additions to this version that a listener decodes. Its answers carry the number.
-const REVISION: u8 = 7;
+const REVISION: u8 = 8;
 /// The first revision with the services and calls for several masters.
 pub const GROUP_REVISION: u8 = 2;
 /// The first revision with acquisitions.
@@ -33,6 +33,8 @@ pub const LATE_REVISION: u8 = 5;
 pub const RELAY_REVISION: u8 = 6;
 /// The first revision with queries under a lease, and reads of many ranges.
 pub const SHARING_REVISION: u8 = 7;
+/// The first revision with labelled alarms, the health of mounts, and changes of disks.
+pub const UPKEEP_REVISION: u8 = 8;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

@@ -3,9 +3,10 @@
 use super::{Lane, Master, REPORT_MAX};
 use dfs_proto::{
     error::FsError,
-    id::InodeId,
+    id::{InodeId, SessionId},
+    mount::MountHealth,
     session::BadReplica,
-    wire::{Revised, within},
+    wire::{Revised, UPKEEP_REVISION, within},
 };
 use std::time::Duration;
 
@@ -25,6 +26,19 @@ impl Master {
                 .ok()
         };
         tokio::time::timeout(timeout, ask).await.ok()?
+    }
+
+    /// Sends a mount's report within a session. Returns whether the master has recorded it.
+    pub(crate) async fn describe_mount(&self, session: SessionId, health: MountHealth) -> bool {
+        let Ok((target, Revised { client, revision })) = self.dial(Lane::Requests).await else {
+            return false;
+        };
+        let reply = async {
+            client
+                .describe_mount(within(REPORT_MAX), session, health)
+                .await
+        };
+        revision >= UPKEEP_REVISION && matches!(target.call(reply).await, Ok(Ok(())))
     }
 
     /// Reports unreadable replicas, best effort. A new failure causes a new report.

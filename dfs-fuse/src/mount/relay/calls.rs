@@ -17,7 +17,10 @@ use dfs_proto::{
     view::{Cookie, Listing},
     wire::{GROUP_REVISION, Revised},
 };
-use dfs_proto::{service::Fleet, wire::MACHINES_REVISION};
+use dfs_proto::{
+    service::{Condition, Fleet},
+    wire::{MACHINES_REVISION, UPKEEP_REVISION},
+};
 use parking_lot::Mutex;
 use std::{collections::HashSet, io::ErrorKind};
 use tarpc::{ServerError, client::RpcError, context::Context};
@@ -97,6 +100,7 @@ impl Calls {
             {
                 To::Masters(relayed(client.masters(context).await))
             }
+            Call::Condition { .. } => To::Condition(self.condition(context).await),
             Call::Fleet {} => To::Fleet(self.fleet(context).await),
             Call::History { subject, after } => {
                 To::History(self.history(context, root, subject, after).await)
@@ -135,20 +139,36 @@ impl Calls {
         self.master.as_ref().map_err(FsError::clone)
     }
 
+    fn require(&self, revision: u8) -> Result<&AdminClient, FsError> {
+        let earlier = || FsError::Invalid("the master runs an earlier build".to_owned());
+        let link = Some(self.revised()?).filter(|link| link.revision >= revision);
+        Ok(&link.ok_or_else(earlier)?.client)
+    }
+
+    /// Only this call has the labels that mark private alarms.
+    async fn condition(&self, context: Context) -> Result<Condition, FsError> {
+        let master = self.require(UPKEEP_REVISION)?;
+        let mut condition = relayed(master.condition(context, false).await)?;
+        condition.reduce_to_health();
+        Ok(condition)
+    }
+
     async fn status(&self, context: Context) -> Result<Status, FsError> {
+        if self.require(UPKEEP_REVISION).is_ok() {
+            return Ok(self.condition(context).await?.status);
+        }
         let mut status = relayed(self.master()?.status(context).await)?;
         status.reduce_to_health();
         Ok(status)
     }
 
     async fn fleet(&self, context: Context) -> Result<Fleet, FsError> {
-        if self.revised()?.revision < MACHINES_REVISION {
-            return Err(FsError::Invalid(
-                "the master runs an earlier build".to_owned(),
-            ));
+        if self.require(UPKEEP_REVISION).is_ok() {
+            return Ok(self.condition(context).await?.fleet);
         }
-        let mut fleet = relayed(self.master()?.fleet(context).await)?;
+        let mut fleet = relayed(self.require(MACHINES_REVISION)?.fleet(context).await)?;
         fleet.reduce_to_health();
+        fleet.notes.clear();
         Ok(fleet)
     }
 

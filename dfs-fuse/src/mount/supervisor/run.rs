@@ -188,6 +188,7 @@ impl Supervisor {
             point.dir().display()
         );
         self.abort();
+        self.state.lineage.aborts += 1;
         self.crashes.clear();
         first_readable(&[], DEAD_TIME);
         if !is_on_top(&point) {

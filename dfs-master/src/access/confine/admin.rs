@@ -44,7 +44,11 @@ pub(crate) fn admit<'a>(
         return Ok(None);
     }
     let admitted = match request {
-        Call::Status {} | Call::Snapshots {} | Call::Masters {} | Call::Fleet {} => Ok(()),
+        Call::Status {}
+        | Call::Snapshots {}
+        | Call::Masters {}
+        | Call::Fleet {}
+        | Call::Condition { .. } => Ok(()),
         // The service still checks that the path is absolute.
         Call::Find { path } => {
             let resolved = find(bounds, path);
@@ -75,6 +79,8 @@ pub(crate) fn admit<'a>(
         | Call::Hindrances { .. }
         | Call::Events { .. }
         | Call::ExpectBackup { .. }
+        | Call::LastCopies { .. }
+        | Call::ClearMounts { .. }
         | Call::RemoveMaster { .. }
         | Call::RemoveMinion { .. }
         | Call::Blocks { .. }

@@ -71,6 +71,7 @@ impl Reply<'_> {
             | To::ReportBad(_)
             | To::Committed(_)
             | To::Confirm(_)
+            | To::DescribeMount(_)
             | To::ShortenLeases(_) => {}
         }
     }

@@ -57,6 +57,7 @@ impl Bounds<'_> {
             Call::OpenSession { .. }
             | Call::Committed { .. }
             | Call::Confirm { .. }
+            | Call::DescribeMount { .. }
             | Call::ShortenLeases { .. }
             | Call::Holdings { .. } => {
                 return Ok(None);

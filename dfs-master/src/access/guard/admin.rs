@@ -11,11 +11,11 @@ use crate::{
     service::AdminService,
     trust::capability,
 };
+use dfs_proto::error::FsError;
 use dfs_proto::service::{
     Admin, AdminRequest, AdminResponse, Join, JoinRequest, JoinResponse, Trust, TrustRequest,
     TrustResponse,
 };
-use dfs_proto::{error::FsError, service::Leave};
 use dfs_trust::Role;
 use std::time::Duration;
 use tarpc::{ServerError, context::Context, server::Serve};
@@ -28,6 +28,7 @@ fn reduce_to_health(reply: &mut AdminResponse) {
     match reply {
         AdminResponse::Status(Ok(status)) => status.reduce_to_health(),
         AdminResponse::Fleet(Ok(fleet)) => fleet.reduce_to_health(),
+        AdminResponse::Condition(Ok(condition)) => condition.reduce_to_health(),
         // `dfs status` and `dfs policy show` ask for these, and a refusal would be logged.
         AdminResponse::Evictions(Ok(evictions)) => evictions.clear(),
         AdminResponse::Exclusions(Ok(paths)) => paths.clear(),
@@ -54,16 +55,25 @@ impl Guard {
                 .is_some_and(|client| self.leader.machines().managing.contains(&client))
     }
 
-    /// Lets a minion announce only a short absence of its own machine.
-    fn limit_leave(&self, request: &AdminRequest) -> Result<(), FsError> {
-        let minion = self.identity(Role::Minion).filter(|_| self.is_certified());
-        let (Some(identity), AdminRequest::Leave { machine, leave }) = (minion, request) else {
+    /// Lets a minion announce only a short absence of its own machine, and ask only for its own losses.
+    fn limit_minion(&self, request: &AdminRequest) -> Result<(), FsError> {
+        let Some(identity) = self.identity(Role::Minion).filter(|_| self.is_certified()) else {
             return Ok(());
+        };
+        let is_foreign = |minion: &_| self.leader.trust.owners.of_minion(*minion) != Some(identity);
+        let (machine, leave) = match request {
+            AdminRequest::Leave { machine, leave } => (machine, leave),
+            AdminRequest::LastCopies { minions, leave }
+                if *leave || minions.iter().any(is_foreign) =>
+            {
+                let why = "this machine learns only of its own losses; run the command on a master's machine";
+                return Err(FsError::Denied(why.to_owned()));
+            }
+            _ => return Ok(()),
         };
         let is_own = crate::machines::find(&self.leader, machine)
             .is_ok_and(|found| found.identities.contains(&identity));
-        let is_long = matches!(leave, Leave::Planned(time) | Leave::IfSafe(time) | Leave::IfCopied(time) | Leave::Now(time) if *time > OWN_LEAVE_MAX);
-        match is_own && !is_long {
+        match is_own && leave.time() <= OWN_LEAVE_MAX {
             true => Ok(()),
             false => Err(FsError::Denied("this machine may mark only itself, for at most 1 h; run the command on a master's machine".to_owned())),
         }
@@ -84,7 +94,7 @@ impl Serve for Guarded<AdminService> {
         if !manages
             && let Err(error) = guard
                 .permit(&request)
-                .and_then(|()| guard.limit_leave(&request))
+                .and_then(|()| guard.limit_minion(&request))
         {
             return Ok(request.refuse(error));
         }
@@ -126,7 +136,8 @@ impl Serve for Guarded<AdminService> {
         if let Some(confined) = confined {
             confined.translate(&mut reply);
         }
-        if guard.is_certified() && guard.identity(Role::Admin).is_none() {
+        let sees_all = guard.identity(Role::Admin).or(guard.identity(Role::Master));
+        if guard.is_certified() && sees_all.is_none() {
             reduce_to_health(&mut reply);
         }
         Ok(reply)

@@ -106,6 +106,7 @@ impl Guard {
             ControlRequest::Heartbeat { heartbeat } => heartbeat.minion,
             ControlRequest::Report { report } => report.minion,
             ControlRequest::Keep { keep } => keep.minion,
+            ControlRequest::Describe { description } => description.minion,
         };
         let is_own = self.leader.trust.owners.of_minion(minion) == Some(identity);
         is_own.then_some(()).ok_or(FsError::UnknownMinion(minion))

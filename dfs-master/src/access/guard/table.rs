@@ -79,12 +79,12 @@ permit! { MasterRequest, MasterResponse,
     [OPEN, CLIENT] => [
         OpenSession, Events, Committed, Change, Lookup, Parent, Getattr, View, Claim, GrantSpace,
         Locate, Unsynced, Readdir, Readlink, Getxattr, Listxattr, Statfs, ReportBad, TestLock,
-        AwaitLock, Batch, ShortenLeases, Acquire, Holdings, Late, Confirm,
+        AwaitLock, Batch, ShortenLeases, Acquire, Holdings, Late, Confirm, DescribeMount,
     ],
 }
 
 permit! { ControlRequest, ControlResponse,
-    [OPEN, MINION] => [Register, Heartbeat, Report, Keep],
+    [OPEN, MINION] => [Register, Heartbeat, Report, Keep, Describe],
 }
 
 permit! { AdminRequest, AdminResponse,
@@ -96,8 +96,9 @@ permit! { AdminRequest, AdminResponse,
     [OPEN, ADMIN, CLIENT] => [SnapshotSpace, Evictions, Exclusions, Masters],
     [OPEN, ADMIN] => [SnapshotDirectories, SetSnapshotFloor, SetExclusion, Lead, RemoveMaster],
     [OPEN, ADMIN, CLIENT, MINION] => [Fleet, Hindrances],
-    [OPEN, ADMIN, MINION] => [Leave],
-    [OPEN, ADMIN] => [Events, ExpectBackup],
+    [OPEN, ADMIN, MINION] => [Leave, LastCopies],
+    [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition],
+    [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts],
 }
 
 // A plain link never manages trust: a token or key would outlast the closing of the file system.

@@ -6,8 +6,9 @@ use crate::tables::{
     row::row,
 };
 use dfs_proto::{
-    id::MinionId,
-    service::{Actor, Invite},
+    id::{MinionId, SessionId},
+    mount::MountHealth,
+    service::{Actor, Alarm, Invite},
     time::Timestamp,
 };
 use dfs_trust::{IdentityId, KeyHash};
@@ -20,7 +21,7 @@ use std::{
 /// The announced absence of a machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Absence {
-    /// The time of the announcement.
+    /// The return of the machine counts only if its daemons have started after this time.
     pub since: Timestamp,
     /// Its latest end.
     pub until: Timestamp,
@@ -61,6 +62,34 @@ pub struct MachinesRow {
 }
 
 counter!(MachinesRow, Machines, "machines");
+
+/// The masters' knowledge of one mount point.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MountRecord {
+    /// The session of the last report.
+    pub session: SessionId,
+    /// The last report.
+    pub health: MountHealth,
+    /// The crashes of all mounts on this point.
+    pub crashes: u64,
+    /// The time of the last one, until an administrator clears it.
+    pub crashed: Option<Timestamp>,
+    /// A crash has cut off the programs, and no administrator has cleared that.
+    pub has_aborted: bool,
+    /// An administrator has said that the mount may stay away.
+    pub is_dismissed: bool,
+}
+
+/// The state of the alarms that outlives a leader.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct UpkeepRow {
+    /// The mounts, by host name and mount point.
+    pub mounts: BTreeMap<(String, String), MountRecord>,
+    /// The alarms whose beginning was notified, by kind and subject.
+    pub notified: BTreeMap<(String, String), Alarm>,
+}
+
+counter!(UpkeepRow, Upkeep, "upkeep");
 
 /// A statement about the cluster. Its beginning, changes and end are events.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

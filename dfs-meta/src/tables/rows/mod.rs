@@ -34,7 +34,9 @@ pub use inline::InlineRow;
 pub use inode::{Body, Exclusion, InodeRow};
 pub use late::{LateRow, OutboxRow};
 pub use lock::{LockRow, LockedRow};
-pub use machines::{Absence, EventRow, Fact, FactsRow, MachinesRow, StoredToken};
+pub use machines::{
+    Absence, EventRow, Fact, FactsRow, MachinesRow, MountRecord, StoredToken, UpkeepRow,
+};
 pub use minion::MinionRow;
 pub use quota::{Counted, PolicyRow, QuotaRow, UncountedRow};
 pub use reply::{ProgressRow, Remembered, ReplyRow};

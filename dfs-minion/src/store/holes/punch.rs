@@ -49,7 +49,7 @@ impl Store {
         if block.is_damaged() || count <= before.count {
             return Ok(());
         }
-        let opened = match self.opened.get(block.id) {
+        let opened = match self.opened.get(block) {
             Some(opened) => Ok(opened),
             None => self.open_sealed(block),
         };

@@ -92,7 +92,11 @@ impl Store {
             };
             let pieces = pieces::read(&*file, copy.id, &index, |_, _| false)?;
             let is_whole = matches!(pieces, Pieces::Whole(_));
-            Ok(is_whole.then_some(Opened { file, index }))
+            Ok(is_whole.then_some(Opened {
+                disk: copy.drive.id,
+                file,
+                index,
+            }))
         })();
         tried.unwrap_or_else(|error| {
             self.note_failed_read(copy, &error);

@@ -33,7 +33,7 @@ impl Store {
             .as_ref()
             .map(|tail| tail.index.clone());
         let index = of_tail.or_else(|| {
-            let opened = self.opened.get(block.id);
+            let opened = self.opened.get(block);
             Some(
                 opened
                     .or_else(|| self.open_sealed(block).ok())?

@@ -65,6 +65,23 @@ impl Store {
             return Err(BlockError::Malformed(why));
         }
         let block = self.block(id).ok_or(BlockError::NotHere(id))?;
+        let read = self.read_from(Arc::clone(&block), start, end, permit).await;
+        // The replica may have moved to another disk during the read.
+        let moved = read.is_err().then(|| self.block(id)).flatten();
+        match moved.filter(|moved| !Arc::ptr_eq(moved, &block)) {
+            Some(moved) => self.read_from(moved, start, end, None).await,
+            None => read,
+        }
+    }
+
+    async fn read_from(
+        self: &Arc<Self>,
+        block: Arc<Block>,
+        start: u32,
+        end: u32,
+        permit: MemoryPermit,
+    ) -> Result<BlockBytes, BlockError> {
+        let id = block.id;
         block.in_service()?;
         let length = block.readable(end)?;
         if block.is_punched(start, end) {
@@ -111,7 +128,7 @@ impl Store {
             return tail.index.cover(start, end).map(|span| (file, span));
         }
         drop(state);
-        let opened = self.opened.get(block.id)?;
+        let opened = self.opened.get(block)?;
         let span = opened.index.cover(start, end)?;
         Some((Arc::clone(&opened.file), span))
     }
@@ -178,7 +195,11 @@ impl Store {
                     recover::scan(&*file, block.id, block.known_end())?.index
                 }
             };
-            Ok::<_, io::Error>(Opened { file, index })
+            Ok::<_, io::Error>(Opened {
+                disk: block.drive.id,
+                file,
+                index,
+            })
         })();
         match tried {
             Ok(opened) => {

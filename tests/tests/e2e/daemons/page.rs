@@ -103,12 +103,7 @@ fn the_page_follows_the_cluster_and_keeps_names_as_text() {
     let alarm = format!(" on {ESCAPED} is dead.");
     let weakened = page_with(
         &cluster,
-        &[
-            "<h1>weakened: ",
-            &alarm,
-            "Start each dead minion",
-            "2 copies left",
-        ],
+        &["<h1>weakened: ", &alarm, "Start it again", "2 copies left"],
     );
     has_the_verdict_of_dfs_status(&cluster);
     let first_row = weakened[weakened.find("id=\"minions\"").unwrap()..]
@@ -139,7 +134,7 @@ fn the_page_is_read_only_and_self_contained() {
         &cluster,
         &[
             "dfs: failing",
-            "Start a minion",
+            "Start dfs-minion",
             "Nothing is mounted",
             "default-src 'none'",
         ],

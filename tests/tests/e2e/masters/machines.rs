@@ -1,20 +1,12 @@
 //! Tests routine administration by host names: maintenance, retirement, disks, addresses and fleets.
 
 mod waiting_as_root {
-    use super::super::{kill, start, three_lines, until_whole};
+    use super::super::{kill, one_master, start, three_lines, until_whole};
     use dfs_tests::cluster::{Machine, Machines};
 
     const WRITE: &str = "seq 100000 > mnt/dfs/numbers; sync mnt/dfs/numbers";
     const READ: &str = "seq 100000 | cmp - mnt/dfs/numbers";
     const HEALTHY: &str = "dfs status --check";
-
-    /// Gives the first machine the only master, and each a minion and a mount.
-    fn one_master(machines: &[&Machine]) {
-        machines[0].ok("dfs init --masters 1");
-        for other in &machines[1..] {
-            other.ok(&machines[0].ok("dfs invite"));
-        }
-    }
 
     fn reinstall(machine: &Machine, daemons: &[&str], witness: &Machine) {
         machine.ok("dfs umount mnt/dfs");

@@ -9,6 +9,7 @@ mod members;
 mod past;
 mod private;
 mod upgrade;
+mod upkeep;
 
 use dfs_tests::{
     cluster::Machine,
@@ -116,4 +117,12 @@ fn three_lines(machines: [&Machine; 3]) {
         .collect();
     assert!(said[0].contains("waits for a third master"), "{said:?}");
     until_whole(machines[0]);
+}
+
+/// Gives the first machine the only master, and each a minion and a mount.
+fn one_master(machines: &[&Machine]) {
+    machines[0].ok("dfs init --masters 1");
+    for other in &machines[1..] {
+        other.ok(&machines[0].ok("dfs invite"));
+    }
 }

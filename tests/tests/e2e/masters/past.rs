@@ -58,6 +58,21 @@ fn until_stopped(machine: &Machine, words: &str) {
     ));
 }
 
+/// Runs the command that the last [`until_stopped`] has shown on this machine.
+pub(super) fn keep_as_printed(machine: &Machine) {
+    machine.ok("$(grep -o 'sudo dfs master keep.*' said | head -n 1)");
+}
+
+/// Empties the last two masters, and waits until the group stops for that reason.
+pub(super) fn lose_logs([kept, emptied @ ..]: [&Machine; 3]) {
+    emptied.iter().for_each(|one| kill(one, "master"));
+    for one in emptied {
+        one.ok("rm -r var/lib/dfs/master");
+        start(one, "master");
+    }
+    until_stopped(kept, "If none is, run on a: sudo dfs master keep");
+}
+
 mod waiting_as_root {
     use super::*;
 
@@ -78,7 +93,7 @@ mod waiting_as_root {
         }
         b.fails("dfs master keep", "run this on a");
         kill(&c, "master");
-        a.ok("sudo dfs master keep");
+        keep_as_printed(&a);
         b.until("dfs status | grep 'Only master a votes'");
         start(&c, "master");
         start(&a, "mount");
@@ -133,7 +148,7 @@ mod waiting_as_root {
         for one in [&a, &b, &c] {
             until_stopped(one, "give them up on c: sudo dfs master keep");
         }
-        c.ok("sudo dfs master keep");
+        keep_as_printed(&c);
         until_whole(&a);
         b.until(READ);
     }

@@ -1,6 +1,7 @@
 //! Tests `dfs conflicts` and `dfs sync`.
 
 use super::with_options;
+use dfs_host::report::kind;
 use dfs_tests::{process::binary, shell};
 use std::{
     fs::{self, File},
@@ -36,6 +37,8 @@ fn a_writer_lists_takes_and_discards_its_files_and_sync_fails_until_then() {
 
     assert!(!succeeds("sync .") && succeeds("reload .") && !succeeds("sync ."));
     assert!(shell::ok(&line("status")).contains("/gone, /text, /unwanted"));
+    let note = shell::ok(&line("status --json"));
+    assert!(note.contains(kind::CONFLICTS) && note.contains("Run `dfs conflicts` in that folder"));
     let listed: serde_json::Value =
         serde_json::from_str(&shell::ok(&line("conflicts --json"))).unwrap();
     assert_eq!(

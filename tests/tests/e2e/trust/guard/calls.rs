@@ -89,6 +89,7 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] Committed { session, number: 0 }
         [Client] ShortenLeases { session }
         [Client] Confirm { session }
+        [Client] DescribeMount { session, health: Default::default() }
         [Client] Holdings { session, after: InodeId(0) }
         [Client] Acquire { ticket, request }
         [Client] Late { session, late: late(session) }
@@ -102,6 +103,7 @@ pub(super) fn control(minion: MinionId) -> Calls<ControlRequest> {
         [Minion] Heartbeat { heartbeat: heartbeat(minion, incarnation) }
         [Minion] Report { report: Report { minion, incarnation, page: 0, last: true, replicas } }
         [Minion] Keep { keep: StandbyRequest { minion, incarnation, have: None, receipt: None } }
+        [Minion] Describe { description: dfs_proto::minion::Description { minion, incarnation, up_ms: 0, drains: vec![], open: vec![] } }
         [Minion] Register { registration: registration(Some(minion), 1), accept_new_disks: true }
     }
 }
@@ -149,6 +151,9 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Minion, Admin] Leave { machine: "none".to_owned(), leave: dfs_proto::service::Leave::Cancelled }
         [Admin] Events { before: 1, limit: 1 }
         [Admin] ExpectBackup { within: None }
+        [Client, Minion, Master, Admin] Condition { lists_sessions: true }
+        [Minion, Admin] LastCopies { minions: vec![minion], leave: false }
+        [Admin] ClearMounts { machine: "none".to_owned() }
         [Client, Admin] Snapshots {}
         [Client, Admin] History { subject: subject(), after: None }
         [Client, Admin] Undo { request: UndoRequest { token: 1, subject: subject(), new_name: None, scope: UndoScope::Latest, user: None } }
@@ -233,6 +238,7 @@ pub(super) fn minion() -> Calls<MinionRequest> {
         [Master, Admin] Measure { capability: none(), block }
         [Master, Admin] Look { capability: none(), block, look }
         [Master, Admin] Held { capability: none(), after: block, limit: 1 }
+        [Minion, Admin] ChangeDisk { path: "/none".to_owned(), change: dfs_proto::service::DiskChange::Remove }
         [Master] Standby {}
         [Master] Lineage {}
         [Master] Summon { master: String::new() }

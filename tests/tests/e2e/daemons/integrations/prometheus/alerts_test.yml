@@ -125,6 +125,24 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'dfs_mount_crashes_total', values: 0+0x29 1+0x90 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 29m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{ labels: '{alertname="DfsMountCrashed"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'dfs_mount_lost_files_total', values: 0+0x29 1+0x90 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 29m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{ labels: '{alertname="DfsMountLostWrites"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'dfs_master_alarms', values: 0+0x29 1+0x90 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 29m, exp_samples: [] }

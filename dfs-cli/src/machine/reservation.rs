@@ -1,0 +1,158 @@
+//! Waits until a machine can be stopped, and has the leader reserve that stop.
+
+use crate::{
+    admin::{Admin, SCAN_TIMEOUT, ask},
+    args,
+    failure::Failure,
+    minion::{OUTAGE_MAX, through_outage},
+    place::{self, Masters},
+    setup::{own_name, speak_for_minion},
+    text::printable,
+};
+use dfs_proto::{
+    error::FsError,
+    service::{Hindrances, Leave, MachineStatus, Presence},
+};
+use std::time::Duration;
+use tokio::time::sleep;
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// One machine, as its cluster is asked about it. Each request has a new link, to outlast failovers.
+pub(super) struct Subject {
+    masters: Masters,
+    timeout: Duration,
+    typed: String,
+}
+
+/// The terms of a request.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Wish {
+    /// Wait while that can help.
+    pub(super) waits: bool,
+    /// Reserve the stop for this time.
+    pub(super) time: Option<Duration>,
+    /// Waive the reasons that waiting cannot remove.
+    pub(super) is_forced: bool,
+}
+
+/// The answer to a request.
+pub(super) struct Permission {
+    pub(super) name: String,
+    /// The reasons against a stop; none if it is permitted.
+    pub(super) reasons: Vec<String>,
+    /// A machine without master and minion needs no reservation.
+    pub(super) is_reserved: bool,
+}
+
+impl Permission {
+    pub(super) fn verdict(&self) -> String {
+        let sentence = match &self.reasons[..] {
+            [] => format!("{} can be stopped now", self.name),
+            reasons => format!(
+                "{} cannot be stopped now: {}",
+                self.name,
+                reasons.join("; ")
+            ),
+        };
+        printable(sentence.as_bytes())
+    }
+}
+
+impl Subject {
+    /// The named machine, or this one.
+    pub(super) fn of(master: &args::Master, machine: Option<&String>) -> Result<Subject, Failure> {
+        speak_for_minion();
+        Ok(Subject {
+            masters: place::masters(master)?,
+            timeout: master.timeout,
+            typed: machine.cloned().unwrap_or_else(own_name),
+        })
+    }
+
+    pub(super) async fn find(&self) -> Result<(Admin, MachineStatus), Failure> {
+        let admin = Admin::reach(self.masters.clone(), self.timeout).await?;
+        let machine = admin.machine(&self.typed).await?;
+        Ok((admin, machine))
+    }
+
+    /// Sets or ends the absence without a check. Returns the printable name.
+    pub(super) async fn announce(&self, leave: Leave) -> Result<String, Failure> {
+        let (admin, machine) = self.find().await?;
+        let leave = match leave {
+            Leave::Held(time) if !admin.has_upkeep() => Leave::Planned(time),
+            other => other,
+        };
+        let shown = printable(machine.name.as_bytes());
+        ask!(admin, &shown, leave(machine.name, leave)).await?;
+        Ok(shown)
+    }
+
+    /// Asks once. Also returns whether waiting cannot help.
+    async fn attempt(&self, wish: Wish) -> Result<(Permission, bool), Failure> {
+        let (admin, machine) = self.find().await?;
+        // A machine that is down takes nothing further with it.
+        let mut found = match machine.presence {
+            Presence::Down => Hindrances::default(),
+            _ => admin.hindrances(&machine.name).await?,
+        };
+        let is_waived = found.is_lasting && wish.is_forced;
+        let has_daemons = machine.masters.len() + machine.minions.len() > 0;
+        let time = wish
+            .time
+            .filter(|_| has_daemons && (is_waived || found == Hindrances::default()));
+        if let Some(time) = time {
+            let leave = match (is_waived, admin.has_upkeep()) {
+                (false, _) => Leave::IfSafe(time),
+                (true, true) => Leave::IfSafest(time),
+                (true, false) => Leave::Planned(time),
+            };
+            let shown = printable(machine.name.as_bytes());
+            found = Hindrances::default();
+            match ask!(
+                admin,
+                &shown,
+                leave(machine.name.clone(), leave),
+                SCAN_TIMEOUT
+            )
+            .await
+            {
+                Err(Failure::Refused {
+                    source: FsError::Unavailable(_),
+                    ..
+                }) => {
+                    found
+                        .service
+                        .push("another machine is down, away or not ready".to_owned());
+                }
+                done => done?,
+            }
+        }
+        let reasons = Vec::from_iter(found.service.into_iter().chain(found.copies));
+        let permission = Permission {
+            name: machine.name,
+            is_reserved: time.is_some() && reasons.is_empty(),
+            reasons,
+        };
+        Ok((permission, found.is_lasting))
+    }
+
+    /// Returns the permission, or the reasons that waiting has not removed.
+    pub(super) async fn request(&self, wish: Wish) -> Result<Permission, Failure> {
+        let mut said = String::new();
+        loop {
+            let (permission, is_lasting) = match wish.waits {
+                true => through_outage(OUTAGE_MAX, async || self.attempt(wish).await).await?,
+                false => self.attempt(wish).await?,
+            };
+            if permission.reasons.is_empty() || is_lasting || !wish.waits {
+                return Ok(permission);
+            }
+            let reasons = permission.reasons.join("; ");
+            if std::mem::replace(&mut said, reasons.replace(char::is_numeric, "")) != said {
+                eprintln!("dfs: waiting: {}", printable(reasons.as_bytes()));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! `dfs disk remove`: checks that no data depends on a disk, and has the minion release it.
+
+use super::local::{Local, Sight, decline, say};
+use crate::{
+    admin::{SCAN_TIMEOUT, ask},
+    failure::Failure,
+    local::umount::users_of,
+    setup::{
+        disks::{self, Disk},
+        own_name,
+    },
+    text::shell_word,
+};
+use dfs_host::report::last_copies_lines;
+use dfs_proto::{
+    error::FsError,
+    minion::DrainObstacle,
+    service::{DiskChange, Leave},
+};
+use std::{io::Write, os::unix::fs::FileTypeExt, path::Path, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// The absence for a removal. It ends earlier, with the minion's report.
+const REMOVAL_MAX: Duration = Duration::from_secs(600);
+
+/// A mount of this machine closes a borrowed block file within this time.
+const LOAN_WAIT: Duration = Duration::from_secs(10);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+fn has_files(folder: &Path) -> bool {
+    disks::entries(folder).any(|path| !path.is_dir() || has_files(&path))
+}
+
+/// Refuses a disk with blocks that exist nowhere else and cannot be read, unless they may be lost.
+async fn check_unreadable(sight: &Sight, dir: &Path, lose_blocks: bool) -> Result<(), Failure> {
+    let own = Vec::from_iter(sight.minion.iter().map(|one| one.minion));
+    if lose_blocks {
+        return sight.admin.announce_loss(&own, false).await;
+    }
+    match sight.admin.last_copies(&own, false).await? {
+        None => Ok(()),
+        Some(last) => Err(Failure::Needed(format!(
+            "{} stays: it may have {}\nIf the disk works again, mount it and add it. To give that data up \
+             instead, run `sudo dfs disk remove {0} --lose-blocks`",
+            shell_word(dir),
+            last_copies_lines(&last)
+        ))),
+    }
+}
+
+/// Marks the machine as away if others have its blocks, so that no second machine gets that answer.
+async fn reserve(sight: &Sight, dir: &Path, name: &str) -> Result<(), Failure> {
+    let (shown, leave) = (shell_word(dir), Leave::IfCopied(REMOVAL_MAX));
+    match ask!(
+        sight.admin,
+        &shown,
+        leave(name.to_owned(), leave),
+        SCAN_TIMEOUT
+    )
+    .await
+    {
+        Err(Failure::Refused {
+            source: FsError::Invalid(why),
+            ..
+        }) => Err(Failure::Needed(format!(
+            "{shown} stays, because this machine is needed: {why}\n\
+             `sudo dfs disk drain {shown} --wait` moves its blocks to this machine's other disks"
+        ))),
+        other => other,
+    }
+}
+
+pub(super) async fn remove(
+    local: &mut Local<'_>,
+    dir: &Path,
+    lose_blocks: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    local.require(dir)?;
+    let mut folders = local.part.data.clone();
+    folders.retain(|known| known != dir);
+    if folders.iter().all(|folder| Disk::at(folder).is_none()) {
+        return decline(format!(
+            "{} is the last disk: first run `sudo dfs disk add DIR`, or retire the machine",
+            shell_word(dir)
+        ));
+    }
+    let sight = local.look(dir).await?;
+    let own = sight.admin.machine(&own_name()).await?;
+    let has_failed = sight
+        .disk
+        .as_ref()
+        .is_some_and(|disk| disk.failed.is_some());
+    let has_blocks = !has_failed && has_files(&dir.join("blocks"));
+    if has_failed || Disk::at(dir).is_none() {
+        check_unreadable(&sight, dir, lose_blocks).await?;
+    }
+    // Only unreadable blocks resist a drain.
+    let drain = sight
+        .condition
+        .as_ref()
+        .zip(sight.minion.as_ref())
+        .zip(sight.disk.as_ref());
+    let drain = drain.and_then(|((all, minion), disk)| all.drain(minion.minion, &disk.path));
+    let is_given_up =
+        lose_blocks && drain.is_some_and(|one| one.obstacle == Some(DrainObstacle::Unreadable));
+    if has_blocks && is_given_up {
+        check_unreadable(&sight, dir, true).await?;
+    } else if has_blocks {
+        reserve(&sight, dir, &own.name).await?;
+    }
+    // A bound socket holds its file system.
+    let socket = dir.join("socket").metadata();
+    let has_socket = local.part.data[0] == dir && socket.is_ok_and(|it| it.file_type().is_socket());
+    let is_released = !has_socket && local.request(&sight, dir, DiskChange::Remove).await?;
+    let earlier = local.save(folders)?;
+    if !is_released {
+        local.restart(earlier).await?;
+    }
+    let admin = local.await_report(dir, false).await?.admin;
+    if has_blocks && is_released && own.away_ms.is_none() {
+        ask!(admin, "the absence", leave(own.name, Leave::Cancelled)).await?;
+    }
+    let deadline = Instant::now() + LOAN_WAIT;
+    while !users_of(&dir.join("blocks")).is_empty() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+    say(
+        out,
+        dir,
+        match has_blocks || has_failed {
+            true => {
+                "is out of use, and other machines now restore its copies. Do not erase it before `dfs status` is healthy"
+            }
+            false => "is out of use, and can be unmounted",
+        },
+    )
+}

@@ -1,0 +1,413 @@
+//! Every kind of alarm and note, with its subject, text, remedy and weight.
+//!
+//! Status, page, metrics, events and notifications derive from [`Problem::alarm`]. A remedy's command
+//! stands in backticks, works as printed, and names one target. Kinds are released names.
+
+use super::text::{count, shell_word, span};
+use crate::boot::unit_of;
+use dfs_proto::{
+    id::MinionId,
+    mount::Starter,
+    service::{Alarm, AlarmLabel},
+};
+
+macro_rules! problems {
+    ($($name:ident $constant:ident $kind:literal { $($field:ident: $type:ty),* } => $wording:expr;)+) => {
+        /// A finding that needs an operator's attention. docs/reference/alarms.md explains each.
+        #[derive(Clone, PartialEq, Eq, Debug)]
+        #[expect(missing_docs, reason = "each variant's text describes it")]
+        pub enum Problem {
+            $($name { $($field: $type),* }),+
+        }
+
+        /// The values of [`AlarmLabel::kind`].
+        #[expect(missing_docs, reason = "each is the kind of a problem")]
+        pub mod kind {
+            $(pub const $constant: &str = $kind;)+
+            pub const ALL: &[&str] = &[$($kind),+];
+        }
+
+        impl Problem {
+            /// The text with its label.
+            pub fn alarm(self) -> Alarm {
+                let (kind, Wording(mut alarm)) = match self {
+                    $(Problem::$name { $($field),* } => ($kind, $wording)),+
+                };
+                alarm.label.kind = kind.to_owned();
+                alarm
+            }
+        }
+    };
+}
+
+struct Wording(Alarm);
+
+fn say(what: impl Into<String>, remedy: impl Into<String>) -> Wording {
+    let (what, remedy, label) = (what.into(), remedy.into(), AlarmLabel::default());
+    Wording(Alarm {
+        what,
+        remedy,
+        label,
+    })
+}
+
+impl Wording {
+    fn about(mut self, subject: impl ToString) -> Wording {
+        self.0.label.subject = subject.to_string();
+        self
+    }
+
+    fn about_mount(self, host: &str, point: &str) -> Wording {
+        self.about(format!("{host}:{point}")).private()
+    }
+
+    fn failure(mut self) -> Wording {
+        self.0.label.is_failure = true;
+        self
+    }
+
+    fn private(mut self) -> Wording {
+        self.0.label.is_private = true;
+        self
+    }
+
+    fn clause(mut self, clause: String) -> Wording {
+        self.0.label.clause = Some(clause);
+        self
+    }
+}
+
+/// Completes "run ...".
+fn clear(host: &str) -> String {
+    format!(
+        "`sudo dfs mounts --clear {}` on a master's machine",
+        shell_word(host)
+    )
+}
+
+fn start(starter: Starter, point: &str) -> String {
+    match starter {
+        Starter::Unit => format!(
+            "sudo systemctl start {}",
+            shell_word(unit_of(point.as_ref()))
+        ),
+        Starter::Fstab => format!("sudo mount {}", shell_word(point)),
+    }
+}
+
+problems! {
+    AuthorityMissing AUTHORITY_MISSING "authority_missing" { folder: String } => say(
+        format!("The authority is missing from {folder}: the master refuses all other machines."),
+        "Put it back and restart the master, or run `sudo dfs init` for a new one and join every machine again.",
+    ).failure();
+    AuthorityUnexported AUTHORITY_UNEXPORTED "authority_unexported" { host: String } => say(
+        "The authority has no current export: if the master is lost, every machine must join again.",
+        format!("Run `sudo dfs authority export dfs-authority` on {host}, and move that file elsewhere."),
+    );
+    IdentitiesUnconfirmed IDENTITIES_UNCONFIRMED "identities_unconfirmed" { number: usize } => say(
+        format!("Identities from the backup are unconfirmed and refused: {number}."),
+        "Review `dfs identity list`, repeat revocations made since the backup, then run `dfs identity confirm --all`.",
+    );
+    PeerRefused PEER_REFUSED "peer_refused" { peer: String, why: String } => say(
+        format!("The master refused {peer} within the last minute: {why}."),
+        "If this repeats, stop that machine's daemons or invite it; the master's log names all refused peers.",
+    ).private();
+
+    NoLeader NO_LEADER "no_leader" { host: String, margin: String } => say(
+        format!("Master {host} reaches no leader: {margin}."),
+        "Start the silent masters, or repair their network.",
+    ).failure();
+    MastersSilent MASTERS_SILENT "masters_silent" { answering: usize, voters: usize, silent: String, margin: String } => say(
+        format!("Masters answering: {answering} of {voters}; {silent}; {margin}."),
+        "Start that master. If its machine is lost, run `sudo dfs invite all` on another master, and paste that line on a new machine.",
+    ).clause(format!("{answering} of {voters} masters answer: {silent}; {margin}"));
+    TwoVoters TWO_VOTERS "two_voters" {} => say(
+        "Two masters vote, so the loss of either stops the file system.",
+        "Run `sudo dfs invite all`, and paste that line on a third machine.",
+    );
+    SpareUnreachable SPARE_UNREACHABLE "spare_unreachable" { name: String, address: String } => say(
+        format!("The new master {name} cannot be reached at {address}."),
+        "Check that it runs, its `listen` and `advertise`, and the firewall.",
+    ).about(name);
+    LearnerSilent LEARNER_SILENT "learner_silent" { name: String } => say(
+        format!("Master {name} is silent, and has no vote."),
+        format!("Start it, or run `sudo dfs master remove {}`.", shell_word(&name)),
+    ).about(name);
+    VotersShareHost VOTERS_SHARE_HOST "voters_share_host" { address: String } => say(
+        format!("Several masters vote on {address}, and would be lost together."),
+        "Add a master on another machine, then remove one of these.",
+    ).about(address);
+    MasterDiskSlow MASTER_DISK_SLOW "master_disk_slow" { name: String, sync_ms: u64 } => say(
+        format!("The disk of master {name} takes {} for a sync.", span(sync_ms)),
+        "Check that disk, or move the master's data to a disk of its own.",
+    ).about(name);
+    MasterDiskFull MASTER_DISK_FULL "master_disk_full" { name: String } => say(
+        format!("The disk of master {name} is full."),
+        "Make space on the disk with that master's data.",
+    ).about(name);
+    TablesDiffer TABLES_DIFFER "tables_differ" { name: String } => say(
+        format!("The tables of master {name} differ from the leader's."),
+        "Start all masters: the minority then fetches the majority's tables.",
+    ).about(name);
+    SettingsDiffer SETTINGS_DIFFER "settings_differ" { name: String, keys: String } => say(
+        format!("Master {name} and the leader differ in {keys}."),
+        "Make master.toml equal on all masters, and restart one at a time.",
+    ).about(name);
+    ClocksDiffer CLOCKS_DIFFER "clocks_differ" { name: String, gap_ms: u64 } => say(
+        format!("The clocks of master {name} and the leader are {} apart.", span(gap_ms)),
+        "Run an NTP client on all masters.",
+    ).about(name);
+    LeaderUnreachable LEADER_UNREACHABLE "leader_unreachable" { name: String, callers: String } => say(
+        format!("The leader {name} cannot be reached by: {callers}."),
+        "Check the firewall, the network and its MTU. Another master relays their calls meanwhile.",
+    ).about(name);
+    FollowerUnreachable FOLLOWER_UNREACHABLE "follower_unreachable" { address: String, callers: String } => say(
+        format!("The master at {address} cannot be reached by: {callers}."),
+        "Check the firewall, the MTU and that master's `advertise`.",
+    ).about(address);
+    LinkSilent LINK_SILENT "link_silent" { from: String, to: String, address: String } => say(
+        format!("Master {from} cannot reach master {to} at {address}, although {to} runs."),
+        format!("Check the firewalls of both, and the network between {from} and {to}."),
+    ).about(format!("{from} {to}"));
+    LinkDropsLarge LINK_DROPS_LARGE "link_drops_large" { from: String, to: String } => say(
+        format!("Large packets from {from} to {to} are lost, while small ones arrive."),
+        format!("Check the MTU of {from}, of {to}, and of the switches and tunnels between them."),
+    ).about(format!("{from} {to}"));
+    MasterKept MASTER_KEPT "master_kept" { name: String } => say(
+        format!("Only master {name} votes since `dfs master keep`."),
+        "Start the other masters, or add new ones with `sudo dfs invite master`.",
+    );
+    MasterCloned MASTER_CLONED "master_cloned" { name: String, address: String } => say(
+        format!("A clone of master {name} runs at {address}, and is refused."),
+        "Switch the clone off. If it replaces a lost original, reboot it.",
+    ).about(address);
+    LogsLost LOGS_LOST "logs_lost" { newest: String } => say(
+        "Too few masters still have their logs: one or more were emptied or put back to an earlier state.",
+        format!("Start any master that is off. If none is, run on {newest}: sudo dfs master keep"),
+    ).failure();
+    RolledBack ROLLED_BACK "rolled_back" { behind: Option<String>, holder: String, newer: Option<String>, newest: String } => say(
+        match behind {
+            None => format!("Masters were put back to an earlier state, and have continued without changes that {holder} knows."),
+            Some(own) => format!("Master {own} lacks changes that {holder} knows: it was off, or put back to an earlier state."),
+        },
+        match newer {
+            Some(machine) => format!("To keep those changes, and lose the ones since the rollback, run on {machine}: sudo dfs master keep"),
+            None => format!("Start the masters that are off. Only if none has those changes, give them up on {newest}: sudo dfs master keep"),
+        },
+    ).failure();
+
+    ReadOnly READ_ONLY "read_only" { is_group: bool } => match is_group {
+        true => say(
+            "Too few masters have disk space: the file system is read-only.",
+            "Make space on the full masters, or delete files.",
+        ),
+        false => say(
+            "The disk of the master is full: the file system is read-only.",
+            "Delete files, or make space on the disk with the master's data.",
+        ),
+    }.failure();
+    ReserveUsed RESERVE_USED "reserve_used" {} => say(
+        "The reserve on the master's disk has been used.",
+        "Make space on the disk with the master's data.",
+    );
+    CheckpointFailed CHECKPOINT_FAILED "checkpoint_failed" { why: String } => say(
+        format!("The master could not write its tables: {why}."),
+        "Check the disk with the master's data; nothing is lost yet.",
+    );
+    SnapshotsPaused SNAPSHOTS_PAUSED "snapshots_paused" {} => say(
+        "A master's disk is nearly full: no snapshots are taken, so new changes cannot be undone.",
+        "Make space on that disk, or remove files and have the snapshots forget them.",
+    );
+    MasterUnconfirmed MASTER_UNCONFIRMED "master_unconfirmed" { lost: Option<MinionId> } => say(
+        "No minion of another machine has reached this master: changes wait.",
+        format!(
+            "If another master has replaced this one, stop this one. Otherwise start such a minion{}.",
+            lost.map(|minion| format!(", or remove each lost one, as with `sudo dfs minion remove {minion}`")).unwrap_or_default(),
+        ),
+    ).failure();
+    StandbysMissing STANDBYS_MISSING "standbys_missing" { number: usize } => say(
+        format!(
+            "{number} of the minions that should keep a copy of the master's log {} none.",
+            if number == 1 { "has" } else { "have" },
+        ),
+        "Check the minions' logs and the free space on their disks.",
+    );
+    StandbyNewer STANDBY_NEWER "standby_newer" { minion: MinionId } => say(
+        format!("The standby copy of minion {minion} has changes that this master lacks."),
+        "To discard that copy, stop the minion, remove keepsake/ from its data, and start it. To return to it \
+         and lose all later changes, recover the master from that minion alone, with --discard-newer.",
+    ).about(minion);
+    BackupLate BACKUP_LATE "backup_late" { age_ms: u64 } => say(
+        format!("The last scheduled backup is {} old.", span(age_ms)),
+        "See `journalctl -u dfs-backup` on the machine that makes them, or end the schedule with `sudo dfs backup --unschedule`.",
+    );
+    NotificationFailed NOTIFICATION_FAILED "notification_failed" { host: String, why: String } => say(
+        format!("The program of `on-alarm` fails on {host}: {why}."),
+        "See that master's log, and repair the program. It runs again every 30 s.",
+    );
+
+    TooFewMinions TOO_FEW_MINIONS "too_few_minions" { alive: usize, all: usize, least: usize } => match all {
+        0 => say("There are no minions: no bytes can be stored.", "Start dfs-minion on at least one machine."),
+        _ => say(format!("{alive} of {all} minions are alive, {least} are needed to write."), "Start the missing minions."),
+    }.failure();
+    PolicyUnmet POLICY_UNMET "policy_unmet" { directories: usize } => say(
+        format!("{directories} directories have a policy that demands more copies at once than there are minions: writes below them wait."),
+        "`dfs policy list` says which. Start the missing minions, or set a lower --copies-min.",
+    ).failure();
+    MinionSilent MINION_SILENT "minion_silent" { minion: MinionId, host: String } => say(
+        format!("Minion {minion} on {host} has been silent for some seconds."),
+        "Check that it is running and reachable.",
+    ).about(minion);
+    MinionDead MINION_DEAD "minion_dead" { minion: MinionId, host: String, is_machine_down: bool } => say(
+        format!("Minion {minion} on {host} is dead."),
+        match is_machine_down {
+            true => format!("Start it again. If its machine is lost, run `sudo dfs machine retire {}` on a master's machine.", shell_word(&host)),
+            false => format!("Start it again. If it is lost, run `sudo dfs minion remove {minion}` on a master's machine."),
+        },
+    ).about(minion);
+    MinionUnreachable MINION_UNREACHABLE "minion_unreachable" { minion: MinionId, host: String, from: String, why: String, is_local: bool } => say(
+        format!("Minion {minion} on {host} is unreachable from {from}: {why}."),
+        match is_local {
+            true => "Start the minion; `dfs up` does that for a cluster of its own.",
+            false => "Check that the minion runs, its `listen` and `advertise`, and the firewall.",
+        },
+    ).about(minion);
+    ScrubLate SCRUB_LATE "scrub_late" { minion: MinionId, host: String, days: u64 } => say(
+        format!("Minion {minion} on {host} is {days} d behind with scrubbing: bit rot may go unnoticed."),
+        "It catches up by itself; if it does not, raise its --background-rate.",
+    ).about(minion);
+    DiskFailed DISK_FAILED "disk_failed" { minion: MinionId, host: String, path: String, why: String, is_last: bool } => say(
+        format!("Disk {path} of minion {minion} on {host} is out of service: {why}."),
+        format!(
+            "Its blocks are copied from other minions. On {host}, unmount it, mount the repaired or a new disk there, and run `sudo dfs disk add {}`.{}",
+            shell_word(&path),
+            if is_last { String::new() } else { format!(" Without a replacement, run `sudo dfs disk remove {}`.", shell_word(&path)) },
+        ),
+    ).about(format!("{minion}:{path}"));
+    DiskFull DISK_FULL "disk_full" { minion: MinionId, host: String, path: String } => say(
+        format!("Disk {path} of minion {minion} on {host} is full."),
+        "Delete files, or add disks or minions.",
+    ).about(format!("{minion}:{path}"));
+    DiskHangs DISK_HANGS "disk_hangs" { minion: MinionId, host: String, paths: String, waited_ms: u64 } => say(
+        format!("Disk {paths} of minion {minion} on {host} has not finished a write for {}.", span(waited_ms)),
+        "Check that disk, and whether a backup has frozen its file system.",
+    ).about(minion);
+    DrainWaits DRAIN_WAITS "drain_waits" { subject: String, drained: String, why: String, cure: String, undo: String } => say(
+        format!("The drain of {drained} waits: {why}."),
+        format!("To continue, {cure}. To cancel it, run `sudo dfs {undo}`."),
+    ).about(subject);
+
+    ReplicasDamaged REPLICAS_DAMAGED "replicas_damaged" { number: u64 } => say(
+        format!("Reads avoid {}.", count(number, "damaged replica")),
+        "Check the disks of the minions that reported them.",
+    );
+    BlocksUnreadable BLOCKS_UNREADABLE "blocks_unreadable" { number: u64 } => say(
+        format!("No live minion has a copy of {}.", count(number, "block")),
+        "Start the minions that have them, or return their disks. If those are lost, remove the files that `sudo dfs check --quick` lists.",
+    ).failure();
+    PastUnreadable PAST_UNREADABLE "past_unreadable" { number: u64, path: Option<Vec<u8>>, master: String } => say(
+        format!("No live minion has a copy of {} with old contents: an undo of those would fail.", count(number, "block")),
+        match path {
+            Some(path) => format!(
+                "If their minion is lost, run `sudo dfs forget --master {} {}` on a master's machine.",
+                shell_word(master),
+                shell_word(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(&path)),
+            ),
+            None => "They expire with their snapshots.".to_owned(),
+        },
+    ).private();
+    BlocksUnsealed BLOCKS_UNSEALED "blocks_unsealed" { number: u64 } => say(
+        format!("{} without a writer cannot be sealed until the minions respond.", count(number, "block")),
+        "Start the missing minions.",
+    );
+    BlocksSpared BLOCKS_SPARED "blocks_spared" { number: u64 } => say(
+        format!("The minions spare {} of blocks that are unknown since the recovery.", count(number, "replica")),
+        "They may hold the last writes before it, and are dropped after `spare-unknown-for`.",
+    );
+    FewCopies FEW_COPIES "few_copies" { possible: u32, wanted: u32, minions: usize, draining: Option<MinionId> } => match possible {
+        1 => say(
+            "New blocks get a single copy: a failed disk loses them.",
+            "Add minions, or ask for more copies with --copies.",
+        ),
+        _ => say(format!("New blocks get {possible} copies instead of {wanted}."), match (draining, minions) {
+            (Some(minion), _) => format!("Add minions, or end a drain with `sudo dfs minion undrain {minion}`."),
+            (None, 2) => "Add a third machine: run `sudo dfs invite all`, and paste that line there.".to_owned(),
+            (None, _) => "Add machines with `sudo dfs invite`.".to_owned(),
+        }),
+    };
+
+    Conflicts CONFLICTS "conflicts" { folders: String } => say(
+        folders,
+        "Run `dfs conflicts` in that folder, then take or discard each file.",
+    );
+    ChangesSaved CHANGES_SAVED "changes_saved" { file: String, paths: Result<String, String> } => match paths {
+        Ok(paths) => say(
+            format!("Saved changes of {paths} have not reached the cluster."),
+            format!("Mount the cluster on this machine as before; that mount's log names any obstacle. Removing {file} discards them."),
+        ),
+        Err(why) => say(
+            format!("The saved changes in {file} cannot be read: {why}."),
+            "Mount with the release that saved them, or remove that file.",
+        ),
+    }.about(file);
+    MountMissing MOUNT_MISSING "mount_missing" { host: String, point: String, absent: Option<Starter> } => match absent {
+        Some(starter) => say(
+            format!("The mount {point} on {host} is missing."),
+            format!("Run `{}` there. If it is no longer wanted, run {}.", start(starter, &point), clear(&host)),
+        ),
+        None => say(
+            format!("The mount {point} on {host} is silent: it is frozen, dead or cut off."),
+            format!("See `sudo dfs mounts` there. If it is no longer wanted, run {}.", clear(&host)),
+        ),
+    }.about_mount(&host, &point);
+    MountAborted MOUNT_ABORTED "mount_aborted" { host: String, point: String } => say(
+        format!("The mount {point} on {host} has crashed and cut off its programs: their last writes may be lost."),
+        format!("Restart those programs and check their files. Then run {}.", clear(&host)),
+    ).about_mount(&host, &point);
+    MountCrashed MOUNT_CRASHED "mount_crashed" { host: String, point: String, age_ms: u64 } => say(
+        format!("The mount {point} on {host} crashed {} ago.", span(age_ms)),
+        format!("See its log, and check that machine's memory. Then run {}.", clear(&host)),
+    ).about_mount(&host, &point);
+    MountUnsent MOUNT_UNSENT "mount_unsent" { host: String, point: String } => say(
+        format!("The mount {point} on {host} holds changes that it cannot send."),
+        "Keep that machine running. Its mount's log names the obstacle, such as a lack of space or a broken link.",
+    ).about_mount(&host, &point);
+    MountOutdated MOUNT_OUTDATED "mount_outdated" { host: String, point: String, build: String } => say(
+        format!("The mount {point} on {host} runs another build than the leader: {build}."),
+        format!("Install the same build on all machines, then run `sudo dfs reload {}` on {host}.", shell_word(&point)),
+    ).about_mount(&host, &point);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_every_kind() {
+        let page = include_str!("../../../docs/reference/alarms.md");
+        let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
+        let listed = Vec::from_iter(rows.filter_map(|row| row.split('`').next()));
+        assert_eq!(listed, kind::ALL);
+    }
+
+    #[test]
+    fn a_key_ignores_the_figures_and_tells_minions_of_one_host_apart() {
+        let late = |minion, days| {
+            let (minion, host) = (MinionId(minion), "1st".to_owned());
+            Problem::ScrubLate { minion, host, days }.alarm().key()
+        };
+        assert_eq!(late(1, 1), late(1, 2));
+        assert_ne!(late(1, 1), late(2, 1));
+    }
+
+    #[test]
+    fn a_name_stays_one_word_of_a_command() {
+        let (minion, host, is_machine_down) = (MinionId(1), "a; b".to_owned(), true);
+        let dead = Problem::MinionDead {
+            minion,
+            host,
+            is_machine_down,
+        };
+        assert!(dead.alarm().remedy.contains("retire 'a; b'`"));
+    }
+}

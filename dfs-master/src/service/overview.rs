@@ -1,0 +1,270 @@
+//! Assembles the status of the cluster from the state of all features.
+
+use super::alarms::{Health, alarms, of_hanging_disk};
+use crate::{
+    leader::Leader,
+    machines::{self, duties, mounts},
+    repair::{Replicated, policies},
+    snapshots::requests,
+};
+use dfs_host::report::{disk_drain_note, minion_drain_note, reach_alarm};
+use dfs_proto::{
+    error::FsError,
+    id::{InodeId, SessionId},
+    log::StandbyStatus,
+    minion::Liveness,
+    service::{Alarm, Condition, DrainStatus, MinionStatus, RepairProgress, SessionStatus, Status},
+};
+use std::{sync::Arc, time::Duration};
+
+/// Maximum sessions listed in the status.
+const SESSIONS_MAX: usize = 1000;
+/// Maximum open inodes counted per session.
+const OPENS_MAX: usize = 100_000;
+
+/// The service that the `dfs` command calls.
+#[derive(Clone)]
+pub struct AdminService {
+    /// The leader's state.
+    pub leader: Arc<Leader>,
+}
+
+fn repairs(leader: &Leader) -> RepairProgress {
+    let now = leader.now();
+    let jobs = leader.repair.jobs.lock();
+    let (wanting, moving, under_way) = jobs.copy_counts();
+    let Replicated {
+        copies,
+        bytes,
+        failures,
+    } = jobs.replicated;
+    RepairProgress {
+        wanting: wanting as u64,
+        moving: moving as u64,
+        under_way: under_way as u64,
+        copies,
+        bytes,
+        failures,
+        bytes_per_s: jobs.rate.bytes(now),
+        left_ms: jobs.rate.left((wanting + moving) as u64, now).map(millis),
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl AdminService {
+    fn minions(&self, now: Duration) -> Vec<MinionStatus> {
+        let replicas = {
+            let survey = self.leader.repair.replicas.survey.lock();
+            survey
+                .last()
+                .map(|tally| tally.replicas.clone())
+                .unwrap_or_default()
+        };
+        let roster = self.leader.minions.roster.lock();
+        let status = roster.iter().map(|(minion, member)| MinionStatus {
+            minion,
+            host: member.registration.host.clone(),
+            rack: member.registration.rack.clone(),
+            addresses: member.registration.addresses.clone(),
+            liveness: member.liveness,
+            confirmed: member.heartbeats > 0,
+            heartbeat_age_ms: millis(now.saturating_sub(member.heard)),
+            up_ms: millis(now.saturating_sub(member.since)),
+            disks: member.disks.clone(),
+            scrub_late_ms: member.scrub_late_ms,
+            replicas: replicas.get(&minion).copied().unwrap_or(0),
+            drains: member.drains,
+            build: member.registration.build.clone(),
+        });
+        status.collect()
+    }
+
+    fn sessions(&self, now: Duration) -> Result<Vec<SessionStatus>, FsError> {
+        let rows = self.leader.reader.sessions(SessionId(0), SESSIONS_MAX)?;
+        let mut sessions = Vec::with_capacity(rows.len());
+        for (session, row) in rows.into_iter().filter(|(_, row)| !row.ended) {
+            let silence = self.leader.sessions.table.lock().silence(session, now);
+            let opens = self
+                .leader
+                .reader
+                .opens(session, InodeId(0), OPENS_MAX)?
+                .len();
+            sessions.push(SessionStatus {
+                session,
+                host: row.host,
+                purpose: row.purpose,
+                renewed_age_ms: silence.map_or(u64::MAX, millis),
+                open_inodes: opens as u64,
+                calls: self.leader.host.metrics.calls.of(session),
+            });
+        }
+        Ok(sessions)
+    }
+
+    /// The state of the cluster.
+    pub fn report(&self) -> Result<Status, FsError> {
+        Ok(Status {
+            sessions: self.sessions(self.leader.now())?,
+            ..self.overview()?
+        })
+    }
+
+    /// The state of the cluster with its machines, mounts and notes.
+    pub fn assess(&self, lists_sessions: bool) -> Result<Condition, FsError> {
+        let leader = &self.leader;
+        let status = match lists_sessions {
+            true => self.report()?,
+            false => self.overview()?,
+        };
+        let (mut fleet, mounts, drains) = (
+            machines::fleet(leader)?,
+            mounts::all(leader)?,
+            self.drains(),
+        );
+        for one in &status.minions {
+            fleet.notes.extend(minion_drain_note(&status, one));
+            let own = drains.iter().filter(|drain| drain.minion == one.minion);
+            let note =
+                |drain: &DrainStatus| Some(disk_drain_note(one, &drain.path, drain.obstacle?));
+            fleet.notes.extend(own.filter_map(note));
+        }
+        fleet
+            .notes
+            .extend(mounts::findings(leader, &fleet.machines).1);
+        fleet
+            .notes
+            .extend(mounts.iter().filter_map(mounts::outdated));
+        Ok(Condition {
+            status,
+            fleet,
+            mounts,
+            drains,
+        })
+    }
+
+    fn drains(&self) -> Vec<DrainStatus> {
+        let mut drains = Vec::new();
+        for (minion, member) in self.leader.minions.roster.lock().iter() {
+            for disk in &member.disks {
+                drains.extend(
+                    member
+                        .disk_drains
+                        .get(&disk.disk)
+                        .map(|obstacle| DrainStatus {
+                            minion,
+                            path: disk.path.clone(),
+                            obstacle: *obstacle,
+                        }),
+                );
+            }
+        }
+        drains
+    }
+
+    /// The standby copies, and the number that is missing. A group needs none.
+    fn standbys(&self, durable: u64, now: Duration) -> (Vec<StandbyStatus>, usize) {
+        if self.leader.host.group.has_several_voters() {
+            return (Vec::new(), 0);
+        }
+        let all = self.leader.standby.standby_candidates();
+        let standbys = self.leader.standby.holders.lock();
+        let missing = standbys.missing(all.len(), now);
+        (standbys.status(&all, durable, now), missing)
+    }
+
+    fn alarms(&self, health: &Health<'_>) -> Result<Vec<Alarm>, FsError> {
+        let leader = &self.leader;
+        let mut all = leader.trust.alarms();
+        all.extend(leader.member.alarms(&leader.trust));
+        all.extend(alarms(health));
+        let reach = leader.reach.lock().clone();
+        let present = health
+            .minions
+            .iter()
+            .filter(|one| one.liveness == Liveness::Alive && !health.away.contains(&one.host));
+        for one in present {
+            all.extend(reach_alarm(&reach, "the leader", one));
+            let load = leader.activity.minion(one.minion, leader.now());
+            all.extend(load.and_then(|load| of_hanging_disk(one, millis(load.waiting.longest))));
+        }
+        all.extend(leader.conflicts_alarm());
+        all.extend(requests::alarm(&leader.snapshots)?);
+        all.extend(mounts::findings(leader, health.machines).0);
+        all.extend(duties::alarms(leader));
+        Ok(all)
+    }
+
+    /// The state of the cluster without the sessions, which are costly to list.
+    pub fn overview(&self) -> Result<Status, FsError> {
+        let leader = &self.leader;
+        let now = leader.now();
+        let copies = leader.minions.copies(None);
+        let (under_replicated, surveyed) = {
+            let survey = leader.repair.replicas.survey.lock();
+            let last = survey.last();
+            (
+                last.map(|tally| tally.under_replicated.clone())
+                    .unwrap_or_default(),
+                survey.is_current(),
+            )
+        };
+        let minions = self.minions(now);
+        let log = leader.host.group.progress();
+        let (standby_copies, missing_standbys) = self.standbys(log.2, now);
+        let damaged_replicas = leader.repair.count_damaged();
+        let unwritable = policies::unwritable(&leader.repair)?;
+        let mut waiting = leader.repair.replicas.unsettled.lock().waiting.clone();
+        let away = leader.away();
+        let is_any_missed = minions
+            .iter()
+            .any(|one| one.liveness != Liveness::Alive && !away.contains(&one.host));
+        waiting.retain(|block| is_any_missed && leader.reader.is_used(*block).unwrap_or(true));
+        let read_only = leader.space.reserve.lock().read_only();
+        let reserve = leader.space.reserve.lock().held();
+        let preserved = leader.standby.preserved.lock().iter().copied().collect();
+        let health = Health {
+            copies: (leader.host.settings.copies.unwrap_or(3), copies),
+            minions: &minions,
+            machines: &machines::list(leader)?,
+            drains: &self.drains(),
+            damaged_replicas,
+            under_replicated: &under_replicated,
+            waiting: waiting.len(),
+            read_only,
+            is_group: leader.host.group.has_several_voters(),
+            reserve,
+            missing_standbys,
+            unconfirmed: leader.standby.is_unconfirmed(),
+            preserved,
+            unwritable,
+            away,
+            checkpoint_failure: leader
+                .reader
+                .checkpoint_failure()
+                .map(|why| why.to_string()),
+        };
+        Ok(Status {
+            alarms: self.alarms(&health)?,
+            filesystem: leader.host.filesystem,
+            build: leader.host.build.clone(),
+            up_ms: millis(now.saturating_sub(leader.since)),
+            space: leader.statfs(None)?,
+            copies: copies.wanted,
+            copies_min: copies.least,
+            sessions: Vec::new(),
+            blocks: leader.reader.totals()?.blocks,
+            under_replicated,
+            repairs: repairs(leader),
+            damaged_replicas,
+            surveyed,
+            log,
+            minions,
+            standby_copies,
+            security: leader.trust.security(),
+            page: leader.host.metrics.page.get().cloned(),
+        })
+    }
+}
