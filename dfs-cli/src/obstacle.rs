@@ -52,7 +52,7 @@ pub(crate) enum Obstacle {
     EarlierMaster(String),
     #[error("the master runs, but the leader does not list it: see {0}")]
     NotEnlisted(String),
-    #[error("{0} has other files: name an empty folder, such as --data {0}/dfs")]
+    #[error("{0} has other files: name an empty folder, such as {0}/dfs")]
     DataInUse(String),
     #[error("the system deletes temporary files, such as those in {0}: name another data folder")]
     DataTemporary(String),

@@ -6,7 +6,7 @@ use crate::{
     failure::Failure,
     minion::{OUTAGE_MAX, through_outage},
     place::{self, Masters},
-    setup::{own_name, speak_for_minion},
+    setup::{has_servers, own_name, speak_for_minion},
     text::printable,
 };
 use dfs_proto::{
@@ -23,6 +23,8 @@ pub(super) struct Subject {
     masters: Masters,
     timeout: Duration,
     typed: String,
+    /// It is this machine, and has neither master nor minion installed.
+    is_client: bool,
 }
 
 /// The terms of a request.
@@ -67,6 +69,7 @@ impl Subject {
             masters: place::masters(master)?,
             timeout: master.timeout,
             typed: machine.cloned().unwrap_or_else(own_name),
+            is_client: machine.is_none() && !has_servers(),
         })
     }
 
@@ -81,6 +84,7 @@ impl Subject {
         let (admin, machine) = self.find().await?;
         let leave = match leave {
             Leave::Held(time) if !admin.has_upkeep() => Leave::Planned(time),
+            Leave::Released(_) if !admin.has_upkeep() => Leave::Cancelled,
             other => other,
         };
         let shown = printable(machine.name.as_bytes());
@@ -90,7 +94,22 @@ impl Subject {
 
     /// Asks once. Also returns whether waiting cannot help.
     async fn attempt(&self, wish: Wish) -> Result<(Permission, bool), Failure> {
-        let (admin, machine) = self.find().await?;
+        let admin = Admin::reach(self.masters.clone(), self.timeout).await?;
+        let machine = match admin.machine(&self.typed).await {
+            // The masters list only servers to a client.
+            Err(Failure::Declined(_)) if self.is_client => {
+                let (name, reasons, is_reserved) = (self.typed.clone(), Vec::new(), false);
+                return Ok((
+                    Permission {
+                        name,
+                        reasons,
+                        is_reserved,
+                    },
+                    false,
+                ));
+            }
+            machine => machine?,
+        };
         // A machine that is down takes nothing further with it.
         let mut found = match machine.presence {
             Presence::Down => Hindrances::default(),

@@ -84,7 +84,7 @@ pub(super) async fn reboot(args: &args::Reserving, out: &mut dyn Write) -> Resul
     let rebooted = execute(Command::new("reboot")).await;
     if rebooted.is_err() && !boot::is_stopping() {
         if is_reserved {
-            subject.announce(Leave::Cancelled).await?;
+            subject.announce(Leave::Released(TERM)).await?;
         }
         return rebooted;
     }
@@ -149,7 +149,7 @@ pub(super) async fn run(args: &args::Run, out: &mut dyn Write) -> Result<(), Fai
         never = renewing => never,
     };
     match is_back {
-        true => worked.and(announce(Leave::Cancelled).await.map(drop)),
+        true => worked.and(announce(Leave::Released(TERM)).await.map(drop)),
         false if boot::is_stopping() => worked,
         false => worked.and(Err(Failure::Needed(
             "this machine's daemons do not serve; see `dfs machine list`. It stays reserved for up to 10 minutes".to_owned(),

@@ -78,7 +78,7 @@ pub(super) fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// Refuses a new data folder with other files, because the minion's user becomes its owner.
 pub(super) fn check_unused(data: &Path) -> Result<(), Obstacle> {
     let of_minion = |path: PathBuf| MINION_ENTRIES.iter().any(|name| path.ends_with(name));
-    match data.join("marker").exists() || entries(data).all(of_minion) {
+    match Disk::at(data).is_some() || entries(data).all(of_minion) {
         true => Ok(()),
         false => Err(Obstacle::DataInUse(data.display().to_string())),
     }

@@ -18,4 +18,4 @@ mod report;
 mod site;
 mod start;
 
-pub(crate) use site::{may_install, own_name, speak_for_minion};
+pub(crate) use site::{has_servers, may_install, own_name, speak_for_minion};

@@ -71,6 +71,14 @@ pub(crate) fn speak_for_minion() {
     }
 }
 
+/// Whether this machine has, or may have, the identity of a master or minion.
+pub(crate) fn has_servers() -> bool {
+    [Role::Master, Role::Minion].into_iter().any(|role| {
+        let part = Part::installed(role, false);
+        !part.is_ok_and(|part| matches!(Credentials::load(&part.identity), Ok(None)))
+    })
+}
+
 impl Installation {
     /// Reads the settings. `data` replaces those of the minion's folders that are still unused.
     pub(super) fn open(data: &[PathBuf]) -> Result<Installation, Failure> {

@@ -14,17 +14,26 @@ const ABSENCE_MAX: Duration = Duration::from_secs(7 * 86_400);
 
 pub(crate) async fn announce(leader: &Leader, name: String, leave: Leave) -> Result<(), FsError> {
     let _changing = leader.announcing.lock().await;
-    let (machine, since) = (find(leader, &name)?, leader.host.clock.wall());
-    let planned = leader
-        .machines()
-        .away
-        .get(&name)
-        .map_or(since, |known| known.until);
+    let (machine, now) = (find(leader, &name)?, leader.host.clock.wall());
+    let (known, asked) = (
+        leader.machines().away.get(&name).copied(),
+        now.after(leave.time()),
+    );
+    // No announcement shortens another, or ends a hold.
+    let until = known.map_or(asked, |known| known.until.max(asked));
+    let since = known.map_or(now, |known| known.since.max(now));
     let refuse = |why: &str| Err(FsError::Invalid(why.to_owned()));
     let is_forced = matches!(leave, Leave::IfSafest(_));
-    let (until, has_left) = (since.after(leave.time()), false);
+    let absence = |since, has_left| {
+        Some(Absence {
+            since,
+            until,
+            has_left,
+        })
+    };
     let absence = match leave {
-        Leave::Cancelled => None,
+        Leave::Released(_) if until > asked => absence(now, false),
+        Leave::Cancelled | Leave::Released(_) => None,
         _ if machine.masters.is_empty() && machine.minions.is_empty() => {
             return refuse("it has no master and no minion, and can stop at any time");
         }
@@ -37,25 +46,13 @@ pub(crate) async fn announce(leader: &Leader, name: String, leave: Leave) -> Res
         {
             return Err(FsError::Unavailable("the machine is needed".to_owned()));
         }
-        Leave::Planned(_) | Leave::IfSafe(_) | Leave::IfSafest(_) => Some(Absence {
-            since,
-            until,
-            has_left,
-        }),
-        // No daemon starts after this `since` within the absence.
-        Leave::Held(_) => Some(Absence {
-            since: until,
-            until,
-            has_left,
-        }),
+        Leave::Planned(_) | Leave::IfSafe(_) | Leave::IfSafest(_) => absence(since, false),
+        // No daemon starts after this `since` within the hold.
+        Leave::Held(_) => absence(asked, false),
         Leave::IfCopied(_) if let Some(why) = hindrances(leader, &name, false).await?.copies => {
             return refuse(&why);
         }
-        Leave::Now(_) | Leave::IfCopied(_) => Some(Absence {
-            since,
-            until: until.max(planned),
-            has_left: true,
-        }),
+        Leave::Now(_) | Leave::IfCopied(_) => absence(now, true),
     };
     leader
         .change_machines(MachinesChange::Away(name, absence))

@@ -9,10 +9,13 @@ use dfs_proto::{
     id::{BlockId, MinionId},
     service::{Hindrances, MachineStatus},
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 /// Blocks examined between two yields.
 const PAGE: usize = 1024;
+
+/// A minion whose write has waited this long has a hanging disk.
+pub(crate) const HANGS_AFTER: Duration = Duration::from_secs(10);
 
 /// With `is_forced`, the lasting reasons are waived: it suffices that all other daemons are ready.
 pub(crate) async fn hindrances(
@@ -44,10 +47,15 @@ pub(crate) async fn hindrances(
         return Ok(found);
     }
     let (mut serving, mut others, mut leaving) = (BTreeSet::new(), Vec::new(), None);
-    let unreachable = leader.reach.lock().from_here.clone();
+    let mut unusable = BTreeSet::from_iter(leader.reach.lock().from_here.keys().copied());
+    let minions = Vec::from_iter(leader.minions.roster.lock().iter().map(|(id, _)| id));
+    unusable.extend(minions.into_iter().filter(|minion| {
+        let load = leader.activity.minion(*minion, leader.now());
+        load.is_some_and(|load| load.waiting.longest >= HANGS_AFTER)
+    }));
     for (minion, member) in leader.minions.roster.lock().iter() {
         let host = &member.registration.host;
-        let serves = member.serves() && !away.contains(host) && !unreachable.contains_key(&minion);
+        let serves = member.serves() && !away.contains(host) && !unusable.contains(&minion);
         if host != name && away.contains(host) && member.runs() {
             leaving = Some(host.clone());
         }

@@ -27,6 +27,9 @@ const REDISCOVERY: Duration = Duration::from_secs(10);
 const LEADERLESS_AFTER: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// This file in the master's folder means that it has notified `no_leader`, and not yet the end.
+const LEADERLESS: &str = "leaderless";
+
 type Key = (String, String);
 
 /// Compares the present alarms with the notified ones. Pure.
@@ -122,6 +125,10 @@ impl Notifier {
 /// Notifies the lack of a leader. Of the masters that reach each other, the lowest id does. Never returns.
 pub(crate) async fn watch_for_leader(member: &Member, program: &Path) {
     let (mut led_at, mut differences) = (member.now(), Differences::default());
+    if member.host.disk.open(LEADERLESS).is_ok() {
+        let alarm = no_leader(member);
+        differences.note(alarm.key(), Some(alarm));
+    }
     loop {
         sleep(Duration::from_secs(1)).await;
         let (now, status) = (member.now(), member.status());
@@ -133,15 +140,31 @@ pub(crate) async fn watch_for_leader(member: &Member, program: &Path) {
         }
         let is_due = is_first && now >= led_at + LEADERLESS_AFTER - LASTS
             || !differences.notified.is_empty() && led_at != now;
-        let (host, margin) = (member.host.name.clone(), status.margin());
-        let present = Vec::from_iter(is_due.then(|| Problem::NoLeader { host, margin }.alarm()));
+        let present = Vec::from_iter(is_due.then(|| no_leader(member)));
         for (key, alarm, begins) in differences.due(&present, now, true) {
             match run(member, program, &key, &alarm, begins).await {
-                Ok(()) => differences.note(key, begins.then_some(alarm)),
+                Ok(()) => {
+                    differences.note(key, begins.then_some(alarm));
+                    mark_leaderless(member, begins);
+                }
                 Err(_) => sleep(RUN_MAX).await,
             }
         }
     }
+}
+
+fn no_leader(member: &Member) -> Alarm {
+    let (host, margin) = (member.host.name.clone(), member.status().margin());
+    Problem::NoLeader { host, margin }.alarm()
+}
+
+/// Lets a restarted master notify the end. It does not wait, because the disk may hang.
+fn mark_leaderless(member: &Member, begins: bool) {
+    let disk = member.host.disk.clone();
+    tokio::task::spawn_blocking(move || match begins {
+        true => disk.create(LEADERLESS).and_then(|_| disk.sync_folder("")),
+        false => disk.remove(LEADERLESS),
+    });
 }
 
 async fn run(

@@ -125,10 +125,12 @@ pub enum Leave {
     Now(Duration),
     /// Its absence is over.
     Cancelled,
-    /// Like `IfSafe`, but waives the lasting reasons. This and the next variant need revision 8.
+    /// Like `IfSafe`, but waives the lasting reasons. This and the next variants need revision 8.
     IfSafest(Duration),
     /// Like `Planned`, but a restart of its daemons does not end the absence.
     Held(Duration),
+    /// The work under a reservation of this time is over. A longer absence continues.
+    Released(Duration),
 }
 
 impl Leave {
@@ -140,7 +142,8 @@ impl Leave {
             | Leave::IfCopied(time)
             | Leave::Now(time)
             | Leave::IfSafest(time)
-            | Leave::Held(time) => time,
+            | Leave::Held(time)
+            | Leave::Released(time) => time,
             Leave::Cancelled => Duration::ZERO,
         }
     }

@@ -14,7 +14,10 @@ use crate::{
 };
 use dfs_host::{report::last_copies_lines, settings::show_bytes};
 use dfs_proto::service::{DiskChange, MinionStatus};
-use nix::sys::statvfs::statvfs;
+use nix::sys::{
+    statfs::{TMPFS_MAGIC, statfs},
+    statvfs::statvfs,
+};
 use std::{
     fs::File,
     io::Write,
@@ -67,6 +70,9 @@ fn prepare(minion: &Part, dir: &Path) -> Result<(), Failure> {
         let accepted =
             File::create_new(dir.join("accepted")).and_then(|file| fchown(file, user, group));
         accepted.map_err(machine(format!("write in {}", dir.display())))?;
+    }
+    if statfs(dir).is_ok_and(|it| it.filesystem_type() == TMPFS_MAGIC) {
+        eprintln!("dfs: it is in memory (tmpfs), and loses its blocks at each reboot");
     }
     let device = |path: &Path| path.metadata().ok().map(|known| known.dev());
     if let Some(other) = minion

@@ -14,8 +14,8 @@ use crate::{
 use dfs_host::report::last_copies_lines;
 use dfs_proto::{
     error::FsError,
-    minion::DrainObstacle,
-    service::{DiskChange, Leave},
+    minion::{DrainObstacle, Liveness},
+    service::{DiskChange, Leave, MinionStatus},
 };
 use std::{io::Write, os::unix::fs::FileTypeExt, path::Path, time::Duration};
 use tokio::time::{Instant, sleep};
@@ -25,6 +25,9 @@ const REMOVAL_MAX: Duration = Duration::from_secs(600);
 
 /// A mount of this machine closes a borrowed block file within this time.
 const LOAN_WAIT: Duration = Duration::from_secs(10);
+
+/// A minion reports a vanished disk within this time, unless its own namespace still has the mount.
+const NOTICE_WAIT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -71,6 +74,26 @@ async fn reserve(sight: &Sight, dir: &Path, name: &str) -> Result<(), Failure> {
     }
 }
 
+/// Whether a live minion counts on a disk that is no longer at its path.
+fn is_hidden(sight: &Sight, dir: &Path) -> bool {
+    let is_alive = |one: &MinionStatus| one.liveness == Liveness::Alive;
+    sight.minion.as_ref().is_some_and(is_alive)
+        && sight.disk.as_ref().is_some_and(|it| it.failed.is_none())
+        && Disk::at(dir).is_none()
+}
+
+/// Asks the leader, and leaves the minion time to notice a vanished disk.
+async fn look_settled(local: &Local<'_>, dir: &Path) -> Result<Sight, Failure> {
+    let deadline = Instant::now() + NOTICE_WAIT;
+    loop {
+        let sight = local.look(dir).await?;
+        if !is_hidden(&sight, dir) || Instant::now() >= deadline {
+            return Ok(sight);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 pub(super) async fn remove(
     local: &mut Local<'_>,
     dir: &Path,
@@ -86,13 +109,13 @@ pub(super) async fn remove(
             shell_word(dir)
         ));
     }
-    let sight = local.look(dir).await?;
+    let sight = look_settled(local, dir).await?;
     let own = sight.admin.machine(&own_name()).await?;
     let has_failed = sight
         .disk
         .as_ref()
         .is_some_and(|disk| disk.failed.is_some());
-    let has_blocks = !has_failed && has_files(&dir.join("blocks"));
+    let has_blocks = !has_failed && has_files(&dir.join("blocks")) || is_hidden(&sight, dir);
     if has_failed || Disk::at(dir).is_none() {
         check_unreadable(&sight, dir, lose_blocks).await?;
     }

@@ -48,6 +48,7 @@ mod waiting_as_root {
         b.ok(WRITE);
         b.until("dfs status | grep 'Disk .* on a has not finished a write'");
         b.until("dfs status | grep 'The disk of master a takes'");
+        b.fails("dfs machine can-stop", "writes need 2 minions");
         drop(frozen);
         b.until("dfs status --check");
     }

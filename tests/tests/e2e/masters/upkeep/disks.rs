@@ -94,6 +94,9 @@ mod waiting_as_root {
         a.ok("dfs policy set mnt/dfs --copies 1");
         c.ok(WRITE);
         a.ok("dfs snapshot create; dfs locate mnt/dfs/numbers | grep -F '(c)'");
+        c.fails("umount -l disk1; dfs disk remove disk1/dfs", "stays");
+        c.ok("mount disk1.img disk1; dfs disk add disk1/dfs");
+        a.until(&format!("{HEALTHY}; {READ}"));
         break_disk(&c, "disk1");
         let remove = printed(&a, kind::DISK_FAILED, "disk remove");
         c.fails(&remove, "/numbers");
@@ -121,6 +124,8 @@ mod waiting_as_root {
         let backup = "dfs backup disk/backups --every 1h --no-timer";
         a.fails("dfs disk add disk/dfs", "nothing is mounted");
         a.fails(backup, "nothing is mounted");
+        a.ok("mkdir own; touch own/marker own/letter");
+        a.fails("dfs disk add own", "has other files");
         a.ok(&format!(
             "mount disk.img disk; {backup}; dfs disk add disk/dfs"
         ));
@@ -142,8 +147,9 @@ mod waiting_as_root {
             let steps = recipe("disks", words).replace(" /var/", " $PWD/var/");
             a.ok(&format!("{confine}\n{steps}"))
         };
-        a.ok("tune2fs -O encrypt var.img; mount var.img var; mkdir -p var/lib/dfs logs; ln -s ../logs var/log");
+        a.ok("tune2fs -O encrypt var.img; mount var.img var; mkdir -p var/lib logs; ln -s ../logs var/log");
         follow("fscrypt encrypt");
+        a.ok("test $(stat -c %a var/lib/dfs) = 755");
         one_master(&[&a, &b]);
         let lines = format!("seq -f '{SECRET} %g' 9000");
         a.ok(&format!(

@@ -83,7 +83,9 @@ mod waiting_as_root {
         [&a, &b].iter().for_each(|one| kill(one, "master"));
         a.until("grep no_leader received");
         c.ok("curl -fs 127.0.0.1:7480/metrics | grep -x 'dfs_master_health 2'");
-        start(&a, "master");
+        c.until("test -e var/lib/dfs/master/leaderless");
+        kill(&c, "master");
+        [&c, &a].iter().for_each(|one| start(one, "master"));
         a.until("grep no_leader received | grep '\"end\"'");
         assert_eq!(events(&a, kind::NO_LEADER), ["begin", "end"]);
     }

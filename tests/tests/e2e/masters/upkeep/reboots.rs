@@ -101,6 +101,21 @@ mod waiting_as_root {
     }
 
     #[test]
+    fn a_short_reservation_leaves_a_longer_one_and_a_client_needs_none() {
+        let (_machines, [a, b, c, client]) = Machines::named(["a", "b", "c", "client"]);
+        three_lines([&a, &b, &c]);
+        c.ok("dfs machine away --for 2h --wait; dfs machine can-stop --wait; dfs machine run -- true");
+        c.fails(&format!("{STAND_IN} dfs machine reboot"), "run reboot");
+        b.fails("dfs machine can-stop", "would be left");
+        assert!(a.json("machine list")[2]["away_ms"].as_u64() > Some(3_600_000));
+        client.ok(&a.ok("dfs invite client"));
+        replace_reboot(&client);
+        client.ok(&format!(
+            "dfs machine run -- touch ran; {STAND_IN} dfs machine reboot; rm ran rebooted"
+        ));
+    }
+
+    #[test]
     fn a_lone_master_needs_force_and_a_failed_reboot_ends_its_reservation() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         one_master(&[&a, &b, &c]);
