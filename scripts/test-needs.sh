@@ -51,6 +51,18 @@ install_runner() {
     hash -r
 }
 
+# restic and an S3 service. Debian 12's restic is too old, and it has no such service.
+install_offsite_tools() {
+    local folder=$cache/offsite
+    PATH=$folder/bin:$PATH
+    if ! [ -x "$folder/bin/minio" ] && has micromamba; then
+        micromamba create --quiet --yes --prefix "$folder" --override-channels -c conda-forge \
+            restic=0.18.1 minio-server=2025.01.20 || true
+    fi
+}
+
+has_offsite_tools() { has minio && { echo 0.17; restic version | cut -d ' ' -f 2; } | sort -CV; }
+
 has_runner() {
     local found
     read -r _ found _ < <(cargo-nextest --version 2> /dev/null) && printf '%s\n' "$1" "$found" | sort -CV
@@ -91,6 +103,7 @@ lacks() {
     done
     needs "RWF_NOWAIT on the build's disk, as in overlayfs" 'test(a_loan_delivers_only_verified_bytes)' \
         reads_without_waiting "${CARGO_TARGET_DIR:-target}/debug/dfs"
+    needs "restic 0.17 and minio, or micromamba to fetch them" 'test(snapshots::offsite::)' has_offsite_tools
     needs autofs 'test(an_automounter_mounts)' sh -c 'grep -qw autofs /proc/filesystems || modprobe autofs4'
     needs "Linux 6.6" 'test(the_birth_time_survives)' sh -c '{ echo 6.6; uname -r; } | sort -CV'
     needs systemd-analyze 'test(units_are_clean)' has systemd-analyze

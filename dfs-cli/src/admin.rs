@@ -20,7 +20,7 @@ use dfs_proto::{
 };
 use dfs_proto::{
     id::MinionId,
-    service::{Condition, Fleet, LastCopies, MachineStatus},
+    service::{Condition, Fleet, LastCopies, MachineStatus, QUOTAS_PER_ANSWER_MAX, QuotaStatus},
     wire::{MACHINES_REVISION, UPKEEP_REVISION},
 };
 use futures::future::OptionFuture;
@@ -224,6 +224,25 @@ impl Admin {
         self.has_upkeep().then_some(()).ok_or_else(why)
     }
 
+    /// Whether the leader and any relay have the calls about the past. A relay states no revision.
+    pub(crate) async fn has_past(&self) -> bool {
+        if self.relayed.is_none() {
+            return self.has_upkeep();
+        }
+        let client = self.own_link().await;
+        matches!(
+            client.condition(within(PAGE_TIMEOUT), true).await,
+            Ok(Ok(_))
+        )
+    }
+
+    /// Rejects the calls about the past for an earlier master or relay.
+    pub(crate) async fn require_past(&self) -> Result<(), Failure> {
+        let why = "a master or this mount runs an earlier release; upgrade all masters first, then run `dfs reload`";
+        let has_past = self.has_past().await.then_some(());
+        has_past.ok_or_else(|| Failure::Declined(why.to_owned()))
+    }
+
     /// The cluster's health. With an earlier master or relay, it has no labels, mounts and drains.
     pub(crate) async fn condition(&self, is_first: bool) -> Result<Condition, Failure> {
         let left = match is_first {
@@ -245,6 +264,8 @@ impl Admin {
             fleet: self.fleet().await.unwrap_or_default(),
             mounts: Vec::new(),
             drains: Vec::new(),
+            named: Default::default(),
+            offsite: None,
         })
     }
 
@@ -329,6 +350,20 @@ impl Admin {
     /// The state of the cluster, at any time after the first request.
     pub(crate) async fn status_again(&self) -> Result<Status, Failure> {
         ask!(self, "status", status()).await
+    }
+
+    /// Returns all quotas, sorted by path.
+    pub(crate) async fn quotas(&self) -> Result<Vec<QuotaStatus>, Failure> {
+        let mut quotas = Vec::new();
+        let mut after = InodeId(0);
+        loop {
+            let page = ask!(self, "quotas", quotas(after, QUOTAS_PER_ANSWER_MAX)).await?;
+            let Some(last) = page.last() else { break };
+            after = last.directory;
+            quotas.extend(page);
+        }
+        quotas.sort_by(|a, b| a.path.cmp(&b.path));
+        Ok(quotas)
     }
 
     /// Returns all policies, sorted by path.

@@ -112,6 +112,11 @@ pub(crate) enum Failure {
     /// A time on the command line cannot be read.
     #[error("{0:?} is not a local time: write 13:20, \"2026-12-24 18:00\", or an age like 2h")]
     NotATime(String),
+    /// A text is neither a time nor the name of a snapshot.
+    #[error(
+        "{0:?} is not a local time, and no snapshot has this name: write 13:20, \"2026-12-24 18:00\", an age like 2h, or a name from `dfs snapshot list`"
+    )]
+    NotAnInstant(String),
     /// A local time occurs twice, because the clocks were set back.
     #[error("{0:?} occurs twice, because the clocks were set back: write {1:?} or {2:?}")]
     TwoTimes(String, String, String),
@@ -260,6 +265,7 @@ impl Failure {
             Failure::Address(_)
             | Failure::Token(_)
             | Failure::NotATime(_)
+            | Failure::NotAnInstant(_)
             | Failure::TwoTimes(..)
             | Failure::NotAbsolute(_)
             | Failure::NoDirectory(_) => 2,

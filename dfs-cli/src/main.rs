@@ -19,6 +19,7 @@ mod minion;
 mod mounts;
 mod network;
 mod obstacle;
+mod offsite;
 mod place;
 mod setup;
 mod status;
@@ -132,7 +133,10 @@ async fn dispatch(line: &Line, is_repeat: bool, out: &mut dyn Write) -> Result<(
         Command::Why(args) => why::run(args, out).await,
         Command::Undo(args) => history::undo::run(args, out).await,
         Command::History(args) => history::list::run(args, out).await,
-        Command::Snapshot(args) => history::snapshot::run(args, out).await,
+        Command::Snapshot(args) => history::snapshot::run(args, is_repeat, out).await,
+        Command::Diff(args) => history::diff::run(args, out),
+        Command::Clone(args) => history::clone::run(args, out).await,
+        Command::Offsite(args) => offsite::run(args, out).await,
         Command::Forget(args) => history::forget::run(args, is_repeat, out).await,
         Command::Check(args) => check::run(args, out).await,
         Command::Quota(args) => files::quota::run(args, out).await,

@@ -8,6 +8,7 @@ pub(crate) mod handover;
 mod lifecycle;
 pub(crate) mod locks;
 mod names;
+mod past;
 pub(crate) mod succession;
 
 use crate::tasks::save::Saver;

@@ -21,7 +21,7 @@ pub use cache_holder::{CacheHolder, NoCache};
 pub use dfs_host::journal::Journal;
 pub use dfs_proto::wire::Keyring;
 pub use error::{Error, HandoverError};
-pub use file::{Seek, Waiting};
+pub use file::{PastFile, Seek, Waiting};
 pub use fs::{
     Dfs, OpenHow, Opened,
     cache_grant::{CacheGrant, FoundAcl, Kept, absence},

@@ -59,6 +59,7 @@ fn of_refusal(refusal: &FsError) -> Errno {
         FsError::NoDefaultAcl | FsError::Denied(_) => Errno::EACCES,
         FsError::SessionEnded(_)
         | FsError::Lapsed
+        | FsError::NotInSnapshot(_)
         | FsError::AnswerDropped(_)
         | FsError::TooManyOutstanding
         | FsError::ContentMoved { .. }

@@ -18,6 +18,7 @@ mod hostile_tests;
 mod listing;
 mod metrics;
 pub mod mount;
+mod past;
 mod reading;
 mod record;
 mod removers;

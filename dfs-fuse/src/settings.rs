@@ -33,10 +33,19 @@ pub struct Settings {
     /// Mount options as mount(8) passes them: ro, noatime, nodiratime, nosuid, nodev, noexec, sync
     /// and their opposites, dirsync (no write-behind), nonempty (hide the directory's contents),
     /// owner_only or private (for this user only), plain_source (no `dfs@` in the mount table),
+    /// snapdir=NAME or none (the hidden directory of snapshots), at=SNAPSHOT,
     /// sloppy (ignore unknown options). nosuid, nodev and relatime are the default; there is no
     /// strictatime
     #[arg(short = 'o', long = "options", value_delimiter = ',')]
     pub options: Vec<String>,
+
+    /// Show this snapshot, read-only: a name, or a time in UTC like 2026-12-24T18.00.00Z
+    #[arg(long, value_name = "SNAPSHOT")]
+    pub at: Option<String>,
+
+    /// End with the parent process, and report no health
+    #[arg(long, hide = true)]
+    pub tethered: bool,
 
     /// Time to wait for the cluster before an operation fails
     #[arg(long, default_value = "75s", value_parser = parse_period)]

@@ -29,6 +29,8 @@ const FORMER: &str = "former";
 const FORMAT: u32 = 1;
 /// The format of a group's member, which earlier builds must refuse.
 const MEMBER_FORMAT: u32 = 2;
+/// The format of a folder with pinned snapshots, which earlier builds would expire.
+const PINS_FORMAT: u32 = 3;
 /// The member id of a file system's first master.
 pub const FOUNDER: u32 = 1;
 /// Files that an uninitialised folder may contain.
@@ -76,7 +78,7 @@ pub enum FolderError {
     Damaged(String),
     /// The format version is unsupported.
     #[error(
-        "the data folder has format {0} and this build of dfs-master knows formats 1 and 2: use the build \
+        "the data folder has format {0} and this build of dfs-master knows formats 1 to 3: use the build \
          that wrote it, or a newer one"
     )]
     Format(u32),
@@ -346,7 +348,10 @@ fn read(disk: &dyn Disk) -> Result<Option<Marker>, FolderError> {
     let format = serde_json::from_slice::<serde_json::Value>(&bytes[..length]);
     let format = format.map_err(|error| FolderError::Damaged(error.to_string()))?;
     match format.get("format").and_then(serde_json::Value::as_u64) {
-        Some(known) if [FORMAT, MEMBER_FORMAT].map(u64::from).contains(&known) => {}
+        Some(known)
+            if [FORMAT, MEMBER_FORMAT, PINS_FORMAT]
+                .map(u64::from)
+                .contains(&known) => {}
         Some(other) => {
             return Err(FolderError::Format(
                 u32::try_from(other).unwrap_or(u32::MAX),
@@ -367,13 +372,35 @@ pub fn write(disk: &dyn Disk, home: Home) -> Result<(), FolderError> {
         made,
         member,
     } = home;
+    let earlier = read(disk).ok().flatten().map(|marker| marker.format);
+    let format = member.map_or(FORMAT, |_| MEMBER_FORMAT);
     let marker = Marker {
-        format: member.map_or(FORMAT, |_| MEMBER_FORMAT),
+        format: earlier
+            .filter(|earlier| *earlier == PINS_FORMAT)
+            .unwrap_or(format),
         member,
         filesystem: filesystem.to_string(),
         made,
     };
-    let mut text = serde_json::to_vec_pretty(&marker).map_err(io::Error::other)?;
+    save(disk, &marker)
+}
+
+/// Makes earlier builds refuse the folder.
+pub fn raise_for_pins(disk: &dyn Disk) -> Result<(), FolderError> {
+    match read(disk)?.filter(|marker| marker.format != PINS_FORMAT) {
+        Some(marker) => save(
+            disk,
+            &Marker {
+                format: PINS_FORMAT,
+                ..marker
+            },
+        ),
+        None => Ok(()),
+    }
+}
+
+fn save(disk: &dyn Disk, marker: &Marker) -> Result<(), FolderError> {
+    let mut text = serde_json::to_vec_pretty(marker).map_err(io::Error::other)?;
     text.push(b'\n');
     Ok(disk::replace(disk, MARKER, MARKER_NEW, &[&text])?)
 }
@@ -449,10 +476,10 @@ mod tests {
         assert!(refused.contains("log/anchor"), "{refused}");
 
         let newer = fresh();
-        put(&newer, MARKER, r#"{"format": 3, "something": true}"#);
+        put(&newer, MARKER, r#"{"format": 4, "something": true}"#);
         assert!(matches!(
             open(&*newer, || FilesystemId(9)),
-            Err(FolderError::Format(3))
+            Err(FolderError::Format(4))
         ));
 
         let damaged = fresh();

@@ -27,6 +27,7 @@ dfs_host::operations! {
         Locate = "locate",
         Unsynced = "unsynced",
         Readdir = "readdir",
+        Past = "past",
         Readlink = "readlink",
         Getxattr = "getxattr",
         Listxattr = "listxattr",

@@ -384,8 +384,10 @@ impl Command {
                 matches!(change, Change::Sync | Change::Commit { durable: true, .. })
             }
             Act::History(change) => {
-                matches!(change, HistoryChange::Snapshot | HistoryChange::Retain(_))
-                    || matches!(change, HistoryChange::Space(change) if change.is_setting())
+                matches!(
+                    change,
+                    HistoryChange::Snapshot | HistoryChange::Retain(_) | HistoryChange::Pin(_)
+                ) || matches!(change, HistoryChange::Space(change) if change.is_setting())
             }
             // The next leader must wait for the leases that the session is about to get.
             Act::Dormant(_, dormant) => !dormant,

@@ -389,6 +389,16 @@ impl Reader {
         Ok(space::is_used(&self.tables.view(), block)?)
     }
 
+    /// The end of the last bytes of a block that a file or a snapshot references.
+    pub fn used_until(&self, block: BlockId) -> Result<u32, FsError> {
+        let all = crate::blocks::uses::uses(&self.tables.view(), block)?;
+        Ok(all
+            .iter()
+            .map(|one| one.extent.block_end())
+            .max()
+            .unwrap_or(0))
+    }
+
     /// Whether a present file references a block.
     pub fn is_present(&self, block: BlockId) -> Result<bool, FsError> {
         Ok(space::is_present(&self.tables.view(), block)?)

@@ -166,6 +166,9 @@ pub enum FsError {
     /// The master has taken leases from the silent session, which must resume before it continues.
     #[error("the session's leases have lapsed")]
     Lapsed,
+    /// A snapshot has lost the content that a reader asks for.
+    #[error("not in the snapshot: {0}")]
+    NotInSnapshot(String),
 }
 
 /// An error returned by a minion.

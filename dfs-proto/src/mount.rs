@@ -41,6 +41,9 @@ pub struct Lineage {
     pub aborts: u64,
 }
 
+/// The default name of the hidden directory that shows the snapshots.
+pub const SNAPDIR: &str = ".snapshot";
+
 /// The words with which the purpose of a mount's session begins. The mount point follows.
 pub const PURPOSE: &str = "mount of ";
 

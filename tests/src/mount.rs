@@ -128,7 +128,7 @@ impl Drop for Mount {
 }
 
 /// Disconnects and detaches the mount at `point`, if there is one.
-pub(crate) fn abandon(point: &Path) {
+pub fn abandon(point: &Path) {
     if let Some(mut abort) = abort_file(point) {
         let _ = abort.write_all(b"1");
         let _ = kernel::detach(point);

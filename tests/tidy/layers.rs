@@ -229,9 +229,10 @@ const LAYERS: &[(&str, Layers)] = &[
                 ],
             ),
             (2, &["reading", "replier"]),
-            (3, &["adapter"]),
-            (4, &["mount"]),
-            (5, &["lib", "main", "hostile"]),
+            (3, &["past"]),
+            (4, &["adapter"]),
+            (5, &["mount"]),
+            (6, &["lib", "main", "hostile"]),
         ],
     ),
     (
@@ -246,7 +247,7 @@ const LAYERS: &[(&str, Layers)] = &[
                 5,
                 &[
                     "check", "masters", "minion", "why", "bench", "complete", "manual", "backup",
-                    "setup", "up", "machine",
+                    "setup", "up", "machine", "offsite",
                 ],
             ),
             (6, &["main"]),

@@ -23,9 +23,15 @@ const GROUPS: [(&str, &[&str]); 9] = [
         "Inspect",
         &["status", "events", "top", "why", "ls", "stat", "locate"],
     ),
-    ("Undo", &["undo", "history", "snapshot", "forget"]),
+    (
+        "Undo",
+        &["undo", "history", "diff", "clone", "snapshot", "forget"],
+    ),
     ("Manage space", &["quota", "policy"]),
-    ("Check and recover", &["check", "backup", "restore"]),
+    (
+        "Check and recover",
+        &["check", "offsite", "backup", "restore"],
+    ),
     (
         "Control access",
         &["invite", "identity", "revoke", "audit", "authority"],

@@ -17,7 +17,7 @@ pub(crate) struct Undo {
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,
 
-    /// Restore the path as it was at this time; an existing path gets a copy beside it
+    /// Restore the path as it was at this time, or in this named snapshot; an existing path gets a copy beside it
     #[arg(long, value_name = "TIME", conflicts_with = "since")]
     pub(crate) at: Option<String>,
 
@@ -44,9 +44,11 @@ pub(crate) struct History {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {
     /// List the snapshots and their retention
-    List(SnapshotMaster),
-    /// Take a snapshot now; it expires like the automatic ones
-    Create(SnapshotMaster),
+    List(super::Listing),
+    /// Take a snapshot now; with a name, it stays until it is removed
+    Create(SnapshotCreate),
+    /// Remove the name of a snapshot, so that it expires
+    Remove(SnapshotRemove),
     /// Set how many snapshots are kept, and delete the others
     Keep(SnapshotKeep),
     /// List the space that only snapshots hold by directory, and the latest evictions
@@ -79,4 +81,65 @@ pub(crate) struct SnapshotFloor {
     /// keep up to 5 % of the capacity
     #[arg(value_name = "SIZE", value_parser = dfs_host::settings::parse_bytes)]
     pub(crate) bytes: u64,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SnapshotCreate {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// A file name that is no time, like before-upgrade
+    pub(crate) name: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SnapshotRemove {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// The name, as `dfs snapshot list` shows it
+    pub(crate) name: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Diff {
+    /// A file or directory below a mount
+    #[arg(default_value = ".")]
+    pub(crate) path: PathBuf,
+
+    /// The earlier instant: a snapshot's name, or a time like 9:00 or 2h
+    #[arg(long, value_name = "TIME")]
+    pub(crate) from: String,
+
+    /// The later instant [default: the present]
+    #[arg(long, value_name = "TIME")]
+    pub(crate) to: Option<String>,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+
+    /// Print the change, a tab and the unescaped path, each with a final NUL
+    #[arg(short = '0', long, conflicts_with = "json")]
+    pub(crate) null: bool,
+
+    /// The mount's option `snapdir`
+    #[arg(long, value_name = "NAME", default_value = dfs_proto::mount::SNAPDIR)]
+    pub(crate) snapdir: OsString,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CloneTree {
+    #[command(flatten)]
+    pub(crate) master: Master,
+
+    /// A file or directory below a mount or, with --master, absolute in the file system
+    pub(crate) source: PathBuf,
+
+    /// The new path, or a directory that receives it
+    pub(crate) destination: PathBuf,
+
+    /// Copy the state of this time or named snapshot, instead of the present
+    #[arg(long, value_name = "TIME")]
+    pub(crate) at: Option<String>,
 }

@@ -18,6 +18,10 @@ pub(crate) struct Mount {
     #[arg(short, value_name = "OPTIONS")]
     pub(crate) options: Vec<String>,
 
+    /// Mount this time or named snapshot, read-only
+    #[arg(long, value_name = "TIME")]
+    pub(crate) at: Option<String>,
+
     /// Time to wait for the mount to respond
     #[arg(long, default_value = "20s", value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,

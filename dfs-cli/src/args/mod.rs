@@ -10,6 +10,7 @@ mod local;
 mod machines;
 mod master;
 mod masters;
+mod offsite;
 mod tools;
 mod trust;
 mod up;
@@ -21,7 +22,9 @@ pub(crate) use cluster::{
 pub(crate) use files::{
     Limit, Ls, Named, Policy, PolicyList, PolicySet, Quota, QuotaList, QuotaSet,
 };
-pub(crate) use history::{History, Snapshot, Undo};
+pub(crate) use history::{
+    CloneTree, Diff, History, Snapshot, SnapshotCreate, SnapshotRemove, Undo,
+};
 pub(crate) use kubernetes::Kubernetes;
 pub(crate) use local::{Conflicts, Mount, Mounts, Reload, Settle, SyncMount, Umount};
 pub(crate) use machines::{
@@ -30,6 +33,9 @@ pub(crate) use machines::{
 };
 pub(crate) use master::Master;
 pub(crate) use masters::{MasterNamed, Masters};
+pub(crate) use offsite::{
+    Offsite, OffsiteInit, OffsiteJoin, OffsiteRestore, OffsiteRun, OffsiteSchedule,
+};
 pub(crate) use tools::{Bench, Candidates, Completions, Manual, Shell};
 pub(crate) use trust::{
     Guest, Identity, IdentityAdd, IdentityConfirm, IdentitySet, Init, Invite, Join, Listing,
@@ -137,7 +143,11 @@ pub(crate) enum Command {
     Undo(Undo),
     /// List the removed names of a directory, or the versions of a file
     History(History),
-    /// List or take snapshots, or set how many are kept
+    /// List the names that differ between two instants; reads no content
+    Diff(Diff),
+    /// Copy a tree of one instant, without copying its data
+    Clone(CloneTree),
+    /// List, take or name snapshots, or set how many are kept
     #[command(subcommand)]
     Snapshot(Snapshot),
     /// Delete a path's removed files and old contents from all snapshots, to free their space
@@ -165,6 +175,9 @@ pub(crate) enum Command {
     /// List the masters, hand over the lead, or remove a master
     #[command(subcommand)]
     Master(Masters),
+    /// Back up all files, encrypted, to a folder, SFTP or S3, or restore them
+    #[command(subcommand)]
+    Offsite(Offsite),
     /// Write an image of the master's metadata to a file; block data is not included
     Backup(Backup),
     /// Create a master's data folder from a backup

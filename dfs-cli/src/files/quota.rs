@@ -7,11 +7,7 @@ use crate::{
     text::{Table, printable, thousands},
 };
 use dfs_host::settings::show_bytes;
-use dfs_proto::{
-    id::InodeId,
-    service::{QUOTAS_PER_ANSWER_MAX, QuotaStatus},
-    view::Limits,
-};
+use dfs_proto::{id::InodeId, service::QuotaStatus, view::Limits};
 use std::io::Write;
 
 /// Runs `dfs quota`.
@@ -57,15 +53,7 @@ async fn show(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
 
 async fn list(args: &args::QuotaList, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
-    let mut quotas = Vec::new();
-    let mut after = InodeId(0);
-    loop {
-        let page = ask!(admin, "quotas", quotas(after, QUOTAS_PER_ANSWER_MAX)).await?;
-        let Some(last) = page.last() else { break };
-        after = last.directory;
-        quotas.extend(page);
-    }
-    quotas.sort_by(|a, b| a.path.cmp(&b.path));
+    let quotas = admin.quotas().await?;
     print(&quotas, out)
 }
 

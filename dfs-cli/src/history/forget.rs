@@ -4,7 +4,7 @@ use super::target::Target;
 use crate::{
     args,
     failure::Failure,
-    text::{count, print},
+    text::{count, print, printable},
 };
 use dfs_host::{
     progress::{Progress, Unit},
@@ -12,13 +12,33 @@ use dfs_host::{
 };
 use dfs_proto::{
     attr::{Attr, FileKind},
-    service::Forgotten,
+    service::{Erased, Forgotten, Subject},
     wire::within,
 };
 use std::{io::Write, time::Duration};
 
 /// The master scans the whole tree before it replies.
 const TIMEOUT: Duration = Duration::from_secs(1800);
+
+async fn erase(target: &Target, subject: Subject) -> Result<Erased, Failure> {
+    let progress = Progress::begin("forgetting", Unit::Time, None);
+    let (client, asker) = (target.admin.revised(), target.asker(&subject));
+    let (context, below) = (within(TIMEOUT), target.below.clone());
+    let erased = match target.admin.has_past().await {
+        true => client.client.erase(context, asker, subject, below).await,
+        false => {
+            let reply = client.forget(context, asker, subject, below).await;
+            reply.map(|result| {
+                result.map(|forgotten| Erased {
+                    forgotten,
+                    ..Erased::default()
+                })
+            })
+        }
+    };
+    drop(progress);
+    target.admin.answer(&target.shown, erased)
+}
 
 /// Runs `dfs forget`. Before a repeat, an interrupted run may have done all the work.
 pub(crate) async fn run(
@@ -36,18 +56,18 @@ pub(crate) async fn run(
     if is_limited && target.present.as_ref().is_some_and(is_foreign) {
         return Err(target.not_undone("it belongs to another user; ask that user, or use sudo"));
     }
-    let progress = Progress::begin("forgetting", Unit::Time, None);
-    let (client, asker) = (target.admin.revised(), target.asker(&subject));
-    let forgotten = client
-        .forget(within(TIMEOUT), asker, subject, target.below.clone())
-        .await;
-    drop(progress);
+    let Erased {
+        forgotten,
+        changed,
+        spared,
+        has_offsite,
+    } = erase(&target, subject).await?;
     let Forgotten {
         files,
         bytes,
         foreign,
-    } = target.admin.answer(&target.shown, forgotten)?;
-    if files + foreign == 0 && target.present.is_none() && !is_repeat {
+    } = forgotten;
+    if files + foreign + spared == 0 && target.present.is_none() && !is_repeat {
         let whose = if is_limited { " of yours" } else { "" };
         return Err(target.not_undone(format!(
             "no snapshot has a file{whose} there; `dfs history` lists removed names"
@@ -58,7 +78,24 @@ pub(crate) async fn run(
         out,
         format!("{path}: forgot the past of {files}; up to {bytes} become free"),
     )?;
+    if !changed.is_empty() {
+        let names = Vec::from_iter(changed.iter().map(|name| printable(name.as_bytes())));
+        print(
+            out,
+            format!("this has changed the named snapshots {}", names.join(", ")),
+        )?;
+    }
+    if has_offsite {
+        print(
+            out,
+            "off-site backups still have it; `restic rewrite --exclude` erases it there",
+        )?;
+    }
     match foreign {
+        _ if spared > 0 => Err(target.not_undone(format!(
+            "the past of {} stays, because a named snapshot has it; an administrator's `sudo dfs forget` includes those",
+            count(spared, "file")
+        ))),
         0 if is_limited && target.contents().is_some() => {
             print(out, "files of other users there keep their past")
         }

@@ -1,30 +1,47 @@
-//! `dfs snapshot`: lists and takes snapshots, and sets their retention.
+//! `dfs snapshot`: lists, takes and names snapshots, and sets their retention.
 
-use super::times::local;
+use super::times::{self, local};
 use crate::{
     admin::{Admin, PAGE_TIMEOUT, ask},
     args,
     failure::Failure,
-    text::{count, print},
+    text::{count, print, printable, shell_word},
 };
-use dfs_proto::service::{Retention, Snapshots};
+use dfs_host::{
+    clock::{Clock, SystemClock},
+    report::snapshot_time,
+    settings::show_bytes,
+};
+use dfs_proto::{
+    error::FsError,
+    name::Name,
+    service::{Retention, Snapshots},
+    time::Timestamp,
+};
+use serde_json::{Value, json};
 use std::io::Write;
 
 /// Runs `dfs snapshot`.
-pub(crate) async fn run(args: &args::Snapshot, out: &mut dyn Write) -> Result<(), Failure> {
+pub(crate) async fn run(
+    args: &args::Snapshot,
+    is_repeat: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
     match args {
-        args::Snapshot::List(args) => {
-            let snapshots = list(&Admin::of(&args.master).await?).await?;
-            for time in &snapshots.times {
-                print(out, local(*time))?;
-            }
-            print(out, summary(&snapshots))
-        }
+        args::Snapshot::List(args) => show(args, out).await,
+        args::Snapshot::Create(args::SnapshotCreate {
+            master,
+            name: Some(name),
+        }) => create(master, name, is_repeat, out).await,
+        args::Snapshot::Remove(args) => remove(args, is_repeat, out).await,
         args::Snapshot::Create(args) => {
             let admin = Admin::of(&args.master).await?;
             // The master waits up to ten seconds for the mounts.
             ask!(admin, "the snapshot", take_snapshot(), 3 * PAGE_TIMEOUT).await?;
-            match list(&admin).await?.times.last() {
+            let Snapshots {
+                retention, times, ..
+            } = list(&admin).await?;
+            match times.last().filter(|_| retention != Retention::NONE) {
                 Some(time) => print(
                     out,
                     format!("the snapshot of {} has the present state", local(*time)),
@@ -43,6 +60,120 @@ pub(crate) async fn run(args: &args::Snapshot, out: &mut dyn Write) -> Result<()
             print(out, summary(&list(&admin).await?))
         }
     }
+}
+
+async fn show(args: &args::Listing, out: &mut dyn Write) -> Result<(), Failure> {
+    let admin = Admin::of(&args.master).await?;
+    let (snapshots, named) = (list(&admin).await?, admin.condition(false).await?.named.all);
+    let names = |time| named.iter().filter(move |one| one.time == time);
+    if args.json {
+        let object = |time: &Timestamp| {
+            json!({
+                "at_unix_s": time.seconds,
+                "directory": snapshot_time(*time),
+                "names": Vec::from_iter(names(*time).map(|one| printable(one.name.as_bytes()))),
+                "bytes": names(*time).next().map(|one| one.bytes),
+            })
+        };
+        return print(out, snapshots.times.iter().map(object).collect::<Value>());
+    }
+    for time in &snapshots.times {
+        let cost = names(*time)
+            .next()
+            .map(|one| format!("  holds {}", show_bytes(one.bytes)));
+        let names = String::from_iter(
+            names(*time).map(|one| format!("  {}", printable(one.name.as_bytes()))),
+        );
+        print(
+            out,
+            format!("{}{names}{}", local(*time), cost.unwrap_or_default()),
+        )?;
+    }
+    print(out, summary(&snapshots))
+}
+
+/// A valid name: one that `--at` cannot take for a time.
+fn valid(text: &str) -> Result<Name, Failure> {
+    let text = text.trim();
+    let is_time = !matches!(
+        times::parse(text, SystemClock.wall()),
+        Err(Failure::NotATime(_))
+    );
+    let name = Name::new(text.as_bytes())
+        .ok()
+        .filter(|_| !is_time && !text.contains(char::is_control));
+    name.ok_or_else(|| {
+        Failure::Declined(format!("{text:?} cannot name a snapshot: use a file name that is no time, such as before-upgrade"))
+    })
+}
+
+async fn create(
+    master: &args::Master,
+    text: &str,
+    is_repeat: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let (name, admin) = (valid(text)?, Admin::of(master).await?);
+    admin.require_past().await?;
+    let shown = shell_word(text.trim());
+    // The master waits for the mounts, and then for the minions.
+    let late = match ask!(
+        admin,
+        "the snapshot",
+        name_snapshot(name, is_repeat),
+        6 * PAGE_TIMEOUT
+    )
+    .await
+    {
+        Err(Failure::Refused {
+            source: FsError::Exists,
+            ..
+        }) => {
+            return Err(Failure::Declined(format!(
+                "a snapshot is named {shown} already; choose another name, or remove that one"
+            )));
+        }
+        late => late?,
+    };
+    if !late.is_empty() {
+        eprintln!(
+            "dfs: it may lack the last changes on {}, whose mounts have not flushed in time",
+            printable(late.join(", ").as_bytes())
+        );
+    }
+    print(
+        out,
+        format!("{shown} has the present state, and stays until `dfs snapshot remove`"),
+    )
+}
+
+async fn remove(
+    args: &args::SnapshotRemove,
+    is_repeat: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let (name, admin) = (valid(&args.name)?, Admin::of(&args.master).await?);
+    admin.require_past().await?;
+    let shown = shell_word(args.name.trim());
+    match ask!(admin, "the snapshot", remove_snapshot(name)).await {
+        Err(Failure::Refused {
+            source: FsError::NotFound,
+            ..
+        }) if is_repeat => {}
+        Err(Failure::Refused {
+            source: FsError::NotFound,
+            ..
+        }) => {
+            return Err(Failure::Declined(format!(
+                "no snapshot is named {shown}; `dfs snapshot list` shows the names"
+            )));
+        }
+        removed => removed?,
+    }
+    print(
+        out,
+        format!("{shown} has lost its name, and now expires like an automatic snapshot"),
+    )
 }
 
 /// The state and remedy under the retention `none`.

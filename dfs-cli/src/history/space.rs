@@ -5,10 +5,14 @@ use crate::{
     admin::{Admin, ask},
     args,
     failure::Failure,
-    text::{Table, count, print, printable},
+    text::{Table, count, print, printable, span},
 };
-use dfs_host::{report::evicted, settings::show_bytes};
-use dfs_proto::service::{Eviction, EvictionCause, SnapshotSpace};
+use dfs_host::{
+    clock::{Clock, SystemClock},
+    report::evicted,
+    settings::show_bytes,
+};
+use dfs_proto::service::{Eviction, EvictionCause, NamedSnapshots, Offsite, SnapshotSpace};
 use serde_json::{Value, json};
 use std::{io::Write, time::Duration};
 
@@ -23,18 +27,55 @@ pub(crate) struct Summary {
     space: SnapshotSpace,
     /// Empty unless the caller is an administrator.
     evictions: Vec<Eviction>,
+    named: NamedSnapshots,
+    offsite: Option<Offsite>,
+}
+
+fn offsite_line(state: &Offsite) -> String {
+    let age = |at| span(SystemClock.wall().millis_since(at));
+    let complete = state
+        .complete
+        .map_or("no complete backup yet".to_owned(), |backup| {
+            let (bytes, files) = (show_bytes(backup.bytes), count(backup.files, "file"));
+            format!(
+                "complete as of {} ({} ago): {bytes} in {files}",
+                local(backup.at),
+                age(backup.at)
+            )
+        });
+    let checked = state
+        .checked
+        .map(|(at, _)| format!("; checked {} ago", age(at)));
+    let run = state
+        .run
+        .as_ref()
+        .map(|run| format!("; running on {}", printable(run.host.as_bytes())));
+    format!(
+        "offsite   {complete}{}{}\n",
+        checked.unwrap_or_default(),
+        run.unwrap_or_default()
+    )
 }
 
 impl Summary {
     /// Asks the master; `None` if it refuses or is too old.
-    pub(crate) async fn of(admin: &Admin) -> Option<Summary> {
+    pub(crate) async fn of(
+        admin: &Admin,
+        named: NamedSnapshots,
+        offsite: Option<Offsite>,
+    ) -> Option<Summary> {
         admin.require_recent("status").ok()?;
         let space = ask!(admin, "status", snapshot_space()).await.ok()?;
         let evictions = match space.evicted_files {
             0 => Vec::new(),
             _ => ask!(admin, "status", evictions()).await.unwrap_or_default(),
         };
-        Some(Summary { space, evictions })
+        Some(Summary {
+            space,
+            evictions,
+            named,
+            offsite,
+        })
     }
 
     /// The lines of `dfs status`.
@@ -52,6 +93,16 @@ impl Summary {
                 show_bytes(floor)
             ),
         };
+        if !self.named.all.is_empty() {
+            let (number, bytes) = (
+                count(self.named.all.len() as u64, "snapshot"),
+                show_bytes(self.named.bytes),
+            );
+            lines += &format!(
+                "named     {number} with {bytes} of those contents, which never give way\n"
+            );
+        }
+        lines.extend(self.offsite.iter().map(offsite_line));
         if space.evicted_files > 0 {
             let last = self.evictions.last();
             let last = last.map(|last| format!("; at {}: {}", local(last.at), evicted(last)));
@@ -65,7 +116,20 @@ impl Summary {
         lines
     }
 
-    /// The object of `dfs status --json`.
+    /// The key `offsite` of `dfs status --json`.
+    pub(crate) fn offsite_json(&self) -> Option<Value> {
+        let state = self.offsite.as_ref()?;
+        Some(json!({
+            "every_s": state.plan.every.as_secs(),
+            "complete_at_unix_s": state.complete.map(|backup| backup.at.seconds),
+            "bytes": state.complete.map(|backup| backup.bytes),
+            "files": state.complete.map(|backup| backup.files),
+            "running_on": state.run.as_ref().map(|run| &run.host),
+            "checked_at_unix_s": state.checked.map(|(at, _)| at.seconds),
+        }))
+    }
+
+    /// The key `snapshots` of `dfs status --json`.
     pub(crate) fn json(&self) -> Value {
         let eviction = |one: &Eviction| {
             let cause = match one.cause {
@@ -82,6 +146,8 @@ impl Summary {
             })
         };
         json!({
+            "named": self.named.all.len(),
+            "named_bytes": self.named.bytes,
             "bytes_held": self.space.held,
             "bytes_floor": self.space.floor,
             "evicted_files": self.space.evicted_files,

@@ -10,8 +10,10 @@ use crate::{
 use dfs_proto::{
     attr::{Attr, FileKind},
     error::FsError,
+    mount::SNAPDIR,
     name::Name,
     service::{Asker, Subject, User},
+    time::Timestamp,
 };
 use nix::unistd::{Gid, getegid, geteuid, getgroups};
 use std::{os::unix::ffi::OsStrExt, path::Path};
@@ -104,6 +106,15 @@ impl Target {
                 None => below.insert(0, name),
             }
         }
+        if entry
+            .iter()
+            .flat_map(|entry| &entry.name)
+            .any(|name| name.as_bytes() == SNAPDIR.as_bytes())
+            && !below.is_empty()
+        {
+            let why = format!("name the path without {SNAPDIR}, and choose a snapshot with --at");
+            return Err(Failure::NotUndone { path: shown, why });
+        }
         let names = inside
             .iter()
             .filter_map(|name| Name::new(name.as_bytes()).ok())
@@ -137,6 +148,16 @@ impl Target {
             path: self.names[..depth].to_vec(),
             ..Asker::privileged()
         }
+    }
+
+    /// The birth of the caller's root, which identifies it.
+    pub(super) async fn root(&self) -> Result<Timestamp, Failure> {
+        let root = Place {
+            masters: self.admin.masters.clone(),
+            path: b"/".to_vec(),
+            mounted: None,
+        };
+        Ok(self.admin.find(&root, false).await?.btime)
     }
 
     /// The contents, if the path is a present directory.

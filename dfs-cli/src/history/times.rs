@@ -9,7 +9,7 @@ use dfs_proto::time::{NANOS_PER_SECOND, Timestamp};
 use std::ops::RangeInclusive;
 
 /// Formats a time in the local zone, as [`parse`] reads it. A time that occurs twice gets its offset.
-pub(super) fn local(time: Timestamp) -> String {
+pub(crate) fn local(time: Timestamp) -> String {
     let Some(local) = Local.timestamp_opt(time.seconds, 0).single() else {
         return time.seconds.to_string();
     };
@@ -20,7 +20,7 @@ pub(super) fn local(time: Timestamp) -> String {
 }
 
 /// Reads a time as the second, minute or day that it names.
-pub(super) fn parse(text: &str, now: Timestamp) -> Result<RangeInclusive<Timestamp>, Failure> {
+pub(crate) fn parse(text: &str, now: Timestamp) -> Result<RangeInclusive<Timestamp>, Failure> {
     let now = Local.timestamp_opt(now.seconds, 0).single();
     let read = now.and_then(|now| read(text, &now));
     let (firsts, seconds) = read.ok_or_else(|| Failure::NotATime(text.to_owned()))?;
@@ -48,7 +48,9 @@ fn clock(text: &str) -> Option<(NaiveTime, i64, Option<FixedOffset>)> {
         };
         Some((time, seconds, offset))
     };
-    with("%H:%M:%S", 1).or_else(|| with("%H:%M", 60))
+    // The names in `.snapshot` have dots.
+    let exact = with("%H:%M:%S", 1).or_else(|| with("%H.%M.%S", 1));
+    exact.or_else(|| with("%H:%M", 60))
 }
 
 /// Returns the earlier and the later reading of a time's first second, and its length in seconds. A time

@@ -1,6 +1,7 @@
 //! `dfs undo`: restores removed files or an earlier state, and follows the master's progress.
 
 use super::{
+    instant::Instant,
     outcome::{Outcome, explain},
     target::{Target, name_of},
     times::{self, local},
@@ -12,6 +13,7 @@ use dfs_host::{
 };
 use dfs_proto::{
     error::FsError,
+    id::InodeId,
     name::Name,
     service::{Subject, UndoAnswer, UndoRefusal, UndoRequest, UndoScope, UndoState},
     time::Timestamp,
@@ -21,29 +23,46 @@ use std::{
     hash::{BuildHasher, RandomState},
     io::Write,
     os::unix::ffi::OsStrExt,
+    path::Path,
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{self, sleep};
 
 /// How long the command waits for a master that has stopped during the undo.
 const MASTER_WAIT: Duration = Duration::from_secs(75);
 /// The pause between two attempts to reach it.
 const REDIAL: Duration = Duration::from_millis(200);
 
+/// The variants of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Work {
+    Undo,
+    Dry,
+    /// A copy into this directory.
+    Clone(InodeId),
+}
+
 /// Runs `dfs undo`.
 pub(crate) async fn run(args: &args::Undo, out: &mut dyn Write) -> Result<(), Failure> {
-    let time = |text| times::parse(text, SystemClock.wall());
-    let scope = match (&args.at, &args.since) {
-        (Some(at), _) => UndoScope::At(*time(at)?.end()),
-        (None, Some(since)) => UndoScope::Since(*time(since)?.start()),
+    let at = args.at.as_deref().map(Instant::parse).transpose()?;
+    let since = args
+        .since
+        .as_ref()
+        .map(|since| times::parse(since, SystemClock.wall()))
+        .transpose()?;
+    let mut target = Target::of(&args.named.master, &args.named.path).await?;
+    let scope = match (at, since) {
+        (Some(at), _) => UndoScope::At(at.time(&target.admin).await?),
+        (None, Some(since)) if *since.start() > SystemClock.wall() => {
+            return Err(target.not_undone("this time is in the future; name an earlier one"));
+        }
+        (None, Some(since)) => UndoScope::Since(*since.start()),
         (None, None) => UndoScope::Latest,
     };
-    let mut target = Target::of(&args.named.master, &args.named.path).await?;
-    if let Some(text) = args.at.as_ref().or(args.since.as_ref())
-        && *time(text)?.start() > SystemClock.wall()
-    {
-        return Err(target.not_undone("this time is in the future; name an earlier one"));
-    }
+    let (named, work) = (
+        (&args.named.master, &*args.named.path),
+        if args.dry_run { Work::Dry } else { Work::Undo },
+    );
     let new_name = new_name(args, &target, scope)?;
     let is_in_place = new_name.is_none() && args.at.is_none();
     // A directory without removals may itself have replaced a removed one.
@@ -55,7 +74,7 @@ pub(crate) async fn run(args: &args::Undo, out: &mut dyn Write) -> Result<(), Fa
     for subject in subjects.into_iter().flatten() {
         let is_inside = subject.name.is_none();
         let request = request(subject.clone(), new_name.clone(), scope);
-        let answer = match follow(&mut target, args, request, args.dry_run).await {
+        let answer = match follow(&mut target, named, request, work).await {
             Err(Failure::Refused {
                 source: FsError::Denied(_),
                 ..
@@ -93,13 +112,22 @@ async fn oldest_removal(
     subject: Subject,
 ) -> Option<Timestamp> {
     let request = request(subject, None, UndoScope::Since(Timestamp::EPOCH));
-    match follow(target, args, request, true).await.ok()?.state {
+    match follow(
+        target,
+        (&args.named.master, &args.named.path),
+        request,
+        Work::Dry,
+    )
+    .await
+    .ok()?
+    .state
+    {
         UndoState::Ended(report) => report.removed.map(|(first, _)| first),
         _ => None,
     }
 }
 
-fn request(subject: Subject, new_name: Option<Name>, scope: UndoScope) -> UndoRequest {
+pub(super) fn request(subject: Subject, new_name: Option<Name>, scope: UndoScope) -> UndoRequest {
     let token = RandomState::new().hash_one(std::process::id());
     UndoRequest {
         token,
@@ -130,26 +158,32 @@ fn new_name(args: &args::Undo, target: &Target, scope: UndoScope) -> Result<Opti
 }
 
 /// Repeats a request until the undo has ended, also across a restart of the master.
-async fn follow(
+pub(super) async fn follow(
     target: &mut Target,
-    args: &args::Undo,
+    (master, path): (&args::Master, &Path),
     request: UndoRequest,
-    is_dry: bool,
+    work: Work,
 ) -> Result<UndoAnswer, Failure> {
     let mut progress = (
         false,
         Progress::begin("searching the snapshots", Unit::Time, None),
     );
-    let mut answered = Instant::now();
+    let mut answered = time::Instant::now();
     loop {
         let (client, asker) = (target.admin.revised(), target.asker(&request.subject));
-        let answer = client
-            .undo(within(PAGE_TIMEOUT), asker, request.clone(), is_dry)
-            .await;
+        let (context, request) = (within(PAGE_TIMEOUT), request.clone());
+        let answer = match work {
+            Work::Clone(to) => client.client.clone_tree(context, asker, request, to).await,
+            _ => {
+                client
+                    .undo(context, asker, request, work == Work::Dry)
+                    .await
+            }
+        };
         let answer = target.admin.answer(&target.shown, answer);
         match answer.as_ref().map(|answer| &answer.state) {
             Ok(UndoState::Ended(_) | UndoState::Refused(_)) => return answer,
-            Ok(UndoState::Waiting) => answered = Instant::now(),
+            Ok(UndoState::Waiting) => answered = time::Instant::now(),
             Ok(UndoState::Running(report)) => {
                 if !progress.0 {
                     progress = (
@@ -158,7 +192,7 @@ async fn follow(
                     );
                 }
                 progress.1.at(report.done);
-                answered = Instant::now();
+                answered = time::Instant::now();
             }
             Err(
                 Failure::Unreachable { .. }
@@ -168,7 +202,7 @@ async fn follow(
                 },
             ) if answered.elapsed() < MASTER_WAIT => {
                 sleep(REDIAL).await;
-                if let Ok(again) = Target::of(&args.named.master, &args.named.path).await {
+                if let Ok(again) = Target::of(master, path).await {
                     target.admin = again.admin;
                 }
             }

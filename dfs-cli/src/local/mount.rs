@@ -5,10 +5,12 @@
 use crate::{
     args,
     failure::Failure,
+    history::instant::Instant,
     launch::{STOP_TIMEOUT, logged_since, program},
     mounts::{self, Mount, State, clusters},
     place,
 };
+use dfs_host::report::snapshot_time;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -173,6 +175,12 @@ fn start(
     }
     for options in &args.options {
         command.args(["-o", options]);
+    }
+    match args.at.as_deref().map(Instant::parse) {
+        Some(Ok(Instant::Name(name))) => _ = command.arg(format!("--at={name}")),
+        Some(Ok(Instant::Time(time))) => _ = command.args(["--at", &snapshot_time(time)]),
+        Some(Err(failure)) => return Err(failure.to_string()),
+        None => {}
     }
     command.args(&args.rest);
     // Both variables describe the caller's unit. JOURNAL_STREAM would remove the times from the log.

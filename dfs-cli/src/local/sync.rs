@@ -34,7 +34,8 @@ pub(crate) fn run(args: &args::SyncMount) -> Result<(), Failure> {
     }
 }
 
-fn sync(dir: &Path) -> io::Result<()> {
+/// Makes all changes of a directory's mount durable.
+pub(crate) fn sync(dir: &Path) -> io::Result<()> {
     let dir = File::open(dir)?;
     // The kernel first writes back the dirty pages of mappings.
     let written = nix::unistd::syncfs(&dir);

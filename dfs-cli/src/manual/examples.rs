@@ -159,6 +159,39 @@ pub(super) const EXAMPLES: &[Example] = &[
         "dfs machine can-stop store3",
         "Ask whether a machine could be stopped now.",
     ),
+    (
+        "sudo dfs snapshot create before-upgrade",
+        "Take a snapshot that stays.",
+    ),
+    ("sudo dfs snapshot remove before-upgrade", "Let it expire."),
+    (
+        "dfs diff thesis --from 9:00",
+        "List the changes since nine o'clock.",
+    ),
+    (
+        "dfs clone data ../try/data",
+        "Copy a tree without copying its data.",
+    ),
+    (
+        "sudo dfs mount --at before-upgrade /mnt/old",
+        "Mount a snapshot.",
+    ),
+    (
+        "sudo dfs offsite init /media/backup/dfs --key /media/usb/dfs.key",
+        "Back up all files each day.",
+    ),
+    (
+        "sudo dfs offsite join dfs.key",
+        "Let a second machine stand in.",
+    ),
+    ("sudo dfs offsite run", "Back up now."),
+    ("dfs offsite list dfs.key", "List the backups."),
+    ("sudo dfs offsite check --all", "Verify all backups."),
+    (
+        "sudo dfs offsite restore dfs.key /mnt/dfs",
+        "Restore onto a new cluster.",
+    ),
+    ("sudo dfs offsite stop", "End the backups."),
     ("sudo dfs mounts --all", "Show the mounts of all machines."),
     ("dfs disk list", "Show each disk's state and free space."),
     (

@@ -22,8 +22,14 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
     let questions = async |admin: &Admin| {
         let mut condition = admin.condition(true).await?;
         check_reach(admin, &mut condition).await;
-        let Condition { status, fleet, .. } = condition;
-        let snapshots = Summary::of(admin).await;
+        let Condition {
+            status,
+            fleet,
+            named,
+            offsite,
+            ..
+        } = condition;
+        let snapshots = Summary::of(admin, named, offsite).await;
         let group = admin.group().await?.unwrap_or_default();
         Ok((status, fleet, snapshots, group))
     };

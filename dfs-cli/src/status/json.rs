@@ -39,6 +39,7 @@ pub(crate) fn render(
             "inodes_free": status.space.inodes_free,
         },
         "snapshots": snapshots.map(Summary::json),
+        "offsite": snapshots.and_then(Summary::offsite_json),
         "copies": status.copies,
         "copies_min": status.copies_min,
         "masters": masters(group),

@@ -251,7 +251,7 @@ impl File {
 }
 
 /// Returns the bytes of each span. Scattered ones share their requests.
-async fn fetch_all(
+pub(super) async fn fetch_all(
     fetcher: &Arc<Fetcher>,
     plan: &Plan,
     sequential: bool,
@@ -281,7 +281,7 @@ async fn fetch(
 }
 
 /// The range that a miss of a stored span fetches.
-fn unit_of(span: &Span, sequential: bool) -> Option<Unit> {
+pub(super) fn unit_of(span: &Span, sequential: bool) -> Option<Unit> {
     let Source::Stored {
         place,
         offset,
@@ -324,34 +324,40 @@ impl State {
             end: self.size(),
         };
         let range = range.overlap(file);
-        let mut plan = Plan::default();
-        match &self.committed.content {
-            Content::Inline(bytes) => {
-                let there = FileRange::of(0, bytes.len() as u64).overlap(range);
-                if !there.is_empty() {
-                    let from = usize::try_from(there.start).expect("inside inline bytes");
-                    let to = usize::try_from(there.end).expect("inside inline bytes");
-                    plan.push(there, Source::Bytes(bytes.slice(from..to)));
-                }
-                let start = range.start.max(bytes.len() as u64);
-                let end = range.end;
-                plan.push(FileRange { start, end }, Source::Zeros);
-            }
-            Content::Extents(extents) => {
-                for part in extents.parts(range) {
-                    match part {
-                        Part::Hole(range) => plan.push(range, Source::Zeros),
-                        Part::Stored(extent) => push_stored(&mut plan, extents, extent)?,
-                        // Located even where dirty bytes cover it: they are painted over the plan afterwards.
-                        Part::Unknown(range) => return Err(Unplanned::Unknown(range.start)),
-                    }
-                }
-            }
-        }
-        plan.join(UNIT_BYTES, GAP_BYTES_MAX);
+        let mut plan = plan_of(&self.committed.content, range)?;
         self.buffer.paint(&mut plan, range);
         Ok(plan)
     }
+}
+
+/// Plans a read of committed content, within the file's size.
+pub(super) fn plan_of(content: &Content, range: FileRange) -> Result<Plan, Unplanned> {
+    let mut plan = Plan::default();
+    match content {
+        Content::Inline(bytes) => {
+            let there = FileRange::of(0, bytes.len() as u64).overlap(range);
+            if !there.is_empty() {
+                let from = usize::try_from(there.start).expect("inside inline bytes");
+                let to = usize::try_from(there.end).expect("inside inline bytes");
+                plan.push(there, Source::Bytes(bytes.slice(from..to)));
+            }
+            let start = range.start.max(bytes.len() as u64);
+            let end = range.end;
+            plan.push(FileRange { start, end }, Source::Zeros);
+        }
+        Content::Extents(extents) => {
+            for part in extents.parts(range) {
+                match part {
+                    Part::Hole(range) => plan.push(range, Source::Zeros),
+                    Part::Stored(extent) => push_stored(&mut plan, extents, extent)?,
+                    // Located even where dirty bytes cover it: they are painted over the plan afterwards.
+                    Part::Unknown(range) => return Err(Unplanned::Unknown(range.start)),
+                }
+            }
+        }
+    }
+    plan.join(UNIT_BYTES, GAP_BYTES_MAX);
+    Ok(plan)
 }
 
 /// Adds a stored part, cut at the units in which blocks are fetched.

@@ -6,6 +6,7 @@ mod change;
 mod clock;
 mod drain;
 mod group;
+mod past;
 mod succession;
 
 pub(crate) use clock::MasterClock;

@@ -52,6 +52,9 @@ impl Adapter {
         if !self.acls {
             return reply.error(Errno::EOPNOTSUPP);
         }
+        if self.past.has(inode) {
+            return self.get_past_xattr(inode, Some(kind.name()), size, reply);
+        }
         let asked = asked(Verb::Getxattr, inode);
         let inode = asked.inode;
         let cache_grant = self.dfs.cache_grant();

@@ -20,6 +20,9 @@ use fuser::{FileHandle, INodeNo, ReplyAttr, Request};
 impl Adapter {
     /// Answers getattr or statx, from the cache if possible.
     pub(super) fn get_attributes(&self, inode: INodeNo, reply: impl AttrReply) {
+        if self.past.has(inode) {
+            return self.past.get_attributes(inode, reply);
+        }
         let asked = asked(Verb::Getattr, inode);
         let looking = self.invalidator.looks(asked.inode, Asks::Attributes);
         let Some(reply) = self.replier.try_attributes(reply, asked.inode) else {

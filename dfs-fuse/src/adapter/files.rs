@@ -126,6 +126,9 @@ impl Adapter {
         kill_privileges: bool,
         reply: ReplyOpen,
     ) {
+        if self.past.has(inode) {
+            return self.past.open_file(inode, flags, reply);
+        }
         let asked = asked(Verb::Open, inode);
         let truncate = flags.0 & libc::O_TRUNC != 0;
         let how_opened = flags.0;
@@ -242,6 +245,9 @@ impl Adapter {
         size: u32,
         reply: ReplyData,
     ) {
+        if self.past.holds(handle) {
+            return self.past.read_file(handle, offset, size, reply);
+        }
         let asked = asked(Verb::Read, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
@@ -287,6 +293,12 @@ impl Adapter {
 
     /// Replies with the target of a symbolic link.
     pub(super) fn read_link(&self, inode: INodeNo, reply: ReplyData) {
+        if self.past.has(inode) {
+            let invalidator = self.invalidator.clone();
+            return self
+                .past
+                .read_link(inode, reply, move || invalidator.pages(InodeId(inode.0)));
+        }
         let asked = asked(Verb::Readlink, inode);
         let (dfs, counted) = (self.dfs.clone(), self.counted.link());
         let work = async move {
@@ -387,6 +399,9 @@ impl Adapter {
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
+        if self.past.holds(handle) {
+            return reply.ok();
+        }
         let asked = asked(Verb::Flush, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
@@ -426,9 +441,10 @@ impl Adapter {
         reply: ReplyLseek,
     ) {
         let asked = asked(Verb::Lseek, inode);
-        let Some(held) = self.files.get(handle) else {
+        let (held, past) = (self.files.get(handle), self.past.clone());
+        if held.is_none() && !past.holds(handle) {
             return reply.error(Errno::EBADF);
-        };
+        }
         let what = match whence {
             libc::SEEK_DATA => Seek::Data,
             libc::SEEK_HOLE => Seek::Hole,
@@ -437,7 +453,12 @@ impl Adapter {
         let Ok(offset) = u64::try_from(offset) else {
             return reply.error(Errno::ENXIO);
         };
-        let work = async move { held.file.seek(offset, what).await };
+        let work = async move {
+            match held {
+                Some(held) => held.file.seek(offset, what).await,
+                None => past.seek(handle, offset, what).await,
+            }
+        };
         self.answers
             .later(asked, reply, work, |reply, found| match found {
                 Some(at) => reply.offset(i64::try_from(at).unwrap_or(i64::MAX)),

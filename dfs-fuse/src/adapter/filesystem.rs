@@ -5,7 +5,7 @@ use super::{
     files::Write,
     locks::Wanted,
     names,
-    shared::{Adapter, RESENT, asked, caller, done, named},
+    shared::{Adapter, asked, caller, done, named},
 };
 use crate::{attr, metrics::Verb};
 use bytes::Bytes;
@@ -19,11 +19,11 @@ use fuser::{
 };
 use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::Path, time::SystemTime};
 
-/// Fails a change that a crashed process may have applied already.
+/// Fails a change of these inodes if one is in a snapshot, or if a crashed process may have applied it.
 macro_rules! once {
-    ($request:ident, $reply:ident $(, if $changes:expr)?) => {
-        if $request.request_id().0 & RESENT != 0 $(&& $changes)? {
-            return $reply.error(Errno::EIO);
+    ($self:ident, $request:ident, $reply:ident, [$($inode:ident),*] $(, if $changes:expr)?) => {
+        if let Some(errno) = $self.forbids($request, &[$($inode),*]) $(&& $changes)? {
+            return $reply.error(errno);
         }
     };
 }
@@ -44,7 +44,7 @@ impl Filesystem for Adapter {
 
     fn forget(&self, request: &Request, inode: INodeNo, lookups: u64) {
         self.note(request);
-        self.replier.references.forget(InodeId(inode.0), lookups);
+        self.forget_lookups(inode, lookups);
     }
 
     fn getattr(&self, request: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -84,7 +84,7 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        once!(request, reply);
+        once!(self, request, reply, [inode]);
         let _turn = self.turn(request);
         let set = attr::to_set((mode, uid, gid, size), atime, mtime, kill_suid_gid);
         self.set_attributes(request, inode, handle, set, reply);
@@ -106,7 +106,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        once!(request, reply);
+        once!(self, request, reply, [parent]);
         self.note(request);
         let (asked, caller) = (asked(Verb::Mknod, parent), caller(owner, umask));
         match names::special(mode, rdev) {
@@ -125,7 +125,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        once!(request, reply);
+        once!(self, request, reply, [parent]);
         let _turn = self.turn(request);
         let (asked, caller) = (asked(Verb::Mkdir, parent), caller(owner, umask));
         self.make(asked, name, Make::Directory, mode, caller, reply);
@@ -140,7 +140,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        once!(request, reply);
+        once!(self, request, reply, [parent]);
         let _turn = self.turn(request);
         let what = Make::Symlink(Bytes::copy_from_slice(target.as_os_str().as_bytes()));
         let asked = asked(Verb::Symlink, parent);
@@ -148,14 +148,14 @@ impl Filesystem for Adapter {
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        once!(request, reply);
+        once!(self, request, reply, [parent]);
         let _turn = self.turn(request);
         let asked = asked(Verb::Unlink, parent);
         self.remove_name(asked, name, self.remover(request), reply);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        once!(request, reply);
+        once!(self, request, reply, [parent]);
         let _turn = self.turn(request);
         let asked = asked(Verb::Rmdir, parent);
         self.remove_name(asked, name, self.remover(request), reply);
@@ -172,7 +172,7 @@ impl Filesystem for Adapter {
         _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        once!(request, reply);
+        once!(self, request, reply, [parent, new_parent]);
         let _turn = self.turn(request);
         self.rename_name((parent, name), (new_parent, new_name), flags, reply);
     }
@@ -185,7 +185,7 @@ impl Filesystem for Adapter {
         new_name: &OsStr,
         reply: ReplyEntry,
     ) {
-        once!(request, reply);
+        once!(self, request, reply, [inode, new_parent]);
         let _turn = self.turn(request);
         self.link_name(inode, new_parent, new_name, reply);
     }
@@ -198,7 +198,7 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
-        once!(request, reply, if flags.0 & libc::O_TRUNC != 0);
+        once!(self, request, reply, [], if flags.0 & libc::O_TRUNC != 0);
         let _turn = self.turn(request);
         let kill = kill_suid_gid || !self.reports_kills && request.uid() != Some(0);
         self.open_file(request, inode, flags, kill, reply);
@@ -216,7 +216,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        once!(request, reply);
+        once!(self, request, reply, [parent]);
         let _turn = self.turn(request);
         if let Some((name, reply)) = named(name, reply) {
             self.note_writer(request);
@@ -236,6 +236,9 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
+        if self.past.has(parent) {
+            return reply.error(Errno::EROFS);
+        }
         self.note(request);
         self.note_writer(request);
         self.create_file(parent, None, (mode, caller(owner, umask)), flags, reply);
@@ -270,7 +273,7 @@ impl Filesystem for Adapter {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        once!(request, reply, if !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE));
+        once!(self, request, reply, [], if !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE));
         let _turn = self.data_turn(request, flags, 0);
         let write = Write {
             inode,
@@ -308,10 +311,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let _turn = self.background_turn(request);
-        // The file tracks the lock owners of this handle, including flock owners.
-        if let Some(held) = self.files.remove(handle) {
-            held.file.release();
-        }
+        self.release_handle(handle);
         reply.ok();
     }
 
@@ -325,12 +325,7 @@ impl Filesystem for Adapter {
     ) {
         let _turn = self.turn(request);
         self.note_call(request);
-        let asked = asked(Verb::Fsync, inode);
-        let Some(held) = self.files.get(handle) else {
-            return reply.error(Errno::EBADF);
-        };
-        let work = async move { held.file.fsync().await };
-        self.answers.later(asked, reply, work, done);
+        self.sync_file(inode, handle, reply);
     }
 
     fn opendir(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
@@ -371,6 +366,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let _turn = self.background_turn(request);
+        self.past.release(handle);
         self.directories.remove(handle);
         reply.ok();
     }
@@ -384,13 +380,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         self.note(request);
-        let asked = asked(Verb::Fsyncdir, inode);
-        let Some(directory) = self.directories.get(handle) else {
-            return reply.error(Errno::EBADF);
-        };
-        let dfs = self.dfs.clone();
-        let work = async move { directory.sync(&dfs).await };
-        self.answers.later(asked, reply, work, done);
+        self.sync_directory(inode, handle, reply);
     }
 
     fn statfs(&self, request: &Request, inode: INodeNo, reply: ReplyStatfs) {
@@ -408,7 +398,7 @@ impl Filesystem for Adapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        once!(request, reply);
+        once!(self, request, reply, [inode]);
         self.note(request);
         match AclKind::of(name.as_bytes()) {
             Some(kind) => self.set_acl(request, inode, kind, value, reply),
@@ -437,7 +427,7 @@ impl Filesystem for Adapter {
     }
 
     fn removexattr(&self, request: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        once!(request, reply);
+        once!(self, request, reply, [inode]);
         self.note(request);
         let asked = asked(Verb::Removexattr, inode);
         let name = Bytes::copy_from_slice(name.as_bytes());
@@ -518,7 +508,7 @@ impl Filesystem for Adapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        once!(request, reply);
+        once!(self, request, reply, []);
         self.note(request);
         let range = FileRange::of(offset, length);
         self.fallocate_range(request, (inode, handle), range, mode, reply);
@@ -550,7 +540,7 @@ impl Filesystem for Adapter {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        once!(request, reply);
+        once!(self, request, reply, []);
         self.note(request);
         let from = (inode_in, handle_in, offset_in);
         let to = (inode_out, handle_out, offset_out);

@@ -70,6 +70,9 @@ impl Adapter {
         wanted: Option<Wanted>,
         reply: ReplyLock,
     ) {
+        if self.past.holds(handle) {
+            return reply.locked(0, 0, libc::F_UNLCK, 0);
+        }
         let asked = asked(Verb::Getlk, inode);
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
@@ -105,6 +108,9 @@ impl Adapter {
         waits: Option<RequestId>,
         reply: ReplyEmpty,
     ) {
+        if self.past.holds(handle) {
+            return reply.ok();
+        }
         let Some(held) = self.files.get(handle) else {
             return reply.error(Errno::EBADF);
         };

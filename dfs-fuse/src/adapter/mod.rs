@@ -6,6 +6,7 @@
 mod acls;
 mod attrs;
 mod connection;
+mod ends;
 mod files;
 mod filesystem;
 mod interrupts;

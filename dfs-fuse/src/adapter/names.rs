@@ -18,6 +18,7 @@ impl Adapter {
     /// Looks up a name, and replies with a positive or negative entry.
     pub(super) fn look_up(&self, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match name.as_bytes() {
+            b"." | b".." if self.past.has(parent) => return reply.error(Errno::ESTALE),
             b"." => return self.look_up_id(parent, false, reply),
             b".." => return self.look_up_id(parent, true, reply),
             _ => {}
@@ -25,7 +26,13 @@ impl Adapter {
         let Some((name, reply)) = named(name, reply) else {
             return;
         };
+        if self.past.has(parent) {
+            return self.past.look_up(parent, name, reply);
+        }
         let asked = asked(Verb::Lookup, parent);
+        if self.past.is_snapdir(&name) {
+            return self.look_up_snapdir(asked, name, reply);
+        }
         let Some(reply) = self.replier.try_entry(reply, (asked.inode, &name)) else {
             return self.answers.metrics.hit(asked);
         };
@@ -34,6 +41,23 @@ impl Adapter {
         let work = async move { absence(dfs.lookup(asked.inode, &looked_up).await) };
         let respond = move |reply, found| replier.entry(reply, (asked.inode, &name), found);
         self.answers.later(asked, reply, work, respond);
+    }
+
+    /// Looks up `.snapshot`. A real entry of that name wins.
+    fn look_up_snapdir(&self, asked: Asked, name: Name, reply: ReplyEntry) {
+        let (finding, past, replier) = (self.past.clone(), self.past.clone(), self.replier.clone());
+        let work = async move { Ok((finding.find_snapdir(asked.inode, &name).await?, name)) };
+        self.answers.later(
+            asked,
+            reply,
+            work,
+            move |reply, (found, name)| match found {
+                Ok(snapdir) => past.enter(reply, snapdir),
+                // No recall follows an upgrade of the masters, so the kernel must not cache the absence.
+                Err(None) => reply.error(Errno::ENOENT),
+                Err(real) => replier.entry(reply, (asked.inode, &name), real),
+            },
+        );
     }
 
     /// Looks up an inode by id, or its parent if `above` is set. The kernel needs this for

@@ -77,6 +77,10 @@ impl Adapter {
         len: u64,
         reply: ReplyWrite,
     ) {
+        // The kernel then copies by reading and writing.
+        if self.past.holds(source) {
+            return reply.error(Errno::EOPNOTSUPP);
+        }
         let asked = asked(Verb::CopyFileRange, inode);
         let (Some(source), Some(held)) = (self.files.get(source), self.files.get(handle)) else {
             return reply.error(Errno::EBADF);

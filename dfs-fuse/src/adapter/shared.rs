@@ -11,6 +11,7 @@ use crate::{
     handoff::{Handoff, Turn},
     listing::OpenDirectory,
     metrics::Verb,
+    past::{Past, View},
     reading::Reader,
     record::Terms,
     removers::{Procfs, Removers},
@@ -25,7 +26,7 @@ use dfs_proto::{
     id::InodeId,
     name::Name,
 };
-use fuser::{INodeNo, InitFlags, OpenFlags, Owner, ReplyEmpty, Request};
+use fuser::{Errno, INodeNo, InitFlags, OpenFlags, Owner, ReplyEmpty, Request};
 use std::{
     ffi::OsStr,
     fs,
@@ -67,7 +68,7 @@ pub(super) const ACL_CAPABILITIES: InitFlags =
     InitFlags::FUSE_POSIX_ACL.union(InitFlags::FUSE_DONT_MASK);
 
 /// Set in the number of a request that a crashed process had read.
-pub(super) const RESENT: u64 = 1 << 63;
+const RESENT: u64 = 1 << 63;
 
 /// The FUSE request handler of a mount.
 pub(crate) struct Adapter {
@@ -79,6 +80,7 @@ pub(crate) struct Adapter {
     pub(super) files: Arc<Handles<HeldFile>>,
     pub(super) directories: Arc<Handles<OpenDirectory>>,
     pub(super) replier: Replier,
+    pub(crate) past: Arc<Past>,
     pub(super) interrupts: Interrupts,
     pub(super) removers: Arc<Removers>,
     pub(super) invalidator: Invalidator,
@@ -136,7 +138,7 @@ impl Adapter {
         root: Root,
         clock: Arc<dyn Clock>,
         invalidator: Invalidator,
-        counted: Counted,
+        (counted, view): (Counted, View),
     ) -> Adapter {
         let root = Arc::new(root);
         let reader = Reader {
@@ -161,6 +163,7 @@ impl Adapter {
                 ..Terms::default()
             },
             terms_record: Recorded::default(),
+            past: Past::new(&dfs, &answers, view),
             dfs,
             directories: answers.directories.clone(),
             answers,
@@ -178,6 +181,14 @@ impl Adapter {
             reports_kills: false,
             acls: false,
             labels: has_labels(),
+        }
+    }
+
+    /// The error of a change in a snapshot, or of one that a crashed process had read.
+    pub(super) fn forbids(&self, request: &Request, inodes: &[INodeNo]) -> Option<Errno> {
+        match inodes.iter().any(|inode| self.past.has(*inode)) {
+            true => Some(Errno::EROFS),
+            false => (request.request_id().0 & RESENT != 0).then_some(Errno::EIO),
         }
     }
 

@@ -39,6 +39,9 @@ impl Adapter {
 
     /// Replies with an attribute's value. A cached absence is answered inline.
     pub(super) fn get_xattr(&self, inode: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        if self.past.has(inode) {
+            return self.get_past_xattr(inode, Some(name.as_bytes()), size, reply);
+        }
         let asked = asked(Verb::Getxattr, inode);
         let known = self.dfs.try_getattr(asked.inode);
         if known.is_some_and(|attr| attr.xattrs == attr.acls.count()) {
@@ -56,6 +59,19 @@ impl Adapter {
         });
     }
 
+    pub(super) fn get_past_xattr(
+        &self,
+        inode: INodeNo,
+        name: Option<&[u8]>,
+        size: u32,
+        reply: ReplyXattr,
+    ) {
+        self.past
+            .get_xattr((inode, name), reply, move |reply, value| {
+                sized(reply, value, size)
+            });
+    }
+
     /// Lists the attributes that the caller may see. A cached empty list is answered inline.
     pub(super) fn list_xattrs(
         &self,
@@ -64,6 +80,9 @@ impl Adapter {
         size: u32,
         reply: ReplyXattr,
     ) {
+        if self.past.has(inode) {
+            return self.get_past_xattr(inode, None, size, reply);
+        }
         let asked = asked(Verb::Listxattr, inode);
         let known = self.dfs.try_getattr(asked.inode);
         if known.is_some_and(|attr| attr.xattrs == 0) {
@@ -87,6 +106,11 @@ impl Adapter {
     /// Handles statfs.
     pub(super) fn space(&self, inode: INodeNo, reply: ReplyStatfs) {
         let dfs = self.dfs.clone();
+        let inode = if self.past.has(inode) {
+            INodeNo::ROOT
+        } else {
+            inode
+        };
         let work = async move { dfs.statfs(InodeId(inode.0)).await };
         self.answers
             .later(asked(Verb::Statfs, inode), reply, work, |reply, space| {

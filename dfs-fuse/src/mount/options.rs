@@ -4,7 +4,9 @@
 //! is rejected, to catch typos, unless `sloppy` is among them. No option text reaches the kernel or
 //! fusermount3, which prevents injection.
 
+use crate::{past::View, settings::Settings};
 use dfs_host::monitor::MetricsAddress;
+use dfs_proto::name::Name;
 use nix::mount::MsFlags;
 use std::path::Path;
 
@@ -19,12 +21,18 @@ pub(crate) struct MountOptions {
     pub(crate) private: bool,
     /// The mount table shows the addresses as given, so that mount(8) matches them with /etc/fstab.
     pub(crate) plain_source: bool,
+    /// The mount shows one snapshot.
+    pub(crate) is_past: bool,
 }
 
 impl MountOptions {
     /// The options that only a new mount can change.
     pub(crate) fn fixed(&self) -> (u64, bool) {
-        (self.flags.bits(), self.private)
+        // No flag of mount(2) has the top bit.
+        (
+            self.flags.bits() | u64::from(self.is_past) << 63,
+            self.private,
+        )
     }
 
     /// Whether changes may return before the master has applied them.
@@ -65,6 +73,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
         nonempty: false,
         private: false,
         plain_source: false,
+        is_past: false,
     };
     let sloppy = options.iter().any(|option| option.trim() == "sloppy");
     for option in options.iter().map(|option| option.trim()) {
@@ -80,6 +89,7 @@ pub(crate) fn read(options: &[String]) -> Result<MountOptions, UnknownOption> {
             "owner_only" | "private" => read.private = true,
             "plain_source" => read.plain_source = true,
             _ if identity_in(option).is_some() || metrics_in(option).is_some() => {}
+            _ if snapdir_in(option).is_some() || at_in(option).is_some() => {}
             _ => match flag(option) {
                 Some((flag, set)) => read.flags.set(flag, set),
                 None if sloppy => {}
@@ -107,6 +117,55 @@ pub(crate) fn metrics(options: &[String]) -> Option<MetricsAddress> {
 
 fn metrics_in(option: &str) -> Option<MetricsAddress> {
     option.trim().strip_prefix("metrics=")?.parse().ok()
+}
+
+fn snapdir_in(option: &str) -> Option<Option<Name>> {
+    match option.trim().strip_prefix("snapdir=")? {
+        "none" => Some(None),
+        name => Name::new(name.as_bytes()).ok().map(Some),
+    }
+}
+
+fn at_in(option: &str) -> Option<&str> {
+    option
+        .trim()
+        .strip_prefix("at=")
+        .filter(|at| !at.is_empty())
+}
+
+/// The snapshot that the whole mount shows.
+fn at(settings: &Settings) -> Option<&str> {
+    let last = settings
+        .options
+        .iter()
+        .rev()
+        .find_map(|option| at_in(option));
+    last.or(settings.at.as_deref())
+}
+
+/// Parses a mount's options. A snapshot is read-only, and has no set-user-id programs or devices.
+pub(crate) fn of(settings: &Settings) -> Result<MountOptions, UnknownOption> {
+    let mut options = read(&settings.options)?;
+    if at(settings).is_some() {
+        options.flags |= MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+        options.is_past = true;
+    }
+    Ok(options)
+}
+
+/// The options about the past.
+pub(crate) fn view(settings: &Settings, options: &MountOptions) -> View {
+    let named = settings
+        .options
+        .iter()
+        .rev()
+        .find_map(|option| snapdir_in(option));
+    View {
+        at: at(settings).map(str::to_owned),
+        directory: named.unwrap_or_else(|| Name::new(dfs_proto::mount::SNAPDIR.as_bytes()).ok()),
+        is_private: options.private,
+        has_devices: !options.flags.contains(MsFlags::MS_NODEV),
+    }
 }
 
 /// Checks options without mounting.

@@ -44,6 +44,9 @@ fn run_supervisor((mut state, files): (State, Vec<File>)) -> io::Result<ExitCode
     let (settings, warnings) = settings::load_pinned(&mut state.settings, review);
     settings.logs.init();
     warnings.log();
+    if settings.tethered {
+        prctl::set_pdeathsig(nix::sys::signal::Signal::SIGTERM)?;
+    }
     Supervisor::new(settings, state, files)?.run()
 }
 

@@ -83,6 +83,9 @@ impl Process {
 
     /// Turns write-behind on, and loads the changes that an earlier mount has saved.
     pub(super) async fn configure(&self, dfs: &Dfs, options: &MountOptions, dir: &Path) {
+        if options.is_past {
+            return;
+        }
         if options.write_behind() {
             dfs.enable_write_behind();
         }
@@ -135,7 +138,7 @@ impl Parts {
             root,
             clock.clone(),
             invalidator.clone(),
-            Counted::of(options.flags),
+            (Counted::of(options.flags), options::view(settings, options)),
         );
         adapter.terms.options = options.fixed();
         let (files, lock_attempts) = (adapter.files(), adapter.lock_attempts.clone());
@@ -146,7 +149,9 @@ impl Parts {
                 handoff,
                 files,
                 lock_attempts,
-                tasks: Vec::new(),
+                tasks: vec![AbortOnDropHandle::new(tokio::spawn(
+                    adapter.past.clone().run(),
+                ))],
             },
             adapter,
         )
@@ -182,7 +187,9 @@ pub(super) async fn run(
     let _activity = activity::start(dfs, answers, process.clock.clone());
     let waiting = report::listen_for_outcome(&point.device);
     let reports = AbortOnDropHandle::new(tokio::spawn(futures::future::join4(
-        health.clone().run(),
+        futures::future::OptionFuture::from(
+            (!process.settings.tethered).then(|| health.clone().run()),
+        ),
         relay::serve(point.device.clone(), dir.to_owned(), dfs.clone()),
         report::serve(point.device.clone(), dfs.clone(), answers.clone()),
         requests::record_progress(dfs.journal().clone(), answers.clone()),
@@ -244,7 +251,10 @@ pub(super) fn client_settings(settings: &Settings, dir: &Path) -> dfs_client::Se
     dfs_client::Settings {
         master: settings.master.clone(),
         host: (settings.host.clone().or_else(procfs::host_name)).unwrap_or_default(),
-        purpose: format!("{PURPOSE}{}", dir.display()),
+        purpose: match settings.tethered {
+            true => "a mount of `dfs offsite`".to_owned(),
+            false => format!("{PURPOSE}{}", dir.display()),
+        },
         operation_timeout: settings.op_timeout.saturating_sub(CLIENT_TIMEOUT_MARGIN),
         cache_bytes: settings.cache_bytes,
         dirty_bytes: settings.dirty_bytes,

@@ -40,7 +40,7 @@ pub(super) async fn mount(
     dead: Option<Point>,
 ) -> Result<Option<Serving>, MountError> {
     let settings = &process.settings;
-    let options = options::read(&settings.options)?;
+    let options = options::of(settings)?;
     let dir = match &dead {
         Some(point) => point.dir().to_owned(),
         None => prepare(settings, options.nonempty).await?,
@@ -58,6 +58,7 @@ pub(super) async fn mount(
         .tasks
         .extend(endpoint.map(|endpoint| monitor::serve(endpoint, &dfs, &parts.answers)));
 
+    adapter.past.begin().await?;
     let session = attach(settings, dir.clone(), options, adapter).await?;
     let device = File::from(session.as_fd().try_clone_to_owned()?);
     process
@@ -152,7 +153,7 @@ async fn await_master(
         return connected;
     }
     let (on, master) = (dir.to_owned(), settings.master.join(","));
-    let options = options::read(&settings.options)?;
+    let options = options::of(settings)?;
     if !is_covered {
         blocking(move || Ok(point::cover(&on, &master, &options)?)).await?;
     }

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     answer::Answers,
+    past::Past,
     record::{Record, Terms},
     root::Root,
     settings::Settings,
@@ -95,7 +96,7 @@ impl<'a> Heir<'a> {
             supervisor,
             ..
         } = self.process;
-        if options::read(&settings.options)?.fixed() != self.terms.options {
+        if options::of(settings)?.fixed() != self.terms.options {
             return Err(MountError::NeedsNewMount);
         }
         let silent = |_| {
@@ -125,16 +126,16 @@ impl<'a> Heir<'a> {
         } = self;
         let settings = &process.settings;
         let records: Vec<Record> = journal.read().map_err(HandoverError::from)?;
-        let resumed = self
-            .client
-            .resume(process.unsent_folder(point.dir()))
-            .await?;
+        let inherit_past = Past::records(&journal).map_err(HandoverError::from)?;
+        let unsent = process.unsent_folder(point.dir());
+        let resumed = self.client.resume(unsent).await?;
         let resumption = summarize(&resumed);
-        let (dfs, options) = (resumed.dfs, options::read(&settings.options)?);
+        let (dfs, options) = (resumed.dfs, options::of(settings)?);
         let (mut parts, mut adapter) =
             Parts::new(process, &dfs, Root::inherit(&dfs).await?, &options);
         (adapter.terms, adapter.device) = (terms, Some(Arc::new(device.try_clone()?)));
         adapter.inherit(resumed.handles, &records);
+        inherit_past(&adapter.past);
         let rest = complete(
             settings.clone(),
             dfs.clone(),

@@ -16,4 +16,6 @@ pub use last_copies::last_copies_lines;
 pub use machine::machine_cells;
 pub use problem::{Problem, kind};
 pub use reach::{probe_all, reach_alarm};
-pub use text::{count, moment, printable, shell_word, span, thousands};
+pub use text::{
+    count, is_snapshot_time, moment, printable, shell_word, snapshot_time, span, thousands,
+};

@@ -4,7 +4,7 @@
 //! stands in backticks, works as printed, and names one target. Kinds are released names.
 
 use super::text::{count, shell_word, span};
-use crate::boot::unit_of;
+use crate::{boot::unit_of, settings::show_bytes};
 use dfs_proto::{
     id::MinionId,
     mount::Starter,
@@ -218,6 +218,10 @@ problems! {
         "A master's disk is nearly full: no snapshots are taken, so new changes cannot be undone.",
         "Make space on that disk, or remove files and have the snapshots forget them.",
     );
+    SnapshotHoldsSpace SNAPSHOT_HOLDS_SPACE "snapshot_holds_space" { name: String, bytes: u64 } => say(
+        format!("Space is short, and the snapshot {name} holds {} that never give way.", show_bytes(bytes)),
+        format!("Add disks, or run `sudo dfs snapshot remove -- {}`.", shell_word(&name)),
+    ).about(name);
     MasterUnconfirmed MASTER_UNCONFIRMED "master_unconfirmed" { lost: Option<MinionId> } => say(
         "No minion of another machine has reached this master: changes wait.",
         format!(
@@ -240,6 +244,21 @@ problems! {
     BackupLate BACKUP_LATE "backup_late" { age_ms: u64 } => say(
         format!("The last scheduled backup is {} old.", span(age_ms)),
         "See `journalctl -u dfs-backup` on the machine that makes them, or end the schedule with `sudo dfs backup --unschedule`.",
+    );
+    OffsiteLate OFFSITE_LATE "offsite_late" { age_ms: u64, has_one: bool } => say(
+        match has_one {
+            true => format!("The last complete off-site backup is {} old.", span(age_ms)),
+            false => format!("No off-site backup is complete {} after the setup.", span(age_ms)),
+        },
+        "Run `sudo dfs offsite run` on a machine with the key, and check its timer. To end the backups, run `sudo dfs offsite stop`.",
+    );
+    OffsiteFailed OFFSITE_FAILED "offsite_failed" { host: String, why: String } => say(
+        format!("The last off-site backup has failed on {host}: {why}."),
+        format!("See `journalctl -u dfs-offsite` on {host}. After the repair, run `sudo dfs offsite run` there."),
+    );
+    OffsiteDamaged OFFSITE_DAMAGED "offsite_damaged" {} => say(
+        "A check has found damage in the off-site repository.",
+        "Run `sudo dfs offsite check --all` on a machine with the key, and follow its advice.",
     );
     NotificationFailed NOTIFICATION_FAILED "notification_failed" { host: String, why: String } => say(
         format!("The program of `on-alarm` fails on {host}: {why}."),

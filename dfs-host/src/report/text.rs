@@ -46,6 +46,19 @@ pub fn moment(at: Timestamp) -> String {
     format!("{year:04}-{}", time.format("%m-%d %T"))
 }
 
+/// The name of a snapshot in `.snapshot`: `2026-11-22T18.57.03Z`. Such names sort by time.
+pub fn snapshot_time(at: Timestamp) -> String {
+    moment(at).replace(' ', "T").replace(':', ".") + "Z"
+}
+
+/// Whether a name has the form of [`snapshot_time`].
+pub fn is_snapshot_time(name: &[u8]) -> bool {
+    let shape = name
+        .iter()
+        .map(|byte| if byte.is_ascii_digit() { b'0' } else { *byte });
+    shape.eq(*b"0000-00-00T00.00.00Z")
+}
+
 /// Escapes a name where needed to print it on one line.
 pub fn printable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {

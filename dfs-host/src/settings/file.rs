@@ -42,6 +42,11 @@ pub(super) fn read(path: &Path) -> Result<String, SettingsError> {
     })
 }
 
+/// Reads a text file as people save it: with any line endings, and perhaps a byte order mark.
+pub fn read_text(path: &Path) -> Result<String, SettingsError> {
+    Ok(normal_text(&read(path)?))
+}
+
 /// All settings of a file with this text, in the order of their lines.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<Setting>, SettingsError> {
     let text = normal_text(text);

@@ -12,6 +12,7 @@ mod values;
 
 pub use edit::SettingsFile;
 pub use error::{SettingsError, WRONG};
+pub use file::read_text;
 pub use load::{Pinned, load, load_pinned, try_load, try_load_text, with_variables};
 pub use report::{Finding, Warnings};
 pub use units::{UnitError, parse_bytes, parse_duration, show_bytes};

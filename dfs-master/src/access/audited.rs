@@ -1,6 +1,6 @@
 //! Describes the administrative calls that belong in the audit log.
 
-use dfs_proto::service::Leave;
+use dfs_proto::service::{Leave, OffsiteChange};
 use dfs_proto::{
     service::{AdminRequest as Call, AdminResponse as Reply},
     view::Limits,
@@ -49,7 +49,7 @@ pub(crate) fn audited(call: &Call) -> Option<(&'static str, String)> {
         Call::RemoveMinion { minion, .. } => ("remove", format!("minion {minion}")),
         Call::RemoveMaster { member } => ("remove", format!("master {member:08x}")),
         Call::SetRetention { retention } => ("snapshots", format!("keep {retention}")),
-        Call::Forget { subject } | Call::ForgetAs { subject, .. } => {
+        Call::Forget { subject } | Call::ForgetAs { subject, .. } | Call::Erase { subject, .. } => {
             let name = subject.name.as_ref().map(ToString::to_string);
             let name = name.as_deref().unwrap_or("all names");
             ("forget", format!("inode {}: {name}", subject.directory))
@@ -58,6 +58,14 @@ pub(crate) fn audited(call: &Call) -> Option<(&'static str, String)> {
             machine,
             leave: Leave::Planned(time) | Leave::IfSafe(time) | Leave::IfSafest(time),
         } => ("away", format!("{machine}: {} s", time.as_secs())),
+        Call::NameSnapshot { name, .. } => ("snapshots", format!("created {name}")),
+        Call::RemoveSnapshot { name } => ("snapshots", format!("removed {name}")),
+        Call::Offsite {
+            change: OffsiteChange::Plan(plan),
+        } => (
+            "offsite",
+            plan.as_ref().map_or("stopped", |_| "scheduled").to_owned(),
+        ),
         Call::Backup { at: None } => ("backup", "started".to_owned()),
         _ => return None,
     })
@@ -78,6 +86,10 @@ pub(crate) fn took_effect(reply: &Reply) -> bool {
             | Reply::SetRetention(Ok(()))
             | Reply::Forget(Ok(_))
             | Reply::ForgetAs(Ok(_))
+            | Reply::Erase(Ok(_))
+            | Reply::NameSnapshot(Ok(_))
+            | Reply::RemoveSnapshot(Ok(()))
+            | Reply::Offsite(Ok(_))
             | Reply::Backup(Ok(_))
             | Reply::Leave(Ok(()))
     )

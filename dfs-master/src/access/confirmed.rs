@@ -31,12 +31,17 @@ pub(crate) fn of_client(leader: &Leader, request: &MasterRequest) -> Proof<Maste
         | Call::Getattr { session, .. }
         | Call::View { session, .. }
         | Call::Readdir { session, .. }
+        | Call::Past { session, .. }
             if leader.sessions.table.lock().checks_replies(*session) =>
         {
             Proof::AfterReply(|reply| {
                 matches!(
                     reply,
-                    To::Lookup(Ok(_)) | To::Getattr(Ok(_)) | To::View(Ok(_)) | To::Readdir(Ok(_))
+                    To::Lookup(Ok(_))
+                        | To::Getattr(Ok(_))
+                        | To::View(Ok(_))
+                        | To::Readdir(Ok(_))
+                        | To::Past(Ok(_))
                 )
             })
         }

@@ -23,6 +23,7 @@ pub(super) fn call(asked: &MasterRequest) -> Option<(SessionId, Verb)> {
             (*session, Verb::Getattr)
         }
         Asked::View { session, .. } => (*session, Verb::View),
+        Asked::Past { session, .. } | Asked::Pin { session, .. } => (*session, Verb::Past),
         Asked::Claim { session, .. } => (*session, Verb::Claim),
         Asked::GrantSpace { session, .. } => (*session, Verb::GrantSpace),
         Asked::Locate { session, .. } => (*session, Verb::Locate),

@@ -74,7 +74,20 @@ pub(super) fn leader(leader: &Leader, condition: Option<Condition>, scrape: &mut
         "1 if the master's disk is full.",
         read_only,
     );
-    if let Some(Condition { status, fleet, .. }) = condition {
+    if let Some(Condition {
+        status,
+        fleet,
+        offsite,
+        ..
+    }) = condition
+    {
+        scrape.gauge(
+            "dfs_master_offsite_timestamp_seconds",
+            "The instant of the newest complete off-site backup, or 0.",
+            offsite
+                .and_then(|offsite| offsite.complete)
+                .map_or(0, |backup| backup.at.seconds),
+        );
         scrape.gauge(
             "dfs_master_backup_timestamp_seconds",
             "Time of the last scheduled backup, or 0.",

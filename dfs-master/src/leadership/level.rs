@@ -11,7 +11,7 @@ pub(crate) const MACHINES_LEVEL: u32 = 3;
 pub(crate) const LATE_LEVEL: u32 = 4;
 /// The first level with chapters.
 pub(crate) const CHAPTER_LEVEL: u32 = 5;
-/// The first level with the records of mounts and notifications.
+/// The first level with the records of mounts and notifications, and with pins.
 pub(crate) const UPKEEP_LEVEL: u32 = 6;
 
 impl Leadership {

@@ -47,6 +47,14 @@ impl Leadership {
         group.membership().members.keys().all(is_able)
     }
 
+    /// Fails unless a row of this level `exists`, or each member has shown the level.
+    pub(crate) fn require_all(&self, exists: bool, level: u32) -> Result<(), FsError> {
+        let why = "a master is silent or runs an earlier release; upgrade all masters first";
+        (exists || self.have_all_shown(level))
+            .then_some(())
+            .ok_or_else(|| FsError::Invalid(why.to_owned()))
+    }
+
     /// Whether [`UpkeepRow`] can be changed.
     pub(crate) fn has_upkeep(&self) -> Result<bool, FsError> {
         let exists = self.reader.view_tables().has::<UpkeepRow>(())?;
@@ -55,18 +63,12 @@ impl Leadership {
 
     /// Logs a change. The first of a row waits until each member has shown that it can apply it (M10).
     pub(crate) async fn change_machines(&self, change: MachinesChange) -> Result<(), FsError> {
-        let is_possible = match change {
-            MachinesChange::Mount(..) | MachinesChange::Notified(_) => self.has_upkeep()?,
-            _ => {
-                let exists = self.reader.view_tables().has::<MachinesRow>(())?;
-                exists || self.have_all_shown(MACHINES_LEVEL)
+        let tables = || self.reader.view_tables();
+        match change {
+            MachinesChange::Mount(..) | MachinesChange::Notified(_) => {
+                self.require_all(tables().has::<UpkeepRow>(())?, UPKEEP_LEVEL)?;
             }
-        };
-        if !is_possible {
-            return Err(FsError::Invalid(
-                "a master is silent or runs an earlier release; upgrade all masters first"
-                    .to_owned(),
-            ));
+            _ => self.require_all(tables().has::<MachinesRow>(())?, MACHINES_LEVEL)?,
         }
         self.act(Act::Machines(change)).await.map(drop)
     }

@@ -8,7 +8,7 @@ use crate::{
     leadership::paths,
     members,
     repair::{last_copies, policies, retire},
-    snapshots::{requests, undo, usage},
+    snapshots::{offsite, pins, requests, undo, usage},
     space::quotas,
     standby::stream,
 };
@@ -27,9 +27,10 @@ use dfs_proto::{
     log::{BackupPart, StreamSpot},
     name::Name,
     service::{
-        Admin, Asker, BlockRecord, DirectorySpace, Eviction, Forgotten, GroupStatus, PastEntries,
-        PolicyStatus, QuotaStatus, Retention, SnapshotSpace, Snapshots, Status, Subject,
-        TablesCheck, TablesCheckRequest, UndoAnswer, UndoRequest, UndoState,
+        Admin, Asker, BlockRecord, DirectorySpace, Erased, Eviction, Forgotten, GroupStatus,
+        Offsite, OffsiteChange, PastEntries, PolicyStatus, QuotaStatus, Retention, SnapshotSpace,
+        Snapshots, Status, Subject, TablesCheck, TablesCheckRequest, UndoAnswer, UndoRequest,
+        UndoState,
     },
     session::BadReplica,
     view::{Content, Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Limits, Listing},
@@ -196,9 +197,11 @@ impl Admin for AdminService {
             // This call names no groups.
             (asker.is_privileged, asker.user.uid, asker.user.gid) = (false, uid, NO_GROUP);
         }
-        Ok(undo::request(&self.leader.snapshots, asker, request, false)
-            .await?
-            .state)
+        Ok(
+            undo::request(&self.leader.snapshots, asker, request, undo::Mode::Restore)
+                .await?
+                .state,
+        )
     }
 
     async fn history_as(
@@ -218,17 +221,71 @@ impl Admin for AdminService {
         request: UndoRequest,
         is_dry: bool,
     ) -> Result<UndoAnswer, FsError> {
-        undo::request(&self.leader.snapshots, asker, request, is_dry).await
+        let mode = if is_dry {
+            undo::Mode::Dry
+        } else {
+            undo::Mode::Restore
+        };
+        undo::request(&self.leader.snapshots, asker, request, mode).await
     }
 
     async fn forget_as(
+        self,
+        context: Context,
+        asker: Asker,
+        subject: Subject,
+        below: Vec<Name>,
+    ) -> Result<Forgotten, FsError> {
+        let Erased {
+            mut forgotten,
+            spared,
+            ..
+        } = self.erase(context, asker, subject, below).await?;
+        forgotten.foreign += spared;
+        Ok(forgotten)
+    }
+
+    async fn erase(
         self,
         _: Context,
         asker: Asker,
         subject: Subject,
         below: Vec<Name>,
-    ) -> Result<Forgotten, FsError> {
+    ) -> Result<Erased, FsError> {
         requests::forget_as(Arc::clone(&self.leader.snapshots), asker, subject, below).await
+    }
+
+    async fn name_snapshot(
+        self,
+        _: Context,
+        name: Name,
+        is_repeat: bool,
+    ) -> Result<Vec<String>, FsError> {
+        pins::name(&self.leader.snapshots, name, is_repeat).await
+    }
+
+    async fn remove_snapshot(self, _: Context, name: Name) -> Result<(), FsError> {
+        pins::unname(&self.leader.snapshots, name).await
+    }
+
+    async fn clone_tree(
+        self,
+        _: Context,
+        asker: Asker,
+        request: UndoRequest,
+        to: InodeId,
+    ) -> Result<UndoAnswer, FsError> {
+        undo::request(
+            &self.leader.snapshots,
+            asker,
+            request,
+            undo::Mode::Clone(to),
+        )
+        .await
+    }
+
+    async fn offsite(self, _: Context, change: OffsiteChange) -> Result<Option<Offsite>, FsError> {
+        offsite::change(&self.leader.snapshots, change).await
     }
 
     async fn forget(self, _: Context, subject: Subject) -> Result<(u64, u64), FsError> {

@@ -1,7 +1,7 @@
 //! The master's RPC service for clients: sessions, events, metadata reads and changes.
 
+use super::caller::MasterService;
 use crate::{
-    leader::Leader,
     leadership::MACHINES_LEVEL,
     minions::limits,
     sessions::{ReadLease, locks},
@@ -22,7 +22,7 @@ use dfs_proto::{
     extent::FileRange,
     id::{BlockId, InodeId, SessionId},
     name::Name,
-    service::Master,
+    service::{Master, PastAnswer, PastRequest},
     session::{
         BadReplica, Events, Holdings, LockHeld, LockWish, SessionGrant, SessionHello,
         acquire::{Acquired, Acquisition},
@@ -32,90 +32,15 @@ use dfs_proto::{
     view::{Cookie, ENTRIES_PER_ANSWER_MAX, Layout, Listing, Space, View},
 };
 use parking_lot::Mutex;
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 use tarpc::context::Context;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum wait for an inherited session to report its log position.
-const KNOWN_WAIT: Duration = Duration::from_secs(5);
 /// Maximum attempts of a listing whose files have active writers.
 const SHARE_ROUNDS: u32 = 3;
 /// Maximum inodes in one page of holdings.
 const HOLDINGS_MAX: usize = 4096;
-
-/// The service that clients call.
-#[derive(Clone)]
-pub struct MasterService {
-    /// The leader's state.
-    pub leader: Arc<Leader>,
-}
-
-impl MasterService {
-    /// Reads for a session, and grants it leases on the inodes that `of` returns, if possible.
-    async fn read<T, Inodes: IntoIterator<Item = InodeId>>(
-        &self,
-        session: SessionId,
-        read: impl Fn(&TablesView<'_>) -> Result<T, FsError>,
-        of: impl Fn(&T) -> Inodes,
-    ) -> Result<Logged<T>, FsError> {
-        self.check(session).await?;
-        let read = self.leader.sessions.read(session, None, read, of);
-        self.reveal(session, read.await)
-    }
-
-    /// Completes a reply about files. A lapsed session gets none, so that it retains the state on
-    /// which its unsent changes build (W8).
-    fn reveal<T>(
-        &self,
-        session: SessionId,
-        reply: Result<Logged<T>, FsError>,
-    ) -> Result<Logged<T>, FsError> {
-        self.leader.sessions.check_lapse(session)?;
-        reply.map(|logged| self.with_position(logged))
-    }
-
-    /// Replaces a reply's log index with its epoch-qualified position.
-    fn with_position<T>(&self, logged: Logged<T>) -> Logged<T> {
-        let index = self.leader.positions.position(logged.index);
-        Logged { index, ..logged }
-    }
-
-    /// Renews a session, unless it has ended or its end is proposed.
-    fn renew(&self, session: SessionId) -> Result<(), FsError> {
-        let mut table = self.leader.sessions.table.lock();
-        if table.is_ending(session) {
-            return Err(FsError::Unavailable(
-                "the session is being ended".to_owned(),
-            ));
-        }
-        let is_open = table.renew(session, self.leader.now());
-        is_open.then_some(()).ok_or(FsError::SessionEnded(session))
-    }
-
-    /// Checks that the session is open, and waits until it has reported its log position.
-    async fn check(&self, session: SessionId) -> Result<(), FsError> {
-        let ended = || FsError::SessionEnded(session);
-        let watch_known = {
-            let mut table = self.leader.sessions.table.lock();
-            table.note_request(session, || self.leader.now());
-            table.watch_known(session)
-        };
-        let mut watch_known = watch_known.ok_or_else(ended)?;
-        if *watch_known.borrow() {
-            return Ok(());
-        }
-        let known = watch_known.wait_for(|known| *known);
-        match tokio::time::timeout(KNOWN_WAIT, known).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ended()),
-            Err(_) => {
-                let why = "the master has restarted and waits for this session's `events`";
-                Err(FsError::Unavailable(why.to_owned()))
-            }
-        }
-    }
-}
 
 fn unfinished(error: JoinError) -> FsError {
     FsError::Unavailable(format!("a change was not finished: {error}"))
@@ -234,6 +159,24 @@ impl Master for MasterService {
         let mut table = self.leader.sessions.table.lock();
         table.set_checks_replies(session, true);
         Ok(())
+    }
+
+    async fn past(
+        self,
+        _: Context,
+        session: SessionId,
+        request: PastRequest,
+    ) -> Result<Logged<PastAnswer>, FsError> {
+        self.read_past(session, request).await
+    }
+
+    async fn pin(
+        self,
+        _: Context,
+        session: SessionId,
+        snapshots: Vec<u32>,
+    ) -> Result<Logged<()>, FsError> {
+        self.pin_snapshots(session, snapshots).await
     }
 
     async fn describe_mount(

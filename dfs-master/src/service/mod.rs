@@ -3,17 +3,19 @@
 mod acquire;
 mod admin;
 mod alarms;
+mod caller;
 mod change;
 mod control;
 mod late;
 mod locator;
 mod master;
 mod overview;
+mod past;
 pub(crate) mod verdict;
 mod write_behind;
 
+pub use caller::MasterService;
 pub use control::ControlService;
-pub use master::MasterService;
 pub use overview::AdminService;
 
 pub use locator::LocatorService;

@@ -5,7 +5,7 @@ use crate::{
     leader::Leader,
     machines::{self, duties, mounts},
     repair::{Replicated, policies},
-    snapshots::requests,
+    snapshots::{offsite, pins, requests},
 };
 use dfs_host::report::{disk_drain_note, minion_drain_note, reach_alarm};
 use dfs_proto::{
@@ -142,6 +142,8 @@ impl AdminService {
             fleet,
             mounts,
             drains,
+            named: leader.snapshots.named()?,
+            offsite: leader.snapshots.pins()?.offsite,
         })
     }
 
@@ -192,6 +194,8 @@ impl AdminService {
         }
         all.extend(leader.conflicts_alarm());
         all.extend(requests::alarm(&leader.snapshots)?);
+        all.extend(pins::alarm(&leader.snapshots, &leader.statfs(None)?)?);
+        all.extend(offsite::alarms(&leader.snapshots)?);
         all.extend(mounts::findings(leader, health.machines).0);
         all.extend(duties::alarms(leader));
         Ok(all)

@@ -8,7 +8,7 @@ use dfs_proto::{
     session::Event,
 };
 use std::{ops::Range, time::Duration};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 /// Maximum wait for deferred changes before an administrator's read. A healthy session needs
 /// milliseconds.
@@ -21,11 +21,12 @@ const SNAPSHOT_WAIT: Duration = Duration::from_secs(10);
 impl Sessions {
     /// Waits briefly for the deferred changes of all sessions, for a reader that takes no leases.
     pub(crate) async fn drain_all(&self) -> Result<(), FsError> {
-        self.drain(|_| true, false, DRAIN_WAIT).await
+        self.drain(|_| true, false, DRAIN_WAIT).await.map(drop)
     }
 
-    /// Like [`Sessions::drain_all`], but also waits for a session that has much to send.
-    pub(crate) async fn drain_patiently(&self) -> Result<(), FsError> {
+    /// Like [`Sessions::drain_all`], but also waits for a session that has much to send. Returns the
+    /// sessions that have not answered.
+    pub(crate) async fn drain_patiently(&self) -> Result<Vec<SessionId>, FsError> {
         self.drain(|_| true, false, SNAPSHOT_WAIT).await
     }
 
@@ -33,6 +34,7 @@ impl Sessions {
     pub(crate) async fn drain_creator(&self, inode: InodeId) -> Result<(), FsError> {
         self.drain(|ids| ids.contains(&inode.0), false, DRAIN_WAIT)
             .await
+            .map(drop)
     }
 
     /// Proposes a change of a quota or policy, after all sessions have stopped deferring changes.
@@ -44,7 +46,7 @@ impl Sessions {
 
     /// Makes all sessions release their write leases for deferred changes, and send those changes.
     pub(crate) async fn stop_deferring(&self) -> Result<(), FsError> {
-        self.drain(|_| true, true, RELEASE_WAIT).await
+        self.drain(|_| true, true, RELEASE_WAIT).await.map(drop)
     }
 
     /// Sends [`Event::Drain`] to the sessions whose unused ids are `chosen`, and waits at most
@@ -54,7 +56,7 @@ impl Sessions {
         chosen: impl Fn(&Range<u64>) -> bool,
         release: bool,
         within: Duration,
-    ) -> Result<(), FsError> {
+    ) -> Result<Vec<SessionId>, FsError> {
         let mut sent = Vec::new();
         for (session, row) in self.reader.sessions(SessionId(0), usize::MAX)? {
             if row.ids.as_ref().is_some_and(&chosen) {
@@ -65,13 +67,13 @@ impl Sessions {
                 sent.extend(number.map(|number| (session, number)));
             }
         }
-        let acknowledged = async {
-            for (session, number) in &sent {
-                self.wait_until_heard(*session, *number).await;
+        let (deadline, mut late) = (Instant::now() + within, Vec::new());
+        for (session, number) in sent {
+            // A late session drains when it resumes.
+            if timeout_at(deadline, self.wait_until_heard(session, number)).await != Ok(true) {
+                late.push(session);
             }
-        };
-        // A late session drains when it resumes.
-        let _ = timeout(within, acknowledged).await;
-        Ok(())
+        }
+        Ok(late)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! This is soft state, which a new leader starts afresh. Only held locks are rows of the tables.
 
+mod acquisitions;
 mod claim_queues;
 mod deadlock;
 mod drain;
@@ -13,7 +14,6 @@ mod lapse;
 mod leases;
 mod lock_queues;
 pub(crate) mod locks;
-mod pins;
 mod recall;
 mod state;
 mod table;

@@ -8,9 +8,9 @@
 //! affected inodes may be granted while the change can still be applied.
 
 use super::{
+    acquisitions::Pinned,
     footprint::{Footprint, Target},
     leases::{AffectedInode, Begun, NO_SESSION},
-    pins::Pinned,
     state::Sessions,
 };
 use crate::leadership::{Proposal, Proposed};

@@ -54,7 +54,8 @@ impl Evictor {
             && let Some((survey, began)) = self.survey(snapshots, now).await?
         {
             let evictable = space::evictable(&survey.all, floor(snapshots)?);
-            snapshots.set_held(survey.all.bytes, evictable);
+            snapshots.set_held(survey.all.bytes + survey.named_bytes, evictable);
+            *snapshots.named_bytes.lock() = (survey.named_bytes, survey.by_name.clone());
             // A new leader first needs the minions' heartbeats, which give the capacity.
             match now >= snapshots.since + snapshots.host.settings.suspect_after {
                 true => self.decide(snapshots, &survey, began).await?,
@@ -90,7 +91,7 @@ impl Evictor {
             Some(running) => running,
             None if is_urgent || now >= self.due && self.surveyed != applied => {
                 self.surveyed = applied;
-                let survey = Survey::new(FILES_MAX, self.watched);
+                let survey = Survey::new(FILES_MAX, self.watched).beside(&snapshots.pins()?);
                 (survey.at(snapshots.proposer.now()), now)
             }
             None => return Ok(None),
@@ -213,7 +214,11 @@ impl Evictor {
         if held == 0 {
             return Ok(Vec::new());
         }
-        Ok(for_space(&survey.all, need))
+        // The files of snapshots in use give way last.
+        let unread = survey.unread.as_ref().map(|unread| for_space(unread, need));
+        Ok(unread
+            .filter(|files| !files.is_empty())
+            .unwrap_or_else(|| for_space(&survey.all, need)))
     }
 
     /// The bytes that garbage collection frees soon, or has freed since the minions' last figures.

@@ -1,6 +1,9 @@
-//! Takes, expires and evicts snapshots, and runs undo and forget.
+//! Takes, pins, expires and evicts snapshots, runs undo, clone and forget, and schedules off-site backups.
 
+mod clone;
 mod eviction;
+pub(crate) mod offsite;
+pub(crate) mod pins;
 pub(crate) mod requests;
 mod rows;
 mod schedule;

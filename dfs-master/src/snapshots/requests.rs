@@ -7,17 +7,17 @@ use dfs_meta::{
     history::{
         earlier,
         forget::{Search, Step},
-        query,
+        pins, query,
     },
 };
 use dfs_proto::{
     error::FsError,
     id::InodeId,
     name::Name,
-    service::{Alarm, Asker, Forgotten, PastEntries, RETAINED_MAX, Retention, Subject},
+    service::{Alarm, Asker, Erased, PastEntries, RETAINED_MAX, Retention, Subject},
     time::Timestamp,
 };
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 use tokio::{sync::OwnedMutexGuard, time::timeout};
 
 /// Removes as many dead extents as one periodic step, and collects no block.
@@ -105,7 +105,9 @@ pub(crate) async fn forget_subject(
     // The directory may have moved since the caller found it.
     places.retain(|(_, snapshots)| snapshots.end < u32::MAX);
     places.insert(0, (directory, 0..u32::MAX));
-    let forgotten = forget(snapshots, places, name, None).await?;
+    let forgotten = forget(snapshots, places, name, &Asker::privileged())
+        .await?
+        .forgotten;
     Ok((forgotten.files, forgotten.bytes))
 }
 
@@ -114,24 +116,37 @@ async fn forget(
     snapshots: Arc<SnapshotState>,
     places: Vec<(InodeId, Range<u32>)>,
     name: Option<Name>,
-    owner: Option<u32>,
-) -> Result<Forgotten, FsError> {
+    asker: &Asker,
+) -> Result<Erased, FsError> {
     let lock = lock(&snapshots).await?;
+    let owner = asker.limited().map(|user| user.uid);
+    let is_limited = owner.is_some() || asker.root != InodeId::ROOT;
     let work = tokio::spawn(async move {
         let _lock = lock;
         snapshots.sessions.drain_patiently().await?;
-        let mut search = Search::new(places, name, owner);
+        let (row, mut changed) = (snapshots.pins()?, BTreeSet::new());
+        let spared = row.of_names().filter(|_| is_limited).collect();
+        let mut search = Search::new(places, name, owner).sparing(spared);
         loop {
             let step = search.step(&snapshots.reader.view_tables())?;
             match step {
                 Step::Delete(keys) if keys.is_empty() => tokio::task::yield_now().await,
                 Step::Delete(keys) => {
+                    changed.extend(pins::names_with(&snapshots.reader.view_tables(), &keys)?);
                     snapshots
                         .change_history(HistoryChange::Forget(keys))
                         .await?
                 }
                 Step::Trim => drop(snapshots.act(TRIM).await?),
-                Step::Done(forgotten) => return snapshots.settled().await.map(|()| forgotten),
+                Step::Done(forgotten) => {
+                    snapshots.settled().await?;
+                    return Ok(Erased {
+                        forgotten,
+                        changed: changed.into_iter().collect(),
+                        spared: search.spared(),
+                        has_offsite: row.offsite.is_some(),
+                    });
+                }
             }
         }
     });
@@ -144,7 +159,7 @@ pub(crate) async fn forget_as(
     asker: Asker,
     subject: Subject,
     below: Vec<Name>,
-) -> Result<Forgotten, FsError> {
+) -> Result<Erased, FsError> {
     let mut places = query::places(&snapshots.reader.view_tables(), &asker, subject.directory)?;
     let mut path: Vec<Name> = subject.name.into_iter().chain(below).collect();
     let name = path.pop();
@@ -152,13 +167,7 @@ pub(crate) async fn forget_as(
         let path = [&asker.path[..], &path].concat();
         places = earlier::directories(&snapshots.reader.view_tables(), asker.root, &path)?;
     }
-    forget(
-        snapshots,
-        places,
-        name,
-        asker.limited().map(|user| user.uid),
-    )
-    .await
+    forget(snapshots, places, name, &asker).await
 }
 
 /// The alarm for a master whose disk is too full for snapshots.

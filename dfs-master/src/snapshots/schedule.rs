@@ -1,9 +1,9 @@
 //! Takes and expires snapshots, and collects the versions that none contains.
 
-use super::state::SnapshotState;
+use super::{offsite, pins, state::SnapshotState};
 use dfs_meta::{
     command::HistoryChange,
-    history::{query, retention::squeezed},
+    history::{pins::PinChange, query, retention::squeezed},
     tables::{
         key::{KeyBytes, all},
         rows::HistoryRow,
@@ -14,7 +14,7 @@ use dfs_proto::{
     error::FsError,
     service::{Actor, Retention},
 };
-use std::{ops::RangeInclusive, time::Duration};
+use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 
 /// Rows read in one step.
 const PAGE: usize = 1024;
@@ -41,17 +41,22 @@ impl Schedule {
         let is_due = now
             >= self.taken.unwrap_or(snapshots.host.started)
                 + snapshots.host.settings.snapshot_every;
-        let is_wanted = !era.is_unchanged && history.retention != Retention::NONE;
+        // A pinned base snapshot may hold the present state for hours, and then expires.
+        let is_passing = history.snapshots.last().is_some_and(|last| last.is_base)
+            && snapshots.pins()?.in_use().next().is_some();
+        let is_wanted = (!era.is_unchanged || is_passing) && history.retention != Retention::NONE;
         if is_due && is_wanted && !snapshots.are_snapshots_paused()? {
             snapshots.change_history(HistoryChange::Snapshot).await?;
             self.taken = Some(now);
         }
+        offsite::review(snapshots).await?;
         let Ok(_lock) = snapshots.lock.try_lock() else {
             return Ok(());
         };
         if snapshots.undo_row()?.is_some_and(|undo| undo.is_running()) {
             return Ok(());
         }
+        pins::review(snapshots).await?;
         let (history, era) = snapshots.history_rows()?;
         let expired = (era.next as usize).saturating_sub(history.snapshots.len());
         let retained = dfs_meta::history::pins::retained(
@@ -112,9 +117,13 @@ impl Schedule {
         history: &HistoryRow,
         now: Duration,
     ) -> Result<(), FsError> {
-        let Some(step) = squeezed(&history.snapshots, history.retention) else {
+        let (pins, mut unpinned) = (snapshots.pins()?, history.snapshots.clone());
+        let pinned = BTreeSet::from_iter(pins.of_names().chain(pins.in_use()));
+        unpinned.retain(|one| !pinned.contains(&one.number));
+        let step = squeezed(&unpinned, history.retention);
+        if step.is_none() && pins.readers.is_empty() {
             return Ok(());
-        };
+        }
         let waited = self
             .squeezed
             .map_or(Duration::MAX, |at| now.saturating_sub(at));
@@ -126,6 +135,10 @@ impl Schedule {
             waited >= *SQUEEZE_WAIT.start() && has_versions && snapshots.is_master_low()?;
         // The next leader has room for the snapshots.
         if is_due && !crate::space::is_full_alone(&snapshots.space)? {
+            let Some(step) = step else {
+                self.squeezed = Some(now);
+                return snapshots.change_pins(PinChange::EndReads).await;
+            };
             let detail = format!("the master's disk is nearly full: keeping only {step}");
             tracing::info!("expiring snapshots early: {detail}");
             snapshots

@@ -10,7 +10,11 @@ use crate::{
 };
 use dfs_proto::{error::FsError, service::UndoAnswer};
 use parking_lot::Mutex;
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 /// The undo in progress, and the last survey of old contents.
 pub struct SnapshotState {
@@ -26,6 +30,11 @@ pub struct SnapshotState {
     pub results: Mutex<VecDeque<(u64, Result<UndoAnswer, FsError>)>>,
     /// The size of the old contents at the last survey, and their evictable part.
     surveyed: Mutex<Option<(u64, u64)>>,
+    /// Their part in all named snapshots, and in each one by its number.
+    pub(super) named_bytes: Mutex<(u64, BTreeMap<u32, u64>)>,
+    /// The last renewal of an off-site backup's run.
+    pub(super) run_renewed: Mutex<Duration>,
+    pub(super) has_raised_format: AtomicBool,
 }
 
 derefs_to_leadership!(SnapshotState);
@@ -42,6 +51,9 @@ impl SnapshotState {
             lock: Arc::default(),
             results: Mutex::default(),
             surveyed: Mutex::default(),
+            named_bytes: Mutex::default(),
+            run_renewed: Mutex::default(),
+            has_raised_format: AtomicBool::new(false),
         }
     }
 

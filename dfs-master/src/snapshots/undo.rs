@@ -2,7 +2,7 @@
 //!
 //! The tables record the aim, so a new leader continues a running undo.
 
-use super::{requests::unavailable, state::SnapshotState};
+use super::{clone, requests::unavailable, state::SnapshotState};
 use crate::space::INODE_BYTES;
 use dfs_host::threads;
 use dfs_meta::{
@@ -20,6 +20,7 @@ use dfs_meta::{
 use dfs_proto::{
     error::FsError,
     id::InodeId,
+    mount::SNAPDIR,
     name::Name,
     service::{Asker, Retention, UndoAnswer, UndoRefusal, UndoRequest, UndoScope, UndoState},
 };
@@ -41,14 +42,29 @@ struct Work {
     names: Vec<Restore>,
 }
 
+/// The variants of an undo.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Restore,
+    Dry,
+    /// Copies into this directory.
+    Clone(InodeId),
+}
+
 /// Starts the undo if it is new and no other runs. Returns its progress.
 pub(crate) async fn request(
     snapshots: &Arc<SnapshotState>,
     asker: Asker,
     request: UndoRequest,
-    is_dry: bool,
+    mode: Mode,
 ) -> Result<UndoAnswer, FsError> {
     let token = request.token;
+    // A real entry of that name would hide the snapshots from other users.
+    if request.new_name.as_ref().map(Name::as_bytes) == Some(SNAPDIR.as_bytes()) {
+        return Err(FsError::Invalid(format!(
+            "the name {SNAPDIR} is reserved; choose another"
+        )));
+    }
     let lock = || timeout(HANG, Arc::clone(&snapshots.lock).lock_owned());
     if let Ok(held) = lock().await
         && answer(snapshots, token)?.state == UndoState::Waiting
@@ -58,7 +74,7 @@ pub(crate) async fn request(
             let _lock = held;
             // An earlier leader's undo comes first.
             finish(&own, None).await;
-            match begin(&own, asker, request, is_dry).await {
+            match begin(&own, asker, request, mode).await {
                 Ok(Ok(work)) => finish(&own, Some(work)).await,
                 Ok(Err(answer)) => remember(&own, token, Ok(answer)),
                 Err(error) => remember(&own, token, Err(error)),
@@ -124,12 +140,13 @@ fn prepare(
     reader: &Reader,
     asker: Asker,
     request: UndoRequest,
-    is_dry: bool,
+    mode: Mode,
 ) -> Result<Result<(Job, bool, Plan), UndoRefusal>, FsError> {
     let view = || reader.view_tables();
     let unfinished = job::unfinished(&view(), &asker, &request)?;
+    let unfinished = unfinished.filter(|_| !matches!(mode, Mode::Clone(_)));
     let continues = unfinished.is_some();
-    let job = match unfinished {
+    let mut job = match unfinished {
         Some(job) => job,
         None => match aim(&view, &asker, &request)? {
             Ok((aim, program)) => Job {
@@ -141,8 +158,11 @@ fn prepare(
             Err(refusal) => return Ok(Err(refusal)),
         },
     };
+    if let Mode::Clone(to) = mode {
+        clone::redirect(&mut job, to);
+    }
     let plan = Plan::new(&view(), &job, continues)?;
-    Ok(Ok((job, continues, plan.count(&view, is_dry)?)))
+    Ok(Ok((job, continues, plan.count(&view, mode == Mode::Dry)?)))
 }
 
 /// Starts an undo, or returns the answer to a request that restores nothing.
@@ -150,21 +170,28 @@ async fn begin(
     snapshots: &SnapshotState,
     asker: Asker,
     request: UndoRequest,
-    is_dry: bool,
+    mode: Mode,
 ) -> Result<Result<Work, UndoAnswer>, FsError> {
     let refused = |refusal| Ok(Err(UndoState::Refused(refusal).into()));
     snapshots.sessions.drain_patiently().await?;
     // Only an administrator takes snapshots, which could displace those of other users.
     let is_present =
         matches!(request.scope, UndoScope::At(time) if time >= snapshots.proposer.now());
-    if is_present && asker.is_privileged {
-        snapshots.change_history(HistoryChange::Base).await?;
+    match mode {
+        Mode::Clone(to) if !clone::announce(snapshots, &request, to).await? => {
+            return refused(UndoRefusal::NameInUse);
+        }
+        Mode::Restore | Mode::Dry if is_present && asker.is_privileged => {
+            snapshots.change_history(HistoryChange::Base).await?
+        }
+        _ => {}
     }
-    if snapshots.history_rows()?.0.retention == Retention::NONE {
+    let history = snapshots.history_rows()?.0;
+    if history.retention == Retention::NONE && history.snapshots.is_empty() {
         return refused(UndoRefusal::Off);
     }
     let reader = snapshots.reader.clone();
-    let prepared = threads::blocking(move || prepare(&reader, asker, request, is_dry));
+    let prepared = threads::blocking(move || prepare(&reader, asker, request, mode));
     let (job, continues, counted) = match prepared.await.map_err(unavailable)?? {
         Ok(prepared) => prepared,
         Err(refusal) => return refused(refusal),
@@ -181,10 +208,13 @@ async fn begin(
         }
         _ => None,
     };
-    if refusal.is_some() || is_dry {
+    if refusal.is_some() || mode == Mode::Dry {
         job::add_notes(&mut report, &notes);
         let state = refusal.map_or(UndoState::Ended(report), UndoState::Refused);
         return Ok(Err(UndoAnswer { state, notes }));
+    }
+    if let Mode::Clone(to) = mode {
+        clone::check_quotas(snapshots, to, &report)?;
     }
     let free = snapshots.host.disk.space().map_err(unavailable)?.free
         + snapshots.reader.reusable_bytes()?;
@@ -296,9 +326,8 @@ async fn step(
     let mut work = planned.await.map_err(unavailable)??;
     if work.names.is_empty() {
         let notes = Box::new(work.plan.notes());
-        snapshots
-            .change_history(HistoryChange::EndJob(notes))
-            .await?;
+        let renamed = clone::renamed(snapshots, &undo.request)?;
+        change(snapshots, HistoryChange::EndJob(notes), renamed).await?;
         return Ok(work);
     }
     let mut touched = Vec::new();

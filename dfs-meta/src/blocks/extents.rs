@@ -257,10 +257,13 @@ pub fn locate(
         layout.extents.push(extent);
         ControlFlow::Continue(())
     })?;
-    let mut blocks: Vec<BlockId> = layout.extents.iter().map(|extent| extent.block).collect();
-    blocks.sort_unstable();
-    blocks.dedup();
-    for block in blocks {
+    place(read, &mut layout)?;
+    Ok(layout)
+}
+
+/// Adds the places of a layout's blocks.
+pub fn place(read: &impl Rows, layout: &mut Layout) -> Result<(), Damage> {
+    for block in blocks_of(&layout.extents) {
         // An unknown block gets no replicas, so the other blocks remain readable.
         let place = read.row::<BlockRow>(block)?.map(|row| row.place(block));
         layout.blocks.push(place.unwrap_or_else(|| BlockPlace {
@@ -271,7 +274,7 @@ pub fn locate(
             capability: Capability::default(),
         }));
     }
-    Ok(layout)
+    Ok(())
 }
 
 /// The distinct blocks that these extents reference.

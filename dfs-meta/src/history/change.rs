@@ -2,14 +2,16 @@
 
 use super::{
     job,
+    pins::{self, PinChange},
     restore::{self, Restore},
     space::{self, SpaceChange},
+    take::take,
 };
 use crate::{
     blocks::collect_garbage::note_unused,
     tables::{
         key::Key,
-        rows::{EraRow, HistoryRow, Job, Snapshot, UndoRow},
+        rows::{EraRow, HistoryRow, Job, UndoRow},
         txn::{Read, Rows, Txn},
         version::Version,
     },
@@ -51,6 +53,8 @@ pub enum HistoryChange {
     DropPartial,
     /// Changes the space of old contents, also during an undo.
     Space(SpaceChange),
+    /// Changes the pins, also during an undo. Needs format level 6.
+    Pin(PinChange),
 }
 
 /// Applies a change.
@@ -58,8 +62,9 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
     let mut history = txn.row::<HistoryRow>(())?.unwrap_or_default();
     let running = txn.row::<UndoRow>(())?.filter(UndoRow::is_running);
     match (change, running) {
-        (HistoryChange::Snapshot, _) => snapshot(txn, now, history, false)?,
+        (HistoryChange::Snapshot, _) => take(txn, now, false)?,
         (HistoryChange::Space(change), _) => space::apply(txn, now, change)?,
+        (HistoryChange::Pin(change), _) => pins::apply(txn, now, change)?,
         (HistoryChange::Retain(retention), _) => {
             history.retention = *retention;
             txn.put((), &history);
@@ -72,7 +77,10 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
             restore::drop_partial(txn, now, &mut undo)?;
             job::fail(txn, undo, why)?;
         }
-        (HistoryChange::EndJob(notes), Some(undo)) => job::end(txn, undo, notes)?,
+        (HistoryChange::EndJob(notes), Some(mut undo)) => {
+            restore::name_clone(txn, now, &mut undo)?;
+            job::end(txn, undo, notes)?;
+        }
         (HistoryChange::DropPartial, Some(mut undo)) => {
             restore::drop_partial(txn, now, &mut undo)?;
             txn.put((), &undo);
@@ -90,7 +98,7 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
             return Err(FsError::Unavailable(why.to_owned()));
         }
         (HistoryChange::Expire(retention), None) => {
-            history.snapshots = super::pins::retained(txn, &history, *retention)?;
+            history.snapshots = pins::retained(txn, &history, *retention)?;
             let era = txn.era()?;
             let newest = history.snapshots.last().map(|one| one.number);
             let is_unchanged = era.is_unchanged && newest == era.newest;
@@ -101,50 +109,12 @@ pub fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &HistoryChange) -> Resul
             });
             txn.put((), &history);
         }
-        (HistoryChange::Base, None) => snapshot(txn, now, history, true)?,
+        (HistoryChange::Base, None) => take(txn, now, true)?,
         (HistoryChange::Collect(keys), None) => delete(txn, now, keys, &history)?,
         (HistoryChange::Forget(keys), None) => delete(txn, now, keys, &HistoryRow::default())?,
         (HistoryChange::BeginUndo(undo), None) => txn.put((), &**undo),
         (HistoryChange::BeginJob(begun), None) => job::begin(txn, &begun.0, &begun.1)?,
     }
-    Ok(())
-}
-
-fn snapshot(
-    txn: &mut Txn<'_>,
-    now: Timestamp,
-    mut history: HistoryRow,
-    is_base: bool,
-) -> Result<(), FsError> {
-    let era = txn.era()?;
-    if history.retention == Retention::NONE {
-        return Ok(());
-    }
-    if era.is_unchanged {
-        if let Some(last) = history.snapshots.last_mut().filter(|last| last.is_base) {
-            last.is_base = is_base;
-            txn.put((), &history);
-        }
-        return Ok(());
-    }
-    // A series of undos can keep the periodic expiry waiting.
-    history.snapshots.retain(|one| !(is_base && one.is_base));
-    let time = history
-        .snapshots
-        .last()
-        .map_or(now, |last| last.time.max(now));
-    let number = era.next;
-    history.snapshots.push(Snapshot {
-        number,
-        time,
-        is_base,
-    });
-    txn.put((), &history);
-    txn.set_era(EraRow {
-        next: number + 1,
-        newest: Some(number),
-        is_unchanged: true,
-    });
     Ok(())
 }
 

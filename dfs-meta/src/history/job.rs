@@ -1,6 +1,6 @@
 //! Records the beginning and end of an undo, and finds an unfinished one that a request continues.
 
-use super::{query, tree};
+use super::{pins, query, tree};
 use crate::tables::{
     damage::Damage,
     past::Past,
@@ -157,6 +157,12 @@ pub(super) fn end(txn: &mut Txn<'_>, mut undo: UndoRow, notes: &UndoNotes) -> Re
 pub(super) fn fail(txn: &mut Txn<'_>, mut undo: UndoRow, why: &str) -> Result<(), Damage> {
     undo.report.failure = Some(why.to_owned());
     txn.put((), &undo);
+    if pins::row(txn)?
+        .cloning
+        .is_some_and(|clone| clone.token == undo.request.token)
+    {
+        return Ok(());
+    }
     let mut jobs = txn.row::<JobsRow>(())?.unwrap_or_default();
     if let Some(job) = jobs.latest.clone() {
         jobs.unfinished.truncate(UNFINISHED_MAX - 1);
@@ -165,9 +171,11 @@ pub(super) fn fail(txn: &mut Txn<'_>, mut undo: UndoRow, why: &str) -> Result<()
     }
     // A copy of the present must find its snapshot again.
     let mut history = txn.row::<HistoryRow>(())?.unwrap_or_default();
+    let copies = Vec::from_iter(pins::row(txn)?.of_copies());
     history
         .snapshots
         .iter_mut()
+        .filter(|one| !copies.contains(&one.number))
         .for_each(|one| one.is_base = false);
     txn.put((), &history);
     Ok(())

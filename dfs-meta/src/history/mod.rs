@@ -1,20 +1,23 @@
 //! Snapshots and undo: takes and expires snapshots, collects old versions, and restores files.
 //!
 //! The transaction saves the versions (`tables/txn/transaction.rs`), and `tables/past.rs` reads them.
-//! The invariants are H1 to H6.
+//! The invariants are H1 to H8.
 
 mod change;
 pub mod earlier;
 pub mod forget;
 pub mod job;
+pub mod late_pins;
 mod oracle;
 pub mod pins;
 pub mod plan;
 pub mod query;
+pub mod read;
 mod restore;
 pub mod retention;
 mod sight;
 pub mod space;
+mod take;
 mod tree;
 
 pub use change::{HistoryChange, apply};

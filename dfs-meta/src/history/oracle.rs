@@ -1,4 +1,4 @@
-//! Checks the old versions against the present rows, the snapshots and the blocks (H2, H3).
+//! Checks the old versions against the present rows, the snapshots and the blocks (H2, H3, H7).
 
 use crate::{
     blocks::uses::Use,
@@ -33,6 +33,12 @@ pub fn audit(
         faults.push(format!(
             "the list of snapshots is out of order, or does not end as {era:?} says"
         ));
+    }
+    let pins = super::pins::row(read)?;
+    for number in pins.of_names().chain(pins.of_copies()) {
+        if snapshots.iter().all(|one| one.number != number) {
+            faults.push(format!("the pinned snapshot {number} has expired"));
+        }
     }
     let mut is_wanted = true;
     let mut flow = |faults: &Vec<String>| {

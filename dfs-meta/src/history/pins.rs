@@ -1,72 +1,195 @@
-//! Retains the snapshot on which a session's late changes build, so that they yield whole files.
+//! Applies the logged changes of pins, and chooses the snapshots that stay (H7).
 
-use super::retention;
+use super::{late_pins, take::take_whole};
 use crate::tables::{
     damage::Damage,
-    rows::{HistoryRow, LateRow, Snapshot},
+    key::Key,
+    rows::{Cloning, HistoryRow, Named, PinsRow, Snapshot},
     txn::{Rows, Txn},
+    version::Version,
 };
-use dfs_proto::{id::SessionId, service::Retention};
+use bytes::Bytes;
+use dfs_proto::{
+    error::FsError,
+    id::SessionId,
+    name::Name,
+    service::{NAMED_MAX, Offsite, OffsiteBackup, OffsiteChange, OffsiteRun, Retention},
+    time::Timestamp,
+};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
-/// The bounds of pins: their number, and their age beside the newest snapshot.
-const PINS_MAX: usize = 64;
-const PINNED_SECONDS: i64 = 14 * 86_400;
+/// The most sessions with pins. They share one row.
+const READERS_MAX: usize = 1024;
+/// The most machines with vanished runs that the row lists.
+const ABANDONED_MAX: usize = 16;
 
-/// Whether a session's late changes are expected.
-pub fn has(read: &impl Rows, session: SessionId) -> Result<bool, Damage> {
-    let late = read.row::<LateRow>(())?.unwrap_or_default();
-    Ok(late.pins.iter().any(|(one, _)| *one == session))
+/// A change of [`PinsRow`]. Add new variants at the end: the log stores the index.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum PinChange {
+    /// Takes a snapshot with this name.
+    Name(Name),
+    /// Removes a name. Its snapshot then expires like any other.
+    Unname(Name),
+    /// Replaces the pins of a session.
+    Read(SessionId, Vec<u32>),
+    /// Ends the pins of all sessions, for a full disk.
+    EndReads,
+    /// Announces a clone, and whether it needs a snapshot of the present. `None` ends it.
+    Clone(Option<(Cloning, bool)>),
+    /// Changes the state of off-site backups.
+    Offsite(OffsiteChange),
 }
 
-/// A session's snapshot, if it is retained.
-pub fn of(read: &impl Rows, session: SessionId) -> Result<Option<u32>, Damage> {
-    let (late, history) = (
-        read.row::<LateRow>(())?.unwrap_or_default(),
-        read.row::<HistoryRow>(())?.unwrap_or_default(),
-    );
-    Ok(history
-        .snapshots
-        .iter()
-        .map(|one| one.number)
-        .find(|number| late.pins.contains(&(session, Some(*number)))))
+/// The row.
+pub fn row(read: &impl Rows) -> Result<PinsRow, Damage> {
+    Ok(read.row(())?.unwrap_or_default())
 }
 
-/// Pins the newest snapshot.
-pub fn add(txn: &mut Txn<'_>, session: SessionId) -> Result<(), Damage> {
-    let mut late = txn.row::<LateRow>(())?.unwrap_or_default();
-    late.pins.push((session, txn.era()?.newest));
-    late.pins.drain(..late.pins.len().saturating_sub(PINS_MAX));
-    txn.put((), &late);
+pub(super) fn apply(txn: &mut Txn<'_>, now: Timestamp, change: &PinChange) -> Result<(), FsError> {
+    let mut pins = row(txn)?;
+    match change.clone() {
+        PinChange::Name(name) if pins.named.iter().any(|one| one.name == name) => {
+            return Err(FsError::Exists);
+        }
+        PinChange::Name(_) if pins.named.len() >= NAMED_MAX => {
+            return Err(FsError::Invalid(format!(
+                "at most {NAMED_MAX} snapshots can have names; remove one with `dfs snapshot remove`"
+            )));
+        }
+        PinChange::Name(name) => {
+            let snapshot = take_whole(txn, now, false)?;
+            pins.named.push(Named {
+                name,
+                snapshot,
+                at: now,
+            });
+        }
+        PinChange::Unname(name) => {
+            let at = pins.named.iter().position(|one| one.name == name);
+            pins.named.remove(at.ok_or(FsError::NotFound)?);
+        }
+        PinChange::Read(session, snapshots) => {
+            pins.readers.remove(&session);
+            if !snapshots.is_empty() && pins.readers.len() < READERS_MAX {
+                pins.readers.insert(session, snapshots);
+            }
+        }
+        PinChange::EndReads => pins.readers.clear(),
+        PinChange::Clone(None) => pins.cloning = None,
+        PinChange::Clone(Some((clone, is_present))) => {
+            let snapshot = is_present.then(|| take_whole(txn, now, true)).transpose()?;
+            pins.cloning = Some(Cloning { snapshot, ..clone });
+        }
+        PinChange::Offsite(change) => pins.offsite = offsite(txn, now, pins.offsite, change)?,
+    }
+    txn.put((), &pins);
     Ok(())
 }
 
-/// Releases a session's snapshot.
-pub fn remove(txn: &mut Txn<'_>, session: SessionId) -> Result<(), Damage> {
-    let mut late = txn.row::<LateRow>(())?.unwrap_or_default();
-    late.pins.retain(|(one, _)| *one != session);
-    txn.put((), &late);
-    Ok(())
+fn offsite(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    state: Option<Offsite>,
+    change: OffsiteChange,
+) -> Result<Option<Offsite>, FsError> {
+    let abandon = |state: &mut Offsite| {
+        if let Some(run) = state
+            .run
+            .take()
+            .filter(|run| !state.abandoned.contains(&run.host))
+        {
+            state.abandoned.truncate(ABANDONED_MAX - 1);
+            state.abandoned.insert(0, run.host);
+        }
+    };
+    let mut state = match (state, &change) {
+        (_, OffsiteChange::Plan(None)) => return Ok(None),
+        (Some(state), OffsiteChange::Plan(Some(plan)))
+            if state.plan.repository == plan.repository =>
+        {
+            state
+        }
+        (_, OffsiteChange::Plan(Some(plan))) => Offsite {
+            plan: plan.clone(),
+            since: now,
+            complete: None,
+            run: None,
+            abandoned: Vec::new(),
+            failure: None,
+            checked: None,
+        },
+        (state, _) => state.ok_or(FsError::NotFound)?,
+    };
+    let running = state.run.as_ref().map(|run| run.token);
+    match change {
+        OffsiteChange::Plan(Some(plan)) => state.plan = plan,
+        // A machine begins a run only under a local lock, so its earlier one is dead.
+        OffsiteChange::Begin(token, host)
+            if running != Some(token) && state.run.as_ref().is_none_or(|run| run.host == host) =>
+        {
+            abandon(&mut state);
+            let snapshot = take_whole(txn, now, true)?;
+            state.run = Some(OffsiteRun {
+                token,
+                host,
+                at: now,
+                snapshot,
+            });
+        }
+        OffsiteChange::End(token, result) if running == Some(token) => {
+            let OffsiteRun { host, at, .. } = state.run.take().expect("it runs");
+            state.failure = result.clone().err().map(|why| (host, why));
+            if let Ok((bytes, files)) = result {
+                state.complete = Some(OffsiteBackup { at, bytes, files });
+                state.abandoned.clear();
+            }
+        }
+        OffsiteChange::Abandon(token) if running == Some(token) => abandon(&mut state),
+        OffsiteChange::Checked(is_intact) => state.checked = Some((now, is_intact)),
+        _ => {}
+    }
+    Ok(Some(state))
 }
 
-/// The snapshots that `retention` or a pin retains. Pins yield to the lower retention of a full disk.
+/// The snapshots that `retention` or a pin retains, oldest first.
 pub fn retained(
     read: &impl Rows,
     history: &HistoryRow,
     retention: Retention,
 ) -> Result<Vec<Snapshot>, Damage> {
-    let mut retained = retention::retained(&history.snapshots, retention);
-    if let Some(newest) = retained
-        .last()
-        .copied()
-        .filter(|_| retention == history.retention)
-    {
-        let pins = read.row::<LateRow>(())?.unwrap_or_default().pins;
-        retained.extend(history.snapshots.iter().filter(|one| {
-            pins.iter().any(|(_, pinned)| *pinned == Some(one.number))
-                && newest.time.seconds.saturating_sub(one.time.seconds) < PINNED_SECONDS
-        }));
-        retained.sort_unstable_by_key(|one| one.number);
-        retained.dedup();
+    let (pins, others) = (row(read)?, late_pins::retained(read, history, retention)?);
+    let mut numbers = Vec::from_iter(others.iter().map(|one| one.number));
+    numbers.extend(pins.of_names().chain(pins.in_use()));
+    numbers.sort_unstable();
+    let all = history.snapshots.iter().copied();
+    Ok(all
+        .filter(|one| numbers.binary_search(&one.number).is_ok())
+        .collect())
+}
+
+/// The indices of those of the ascending `snapshots` that lie in a range.
+pub(super) fn within(snapshots: &[u32], range: &Range<u32>) -> Range<usize> {
+    let below = |bound| snapshots.partition_point(|number| *number < bound);
+    below(range.start)..below(range.end.max(range.start))
+}
+
+/// The names of the snapshots that contain one of these versions.
+pub fn names_with(read: &impl Rows, keys: &[Bytes]) -> Result<Vec<Name>, Damage> {
+    let (pins, mut found) = (row(read)?, Vec::new());
+    let numbers = Vec::from_iter(pins.of_names());
+    for key in keys.iter().filter(|_| !numbers.is_empty()) {
+        if let (Key::Version { until, .. }, Some(value)) = (Key::parse(key)?, read.value(key)?) {
+            found.extend(within(
+                &numbers,
+                &(Version::decode(key, value)?.since..until),
+            ));
+        }
     }
-    Ok(retained)
+    found.sort_unstable();
+    found.dedup();
+    Ok(found
+        .into_iter()
+        .map(|at| pins.named[at].name.clone())
+        .collect())
 }

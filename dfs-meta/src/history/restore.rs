@@ -1,6 +1,6 @@
 //! Restores names from snapshots in bounded steps. New inodes share the old extents, so no data moves.
 
-use super::sight;
+use super::{pins, sight};
 use crate::{
     blocks::{
         extents::{self, Map},
@@ -134,20 +134,41 @@ fn remove_own(
 }
 
 /// Gives a restored file another name in its directory, and changes no time.
-fn rename(txn: &mut Txn<'_>, one: &Restore, from: &Name, to: &Name) -> Result<(), FsError> {
-    let mut above = directory::directory(txn, one.parent)?;
-    let (entry, row) = directory::named(txn, one.parent, from)?;
-    directory::remove(
-        txn,
-        one.parent,
-        &mut above,
-        from,
-        entry.cookie,
-        &End::Renamed,
-    );
-    directory::add(txn, one.parent, &mut above, to, one.inode, row.kind)?;
+fn rename(txn: &mut Txn<'_>, parent: InodeId, from: &Name, to: &Name) -> Result<(), FsError> {
+    let mut above = directory::directory(txn, parent)?;
+    let (entry, row) = directory::named(txn, parent, from)?;
+    directory::remove(txn, parent, &mut above, from, entry.cookie, &End::Renamed);
+    directory::add(txn, parent, &mut above, to, entry.inode, row.kind)?;
     above.data_version += 1;
-    txn.put(one.parent, &above);
+    txn.put(parent, &above);
+    Ok(())
+}
+
+/// Gives a whole clone its name, or records why that is impossible.
+pub(super) fn name_clone(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    undo: &mut UndoRow,
+) -> Result<(), FsError> {
+    let (request, clone) = (&undo.request, pins::row(txn)?.cloning);
+    let clone = clone.filter(|clone| clone.token == request.token);
+    let (parent, Some((clone, hidden))) = (
+        request.subject.directory,
+        clone.zip(request.new_name.as_ref()),
+    ) else {
+        return Ok(());
+    };
+    if directory::entry(txn, parent, hidden)?.is_none() {
+        undo.report.failure =
+            Some("the unfinished copy was removed, or its source has left the snapshot".to_owned());
+    } else if directory::entry(txn, parent, &clone.name)?.is_some() {
+        undo.report.failure = Some("another file has taken the name meanwhile".to_owned());
+    } else {
+        rename(txn, parent, hidden, &clone.name)?;
+        let mut above = directory::directory(txn, parent)?;
+        above.modify(now);
+        txn.put(parent, &above);
+    }
     Ok(())
 }
 
@@ -361,7 +382,7 @@ fn finish(
             return remove_own(txn, now, one.parent, name, one.inode);
         }
         if wanted != name {
-            rename(txn, one, name, wanted)?;
+            rename(txn, one.parent, name, wanted)?;
         }
         if undo.resume.is_some() {
             return Ok(());

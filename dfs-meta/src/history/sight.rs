@@ -1,4 +1,4 @@
-//! Decides which past names and bytes a user may see (H6). Undo, `--at` and `history` all ask here.
+//! Decides which past names and bytes a user may see (H6). Every reader of the past asks here.
 //!
 //! The user needs permission both in the snapshot and now. For a removed inode, its state in the newest
 //! snapshot that has it stands for the present. An owner has every permission, because it may chmod.
@@ -20,12 +20,18 @@ use dfs_proto::{
     name::Name,
     service::{Asker, User},
 };
-use std::{cell::Cell, ops::ControlFlow};
+use std::{
+    cell::{Cell, RefCell},
+    ops::ControlFlow,
+};
 
 /// The most ancestors examined. The last parents of removed directories can form a cycle.
 const DEPTH_MAX: usize = 10_000;
-const LIST: u16 = User::READ | User::SEARCH;
+pub(super) const LIST: u16 = User::READ | User::SEARCH;
 const STICKY: u16 = 0o1000;
+
+/// A snapshot, a directory, and the wanted permissions.
+type Entering = (u32, InodeId, u16);
 
 /// One caller's view of the past.
 #[derive(Debug)]
@@ -34,14 +40,17 @@ pub(super) struct Sight {
     root: InodeId,
     /// The retained snapshots.
     pub(super) history: HistoryRow,
-    /// The last answer of [`Sight::lists`].
-    listed: Cell<Option<(u32, InodeId, bool)>>,
+    /// The last question and answer of [`Sight::enters`].
+    entered: Cell<Option<(Entering, bool)>>,
+    knows_groups: bool,
+    /// The present inodes that have decided an answer, if they are recorded.
+    consulted: Option<RefCell<Vec<InodeId>>>,
 }
 
 /// Whether a user has the `wanted` permissions on an inode of a snapshot.
-pub(super) fn allows(
+fn allows(
     past: &Past<'_, impl Rows>,
-    user: &User,
+    (user, knows_groups): (&User, bool),
     (inode, row): (InodeId, &InodeRow),
     wanted: u16,
 ) -> Result<bool, Damage> {
@@ -49,7 +58,12 @@ pub(super) fn allows(
         true => past.row::<XattrRow>((inode, AclKind::Access.name()))?,
         false => Some(XattrRow(bytes::Bytes::new())),
     };
-    let grants = |XattrRow(acl)| user.may(wanted, (row.uid, row.gid, row.mode), &acl);
+    let may = if knows_groups {
+        User::may
+    } else {
+        User::may_in_any_groups
+    };
+    let grants = |XattrRow(acl)| may(user, wanted, (row.uid, row.gid, row.mode), &acl);
     Ok(user.uid == row.uid || acl.is_some_and(grants))
 }
 
@@ -65,7 +79,7 @@ pub(super) fn may_change(
         read,
         snapshot: NOW,
     };
-    Ok(!is_guarded && allows(&now, user, (inode, row), User::WRITE | User::SEARCH)?)
+    Ok(!is_guarded && allows(&now, (user, true), (inode, row), User::WRITE | User::SEARCH)?)
 }
 
 impl Sight {
@@ -74,8 +88,28 @@ impl Sight {
             user: asker.limited().cloned(),
             root: asker.root,
             history: read.row(())?.unwrap_or_default(),
-            listed: Cell::new(None),
+            entered: Cell::new(None),
+            knows_groups: true,
+            consulted: None,
         })
+    }
+
+    /// Records the inodes for [`Sight::consulted`]. Unless it `knows_groups`, the user may have any.
+    pub(super) fn recording(self, knows_groups: bool) -> Sight {
+        let consulted = Some(RefCell::default());
+        Sight {
+            knows_groups,
+            consulted,
+            ..self
+        }
+    }
+
+    /// The present inodes whose permissions or place have decided the answers.
+    pub(super) fn consulted(self) -> Vec<InodeId> {
+        let mut all = self.consulted.unwrap_or_default().into_inner();
+        all.sort_unstable();
+        all.dedup();
+        all
     }
 
     /// The user, if file permissions apply.
@@ -95,8 +129,20 @@ impl Sight {
         wanted: u16,
     ) -> Result<Option<InodeRow>, Damage> {
         let past = Past { read, snapshot };
-        Ok(match (tree::linked(&past, inode)?, &self.user) {
-            (Some(row), Some(user)) if !allows(&past, user, (inode, &row), wanted)? => None,
+        let row = tree::linked(&past, inode)?;
+        if let Some(consulted) = self
+            .consulted
+            .as_ref()
+            .filter(|_| snapshot == NOW && row.is_some())
+        {
+            consulted.borrow_mut().push(inode);
+        }
+        Ok(match (row, &self.user) {
+            (Some(row), Some(user))
+                if !allows(&past, (user, self.knows_groups), (inode, &row), wanted)? =>
+            {
+                None
+            }
             (row, _) => row,
         })
     }
@@ -137,12 +183,28 @@ impl Sight {
         snapshot: u32,
         directory: InodeId,
     ) -> Result<bool, Damage> {
-        match self.listed.get() {
+        self.enters(read, snapshot, directory, LIST)
+    }
+
+    /// Whether the user reaches a directory with the `asked` permissions, which include the search.
+    pub(super) fn enters(
+        &self,
+        read: &impl Rows,
+        snapshot: u32,
+        directory: InodeId,
+        asked: u16,
+    ) -> Result<bool, Damage> {
+        let known = self.entered.get();
+        match known {
             _ if self.is_unlimited() => return Ok(true),
-            Some((at, of, answer)) if (at, of) == (snapshot, directory) => return Ok(answer),
+            Some((question, answer)) if question == (snapshot, directory, asked) => {
+                return Ok(answer);
+            }
             _ => {}
         }
-        let (mut at, mut wanted, mut answer) = (directory, LIST, false);
+        // A walk down a path thus takes linear time.
+        let above = known.filter(|(.., answer)| *answer && self.consulted.is_some());
+        let (mut at, mut wanted, mut answer) = (directory, asked, false);
         for _ in 0..DEPTH_MAX {
             let then = self.granting(read, (snapshot, at), wanted)?;
             let now = self.granting(read, (self.latest(read, at)?, at), wanted)?;
@@ -155,8 +217,13 @@ impl Sight {
                 break;
             }
             (at, wanted) = (then.parent, User::SEARCH);
+            if above.is_some_and(|((of, entered, _), _)| (of, entered) == (snapshot, at)) {
+                answer = true;
+                break;
+            }
         }
-        self.listed.set(Some((snapshot, directory, answer)));
+        self.entered
+            .set(Some(((snapshot, directory, asked), answer)));
         Ok(answer)
     }
 
@@ -166,14 +233,32 @@ impl Sight {
         &self,
         read: &impl Rows,
         snapshot: u32,
-        (directory, name): (InodeId, &Name),
+        entry: (InodeId, &Name),
         (inode, old): (InodeId, &InodeRow),
+        heir: Option<&(InodeId, InodeRow)>,
+    ) -> Result<bool, Damage> {
+        self.opens(read, snapshot, entry, (inode, old, LIST), heir)
+    }
+
+    /// Like [`Sight::reads`], with the permissions that are `asked` of a directory.
+    pub(super) fn opens(
+        &self,
+        read: &impl Rows,
+        snapshot: u32,
+        (directory, name): (InodeId, &Name),
+        (inode, old, asked): (InodeId, &InodeRow, u16),
         heir: Option<&(InodeId, InodeRow)>,
     ) -> Result<bool, Damage> {
         if self.is_unlimited() {
             return Ok(true);
         }
-        let wanted = |row: &InodeRow| if row.is_directory() { LIST } else { User::READ };
+        let wanted = |row: &InodeRow| {
+            if row.is_directory() {
+                asked
+            } else {
+                User::READ
+            }
+        };
         if let Some((heir, row)) = heir
             && self.granting(read, (NOW, *heir), wanted(row))?.is_none()
         {
@@ -187,7 +272,7 @@ impl Sight {
         let Some(now) = now.filter(|_| !is_device || self.user.is_none()) else {
             return Ok(false);
         };
-        if old.is_directory() && !self.lists(read, snapshot, inode)? {
+        if old.is_directory() && !self.enters(read, snapshot, inode, asked)? {
             return Ok(false);
         }
         // A file does not know its directories, so any other name may be a private one.

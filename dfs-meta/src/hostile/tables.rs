@@ -63,6 +63,7 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Event(_) => row::<crate::tables::rows::EventRow>(key, value),
         Key::Counter(Counter::Machines) => row::<crate::tables::rows::MachinesRow>(key, value),
         Key::Counter(Counter::Facts) => row::<crate::tables::rows::FactsRow>(key, value),
+        Key::Counter(Counter::Pins) => row::<crate::tables::rows::PinsRow>(key, value),
         Key::Counter(Counter::Upkeep) => row::<crate::tables::rows::UpkeepRow>(key, value),
         Key::Audit(_) => row::<AuditRow>(key, value),
         Key::Version { .. } => Version::decode(key, value)

@@ -1,7 +1,7 @@
 //! Decides which late changes may apply. Changes nothing.
 
 use crate::tables::{past::Past, rows::HistoryRow};
-use crate::{history::pins, tables::rows::DirentRow};
+use crate::{history::late_pins, tables::rows::DirentRow};
 use crate::{
     namespace::directory,
     quota::account,
@@ -43,7 +43,7 @@ pub fn applicable<'a>(
     {
         return Ok(&[]);
     }
-    let pin = pins::of(read, late.origin)?.map(|snapshot| Past { read, snapshot });
+    let pin = late_pins::of(read, late.origin)?.map(|snapshot| Past { read, snapshot });
     if !are_in_place(read, pin.as_ref(), late)? {
         return Ok(&[]);
     }

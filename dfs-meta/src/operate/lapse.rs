@@ -1,7 +1,7 @@
 //! Begins and ends the lapse of a session, whose leases the master takes without ending it (W8).
 
 use crate::{
-    history::{self, HistoryChange, pins},
+    history::{self, HistoryChange, late_pins},
     namespace::{outbox, session},
     tables::{
         key::all,
@@ -56,10 +56,10 @@ pub fn admit(txn: &mut Txn<'_>, ticket: Ticket, change: &Change) -> Result<(), F
 fn pin(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsError> {
     if txn.has::<OutboxRow>(session)?
         && txn.any(all::opens(session).prefix())?
-        && !pins::has(txn, session)?
+        && !late_pins::has(txn, session)?
     {
         history::apply(txn, now, &HistoryChange::Snapshot)?;
-        pins::add(txn, session)?;
+        late_pins::add(txn, session)?;
     }
     Ok(())
 }
@@ -80,7 +80,7 @@ pub(super) fn report(
         OutboxChange::Pin => pin(txn, now, session)?,
         OutboxChange::Resume => row.is_lapsed = false,
         OutboxChange::Unpin(_) if row.is_lapsed => {}
-        OutboxChange::Unpin(origin) => pins::remove(txn, origin)?,
+        OutboxChange::Unpin(origin) => late_pins::remove(txn, origin)?,
     }
     txn.put(session, &row);
     Ok(())

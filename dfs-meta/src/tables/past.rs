@@ -132,6 +132,47 @@ impl<R: Read> Past<'_, R> {
         Ok((rows.collect(), next.transpose()?))
     }
 
+    /// Reads the last row from the key `first` to the key `last`.
+    pub fn last<W: Row>(
+        &self,
+        first: KeyBytes,
+        last: KeyBytes,
+    ) -> Result<Option<PastRow<W>>, Damage> {
+        let version = |of: &[u8], until| Bound::Included(Key::Version { of, until }.bytes());
+        let (from, to, mut found) = (Bound::Included(first), Bound::Included(last), None);
+        self.read.visit(
+            &KeyRange { from, to },
+            Direction::Down,
+            &mut |key, value| {
+                let since = unstamped(value).0;
+                if since > self.snapshot {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                let (key, row) = (key.to_vec(), row::decode(key, value)?);
+                found = Some(PastRow { key, since, row });
+                Ok(ControlFlow::Break(()))
+            },
+        )?;
+        let from = version(found.as_ref().map_or(&first, |one| &one.key), 0);
+        let range = KeyRange {
+            from,
+            to: version(&last, u32::MAX),
+        };
+        self.read
+            .visit(&range, Direction::Down, &mut |key, value| {
+                let Version { since, row, .. } = Version::decode(key, value)?;
+                match Key::parse(key)? {
+                    Key::Version { of, until } if (since..until).contains(&self.snapshot) => {
+                        let (key, row) = (of.to_vec(), row::decode(of, row)?);
+                        found = Some(PastRow { key, since, row });
+                        Ok(ControlFlow::Break(()))
+                    }
+                    _ => Ok(ControlFlow::Continue(())),
+                }
+            })?;
+        Ok(found)
+    }
+
     /// Reads all rows under `prefix`.
     pub fn all<W: Row>(&self, prefix: KeyBytes) -> Result<Vec<PastRow<W>>, Damage> {
         Ok(self.page(prefix, None, usize::MAX)?.0)

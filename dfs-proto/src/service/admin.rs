@@ -1,7 +1,10 @@
 //! The master's admin RPC service, used by `dfs`: status, quotas, policies, drains, checks and
 //! backups.
 
-use super::{ClusterEvent, Condition, Fleet, Hindrances, LastCopies, Leave, Status};
+use super::{
+    ClusterEvent, Condition, Erased, Fleet, Hindrances, LastCopies, Leave, Offsite, OffsiteChange,
+    Status,
+};
 use crate::{
     activity::Overview,
     attr::Attr,
@@ -236,4 +239,25 @@ pub trait Admin {
 
     /// Ends the alarms and notes about a machine's mounts, until their next fault.
     async fn clear_mounts(machine: String) -> Result<(), FsError>;
+
+    /// Takes a snapshot with a name, and waits until its bytes are synced. Returns the machines whose
+    /// changes it may lack. For a repeat, an existing name is no error.
+    async fn name_snapshot(name: Name, is_repeat: bool) -> Result<Vec<String>, FsError>;
+
+    /// Removes the name of a snapshot.
+    async fn remove_snapshot(name: Name) -> Result<(), FsError>;
+
+    /// Like `forget_as`, with the effect on named snapshots.
+    async fn erase(asker: Asker, subject: Subject, below: Vec<Name>) -> Result<Erased, FsError>;
+
+    /// Like `undo_as` with [`UndoScope::At`](super::UndoScope::At). The copy gets the request's new
+    /// name in the directory `to` once it is whole.
+    async fn clone_tree(
+        asker: Asker,
+        request: UndoRequest,
+        to: InodeId,
+    ) -> Result<UndoAnswer, FsError>;
+
+    /// Changes the state of off-site backups, and returns it.
+    async fn offsite(change: OffsiteChange) -> Result<Option<Offsite>, FsError>;
 }

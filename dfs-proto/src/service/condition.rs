@@ -1,6 +1,6 @@
 //! The leader's whole knowledge of the cluster's health, in one reply.
 
-use super::{AlarmLabel, Fleet, Status};
+use super::{AlarmLabel, Fleet, NamedSnapshots, Offsite, Status};
 use crate::{id::MinionId, minion::DrainObstacle, mount::MountHealth};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,10 @@ pub struct Condition {
     pub mounts: Vec<MountStatus>,
     /// The disks that are being emptied.
     pub drains: Vec<DrainStatus>,
+    /// The named snapshots.
+    pub named: NamedSnapshots,
+    /// The off-site backups, if they are set up.
+    pub offsite: Option<Offsite>,
 }
 
 /// A condition with the labels of its alarms, and then those of its notes.
@@ -26,18 +30,28 @@ struct Packed(
     Vec<MountStatus>,
     Vec<DrainStatus>,
     Vec<AlarmLabel>,
+    (NamedSnapshots, Option<Offsite>),
 );
 
 impl From<Condition> for Packed {
     fn from(all: Condition) -> Packed {
         let alarms = all.status.alarms.iter().chain(&all.fleet.notes);
         let labels = alarms.map(|alarm| alarm.label.clone()).collect();
-        Packed(all.status, all.fleet, all.mounts, all.drains, labels)
+        Packed(
+            all.status,
+            all.fleet,
+            all.mounts,
+            all.drains,
+            labels,
+            (all.named, all.offsite),
+        )
     }
 }
 
 impl From<Packed> for Condition {
-    fn from(Packed(mut status, mut fleet, mounts, drains, labels): Packed) -> Condition {
+    fn from(
+        Packed(mut status, mut fleet, mounts, drains, labels, (named, offsite)): Packed,
+    ) -> Condition {
         for (alarm, label) in status.alarms.iter_mut().chain(&mut fleet.notes).zip(labels) {
             alarm.label = label;
         }
@@ -46,6 +60,8 @@ impl From<Packed> for Condition {
             fleet,
             mounts,
             drains,
+            named,
+            offsite,
         }
     }
 }

@@ -194,6 +194,14 @@ pub struct UndoRequest {
     pub user: Option<u32>,
 }
 
+impl UndoRequest {
+    /// The name of a clone with this token until it is whole.
+    pub fn hidden_name(&self) -> Name {
+        let name = format!(".dfs-clone-{:016x}", self.token);
+        Name::new(name.as_bytes()).expect("it is short and has no slash")
+    }
+}
+
 /// The work of an undo.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct UndoReport {

@@ -1,5 +1,6 @@
 //! The master's RPC service for clients: sessions, namespace operations, file layouts and locks.
 
+use super::past::{PastAnswer, PastRequest};
 use crate::session::late::{Late, SetAside};
 use crate::{
     activity::ActivityReport,
@@ -179,4 +180,10 @@ pub trait Master {
 
     /// Records the health of the mount that has this session. Needs revision 8.
     async fn describe_mount(session: SessionId, health: MountHealth) -> Result<(), FsError>;
+
+    /// Reads a snapshot for a user. This and the next call need revision 8.
+    async fn past(session: SessionId, request: PastRequest) -> Result<Logged<PastAnswer>, FsError>;
+
+    /// Replaces the snapshots that must not expire while the session lasts.
+    async fn pin(session: SessionId, snapshots: Vec<u32>) -> Result<Logged<()>, FsError>;
 }

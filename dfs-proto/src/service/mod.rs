@@ -13,6 +13,8 @@ mod locator;
 mod machines;
 mod master;
 mod minion;
+mod offsite;
+mod past;
 mod space;
 mod status;
 mod trust;
@@ -57,6 +59,13 @@ pub use minion::{
     Looked, RANGES_MAX,
 };
 pub use minion::{Minion, MinionClient, MinionRequest, MinionResponse};
+pub use offsite::{
+    Offsite, OffsiteBackup, OffsiteChange, OffsitePlan, OffsiteRun, RUN_RENEWAL, RUN_TERM,
+};
+pub use past::{
+    Erased, NAME_CACHED, NAMED_MAX, NamedSnapshot, NamedSnapshots, PINNED_MAX, PastAnswer,
+    PastDirectory, PastName, PastQuery, PastRequest,
+};
 pub use space::{DirectorySpace, Eviction, EvictionCause, SnapshotSpace};
 pub use status::{MinionStatus, RepairProgress, SessionStatus, Status};
 pub use trust::{AUDIT_ENTRIES_PER_ANSWER_MAX, Invite, Revocation};

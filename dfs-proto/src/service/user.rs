@@ -56,6 +56,18 @@ impl User {
         }
         by_group.unwrap_or(grants(mode))
     }
+
+    /// Like [`User::may`], whatever further groups the user has. A group can take a permission away.
+    pub fn may_in_any_groups(&self, wanted: u16, inode: (u32, u32, u16), acl: &[u8]) -> bool {
+        let (entries, _) = acl.get(4..).unwrap_or_default().as_chunks::<8>();
+        let listed = entries
+            .iter()
+            .map(|&[_, _, _, _, id @ ..]| u32::from_le_bytes(id));
+        listed.chain([self.gid, inode.1]).all(|group| {
+            let groups = [&self.groups[..], &[group]].concat();
+            User { groups, ..*self }.may(wanted, inode, acl)
+        })
+    }
 }
 
 #[cfg(test)]

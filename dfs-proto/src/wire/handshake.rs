@@ -35,6 +35,8 @@ pub const RELAY_REVISION: u8 = 6;
 pub const SHARING_REVISION: u8 = 7;
 /// The first revision with labelled alarms, the health of mounts, and changes of disks.
 pub const UPKEEP_REVISION: u8 = 8;
+/// The first revision with named snapshots, reads of the past, clones and off-site backups.
+pub const PAST_REVISION: u8 = 8;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

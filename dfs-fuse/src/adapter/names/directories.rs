@@ -20,6 +20,9 @@ impl Adapter {
         flags: OpenFlags,
         reply: ReplyOpen,
     ) {
+        if self.past.has(inode) {
+            return self.past.open_directory(inode, reply);
+        }
         let counted = self.counted.directory(flags.0);
         let inode = InodeId(inode.0);
         let flags = match self.reader.opens(inode) {
@@ -55,6 +58,9 @@ impl Adapter {
 
     /// Replies with the entries from `offset`.
     pub(in crate::adapter) fn list(&self, handle: FileHandle, offset: u64, page: impl Page) {
+        if self.past.holds(handle) {
+            return self.past.list(handle, offset, page);
+        }
         match self.directories.get(handle) {
             Some(directory) => self.reader.read(&self.answers, directory, offset, page),
             None => page.refuse(Errno::EBADF),
@@ -72,7 +78,7 @@ impl Adapter {
         let (callers, now) = (&self.reader.callers, self.reader.clock.monotonic());
         let wants_attrs = || callers.wants_attrs(request.pid(), InodeId(inode.0), now);
         match &self.device {
-            Some(device) if offset > 0 && !wants_attrs() => {
+            Some(device) if self.past.holds(handle) || offset > 0 && !wants_attrs() => {
                 let bare = BareReply::new(device.clone(), request.request_id(), reply);
                 self.list(handle, offset, bare);
             }

@@ -18,8 +18,8 @@ use dfs_proto::{
     wire::{GROUP_REVISION, Revised},
 };
 use dfs_proto::{
-    service::{Condition, Fleet},
-    wire::{MACHINES_REVISION, UPKEEP_REVISION},
+    service::{Condition, Erased, Fleet},
+    wire::{MACHINES_REVISION, PAST_REVISION, UPKEEP_REVISION},
 };
 use parking_lot::Mutex;
 use std::{collections::HashSet, io::ErrorKind};
@@ -62,7 +62,6 @@ impl Calls {
         request: AdminRequest,
     ) -> Result<AdminResponse, ServerError> {
         use {AdminRequest as Call, AdminResponse as To};
-        let root = Asker::privileged();
         Ok(match request {
             Call::Status {} => To::Status(self.status(context).await),
             Call::Find { path } => To::Find(self.find(context, path).await),
@@ -102,6 +101,19 @@ impl Calls {
             }
             Call::Condition { .. } => To::Condition(self.condition(context).await),
             Call::Fleet {} => To::Fleet(self.fleet(context).await),
+            other => return self.answer_past(context, other).await,
+        })
+    }
+
+    /// Answers the requests about a path's past, and refuses all others.
+    async fn answer_past(
+        &self,
+        context: Context,
+        request: AdminRequest,
+    ) -> Result<AdminResponse, ServerError> {
+        use {AdminRequest as Call, AdminResponse as To};
+        let root = Asker::privileged();
+        Ok(match request {
             Call::History { subject, after } => {
                 To::History(self.history(context, root, subject, after).await)
             }
@@ -124,6 +136,14 @@ impl Calls {
                 subject,
                 below,
             } => To::ForgetAs(self.forget(context, asker, subject, below).await),
+            Call::Erase {
+                asker,
+                subject,
+                below,
+            } => To::Erase(self.erase(context, asker, subject, below).await),
+            Call::CloneTree { asker, request, to } => {
+                To::CloneTree(self.clone_tree(context, asker, request, to).await)
+            }
             _ => {
                 let why = "a mount does not relay this request".to_owned();
                 return Err(ServerError::new(ErrorKind::PermissionDenied, why));
@@ -214,15 +234,58 @@ impl Calls {
         is_dry: bool,
     ) -> Result<UndoAnswer, FsError> {
         let asker = self.asker(asker, &request.subject)?;
-        let attr = self.dfs.getattr(request.subject.directory).await;
+        self.admit(request.subject.directory, &mut request).await?;
+        relayed(self.revised()?.undo(context, asker, request, is_dry).await)
+    }
+
+    /// Checks that the user may write the directory of an undo's result.
+    async fn admit(&self, directory: InodeId, request: &mut UndoRequest) -> Result<(), FsError> {
+        let attr = self.dfs.getattr(directory).await;
         let attr = attr.map_err(|error| FsError::Unavailable(error.to_string()))?;
         if self.peer.is_read_only || !self.may(User::WRITE | User::SEARCH, &attr).await? {
-            let why = "an undo needs permission to write the directory through this mount";
+            let why = "an undo or clone needs permission to write its directory through this mount";
             return Err(FsError::Denied(why.to_owned()));
         }
         // The user's id in the token keeps the reports of other users apart.
-        request.token = request.token << 32 | u64::from(asker.user.uid);
-        relayed(self.revised()?.undo(context, asker, request, is_dry).await)
+        request.token = request.token << 32 | u64::from(self.peer.user.uid);
+        Ok(())
+    }
+
+    async fn clone_tree(
+        &self,
+        context: Context,
+        asker: Asker,
+        mut request: UndoRequest,
+        to: InodeId,
+    ) -> Result<UndoAnswer, FsError> {
+        let asker = self.asker(asker, &request.subject)?;
+        if !self.readable.lock().contains(&to) {
+            return Err(denied());
+        }
+        self.admit(to, &mut request).await?;
+        relayed(
+            self.require(PAST_REVISION)?
+                .clone_tree(context, asker, request, to)
+                .await,
+        )
+    }
+
+    async fn erase(
+        &self,
+        context: Context,
+        asker: Asker,
+        subject: Subject,
+        below: Vec<Name>,
+    ) -> Result<Erased, FsError> {
+        if self.peer.is_read_only || self.require(PAST_REVISION).is_err() {
+            let forgotten = self.forget(context, asker, subject, below).await?;
+            return Ok(Erased {
+                forgotten,
+                ..Erased::default()
+            });
+        }
+        let asker = self.asker(asker, &subject)?;
+        relayed(self.master()?.erase(context, asker, subject, below).await)
     }
 
     async fn forget(

@@ -25,24 +25,10 @@ pub(crate) struct AdminReply<'a> {
     found: Option<Attr>,
 }
 
-/// Checks a request against `rights` and translates it. The result translates the response; an
-/// unlimited client needs none.
-pub(crate) fn admit<'a>(
-    leader: &'a Leader,
-    rights: Rights,
-    request: &mut AdminRequest,
-) -> Result<Option<AdminReply<'a>>, FsError> {
+/// Checks and translates a limited client's request. Returns the result of a `find`.
+fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>, FsError> {
     use AdminRequest as Call;
-    let (bounds, mut found) = (Bounds { leader, rights }, None);
-    if let Call::HistoryAs { asker, .. }
-    | Call::UndoAs { asker, .. }
-    | Call::ForgetAs { asker, .. } = request
-    {
-        limit(bounds, asker)?;
-    }
-    if rights == Rights::default() {
-        return Ok(None);
-    }
+    let mut found = None;
     let admitted = match request {
         Call::Status {}
         | Call::Snapshots {}
@@ -59,7 +45,10 @@ pub(crate) fn admit<'a>(
         Call::Target { inode } | Call::QuotasOf { inode } => bounds.admit(inode, Need::Stat),
         Call::HistoryAs { subject, .. } => bounds.admit(&mut subject.directory, Need::Read),
         Call::UndoAs { request, .. } => bounds.admit(&mut request.subject.directory, Need::Write),
-        Call::ForgetAs { subject, .. } => bounds
+        Call::CloneTree { request, to, .. } => bounds
+            .admit(&mut request.subject.directory, Need::Read)
+            .and_then(|()| bounds.admit(to, Need::Write)),
+        Call::ForgetAs { subject, .. } | Call::Erase { subject, .. } => bounds
             .check_writable()
             .and_then(|()| bounds.admit(&mut subject.directory, Need::Read)),
         Call::SetQuota { .. }
@@ -81,6 +70,9 @@ pub(crate) fn admit<'a>(
         | Call::ExpectBackup { .. }
         | Call::LastCopies { .. }
         | Call::ClearMounts { .. }
+        | Call::NameSnapshot { .. }
+        | Call::RemoveSnapshot { .. }
+        | Call::Offsite { .. }
         | Call::RemoveMaster { .. }
         | Call::RemoveMinion { .. }
         | Call::Blocks { .. }
@@ -100,7 +92,31 @@ pub(crate) fn admit<'a>(
             "a limited client may not administer the file system".to_owned(),
         )),
     };
-    admitted.map_err(|error| bounds.translated(error))?;
+    admitted.map(|()| found)
+}
+
+/// Checks a request against `rights` and translates it. The result translates the response; an
+/// unlimited client needs none.
+pub(crate) fn admit<'a>(
+    leader: &'a Leader,
+    rights: Rights,
+    request: &mut AdminRequest,
+) -> Result<Option<AdminReply<'a>>, FsError> {
+    use AdminRequest as Call;
+    let bounds = Bounds { leader, rights };
+    if let Call::HistoryAs { asker, .. }
+    | Call::UndoAs { asker, .. }
+    | Call::ForgetAs { asker, .. }
+    | Call::Erase { asker, .. }
+    | Call::CloneTree { asker, .. } = request
+    {
+        limit(bounds, asker)?;
+    }
+    if rights == Rights::default() {
+        return Ok(None);
+    }
+    let admitted = check(bounds, request);
+    let found = admitted.map_err(|error| bounds.translated(error))?;
     Ok(Some(AdminReply { bounds, found }))
 }
 
@@ -111,7 +127,7 @@ pub(crate) fn is_strictly_below(leader: &Leader, rights: Rights, directory: Inod
 }
 
 /// Applies the client's root and root squash to the caller of a request about the past.
-fn limit(bounds: Bounds<'_>, asker: &mut Asker) -> Result<(), FsError> {
+pub(super) fn limit(bounds: Bounds<'_>, asker: &mut Asker) -> Result<(), FsError> {
     let path_bytes: usize = asker
         .path
         .iter()

@@ -6,7 +6,7 @@ use dfs_proto::{
     change::{Changed, Logged},
     error::FsError,
     id::{BlockId, InodeId, SessionId},
-    service::MasterResponse,
+    service::{MasterResponse, PastAnswer},
     session::{Event, acquire::Acquired, space::SpaceGrant},
 };
 
@@ -60,6 +60,14 @@ impl Reply<'_> {
             To::Locate(result) => self.logged(result, |_| {}),
             To::Readlink(result) | To::Getxattr(result) => self.logged(result, |_| {}),
             To::Listxattr(result) => self.logged(result, |_| {}),
+            To::Past(result) => self.logged(result, |answer| match answer {
+                PastAnswer::Snapshots(all) => {
+                    all.iter_mut().for_each(|one| self.attr(&mut one.attr))
+                }
+                PastAnswer::Attr(attr) => self.attr(attr),
+                PastAnswer::Page(..) | PastAnswer::View(_) | PastAnswer::Bytes(_) => {}
+            }),
+            To::Pin(result) => self.logged(result, |()| {}),
             To::TestLock(result) => self.logged(result, |_| {}),
             To::OpenSession(Err(error))
             | To::Events(Err(error))

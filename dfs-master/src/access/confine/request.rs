@@ -58,6 +58,7 @@ impl Bounds<'_> {
             | Call::Committed { .. }
             | Call::Confirm { .. }
             | Call::DescribeMount { .. }
+            | Call::Pin { .. }
             | Call::ShortenLeases { .. }
             | Call::Holdings { .. } => {
                 return Ok(None);
@@ -75,6 +76,11 @@ impl Bounds<'_> {
             }
             Call::Batch { ticket, changes } => {
                 return self.admit_batch(*ticket, changes).map(|()| None);
+            }
+            // The past has its own rule, which includes the root (H6).
+            Call::Past { request, .. } => {
+                self.inward(&mut request.base);
+                return super::admin::limit(self, &mut request.asker).map(|()| None);
             }
             Call::Late { session, late } => return self.admit_late(*session, late).map(|()| None),
             Call::Acquire { request, .. } => return self.admit_acquisition(request).map(|()| None),

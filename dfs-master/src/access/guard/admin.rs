@@ -106,6 +106,8 @@ impl Serve for Guarded<AdminService> {
                 | AdminRequest::HistoryAs { .. }
                 | AdminRequest::UndoAs { .. }
                 | AdminRequest::ForgetAs { .. }
+                | AdminRequest::Erase { .. }
+                | AdminRequest::CloneTree { .. }
         );
         let rights = (!manages).then(|| guard.access.rights());
         let rights =

@@ -79,7 +79,7 @@ permit! { MasterRequest, MasterResponse,
     [OPEN, CLIENT] => [
         OpenSession, Events, Committed, Change, Lookup, Parent, Getattr, View, Claim, GrantSpace,
         Locate, Unsynced, Readdir, Readlink, Getxattr, Listxattr, Statfs, ReportBad, TestLock,
-        AwaitLock, Batch, ShortenLeases, Acquire, Holdings, Late, Confirm, DescribeMount,
+        AwaitLock, Batch, ShortenLeases, Acquire, Holdings, Late, Confirm, DescribeMount, Past, Pin,
     ],
 }
 
@@ -98,7 +98,8 @@ permit! { AdminRequest, AdminResponse,
     [OPEN, ADMIN, CLIENT, MINION] => [Fleet, Hindrances],
     [OPEN, ADMIN, MINION] => [Leave, LastCopies],
     [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition],
-    [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts],
+    [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts, NameSnapshot, RemoveSnapshot, Offsite],
+    [OPEN, ADMIN, CLIENT] => [Erase, CloneTree],
 }
 
 // A plain link never manages trust: a token or key would outlast the closing of the file system.

@@ -7,7 +7,7 @@ use dfs_proto::{
     change::Changed,
     extent::Extent,
     id::{BlockId, MinionId, SessionId},
-    service::{MasterResponse as Reply, Rights},
+    service::{MasterResponse as Reply, PastAnswer, Rights},
     view::{Content, Layout},
 };
 use std::{collections::BTreeMap, ops::Range};
@@ -92,6 +92,10 @@ fn blocks_in(reply: &mut Reply) -> Option<Blocks<'_>> {
         Reply::View(Ok(viewed)) | Reply::Claim(Ok(viewed)) => {
             layout_of(&mut viewed.answer.content)?
         }
+        Reply::Past(Ok(past)) => match &mut past.answer {
+            PastAnswer::View(view) => layout_of(&mut view.content)?,
+            _ => return None,
+        },
         Reply::Change(Ok(changed)) => match &mut changed.answer {
             Changed::Placed { place, .. } => return Some(Blocks::New(place)),
             Changed::Opened(view) => layout_of(&mut view.content)?,

@@ -45,6 +45,18 @@ impl Search {
         }
     }
 
+    /// Spares the files whose past one of these ascending snapshots has.
+    #[must_use]
+    pub fn sparing(mut self, named: Vec<u32>) -> Search {
+        self.walk.named = named;
+        self
+    }
+
+    /// The files that were spared so far.
+    pub fn spared(&self) -> u64 {
+        self.walk.spared
+    }
+
     /// Reads a bounded number of rows. The tables may change between two calls.
     pub fn step(&mut self, read: &impl Rows) -> Result<Step, Damage> {
         if self.batch.purges.is_empty() {

@@ -5,7 +5,7 @@
 
 use super::purge::{Purge, Scope, version_key};
 use crate::{
-    history::{earlier, tree},
+    history::{earlier, pins, tree},
     tables::{
         damage::Damage,
         key::{Key, KeyRange, all},
@@ -62,6 +62,9 @@ pub(super) struct Walk {
     /// The directory and the window's end of each level. Past directories may form a cycle.
     open: BTreeSet<(InodeId, u32)>,
     pub(super) foreign: u64,
+    /// The snapshots whose files stay, in ascending order, and the number of those files.
+    pub(super) named: Vec<u32>,
+    pub(super) spared: u64,
 }
 
 impl Walk {
@@ -77,6 +80,8 @@ impl Walk {
             levels: Vec::new(),
             open: BTreeSet::new(),
             foreign: 0,
+            named: Vec::new(),
+            spared: 0,
         }
     }
 
@@ -116,6 +121,25 @@ impl Walk {
             .is_none_or(|(uid, row)| row.uid == uid)
     }
 
+    /// Whether a named snapshot needs an old state of an inode, or its ended `entry`.
+    fn is_named(
+        &self,
+        read: &impl Rows,
+        inode: InodeId,
+        entry: &Range<u32>,
+    ) -> Result<bool, Damage> {
+        let has = |snapshots: &Range<u32>| !pins::within(&self.named, snapshots).is_empty();
+        let mut is_named = entry.end < u32::MAX && has(entry);
+        if !self.named.is_empty() {
+            let states = Key::Inode(inode).bytes().own_versions().prefix();
+            versions(read, &states, |_, until, version| {
+                is_named |= has(&(version.since..until));
+                Ok(ControlFlow::Continue(()))
+            })?;
+        }
+        Ok(is_named)
+    }
+
     fn begin(
         &mut self,
         read: &impl Rows,
@@ -142,6 +166,7 @@ impl Walk {
     ) -> Result<(), Damage> {
         let state = earlier::newest(read, inode)?;
         let is_own = self.owns(state.as_ref());
+        let is_named = self.is_named(read, inode, &snapshots)?;
         let level = self.levels.last_mut().expect("it has the entry");
         let mut window = earlier::overlap(&level.window, &snapshots);
         if window.is_empty() {
@@ -156,9 +181,13 @@ impl Walk {
         }
         if earlier::is_directory(read, inode, state.as_ref())? {
             if self.open.insert((inode, window.end)) {
-                self.levels
-                    .push(Level::new(inode, window, own_name, is_own));
+                let mut below = Level::new(inode, window, own_name, is_own);
+                below.keeps_names = is_named && below.own_name.is_some();
+                self.levels.push(below);
             }
+        } else if is_own && is_named {
+            level.keeps_names |= own_name.is_some();
+            self.spared += 1;
         } else if is_own {
             batch.names.extend(own_name);
             batch
@@ -185,7 +214,7 @@ impl Walk {
             parent.keeps_names |= level.keeps_names || keeps_name;
             self.foreign += u64::from(parent.is_own && keeps_name && !level.is_own);
         }
-        if level.is_own && !level.is_one_name {
+        if level.is_own && !level.is_one_name && !self.is_named(read, level.directory, &ALWAYS)? {
             let own_name = level.own_name.filter(|_| is_forgotten);
             let is_removed = own_name.is_some() && !is_linked(read, level.directory)?;
             let scope = if is_removed {

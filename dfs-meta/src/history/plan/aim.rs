@@ -3,7 +3,7 @@
 use super::walk::{Names, Visit, Walk};
 use crate::{
     history::{
-        query,
+        pins, query,
         sight::{self, Sight},
         tree::{self, NOW, Removal},
     },
@@ -58,9 +58,13 @@ pub fn aim<V: Rows>(
     request: &UndoRequest,
 ) -> Result<Aimed, FsError> {
     let directory = request.subject.directory;
+    let is_clone = pins::row(&view())?
+        .cloning
+        .is_some_and(|clone| clone.token == request.token);
     let places = query::places(&view(), asker, directory)?;
     let sight = Sight::new(&view(), asker)?;
-    if let Some(user) = asker.limited() {
+    // The plan checks the destination of a clone.
+    if let Some(user) = asker.limited().filter(|_| !is_clone) {
         let read = &view();
         let row = crate::namespace::directory::directory(read, directory)?;
         if !sight::may_change(read, user, (directory, &row), Some(user.uid))? {

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     history::{
+        pins,
         restore::{Restore, Source},
         sight::{self, Sight},
         tree::{self, NOW, Removal},
@@ -192,10 +193,12 @@ impl Plan {
         let ends = tree::removals(read, (history, snapshot), directory, old)?;
         let remover = ends.first().and_then(Removal::remover);
         self.command = remover.map(|remover| (Cause::Command(remover.command), 0));
-        let (home, name) = (
-            present(read, top, None)?,
-            request.new_name.as_ref().unwrap_or(old),
-        );
+        let mut home = present(read, top, None)?;
+        let clone = pins::row(read)?
+            .cloning
+            .filter(|clone| clone.token == request.token);
+        home.heir = clone.map(|clone| clone.from).or(home.heir);
+        let name = request.new_name.as_ref().unwrap_or(old);
         self.restore(
             read,
             Wanted {

@@ -2,11 +2,13 @@
 
 use crate::{
     blocks::collect_garbage::note_unused,
+    history::pins,
     policy::exclude,
     tables::{
         damage::Damage,
         key::{Key, KeyBytes, all},
         past::versions,
+        row,
         rows::{Exclusion, InodeRow, SnapshotSpaceRow},
         txn::{Rows, Txn},
         version::unstamped,
@@ -99,7 +101,7 @@ fn evict(txn: &mut Txn<'_>, now: Timestamp, files: &[InodeId]) -> Result<(), Dam
 }
 
 /// All versions of a file's inode, and of its other rows up to `limit`. The inode thus leaves each
-/// snapshot with or before its content (H2).
+/// snapshot with or before its content (H2). The states of named snapshots stay (H7).
 fn evictable(
     read: &impl Rows,
     file: InodeId,
@@ -114,19 +116,31 @@ fn evictable(
         (Key::Extent { generation, .. }, Some(row)) if generation != row.generation => false,
         _ => until > stamp,
     };
-    let mut found = Vec::new();
+    let named = Vec::from_iter(pins::row(read)?.of_names());
+    let (mut found, mut spared) = (Vec::new(), Vec::new());
     for (prefix, limit) in [
         (inode, usize::MAX),
         (all::generations(file), limit),
         (all::inline(file), limit),
         (all::xattrs(file), limit),
     ] {
-        versions(read, &prefix.versions().prefix(), |of, until, _| {
+        versions(read, &prefix.versions().prefix(), |of, until, version| {
             if found.len() >= limit {
                 return Ok(ControlFlow::Break(()));
             }
             let key = Key::parse(of)?;
-            found.extend((!is_needed(key, until)).then(|| (key.bytes(), until)));
+            let during = version.since..until;
+            if matches!(key, Key::Inode(_)) && !pins::within(&named, &during).is_empty() {
+                spared.push((
+                    during.clone(),
+                    row::decode::<InodeRow>(of, version.row)?.generation,
+                ));
+            }
+            let is_spared = spared.iter().any(|(state, own)| match key {
+                Key::Extent { generation, .. } if generation != *own => false,
+                _ => state.start < until && during.start < state.end,
+            });
+            found.extend((!is_spared && !is_needed(key, until)).then(|| (key.bytes(), until)));
             Ok(ControlFlow::Continue(()))
         })?;
     }

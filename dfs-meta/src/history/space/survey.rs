@@ -1,17 +1,18 @@
 //! Measures the old contents by file and by quota, in a scan of the old extents that can pause.
 //!
 //! A byte that several old extents share counts for one of them. A byte that a present file shares
-//! counts for none, because an eviction would not free it.
+//! counts for none, because an eviction would not free it. A byte of a named snapshot counts apart.
 
 use crate::{
     blocks::uses::{Use, uses},
+    history::pins,
     quota::account,
     tables::{
         damage::Damage,
         key::{Key, KeyBytes, KeyRange, all},
         past::versions,
         row,
-        rows::{ExtentRow, InodeRow},
+        rows::{ExtentRow, InodeRow, PinsRow},
         txn::{Direction, Rows},
         version::Version,
     },
@@ -90,11 +91,32 @@ impl Tally {
     }
 }
 
+/// The division of one block.
+#[derive(Debug)]
+struct Shares {
+    /// The old contents of each file.
+    all: BTreeMap<InodeId, u64>,
+    /// Those outside named snapshots, if that differs.
+    unnamed: Option<BTreeMap<InodeId, u64>>,
+    /// The ranges of present files, if there are named snapshots.
+    present: Vec<(u32, u32)>,
+}
+
 /// One scan of the old extents.
 #[derive(Debug, Default)]
 pub struct Survey {
     /// All files.
     pub all: Tally,
+    /// The files that no snapshot in use has, if one is in use.
+    pub unread: Option<Tally>,
+    /// The old contents that named snapshots hold together. The tallies omit them.
+    pub named_bytes: u64,
+    /// Those of each named snapshot, by its number.
+    pub by_name: BTreeMap<u32, u64>,
+    /// The named snapshots and those in use, each in ascending order.
+    pinned: (Vec<u32>, Vec<u32>),
+    /// Whether a snapshot in use has the file at the cursor.
+    is_read: bool,
     /// The files below each quota. Only the tally of the `watched` quota lists its files.
     pub quotas: BTreeMap<InodeId, Tally>,
     /// The quota whose files are listed.
@@ -106,7 +128,7 @@ pub struct Survey {
     /// The file at the cursor, and the blocks counted for it.
     current: Option<(Held, BTreeSet<BlockId>)>,
     /// The old contents of each file in recently measured blocks.
-    shares: BTreeMap<BlockId, BTreeMap<InodeId, u64>>,
+    shares: BTreeMap<BlockId, Shares>,
     share_count: usize,
 }
 
@@ -127,6 +149,15 @@ impl Survey {
         self
     }
 
+    /// Distinguishes the contents of pinned snapshots.
+    #[must_use]
+    pub fn beside(mut self, pins: &PinsRow) -> Survey {
+        self.pinned = (pins.of_names().collect(), pins.in_use().collect());
+        self.pinned.1.sort_unstable();
+        self.unread = self.pinned.1.first().map(|_| Tally::default());
+        self
+    }
+
     /// Visits about `limit` rows. Returns whether the survey is complete.
     pub fn step(&mut self, read: &impl Rows, limit: usize) -> Result<bool, Damage> {
         let range = all::every_extent().versions().prefix();
@@ -135,8 +166,20 @@ impl Survey {
         versions(read, &KeyRange { from, ..range }, |of, until, version| {
             let file = Key::parse(of)?.versioned_inode();
             let file = file.expect("the range is of extents");
-            let block = row::decode::<ExtentRow>(of, version.row)?.block;
-            visited += 1 + self.count(read, file, block)?;
+            let extent = row::decode::<ExtentRow>(of, version.row)?.at(0);
+            visited += 1 + self.count(read, file, extent.block)?;
+            let during = version.since..until;
+            self.is_read |= !pins::within(&self.pinned.1, &during).is_empty();
+            let mut named = self.pinned.0[pins::within(&self.pinned.0, &during)].to_vec();
+            named.dedup();
+            if !named.is_empty() {
+                visited += self.measure(read, extent.block)?;
+                let present = &self.shares[&extent.block].present;
+                let own = outside(present, (extent.block_offset, extent.block_end()));
+                named
+                    .into_iter()
+                    .for_each(|one| *self.by_name.entry(one).or_default() += own);
+            }
             if visited < limit {
                 return Ok(ControlFlow::Continue(()));
             }
@@ -155,32 +198,64 @@ impl Survey {
             self.finish_file(read)?;
         }
         let empty = || (Held { bytes: 0, file }, BTreeSet::new());
-        let (held, blocks) = self.current.get_or_insert_with(empty);
-        if !blocks.insert(block) {
+        if !self.current.get_or_insert_with(empty).1.insert(block) {
             return Ok(0);
         }
-        let mut rows = 0;
-        if !self.shares.contains_key(&block) {
-            if self.share_count > SHARES_MAX {
-                (self.shares, self.share_count) = (BTreeMap::new(), 0);
-            }
-            let uses = uses(read, block)?;
-            let shares = shares(&uses);
-            rows = uses.len();
-            self.share_count += 1 + shares.len();
-            self.shares.insert(block, shares);
-        }
-        held.bytes += self.shares[&block].get(&file).unwrap_or(&0);
+        let rows = self.measure(read, block)?;
+        let Shares { all, unnamed, .. } = &self.shares[&block];
+        let [all, unnamed] =
+            [all, unnamed.as_ref().unwrap_or(all)].map(|of| *of.get(&file).unwrap_or(&0));
+        self.current.get_or_insert_with(empty).0.bytes += unnamed;
+        self.named_bytes += all.saturating_sub(unnamed);
         Ok(rows)
     }
 
+    /// Divides a block, unless it is cached. Returns the rows read for that.
+    fn measure(&mut self, read: &impl Rows, block: BlockId) -> Result<usize, Damage> {
+        if self.shares.contains_key(&block) {
+            return Ok(0);
+        }
+        if self.share_count > SHARES_MAX {
+            (self.shares, self.share_count) = (BTreeMap::new(), 0);
+        }
+        let mut uses = uses(read, block)?;
+        let (all, mut unnamed, mut ranges) = (shares(&uses), None, Vec::new());
+        if !self.pinned.0.is_empty() {
+            ranges = present(&uses);
+            for one in &mut uses {
+                let during = one
+                    .version(read)?
+                    .zip(one.until)
+                    .map(|(old, until)| old.since..until);
+                if during.is_some_and(|during| !pins::within(&self.pinned.0, &during).is_empty()) {
+                    one.until = None;
+                }
+            }
+            unnamed = Some(shares(&uses));
+        }
+        self.share_count += 1 + all.len() + ranges.len();
+        self.shares.insert(
+            block,
+            Shares {
+                all,
+                unnamed,
+                present: ranges,
+            },
+        );
+        Ok(uses.len())
+    }
+
     fn finish_file(&mut self, read: &impl Rows) -> Result<(), Damage> {
+        let is_read = std::mem::take(&mut self.is_read);
         let Some((held, _)) = self.current.take().filter(|(held, _)| held.bytes > 0) else {
             return Ok(());
         };
         let times = removed_at(read, held.file)?.zip(self.now);
         let is_recent = times.is_some_and(|(at, now)| at.seconds + RECENT_SECONDS > now.seconds);
         self.all.add(held, is_recent, self.listed);
+        if let Some(unread) = self.unread.as_mut().filter(|_| !is_read) {
+            unread.add(held, is_recent, self.listed);
+        }
         let nearest = last_row(read, held.file)?.and_then(|row| row.quota);
         // The quota of a removed file may be gone too.
         if account::leads_up(read, nearest)? {
@@ -222,8 +297,8 @@ pub(super) fn last_row(read: &impl Rows, inode: InodeId) -> Result<Option<InodeR
     Ok(found)
 }
 
-/// Divides the old contents of a block among its files. `uses` are ordered by block offset.
-fn shares(uses: &[Use]) -> BTreeMap<InodeId, u64> {
+/// The merged ranges of a block that present files use. `uses` are ordered by block offset.
+fn present(uses: &[Use]) -> Vec<(u32, u32)> {
     let mut present: Vec<(u32, u32)> = Vec::new();
     for one in uses.iter().filter(|one| one.until.is_none()) {
         let (start, end) = (one.extent.block_offset, one.extent.block_end());
@@ -232,17 +307,27 @@ fn shares(uses: &[Use]) -> BTreeMap<InodeId, u64> {
             _ => present.push((start, end)),
         }
     }
-    let (mut shares, mut counted) = (BTreeMap::new(), 0);
+    present
+}
+
+/// The bytes of a range that lie outside the `present` ones.
+fn outside(present: &[(u32, u32)], (start, end): (u32, u32)) -> u64 {
+    let later = &present[present.partition_point(|(_, to)| *to <= start)..];
+    let shared = later.iter().take_while(|(from, _)| *from < end);
+    let shared: u32 = shared
+        .map(|(from, to)| end.min(*to) - start.max(*from))
+        .sum();
+    u64::from(end - start - shared)
+}
+
+/// Divides the old contents of a block among its files.
+fn shares(uses: &[Use]) -> BTreeMap<InodeId, u64> {
+    let (present, mut shares, mut counted) = (present(uses), BTreeMap::new(), 0);
     for one in uses.iter().filter(|one| one.until.is_some()) {
         let (start, end) = (one.extent.block_offset.max(counted), one.extent.block_end());
         if start < end {
             counted = end;
-            let later = &present[present.partition_point(|(_, to)| *to <= start)..];
-            let shared = later.iter().take_while(|(from, _)| *from < end);
-            let shared: u32 = shared
-                .map(|(from, to)| end.min(*to) - start.max(*from))
-                .sum();
-            *shares.entry(one.map.inode).or_default() += u64::from(end - start - shared);
+            *shares.entry(one.map.inode).or_default() += outside(&present, (start, end));
         }
     }
     shares

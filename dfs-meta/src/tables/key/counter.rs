@@ -45,6 +45,8 @@ pub enum Counter {
     Late,
     /// `C v`: the health of mounts, and the alarms that were notified.
     Upkeep,
+    /// `C q`: the pins of snapshots, and the off-site backups.
+    Pins,
 }
 
 impl Counter {
@@ -71,6 +73,7 @@ impl Counter {
             Counter::Facts => b'l',
             Counter::Late => b'c',
             Counter::Upkeep => b'v',
+            Counter::Pins => b'q',
         }
     }
 
@@ -97,6 +100,7 @@ impl Counter {
             b'j' => Counter::Jobs,
             b'o' => Counter::SnapshotSpace,
             b'v' => Counter::Upkeep,
+            b'q' => Counter::Pins,
             _ => return None,
         })
     }

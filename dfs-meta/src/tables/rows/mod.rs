@@ -28,7 +28,8 @@ pub use counter::{
 pub use dirent::{DirentRow, ListingRow};
 pub use extent::{ExtentId, ExtentRow, TrimRow, UseId, UseRow};
 pub use history::{
-    Aim, Cause, EraRow, HistoryRow, Job, JobsRow, Snapshot, SnapshotSpaceRow, UndoRow, UndoneRow,
+    Aim, Cause, Cloning, EraRow, HistoryRow, Job, JobsRow, Named, PinsRow, Snapshot,
+    SnapshotSpaceRow, UndoRow, UndoneRow,
 };
 pub use inline::InlineRow;
 pub use inode::{Body, Exclusion, InodeRow};

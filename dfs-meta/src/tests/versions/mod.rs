@@ -3,5 +3,6 @@
 mod commands;
 mod ends;
 mod forget;
+mod pins;
 mod random;
 mod script;

@@ -9,14 +9,14 @@ use dfs_proto::{id::InodeId, service::Retention};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::collections::BTreeSet;
 
-fn path(rng: &mut SmallRng) -> String {
+pub(super) fn path(rng: &mut SmallRng) -> String {
     let depth = rng.random_range(1..=3);
     (0..depth)
         .map(|_| ["/a", "/b", "/c"][rng.random_range(0..3)])
         .collect()
 }
 
-fn change(bench: &mut Script, rng: &mut SmallRng) {
+pub(super) fn change(bench: &mut Script, rng: &mut SmallRng) {
     let (one, other) = (path(rng), path(rng));
     bench.attempt(&match rng.random_range(0..30) {
         0 => "snap".to_owned(),

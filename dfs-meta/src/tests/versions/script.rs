@@ -149,10 +149,13 @@ impl Script {
                     name,
                 }
             }
-            ["empty", path] => Change::SetAttr {
+            ["empty" | "chmod", path, ref mode @ ..] => Change::SetAttr {
                 inode: self.inode(path)?,
                 set: SetAttr {
-                    size: Some(0),
+                    size: mode.is_empty().then_some(0),
+                    mode: mode
+                        .first()
+                        .and_then(|mode| u16::from_str_radix(mode, 8).ok()),
                     ..SetAttr::default()
                 },
             },
@@ -332,15 +335,16 @@ impl Script {
         found
     }
 
+    pub(crate) fn history(&self) -> HistoryRow {
+        self.reader()
+            .view_tables()
+            .row(())
+            .unwrap()
+            .unwrap_or_default()
+    }
+
     pub(crate) fn snapshots(&self) -> Snapshots {
-        let history: Option<HistoryRow> = self.reader().view_tables().row(()).unwrap();
-        self.trees(
-            history
-                .unwrap_or_default()
-                .snapshots
-                .iter()
-                .map(|one| one.number),
-        )
+        self.trees(self.history().snapshots.iter().map(|one| one.number))
     }
 
     /// The files of all snapshots, like `0/a/b 1/a/b`. Each must be whole (H2).

@@ -52,6 +52,25 @@ mod as_root {
     }
 
     #[test]
+    fn snapshot_mount_diff_and_clone_withhold_what_an_undo_withholds() {
+        run(
+            r#"install -d -o 12 mine; install -d -m 700 private; mkdir private/work mine/{theirs,replaced}
+            echo SECRET | tee private/work/SECRET-name mine/{theirs,replaced}/file mine/{edited,moved} mine/theirs/SECRET-name > private/plan
+            ln private/plan mine/plan; echo open | tee mine/open > mine/own; chown 12 mine/own; dfs snapshot create s
+            rm private/work/* mine/plan mine/theirs/file mine/own; chmod 700 mine/theirs; mv mine/moved private
+            rm -r mine/replaced; mkdir -m 700 mine/replaced; sed -i p mine/edited; chmod 600 mine/edited
+            mv private/work mine; chown 12 mine/work; mkdir $top/old; dfs mount --at s $top/old --master unix:$top/data/master/socket; trap "dfs umount $top/old; cd $top; dfs down mnt --data data" EXIT
+            places="$top/old .snapshot/s mine/.snapshot/s mine/work/.snapshot/s"; [ $(grep -r SECRET $places | wc -l) = 23 ]
+            { as 12 grep -r . $places; as 12 find $places; as 12 dfs diff mine --from s; as 12 dfs diff mine/work --from s
+                as 12 dfs clone mine mine/then --at s; as 12 dfs clone mine mine/now; as 12 grep -r . mine; } 2> /dev/null > $top/said || true
+            fails '' grep SECRET $top/said; says open as 12 cat mine/then/open mine/now/open mine/.snapshot/s/own
+            says 12 stat -c %u mine/then/open; fails 'permission to write' as 12 dfs clone mine/open .; fails 'may not read' as 12 dfs clone mine/edited mine/copy
+            fails reserved as 12 dfs undo mine/open --at s --as .snapshot; fails 'in a snapshot' dfs diff .snapshot/s --from s
+            fails 'named snapshot' as 12 dfs forget mine/own; says open cat mine/.snapshot/s/own; fails identity as 12 dfs snapshot create mine"#,
+        );
+    }
+
+    #[test]
     fn a_file_that_was_closed_before_its_end_stays_closed() {
         run(
             r#"install -d -o 12 mine; install -d -m 700 private; mkdir mine/db; echo SECRET | tee mine/moved > mine/db/key

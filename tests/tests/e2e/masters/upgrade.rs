@@ -53,6 +53,9 @@ mod as_root {
                 );
                 for daemon in ["master", "minion"] {
                     kill(machine, daemon);
+                    if (name, daemon) == ("gamma", "master") {
+                        all[0].fails("dfs snapshot create first", "upgrade");
+                    }
                     start(machine, daemon);
                 }
                 until_whole(machine);
@@ -62,7 +65,7 @@ mod as_root {
             }
             all[0].until("grep ^mark var/lib/dfs/identity/client/masters");
         });
-        all[1].ok("dfs check; test ! -e mnt/dfs/dfs-conflicts");
+        all[1].ok("dfs snapshot create first; ls mnt/dfs/.snapshot/first; dfs check; test ! -e mnt/dfs/dfs-conflicts");
     }
 
     #[test]

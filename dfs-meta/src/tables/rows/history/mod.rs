@@ -1,9 +1,11 @@
 //! The singleton rows of snapshots: `C e` the era, `C h` the retained snapshots, `C u` the undo.
 
 mod job;
+mod pins;
 mod space;
 
 pub use job::{Aim, Cause, Job, JobsRow};
+pub use pins::{Cloning, Named, PinsRow};
 pub use space::SnapshotSpaceRow;
 
 use crate::tables::key::{Counter, Key};

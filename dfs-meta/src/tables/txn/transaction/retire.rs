@@ -4,12 +4,13 @@
 //! first snapshot that omits the inode, so its further writes cost no space in later snapshots.
 //!
 //! A file under `--snapshots none` leaves the snapshots that have its present inode when it changes.
+//! It stays in those up to the newest whole one, which a name, a clone or a backup has pinned (H7).
 
 use crate::tables::{
     damage::Damage,
     key::{Key, KeyRange},
     row,
-    rows::InodeRow,
+    rows::{InodeRow, PinsRow},
     txn::read::{Direction, Read, Rows},
     version::{Version, unstamped},
 };
@@ -54,7 +55,8 @@ pub(super) fn fate(
                 Some(new) if old.looks_like(&new) || (old.links, new.links) == (0, 0) => {
                     return Ok(Fate::Stays { since });
                 }
-                _ if old.links == 0 || old.is_excluded() => return Ok(Fate::Dropped),
+                _ if old.links == 0 => return Ok(Fate::Dropped),
+                _ if old.is_excluded() => after_whole(read)?,
                 _ => next,
             }
         }
@@ -93,6 +95,14 @@ pub(super) fn last_saved(read: &impl Read, key: Key<'_>, newest: u32) -> Result<
     Ok(found)
 }
 
+/// The number after the newest whole snapshot, or 0.
+fn after_whole(read: &impl Read) -> Result<u32, Damage> {
+    let whole = read
+        .row::<PinsRow>(())?
+        .and_then(|pins| pins.newest_whole());
+    Ok(whole.map_or(0, |number| number + 1))
+}
+
 /// The first snapshot that omits the inode of a row, if the inode has no links or no past.
 fn hidden_from(read: &impl Read, key: Key<'_>, newest: u32) -> Result<Option<u32>, Damage> {
     let Some(inode) = key.versioned_inode().map(|inode| Key::Inode(inode).bytes()) else {
@@ -104,6 +114,10 @@ fn hidden_from(read: &impl Read, key: Key<'_>, newest: u32) -> Result<Option<u32
     let (row, since) = (row::decode::<InodeRow>(&inode, value)?, unstamped(value).0);
     let versions = inode.own_versions().prefix();
     if row.is_excluded() {
+        let until = after_whole(read)?;
+        if row.links > 0 && since < until {
+            return Ok(Some(until));
+        }
         let mut last = 0;
         read.visit(&versions, Direction::Down, &mut |key, _| {
             if let Key::Version { until, .. } = Key::parse(key)? {

@@ -19,7 +19,7 @@ fn source(path: &str) -> String {
 }
 
 /// The fenced block of a guide that contains these words.
-fn recipe(guide: &str, words: &str) -> String {
+pub(super) fn recipe(guide: &str, words: &str) -> String {
     let page = source(&format!("docs/guides/{guide}.md"));
     let mut blocks = page.split("```").skip(1).step_by(2);
     let block = blocks.find(|block| block.contains(words)).expect(words);
@@ -27,7 +27,7 @@ fn recipe(guide: &str, words: &str) -> String {
 }
 
 /// Waits until this machine's status has an alarm or note of this kind, or has none.
-fn await_kind(machine: &Machine, kind: &str, is_present: bool) -> Option<Value> {
+pub(super) fn await_kind(machine: &Machine, kind: &str, is_present: bool) -> Option<Value> {
     let mut said = String::new();
     let found = wait::poll(Duration::from_secs(90), || {
         said = machine.ok("dfs status --json 2>&1 || true");
@@ -39,12 +39,12 @@ fn await_kind(machine: &Machine, kind: &str, is_present: bool) -> Option<Value> 
     found.unwrap_or_else(|| panic!("{kind} should be present: {is_present}\n{said}"))
 }
 
-fn until_ended(machine: &Machine, kind: &str) {
+pub(super) fn until_ended(machine: &Machine, kind: &str) {
     await_kind(machine, kind, false);
 }
 
 /// Waits for an alarm, and returns the command of its remedy that contains these words.
-fn printed(machine: &Machine, kind: &str, words: &str) -> String {
+pub(super) fn printed(machine: &Machine, kind: &str, words: &str) -> String {
     let alarm = await_kind(machine, kind, true).expect("is present");
     let remedy = alarm["remedy"].as_str().expect("a text");
     let mut commands = remedy.split('`').skip(1).step_by(2);
@@ -53,7 +53,7 @@ fn printed(machine: &Machine, kind: &str, words: &str) -> String {
 }
 
 /// Runs a printed command on the machine that shows it, and waits for the alarm's end.
-fn obey(machine: &Machine, kind: &str, words: &str) {
+pub(super) fn obey(machine: &Machine, kind: &str, words: &str) {
     machine.ok(&printed(machine, kind, words));
     until_ended(machine, kind);
 }

@@ -10,10 +10,11 @@ use dfs_tests::cluster::Machines;
 #[test]
 fn each_alarm_with_a_command_has_a_test() {
     let tests = ["remedies", "disks", "mounts"].map(|name| format!("masters/upkeep/{name}"));
-    let tests = tests
-        .iter()
-        .map(String::as_str)
-        .chain(["mounts/outages/conflicts"]);
+    let tests = tests.iter().map(String::as_str).chain([
+        "mounts/outages/conflicts",
+        "masters/snapshots/named",
+        "masters/snapshots/offsite",
+    ]);
     let tests = String::from_iter(tests.map(|name| source(&format!("tests/tests/e2e/{name}.rs"))));
     let table = source("dfs-host/src/report/problem.rs");
     let table = table

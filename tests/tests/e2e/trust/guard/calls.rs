@@ -17,8 +17,8 @@ use dfs_proto::{
     payload::Payload,
     service::{
         AdminRequest, Append, Application, Asker, ControlRequest, Invite, JoinRequest, Look,
-        MasterRequest, MinionRequest, RenewalStep, Retention, Rights, Subject, TablesCheckRequest,
-        TrustRequest, UndoRequest, UndoScope,
+        MasterRequest, MinionRequest, OffsiteChange, PastQuery, PastRequest, RenewalStep,
+        Retention, Rights, Subject, TablesCheckRequest, TrustRequest, UndoRequest, UndoScope,
     },
     session::{
         LockKind, LockWish,
@@ -90,6 +90,8 @@ pub(super) fn master(session: SessionId) -> Calls<MasterRequest> {
         [Client] ShortenLeases { session }
         [Client] Confirm { session }
         [Client] DescribeMount { session, health: Default::default() }
+        [Client] Past { session, request: PastRequest { asker: Asker::privileged(), knows_groups: true, base: InodeId::ROOT, snapshot: 0, query: PastQuery::Snapshots } }
+        [Client] Pin { session, snapshots: vec![] }
         [Client] Holdings { session, after: InodeId(0) }
         [Client] Acquire { ticket, request }
         [Client] Late { session, late: late(session) }
@@ -162,6 +164,11 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] Forget { subject: subject() }
         [Client, Admin] HistoryAs { asker: Asker::privileged(), subject: subject(), after: None }
         [Client, Admin] UndoAs { asker: Asker::privileged(), request: UndoRequest { token: 2, subject: subject(), new_name: None, scope: UndoScope::Latest, user: None }, is_dry: true }
+        [Admin] NameSnapshot { name: Name::conflicts(), is_repeat: true }
+        [Admin] RemoveSnapshot { name: Name::new(b"none").expect("is a name") }
+        [Admin] Offsite { change: OffsiteChange::Renew(0) }
+        [Client, Admin] Erase { asker: Asker::privileged(), subject: subject(), below: vec![] }
+        [Client, Admin] CloneTree { asker: Asker::privileged(), request: UndoRequest { token: 3, subject: subject(), new_name: None, scope: UndoScope::Latest, user: None }, to: InodeId::ROOT }
         [Client, Admin] ForgetAs { asker: Asker::privileged(), subject: subject(), below: vec![] }
     }
 }

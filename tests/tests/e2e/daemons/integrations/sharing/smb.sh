@@ -32,6 +32,17 @@ prints figures get inside
 prints 'team 644' stat -c '%U %a' $other/report.txt
 install -m 600 report.txt $other/private
 prints '*ACCESS_DENIED*' get private
+
+# Previous Versions have a replaced file, and none that is private by now.
+echo first | tee $other/draft > $other/closed
+dfs snapshot create
+echo second > $other/draft
+chmod 600 $other/closed
+version=$(ls $other/.snapshot | tail -n 1 | sed 's/-/./g; s/T/-/; s/Z//; s/^/@GMT-/')
+prints "*$version*" smb 'allinfo draft'
+prints first get $version/draft
+prints '*NT_STATUS_*' get $version/closed
+
 check_changes prints $other
 check_locks python3 -u /run/test/smb_lock.py
 # Another mount ignores the share mode of the client that holds this file.

@@ -1,0 +1,256 @@
+//! The key file: the repository, its password and the storage's variables, as a shell can read them.
+
+use crate::{
+    failure::{Failure, machine},
+    place,
+    text::{printable, shell_word},
+};
+use dfs_host::settings::{paths, read_text};
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
+
+const REPOSITORY: &str = "RESTIC_REPOSITORY";
+const PASSWORD: &str = "RESTIC_PASSWORD";
+
+/// The beginnings of the variables with which restic reaches a storage.
+const STORAGES: [&str; 8] = [
+    "AWS_",
+    "AZURE_",
+    "B2_",
+    "GOOGLE_",
+    "OS_",
+    "RCLONE_CONFIG_",
+    "RESTIC_REST_",
+    "RESTIC_CACERT",
+];
+
+/// The kinds of repository besides a folder.
+const SCHEMES: [&str; 8] = ["s3", "sftp", "rest", "b2", "azure", "gs", "swift", "rclone"];
+
+const HEAD: &str = "\
+# The key to off-site backups of dfs. Store it away from those machines, and keep it secret.
+# To restore:   dfs offsite restore THIS-FILE DIRECTORY
+# Without dfs:  set -a; . ./THIS-FILE; restic restore latest:/files --tag complete --sparse --target DIRECTORY
+";
+
+/// A file with more bytes is no key.
+const BYTES_MAX: u64 = 64 << 10;
+
+/// The variables for restic.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Key(pub(super) BTreeMap<String, String>);
+
+/// Whether restic would read this variable to choose or reach a repository.
+pub(super) fn is_restics(name: &str) -> bool {
+    is_storages(name) || name.starts_with(REPOSITORY) || name.starts_with(PASSWORD)
+}
+
+fn is_storages(name: &str) -> bool {
+    STORAGES.iter().any(|start| name.starts_with(start))
+}
+
+/// The copy on a machine that makes backups.
+pub(super) fn installed() -> PathBuf {
+    paths::settings().join("offsite.key")
+}
+
+impl Key {
+    /// A new key, with this process's variables for the storage.
+    pub(super) fn generate(repository: &str) -> Result<Key, Failure> {
+        let repository = repository.trim();
+        let scheme = repository
+            .split_once(':')
+            .map(|(scheme, _)| scheme)
+            .filter(|scheme| !scheme.contains('/'));
+        let mut all = BTreeMap::new();
+        let repository = match scheme {
+            Some("local") => return Key::generate(&repository["local:".len()..]),
+            Some(scheme) if SCHEMES.contains(&scheme) => {
+                let known = std::env::vars_os().filter_map(|(name, value)| {
+                    name.into_string().ok().zip(value.into_string().ok())
+                });
+                all.extend(known.filter(|(name, value)| {
+                    is_storages(name) && !value.contains(char::is_control)
+                }));
+                repository.to_owned()
+            }
+            Some(_) => {
+                let why =
+                    "a repository is a folder, sftp:USER@HOST:/PATH or s3:https://HOST/BUCKET";
+                return Err(Failure::Declined(why.to_owned()));
+            }
+            None => {
+                let folder = std::path::absolute(repository).map_err(machine("name the folder"))?;
+                folder.display().to_string()
+            }
+        };
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "no seed may reproduce a password"
+        )]
+        let password =
+            String::from_iter(rand::random::<[u8; 24]>().map(|byte| format!("{byte:02x}")));
+        all.extend([
+            (REPOSITORY.to_owned(), repository),
+            (PASSWORD.to_owned(), password),
+        ]);
+        Ok(Key(all))
+    }
+
+    pub(super) fn load(path: &Path) -> Result<Key, Failure> {
+        let declined = |why| Failure::Declined(format!("{}{why}", shell_word(path)));
+        if path.metadata().is_ok_and(|file| file.len() > BYTES_MAX) {
+            return Err(declined(
+                " is no key; name the file that `dfs offsite init` wrote".to_owned(),
+            ));
+        }
+        Key::parse(&read_text(path)?).map_err(declined)
+    }
+
+    /// The key of this machine, unless a file is named.
+    pub(super) fn chosen(named: Option<&Path>) -> Result<Key, Failure> {
+        match named {
+            None if installed().try_exists().is_ok_and(|exists| !exists) => Err(Failure::Declined(
+                "this machine has no key; run `sudo dfs offsite init`, or `sudo dfs offsite join KEY`".to_owned(),
+            )),
+            _ => Key::load(named.unwrap_or(&installed())),
+        }
+    }
+
+    /// The error never quotes a line, which may hold a secret.
+    fn parse(text: &str) -> Result<Key, String> {
+        let mut all = BTreeMap::new();
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let pair = line.strip_prefix("export ").unwrap_or(line).split_once('=');
+            let pair = pair.and_then(|(name, value)| Some((name.trim(), shlex::split(value)?)));
+            match pair {
+                Some((name, mut words))
+                    if words.len() <= 1
+                        && (is_storages(name) || [REPOSITORY, PASSWORD].contains(&name)) =>
+                {
+                    all.insert(name.to_owned(), words.pop().unwrap_or_default());
+                }
+                _ => {
+                    return Err(format!(
+                        ":{number}: expected a line like RESTIC_PASSWORD='...'; use the file that `dfs offsite init` wrote"
+                    ));
+                }
+            }
+        }
+        match [REPOSITORY, PASSWORD]
+            .into_iter()
+            .find(|name| all.get(*name).is_none_or(String::is_empty))
+        {
+            Some(name) => Err(format!(
+                " lacks {name}; use the whole file that `dfs offsite init` wrote"
+            )),
+            None => Ok(Key(all)),
+        }
+    }
+
+    fn text(&self) -> String {
+        let line = |(name, value): (&String, &String)| {
+            format!("{name}='{}'\n", value.replace('\'', r"'\''"))
+        };
+        HEAD.to_owned() + &String::from_iter(self.0.iter().map(line))
+    }
+
+    /// Writes a new file durably. Never overwrites one.
+    pub(super) fn create(&self, path: &Path) -> io::Result<()> {
+        let mut file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)?;
+        let synced = file
+            .write_all(self.text().as_bytes())
+            .and_then(|()| file.sync_all());
+        synced.inspect_err(|_| drop(fs::remove_file(path)))?;
+        File::open(path.with_file_name("."))?.sync_all()
+    }
+
+    /// The repository, without a password in its address.
+    pub(super) fn repository(&self) -> String {
+        let text = &self.0[REPOSITORY];
+        let shown = match text.split_once("://").zip(text.rsplit_once('@')) {
+            Some(((scheme, _), (_, host))) => format!("{scheme}://{host}"),
+            None => text.clone(),
+        };
+        printable(shown.as_bytes())
+    }
+
+    /// Refuses a folder inside dfs, or on a disk that is not mounted.
+    pub(super) fn check_place(&self) -> Result<(), Failure> {
+        let folder = Path::new(&self.0[REPOSITORY]);
+        match folder.is_absolute() {
+            true => place::refuse_mounted(folder).and_then(|()| place::refuse_bare(folder, None)),
+            false => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_read_as_people_save_it() {
+        let key = Key::generate("/backups/it's a #1").unwrap();
+        let (folder, text) = (tempfile::tempdir().unwrap(), key.text());
+        let utf16 = Vec::from_iter(
+            format!("\u{feff}{text}")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes),
+        );
+        let edited = text
+            .replace("\nRESTIC", "\n\n  export RESTIC")
+            .replace('=', " = ");
+        let variants = [
+            format!("\u{feff}{text}"),
+            text.replace('\n', "\r\n"),
+            text.replace('\n', "\r"),
+            edited,
+        ];
+        for bytes in variants.map(String::into_bytes).into_iter().chain([utf16]) {
+            fs::write(folder.path().join("key"), &bytes).unwrap();
+            assert!(
+                Key::load(&folder.path().join("key")).unwrap() == key,
+                "{}",
+                bytes.escape_ascii()
+            );
+        }
+    }
+
+    #[test]
+    fn a_wrong_line_is_named_but_not_quoted() {
+        for line in [
+            "PATH=/secret",
+            "RESTIC_PASSWORD='secret",
+            "secret",
+            "RESTIC_PASSWORD_COMMAND=secret",
+        ] {
+            let why = Key::parse(&format!("# a\n{line}")).err().unwrap();
+            assert!(why.starts_with(":2: ") && !why.contains("secret"), "{why}");
+        }
+        assert!(
+            Key::parse("RESTIC_REPOSITORY=/a")
+                .err()
+                .unwrap()
+                .contains(PASSWORD)
+        );
+        assert_eq!(
+            Key::generate("rest:https://u:secret@h/r")
+                .unwrap()
+                .repository(),
+            "rest:https://h/r"
+        );
+    }
+}

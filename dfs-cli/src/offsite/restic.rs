@@ -1,0 +1,354 @@
+//! Runs restic with a deadline, and turns its exit codes into remedies. Secrets pass only in variables.
+
+use super::key::{Key, is_restics};
+use crate::{failure::Failure, text::printable};
+use dfs_host::{
+    progress::{Progress, Unit},
+    settings::paths,
+};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::{Pid, geteuid},
+};
+use serde_json::Value;
+use std::{
+    io::{BufRead, BufReader, Read},
+    path::Path,
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout_at},
+};
+
+/// The deadline of a first contact. restic itself retries for many minutes.
+pub(super) const PROBE: Duration = Duration::from_secs(30);
+/// Other work ends after this time without progress.
+pub(super) const STALL: Duration = Duration::from_secs(1800);
+
+/// The first version with distinct exit codes and resumed restores.
+const VERSION_MIN: (u32, u32) = (0, 17);
+/// The error lines and unreadable files that are retained.
+const ERRORS_MAX: usize = 5;
+
+/// Exit codes of restic.
+pub(super) const INCOMPLETE: i32 = 3;
+pub(super) const NO_REPOSITORY: i32 = 10;
+const LOCKED: i32 = 11;
+const WRONG_PASSWORD: i32 = 12;
+
+/// A failed step of `dfs offsite`.
+#[derive(Debug)]
+pub(super) struct Fault {
+    /// The kind of error, without file names or secrets. The masters record it.
+    pub(super) kind: String,
+    /// The details and the remedy.
+    pub(super) detail: String,
+    /// The exit code of restic, if it has ended by itself.
+    pub(super) code: Option<i32>,
+}
+
+impl Fault {
+    pub(super) fn new(kind: impl Into<String>, detail: impl ToString) -> Fault {
+        Fault {
+            kind: kind.into(),
+            detail: detail.to_string(),
+            code: None,
+        }
+    }
+}
+
+impl From<Fault> for Failure {
+    fn from(Fault { kind, detail, .. }: Fault) -> Failure {
+        Failure::Declined(format!("{kind}: {detail}"))
+    }
+}
+
+/// The output of one call.
+#[derive(Debug, Default)]
+pub(super) struct Said {
+    /// Its standard output, without reports of progress.
+    pub(super) text: String,
+    /// The last lines of its standard error.
+    errors: Vec<String>,
+    /// The first files that it could not read, and their number.
+    pub(super) unread: (Vec<String>, u64),
+    pub(super) code: i32,
+}
+
+impl Said {
+    /// The lines that are JSON.
+    pub(super) fn values(&self) -> impl Iterator<Item = Value> {
+        self.text
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok())
+    }
+
+    fn note_error(&mut self, line: &str) {
+        let value: Value = serde_json::from_str(line).unwrap_or_default();
+        let message = value["message"]
+            .as_str()
+            .or(value["error"]["message"].as_str());
+        if let Some(item) = value["item"]
+            .as_str()
+            .filter(|_| value["message_type"] == "error")
+        {
+            self.unread.1 += 1;
+            self.unread
+                .0
+                .extend((self.unread.0.len() < ERRORS_MAX).then(|| item.to_owned()));
+        }
+        let lines = message
+            .unwrap_or(line)
+            .lines()
+            .filter(|line| !line.trim().is_empty());
+        self.errors
+            .extend(lines.map(|line| printable(line.as_bytes())));
+        self.errors
+            .drain(..self.errors.len().saturating_sub(ERRORS_MAX));
+    }
+
+    pub(super) fn errors(&self) -> String {
+        String::from_iter(self.errors.iter().map(|line| format!("\n  restic: {line}")))
+    }
+}
+
+/// Ends restic when its caller is dropped. After an interrupt, restic removes its lock.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Ok(None) = self.0.try_wait() {
+            let _ = kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGINT);
+        }
+    }
+}
+
+fn forward(pipe: impl Read + Send + 'static, is_error: bool, lines: mpsc::Sender<(bool, String)>) {
+    std::thread::spawn(move || {
+        for line in BufReader::new(pipe).split(b'\n').map_while(Result::ok) {
+            // A closed pipe would end restic before it removes its lock.
+            let _ = lines.blocking_send((is_error, String::from_utf8_lossy(&line).into_owned()));
+        }
+    });
+}
+
+/// restic with one repository.
+pub(super) struct Restic(pub(super) Key);
+
+impl Restic {
+    /// Checks the installed version.
+    pub(super) fn with(key: Key) -> Result<Restic, Fault> {
+        let said = Command::new("restic")
+            .arg("version")
+            .stdin(Stdio::null())
+            .output();
+        let text = said
+            .map(|said| String::from_utf8_lossy(&said.stdout).into_owned())
+            .unwrap_or_default();
+        let word = text.split_whitespace().nth(1).unwrap_or("none");
+        let mut numbers = word.split('.').map_while(|number| number.parse().ok());
+        match numbers.next().zip(numbers.next()) >= Some(VERSION_MIN) {
+            true => Ok(Restic(key)),
+            false => Err(Fault::new(
+                "restic 0.17 or later is missing",
+                format!(
+                    "found {}. Debian 13 has it; otherwise put the program from https://restic.net into /usr/local/bin",
+                    printable(word.as_bytes())
+                ),
+            )),
+        }
+    }
+
+    fn spawn(&self, words: &[&str], folder: &Path) -> std::io::Result<Child> {
+        let mut command = Command::new("restic");
+        for (name, _) in
+            std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_restics))
+        {
+            command.env_remove(name);
+        }
+        if geteuid().is_root() {
+            command.env("RESTIC_CACHE_DIR", paths::rooted("/var/cache/dfs"));
+        }
+        // A new device number would otherwise rewrite every directory.
+        command.env("RESTIC_FEATURES", "device-id-for-hardlinks");
+        command
+            .envs(&self.0.0)
+            .envs([("TZ", "UTC"), ("RESTIC_PROGRESS_FPS", "1")]);
+        command
+            .args([
+                "--json",
+                "--retry-lock",
+                "5m",
+                "-o",
+                "sftp.args=-oBatchMode=yes",
+            ])
+            .args(words);
+        command
+            .current_dir(folder)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+    }
+
+    /// Runs restic in a folder until it exits, or makes no progress for `patience`.
+    pub(super) async fn attempt(
+        &self,
+        words: &[&str],
+        folder: &Path,
+        patience: Duration,
+    ) -> Result<Said, Fault> {
+        let cannot = |error| Fault::new("restic cannot be run", error);
+        let mut child = Running(self.spawn(words, folder).map_err(cannot)?);
+        let (sender, mut lines) = mpsc::channel(64);
+        forward(
+            child.0.stdout.take().expect("is piped"),
+            false,
+            sender.clone(),
+        );
+        forward(child.0.stderr.take().expect("is piped"), true, sender);
+        let (mut said, mut deadline, mut last, mut progress) = (
+            Said::default(),
+            Instant::now() + patience,
+            String::new(),
+            None,
+        );
+        loop {
+            let Ok(line) = timeout_at(deadline, lines.recv()).await else {
+                let _ = child.0.kill();
+                let detail = format!(
+                    "{} is silent for {} s. Check its address, its bucket and the network{}",
+                    self.0.repository(),
+                    patience.as_secs(),
+                    said.errors()
+                );
+                return Err(Fault::new("the storage does not answer", detail));
+            };
+            let state = match line {
+                None => break,
+                Some((true, line)) => {
+                    said.note_error(&line);
+                    continue;
+                }
+                Some((false, line)) => observe(&line, &mut said, (words[0], &mut progress)),
+            };
+            if std::mem::replace(&mut last, state) != last {
+                deadline = Instant::now() + patience;
+            }
+        }
+        loop {
+            match child.0.try_wait().map_err(cannot)? {
+                Some(status) => {
+                    return Ok(Said {
+                        code: status.code().unwrap_or(-1),
+                        ..said
+                    });
+                }
+                None => sleep(Duration::from_millis(5)).await,
+            }
+        }
+    }
+
+    /// Like [`Restic::attempt`], but only exit code 0 is a success.
+    pub(super) async fn call(&self, words: &[&str], patience: Duration) -> Result<Said, Fault> {
+        self.require(self.attempt(words, Path::new("/"), patience).await?)
+    }
+
+    pub(super) fn require(&self, said: Said) -> Result<Said, Fault> {
+        let repository = self.0.repository();
+        let (kind, detail) = match said.code {
+            0 => return Ok(said),
+            NO_REPOSITORY => (
+                "there is no repository",
+                format!(
+                    "{repository} has none. Check that its disk is mounted; only `dfs offsite init` creates one"
+                ),
+            ),
+            WRONG_PASSWORD => (
+                "the password is wrong",
+                format!(
+                    "this key does not open {repository}; use the file that its `dfs offsite init` wrote"
+                ),
+            ),
+            LOCKED => (
+                "the repository is locked",
+                format!(
+                    "another restic works on {repository}; repeat this when it has ended{}",
+                    said.errors()
+                ),
+            ),
+            _ if said.errors().contains("start the sftp session") => (
+                "the SFTP login has failed",
+                format!(
+                    "root must log in to {repository} without a prompt; try `sudo sftp USER@HOST`{}",
+                    said.errors()
+                ),
+            ),
+            _ => (
+                "restic has failed",
+                format!("exit code {} with {repository}{}", said.code, said.errors()),
+            ),
+        };
+        Err(Fault {
+            code: Some(said.code),
+            ..Fault::new(kind, detail)
+        })
+    }
+
+    /// The id of the repository, within the deadline of a first contact.
+    pub(super) async fn id(&self) -> Result<String, Fault> {
+        let said = self.call(&["cat", "config", "--no-lock"], PROBE).await?;
+        let config: Value = serde_json::from_str(&said.text).unwrap_or_default();
+        config["id"]
+            .as_str()
+            .map(str::to_owned)
+            .ok_or_else(|| Fault::new("restic has failed", "it names no repository"))
+    }
+
+    /// Whether a backup has an absolute path.
+    pub(super) async fn has(&self, backup: &str, path: &Path) -> Result<bool, Fault> {
+        let above = path.parent().unwrap_or(path).to_string_lossy();
+        let said = self
+            .call(&["ls", "--no-lock", backup, &above], STALL)
+            .await?;
+        Ok(said
+            .values()
+            .any(|entry| entry["path"].as_str().map(Path::new) == Some(path)))
+    }
+}
+
+/// Takes a line of the standard output. Returns the part that changes only with progress.
+fn observe(line: &str, said: &mut Said, (verb, progress): (&str, &mut Option<Progress>)) -> String {
+    let is_status = line.starts_with(r#"{"message_type":"status""#);
+    let Some(status) = is_status
+        .then(|| serde_json::from_str::<Value>(line).ok())
+        .flatten()
+    else {
+        said.text += &format!("{line}\n");
+        // A counter of restic begins with the elapsed time.
+        return line
+            .split_once("] ")
+            .map_or(line, |(_, rest)| rest)
+            .to_owned();
+    };
+    let sum = |keys: &[&str]| {
+        keys.iter()
+            .filter_map(|key| status[key].as_u64())
+            .sum::<u64>()
+    };
+    let bytes = sum(&["bytes_done", "bytes_restored", "bytes_skipped"]);
+    progress
+        .get_or_insert_with(|| Progress::begin(verb, Unit::Bytes, None))
+        .at(bytes);
+    format!(
+        "{bytes} {}",
+        sum(&[
+            "total_files",
+            "files_done",
+            "files_restored",
+            "files_skipped"
+        ])
+    )
+}

@@ -1,0 +1,359 @@
+//! `dfs offsite restore`: brings a backup into an empty directory, from the key alone.
+
+use super::{
+    backups::{self, Backup},
+    key::Key,
+    private::{self, Mount},
+    restic::{Restic, STALL},
+    run::FILES,
+    settings::{self, Destination, Settings},
+};
+use crate::{
+    admin::{Admin, ask},
+    args,
+    failure::{Failure, machine},
+    history::times::{self, local},
+    mounts, place,
+    text::{print, printable, shell_word},
+};
+use dfs_host::{
+    clock::{Clock, SystemClock},
+    settings::show_bytes,
+};
+use dfs_proto::{error::FsError, id::InodeId};
+use nix::{sys::statvfs::statvfs, unistd::geteuid};
+use std::{
+    collections::BTreeSet,
+    ffi::OsStr,
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    path::{Component, Path, PathBuf},
+};
+
+/// Marks an unfinished restore. It has the backup's id, and the path of `--only`.
+const MARKER: &str = ".dfs-restore";
+
+fn decline<T>(why: String) -> Result<T, Failure> {
+    Err(Failure::Declined(why))
+}
+
+/// The backup that the options select. An unfinished restore continues with its own.
+fn choose<'a>(
+    args: &args::OffsiteRestore,
+    all: &'a [Backup],
+    begun: Option<&str>,
+) -> Result<&'a Backup, Failure> {
+    let until = args
+        .at
+        .as_ref()
+        .map(|at| times::parse(at, SystemClock.wall()))
+        .transpose()?;
+    let wanted = args
+        .filesystem
+        .as_deref()
+        .map(|id| id.trim().to_lowercase());
+    let is_meant = |one: &&Backup| {
+        wanted
+            .as_ref()
+            .is_none_or(|id| one.filesystem.starts_with(id))
+    };
+    let mut all = Vec::from_iter(all.iter().filter(is_meant));
+    all.retain(|one| until.as_ref().is_none_or(|until| one.at <= *until.end()));
+    if let Some(own) = all
+        .iter()
+        .find(|one| Some(&*one.id) == begun)
+        .filter(|_| until.is_none())
+    {
+        return Ok(own);
+    }
+    let filesystems = BTreeSet::from_iter(all.iter().map(|one| &one.filesystem));
+    if filesystems.len() > 1 {
+        let newest = |id: &String| {
+            all.iter()
+                .rfind(|one| one.filesystem == *id)
+                .expect("is listed")
+        };
+        let line = |one: &Backup| {
+            format!(
+                "\n  --filesystem {}    # {}, {}",
+                printable(one.filesystem.as_bytes()),
+                local(one.at),
+                show_bytes(one.bytes)
+            )
+        };
+        let lines = String::from_iter(filesystems.into_iter().map(|id| line(newest(id))));
+        return decline(format!(
+            "the repository has backups of several file systems; choose one:{lines}"
+        ));
+    }
+    let Some(at) = all.iter().rposition(|one| one.is_complete || args.partial) else {
+        return decline("no complete backup matches; `dfs offsite list KEY` shows them, and --partial accepts a partial one".to_owned());
+    };
+    if let Some(newer) = all[at + 1..].last().filter(|one| one.files > 1) {
+        eprintln!(
+            "dfs: the partial backup of {} is newer; --partial restores that one",
+            local(newer.at)
+        );
+    }
+    Ok(all[at])
+}
+
+/// Requires an empty directory, or the unfinished restore that this `marker` describes.
+fn check_target(target: &Path, found: Option<&str>, marker: &str) -> Result<(), Failure> {
+    let (shown, entries) = (
+        shell_word(target),
+        fs::read_dir(target).into_iter().flatten(),
+    );
+    let is_used = entries
+        .flatten()
+        .any(|one| !["lost+found", MARKER].contains(&&*one.file_name().to_string_lossy()));
+    match found {
+        Some(found) if found == marker => Ok(()),
+        Some(_) if is_used => decline(format!(
+            "{shown} has an unfinished restore of another backup or path; repeat that command, or empty the directory"
+        )),
+        None if is_used => decline(format!(
+            "{shown} is not empty; name an empty or new directory"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The path of `--only`, from the root of the backup.
+fn only(args: &args::OffsiteRestore) -> Result<PathBuf, Failure> {
+    let parts = args
+        .only
+        .iter()
+        .flat_map(|path| Path::new(path).components());
+    let parts = parts.filter(|part| !matches!(part, Component::RootDir | Component::CurDir));
+    let path = PathBuf::from_iter(parts);
+    match path.components().any(|part| part == Component::ParentDir) {
+        true => decline("--only takes a path from the root of the backup, without `..`".to_owned()),
+        false => Ok(path),
+    }
+}
+
+/// Runs `dfs offsite restore`.
+pub(super) async fn restore(
+    args: &args::OffsiteRestore,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let (restic, only) = (Restic::with(Key::load(&args.key)?)?, only(args)?);
+    let target = std::path::absolute(&args.directory).map_err(machine("name the directory"))?;
+    place::refuse_bare(&target, None)?;
+    let found = fs::read_to_string(target.join(MARKER)).ok();
+    let all = backups::all(&restic).await?;
+    let backup = choose(
+        args,
+        &all,
+        found.as_ref().and_then(|found| found.lines().next()),
+    )?;
+    let marker = format!("{}\n{}\n", backup.id, only.display());
+    check_target(&target, found.as_deref(), &marker)?;
+    if !restic
+        .has(
+            &backup.id,
+            &Path::new("/")
+                .join(FILES)
+                .join(&only)
+                .components()
+                .collect::<PathBuf>(),
+        )
+        .await?
+    {
+        return decline(format!(
+            "the backup of {} lacks /{}; write the path from the file system's root",
+            local(backup.at),
+            printable(only.as_os_str().as_bytes())
+        ));
+    }
+    let written = fs::create_dir_all(&target).and_then(|()| {
+        let mut file = File::create(target.join(MARKER))?;
+        file.write_all(marker.as_bytes())
+            .and_then(|()| file.sync_all())
+    });
+    written.map_err(machine(format!("write in {}", shell_word(&target))))?;
+    let free = statvfs(&target).map_or(u64::MAX, |space| {
+        space.blocks_available() * space.fragment_size()
+    });
+    if backup.bytes > free && args.only.is_none() && found.is_none() {
+        eprintln!(
+            "dfs: the files have {} with their holes, and {} are free",
+            show_bytes(backup.bytes),
+            show_bytes(free)
+        );
+    }
+    let copied = copy(args, &restic, backup, (&target, &only)).await;
+    copied.map_err(|why| {
+        Failure::Declined(format!(
+            "{why}\nThe restore is incomplete; the same command continues it."
+        ))
+    })?;
+    print(
+        out,
+        format!(
+            "{}: restored the backup of {}",
+            shell_word(&args.directory),
+            local(backup.at)
+        ),
+    )
+}
+
+/// Sets the policies. Returns false if the caller may not.
+async fn prepare(settings: &Settings, to: &Destination) -> Result<bool, Failure> {
+    match ask!(to.admin, "the settings", policies(InodeId(0), 1)).await {
+        Ok(_) => settings.prepare(to).await.map(|()| true),
+        Err(
+            Failure::Untrusted(_)
+            | Failure::Refused {
+                source: FsError::Denied(_),
+                ..
+            },
+        ) => Ok(false),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// A pattern of restic that matches only this path.
+fn pattern_of(path: &Path) -> String {
+    let escape = |one| {
+        r"\*?["
+            .contains(one)
+            .then_some('\\')
+            .into_iter()
+            .chain([one])
+    };
+    path.to_string_lossy().chars().flat_map(escape).collect()
+}
+
+async fn copy(
+    args: &args::OffsiteRestore,
+    restic: &Restic,
+    backup: &Backup,
+    (target, only): (&Path, &Path),
+) -> Result<(), Failure> {
+    let target = target
+        .canonicalize()
+        .map_err(machine("find the directory"))?;
+    let escaped = pattern_of(only);
+    let call = async |source: &str, to: &Path, pattern: String| {
+        let words = [
+            "restore",
+            "--no-lock",
+            "--sparse",
+            "--verify",
+            source,
+            "--target",
+            ".",
+            "--include",
+            &pattern,
+        ];
+        let words = &words[..words.len() - if args.only.is_some() { 0 } else { 2 }];
+        // The verification reports no progress.
+        Ok::<_, Failure>(
+            restic
+                .require(restic.attempt(words, to, STALL * 48).await?)
+                .map(drop)?,
+        )
+    };
+    if !geteuid().is_root() {
+        call(
+            &format!("{}:/{FILES}", backup.id),
+            &target,
+            format!("/{escaped}"),
+        )
+        .await?;
+        eprintln!("dfs: without root, owners, devices, quotas and policies are not restored");
+        return sync(&target).and_then(|()| finish(&target));
+    }
+    // The directory appears as the backup's own folder, so that it gets the root's attributes.
+    let folder = private::folder()?;
+    let (staged, seen) = (folder.join("staged"), folder.join("staged").join(FILES));
+    let (mount, mut to) = enter(args, &target, &folder, &seen).await?.unzip();
+    let dumped = restic
+        .call(&["dump", "--no-lock", &backup.id, settings::FILE], STALL)
+        .await?;
+    let mut settings: Settings = serde_json::from_str(&dumped.text)
+        .map_err(|error| Failure::Declined(format!("{}: {error}", settings::FILE)))?;
+    settings.limit_to(only);
+    if let Some(destination) = &to
+        && !prepare(&settings, destination).await?
+    {
+        eprintln!("dfs: without an administrator's identity, quotas and policies are not restored");
+        to = None;
+    }
+    call(&backup.id, &staged, format!("/{FILES}/{escaped}")).await?;
+    sync(&seen)?;
+    if let Some(mut to) = to {
+        // The link may not have lasted.
+        to.admin = Admin::of_place(&to.place, args.master.timeout).await?;
+        settings
+            .complete(&to, to.place.path == b"/" && args.only.is_none())
+            .await?;
+    }
+    finish(&seen)?;
+    if let Some(mount) = mount {
+        nix::mount::umount(&seen).map_err(|errno| machine("unmount")(errno.into()))?;
+        mount.end().await;
+    }
+    Ok(())
+}
+
+/// Makes the target appear at `seen`. One in dfs gets its own mount, on which `.snapshot` is a free name.
+async fn enter(
+    args: &args::OffsiteRestore,
+    target: &Path,
+    folder: &Path,
+    seen: &Path,
+) -> Result<Option<(Mount, Destination)>, Failure> {
+    let bind = |from: &Path| {
+        private::bind(from, seen).map_err(machine(format!("bind {}", shell_word(target))))
+    };
+    if mounts::mount_of(target, &mounts::all().unwrap_or_default())
+        .is_none_or(|mount| mount.master.is_none())
+    {
+        return bind(target).map(|()| None);
+    }
+    let (admin, place) = Admin::of_path(&args.master, target).await?;
+    let mount = Mount::new(&place.masters, folder.join("dfs"), "rw").await?;
+    let inside = Path::new(OsStr::from_bytes(&place.path));
+    let own = mount.point.join(inside.strip_prefix("/").unwrap_or(inside));
+    let identity = |path: &Path| path.join(MARKER).metadata().ok().map(|found| found.ino());
+    if identity(&own) != identity(target) {
+        return decline(format!(
+            "{} is on a mount with another identity than this machine's; restore on a master's machine",
+            shell_word(target)
+        ));
+    }
+    bind(&own)?;
+    Ok(Some((
+        mount,
+        Destination {
+            admin,
+            place,
+            seen: seen.to_owned(),
+        },
+    )))
+}
+
+fn sync(directory: &Path) -> Result<(), Failure> {
+    let is_dfs = mounts::mount_of(directory, &mounts::all().unwrap_or_default())
+        .is_some_and(|mount| mount.master.is_some());
+    let synced = match is_dfs {
+        true => crate::local::sync::sync(directory),
+        false => File::open(directory).and_then(|file| Ok(nix::unistd::syncfs(file)?)),
+    };
+    synced.map_err(machine("sync the files"))
+}
+
+/// Removes the marker, and leaves the directory's time as it was.
+fn finish(directory: &Path) -> Result<(), Failure> {
+    let removed = || -> io::Result<()> {
+        let file = File::open(directory)?;
+        let time = file.metadata()?.modified()?;
+        fs::remove_file(directory.join(MARKER))?;
+        file.set_modified(time).and_then(|()| file.sync_all())
+    };
+    removed().map_err(machine(format!("remove {MARKER}")))
+}

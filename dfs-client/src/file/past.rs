@@ -1,0 +1,157 @@
+//! Reads snapshots: single questions, and open files. They take no lease and log no open.
+
+use super::{
+    core::Core,
+    load::{Unplanned, fetch_all, plan_of, unit_of},
+    seek::Seek,
+    state::Content,
+};
+use crate::{
+    cache::Part,
+    error::Error,
+    read::{Plan, Window, gather},
+};
+use bytes::Bytes;
+use dfs_proto::{
+    attr::Attr,
+    extent::FileRange,
+    service::{PastAnswer, PastQuery, PastRequest},
+    view::View,
+};
+use parking_lot::Mutex;
+use std::{fmt, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// An open file of a snapshot. Its bytes never change, but their blocks may move.
+pub struct PastFile {
+    core: Arc<Core>,
+    request: PastRequest,
+    attr: Attr,
+    content: Mutex<Content>,
+    window: Mutex<Window>,
+}
+
+impl fmt::Debug for PastFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "inode {} in snapshot {}",
+            self.attr.inode, self.request.snapshot
+        )
+    }
+}
+
+async fn view(core: &Core, request: &PastRequest, query: PastQuery) -> Result<View, Error> {
+    match core
+        .master
+        .past(&PastRequest {
+            query,
+            ..request.clone()
+        })
+        .await?
+    {
+        PastAnswer::View(view) => Ok(view),
+        _ => Err(Error::Unfitting("to a view of the past".to_owned())),
+    }
+}
+
+impl PastFile {
+    pub(crate) async fn open(core: &Arc<Core>, request: PastRequest) -> Result<PastFile, Error> {
+        let View { attr, content } = view(core, &request, PastQuery::Open).await?;
+        Ok(PastFile {
+            window: Mutex::new(Window::new(core.settings.read_ahead_bytes)),
+            content: Mutex::new(Content::of(content)),
+            core: core.clone(),
+            request,
+            attr,
+        })
+    }
+
+    async fn locate(&self, from: u64) -> Result<(), Error> {
+        let more = view(&self.core, &self.request, PastQuery::View(from))
+            .await?
+            .content;
+        match (&mut *self.content.lock(), more) {
+            (Content::Extents(known), dfs_proto::view::Content::Extents(layout))
+                if layout.until > from =>
+            {
+                known.learn(layout);
+                Ok(())
+            }
+            _ => Err(Error::Unfitting("to a layout of the past".to_owned())),
+        }
+    }
+
+    async fn plan(&self, range: FileRange) -> Result<Plan, Error> {
+        loop {
+            let planned = plan_of(&self.content.lock(), range);
+            match planned {
+                Ok(plan) => return Ok(plan),
+                Err(Unplanned::Unknown(from)) => self.locate(from).await?,
+                Err(Unplanned::Moved) => unreachable!("a content alone is never stale"),
+            }
+        }
+    }
+
+    /// Reads `len` bytes, or fewer at the end of the file.
+    pub async fn read(&self, offset: u64, len: u32) -> Result<Bytes, Error> {
+        let (size, fetcher) = (self.attr.size, &self.core.fetcher);
+        let range = FileRange::of(offset, len.into()).overlap(FileRange::of(0, size));
+        if range.is_empty() {
+            return Ok(Bytes::new());
+        }
+        let reach = self.core.minions.fetched_at_once().unwrap_or(u64::MAX);
+        let (ahead, sequential) = {
+            let mut window = self.window.lock();
+            (window.read(range, size, reach), window.is_sequential())
+        };
+        if let Some(plan) = ahead.and_then(|ahead| plan_of(&self.content.lock(), ahead).ok()) {
+            fetcher.read_ahead(plan.spans.iter().filter_map(|span| unit_of(span, true)));
+        }
+        let until = Instant::now() + self.core.settings.operation_timeout;
+        let (mut wait, mut was_final) = (Duration::from_millis(10), false);
+        loop {
+            let (block, unread) =
+                match fetch_all(fetcher, &self.plan(range).await?, sequential).await {
+                    Ok(parts) => return Ok(gather(parts)),
+                    Err(failure) => failure,
+                };
+            if unread.for_good && was_final || Instant::now() + wait >= until {
+                return Err(Error::NoReplica {
+                    block,
+                    why: unread.why,
+                });
+            }
+            // Blocks move, and capabilities expire.
+            (*self.content.lock(), was_final) = (Content::unknown(), unread.for_good);
+            sleep(wait).await;
+            wait = (wait * 2).min(Duration::from_secs(1));
+        }
+    }
+
+    /// The first matching offset from `at` on; `None` at or beyond the end of the file.
+    pub async fn seek(&self, mut at: u64, what: Seek) -> Result<Option<u64>, Error> {
+        let size = self.attr.size;
+        if at >= size {
+            return Ok(None);
+        }
+        while at < size {
+            let (is_data, end) = match &*self.content.lock() {
+                Content::Inline(bytes) if at < bytes.len() as u64 => {
+                    (Some(true), bytes.len() as u64)
+                }
+                Content::Inline(_) => (Some(false), size),
+                Content::Extents(extents) => match extents.part(at, size) {
+                    Part::Unknown(_) => (None, at),
+                    part => (Some(matches!(part, Part::Stored(_))), part.range().end),
+                },
+            };
+            match is_data {
+                None => self.locate(at).await?,
+                Some(is_data) if is_data == (what == Seek::Data) => return Ok(Some(at)),
+                Some(_) => at = end,
+            }
+        }
+        Ok((what == Seek::Hole).then_some(size))
+    }
+}

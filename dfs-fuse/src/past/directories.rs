@@ -1,0 +1,154 @@
+//! Lists the directories of the past. An offset is the position of an entry, after `.` and `..`.
+
+use super::{
+    state::{Cursor, Entry, Held, Past, asked, request, unfitting},
+    visitors::Visitor,
+};
+use crate::{attr, metrics::Verb, reading::Page};
+use dfs_client::Error;
+use dfs_proto::service::{PastAnswer, PastQuery};
+use fuser::{FileAttr, FileHandle, FileType, FopenFlags, INodeNo, ReplyOpen};
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+const DOTS: [&str; 2] = [".", ".."];
+/// The most entries of one reply.
+const ENTRIES_MAX: usize = 1024;
+
+impl Past {
+    async fn advance(&self, held: &Held, cursor: &mut Cursor) -> Result<(), Error> {
+        let (tree, since) = (held.inode.place.tree, Instant::now());
+        let (entries, next): (Vec<Entry>, _) = match tree.snapshot {
+            None => {
+                let all = self.trees(&held.visitor, tree.base).await?.into_iter();
+                (
+                    all.map(|(name, (tree, attr))| (name, tree, attr.inode, Some(attr)))
+                        .collect(),
+                    None,
+                )
+            }
+            Some(_) => {
+                let query = PastQuery::List(cursor.next.clone());
+                let request = request(&held.visitor, tree, held.inode.path(), query);
+                let PastAnswer::Page(all, next) = self.dfs.past(&request).await? else {
+                    return Err(unfitting());
+                };
+                (
+                    all.into_iter()
+                        .map(|one| (one.name, tree, one.inode, one.attr))
+                        .collect(),
+                    next,
+                )
+            }
+        };
+        for (name, tree, _, attr) in &entries {
+            if let Some(attr) = attr {
+                self.remember(
+                    (&held.visitor, &held.inode),
+                    name,
+                    since,
+                    (*tree, attr.clone()),
+                );
+            }
+        }
+        let (first, is_last) = (cursor.first + cursor.entries.len(), next.is_none());
+        *cursor = Cursor {
+            first,
+            entries,
+            next,
+            is_last,
+        };
+        Ok(())
+    }
+
+    async fn entries(&self, held: &Held, from: usize) -> Result<Vec<Entry>, Error> {
+        let mut cursor = held.cursor.lock().await;
+        if from < cursor.first {
+            *cursor = Cursor::default();
+        }
+        while from >= cursor.first + cursor.entries.len() && !cursor.is_last {
+            self.advance(held, &mut cursor).await?;
+        }
+        Ok(cursor
+            .entries
+            .iter()
+            .skip(from - cursor.first)
+            .take(ENTRIES_MAX)
+            .cloned()
+            .collect())
+    }
+
+    pub(crate) fn open_directory(self: &Arc<Self>, inode: INodeNo, reply: ReplyOpen) {
+        let Some((inode, reply)) = self.known(inode, reply) else {
+            return;
+        };
+        let (asked, held) = (
+            asked(Verb::Readdir, &inode),
+            self.held(inode, Visitor::current()),
+        );
+        let (past, replying) = (self.clone(), self.clone());
+        let work = async move {
+            past.pins.send(&past.dfs, false).await;
+            past.entries(&held, 0).await?;
+            Ok(held)
+        };
+        self.answers.later(asked, reply, work, move |reply, held| {
+            reply.opened(replying.hold(held), FopenFlags::empty())
+        });
+    }
+
+    pub(crate) fn list<P: Page>(self: &Arc<Self>, handle: FileHandle, offset: u64, page: P) {
+        let Some((held, page)) = self.opened(handle, page) else {
+            return;
+        };
+        let offset = usize::try_from(offset).unwrap_or(usize::MAX);
+        let (past, replying, listed) = (self.clone(), self.clone(), held.clone());
+        let work = async move {
+            past.entries(&listed, offset.saturating_sub(DOTS.len()))
+                .await
+        };
+        self.answers.later(
+            asked(Verb::Readdir, &held.inode),
+            page,
+            work,
+            move |mut page, entries| {
+                replying.fill(&mut page, &held, offset, entries);
+                page.finish();
+            },
+        );
+    }
+
+    fn fill<P: Page>(&self, page: &mut P, held: &Held, offset: usize, entries: Vec<Entry>) {
+        let bare = |number, kind| FileAttr {
+            ino: INodeNo(number),
+            kind,
+            ..attr::absent()
+        };
+        let (own, zero) = (&held.inode, Duration::ZERO);
+        let dots = [own, own.parent.as_ref().unwrap_or(own)]
+            .map(|inode| bare(inode.place.number, FileType::Directory));
+        for (next, (name, attr)) in (1..).zip(DOTS.iter().zip(&dots)).skip(offset) {
+            if !page.try_add(next, name.as_ref(), attr, zero) {
+                return;
+            }
+        }
+        for (next, (name, tree, inode, attr)) in (offset.max(DOTS.len()) as u64 + 1..).zip(entries)
+        {
+            let (number, text) = (self.number(tree, inode), OsStr::from_bytes(name.as_bytes()));
+            let kind = attr
+                .as_ref()
+                .map_or(FileType::RegularFile, |attr| attr::kind(attr.kind));
+            let counted = attr
+                .filter(|_| P::ATTRS)
+                .and_then(|attr| self.count((tree, attr), Some((own, &name))));
+            let (shown, ttl) = counted
+                .as_ref()
+                .map_or((bare(number, kind), zero), |(attr, ttl)| {
+                    (attr::to_kernel(attr), *ttl)
+                });
+            if !page.try_add(next, text, &shown, ttl) {
+                return self.inodes.forget(number, counted.is_some().into());
+            }
+        }
+    }
+}

@@ -1,0 +1,383 @@
+//! The state of a mount's past, its handles, and its passage to a successor.
+
+use super::{
+    inodes::{Inode, Inodes, MARK, Place, Tree},
+    pins::{Pins, Use},
+    visitors::Visitor,
+};
+use crate::{
+    answer::{Answers, Refuse, Request},
+    handles::Handles,
+    metrics::Verb,
+};
+use dfs_client::{Dfs, Error, PastFile};
+use dfs_host::{
+    journal::{Recorded, Topic},
+    report::{is_snapshot_time, snapshot_time},
+};
+use dfs_proto::{
+    attr::{Attr, FileKind, SET_GROUP, SET_USER},
+    error::FsError,
+    id::InodeId,
+    name::Name,
+    service::{Asker, PastAnswer, PastDirectory, PastQuery, PastRequest},
+};
+use fuser::{Errno, FileHandle, INodeNo};
+use lru::LruCache;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::{
+    num::NonZeroUsize,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{sync::OnceCell, time::Instant};
+
+/// The cached lookups of all users.
+const FOUND_MAX: NonZeroUsize = NonZeroUsize::new(32_768).expect("is not 0");
+/// The kernel's timeout on a mount of one snapshot for one user.
+const PRIVATE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The mount's options about the past.
+#[derive(Clone, Debug)]
+pub(crate) struct View {
+    /// The snapshot that the whole mount shows: a name, a time in UTC, or a slash and a number.
+    pub(crate) at: Option<String>,
+    /// The name of the hidden directory, if there is one.
+    pub(crate) directory: Option<Name>,
+    /// Whether only one user has access.
+    pub(crate) is_private: bool,
+    /// Whether the kernel would open a device.
+    pub(crate) has_devices: bool,
+}
+
+/// A handle's record in the journal. It is a format.
+#[derive(Debug, Serialize, Deserialize)]
+struct Opened {
+    handle: u64,
+    inode: u64,
+    visitor: Visitor,
+}
+
+impl Topic for Opened {
+    const LETTER: u8 = b'o';
+}
+
+/// A name with its inode, and with attributes unless the file has left the snapshot.
+pub(super) type Entry = (Name, Tree, InodeId, Option<Attr>);
+
+/// The loaded page of an open directory.
+#[derive(Debug, Default)]
+pub(super) struct Cursor {
+    /// The position of its first entry.
+    pub(super) first: usize,
+    pub(super) entries: Vec<Entry>,
+    /// The name after which the next page begins.
+    pub(super) next: Option<Name>,
+    pub(super) is_last: bool,
+}
+
+/// An open file or directory. A successor opens it again at its first use.
+#[derive(Debug)]
+pub(super) struct Held {
+    pub(super) inode: Arc<Inode>,
+    pub(super) visitor: Visitor,
+    pub(super) file: OnceCell<PastFile>,
+    pub(super) cursor: tokio::sync::Mutex<Cursor>,
+    _use: Option<Use>,
+    record: OnceLock<Recorded>,
+}
+
+/// A user, a directory's number, and a name there.
+pub(super) type Lookup = (Visitor, u64, Name);
+
+/// The past of one mount.
+#[derive(Debug)]
+pub(crate) struct Past {
+    pub(super) dfs: Dfs,
+    pub(super) answers: Answers,
+    pub(super) view: View,
+    pub(super) inodes: Inodes,
+    pub(super) handles: Handles<Held>,
+    /// Successful lookups, each until its time.
+    pub(super) found: Mutex<LruCache<Lookup, (Instant, Tree, Attr)>>,
+    pub(super) pins: Arc<Pins>,
+    /// The pin of a mount of one snapshot.
+    whole: OnceLock<Use>,
+    next_handle: AtomicU64,
+}
+
+impl Past {
+    pub(crate) fn new(dfs: &Dfs, answers: &Answers, view: View) -> Arc<Past> {
+        Arc::new(Past {
+            next_handle: dfs.journal().first_number().into(),
+            dfs: dfs.clone(),
+            answers: answers.clone(),
+            view,
+            inodes: Inodes::default(),
+            handles: Handles::new(),
+            found: Mutex::new(LruCache::sparse(FOUND_MAX)),
+            pins: Arc::default(),
+            whole: OnceLock::new(),
+        })
+    }
+
+    /// Finds and pins the snapshot of a new mount with `at`.
+    pub(crate) async fn begin(&self) -> Result<(), Error> {
+        let Some(at) = &self.view.at else {
+            return Ok(());
+        };
+        let base = InodeId::ROOT;
+        let snapshot = match at.strip_prefix('/').and_then(|number| number.parse().ok()) {
+            Some(number) => number,
+            None => {
+                let all = self.snapshots(&Visitor::root(), base).await?;
+                let is_meant = |one: &&PastDirectory| match is_snapshot_time(at.as_bytes()) {
+                    true => snapshot_time(one.time) <= *at,
+                    false => one
+                        .names
+                        .iter()
+                        .any(|name| name.as_bytes() == at.as_bytes()),
+                };
+                let why = format!("no snapshot matches {at:?}; `dfs snapshot list` shows them");
+                all.iter()
+                    .rfind(is_meant)
+                    .ok_or(FsError::NotInSnapshot(why))?
+                    .snapshot
+            }
+        };
+        self.whole.get_or_init(|| self.pins.hold(snapshot));
+        self.pins.send(&self.dfs, false).await;
+        let tree = Tree {
+            base,
+            snapshot: Some(snapshot),
+        };
+        let attr = self.stat(&Visitor::root(), tree, Vec::new()).await?;
+        let root = self.inodes.add(
+            Place {
+                number: base.0,
+                tree,
+                entry: None,
+                attr,
+            },
+            None,
+        );
+        root.expect("the table was empty")
+            .record(self.dfs.journal());
+        Ok(())
+    }
+
+    /// Reads the predecessor's records, before the journal begins a generation.
+    pub(crate) fn records(
+        journal: &dfs_client::Journal,
+    ) -> std::io::Result<impl FnOnce(&Past) + Send + use<>> {
+        let (places, opened): (Vec<Place>, Vec<Opened>) = (journal.read()?, journal.read()?);
+        Ok(move |past: &Past| {
+            // A copy may be between two files.
+            let numbers = places.iter().filter_map(|place| place.tree.snapshot);
+            numbers.for_each(|snapshot| drop(past.pins.hold(snapshot)));
+            past.inodes.inherit(places, past.dfs.journal());
+            if let Some(snapshot) = past
+                .inodes
+                .get(InodeId::ROOT.0)
+                .and_then(|root| root.place.tree.snapshot)
+            {
+                past.whole.get_or_init(|| past.pins.hold(snapshot));
+            }
+            for Opened {
+                handle,
+                inode,
+                visitor,
+            } in opened
+            {
+                if let Some(inode) = past.inodes.get(inode) {
+                    past.insert(handle, past.held(inode, visitor));
+                }
+            }
+        })
+    }
+
+    /// Maintains the pins until it is dropped.
+    pub(crate) async fn run(self: Arc<Self>) {
+        self.pins.run(&self.dfs).await;
+    }
+
+    /// Whether the whole mount shows one snapshot.
+    pub(super) fn is_whole(&self) -> bool {
+        self.whole.get().is_some()
+    }
+
+    /// Whether an inode belongs to the past.
+    pub(crate) fn has(&self, inode: INodeNo) -> bool {
+        inode.0 & MARK != 0 || self.is_whole()
+    }
+
+    /// Whether a handle belongs to the past.
+    pub(crate) fn holds(&self, handle: FileHandle) -> bool {
+        handle.0 & MARK != 0
+    }
+
+    pub(crate) fn forget(&self, inode: INodeNo, lookups: u64) {
+        self.inodes.forget(inode.0, lookups);
+    }
+
+    pub(crate) fn release(&self, handle: FileHandle) {
+        if self.holds(handle) {
+            self.handles.remove(handle);
+        }
+    }
+
+    pub(super) fn held(&self, inode: Arc<Inode>, visitor: Visitor) -> Held {
+        Held {
+            _use: inode
+                .place
+                .tree
+                .snapshot
+                .map(|snapshot| self.pins.hold(snapshot)),
+            inode,
+            visitor,
+            file: OnceCell::new(),
+            cursor: Default::default(),
+            record: OnceLock::new(),
+        }
+    }
+
+    /// Stores an open file or directory, also in the journal.
+    pub(super) fn hold(&self, held: Held) -> FileHandle {
+        self.insert(
+            self.next_handle.fetch_add(1, Ordering::Relaxed) | MARK,
+            held,
+        )
+    }
+
+    fn insert(&self, handle: u64, held: Held) -> FileHandle {
+        let (journal, inode, visitor) = (
+            self.dfs.journal(),
+            held.inode.place.number,
+            held.visitor.clone(),
+        );
+        held.inode.record(journal);
+        held.record.get_or_init(|| {
+            journal.write(&Opened {
+                handle,
+                inode,
+                visitor,
+            })
+        });
+        self.handles.insert(handle, held)
+    }
+
+    /// A known inode. The kernel answers ESTALE with a new lookup.
+    pub(super) fn known<R: Refuse>(&self, inode: INodeNo, reply: R) -> Option<(Arc<Inode>, R)> {
+        match self.inodes.get(inode.0) {
+            Some(inode) => Some((inode, reply)),
+            None => {
+                reply.refuse(Errno::ESTALE);
+                None
+            }
+        }
+    }
+
+    /// The number of an inode of a tree.
+    pub(super) fn number(&self, tree: Tree, inode: InodeId) -> u64 {
+        if self.is_whole() {
+            inode.0
+        } else {
+            tree.number(inode)
+        }
+    }
+
+    /// The attributes for the kernel, and the timeout of their name.
+    pub(super) fn shown(&self, place: &Place) -> (Attr, Duration) {
+        let mut attr = Attr {
+            inode: InodeId(place.number),
+            ..place.attr.clone()
+        };
+        match attr.kind {
+            _ if self.is_whole() => {}
+            FileKind::File => attr.mode &= !(SET_USER | SET_GROUP),
+            FileKind::CharDevice | FileKind::BlockDevice if self.view.has_devices => attr.rdev = 0,
+            _ => {}
+        }
+        let is_cached = self.is_whole() && self.view.is_private;
+        (
+            attr,
+            if is_cached {
+                PRIVATE_TIMEOUT
+            } else {
+                Duration::ZERO
+            },
+        )
+    }
+
+    pub(super) async fn stat(
+        &self,
+        visitor: &Visitor,
+        tree: Tree,
+        path: Vec<Name>,
+    ) -> Result<Attr, Error> {
+        match self
+            .dfs
+            .past(&request(visitor, tree, path, PastQuery::Stat))
+            .await?
+        {
+            PastAnswer::Attr(attr) => Ok(attr),
+            _ => Err(unfitting()),
+        }
+    }
+
+    pub(super) async fn snapshots(
+        &self,
+        visitor: &Visitor,
+        base: InodeId,
+    ) -> Result<Vec<PastDirectory>, Error> {
+        let tree = Tree {
+            base,
+            snapshot: None,
+        };
+        match self
+            .dfs
+            .past(&request(visitor, tree, Vec::new(), PastQuery::Snapshots))
+            .await?
+        {
+            PastAnswer::Snapshots(all) => Ok(all),
+            _ => Err(unfitting()),
+        }
+    }
+}
+
+pub(super) fn request(
+    visitor: &Visitor,
+    tree: Tree,
+    path: Vec<Name>,
+    query: PastQuery,
+) -> PastRequest {
+    let ((user, knows_groups), is_privileged) = (visitor.user(), visitor.is_root());
+    PastRequest {
+        asker: Asker {
+            user,
+            is_privileged,
+            path,
+            root: InodeId::ROOT,
+        },
+        knows_groups,
+        base: tree.base,
+        snapshot: tree.snapshot.unwrap_or(0),
+        query,
+    }
+}
+
+pub(super) fn unfitting() -> Error {
+    Error::Unfitting("to a question about the past".to_owned())
+}
+
+/// A request in the metrics, which count it for the present directory.
+pub(super) fn asked(verb: Verb, inode: &Inode) -> Request {
+    Request {
+        verb,
+        inode: inode.place.tree.base,
+    }
+}

@@ -1,0 +1,65 @@
+//! The clients' calls about snapshots.
+
+use super::caller::MasterService;
+use crate::snapshots::pins;
+use dfs_meta::history::read;
+use dfs_proto::{
+    change::Logged,
+    error::FsError,
+    id::SessionId,
+    service::{PastAnswer, PastQuery, PastRequest},
+    view::Content,
+};
+
+impl MasterService {
+    /// Answers after the deferred changes of the present inodes that decide the permission.
+    pub(super) async fn read_past(
+        &self,
+        session: SessionId,
+        request: PastRequest,
+    ) -> Result<Logged<PastAnswer>, FsError> {
+        let answered = self.read(
+            session,
+            |view| read::answer(view, &request),
+            |(_, consulted)| consulted.clone(),
+        );
+        let Logged {
+            index,
+            leased,
+            writes,
+            quota,
+            answer: (answer, _),
+        } = answered.await?;
+        let logged = Logged {
+            index,
+            leased,
+            writes,
+            quota,
+            answer,
+        };
+        if let (PastQuery::Open, PastAnswer::View(view)) = (&request.query, &logged.answer)
+            && let Content::Extents(layout) = &view.content
+        {
+            let (mut counted, mut from) = (read::stored_in(layout), layout.until);
+            while from < u64::MAX {
+                let tables = || self.leader.reader.view_tables();
+                let (bytes, until) =
+                    read::count(&tables(), request.snapshot, view.attr.inode, from)?;
+                (counted, from) = (counted + bytes, until);
+                tokio::task::yield_now().await;
+            }
+            read::require_whole(view, counted)?;
+        }
+        Ok(logged)
+    }
+
+    pub(super) async fn pin_snapshots(
+        &self,
+        session: SessionId,
+        numbers: Vec<u32>,
+    ) -> Result<Logged<()>, FsError> {
+        self.check(session).await?;
+        pins::read(&self.leader.snapshots, session, numbers).await?;
+        self.read(session, |_| Ok(()), |()| []).await
+    }
+}

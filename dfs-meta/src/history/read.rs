@@ -1,0 +1,323 @@
+//! Answers the questions about a path in a snapshot, for `.snapshot` and `mount --at` (H6, H8).
+//!
+//! Each question walks its whole path, and checks every step as an undo of that tree would.
+
+use super::{
+    pins,
+    sight::{LIST, Sight},
+    tree::{self, NOW},
+};
+use crate::{
+    blocks::extents::{self, Map},
+    tables::{
+        damage::Damage,
+        key::{Key, all},
+        past::Past,
+        row::Row,
+        rows::{Body, DirentRow, ExtentRow, InlineRow, InodeRow, XattrRow},
+        txn::Rows,
+    },
+};
+use bytes::Bytes;
+use dfs_proto::{
+    attr::AclKind,
+    error::FsError,
+    extent::{BLOCK_BYTES_MAX, Extent, FileRange},
+    id::InodeId,
+    name::Name,
+    service::{PastAnswer, PastDirectory, PastName, PastQuery, PastRequest, User},
+    view::{Content, EXTENTS_PER_ANSWER_MAX, Layout, View},
+};
+
+/// The entries that one page visits.
+const NAMES_MAX: usize = 1024;
+/// The pages that one question reads in search of a row.
+const PAGES_MAX: usize = 16;
+
+/// A path of a snapshot.
+struct Found<'a> {
+    inode: InodeId,
+    row: InodeRow,
+    /// Its directory and name, unless it is the base.
+    entry: Option<(InodeId, &'a Name)>,
+    /// The inode that has the path now.
+    heir: Option<(InodeId, InodeRow)>,
+}
+
+fn denied() -> FsError {
+    FsError::Denied("this user may not read it now, or could not read it then".to_owned())
+}
+
+fn missing() -> FsError {
+    FsError::NotInSnapshot(
+        "the file was evicted, forgotten or excluded, or lost unsynced bytes".to_owned(),
+    )
+}
+
+struct Reading<'a, R> {
+    past: Past<'a, R>,
+    sight: &'a Sight,
+}
+
+/// Returns the answer, and the present inodes on whose permissions it depends.
+pub fn answer(
+    read: &impl Rows,
+    request: &PastRequest,
+) -> Result<(PastAnswer, Vec<InodeId>), FsError> {
+    let sight = Sight::new(read, &request.asker)?.recording(request.knows_groups);
+    let past = Past {
+        read,
+        snapshot: request.snapshot,
+    };
+    let reading = Reading {
+        past,
+        sight: &sight,
+    };
+    let readable = || {
+        let found = reading.find(request)?;
+        reading
+            .allows(&found, LIST)?
+            .then_some(found)
+            .ok_or_else(denied)
+    };
+    let answer = match &request.query {
+        PastQuery::Snapshots => PastAnswer::Snapshots(snapshots(read, &sight, request.base)?),
+        PastQuery::Stat => {
+            let found = reading.find(request)?;
+            PastAnswer::Attr(found.row.attr(found.inode))
+        }
+        PastQuery::List(after) => reading.list(&readable()?, after.as_ref())?,
+        PastQuery::Open => PastAnswer::View(reading.view(&readable()?, 0)?),
+        PastQuery::View(from) => PastAnswer::View(reading.view(&readable()?, *from)?),
+        PastQuery::Xattr(name) => {
+            PastAnswer::Bytes(reading.xattr(&reading.find(request)?, name.as_deref())?)
+        }
+    };
+    Ok((answer, sight.consulted()))
+}
+
+fn snapshots(read: &impl Rows, sight: &Sight, base: InodeId) -> Result<Vec<PastDirectory>, Damage> {
+    let (named, mut all) = (pins::row(read)?.named, Vec::new());
+    for one in sight.history.snapshots.iter().filter(|one| !one.is_base) {
+        let snapshot = one.number;
+        if let Some(row) = tree::linked(&Past { read, snapshot }, base)?
+            && sight.enters(read, snapshot, base, User::SEARCH)?
+        {
+            let names = named.iter().filter(|one| one.snapshot == snapshot);
+            all.push(PastDirectory {
+                snapshot,
+                time: one.time,
+                names: names.map(|one| one.name.clone()).collect(),
+                attr: row.attr(base),
+            });
+        }
+    }
+    Ok(all)
+}
+
+impl<R: Rows> Reading<'_, R> {
+    fn find<'a>(&self, request: &'a PastRequest) -> Result<Found<'a>, FsError> {
+        let (read, snapshot, base) = (self.past.read, self.past.snapshot, request.base);
+        if self
+            .sight
+            .history
+            .newest_in(snapshot..snapshot.saturating_add(1))
+            .is_none()
+        {
+            return Err(FsError::NotInSnapshot(
+                "the snapshot has expired".to_owned(),
+            ));
+        }
+        let heir = tree::linked(
+            &Past {
+                read,
+                snapshot: NOW,
+            },
+            base,
+        )?
+        .map(|row| (base, row));
+        // Without the base, the present permissions of its path are unknown.
+        if heir.is_none() && self.sight.user().is_some()
+            || !self.sight.enters(read, snapshot, base, User::SEARCH)?
+        {
+            return Err(denied());
+        }
+        let row = tree::linked(&self.past, base)?.filter(InodeRow::is_directory);
+        let mut found = Found {
+            inode: base,
+            row: row.ok_or_else(missing)?,
+            entry: None,
+            heir,
+        };
+        for name in &request.asker.path {
+            if !found.row.is_directory() {
+                return Err(FsError::NotDirectory);
+            }
+            if !self.allows(&found, User::SEARCH)? {
+                return Err(denied());
+            }
+            let entry = (found.inode, name);
+            let DirentRow { inode, .. } = self.past.row(entry)?.ok_or(FsError::NotFound)?;
+            let heir = found
+                .heir
+                .map(|(above, _)| tree::present(read, above, name));
+            found = Found {
+                inode,
+                row: tree::linked(&self.past, inode)?.ok_or_else(missing)?,
+                entry: Some(entry),
+                heir: heir.transpose()?.flatten(),
+            };
+        }
+        Ok(found)
+    }
+
+    /// Whether the user may read a file, or has the `wanted` permissions on a directory.
+    fn allows(&self, found: &Found<'_>, wanted: u16) -> Result<bool, Damage> {
+        let Past { read, snapshot } = self.past;
+        match found.entry {
+            None => self.sight.enters(read, snapshot, found.inode, wanted),
+            Some(entry) => {
+                let old = (found.inode, &found.row, wanted);
+                self.sight
+                    .opens(read, snapshot, entry, old, found.heir.as_ref())
+            }
+        }
+    }
+
+    fn list(&self, found: &Found<'_>, after: Option<&Name>) -> Result<PastAnswer, FsError> {
+        if !found.row.is_directory() {
+            return Err(FsError::NotDirectory);
+        }
+        let mut next = after.map(|name| DirentRow::key((found.inode, name)).bytes());
+        let mut entries = Vec::new();
+        for _ in 0..PAGES_MAX {
+            let page;
+            (page, next) =
+                self.past
+                    .page::<DirentRow>(all::entries(found.inode), next, NAMES_MAX)?;
+            for one in page {
+                let (name, inode) = (tree::name_of(one.key())?, one.row.inode);
+                let attr = tree::linked(&self.past, inode)?.map(|row| row.attr(inode));
+                entries.push(PastName { name, inode, attr });
+            }
+            if next.is_none() || !entries.is_empty() {
+                break;
+            }
+        }
+        // A listed name is preferred, because the cursor may be a name of another time.
+        let next = next.map(|key| match entries.last() {
+            Some(last) => Ok(last.name.clone()),
+            None => tree::name_of(Key::parse(&key)?),
+        });
+        Ok(PastAnswer::Page(entries, next.transpose()?))
+    }
+
+    fn view(&self, Found { inode, row, .. }: &Found<'_>, from: u64) -> Result<View, FsError> {
+        let content = match row.body {
+            Body::Empty => Content::Inline(Bytes::new()),
+            Body::Inline => {
+                Content::Inline(self.past.row::<InlineRow>(*inode)?.ok_or_else(missing)?.0)
+            }
+            Body::Extents => {
+                let mut layout = layout(&self.past, Map::of(*inode, row), from)?;
+                extents::place(self.past.read, &mut layout)?;
+                Content::Extents(layout)
+            }
+        };
+        Ok(View {
+            attr: row.attr(*inode),
+            content,
+        })
+    }
+
+    /// Like the mode, an ACL needs no permission.
+    fn xattr(&self, found: &Found<'_>, name: Option<&[u8]>) -> Result<Bytes, FsError> {
+        let is_readable = self.allows(found, LIST)?;
+        let is_shown = |name: &[u8]| is_readable || AclKind::of(name).is_some();
+        if let Some(name) = name {
+            let valid = Some(name).filter(|name| name.len() <= 255 && is_shown(name));
+            let row = valid.map(|name| self.past.row::<XattrRow>((found.inode, name)));
+            return Ok(row.transpose()?.flatten().ok_or(FsError::NoAttribute)?.0);
+        }
+        let mut names = Vec::new();
+        for one in self.past.all::<XattrRow>(all::xattrs(found.inode))? {
+            if let Key::Xattr { name, .. } = one.key()
+                && is_shown(name)
+            {
+                names.extend(name.iter().chain(&[0]));
+            }
+        }
+        Ok(names.into())
+    }
+}
+
+fn extent_of(key: Key<'_>, row: ExtentRow) -> Extent {
+    match key {
+        Key::Extent { offset, .. } => row.at(offset),
+        _ => unreachable!("the range is of extents"),
+    }
+}
+
+/// The extents from an offset on, without their places.
+fn layout(past: &Past<'_, impl Rows>, map: Map, from: u64) -> Result<Layout, Damage> {
+    let floor = map.key(from.saturating_sub(BLOCK_BYTES_MAX.into())).bytes();
+    let first = past.last::<ExtentRow>(floor, map.key(from).bytes())?;
+    let first = first.map(|one| extent_of(one.key(), one.row));
+    let mut extents = Vec::from_iter(first.filter(|extent| extent.range().end > from));
+    let (prefix, mut next) = (
+        all::extents(map.inode, map.generation),
+        Some(map.key(from).bytes()),
+    );
+    for _ in 0..PAGES_MAX {
+        let page;
+        (page, next) = past.page::<ExtentRow>(prefix, next, EXTENTS_PER_ANSWER_MAX)?;
+        extents.extend(page.iter().map(|one| extent_of(one.key(), one.row)));
+        if next.is_none() || extents.len() >= EXTENTS_PER_ANSWER_MAX {
+            break;
+        }
+    }
+    let end = extents.last().map_or(0, |last| last.range().end);
+    let until = match next.as_deref().map(Key::parse).transpose()? {
+        Some(Key::Extent { offset, .. }) => end.max(offset + 1),
+        _ => u64::MAX,
+    };
+    Ok(Layout {
+        extents,
+        blocks: Vec::new(),
+        from,
+        until,
+    })
+}
+
+/// The bytes in a layout's own range.
+pub fn stored_in(layout: &Layout) -> u64 {
+    let range = FileRange {
+        start: layout.from,
+        end: layout.until,
+    };
+    let parts = layout
+        .extents
+        .iter()
+        .filter_map(|extent| extent.clip(range));
+    parts.map(|extent| u64::from(extent.len)).sum()
+}
+
+/// The stored bytes of a file from an offset on, and the offset up to which they are counted.
+pub fn count(
+    read: &impl Rows,
+    snapshot: u32,
+    inode: InodeId,
+    from: u64,
+) -> Result<(u64, u64), FsError> {
+    let past = Past { read, snapshot };
+    let row = tree::linked(&past, inode)?.ok_or_else(missing)?;
+    let layout = layout(&past, Map::of(inode, &row), from)?;
+    Ok((stored_in(&layout), layout.until))
+}
+
+/// Fails unless the extents have all bytes that the inode records. Lost ones would look like holes.
+pub fn require_whole(view: &View, counted: u64) -> Result<(), FsError> {
+    (counted == view.attr.stored)
+        .then_some(())
+        .ok_or_else(missing)
+}

@@ -1,0 +1,199 @@
+//! Backs up with restic to a folder and to an S3 service, loses machines, and restores.
+
+use super::{
+    super::{
+        kill, one_master, three_lines,
+        upkeep::{await_kind, obey, printed, recipe, until_ended},
+    },
+    EVERYTHING, manifest,
+};
+use dfs_host::report::kind;
+use dfs_tests::{
+    cluster::{Machine, Machines},
+    kernel, shell,
+};
+
+const INIT: &str = "dfs offsite init $PWD/../repository --key ../key --no-timer";
+
+/// Kills all processes of a machine.
+fn destroy(machine: &Machine) {
+    dfs_tests::mount::abandon(&machine.mount());
+    machine
+        .processes()
+        .into_iter()
+        .for_each(|pid| _ = kernel::signal(pid, libc::SIGKILL));
+}
+
+/// Starts a command, and kills it with its children once restic works on this verb and `until` holds.
+fn interrupt(machine: &Machine, command: &str, verb: &str, until: &str) {
+    let running = machine.start(&format!("echo $$ > pid; exec {command}"));
+    machine.ok(&format!(
+        "until test -s pid && pgrep -P $(< pid) -f 'restic.* {verb} ' > child && {until}; do sleep 0.02; done
+         kill -9 $(< pid) $(< child); rm pid"
+    ));
+    assert!(!running.end(shell::PATIENCE).status.success());
+}
+
+mod waiting_as_root {
+    use super::*;
+
+    #[test]
+    fn the_fire_drill() {
+        let (_machines, [a, b, c, vault, d, e, f]) =
+            Machines::named(["a", "b", "c", "vault", "d", "e", "f"]);
+        let _s3 = vault.start("MINIO_UPDATE=off MINIO_BROWSER=off MINIO_ROOT_USER=access MINIO_ROOT_PASSWORD=secret-key HOME=$PWD exec minio server data");
+        three_lines([&a, &b, &c]);
+        a.ok(EVERYTHING);
+        a.ok("cd mnt/dfs; mkdir db; head -c 60M /dev/urandom > all/random; chmod 750 .; setfattr -n user.root -v yes .
+              dfs quota set all --bytes 1GiB --inodes 999; dfs policy set all/deep --copies 2; dfs policy set db --snapshots none
+              dfs snapshot keep 9m,8h,7d; sqlite3 db/db 'create table t(n)'; mkdir ../../plain; cd ../..
+              dfs mount -o snapdir=none plain; mkdir plain/all/.snapshot; touch plain/all/.snapshot/real; dfs umount plain");
+        let settings = "dfs quota list | awk '/all/ { print $NF, $3, $4 }'; dfs policy list; dfs snapshot list | grep -o 'keeping [^;]*'; stat -c %a mnt/dfs; getfattr -d mnt/dfs";
+        let before = (manifest(&a, "mnt/dfs/all"), a.ok(settings));
+        vault.until("curl -fs 127.0.0.1:9000/minio/health/ready");
+        let init = recipe("offsite", "AWS_ACCESS_KEY_ID").replace(
+            "https://s3.example.org",
+            &format!("http://{}:9000", vault.host().address()),
+        );
+        let init = init
+            .replace("/media/usb", "..")
+            .replace("=ID", "=access")
+            .replace("=SECRET", "=secret-key")
+            .replace("sudo -E ", "");
+        a.ok(&format!("{} --no-timer", init.trim_end()));
+        b.ok("dfs offsite join ../dfs.key --no-timer");
+        let sqlite = c.start("until test -e stop; do sqlite3 mnt/dfs/db/db 'insert into t values(randomblob(5000))'; done");
+        interrupt(
+            &a,
+            "dfs offsite run",
+            "backup",
+            "test -d ../vault/data/dfs/data",
+        );
+        b.ok("dfs offsite run; dfs status | grep '^offsite   complete'; dfs offsite run --if-due | wc -c | grep -x 0");
+        c.ok("touch stop");
+        sqlite.end(shell::PATIENCE).assert_success();
+        a.ok("! grep -rlf <(sed -n \"s/.*PASSWORD='\\(.*\\)'/\\1/p\" ../dfs.key) ../[abc]/var");
+        [&a, &b, &c].into_iter().for_each(destroy);
+
+        three_lines([&d, &e, &f]);
+        let restore = recipe("offsite", "offsite restore")
+            .replace(" /mnt", " mnt")
+            .replace(" dfs.key", " ../dfs.key")
+            .replace("sudo ", "");
+        interrupt(
+            &d,
+            restore.trim_end(),
+            "restore",
+            "test -s mnt/dfs/all/random",
+        );
+        d.ok(&restore);
+        assert_eq!((manifest(&e, "mnt/dfs/all"), e.ok(settings)), before);
+        e.ok("test $(sqlite3 mnt/dfs/db/db 'pragma integrity_check') = ok; test \"$(ls -A mnt/dfs | xargs)\" = 'all db'; dfs check");
+        d.fails(&restore, "not empty");
+
+        d.ok("dfs offsite join ../dfs.key --no-timer; dfs offsite run");
+        d.fails("dfs offsite restore ../dfs.key local", "--filesystem");
+        d.ok("test $(dfs offsite list | grep -c complete) = 2");
+    }
+
+    #[test]
+    fn a_second_backup_reads_only_changed_files_and_restores_without_dfs() {
+        let (_machines, [a, b]) = Machines::named(["a", "b"]);
+        one_master(&[&a, &b]);
+        a.ok(EVERYTHING);
+        a.ok(&format!(
+            "{INIT}; dfs offsite run; seq 99999 > mnt/dfs/all/deep/er/7"
+        ));
+        let read = || {
+            a.ok("curl -s 127.0.0.1:7480/metrics | awk '/seconds_count.*\"past\"/ { print $2 }'")
+                .trim()
+                .parse::<u32>()
+                .unwrap()
+        };
+        let first = read();
+        a.ok("dfs offsite run");
+        assert!(read() - first < first / 2, "{first} {}", read());
+        a.ok("set -a; . ../key; restic --no-cache snapshots --json --latest 1 | grep '\"files_new\":0,\"files_changed\":2,'");
+        b.ok("cp ../key THIS-FILE; eval \"RESTIC_CACHE_DIR=$PWD/cache; export RESTIC_CACHE_DIR; $(sed -n 's/^# Without dfs: //p' THIS-FILE)\"
+              diff -r mnt/dfs/all/deep DIRECTORY/all/deep
+              (printf '\\357\\273\\277'; sed 's/$/\\r/' ../key) > saved; dfs offsite restore saved one --only '/all/deep/er/7'
+              test $(find one -type f) = one/all/deep/er/7");
+        b.fails("dfs offsite restore saved two --only typo", "lacks /typo");
+        b.fails(
+            "dfs offsite restore saved two --at 2001-01-01",
+            "no complete backup",
+        );
+        b.ok("test ! -e two");
+        a.ok("rm mnt/dfs/all/small; dfs forget mnt/dfs/all/small | grep 'off-site backups still'");
+    }
+
+    #[test]
+    fn a_wrong_key_or_repository_names_its_remedy_and_changes_nothing() {
+        let (_machines, [a]) = Machines::named(["a"]);
+        one_master(&[&a]);
+        a.fails("dfs offsite run", "dfs offsite init");
+        a.fails(
+            "dfs offsite init mnt/dfs/r --key k --no-timer",
+            "inside a dfs mount",
+        );
+        a.fails(
+            "dfs offsite init r --key mnt/dfs/k --no-timer",
+            "inside a dfs mount",
+        );
+        a.fails(
+            "dfs offsite init https://host/r --key k --no-timer",
+            "s3:https",
+        );
+        a.fails(
+            "PATH=$DFS_BIN dfs offsite init r --key k --no-timer",
+            "restic 0.17",
+        );
+        a.ok("mkdir bin; ln -s /bin/false bin/ssh");
+        a.fails(
+            "PATH=$PWD/bin:$PATH dfs offsite init sftp:u@vault:/r --key k --no-timer",
+            "without a prompt",
+        );
+        let _frozen = a.start("exec python3 -c 'import socket, signal; s = socket.create_server((\"127.0.0.1\", 9000)); signal.pause()'");
+        a.until(": < /dev/tcp/127.0.0.1/9000");
+        a.fails("AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b dfs offsite init s3:http://127.0.0.1:9000/bucket --key k --no-timer", "does not answer");
+        a.ok(&format!("test ! -e k; test ! -e r; test ! -e etc/dfs/offsite.key; {INIT}; test $(stat -c %a ../key) = 600"));
+        a.fails(INIT, "exists");
+        a.ok("sed \"s/PASSWORD='/&x/\" ../key > wrong; sed \"s/repository'/typo'/\" ../key > typo");
+        a.fails("dfs offsite join wrong --no-timer", "password is wrong");
+        a.fails("dfs offsite restore typo new", "no repository");
+        a.fails("dfs offsite init r --key k --no-timer", "offsite stop");
+        a.ok("cmp ../key etc/dfs/offsite.key; test ! -e ../typo; dfs offsite stop");
+        a.fails(
+            "dfs offsite init ../repository --key k --no-timer",
+            "repository already",
+        );
+        a.ok("test ! -e k");
+    }
+
+    #[test]
+    fn late_failed_and_damaged_backups_raise_alarms_until_their_remedies() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        a.ok(&format!("dfs master lead b; {INIT} --every 1s"));
+        kill(&b, "master");
+        let run = printed(&a, kind::OFFSITE_LATE, "offsite run");
+        obey(&a, kind::OFFSITE_LATE, "offsite stop");
+        a.ok("dfs offsite join ../key --no-timer; mkdir mnt/dfs/one; dfs policy set mnt/dfs/one --copies 1; seq 99999 > mnt/dfs/safe");
+        c.ok("seq 99999 > mnt/dfs/one/lost; dfs umount mnt/dfs");
+        a.ok("dfs locate mnt/dfs/one/lost | grep -F '(c)'");
+        c.until("dfs locate /one/lost --master 127.0.0.1:7400 | grep sealed");
+        c.ok("for block in $(grep -rl 99999 var/lib/dfs/minion/blocks); do : > $block; done");
+        a.fails(&run, "1 file cannot be read");
+        let alarm = await_kind(&a, kind::OFFSITE_FAILED, true)
+            .unwrap()
+            .to_string();
+        assert!(alarm.contains("on a") && !alarm.contains("lost"), "{alarm}");
+        a.ok("dfs offsite list | grep 'partial, lacks /one/lost'; dfs offsite restore ../key part --partial; cmp part/safe mnt/dfs/safe; rm mnt/dfs/one/lost");
+        obey(&a, kind::OFFSITE_FAILED, "offsite run");
+        a.ok("pack=$(find ../repository/data -type f | head -n 1); cp $pack pack; echo $pack > name; echo rot | dd of=$pack conv=notrunc");
+        a.fails("dfs offsite check --all", "is damaged");
+        let check = printed(&a, kind::OFFSITE_DAMAGED, "check");
+        a.ok(&format!("cp pack $(< name); {check}"));
+        until_ended(&a, kind::OFFSITE_DAMAGED);
+    }
+}
