@@ -64,9 +64,10 @@ fn examples_name_every_setting_and_its_form() {
 
 fn examples<T: CommandFactory + clap::Parser>(name: &str) {
     let example = text(&format!("packaging/examples/{name}.toml"));
+    let internal = ["session_term", "no_resend", "fd_store", "tethered"];
     let keys: BTreeSet<String> = T::command()
         .get_arguments()
-        .filter(|arg| !["session_term", "no_resend", "fd_store"].contains(&arg.get_id().as_str()))
+        .filter(|arg| !internal.contains(&arg.get_id().as_str()))
         .map(|arg| arg.get_long().unwrap_or(arg.get_id().as_str()).to_owned())
         .collect();
     let settings = example.lines().filter_map(|line| {

@@ -120,7 +120,7 @@ mod waiting_as_root {
         };
         for (machine, path, part) in [
             (&alpha, "", "2 of 3 voters answer"),
-            (&beta, "", "This master follows alpha"),
+            (&beta, "", "This master follows <bdi>alpha"),
             (&alpha, "metrics", "dfs_master_tolerated_losses 0"),
             (&alpha, "metrics", "dfs_master_leader 1"),
             (&beta, "metrics", "dfs_master_leader 0"),

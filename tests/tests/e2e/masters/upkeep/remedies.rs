@@ -118,7 +118,6 @@ mod waiting_as_root {
         kill(&d, "master");
         obey(&a, kind::LEARNER_SILENT, "master remove d");
         a.ok("dfs master remove c");
-        kill(&c, "master");
         e.ok(&a.ok(&printed(&a, kind::TWO_VOTERS, "invite")));
         until_ended(&a, kind::TWO_VOTERS);
     }
