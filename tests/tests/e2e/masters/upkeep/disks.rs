@@ -92,11 +92,16 @@ mod waiting_as_root {
         add_disk(&c, "disk1", "1G", "");
         c.ok("dfs disk drain var/lib/dfs/minion --wait");
         a.ok("dfs policy set mnt/dfs --copies 1");
-        c.ok(WRITE);
-        a.ok("dfs snapshot create; dfs locate mnt/dfs/numbers | grep -F '(c)'");
+        // A repair may copy the block to another machine when its disk returns.
+        let write_on_c = || {
+            c.ok(WRITE);
+            a.ok("dfs snapshot create; dfs locate mnt/dfs/numbers | grep -F '(c)'");
+        };
+        write_on_c();
         c.fails("umount -l disk1; dfs disk remove disk1/dfs", "stays");
         c.ok("mount disk1.img disk1; dfs disk add disk1/dfs");
         a.until(&format!("{HEALTHY}; {READ}"));
+        write_on_c();
         break_disk(&c, "disk1");
         let remove = printed(&a, kind::DISK_FAILED, "disk remove");
         c.fails(&remove, "/numbers");
@@ -104,6 +109,7 @@ mod waiting_as_root {
         c.ok("umount disk1; mkdir moved; mount disk1.img moved; dfs disk add moved/dfs");
         a.until(&format!("{HEALTHY}; {READ}"));
 
+        write_on_c();
         break_disk(&c, "moved");
         let remove = printed(&a, kind::DISK_FAILED, "disk remove");
         c.ok(&format!("{remove} --lose-blocks | cat; umount moved"));
