@@ -266,6 +266,7 @@ impl Admin {
             drains: Vec::new(),
             named: Default::default(),
             offsite: None,
+            cold: None,
         })
     }
 

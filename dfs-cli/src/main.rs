@@ -103,6 +103,7 @@ fn is_repeatable(command: &Command) -> bool {
         Command::Forget(_)
             | Command::History(_)
             | Command::Snapshot(_)
+            | Command::Cold(_)
             | Command::Stat(_)
             | Command::Locate(_)
             | Command::Quota(Quota::Set(_) | Quota::Show(_) | Quota::List(_))
@@ -141,6 +142,7 @@ async fn dispatch(line: &Line, is_repeat: bool, out: &mut dyn Write) -> Result<(
         Command::Check(args) => check::run(args, out).await,
         Command::Quota(args) => files::quota::run(args, out).await,
         Command::Policy(args) => files::policy::run(args, out).await,
+        Command::Cold(args) => files::cold::run(args, out).await,
         Command::Machine(args) => machine::run(args, out).await,
         Command::Kubernetes(args) => setup::kubernetes::run(args, out).await,
         Command::Disk(args) => setup::disk::run(args, out).await,

@@ -29,7 +29,7 @@ const FORMER: &str = "former";
 const FORMAT: u32 = 1;
 /// The format of a group's member, which earlier builds must refuse.
 const MEMBER_FORMAT: u32 = 2;
-/// The format of a folder with pinned snapshots, which earlier builds would expire.
+/// The format of a folder with pinned snapshots or stripes, which earlier builds would discard.
 const PINS_FORMAT: u32 = 3;
 /// The member id of a file system's first master.
 pub const FOUNDER: u32 = 1;
@@ -386,7 +386,7 @@ pub fn write(disk: &dyn Disk, home: Home) -> Result<(), FolderError> {
 }
 
 /// Makes earlier builds refuse the folder.
-pub fn raise_for_pins(disk: &dyn Disk) -> Result<(), FolderError> {
+pub fn raise_format(disk: &dyn Disk) -> Result<(), FolderError> {
     match read(disk)?.filter(|marker| marker.format != PINS_FORMAT) {
         Some(marker) => save(
             disk,

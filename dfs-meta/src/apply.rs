@@ -4,7 +4,6 @@
 //! machine and in every run (N1). A refused command leaves only its reply. Checkpoints start only
 //! between entries, where the tables are consistent.
 
-use crate::machines;
 pub use crate::tables::{
     damage::Damage,
     txn::{MemoryTables, Settings, Storage},
@@ -28,6 +27,7 @@ use crate::{
         txn::{Direction, Rows, Tables, Txn},
     },
 };
+use crate::{cold, machines};
 use crate::{late, operate::lapse};
 use dfs_proto::log::Chapter;
 use dfs_proto::{
@@ -279,12 +279,8 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         } => collect_garbage(txn, now, *before, (*blocks_max, *rows_max)),
         Act::Quota { .. } | Act::Policy { .. } => rule(txn, act).map(|()| Outcome::Done),
         Act::Count { entries_max } => count(txn, *entries_max),
-        Act::Punch { blocks } => {
-            Ok(fragmentation::decide(txn, now, blocks).map(|()| Outcome::Done)?)
-        }
-        Act::Punched(done) => {
-            Ok(fragmentation::carried_out(txn, now, done).map(|()| Outcome::Done)?)
-        }
+        Act::Punch { blocks } => done(fragmentation::decide(txn, now, blocks)),
+        Act::Punched(all) => done(fragmentation::carried_out(txn, now, all)),
         Act::Compaction {
             block,
             session,
@@ -292,12 +288,17 @@ fn act(txn: &mut Txn<'_>, now: Timestamp, act: &Act) -> Result<Outcome, FsError>
         } => compaction(txn, now, (*session, *block), step),
         Act::Overtaken(opens, mark) => each(opens, |one| open::set_overtaken(txn, *one, *mark)),
         Act::Machines(change) => machines::apply(txn, now, change).map(|()| Outcome::Done),
+        Act::Cold(change) => cold::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Trust(actor, change) => identity::apply(txn, now, actor, change).map(Outcome::Audited),
         Act::History(change) => history::apply(txn, now, change).map(|()| Outcome::Done),
         Act::Fix(fixes) => each(fixes, |one| fix(txn, now, one)),
         Act::Change { .. } | Act::Batch(..) | Act::Hold(..) => unreachable!("these have tickets"),
         Act::BeginChapter { .. } => unreachable!("this needs its entry's index"),
     }
+}
+
+fn done(result: Result<(), Damage>) -> Result<Outcome, FsError> {
+    Ok(result.map(|()| Outcome::Done)?)
 }
 
 fn count(txn: &mut Txn<'_>, entries_max: u32) -> Result<Outcome, FsError> {

@@ -5,7 +5,8 @@
 //! variant index.
 
 pub use crate::{
-    blocks::{fragmentation::Move, replicas::ReplicaNews, seal::Measured},
+    blocks::{fragmentation::Move, news::ReplicaNews, seal::Measured},
+    cold::ColdChange,
     fsck::Fix,
     history::HistoryChange,
     identity::TrustChange,
@@ -240,6 +241,8 @@ pub enum Act {
         /// The random number of the leader's process.
         process: u64,
     },
+    /// Changes stripes or their settings. Returns `Done`.
+    Cold(ColdChange),
 }
 
 /// A step on the way of late changes.
@@ -378,6 +381,7 @@ impl Command {
             | Act::Policy { .. }
             | Act::Trust(..)
             | Act::Machines(_)
+            | Act::Cold(_)
             | Act::Late(..)
             | Act::Fix(_) => true,
             Act::Change { change, .. } => {

@@ -7,6 +7,7 @@ pub mod apply;
 #[cfg(any(test, fuzzing))]
 mod bench;
 pub mod blocks;
+pub mod cold;
 pub mod command;
 pub mod fsck;
 pub mod history;

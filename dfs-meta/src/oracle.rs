@@ -471,8 +471,9 @@ fn blocks(world: &World, found: &mut Vec<Violation>) {
         let unused = world.unused.get(id);
         let right = match row.state {
             BlockState::Open => unused.is_none_or(|unused| !unused.collecting),
-            BlockState::Sealed(_) if used => unused.is_none_or(|unused| !unused.collecting),
-            BlockState::Sealed(_) => unused.is_some_and(|unused| !unused.collecting),
+            BlockState::Sealed(_) | BlockState::Coded(..) => {
+                unused.map_or(used, |unused| !unused.collecting)
+            }
             BlockState::Collecting => !used && unused.is_some_and(|unused| unused.collecting),
         };
         require(found, right, || {

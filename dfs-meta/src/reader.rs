@@ -15,10 +15,7 @@ pub use crate::{
     tables::txn::{Image, Stored},
 };
 use crate::{
-    blocks::{
-        fragmentation::{self, policy},
-        space,
-    },
+    blocks::{fragmentation, space},
     command::Position,
     locks,
     namespace::{lookup, readdir, xattr},
@@ -325,9 +322,7 @@ impl Reader {
         let view = self.tables.view();
         let live = space::live_bytes(&view, block)?;
         let holes = view.row::<HolesRow>(block)?.unwrap_or_default();
-        let punched_bytes = policy::bytes(&holes.ranges);
-        let length = row.sealed().unwrap_or(0);
-        Ok(live > 0 && policy::is_wasteful(length, live, punched_bytes))
+        Ok(live > 0 && fragmentation::is_wasteful(&view, row, live, &holes)?)
     }
 
     /// A page of unsettled blocks, by session. These are open, or not confirmed as sealed on every

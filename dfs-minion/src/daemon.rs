@@ -11,6 +11,7 @@ pub use error::DaemonError;
 use self::{disks::Owner, error::machine};
 use crate::{
     append::{Appender, Fenced},
+    cold::{Blocks, Links},
     flights::Flights,
     guard::{Gate, Guarded, secured},
     heartbeat::{HeartbeatLoop, Introduction},
@@ -21,7 +22,7 @@ use crate::{
     scrub::{Late, Scrubber},
     service::{Service, SharedIdentity},
     settings::Settings,
-    standby::{Catalog, Follower},
+    standby::{Catalog, Follower, Master},
     store::Store,
 };
 use dfs_host::{
@@ -213,6 +214,8 @@ async fn start_on(
 /// State shared by the daemon's tasks.
 struct Parts {
     store: Arc<Store>,
+    blocks: Arc<Blocks>,
+    registered: watch::Sender<Option<Master>>,
     appender: Arc<Appender>,
     fenced: Arc<Fenced>,
     gate: Arc<Gate>,
@@ -258,7 +261,10 @@ impl Parts {
         let kib = usize::try_from(settings.flight / 1024).unwrap_or(usize::MAX);
         let flights = Flights::of(kib.clamp(16 << 10, Semaphore::MAX_PERMITS));
         let threads = usize::from(settings.disk_threads);
+        let (registered, master) = watch::channel(None);
         Parts {
+            blocks: Arc::new(Blocks::new(Links::new(Arc::clone(&appender), master))),
+            registered,
             hotplug: Arc::new(Hotplug::new(
                 Arc::clone(&store),
                 threads,
@@ -290,7 +296,7 @@ impl Parts {
             return Err(DaemonError::Setting("--master names no address".into()));
         }
         let host = settings.host.clone().unwrap_or_else(host_name);
-        let (registered, master) = watch::channel(None);
+        let (registered, master) = (self.registered.clone(), self.registered.subscribe());
         let period = settings.scrub_period;
         let part = u32::try_from(seed % 1000).expect("below a thousand");
         let follower = Follower {
@@ -311,7 +317,7 @@ impl Parts {
             control: Pool::new(self.pools.clone()),
             store: Arc::clone(&self.store),
             orders: Arc::new(Orders::new(
-                Arc::clone(&self.store),
+                Arc::clone(&self.blocks),
                 Arc::clone(&self.appender),
                 Arc::clone(&self.pace),
             )),
@@ -347,6 +353,7 @@ impl Parts {
         let own_identity = Arc::clone(&self.own_identity);
         let identity = Arc::new(move || own_identity.read().clone());
         let service = Service {
+            blocks: Arc::clone(&self.blocks),
             store: Arc::clone(&self.store),
             appender: Arc::clone(&self.appender),
             own_identity: Arc::clone(&self.own_identity),

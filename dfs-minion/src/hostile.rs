@@ -35,6 +35,7 @@ pub type Parser = fn(&[u8]) -> Verdict;
 pub const PARSERS: &[(&str, Parser)] = &[
     ("minion_parts", parts),
     ("minion_block", block_file),
+    ("minion_shard", shard),
     ("minion_marker", marker),
     ("minion_settings", settings),
     ("minion_manifest", standby::hostile::manifest),
@@ -45,6 +46,18 @@ pub const PARSERS: &[(&str, Parser)] = &[
 pub(crate) const BLOCK: BlockId = BlockId(0x2a);
 /// The file system id expected in all inputs.
 pub(crate) const FILESYSTEM: FilesystemId = FilesystemId(0xf5);
+
+/// The payload of a shard. Its manifest gets the right checksum.
+pub fn shard(bytes: &[u8]) -> Verdict {
+    let mut bytes = bytes.to_vec();
+    let (rest, sum) = bytes.split_last_chunk_mut().ok_or("no checksum")?;
+    let (rest, len) = rest.split_last_chunk().ok_or("no length")?;
+    let start = rest.len().saturating_sub(u32::from_le_bytes(*len) as usize);
+    *sum = Crc32c::of(&rest[start..]).0.to_le_bytes();
+    crate::cold::parse_shard(&bytes)
+        .map(drop)
+        .ok_or_else(|| "no shard".to_owned())
+}
 
 /// Settings of a minion, as TOML.
 pub fn settings(bytes: &[u8]) -> Verdict {

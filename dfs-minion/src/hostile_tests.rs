@@ -181,3 +181,9 @@ fn hostile_settings() {
     let seeds = seeds.map(<[u8]>::to_vec).to_vec();
     run_trial("minion_settings", hostile::settings, seeds, 300, 4 << 20);
 }
+
+#[test]
+fn a_shard_is_parsed_or_refused() {
+    let seeds = vec![crate::cold::small_shard()];
+    run_trial("minion_shard", hostile::shard, seeds, 20_000, 1 << 20);
+}

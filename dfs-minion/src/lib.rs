@@ -5,6 +5,7 @@
 //! master's orders. It never dials a client, and knows neither names nor files.
 
 mod append;
+mod cold;
 pub mod daemon;
 mod flights;
 mod format;

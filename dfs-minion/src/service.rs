@@ -6,6 +6,7 @@
 
 use crate::{
     append::Appender,
+    cold::Blocks,
     flights::Flights,
     hotplug::Hotplug,
     masters,
@@ -43,6 +44,7 @@ pub(crate) type SharedIdentity = Arc<RwLock<Welcome>>;
 #[derive(Clone)]
 pub(crate) struct Service {
     pub(crate) store: Arc<Store>,
+    pub(crate) blocks: Arc<Blocks>,
     pub(crate) appender: Arc<Appender>,
     pub(crate) own_identity: SharedIdentity,
     pub(crate) whereabouts: Arc<masters::Whereabouts>,
@@ -110,7 +112,7 @@ impl Service {
                 let permit = permits
                     .as_mut()
                     .and_then(|all| all.split(kib(range) as usize));
-                self.store.read(block, range.0, range.1, permit)
+                self.blocks.read(block, *range, permit)
             });
             try_join_all(reads).await
         };
@@ -203,7 +205,16 @@ impl Minion for Service {
         _: Capability,
         block: BlockId,
     ) -> Result<GivenUp, BlockError> {
-        self.store.given_up(block)
+        self.blocks.given_up(block).await
+    }
+
+    async fn cuts(
+        self,
+        _: Context,
+        _: Capability,
+        block: BlockId,
+    ) -> Result<Vec<(u32, MinionId)>, BlockError> {
+        self.blocks.cuts(block).await
     }
 
     async fn look(

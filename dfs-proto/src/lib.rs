@@ -10,6 +10,7 @@ pub mod block;
 pub mod block_file;
 pub mod change;
 pub mod checksum;
+pub mod cold;
 pub mod error;
 pub mod extent;
 #[cfg(any(test, fuzzing))]

@@ -3,6 +3,7 @@
 use crate::{
     activity::ActivityReport,
     block::{Capability, ReplicaState},
+    cold::StripeShape,
     id::{BlockId, DiskId, FilesystemId, MinionId, SessionId},
 };
 use dfs_trust::{BlockKeys, IdentityId};
@@ -247,9 +248,42 @@ pub enum Task {
         /// The rest of the chain in write order, with addresses.
         chain: Vec<(MinionId, Vec<String>)>,
     },
+    /// Build the shards of the order's stripe in memory, and serve them to their holders. This and the
+    /// following tasks go only to a minion that has sent its [`Description`].
+    Encode(Coding, StripeShape),
+    /// Read all shards of the order's stripe from their holders, and compare them with the block.
+    Verify(Coding),
+    /// Like `Copy` for a shard of this length. Ranges that no minion has are decoded from other shards.
+    Rebuild {
+        /// Payload bytes.
+        length: u32,
+        /// Whether one more loss would lose the block.
+        urgent: bool,
+    },
+    /// Report the manifest of a shard that the master does not know.
+    Describe,
+}
+
+/// The source of a stripe.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Coding {
+    /// The block.
+    pub block: BlockId,
+    /// Its sealed length.
+    pub length: u32,
+    /// Its dead ranges, as in [`Task::Punch`].
+    pub holes: Vec<(u32, u32)>,
 }
 
 impl Task {
+    /// Whether only a minion that knows stripes can decode the task.
+    pub fn is_about_stripes(&self) -> bool {
+        matches!(
+            self,
+            Task::Encode(..) | Task::Verify(_) | Task::Rebuild { .. } | Task::Describe
+        )
+    }
+
     /// Returns the task's name, for display.
     pub fn name(&self) -> &'static str {
         match self {
@@ -259,6 +293,10 @@ impl Task {
             Task::Punch { .. } => "punch",
             Task::Copy { .. } => "copy",
             Task::Compaction { .. } => "rewrite",
+            Task::Encode(..) => "encode",
+            Task::Verify(_) => "verify",
+            Task::Rebuild { .. } => "rebuild",
+            Task::Describe => "describe",
         }
     }
 }

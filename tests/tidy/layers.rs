@@ -84,6 +84,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "extent",
                     "block",
                     "error",
+                    "cold",
                     "log/record",
                     "activity",
                 ],
@@ -131,7 +132,7 @@ const LAYERS: &[(&str, Layers)] = &[
             (
                 3,
                 &[
-                    "append", "commit", "guard", "hotplug", "scrub", "orders", "standby",
+                    "append", "cold", "commit", "guard", "hotplug", "scrub", "orders", "standby",
                 ],
             ),
             (4, &["service", "heartbeat", "masters"]),
@@ -152,6 +153,7 @@ const LAYERS: &[(&str, Layers)] = &[
                     "quota",
                     "policy",
                     "identity",
+                    "cold",
                     "machines",
                     "history",
                 ],

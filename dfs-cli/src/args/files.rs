@@ -64,7 +64,7 @@ pub(crate) struct QuotaList {
 /// Subcommands of `dfs policy`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Policy {
-    /// Set the copies or snapshots of new and existing files in a directory tree
+    /// Set the copies, snapshots or coding of new and existing files in a directory tree
     Set(PolicySet),
     /// Show the policy that applies to a path
     Show(Named),
@@ -80,7 +80,7 @@ pub(crate) struct PolicySet {
     pub(crate) named: Named,
 
     /// Copies of each block, capped at the number of minions
-    #[arg(long, value_name = "NUMBER", required_unless_present = "snapshots")]
+    #[arg(long, value_name = "NUMBER", required_unless_present_any = ["snapshots", "cold"])]
     pub(crate) copies: Option<u32>,
 
     /// Minimum copies required for a write [default: 2, capped at --copies]
@@ -90,6 +90,9 @@ pub(crate) struct PolicySet {
     /// With `none`, changes and removals of these files take no space and cannot be undone
     #[arg(long, value_name = "WHICH", value_parser = ["none", "keep"])]
     pub(crate) snapshots: Option<String>,
+    /// When these files are compressed and erasure-coded: `never` (also reverses it), `now` or `auto`
+    #[arg(long, value_name = "WHEN", value_parser = super::cold::parse_rule)]
+    pub(crate) cold: Option<dfs_proto::service::ColdRule>,
 }
 
 #[derive(Debug, Args)]

@@ -27,7 +27,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
         "Undo",
         &["undo", "history", "diff", "clone", "snapshot", "forget"],
     ),
-    ("Manage space", &["quota", "policy"]),
+    ("Manage space", &["quota", "policy", "cold"]),
     (
         "Check and recover",
         &["check", "offsite", "backup", "restore"],

@@ -2,6 +2,7 @@
 
 mod authority;
 mod cluster;
+mod cold;
 mod files;
 mod help;
 mod history;
@@ -19,6 +20,7 @@ pub(crate) use authority::{Authority, AuthorityExport, AuthorityIssuer};
 pub(crate) use cluster::{
     Backup, Check, Minion, MinionDrain, MinionList, MinionNamed, MinionRemove, Restore, Status, Top,
 };
+pub(crate) use cold::Cold;
 pub(crate) use files::{
     Limit, Ls, Named, Policy, PolicyList, PolicySet, Quota, QuotaList, QuotaSet,
 };
@@ -161,6 +163,13 @@ pub(crate) enum Command {
     /// Set the number of copies for a directory tree
     #[command(subcommand)]
     Policy(Policy),
+    /// Compress and erasure-code data that no longer changes
+    ///
+    /// New data has copies. Minions turn cold blocks into stripes that survive as many losses in less
+    /// space. `dfs policy set --cold` overrides the age for a directory.
+    /// After any setting, also `never`, masters of 0.2.0 refuse the file system.
+    #[command(subcommand)]
+    Cold(Cold),
     /// List the machines, reboot or upgrade this one safely, or retire one
     #[command(subcommand)]
     Machine(Machines),

@@ -8,7 +8,6 @@ use super::{
 };
 use crate::{admin::ask, failure::Failure};
 use dfs_host::progress::{Progress, Unit};
-use dfs_proto::id::COUNTER_BITS;
 use dfs_proto::{
     block::ReplicaState,
     id::{BlockId, MinionId},
@@ -129,7 +128,7 @@ impl Blocks<'_> {
     }
 
     fn count(&mut self, record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) {
-        self.tally.blocks += 1;
+        self.tally.blocks += u64::from(!record.block.is_shard());
         for seen in seen.values() {
             self.tally.replicas += 1;
             match seen {
@@ -242,9 +241,7 @@ async fn compare(
     };
     let faults = held
         .iter()
-        .filter(|replica| {
-            of(replica.block).is_some() || replica.block.0 >> COUNTER_BITS >= spares_before
-        })
+        .filter(|replica| of(replica.block).is_some() || replica.block.epoch() >= spares_before)
         .filter_map(|replica| judge::held(minion, replica, of(replica.block)));
     Ok(faults.collect())
 }

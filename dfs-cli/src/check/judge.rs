@@ -75,9 +75,13 @@ impl Fault {
 
     /// Describes the fault in one sentence, naming files by path where possible.
     pub(super) fn says(&self, paths: &Paths) -> String {
-        let on = match self.minion {
-            Some(minion) => format!("block {} on minion {minion}", self.block),
+        let file = match self.block.as_shard() {
+            Some((stripe, index)) => format!("shard {index} of stripe {stripe}"),
             None => format!("block {}", self.block),
+        };
+        let on = match self.minion {
+            Some(minion) => format!("{file} on minion {minion}"),
+            None => file,
         };
         let what = match self.wrong {
             FaultKind::Damaged => "is damaged".to_owned(),
@@ -85,6 +89,9 @@ impl Fault {
             FaultKind::Short => "is too short or not sealed".to_owned(),
             FaultKind::Differs => "differs from the other copies".to_owned(),
             FaultKind::OutOfService => "is on a disk that is out of service".to_owned(),
+            FaultKind::Thin if self.block.is_shard() => {
+                "has no minion, and waits to be rebuilt".to_owned()
+            }
             FaultKind::Thin => format!("is under-replicated: {} left", copies(self.left)),
             FaultKind::Gone => "has no good copy on any minion that answers".to_owned(),
             FaultKind::Unknown => "is unknown to the master".to_owned(),
@@ -148,8 +155,9 @@ pub(super) fn judge(record: &BlockRecord, seen: &BTreeMap<MinionId, Seen>) -> Ve
     // A replica fault already implies a missing copy, so do not report that copy twice.
     let wanted = usize::try_from(record.copies).unwrap_or(usize::MAX);
     let is_under_replicated = good + unseen + faults.len() < wanted;
-    if (is_gone || is_under_replicated) && !record.inodes.is_empty() {
-        let wrong = if is_gone {
+    if (is_gone && !record.block.is_shard() || is_under_replicated) && !record.inodes.is_empty() {
+        // The record of its block shows whether too many shards are gone.
+        let wrong = if is_gone && !record.block.is_shard() {
             FaultKind::Gone
         } else {
             FaultKind::Thin

@@ -69,6 +69,7 @@ fn render(extents: &[Extent], blocks: &BTreeMap<BlockId, &BlockPlace>, status: &
             Some(None) => "open",
             None => "gone",
         };
+        let shape = place.and_then(|place| place.shape());
         let replicas = place.map_or(&[][..], |place| &place.replicas);
         let on: Vec<String> = replicas.iter().map(|id| minion(*id, status)).collect();
         table.line(vec![
@@ -76,8 +77,12 @@ fn render(extents: &[Extent], blocks: &BTreeMap<BlockId, &BlockPlace>, status: &
             extent.len.to_string(),
             extent.block.to_string(),
             extent.block_offset.to_string(),
-            state.to_owned(),
-            replicas.len().to_string(),
+            shape.map_or(state.to_owned(), |shape| format!("coded {shape}")),
+            shape
+                .map_or(replicas.len(), |shape| {
+                    shape.as_copies(replicas.len().min(shape.shards().into()))
+                })
+                .to_string(),
             on.join(", "),
         ]);
     }
@@ -116,8 +121,10 @@ impl Totals {
             self.extents += 1;
             self.bytes += len;
             self.blocks.insert(extent.block);
+            let shape = blocks.get(&extent.block).and_then(|place| place.shape());
+            let share = len / shape.map_or(1, |shape| u64::from(shape.data.max(1)));
             for minion in blocks.get(&extent.block).iter().flat_map(|b| &b.replicas) {
-                *self.by_minion.entry(*minion).or_default() += len;
+                *self.by_minion.entry(*minion).or_default() += share;
             }
         }
     }

@@ -1,5 +1,6 @@
-//! `dfs policy`: sets, shows and removes the replication and snapshot policies of directory trees.
+//! `dfs policy`: sets, shows and removes the policies of directory trees: copies, snapshots and coding.
 
+use super::cold;
 use crate::{
     admin::{Admin, PAGE_TIMEOUT, ask},
     args,
@@ -7,7 +8,11 @@ use crate::{
     place::Place,
     text::{self, Table, printable},
 };
-use dfs_proto::{attr::Attr, block::Copies, service::PolicyStatus};
+use dfs_proto::{
+    attr::Attr,
+    block::Copies,
+    service::{ColdSetting, PolicyStatus},
+};
 use std::io::Write;
 
 /// The effect of `--snapshots none`.
@@ -35,6 +40,16 @@ async fn set(args: &args::PolicySet, out: &mut dyn Write) -> Result<(), Failure>
             "snapshots as usual"
         };
         text::print(out, format!("{path}: {state}"))?;
+    }
+    if let Some(rule) = args.cold {
+        cold::set(&admin, &path, ColdSetting::Rule(attr.inode, Some(rule))).await?;
+        text::print(
+            out,
+            format!(
+                "{path}: {}; `dfs cold show` has the progress",
+                cold::effect(rule)
+            ),
+        )?;
     }
     let Some(wanted) = args.copies else {
         return Ok(());
@@ -66,6 +81,18 @@ async fn exclusions(admin: &Admin) -> Vec<Vec<u8>> {
 async fn show(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
     let (admin, place, attr) = Admin::of_file(&args.master, &args.path).await?;
     show_copies(&admin, &place, &attr, out).await?;
+    let rules = cold::rules(&admin).await.unwrap_or_default();
+    if let Some((above, rule)) = rules
+        .iter()
+        .filter(|(above, _)| is_below(&place.path, above))
+        .max_by_key(|(above, _)| above.len())
+    {
+        let (path, above) = (printable(&place.path), printable(above));
+        text::print(
+            out,
+            format!("{path}: {}, by the policy of {above}", cold::effect(*rule)),
+        )?;
+    }
     let all = exclusions(&admin).await;
     let Some(above) = all.iter().find(|one| is_below(&place.path, one)) else {
         return Ok(());
@@ -109,6 +136,9 @@ async fn list(args: &args::PolicyList, out: &mut dyn Write) -> Result<(), Failur
     for path in exclusions(&admin).await {
         text::print(out, format!("{}: {EXCLUDED}", printable(&path)))?;
     }
+    for (path, rule) in cold::rules(&admin).await? {
+        text::print(out, format!("{}: {}", printable(&path), cold::effect(rule)))?;
+    }
     Ok(())
 }
 
@@ -116,12 +146,20 @@ async fn remove(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> 
     let (admin, place, attr) = Admin::of_file(&args.master, &args.path).await?;
     let path = printable(&place.path);
     let removed = ask!(admin, &path, set_policy(attr.inode, None)).await;
-    match exclusions(&admin).await.contains(&place.path) {
-        // The directory need not have a replication policy too.
-        true if matches!(removed, Ok(()) | Err(Failure::Refused { .. })) => {
-            exclude(&admin, &path, &attr, false).await?;
-        }
-        _ => removed?,
+    let is_excluded = exclusions(&admin).await.contains(&place.path);
+    let has_rule = cold::rules(&admin)
+        .await?
+        .iter()
+        .any(|(of, _)| *of == place.path);
+    // The directory need not have a replication policy too.
+    if !((is_excluded || has_rule) && matches!(removed, Err(Failure::Refused { .. }))) {
+        removed?;
+    }
+    if is_excluded {
+        exclude(&admin, &path, &attr, false).await?;
+    }
+    if has_rule {
+        cold::set(&admin, &path, ColdSetting::Rule(attr.inode, None)).await?;
     }
     writeln!(out, "{path}: policy removed").map_err(machine("print"))
 }

@@ -3,10 +3,16 @@
 use crate::{
     admin::{Admin, PAGE_TIMEOUT, ask},
     failure::{Failure, machine},
+    files::cold,
     place::Place,
     text::printable,
 };
-use dfs_proto::{block::Copies, id::InodeId, service::Retention, view::Limits};
+use dfs_proto::{
+    block::Copies,
+    id::InodeId,
+    service::{ColdRule, ColdSetting, Retention},
+    view::Limits,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     ffi::OsStr,
@@ -49,6 +55,8 @@ pub(super) struct Settings {
     without_snapshots: Vec<Stored>,
     retention: Retention,
     floor: u64,
+    #[serde(default)]
+    cold: Vec<(Stored, ColdRule)>,
 }
 
 /// The directory of a restore.
@@ -88,6 +96,11 @@ impl Settings {
                 .map(|one| (Stored::of(&one.path), one.copies))
                 .collect(),
             without_snapshots: excluded.iter().map(|path| Stored::of(path)).collect(),
+            cold: cold::rules(admin)
+                .await?
+                .iter()
+                .map(|(path, rule)| (Stored::of(path), *rule))
+                .collect(),
             retention: ask!(admin, "the snapshots", snapshots()).await?.retention,
             floor: ask!(admin, "the snapshots", snapshot_space()).await?.floor,
         };
@@ -105,6 +118,7 @@ impl Settings {
     fn retain(&mut self, is_wanted: impl Fn(&Stored) -> bool) {
         self.quotas.retain(|(path, _)| is_wanted(path));
         self.policies.retain(|(path, _)| is_wanted(path));
+        self.cold.retain(|(path, _)| is_wanted(path));
         self.without_snapshots.retain(is_wanted);
     }
 
@@ -145,6 +159,13 @@ impl Settings {
                     .await?
                 }
             }
+        }
+        for (path, rule) in &self.cold {
+            let seen = to.seen.join(path.relative());
+            dfs_host::folder::create(&seen)
+                .map_err(machine(format!("create {}", seen.display())))?;
+            let (shown, directory) = to.directory(path).await?;
+            cold::set(&to.admin, &shown, ColdSetting::Rule(directory, Some(*rule))).await?;
         }
         Ok(())
     }

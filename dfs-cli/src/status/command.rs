@@ -27,13 +27,14 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
             fleet,
             named,
             offsite,
+            cold,
             ..
         } = condition;
         let snapshots = Summary::of(admin, named, offsite).await;
         let group = admin.group().await?.unwrap_or_default();
-        Ok((status, fleet, snapshots, group))
+        Ok((status, fleet, (snapshots, cold), group))
     };
-    let (admin, (status, fleet, snapshots, group)) =
+    let (admin, (status, fleet, (snapshots, cold), group)) =
         Admin::inquire(&args.master, questions).await?;
     let (health, sentence) = health(&status, &fleet);
     let text = match args.json {
@@ -42,7 +43,7 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
             (&group, &fleet),
             health,
             &sentence,
-            snapshots.as_ref(),
+            (snapshots.as_ref(), cold.as_ref()),
         ),
         false => {
             page::render(
@@ -50,7 +51,7 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
                 &group,
                 &admin.address.to_string(),
                 &sentence,
-                snapshots.as_ref(),
+                (snapshots.as_ref(), cold.as_ref()),
             ) + &page::advice("NOTE", &fleet.notes)
         }
     };

@@ -3,7 +3,7 @@
 
 use crate::history::space::Summary;
 use dfs_host::report::{Health, minion_state};
-use dfs_proto::service::{Alarm, Fleet};
+use dfs_proto::service::{Alarm, ColdStatus, Fleet};
 use dfs_proto::{
     log::StandbyStatus,
     minion::DiskState,
@@ -17,7 +17,7 @@ pub(crate) fn render(
     (group, fleet): (&GroupStatus, &Fleet),
     health: Health,
     sentence: &str,
-    snapshots: Option<&Summary>,
+    (snapshots, cold): (Option<&Summary>, Option<&ColdStatus>),
 ) -> String {
     let advice = |one: &Alarm| {
         let (kind, subject) = one.key();
@@ -40,6 +40,7 @@ pub(crate) fn render(
         },
         "snapshots": snapshots.map(Summary::json),
         "offsite": snapshots.and_then(Summary::offsite_json),
+        "cold": cold.map(crate::files::cold::json),
         "copies": status.copies,
         "copies_min": status.copies_min,
         "masters": masters(group),
@@ -167,7 +168,7 @@ mod tests {
             (&GroupStatus::default(), &Fleet::default()),
             health,
             &sentence,
-            None,
+            (None, None),
         );
         let value: Value = serde_json::from_str(&text).expect("is JSON");
         assert_eq!(value["health"], "healthy");

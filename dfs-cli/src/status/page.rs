@@ -5,11 +5,14 @@ use crate::{
     history::space::Summary,
     text::{Table, count, printable, shell_word, span, thousands},
 };
-use dfs_host::{report::minion_state, settings::show_bytes};
+use dfs_host::{
+    report::{cold_line, minion_state},
+    settings::show_bytes,
+};
 use dfs_proto::service::Alarm;
 use dfs_proto::{
     log::StandbyStatus,
-    service::{GroupStatus, MinionStatus, Status},
+    service::{ColdStatus, GroupStatus, MinionStatus, Status},
 };
 use std::fmt::Write;
 
@@ -19,7 +22,7 @@ pub(crate) fn render(
     group: &GroupStatus,
     address: &str,
     sentence: &str,
-    snapshots: Option<&Summary>,
+    space: (Option<&Summary>, Option<&ColdStatus>),
 ) -> String {
     let mut page = String::new();
     let mut section = |text: String| {
@@ -37,7 +40,7 @@ pub(crate) fn render(
     );
     section(format!(
         "{sentence}\n\n{}",
-        summary(status, group, address, snapshots)
+        summary(status, group, address, space)
     ));
     if group.masters.len() > 1 {
         section(leader::table(group));
@@ -58,9 +61,12 @@ fn summary(
     status: &Status,
     group: &GroupStatus,
     address: &str,
-    snapshots: Option<&Summary>,
+    (snapshots, cold): (Option<&Summary>, Option<&ColdStatus>),
 ) -> String {
     let snapshots = snapshots.map(Summary::lines).unwrap_or_default();
+    let cold = cold
+        .map(|cold| format!("cold      {}\n", cold_line(cold, status)))
+        .unwrap_or_default();
     let space = &status.space;
     let used = space.bytes_total.saturating_sub(space.bytes_free);
     let (last, applied, synced) = status.log;
@@ -77,7 +83,7 @@ fn summary(
     };
     format!(
         "space     {} used, {} free of {} (as files; every byte is kept {})\n\
-         {snapshots}files     {}\n\
+         {cold}{snapshots}files     {}\n\
          copies    {} of each new block, at least {}; names, and files up to 4 KiB, are in the \
          {logs}\n\
          master    {address}, up {}, build {}, log {last} (applied {applied}, synced {synced})\n\
@@ -312,7 +318,7 @@ mod tests {
             &GroupStatus::default(),
             "10.0.0.9:7400",
             &health(&status, &Default::default()).1,
-            None,
+            (None, None),
         );
         let first = page.lines().next().expect("has a line");
         assert!(first.starts_with("healthy: "), "{page}");
@@ -350,7 +356,13 @@ mod tests {
             remedy: "Delete files or give it space.".to_owned(),
             ..Alarm::default()
         });
-        let page = render(&status, &GroupStatus::default(), "m:1", "failing: x.", None);
+        let page = render(
+            &status,
+            &GroupStatus::default(),
+            "m:1",
+            "failing: x.",
+            (None, None),
+        );
         for part in [
             "1  dead",
             "disk /data of minion 2 is out of service: input/output error",

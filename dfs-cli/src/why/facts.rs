@@ -8,6 +8,7 @@ use crate::{
 use dfs_host::settings::show_bytes;
 use dfs_proto::{
     block::{BlockPlace, Copies},
+    cold::StripeShape,
     extent::BLOCK_BYTES_MAX,
     id::{BlockId, MinionId},
     minion::Liveness,
@@ -27,6 +28,8 @@ pub(super) struct Facts<'a> {
     /// By number of live replicas: the file's bytes, and the unresponsive minions that hold them
     /// too.
     by_copies: BTreeMap<usize, (u64, BTreeSet<MinionId>)>,
+    /// By shape: the bytes in stripes, and their holders.
+    coded: BTreeMap<StripeShape, (u64, BTreeSet<MinionId>)>,
     /// Bytes in unsealed blocks.
     open: u64,
     full: Vec<String>,
@@ -44,6 +47,7 @@ impl<'a> Facts<'a> {
             status,
             copies: policy.map_or(usual, |policy| policy.on(stay)),
             by_copies: BTreeMap::new(),
+            coded: BTreeMap::new(),
             open: 0,
             full: Vec::new(),
         }
@@ -71,7 +75,15 @@ impl<'a> Facts<'a> {
             let len = u64::from(extent.len);
             let (alive, others): (Vec<MinionId>, Vec<MinionId>) =
                 place.replicas.iter().partition(|id| self.is_alive(**id));
-            let known = self.by_copies.entry(alive.len()).or_default();
+            let copies = place
+                .shape()
+                .map_or(alive.len(), |shape| shape.as_copies(alive.len()));
+            if let Some(shape) = place.shape() {
+                let coded = self.coded.entry(shape).or_default();
+                coded.0 += len;
+                coded.1.extend(&place.replicas);
+            }
+            let known = self.by_copies.entry(copies).or_default();
             known.0 += len;
             known.1.extend(others);
             if place.sealed.is_none() {
@@ -115,6 +127,14 @@ impl<'a> Facts<'a> {
         );
         if said.is_empty() && nothing_waits {
             said.push("nothing is blocked: it can be read and written".to_owned());
+        }
+        for (shape, (bytes, holders)) in &self.coded {
+            let holders = Vec::from_iter(holders.iter().map(MinionId::to_string)).join(", ");
+            said.push(format!(
+                "{} of it are coded {shape} on minions {holders}: a read needs {} of each block's shards, and each further one counts as a replica",
+                show_bytes(*bytes),
+                shape.data
+            ));
         }
         if self.open > 0 {
             said.push(format!(

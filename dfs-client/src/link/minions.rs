@@ -2,6 +2,7 @@
 //!
 //! This module never retries, because recovery depends on the request.
 
+mod cuts;
 mod flows;
 mod lags;
 mod reads;
@@ -146,6 +147,7 @@ pub(crate) struct Minions {
     pub(crate) counts: Counts,
     reported: Mutex<Tally>,
     flows: Flows,
+    cuts: cuts::Cuts,
     /// The moving average of the latency of appends.
     append_time: Mutex<Duration>,
 }
@@ -175,6 +177,7 @@ impl Minions {
             peers: RwLock::default(),
             budget: Mutex::default(),
             counts: Counts::default(),
+            cuts: cuts::Cuts::default(),
             reported: Mutex::default(),
             flows: Flows::default(),
             append_time: Mutex::default(),

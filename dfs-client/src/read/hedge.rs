@@ -56,7 +56,18 @@ pub(crate) async fn hedge(
     runtime: &Handle,
     report: impl Fn(&MinionFailure),
 ) -> Result<Vec<Run>, Vec<MinionFailure>> {
-    let Order { replicas, trial } = minions.order(range.place, range.bytes());
+    let Order {
+        mut replicas,
+        trial,
+    } = minions.order(range.place, range.bytes());
+    if let (Some(_), Some((start, end))) = (range.place.shape(), range.parts.first()) {
+        Box::pin(minions.prefer_holder(
+            range.place,
+            (start.midpoint(*end), range.bytes()),
+            &mut replicas,
+        ))
+        .await;
+    }
     if let Some(minion) = trial {
         spawn_probe(minions, range, runtime, minion);
     }

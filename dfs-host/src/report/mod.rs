@@ -1,5 +1,6 @@
 //! The wording that `dfs status` and the master's page share: the verdict, alarms, counts and times.
 
+mod cold;
 mod drain;
 mod eviction;
 mod health;
@@ -9,6 +10,7 @@ mod problem;
 mod reach;
 mod text;
 
+pub use cold::{cold_after, cold_line, cold_rule};
 pub use drain::{disk_drain_note, minion_drain_note};
 pub use eviction::evicted;
 pub use health::{Health, health, is_drained, is_full, minion_state};

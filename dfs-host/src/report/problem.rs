@@ -320,6 +320,14 @@ problems! {
         format!("Reads avoid {}.", count(number, "damaged replica")),
         "Check the disks of the minions that reported them.",
     );
+    StripeDiffers STRIPE_DIFFERS "stripe_differs" { encoder: MinionId, verifier: MinionId } => say(
+        format!("A stripe that minion {encoder} has encoded differs from the data of minion {verifier}, and was discarded."),
+        "No data has changed. Test the memory of both machines; the alarm ends after a day without another case.",
+    ).about(encoder);
+    StripesCramped STRIPES_CRAMPED "stripes_cramped" { number: u64 } => say(
+        format!("The disks are too full to restore the parity of {} without the missing minion.", count(number, "cold block")),
+        "Start that minion, add another one, or delete files.",
+    );
     BlocksUnreadable BLOCKS_UNREADABLE "blocks_unreadable" { number: u64 } => say(
         format!("No live minion has a copy of {}.", count(number, "block")),
         "Start the minions that have them, or return their disks. If those are lost, remove the files that `sudo dfs check --quick` lists.",

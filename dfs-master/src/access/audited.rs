@@ -1,6 +1,7 @@
 //! Describes the administrative calls that belong in the audit log.
 
-use dfs_proto::service::{Leave, OffsiteChange};
+use dfs_host::report::{cold_after, cold_rule};
+use dfs_proto::service::{ColdSetting, Leave, OffsiteChange};
 use dfs_proto::{
     service::{AdminRequest as Call, AdminResponse as Reply},
     view::Limits,
@@ -66,9 +67,23 @@ pub(crate) fn audited(call: &Call) -> Option<(&'static str, String)> {
             "offsite",
             plan.as_ref().map_or("stopped", |_| "scheduled").to_owned(),
         ),
+        Call::SetCold { setting } => ("cold", cold(*setting)),
         Call::Backup { at: None } => ("backup", "started".to_owned()),
         _ => return None,
     })
+}
+
+fn cold(setting: ColdSetting) -> String {
+    match setting {
+        ColdSetting::After(after) => format!("after {}", cold_after(after)),
+        ColdSetting::RackLosses(losses) => format!(
+            "rack losses {}",
+            losses.map_or("auto".to_owned(), |most| most.to_string())
+        ),
+        ColdSetting::Rule(directory, rule) => {
+            format!("inode {directory}: {}", rule.map_or("removed", cold_rule))
+        }
+    }
 }
 
 /// Whether an audited call took effect.
@@ -90,6 +105,7 @@ pub(crate) fn took_effect(reply: &Reply) -> bool {
             | Reply::NameSnapshot(Ok(_))
             | Reply::RemoveSnapshot(Ok(()))
             | Reply::Offsite(Ok(_))
+            | Reply::SetCold(Ok(()))
             | Reply::Backup(Ok(_))
             | Reply::Leave(Ok(()))
     )

@@ -8,7 +8,7 @@ use dfs_host::{
 use dfs_proto::{
     error::FsError,
     minion::Liveness,
-    service::{Alarm, Condition, MasterStatus, MinionStatus, Status},
+    service::{Alarm, ColdStatus, Condition, MasterStatus, MinionStatus, ShapeStatus, Status},
 };
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
@@ -78,6 +78,7 @@ pub(super) fn leader(leader: &Leader, condition: Option<Condition>, scrape: &mut
         status,
         fleet,
         offsite,
+        cold,
         ..
     }) = condition
     {
@@ -94,6 +95,7 @@ pub(super) fn leader(leader: &Leader, condition: Option<Condition>, scrape: &mut
             fleet.backed_up.map_or(0, |at| at.seconds),
         );
         contents(&status, scrape);
+        stripes(&cold.unwrap_or_default(), scrape);
         repair(&status, scrape);
         minions(&status, scrape);
     }
@@ -225,6 +227,34 @@ fn contents(status: &Status, scrape: &mut Scrape<'_>) {
         "dfs_master_standby_lag_seconds",
         "Age of the oldest log entry that a usable standby copy lacks.",
         standbys.map(|copy| ([("minion", copy.minion.0)], copy.behind_ms as f64 / 1e3)),
+    );
+}
+
+fn stripes(cold: &ColdStatus, scrape: &mut Scrape<'_>) {
+    let by_shape = |bytes: fn(&ShapeStatus) -> u64| {
+        cold.shapes
+            .iter()
+            .map(move |one| ([("shape", one.shape.to_string())], bytes(one)))
+    };
+    scrape.gauges(
+        "dfs_master_cold_file_bytes",
+        "File bytes in stripes.",
+        by_shape(|one| one.file_bytes),
+    );
+    scrape.gauges(
+        "dfs_master_cold_stored_bytes",
+        "Bytes that stripes take on all disks.",
+        by_shape(|one| one.stored_bytes),
+    );
+    scrape.gauge(
+        "dfs_master_cold_due_bytes",
+        "File bytes that wait for a change of their form.",
+        cold.due_bytes,
+    );
+    scrape.counter(
+        "dfs_master_cold_failed_verifications_total",
+        "Stripes that differed from their block.",
+        cold.failed_verifications,
     );
 }
 

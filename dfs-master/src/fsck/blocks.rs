@@ -1,9 +1,15 @@
 //! Serves `dfs check`: lists block records, and repairs bad replicas.
 
 use crate::repair::{Repair, missing};
-use dfs_meta::reader::{BlockRow, BlockState, ReplicaHealth};
+use dfs_meta::{
+    cold::{form, stripes},
+    command::ReplicaNews,
+    reader::{BlockRow, BlockState, ReplicaHealth},
+    tables::{rows::StripeRow, txn::Rows},
+};
 use dfs_proto::{
     block::ReplicaState,
+    cold::StripeId,
     error::FsError,
     id::{BlockId, MinionId},
     service::{BLOCKS_PER_ANSWER_MAX, BlockRecord, HELD_PER_ANSWER_MAX, ReplicaRecord, Standing},
@@ -19,7 +25,7 @@ fn many(what: &str, most: u32) -> FsError {
     FsError::Invalid(format!("too many {what} at once: the limit is {most}"))
 }
 
-/// A page of all blocks.
+/// A page of all blocks, and then of all shards.
 pub(crate) async fn blocks(
     repair: &Repair,
     after: BlockId,
@@ -34,7 +40,60 @@ pub(crate) async fn blocks(
             tokio::task::yield_now().await;
         }
     }
+    if records.len() < limit {
+        let from = StripeId::around(if after.is_shard() { after } else { BlockId(0) });
+        // The first stripe may be done.
+        let page = stripes(&repair.reader.view_tables(), from, limit + 1)?;
+        let shards = page.iter().flat_map(|stripe| {
+            (0..stripe.outline.shape.shards()).map(move |index| (stripe, index))
+        });
+        let later = shards.filter(|(stripe, index)| stripe.outline.stripe.shard(*index) > after);
+        for (stripe, index) in later.take(limit - records.len()) {
+            records.push(shard_record(repair, stripe, index)?);
+        }
+    }
     Ok(records)
+}
+
+/// A shard as a block with one copy. That of a spare stripe is about to be dropped.
+fn shard_record(repair: &Repair, stripe: &StripeRow, index: u8) -> Result<BlockRecord, FsError> {
+    let (id, block) = (stripe.outline.stripe, stripe.outline.block);
+    let own = stripe.shards.iter().filter(|one| one.index == index);
+    let ordered = repair.jobs.lock().orders.minions_of(id.shard(index));
+    Ok(BlockRecord {
+        block: id.shard(index),
+        sealed: Some(stripe.outline.shard_bytes),
+        goes: repair
+            .reader
+            .block(block)?
+            .is_none_or(|row| row.stripe() != Some(id)),
+        named_end: 0,
+        punched: 0,
+        placement: stripe.placement,
+        copies: 1,
+        replicas: replica_records(repair, own.map(|one| (one.minion, one.health))),
+        ordered,
+        inodes: repair.reader.users(block, INODES)?,
+    })
+}
+
+/// Omits the replicas on removed minions.
+fn replica_records(
+    repair: &Repair,
+    replicas: impl Iterator<Item = (MinionId, ReplicaHealth)>,
+) -> Vec<ReplicaRecord> {
+    let known = replicas.filter(|(minion, _)| repair.minions.roster.lock().get(*minion).is_some());
+    let standing = |health| match health {
+        ReplicaHealth::Writing => Standing::Writing,
+        ReplicaHealth::Whole => Standing::Whole,
+        ReplicaHealth::Lost => Standing::Lost,
+    };
+    known
+        .map(|(minion, health)| ReplicaRecord {
+            minion,
+            standing: standing(health),
+        })
+        .collect()
 }
 
 /// The records of these blocks, omitting missing ones.
@@ -47,7 +106,14 @@ pub(crate) async fn blocks_of(
     }
     let mut records = Vec::with_capacity(blocks.len());
     for (n, block) in blocks.into_iter().enumerate() {
-        if let Some(row) = repair.reader.block(block)? {
+        if let Some((id, index)) = block.as_shard() {
+            let stripe = repair.reader.view_tables().row::<StripeRow>(id)?;
+            records.extend(
+                stripe
+                    .map(|stripe| shard_record(repair, &stripe, index))
+                    .transpose()?,
+            );
+        } else if let Some(row) = repair.reader.block(block)? {
             records.push(record(repair, block, &row)?);
         }
         if n % AT_ONCE == 0 {
@@ -60,22 +126,19 @@ pub(crate) async fn blocks_of(
 fn record(repair: &Repair, block: BlockId, row: &BlockRow) -> Result<BlockRecord, FsError> {
     let named_end = match row.state {
         BlockState::Open => repair.reader.named_end(block)?,
-        BlockState::Sealed(_) | BlockState::Collecting => 0,
+        BlockState::Sealed(_) | BlockState::Coded(..) | BlockState::Collecting => 0,
     };
-    // Omit replicas on removed minions.
-    let replicas = row.replicas.iter();
-    let replicas =
-        replicas.filter(|(minion, _)| repair.minions.roster.lock().get(*minion).is_some());
-    let replicas: Vec<ReplicaRecord> = replicas
-        .map(|(minion, health)| ReplicaRecord {
-            minion: *minion,
-            standing: match health {
-                ReplicaHealth::Writing => Standing::Writing,
-                ReplicaHealth::Whole => Standing::Whole,
-                ReplicaHealth::Lost => Standing::Lost,
-            },
-        })
-        .collect();
+    let replicas = replica_records(repair, row.replicas.iter().copied());
+    let is_good = |file, minion| {
+        repair.minions.roster.lock().is_alive(minion) && !repair.replicas.is_damaged(file, minion)
+    };
+    // The records of its shards stand for a coded block, unless they cannot restore it.
+    let coded = row
+        .stripe()
+        .map(|_| form(&repair.reader.view_tables(), block))
+        .transpose()?
+        .flatten();
+    let is_in_shards = coded.is_some_and(|form| form.copies(is_good) > 0);
     let stay = repair.minions.roster.lock().staying();
     let usual = usize::try_from(repair.minions.copies(None).wanted).unwrap_or(usize::MAX);
     let copies = row.wants.copies(usual, stay);
@@ -83,7 +146,7 @@ fn record(repair: &Repair, block: BlockId, row: &BlockRow) -> Result<BlockRecord
     Ok(BlockRecord {
         block,
         sealed: row.sealed(),
-        goes: row.state == BlockState::Collecting,
+        goes: row.state == BlockState::Collecting || is_in_shards,
         named_end,
         punched: row.punched,
         placement: row.placement,
@@ -108,6 +171,13 @@ pub(crate) async fn heal(repair: &Repair, bad: Vec<BadReplica>) -> Result<(), Fs
             why,
             damaged,
         } = one;
+        if block.is_shard() {
+            tracing::warn!(%block, %minion, "a check found a bad shard: {why}");
+            match damaged {
+                true => repair.replicas.note_damaged(block, minion),
+                false => news.push((block, minion, ReplicaNews::Lost)),
+            }
+        }
         let Some(row) = repair.reader.block(block)? else {
             continue;
         };

@@ -4,7 +4,9 @@ use super::{stalls::Awake, state::Leader};
 use crate::{
     members::CHECKPOINT_INTERVAL,
     repair::{
-        Fragmentation, Sealing, advance_compactions, advance_copies, collect_garbage, survey,
+        Fragmentation, Sealing, advance_compactions, advance_copies,
+        cold::{Choice, advance_conversions},
+        collect_garbage, survey,
     },
     sessions::{Untracked, expire, sweep_leases},
     snapshots::{Evictor, Schedule},
@@ -29,6 +31,7 @@ pub struct Ticks {
     untracked: Untracked,
     sealing: Sealing,
     fragmentation: Fragmentation,
+    choice: Choice,
     schedule: Schedule,
     eviction: Evictor,
 }
@@ -107,6 +110,9 @@ impl Ticks {
         note("ending plain TCP", trust.close_when_joined().await);
         note("block sealing", self.sealing.step(repair).await);
         note("snapshots", self.schedule.step(snapshots).await);
+        // Before the eviction, which waits for conversions.
+        note("cold data scan", self.choice.step(repair).await);
+        note("conversion", advance_conversions(repair).await);
         note("eviction", self.eviction.step(snapshots).await);
         note("garbage collection", collect_garbage(repair).await);
         note("key rotation", trust.rotate_if_due(now).await);

@@ -3,7 +3,10 @@
 //! Inode ids fit in 32 bits while such ids last, because 32-bit programs get EOVERFLOW for larger
 //! ones. The leader reserves them in batches, and syncs each reservation before using it (N6).
 
-use dfs_proto::id::{BlockId, InodeId, SessionId};
+use dfs_proto::{
+    cold::{STRIPE_IDS, StripeId},
+    id::{BlockId, InodeId, SessionId},
+};
 use dfs_trust::IdentityId;
 use parking_lot::Mutex;
 use std::{
@@ -104,6 +107,12 @@ impl Ids {
     /// A new block id.
     pub fn block(&self) -> BlockId {
         BlockId::of(self.epoch, self.blocks.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// A new stripe id. Twice its share of block ids contains an aligned run.
+    pub fn stripe(&self) -> StripeId {
+        let first = self.blocks.fetch_add(2 * STRIPE_IDS, Ordering::Relaxed);
+        StripeId::around(BlockId::of(self.epoch, first + STRIPE_IDS))
     }
 
     /// A new identity number.

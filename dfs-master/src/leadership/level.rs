@@ -13,6 +13,8 @@ pub(crate) const LATE_LEVEL: u32 = 4;
 pub(crate) const CHAPTER_LEVEL: u32 = 5;
 /// The first level with the records of mounts and notifications, and with pins.
 pub(crate) const UPKEEP_LEVEL: u32 = 6;
+/// The first level with stripes.
+pub(crate) const COLD_LEVEL: u32 = 6;
 
 impl Leadership {
     /// Fails while a master that answers has a lower level.

@@ -3,7 +3,7 @@
 //! A new leader therefore continues the log, and repeats nothing.
 
 use super::{duties, mounts};
-use crate::leader::Leader;
+use crate::{leader::Leader, repair::cold};
 use dfs_host::report::{count, kind, moment};
 use dfs_meta::{
     command::MachinesChange,
@@ -171,6 +171,15 @@ pub(crate) async fn record(leader: &Leader, status: &Status) -> Result<(), FsErr
             duties::UNEXPORTED.0,
             duties::UNEXPORTED.1,
             note.what,
+            String::new(),
+        );
+    }
+    if cold::Scene::of(&leader.repair)?.gives_notice() {
+        let text = "The disks are half full, so cold data will be coded; see `dfs cold show`.";
+        now.add(
+            cold::NOTICE.0,
+            cold::NOTICE.1,
+            text.to_owned(),
             String::new(),
         );
     }

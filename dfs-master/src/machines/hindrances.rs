@@ -3,7 +3,7 @@
 use super::{find, list::LAG_MAX};
 use crate::leader::Leader;
 use dfs_host::report::{count, shell_word};
-use dfs_meta::tables::rows::ReplicaHealth;
+use dfs_meta::{cold::forms, tables::rows::ReplicaHealth};
 use dfs_proto::{
     error::FsError,
     id::{BlockId, MinionId},
@@ -120,24 +120,22 @@ async fn count_copies(
         .all(|minion| leader.minions.roster.lock().drains(*minion));
     let (mut after, mut short, mut single) = (BlockId(0), 0, 0);
     loop {
-        let page = leader.reader.blocks(after, PAGE)?;
-        let Some((last, _)) = page.last() else { break };
-        after = *last;
-        for (block, row) in &page {
-            let held = row
-                .replicas
-                .iter()
-                .filter(|(_, health)| *health != ReplicaHealth::Lost);
-            let mut holders = held.map(|(minion, _)| minion);
-            let is_good = |minion: &&MinionId| {
-                serving.contains(minion) && !leader.repair.replicas.is_damaged(*block, **minion)
+        let page = forms(&leader.reader.view_tables(), after, PAGE)?;
+        let Some(last) = page.last() else { break };
+        after = last.block;
+        for form in &page {
+            let mut held = form
+                .files()
+                .filter(|(.., health)| *health != ReplicaHealth::Lost);
+            let is_good = |file, minion| {
+                serving.contains(&minion) && !leader.repair.replicas.is_damaged(file, minion)
             };
-            let wanted = row.wants.copies(usual.wanted as usize, staying);
+            let wanted = form.row.wants.copies(usual.wanted as usize, staying);
             let needed = wanted.saturating_sub(1).min(usual.least as usize).max(1);
             if !(is_forced && wanted == 1)
-                && holders.clone().filter(is_good).count() < needed
-                && holders.any(|minion| machine.minions.contains(minion))
-                && leader.reader.is_used(*block)?
+                && form.copies(is_good) < needed
+                && held.any(|(_, minion, _)| machine.minions.contains(&minion))
+                && leader.reader.is_used(form.block)?
             {
                 short += 1;
                 single += u64::from(wanted == 1 && !drains);

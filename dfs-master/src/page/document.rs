@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{leader::Leader, members::Member};
 use dfs_host::{
-    report::{Health, count, health, moment, span, thousands},
+    report::{Health, cold_line, count, health, moment, span, thousands},
     settings::show_bytes,
 };
 use dfs_proto::{
@@ -48,6 +48,9 @@ pub(super) fn document(condition: &Condition, member: &Member, leader: Option<&L
         (section("Machines", machines::table(fleet)))
         (masters(&group))
         (section("Replication", replication(status, member.host.group.has_several_voters())))
+        @if let Some(cold) = &condition.cold {
+            (section("Cold", html! { p.card.note { (super::parts::with_commands(&cold_line(cold, status))) } }))
+        }
         (of_leader("Activity", &|leader| history(&leader.activity.history(leader.now()))))
         (of_leader("Minions", &|leader| minions(status, &leader.activity, leader.now())))
         (of_leader("Mounts", &|leader| mounts(status, &leader.activity, leader.now())))

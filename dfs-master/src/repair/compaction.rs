@@ -7,6 +7,7 @@ use super::{
 };
 use crate::minions::{Member, Wish, choose};
 use dfs_meta::{
+    cold::form,
     command::{Act, CompactionStep, Outcome},
     reader::{BlockRow, Wants, moves},
 };
@@ -53,7 +54,20 @@ pub(super) async fn begin(
         Err(begun) => return Ok(begun),
     };
     let sources = repair.reader.alive(source)?;
-    let copies = (row.counting().count(), row.wants);
+    let has =
+        form(&repair.reader.view_tables(), source)?.map_or(0, |form| form.copies(|_, _| true));
+    // A wide stripe survives one loss more than the copies that its files want.
+    let wanted = row
+        .wants
+        .copies(repair.minions.copies(None).wanted as usize, usize::MAX);
+    let copies = (
+        if row.stripe().is_some() {
+            has.min(wanted)
+        } else {
+            has
+        },
+        row.wants,
+    );
     copy(repair, by, copies, (source, None), sources).await
 }
 
@@ -116,7 +130,15 @@ fn free(repair: &Repair, source: BlockId, row: &BlockRow) -> Result<MinionId, Be
         };
         takes && !repair.replicas.is_damaged(source, *minion)
     };
-    let fit: Vec<MinionId> = row.counting().map(|(of, _)| *of).filter(fit).collect();
+    let stripe = form(&repair.reader.view_tables(), source)
+        .ok()
+        .flatten()
+        .and_then(|form| form.stripe);
+    let fit: Vec<MinionId> = row
+        .holders(stripe.as_ref())
+        .into_iter()
+        .filter(fit)
+        .collect();
     let free = |minion: &&MinionId| !repair.jobs.lock().is_compacting(**minion);
     match fit.iter().find(free) {
         Some(by) => Ok(*by),

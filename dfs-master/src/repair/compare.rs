@@ -36,9 +36,13 @@ pub(super) fn remedy(minion: MinionId, held: &ReplicaState, row: Option<&BlockRo
             // The replica was removed from the row, or its minion died before reporting the copy.
             // The other replicas may have died since, so it is verified and counts if intact. Any
             // surplus is dropped later.
-            BlockState::Sealed(length) if held.sealed && held.length == length && !held.damaged => {
+            BlockState::Sealed(length) | BlockState::Coded(length, _)
+                if held.sealed && held.length == length && !held.damaged =>
+            {
                 verify_first(row, length)
             }
+            // Only the upkeep of a stripe knows when the remains of a copy can go.
+            BlockState::Coded(..) => Remedy::Record(ReplicaNews::Worthless),
             // The block was sealed and moved here in a lost part of the log. The locations in the
             // row may be stale.
             BlockState::Open if held.sealed => Remedy::Spare,
@@ -56,22 +60,28 @@ pub(super) fn remedy(minion: MinionId, held: &ReplicaState, row: Option<&BlockRo
         // The minion's disk is back, and no other replica has the data.
         BlockState::Open if row.counting().count() == 0 => Remedy::Order(Task::Measure),
         BlockState::Open => Remedy::Nothing,
-        BlockState::Sealed(length) if held.length < length => match health {
-            ReplicaHealth::Whole => Remedy::Record(ReplicaNews::Worthless),
-            // This replica is needed if no other one reaches the sealed length.
-            _ if !row.is_kept_beside(minion) => Remedy::Order(Task::Seal { length }),
-            ReplicaHealth::Writing => Remedy::Record(ReplicaNews::Worthless),
-            // The replica is a valid prefix. It serves as a source until there are enough copies,
-            // and is removed then.
-            ReplicaHealth::Lost => Remedy::Nothing,
-        },
-        BlockState::Sealed(length) if !held.sealed => Remedy::Order(Task::Seal { length }),
-        BlockState::Sealed(length) if held.length > length => match health {
-            // The block was sealed shorter without this replica, whose own seal is final.
-            ReplicaHealth::Lost => Remedy::Nothing,
-            _ => Remedy::Record(ReplicaNews::Worthless),
-        },
-        BlockState::Sealed(length) => match health {
+        BlockState::Sealed(length) | BlockState::Coded(length, _) if held.length < length => {
+            match health {
+                ReplicaHealth::Whole => Remedy::Record(ReplicaNews::Worthless),
+                // This replica is needed if no other one reaches the sealed length.
+                _ if !row.is_kept_beside(minion) => Remedy::Order(Task::Seal { length }),
+                ReplicaHealth::Writing => Remedy::Record(ReplicaNews::Worthless),
+                // The replica is a valid prefix. It serves as a source until there are enough copies,
+                // and is removed then.
+                ReplicaHealth::Lost => Remedy::Nothing,
+            }
+        }
+        BlockState::Sealed(length) | BlockState::Coded(length, _) if !held.sealed => {
+            Remedy::Order(Task::Seal { length })
+        }
+        BlockState::Sealed(length) | BlockState::Coded(length, _) if held.length > length => {
+            match health {
+                // The block was sealed shorter without this replica, whose own seal is final.
+                ReplicaHealth::Lost => Remedy::Nothing,
+                _ => Remedy::Record(ReplicaNews::Worthless),
+            }
+        }
+        BlockState::Sealed(length) | BlockState::Coded(length, _) => match health {
             // A damaged replica is not punched, because its intact pieces may still be needed.
             ReplicaHealth::Whole if held.punched < row.punched && !held.damaged => Remedy::Punch,
             ReplicaHealth::Whole => Remedy::Nothing,
@@ -110,10 +120,13 @@ pub fn missing(minion: MinionId, row: &BlockRow) -> Remedy {
         (BlockState::Collecting, _) => Remedy::Record(ReplicaNews::Dropped {
             placement: row.placement,
         }),
-        (BlockState::Sealed(_), Some(ReplicaHealth::Whole)) => Remedy::Record(ReplicaNews::Lost),
-        (BlockState::Sealed(length), Some(ReplicaHealth::Writing)) => {
-            Remedy::Order(Task::Seal { length })
+        (BlockState::Sealed(_) | BlockState::Coded(..), Some(ReplicaHealth::Whole)) => {
+            Remedy::Record(ReplicaNews::Lost)
         }
+        (
+            BlockState::Sealed(length) | BlockState::Coded(length, _),
+            Some(ReplicaHealth::Writing),
+        ) => Remedy::Order(Task::Seal { length }),
     }
 }
 

@@ -75,6 +75,7 @@ impl Fragmentation {
 async fn is_compacted(repair: &Repair, block: BlockId, row: &BlockRow) -> Result<bool, FsError> {
     let begun = match repair.reader.is_wasteful(block, row)? {
         true => compaction::begin(repair, block, row).await?,
+        false if row.stripe().is_some() => return Ok(false),
         false => compaction::defragment(repair, block, row).await?,
     };
     Ok(begun == compaction::Begun::Soon)

@@ -6,8 +6,9 @@ use super::state::{PAGE, Repair};
 use crate::{leadership::paths, minions::Member};
 use dfs_host::report::{last_copies_lines, printable};
 use dfs_meta::{
+    cold::{Form, forms},
     history::space::path_of,
-    reader::{BlockRow, ReplicaHealth},
+    reader::ReplicaHealth,
 };
 use dfs_proto::{
     error::FsError,
@@ -50,24 +51,26 @@ fn settled(repair: &Repair) -> (BTreeMap<MinionId, bool>, bool) {
     )
 }
 
-/// Whether these minions have a replica, and none of those that `stay` has a good one.
+/// Whether these minions have a replica or shard, and those that `stay` cannot restore the block.
 fn depends_on(
     repair: &Repair,
-    (block, row): &(BlockId, BlockRow),
+    form: &Form,
     minions: &[MinionId],
     stay: &BTreeMap<MinionId, bool>,
 ) -> bool {
-    let is_held = row.replicas.iter().any(|(of, _)| minions.contains(of));
+    let is_held = form.files().any(|(_, of, _)| minions.contains(&of));
     // Only its seal reveals that an open block was on a disk that is missing since the start.
-    let is_doubtful = |has_failed: bool, health| has_failed && health == ReplicaHealth::Writing;
-    let remains = |(minion, health): &(MinionId, ReplicaHealth)| {
-        *health != ReplicaHealth::Lost
-            && stay
-                .get(minion)
-                .is_some_and(|has_failed| !is_doubtful(*has_failed, *health))
-            && !repair.replicas.is_damaged(*block, *minion)
+    let is_doubtful = |minion| {
+        form.row
+            .replicas
+            .contains(&(minion, ReplicaHealth::Writing))
     };
-    is_held && !row.replicas.iter().any(remains)
+    let remains = |file, minion| {
+        stay.get(&minion)
+            .is_some_and(|has_failed| !(*has_failed && is_doubtful(minion)))
+            && !repair.replicas.is_damaged(file, minion)
+    };
+    is_held && form.copies(remains) == 0
 }
 
 /// The data that only these minions have. Unless they `leave`, only the data that they cannot pass on.
@@ -99,14 +102,14 @@ async fn scan(
 ) -> Result<LastCopies, FsError> {
     let (mut after, mut blocks, mut files) = (BlockId(0), 0, BTreeSet::new());
     loop {
-        let page = repair.reader.blocks(after, PAGE)?;
-        let Some((last, _)) = page.last() else { break };
-        after = *last;
+        let page = forms(&repair.reader.view_tables(), after, PAGE)?;
+        let Some(last) = page.last() else { break };
+        after = last.block;
         for one in &page {
-            if depends_on(repair, one, minions, stay) && repair.reader.is_used(one.0)? {
+            if depends_on(repair, one, minions, stay) && repair.reader.is_used(one.block)? {
                 blocks += 1;
                 if files.len() <= FILES_MAX {
-                    files.extend(repair.reader.users(one.0, EXTENTS_MAX)?);
+                    files.extend(repair.reader.users(one.block, EXTENTS_MAX)?);
                 }
             }
         }

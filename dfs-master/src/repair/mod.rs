@@ -1,5 +1,6 @@
 //! Block maintenance: sealing, re-replication, garbage collection, compaction and hole punching.
 
+pub(crate) mod cold;
 mod compaction;
 mod compare;
 mod fragmentation;

@@ -12,17 +12,17 @@ use std::{
 };
 
 /// Tolerated difference in usage between minions, in thousandths of their capacity.
-const UNEVEN: u32 = 50;
+pub(super) const UNEVEN: u32 = 50;
 
 /// Allowance for blocks that are in transit to a minion and not yet in its reported usage.
-const COMING: u32 = 5;
+pub(super) const COMING: u32 = 5;
 
 /// The value of `left` for a fully replicated block that is only being rebalanced.
 pub(super) const MOVED: usize = usize::MAX;
 
 /// The planner's view of a minion.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct RepairMinion {
+pub(crate) struct RepairMinion {
     /// The minion.
     pub minion: MinionId,
     /// The minion's host.
@@ -52,7 +52,7 @@ impl RepairMinion {
         self.liveness == Liveness::Alive
     }
 
-    fn may_take(&self, room: u64) -> bool {
+    pub(super) fn may_take(&self, room: u64) -> bool {
         self.is_alive() && !self.leaves && self.has_disk && self.free >= room
     }
 }
@@ -80,7 +80,7 @@ pub(super) enum ReplicaPlan {
 
 /// The replication targets of a block.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted {
+pub(crate) struct Wanted {
     /// Wanted copies for data without a directory policy.
     pub copies: usize,
     /// Copies that an fsync of such data requires.
@@ -209,7 +209,8 @@ fn plan_repair(
     let stay = found.good.len() + found.late.len();
     let left = stay + found.leaving.len();
     // Damaged and short replicas may combine into an intact one, so they count as sources.
-    let is_nothing = left == 0 && found.bad.is_empty() && found.remains.is_empty();
+    let is_nothing =
+        left == 0 && found.bad.is_empty() && found.remains.is_empty() && row.stripe().is_none();
     // An empty block has no data to lose, and is collected soon.
     if is_nothing || row.sealed() == Some(0) {
         return ReplicaPlan::Nothing;

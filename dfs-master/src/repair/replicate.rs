@@ -1,17 +1,18 @@
 //! Re-replicates under-replicated blocks and drops surplus replicas.
 
 use super::{
-    replica_plan::{RepairMinion, ReplicaPlan, Wanted, replica_plan},
+    cold::{Scene, upkeep::Upkeep},
+    replica_plan::{MOVED, ReplicaPlan, replica_plan},
     state::{PAGE, Repair, STEPS_MAX},
     survey::Use,
 };
 use dfs_meta::{
+    cold::{Form, form, forms},
     command::{Act, ReplicaNews},
     reader::BlockRow,
 };
 use dfs_proto::{
     error::FsError,
-    extent::BLOCK_BYTES_MAX,
     id::{BlockId, MinionId},
     minion::{Liveness, Task},
 };
@@ -23,58 +24,29 @@ const EXAMINED_MAX: usize = 256;
 const DROPPED_MAX: usize = 256;
 
 /// The replicas that a survey step has selected for removal.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Found {
+    /// The steps of coded blocks.
+    upkeep: Upkeep,
     /// Replicas to mark as surplus.
     give_up: Vec<(BlockId, MinionId, u32)>,
     /// Leftover replicas to delete from their minions.
     remove: Vec<(BlockId, Vec<MinionId>, u32)>,
 }
 
-/// Returns the inputs of repair planning: the minions' state and the replication targets.
-pub(super) fn repair_minions(repair: &Repair) -> (Vec<RepairMinion>, Wanted) {
-    let copies = repair.minions.copies(None);
-    let count = |copies: u32| usize::try_from(copies).unwrap_or(usize::MAX);
-    let (now, away) = (repair.now(), repair.away());
-    let roster = repair.minions.roster.lock();
-    let repair_minion = |(minion, member): (MinionId, &crate::minions::Member)| RepairMinion {
-        minion,
-        host: member.registration.host.clone(),
-        rack: member.registration.rack.clone(),
-        liveness: match member.liveness {
-            // The minion has not reported since this master started or since it was dead. Drop no
-            // other replica on the strength of its unconfirmed ones.
-            Liveness::Alive if member.report_wanted => Liveness::Suspect,
-            liveness => liveness,
-        },
-        silence: now.saturating_sub(member.heard),
-        has_disk: member.disks.iter().any(|disk| disk.failed.is_none()),
-        free: member.largest_free(),
-        fill: member.thousandths(member.room() - member.free()),
-        share: member.thousandths(u64::from(BLOCK_BYTES_MAX)),
-        leaves: member.drains,
-        is_away: away.contains(&member.registration.host),
-    };
-    let wanted = Wanted {
-        copies: count(copies.wanted),
-        least: count(copies.least),
-        patience: repair.host.settings.repair_after,
-        room: u64::from(BLOCK_BYTES_MAX),
-    };
-    (roster.iter().map(repair_minion).collect(), wanted)
-}
-
 impl Found {
     /// Plans the repair of a page of blocks.
-    pub(super) fn look(
-        &mut self,
-        repair: &Repair,
-        page: &[(BlockId, BlockRow)],
-        (repair_minions, wanted): &(Vec<RepairMinion>, Wanted),
-    ) {
-        for (block, row) in page {
-            let damaged = |minion| repair.replicas.is_damaged(*block, minion);
-            let replica_plan = replica_plan(row, *wanted, repair_minions, damaged);
+    fn look(&mut self, repair: &Repair, page: &[Form], scene: &Scene<'_>) -> Result<(), FsError> {
+        for form @ Form { block, row, stripe } in page {
+            let wants_copies = match stripe {
+                Some(stripe) => self.upkeep.look(scene, form, stripe)?,
+                None => true,
+            };
+            let replica_plan = if wants_copies {
+                plan(repair, form, scene)
+            } else {
+                ReplicaPlan::Nothing
+            };
             let mut jobs = repair.jobs.lock();
             match replica_plan {
                 ReplicaPlan::Copy { left, .. } => jobs.want_copy(*block, left),
@@ -93,11 +65,16 @@ impl Found {
                 }
             }
         }
+        Ok(())
     }
 
     /// Logs the surplus replicas and orders the deletions.
-    pub(crate) async fn act(self, repair: &Repair) -> Result<(), FsError> {
-        let Found { give_up, remove } = self;
+    async fn act(self, repair: &Repair, scene: &Scene<'_>) -> Result<(), FsError> {
+        let Found {
+            upkeep,
+            give_up,
+            remove,
+        } = self;
         // Masters with unequal settings would drop and copy the same replicas in turns.
         if !give_up.is_empty() && !repair.host.has_unequal_settings() {
             let news = give_up.into_iter().map(|(block, minion, placement)| {
@@ -113,7 +90,31 @@ impl Found {
                 repair.act(Act::Replicas(gone)).await?;
             }
         }
-        Ok(())
+        upkeep.act(scene).await
+    }
+}
+
+/// The next step for a block's copies. Beside a stripe, they only grow, and only into spare room.
+fn plan(repair: &Repair, form: &Form, scene: &Scene<'_>) -> ReplicaPlan {
+    let (minions, wanted) = &scene.for_copies;
+    let damaged = |minion| repair.replicas.is_damaged(form.block, minion);
+    match replica_plan(&form.row, *wanted, minions, damaged) {
+        plan if form.stripe.is_none() => plan,
+        ReplicaPlan::Copy { mut to, .. } => {
+            // A minion's figures lack its running copies.
+            to.retain(|minion| {
+                scene.spares_room(*minion, form) && !repair.jobs.lock().is_copying(*minion)
+            });
+            match to.is_empty() {
+                true => ReplicaPlan::Nothing,
+                false => ReplicaPlan::Copy {
+                    left: MOVED,
+                    to,
+                    from: form.holders(),
+                },
+            }
+        }
+        _ => ReplicaPlan::Nothing,
     }
 }
 
@@ -162,15 +163,21 @@ pub(crate) async fn advance_copies(repair: &Repair) -> Result<(), FsError> {
     if next.is_empty() {
         return Ok(());
     }
-    let (repair_minions, wanted) = repair_minions(repair);
+    let scene = Scene::of(repair)?;
     let mut settled = false;
     for block in next {
-        let row = repair.reader.block(block)?;
-        let damaged = |minion| repair.replicas.is_damaged(block, minion);
-        let found = row
-            .as_ref()
-            .map(|row| replica_plan(row, wanted, &repair_minions, damaged));
-        let (Some(row), Some(ReplicaPlan::Copy { left, to, from })) = (&row, found) else {
+        if block.is_shard() {
+            scene.rebuild(block).await?;
+            continue;
+        }
+        let form = form(&repair.reader.view_tables(), block)?;
+        let found = match &form {
+            Some(form) if form.stripe.is_none() || scene.wants_copies(form)? => {
+                plan(repair, form, &scene)
+            }
+            _ => ReplicaPlan::Nothing,
+        };
+        let (Some(Form { row, .. }), ReplicaPlan::Copy { left, to, from }) = (&form, found) else {
             repair.jobs.lock().dequeue_copy(block);
             continue;
         };
@@ -217,13 +224,13 @@ fn order(
 
 /// Counts the replicas of the next blocks, and plans the steps that they need.
 pub(crate) async fn survey(repair: &Repair) -> Result<(), FsError> {
-    let repair_minions = repair_minions(repair);
+    let scene = Scene::of(repair)?;
     let stay = repair.minions.roster.lock().staying();
-    let copies = (repair_minions.1.copies, stay);
+    let copies = (scene.for_copies.1.copies, stay);
     let mut found = Found::default();
     for _ in 0..STEPS_MAX {
         let after = repair.replicas.survey.lock().after.unwrap_or(BlockId(0));
-        let page = repair.reader.blocks(after, PAGE)?;
+        let page = forms(&repair.reader.view_tables(), after, PAGE)?;
         let liveness: BTreeMap<_, _> = {
             let roster = repair.minions.roster.lock();
             roster
@@ -245,10 +252,13 @@ pub(crate) async fn survey(repair: &Repair) -> Result<(), FsError> {
             .survey
             .lock()
             .page(&page, copies, there, use_of);
-        found.look(repair, &page, &repair_minions);
+        found.look(repair, &page, &scene)?;
         if page.is_empty() {
             break;
         }
     }
-    found.act(repair).await
+    let mut after = repair.replicas.survey.lock().after_spare;
+    found.upkeep.look_at_spares(&scene, &mut after)?;
+    repair.replicas.survey.lock().after_spare = after;
+    found.act(repair, &scene).await
 }

@@ -1,13 +1,16 @@
 //! Acts on what minions report: finished orders, and the replicas that they hold or lack.
 
 use super::{
+    cold,
     compare::{Remedy, missing, remedy},
     jobs::FollowUp,
     state::{PAGE, Repair},
 };
 use dfs_meta::{
-    command::{Act, ReplicaNews},
+    cold::form,
+    command::ReplicaNews,
     reader::{BlockRow, BlockState, Holes, ReplicaHealth},
+    tables::{rows::StripeRow, txn::Rows},
 };
 use dfs_proto::{
     block::ReplicaState,
@@ -19,13 +22,6 @@ use dfs_proto::{
 pub(super) type News = Vec<(BlockId, MinionId, ReplicaNews)>;
 
 impl Repair {
-    pub(crate) async fn log_news(&self, news: News) -> Result<(), FsError> {
-        if news.is_empty() {
-            return Ok(());
-        }
-        self.act(Act::Replicas(news)).await.map(drop)
-    }
-
     /// Processes an order's result. A failure is logged, and the next scan of the block reissues
     /// the order.
     pub(crate) fn finish(&self, minion: MinionId, finished: &Finished, news: &mut News) {
@@ -36,7 +32,10 @@ impl Repair {
         let mut log = |change| news.push((block, minion, change));
         match follow_up {
             FollowUp::Log(change) => {
-                if matches!(task, Task::Drop { .. } | Task::Copy { .. }) {
+                if matches!(
+                    task,
+                    Task::Drop { .. } | Task::Copy { .. } | Task::Rebuild { .. }
+                ) {
                     self.replicas.damaged.lock().remove(&(block, minion));
                 }
                 log(change);
@@ -57,6 +56,10 @@ impl Repair {
                 self.replicas.note_damaged(block, minion);
             }
             Ok(_) => {}
+            // The block keeps its form, and may have been removed meanwhile.
+            Err(why) if block.is_shard() && self.cold.lock().fail_order(minion, block) => {
+                tracing::info!(%block, %minion, task = task.name(), "a conversion is abandoned: {why}");
+            }
             Err(why) => tracing::warn!(%block, %minion, task = task.name(), "order failed: {why}"),
         }
     }
@@ -68,10 +71,18 @@ impl Repair {
         damaged.len() as u64
     }
 
-    /// Whether the block's row lists the minion. No repair clears the damage of an unlisted replica.
+    /// Whether a block's form lists the replica or shard. No repair clears the damage of an unlisted replica.
     fn is_listed(&self, block: BlockId, minion: MinionId) -> bool {
-        let row = self.reader.block(block).ok().flatten();
-        row.is_some_and(|row| row.replicas.iter().any(|(of, _)| *of == minion))
+        let view = self.reader.view_tables();
+        let of_stripe = |(id, _)| Some(view.row::<StripeRow>(id).ok()??.outline.block);
+        let form = block
+            .as_shard()
+            .map_or(Some(block), of_stripe)
+            .and_then(|owner| form(&view, owner).ok()?);
+        form.is_some_and(|form| {
+            form.files()
+                .any(|(file, of, _)| (file, of) == (block, minion))
+        })
     }
 
     /// Whether another live minion holds a whole replica.
@@ -141,6 +152,10 @@ impl Repair {
         news: &mut News,
     ) -> Result<(), FsError> {
         for held in replicas {
+            if held.block.is_shard() {
+                cold::reports::compare(self, minion, held, news)?;
+                continue;
+            }
             let row = self.reader.block(held.block)?;
             // Invented replicas must not fill the bounded list of damage (T11).
             let mut holders = row.iter().flat_map(|row| &row.replicas);
@@ -194,6 +209,7 @@ impl Repair {
         named: &[ReplicaState],
         news: &mut News,
     ) -> Result<(), FsError> {
+        cold::reports::find_missing(self, minion, (from, to), named, news).await?;
         let mut after = from;
         loop {
             let page = self.reader.blocks(after, PAGE)?;

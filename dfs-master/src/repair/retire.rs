@@ -155,7 +155,11 @@ mod tests {
         };
         let mut survey = Survey::default();
         survey.page(
-            &[(BlockId(1), row)],
+            &[dfs_meta::cold::Form {
+                block: BlockId(1),
+                row,
+                stripe: None,
+            }],
             (2, 3),
             |_, of| roster.is_alive(of),
             |_, _| Use::Present,

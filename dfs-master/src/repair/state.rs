@@ -1,6 +1,11 @@
 //! The state of block maintenance, and the rules that keep it from dropping a needed replica.
 
-use super::{jobs::Jobs, replicas::Replicas};
+use super::{
+    cold::state::Cold,
+    jobs::Jobs,
+    replica_plan::{RepairMinion, Wanted},
+    replicas::Replicas,
+};
 use crate::{
     leadership::{Leadership, derefs_to_leadership},
     minions::Minions,
@@ -8,8 +13,16 @@ use crate::{
     space::SpaceState,
     standby::StandbyState,
 };
-use dfs_meta::reader::{BlockRow, ReplicaHealth};
-use dfs_proto::id::{BlockId, COUNTER_BITS, MinionId};
+use dfs_meta::{
+    command::{Act, ReplicaNews},
+    reader::{BlockRow, ReplicaHealth},
+};
+use dfs_proto::{
+    error::FsError,
+    extent::BLOCK_BYTES_MAX,
+    id::{BlockId, MinionId},
+    minion::Liveness,
+};
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -33,6 +46,8 @@ pub struct Repair {
     pub jobs: Mutex<Jobs>,
     /// Open blocks marked for early sealing since the last tick.
     pub ending: Mutex<BTreeSet<BlockId>>,
+    /// Conversions of cold blocks. No other lock is taken under it.
+    pub(crate) cold: Mutex<Cold>,
 }
 
 derefs_to_leadership!(Repair);
@@ -48,7 +63,52 @@ impl Repair {
             replicas: Replicas::default(),
             jobs: Mutex::new(Jobs::of(space.ids.epoch())),
             ending: Mutex::default(),
+            cold: Mutex::default(),
         }
+    }
+
+    /// Returns the inputs of repair planning: the minions' state and the replication targets.
+    pub(super) fn planning_inputs(&self) -> (Vec<RepairMinion>, Wanted) {
+        let copies = self.minions.copies(None);
+        let count = |copies: u32| usize::try_from(copies).unwrap_or(usize::MAX);
+        let (now, away) = (self.now(), self.away());
+        let roster = self.minions.roster.lock();
+        let repair_minion = |(minion, member): (MinionId, &crate::minions::Member)| RepairMinion {
+            minion,
+            host: member.registration.host.clone(),
+            rack: member.registration.rack.clone(),
+            liveness: match member.liveness {
+                // The minion has not reported since this master started or since it was dead. Drop no
+                // other replica on the strength of its unconfirmed ones.
+                Liveness::Alive if member.report_wanted => Liveness::Suspect,
+                liveness => liveness,
+            },
+            silence: now.saturating_sub(member.heard),
+            has_disk: member.disks.iter().any(|disk| disk.failed.is_none()),
+            free: member.largest_free(),
+            fill: member.thousandths(member.room() - member.free()),
+            share: member.thousandths(u64::from(BLOCK_BYTES_MAX)),
+            leaves: member.drains,
+            is_away: away.contains(&member.registration.host),
+        };
+        let wanted = Wanted {
+            copies: count(copies.wanted),
+            least: count(copies.least),
+            patience: self.host.settings.repair_after,
+            room: u64::from(BLOCK_BYTES_MAX),
+        };
+        (roster.iter().map(repair_minion).collect(), wanted)
+    }
+
+    /// Logs the changes of replicas and shards.
+    pub(crate) async fn log_news(
+        &self,
+        news: Vec<(BlockId, MinionId, ReplicaNews)>,
+    ) -> Result<(), FsError> {
+        if news.is_empty() {
+            return Ok(());
+        }
+        self.act(Act::Replicas(news)).await.map(drop)
     }
 
     /// Withdraws the orders of a minion that has died or started anew, and counts all replicas again.
@@ -64,14 +124,13 @@ impl Repair {
     /// - The block may belong to the log tail that a recent recovery lost, or to a preserved copy.
     pub fn may_be_lost(&self, block: BlockId) -> bool {
         let young = self.now() < self.since + YOUNG;
-        // An id's upper bits are the epoch that allocated it.
-        let is_of_a_later_one = block.0 >> COUNTER_BITS > self.ids.epoch();
+        let is_of_a_later_one = block.epoch() > self.ids.epoch();
         young
             || is_of_a_later_one
             || self.recovered.is_some_and(|recovered| {
                 let spared = self.host.settings.spare_unknown_for;
                 let since = self.host.clock.wall().as_nanos() - recovered.at.as_nanos();
-                let is_of_before = block.0 >> COUNTER_BITS < recovered.epoch;
+                let is_of_before = block.epoch() < recovered.epoch;
                 let is_recent = since < i128::try_from(spared.as_nanos()).unwrap_or(i128::MAX);
                 is_of_before && (is_recent || !self.standby.preserved.lock().is_empty())
             })

@@ -1,7 +1,13 @@
 //! Scans all blocks page by page, and counts the under-replicated ones.
 
-use dfs_meta::reader::{BlockRow, BlockState, ReplicaHealth};
-use dfs_proto::id::{BlockId, MinionId};
+use dfs_meta::{
+    cold::Form,
+    reader::{BlockState, ReplicaHealth},
+};
+use dfs_proto::{
+    cold::StripeId,
+    id::{BlockId, MinionId},
+};
 use std::collections::BTreeMap;
 
 /// The result of one round over all blocks.
@@ -33,7 +39,7 @@ impl Tally {
     /// replica is good if it is not lost and `there` accepts it. A block that no file uses lacks nothing.
     pub fn count(
         &mut self,
-        (block, row): &(BlockId, BlockRow),
+        form @ Form { block, row, .. }: &Form,
         (usual, minions): (usize, usize),
         there: impl Fn(BlockId, MinionId) -> bool,
         use_of: impl Fn(BlockId, usize) -> Use,
@@ -42,14 +48,13 @@ impl Tally {
             return;
         }
         self.blocks += 1;
-        let mut good = 0usize;
-        for (minion, health) in &row.replicas {
-            if *health == ReplicaHealth::Lost {
-                continue;
-            }
-            *self.replicas.entry(*minion).or_default() += 1;
-            good += usize::from(there(*block, *minion));
+        for (_, minion, _) in form
+            .files()
+            .filter(|(.., health)| *health != ReplicaHealth::Lost)
+        {
+            *self.replicas.entry(minion).or_default() += 1;
         }
+        let good = form.copies(there);
         if good >= row.wants.copies(usual, minions) {
             return;
         }
@@ -74,6 +79,8 @@ impl Tally {
 pub struct Survey {
     /// The last block scanned.
     pub after: Option<BlockId>,
+    /// The last spare stripe scanned.
+    pub after_spare: Option<StripeId>,
     /// The position where this round began.
     from: Option<BlockId>,
     /// This round has passed the last block.
@@ -106,18 +113,18 @@ impl Survey {
     /// Counts a page of blocks. An empty page marks the end of the table.
     pub fn page(
         &mut self,
-        page: &[(BlockId, BlockRow)],
+        page: &[Form],
         copies: (usize, usize),
         there: impl Fn(BlockId, MinionId) -> bool,
         use_of: impl Fn(BlockId, usize) -> Use,
     ) {
         for one in page {
-            if self.wrapped && self.from.is_none_or(|from| one.0 > from) {
+            if self.wrapped && self.from.is_none_or(|from| one.block > from) {
                 self.end();
             }
             self.tally.count(one, copies, &there, &use_of);
         }
-        self.after = page.last().map(|(block, _)| *block);
+        self.after = page.last().map(|form| form.block);
         if page.is_empty() {
             if self.from.is_none() || self.wrapped {
                 self.from = None;
@@ -142,7 +149,7 @@ impl Survey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_meta::reader::Wants;
+    use dfs_meta::reader::{BlockRow, Wants};
     use dfs_proto::id::SessionId;
 
     #[test]
@@ -162,7 +169,12 @@ mod tests {
             (BlockId(1), row(&[Whole, Whole, Whole])),
             (BlockId(2), row(&[Whole, Lost, Whole])),
             (BlockId(3), row(&[Lost, Lost, Whole])),
-        ];
+        ]
+        .map(|(block, row)| Form {
+            block,
+            row,
+            stripe: None,
+        });
         let dead = |_, of| of != MinionId(3);
         let mut survey = Survey::default();
         survey.page(&page, (3, 3), dead, |_, _| Use::Present);

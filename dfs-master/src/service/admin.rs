@@ -7,7 +7,7 @@ use crate::{
     fsck::{blocks, tables},
     leadership::paths,
     members,
-    repair::{last_copies, policies, retire},
+    repair::{cold, last_copies, policies, retire},
     snapshots::{offsite, pins, requests, undo, usage},
     space::quotas,
     standby::stream,
@@ -16,7 +16,8 @@ use bytes::Bytes;
 use dfs_meta::history::space::SpaceChange;
 use dfs_meta::machines::{MachinesChange, events};
 use dfs_proto::service::{
-    ClusterEvent, Condition, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances, LastCopies, Leave,
+    ClusterEvent, ColdRule, ColdSetting, Condition, EVENTS_PER_ANSWER_MAX, Fleet, Hindrances,
+    LastCopies, Leave,
 };
 use dfs_proto::{
     activity::Overview,
@@ -437,6 +438,14 @@ impl Admin for AdminService {
         leave: bool,
     ) -> Result<LastCopies, FsError> {
         last_copies::find(&self.leader.repair, &minions, leave).await
+    }
+
+    async fn set_cold(self, _: Context, setting: ColdSetting) -> Result<(), FsError> {
+        cold::requests::set(&self.leader.repair, setting).await
+    }
+
+    async fn cold_rules(self, _: Context) -> Result<Vec<(Bytes, ColdRule)>, FsError> {
+        cold::requests::rules(&self.leader.repair).await
     }
 
     async fn clear_mounts(self, _: Context, machine: String) -> Result<(), FsError> {

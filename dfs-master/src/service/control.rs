@@ -5,14 +5,16 @@ use crate::{
     leader::Leader,
     leadership::unexpected,
     minions::{Admission, Rejection, limits},
+    repair::cold,
     standby::{Proof, stream},
 };
 use dfs_meta::command::{Act, Outcome, ReplicaNews};
 use dfs_proto::{
+    cold::{StripeNews, StripePlan},
     error::FsError,
     id::{BlockId, MinionId},
     log::{StandbyReply, StandbyRequest},
-    minion::{Description, Heartbeat, HeartbeatAnswer, Registered, Registration, Report},
+    minion::{Description, Heartbeat, HeartbeatAnswer, Order, Registered, Registration, Report},
     service::Control,
 };
 use parking_lot::Mutex;
@@ -53,6 +55,28 @@ impl ControlService {
                 .map(|at: SocketAddr| at.ip().to_canonical()),
             ..self.clone()
         }
+    }
+
+    /// The minion's next orders. An earlier build could not decode a reply with one about a stripe.
+    fn orders(&self, minion: MinionId) -> Vec<Order> {
+        let knows_stripes = self
+            .leader
+            .minions
+            .roster
+            .lock()
+            .get(minion)
+            .is_some_and(|member| member.knows_stripes());
+        let mut orders = self.leader.repair.jobs.lock().orders.for_minion(minion);
+        for order in orders.extract_if(.., |order| !knows_stripes && order.task.is_about_stripes())
+        {
+            self.leader
+                .repair
+                .jobs
+                .lock()
+                .orders
+                .withdraw(minion, order.block);
+        }
+        orders
     }
 
     /// Rejects cloned minions and unmounted disks.
@@ -184,7 +208,7 @@ impl Control for ControlService {
         );
         leader.repair.log_news(news).await?;
         leader.repair.compare_copied(minion, &finished).await?;
-        let orders = leader.repair.jobs.lock().orders.for_minion(minion);
+        let orders = self.orders(minion);
         let fenced = leader.repair.replicas.unsettled.lock().fenced.clone();
         let report = leader
             .minions
@@ -220,6 +244,24 @@ impl Control for ControlService {
             }
         }
         Ok(())
+    }
+
+    async fn stripe(
+        self,
+        _: Context,
+        minion: MinionId,
+        subject: BlockId,
+    ) -> Result<Option<StripePlan>, FsError> {
+        cold::requests::plan(&self.leader.repair, minion, subject)
+    }
+
+    async fn stripe_news(
+        self,
+        _: Context,
+        minion: MinionId,
+        news: StripeNews,
+    ) -> Result<(), FsError> {
+        cold::note_news(&self.leader.repair, minion, news).await
     }
 
     async fn keep(self, _: Context, keep: StandbyRequest) -> Result<StandbyReply, FsError> {

@@ -93,6 +93,7 @@ impl Master for MasterService {
         let ended = || FsError::SessionEnded(session);
         self.renew(session)?;
         if let Some(report) = activity {
+            (leader.repair.cold.lock().pace).note_mount(&report, leader.now());
             leader.activity.note_mount(session, report, leader.now());
         }
         // A stopped log ends this master, but must not end the session.

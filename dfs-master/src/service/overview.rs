@@ -4,7 +4,7 @@ use super::alarms::{Health, alarms, of_hanging_disk};
 use crate::{
     leader::Leader,
     machines::{self, duties, mounts},
-    repair::{Replicated, policies},
+    repair::{Replicated, cold, policies},
     snapshots::{offsite, pins, requests},
 };
 use dfs_host::report::{disk_drain_note, minion_drain_note, reach_alarm};
@@ -144,6 +144,7 @@ impl AdminService {
             drains,
             named: leader.snapshots.named()?,
             offsite: leader.snapshots.pins()?.offsite,
+            cold: Some(cold::status::status(&leader.repair)?),
         })
     }
 
@@ -192,6 +193,7 @@ impl AdminService {
             let load = leader.activity.minion(one.minion, leader.now());
             all.extend(load.and_then(|load| of_hanging_disk(one, millis(load.waiting.longest))));
         }
+        all.extend(cold::status::alarms(&leader.repair));
         all.extend(leader.conflicts_alarm());
         all.extend(requests::alarm(&leader.snapshots)?);
         all.extend(pins::alarm(&leader.snapshots, &leader.statfs(None)?)?);

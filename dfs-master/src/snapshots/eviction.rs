@@ -29,6 +29,9 @@ const REST_MIN: Duration = Duration::from_secs(1);
 /// The pause is this multiple of the last survey's duration.
 const REST_FACTOR: u32 = 10;
 
+/// Writes wait this long for the space that conversions free, before any file is evicted.
+const CONVERSION_WAIT: Duration = Duration::from_secs(20);
+
 /// The survey and the eviction in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Evictor {
@@ -205,7 +208,9 @@ impl Evictor {
         }
         self.surveyed = None;
         need.garbage = self.garbage(snapshots, now)?;
-        if since > Some(began) || snapshots.reader.has_garbage_rows()? {
+        let is_freeing = need.waited.is_none_or(|waited| waited < CONVERSION_WAIT)
+            && snapshots.repair.cold.lock().is_freeing(now);
+        if is_freeing || since > Some(began) || snapshots.reader.has_garbage_rows()? {
             return Ok(Vec::new());
         }
         if need.is_hopeless(evictable) {

@@ -43,7 +43,7 @@ impl SnapshotState {
 
     fn raise_format(&self) -> Result<(), FsError> {
         if !self.has_raised_format.load(Ordering::Relaxed) {
-            folder::raise_for_pins(&*self.host.disk).map_err(super::requests::unavailable)?;
+            folder::raise_format(&*self.host.disk).map_err(super::requests::unavailable)?;
             self.has_raised_format.store(true, Ordering::Relaxed);
         }
         Ok(())

@@ -7,15 +7,15 @@
 use crate::{
     blocks::{
         extents::{self, Map},
-        space,
+        shards, space,
     },
     policy, quota,
     tables::{
         damage::Damage,
         key::{Key, KeyRange, all},
         rows::{
-            BlockRow, BlockState, Body, ExtentRow, FragmentedRow, HolesRow, InlineRow, InodeRow,
-            TrimRow, UncountedRow, UnusedRow, WritingRow, XattrRow,
+            BlockRow, BlockState, Body, DeclinedRow, ExtentRow, FragmentedRow, HolesRow, InlineRow,
+            InodeRow, TrimRow, UncountedRow, UnusedRow, WritingRow, XattrRow,
         },
         txn::{Direction, Rows, Txn},
     },
@@ -275,6 +275,9 @@ pub fn decide(
             txn.delete::<UnusedRow>(block);
             continue;
         }
+        if let Some(stripe) = row.stripe() {
+            shards::drop_stripe(txn, stripe)?;
+        }
         row.state = BlockState::Collecting;
         row.placement += 1;
         txn.delete::<WritingRow>((row.session, block));
@@ -297,6 +300,9 @@ pub fn decide(
 
 /// Deletes the rows of a block that has no replica left.
 pub fn forget(txn: &mut Txn<'_>, block: BlockId) -> Result<(), Damage> {
+    if txn.has::<DeclinedRow>(block)? {
+        txn.delete::<DeclinedRow>(block);
+    }
     txn.delete::<BlockRow>(block);
     txn.delete::<UnusedRow>(block);
     txn.delete::<HolesRow>(block);

@@ -8,7 +8,7 @@ use crate::{
     tables::{
         damage::Damage,
         key::{Key, KeyRange},
-        rows::{BlockRow, Body, ExtentId, ExtentRow, InodeRow, UseId, UseRow},
+        rows::{BlockRow, Body, ExtentId, ExtentRow, InodeRow, StripeRow, UseId, UseRow},
         txn::{Direction, Rows, Txn},
     },
 };
@@ -265,7 +265,10 @@ pub fn locate(
 pub fn place(read: &impl Rows, layout: &mut Layout) -> Result<(), Damage> {
     for block in blocks_of(&layout.extents) {
         // An unknown block gets no replicas, so the other blocks remain readable.
-        let place = read.row::<BlockRow>(block)?.map(|row| row.place(block));
+        let place = read
+            .row(block)?
+            .map(|row| place_of(read, block, &row))
+            .transpose()?;
         layout.blocks.push(place.unwrap_or_else(|| BlockPlace {
             block,
             replicas: Vec::new(),
@@ -275,6 +278,20 @@ pub fn place(read: &impl Rows, layout: &mut Layout) -> Result<(), Damage> {
         }));
     }
     Ok(())
+}
+
+fn place_of(read: &impl Rows, block: BlockId, row: &BlockRow) -> Result<BlockPlace, Damage> {
+    let mut place = row.place(block);
+    if let Some(id) = row.stripe()
+        && let Some(stripe) = read.row::<StripeRow>(id)?
+    {
+        place.replicas = row.holders(Some(&stripe));
+        place.placement = stripe
+            .outline
+            .shape
+            .placement(row.placement.wrapping_add(stripe.placement));
+    }
+    Ok(place)
 }
 
 /// The distinct blocks that these extents reference.

@@ -1,7 +1,7 @@
 //! Applies replica reports from minions to block rows.
 
 use crate::{
-    blocks::collect_garbage,
+    blocks::{collect_garbage, news::ReplicaNews, shards},
     tables::{
         rows::{BlockRow, BlockState, ReplicaHealth, WritingRow},
         txn::{Rows, Txn},
@@ -11,37 +11,6 @@ use dfs_proto::{
     error::FsError,
     id::{BlockId, MinionId},
 };
-use serde::{Deserialize, Serialize};
-
-/// A state change of one replica.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum ReplicaNews {
-    /// The replica is sealed at this length, whole and synced.
-    Sealed {
-        /// Payload bytes.
-        length: u32,
-    },
-    /// The replica is unusable: shorter than the sealed length, or damaged below it.
-    Worthless,
-    /// The minion lacks the replica: its disk failed, or it never received the data.
-    Lost,
-    /// The minion removed the replica in response to a drop order.
-    Dropped {
-        /// The placement version in the order.
-        placement: u32,
-    },
-    /// The minion copied the replica from its peers. It is sealed at this length, whole, synced and
-    /// read back.
-    Copied {
-        /// Payload bytes.
-        length: u32,
-    },
-    /// The block has enough other replicas, or this one is damaged and others are intact.
-    Surplus {
-        /// The placement version on which the decision was based.
-        placement: u32,
-    },
-}
 
 /// Applies a report on one replica. Ignores stale reports and unknown blocks or replicas.
 pub fn note(
@@ -50,6 +19,9 @@ pub fn note(
     minion: MinionId,
     news: ReplicaNews,
 ) -> Result<(), FsError> {
+    if let Some(shard) = block.as_shard() {
+        return Ok(shards::note(txn, shard, minion, news)?);
+    }
     let Some(mut row) = txn.row::<BlockRow>(block)? else {
         return Ok(());
     };
@@ -59,6 +31,10 @@ pub fn note(
         return add(txn, block, row, minion, length);
     }
     let Some(at) = at else {
+        if news == ReplicaNews::Worthless && row.stripe().is_some() {
+            row.replicas.push((minion, ReplicaHealth::Lost));
+            txn.put(block, &row);
+        }
         return Ok(());
     };
     match news {
@@ -137,6 +113,7 @@ fn add(
 /// the replica lost and not the last one. The order's placement version must not exceed the row's.
 fn may_remove(row: &BlockRow, at: usize, placement: u32) -> bool {
     let goes = row.state == BlockState::Collecting;
-    let surplus = row.replicas[at].1 == ReplicaHealth::Lost && row.replicas.len() > 1;
+    let has_more = row.replicas.len() > 1 || row.stripe().is_some();
+    let surplus = row.replicas[at].1 == ReplicaHealth::Lost && has_more;
     placement <= row.placement && (goes || surplus)
 }

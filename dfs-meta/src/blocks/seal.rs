@@ -40,8 +40,10 @@ pub fn by_writer(
     };
     match row.state {
         BlockState::Collecting => return Err(FsError::NotYourBlock(block)),
-        BlockState::Sealed(at) if at == length => return Ok(()),
-        BlockState::Sealed(length) => return Err(FsError::BlockSealed { block, length }),
+        BlockState::Sealed(at) | BlockState::Coded(at, _) if at == length => return Ok(()),
+        BlockState::Sealed(length) | BlockState::Coded(length, _) => {
+            return Err(FsError::BlockSealed { block, length });
+        }
         BlockState::Open => {}
     }
     let named = space::named_end(txn, block)?;
@@ -76,6 +78,7 @@ pub fn by_measure(
     };
     match row.state {
         BlockState::Collecting => return Ok(None),
+        BlockState::Coded(length, _) => return Ok(Some(length)),
         BlockState::Sealed(length) if row.is_kept() => return Ok(Some(length)),
         BlockState::Open if !space::is_used(txn, block)? => {
             seal_at(txn, now, block, row, 0)?;

@@ -63,11 +63,11 @@ fn markers<R: Rows>(
     let unused = pass.read.row::<UnusedRow>(block)?;
     let collecting = unused.as_ref().map(|unused| unused.collecting);
     match (row.state, used) {
-        (BlockState::Sealed(_), false) if collecting.is_none() => {
+        (BlockState::Sealed(_) | BlockState::Coded(..), false) if collecting.is_none() => {
             let what = format!("block {block} is unused, but not marked unused");
             pass.faults.add(what, Some(Fix::Block(block)));
         }
-        (BlockState::Sealed(_), false) | (BlockState::Collecting, _) => {
+        (BlockState::Sealed(_) | BlockState::Coded(..), false) | (BlockState::Collecting, _) => {
             let goes = row.state == BlockState::Collecting;
             let lost = goes && used;
             if collecting != Some(goes) || lost {
@@ -79,7 +79,7 @@ fn markers<R: Rows>(
                 pass.faults.add(what, (!lost).then_some(Fix::Block(block)));
             }
         }
-        (BlockState::Sealed(_), true) | (BlockState::Open, _) => {
+        (BlockState::Sealed(_) | BlockState::Coded(..), true) | (BlockState::Open, _) => {
             if collecting == Some(true) {
                 let what = format!(
                     "block {block} is marked for garbage collection, but is {:?}",

@@ -6,7 +6,7 @@ use super::{
     holders, names,
     pass::{Ended, Pass},
 };
-use crate::{history, identity, tables::txn::Rows};
+use crate::{cold, history, identity, tables::txn::Rows};
 
 /// Returns the inconsistencies in the tables. `proceed` is called periodically with the number of
 /// rows scanned. It may block, and returns whether to continue.
@@ -21,7 +21,7 @@ pub fn audit<R: Rows>(read: &R, proceed: &mut dyn FnMut(u64) -> bool) -> Result<
     for what in faults.ok_or(Ended::Stopped)? {
         pass.faults.add(what, None);
     }
-    for what in identity::violations(read)? {
+    for what in [identity::violations(read)?, cold::violations(read)?].concat() {
         pass.faults.add(what, None);
     }
     Ok(pass.end())

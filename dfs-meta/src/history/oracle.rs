@@ -107,7 +107,9 @@ fn old_extent(
     let holes = read.row::<HolesRow>(block)?.unwrap_or_default().ranges;
     let fault = match read.row::<BlockRow>(block)?.map(|row| row.state) {
         None | Some(BlockState::Collecting) => "is gone",
-        Some(BlockState::Sealed(length)) if end > length => "is too short",
+        Some(BlockState::Sealed(length) | BlockState::Coded(length, _)) if end > length => {
+            "is too short"
+        }
         _ if holes.iter().any(|(from, to)| start < *to && *from < end) => "is punched there",
         _ if read.row(reverse)? != Some(UseRow { len: row.len }) => "lacks the reverse extent",
         _ => return Ok(None),

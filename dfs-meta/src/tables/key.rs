@@ -11,7 +11,10 @@ mod counter;
 pub use counter::Counter;
 
 use crate::tables::damage::Damage;
-use dfs_proto::id::{BlockId, InodeId, MinionId, SessionId};
+use dfs_proto::{
+    cold::StripeId,
+    id::{BlockId, InodeId, MinionId, SessionId},
+};
 use dfs_trust::IdentityId;
 use std::{
     fmt,
@@ -91,6 +94,12 @@ pub enum Key<'a> {
     Fragmented(BlockId),
     /// `H block`: the punched ranges of a block.
     Holes(BlockId),
+    /// `z stripe`: the shards of a coded block.
+    Stripe(StripeId),
+    /// `y stripe`: a stripe that is not its block's form.
+    Spare(StripeId),
+    /// `n block`: a block whose stripe would save too little.
+    Declined(BlockId),
     /// `S session`: a session.
     Session(SessionId),
     /// `a session`: the blocks of the session's earlier processes.
@@ -338,6 +347,9 @@ impl Key<'_> {
             Key::Unused(block) => of(b'G').u64(block.0),
             Key::Fragmented(block) => of(b'Y').u64(block.0),
             Key::Holes(block) => of(b'H').u64(block.0),
+            Key::Stripe(stripe) => of(b'z').u64(stripe.0),
+            Key::Spare(stripe) => of(b'y').u64(stripe.0),
+            Key::Declined(block) => of(b'n').u64(block.0),
             Key::Abandoned(session) => of(b'a').u64(session.0),
             Key::Outbox(session) => of(b'o').u64(session.0),
             Key::Session(session) => of(b'S').u64(session.0),
@@ -366,14 +378,7 @@ impl Key<'_> {
     /// Decodes a key.
     pub fn parse(bytes: &[u8]) -> Result<Key<'_>, Damage> {
         let mut parts = Parts(bytes);
-        let unknown = || {
-            Damage::Content(format!(
-                "the tables have a key that this build does not know: {}; start a build that is at \
-                 least as new as the one that wrote them",
-                bytes.escape_ascii()
-            ))
-        };
-        let key = match parts.letter().ok_or_else(unknown)? {
+        let key = match parts.letter().ok_or_else(|| unknown(bytes))? {
             b'I' => parts.u64().map(|inode| Key::Inode(InodeId(inode))),
             b'F' => parts.u64().map(|inode| Key::Inline(InodeId(inode))),
             b'D' => parts.named().map(|(parent, name)| Key::Dirent {
@@ -398,6 +403,9 @@ impl Key<'_> {
             b'G' => parts.u64().map(|block| Key::Unused(BlockId(block))),
             b'Y' => parts.u64().map(|block| Key::Fragmented(BlockId(block))),
             b'H' => parts.u64().map(|block| Key::Holes(BlockId(block))),
+            b'z' => parts.u64().map(|id| Key::Stripe(StripeId(id))),
+            b'y' => parts.u64().map(|id| Key::Spare(StripeId(id))),
+            b'n' => parts.u64().map(|id| Key::Declined(BlockId(id))),
             b'a' => parts.u64().map(|id| Key::Abandoned(SessionId(id))),
             b'o' => parts.u64().map(|id| Key::Outbox(SessionId(id))),
             b'S' => parts.u64().map(|session| Key::Session(SessionId(session))),
@@ -427,8 +435,17 @@ impl Key<'_> {
             b'C' => parts.counter(),
             _ => None,
         };
-        key.filter(|_| parts.0.is_empty()).ok_or_else(unknown)
+        key.filter(|_| parts.0.is_empty())
+            .ok_or_else(|| unknown(bytes))
     }
+}
+
+fn unknown(key: &[u8]) -> Damage {
+    Damage::Content(format!(
+        "the tables have a key that this build does not know: {}; start a build that is at \
+         least as new as the one that wrote them",
+        key.escape_ascii()
+    ))
 }
 
 /// The unparsed remainder of a key.

@@ -116,7 +116,9 @@ impl<S> Guarded<S> {
                 block,
                 ranges,
             } => return readable(capability, *block, ranges),
-            Call::GivenUp { capability, block } => drop(holds(capability, *block, &[Read])?),
+            Call::GivenUp { capability, block } | Call::Cuts { capability, block } => {
+                drop(holds(capability, *block, &[Read])?)
+            }
             Call::Measure { capability, .. }
             | Call::Look { capability, .. }
             | Call::Held { capability, .. } => {

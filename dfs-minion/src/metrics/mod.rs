@@ -19,6 +19,7 @@ pub(crate) struct Metrics {
     errors: Counters<Verb>,
     pub(crate) read_bytes: Counter,
     pub(crate) written_bytes: Counter,
+    pub(crate) decoded_reads: Counter,
 }
 
 impl Metrics {
@@ -80,6 +81,11 @@ impl Metrics {
             "dfs_minion_written_bytes_total",
             "Bytes of acknowledged appends.",
             self.written_bytes.get(),
+        );
+        scrape.counter(
+            "dfs_minion_decoded_reads_total",
+            "Ranges of a shard that were decoded from other shards, also for repairs.",
+            self.decoded_reads.get(),
         );
     }
 }

@@ -1,13 +1,14 @@
 //! Block compaction: copies the live ranges of fragmented blocks into a new block.
 //!
-//! The master specifies the ranges and their order; all are local. The minion verifies and trims
+//! The master specifies the ranges and their order; this minion has each block or a shard of it. The minion verifies and trims
 //! the pieces, and merges those that are adjacent in a file. It appends them down a chain like a
 //! writer, throttled in favor of client I/O.
 
 use crate::{
     append::Appender,
+    cold::Blocks,
     pace::{Pace, Urgency},
-    store::{READ_BYTES_MAX, Store},
+    store::READ_BYTES_MAX,
 };
 use bytes::{Bytes, BytesMut};
 use dfs_proto::{
@@ -20,7 +21,6 @@ use dfs_proto::{
     payload::Payload,
     service::Append,
 };
-use std::sync::Arc;
 
 /// Target payload bytes per append.
 const BATCH_BYTES: usize = 1 << 20;
@@ -44,7 +44,7 @@ pub(crate) struct Target<'a> {
 
 /// Copies `sources` into the target. The seal that follows syncs it on every minion.
 pub(crate) async fn compaction(
-    store: &Arc<Store>,
+    blocks: &Blocks,
     appender: &Appender,
     pace: &Pace,
     target: &Target<'_>,
@@ -55,7 +55,7 @@ pub(crate) async fn compaction(
         let mut at = source.start;
         while at < source.end {
             let upto = source.end.min(at + READ_BYTES_MAX);
-            let read = store.read(source.block, at, upto, None).await?;
+            let read = blocks.read(source.block, (at, upto), None).await?;
             for (piece, bytes) in read.pieces.iter().zip(&read.bytes.0) {
                 let from = at.max(piece.block_offset) - piece.block_offset;
                 let to = upto.min(piece.block_end()) - piece.block_offset;

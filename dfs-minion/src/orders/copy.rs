@@ -71,14 +71,14 @@ pub(crate) struct Target {
 }
 
 /// The origin of a copy's bytes.
-trait Source {
+pub(super) trait Source {
     async fn given_up(&mut self) -> Result<GivenUp, CopyError>;
 
     /// Reads the whole pieces that cover `[at, end)`. Returns `None` if the source has punched them.
     async fn read(&mut self, at: u32, end: u32, length: u32) -> Result<Option<Pieces>, CopyError>;
 }
 
-type Pieces = (Vec<Piece>, Bytes);
+pub(super) type Pieces = (Vec<Piece>, Bytes);
 
 /// This minion's own replica.
 struct Local<'a>(&'a Arc<Store>, BlockId);
@@ -152,7 +152,7 @@ pub(crate) async fn copy(
     fill(store, pace, target, sources).await
 }
 
-async fn fill(
+pub(super) async fn fill(
     store: &Arc<Store>,
     pace: &Pace,
     target: &Target,

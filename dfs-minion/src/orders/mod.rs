@@ -1,4 +1,4 @@
-//! Executes the master's orders (seal, measure, punch, drop, copy, compaction) in background tasks.
+//! Executes the master's orders in background tasks.
 //!
 //! An older order for a block never runs after a newer one. The master repeats an order until it
 //! receives the result. A repeat is ignored until the master has acknowledged the result. After that
@@ -7,16 +7,18 @@
 mod compaction;
 mod copy;
 mod drain;
+mod stripes;
 
 use crate::{
     append::Appender,
+    cold::Blocks,
     pace::{Pace, Urgency},
     store::{Block, Store},
 };
 use dfs_proto::{
     block::ReplicaState,
     error::BlockError,
-    id::BlockId,
+    id::{BlockId, SessionId},
     minion::{Finished, Order, Task},
     timing::BLOCK_COPY_MAX,
 };
@@ -52,10 +54,14 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The running orders and the unreported results.
 pub(crate) struct Orders {
     store: Arc<Store>,
+    blocks: Arc<Blocks>,
     appender: Arc<Appender>,
     pace: Arc<Pace>,
     /// Allows one compaction at a time, to limit disk load.
     compacting: tokio::sync::Mutex<()>,
+    /// Allow one encoding and one comparison at a time, to limit their memory and load.
+    encoding: Semaphore,
+    comparing: Semaphore,
     /// Admits one punch at a time to the rate limiter, so a copy waits behind at most one.
     punching: tokio::sync::Mutex<()>,
     /// Limits concurrent copies.
@@ -74,10 +80,13 @@ pub(crate) struct Orders {
 
 impl Orders {
     /// Creates an idle executor.
-    pub(crate) fn new(store: Arc<Store>, appender: Arc<Appender>, pace: Arc<Pace>) -> Orders {
+    pub(crate) fn new(blocks: Arc<Blocks>, appender: Arc<Appender>, pace: Arc<Pace>) -> Orders {
         Orders {
-            store,
+            store: Arc::clone(&appender.store),
+            blocks,
             appender,
+            encoding: Semaphore::new(1),
+            comparing: Semaphore::new(1),
             pace,
             compacting: tokio::sync::Mutex::default(),
             punching: tokio::sync::Mutex::default(),
@@ -114,7 +123,11 @@ impl Orders {
                     let orders = Arc::clone(self);
                     tokio::spawn(async move { orders.compaction(order).await });
                 }
-                Task::Copy { .. } => {
+                Task::Encode(..) | Task::Verify(_) | Task::Describe => {
+                    let orders = Arc::clone(self);
+                    tokio::spawn(async move { orders.convert(order).await });
+                }
+                Task::Copy { .. } | Task::Rebuild { .. } => {
                     let orders = Arc::clone(self);
                     tokio::spawn(async move { orders.copy(order).await });
                 }
@@ -145,9 +158,7 @@ impl Orders {
                 Task::Punch { count, ranges } => {
                     self.punch(order.block, *count, ranges.clone()).await
                 }
-                Task::Drop { .. } | Task::Compaction { .. } | Task::Copy { .. } => {
-                    unreachable!("dispatched separately")
-                }
+                _ => unreachable!("dispatched separately"),
             }
         };
         let outcome = timeout(TIMEOUT, work).await;
@@ -199,7 +210,7 @@ impl Orders {
             capability: &order.capability,
         };
         let written =
-            compaction::compaction(&self.store, &self.appender, &self.pace, &target, sources);
+            compaction::compaction(&self.blocks, &self.appender, &self.pace, &target, sources);
         let outcome = timeout(BLOCK_COPY_MAX, written).await;
         let outcome = outcome.map_err(|_| "the order timed out".to_owned());
         let outcome = outcome.and_then(|done| done.map_err(|error| error.to_string()));
@@ -207,27 +218,49 @@ impl Orders {
         self.finish(&order, there);
     }
 
-    /// Runs a copy order under its own concurrency limit.
-    async fn copy(&self, order: Order) {
-        let Task::Copy {
-            session,
-            length,
-            urgent,
-            sources,
-        } = &order.task
-        else {
-            return;
+    async fn convert(&self, order: Order) {
+        let turns = match order.task {
+            Task::Encode(..) => &self.encoding,
+            Task::Verify(_) => &self.comparing,
+            _ => &self.turns,
         };
-        let turns = match sources.is_empty() {
-            true => &self.verifying,
-            false => &self.copying,
+        let _turn = turns.acquire().await;
+        let outcome = timeout(
+            BLOCK_COPY_MAX,
+            stripes::convert(&self.blocks, &self.pace, &order),
+        )
+        .await;
+        let outcome = outcome.map_err(|_| "the order timed out".to_owned());
+        self.finish(
+            &order,
+            outcome.and_then(|done| done.map(|()| None).map_err(|error| error.to_string())),
+        );
+    }
+
+    /// Runs a copy or a rebuild under its own concurrency limit.
+    async fn copy(&self, order: Order) {
+        let (session, length, urgent, sources) = match &order.task {
+            Task::Copy {
+                session,
+                length,
+                urgent,
+                sources,
+            } => (*session, length, urgent, Some(sources)),
+            Task::Rebuild { length, urgent } => (SessionId(0), length, urgent, None),
+            _ => return,
+        };
+        let is_look = sources.is_some_and(Vec::is_empty);
+        let turns = if is_look {
+            &self.verifying
+        } else {
+            &self.copying
         };
         let Ok(_turn) = turns.acquire().await else {
             return;
         };
         let target = copy::Target {
             block: order.block,
-            session: *session,
+            session,
             length: *length,
             capability: order.capability.clone(),
             urgency: match urgent {
@@ -239,16 +272,18 @@ impl Orders {
             return self.finish(&order, Err("the block is already being copied".to_owned()));
         }
         let copied = async {
-            match sources.is_empty() {
-                true => self.look(order.block, *length).await,
-                false => copy::copy(&self.store, &self.appender, &self.pace, &target, sources)
-                    .await
-                    .map_err(|error| error.to_string()),
-            }
+            let copied = match sources {
+                _ if is_look => return self.look(order.block, *length).await,
+                Some(sources) => {
+                    copy::copy(&self.store, &self.appender, &self.pace, &target, sources).await
+                }
+                None => stripes::rebuild(&self.store, &self.blocks, &self.pace, &target).await,
+            };
+            copied.map_err(|error| error.to_string())
         };
         let outcome = timeout(BLOCK_COPY_MAX, copied).await;
         let outcome = outcome.unwrap_or_else(|_| Err("the order timed out".to_owned()));
-        if outcome.is_err() && !sources.is_empty() {
+        if outcome.is_err() && !is_look {
             let discarded = timeout(TIMEOUT, self.store.discard_copy(order.block)).await;
             if !matches!(discarded, Ok(Ok(()))) {
                 tracing::warn!(block = %order.block, ?discarded, "cannot remove a partial copy");

@@ -64,6 +64,8 @@ impl Store {
             let mut blocks = self.blocks.write();
             let present = blocks.get(&found.id).cloned().filter(is_served);
             if present.is_none() {
+                self.has_shards
+                    .fetch_or(found.id.is_shard(), std::sync::atomic::Ordering::Relaxed);
                 blocks.insert(found.id, Arc::clone(&found));
             }
             present

@@ -16,7 +16,7 @@ use std::{
     num::NonZeroUsize,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 use tokio::sync::{oneshot, watch};
@@ -47,6 +47,8 @@ pub(crate) struct Store {
     pub(super) incoming: Mutex<HashMap<BlockId, Arc<Block>>>,
     pub(super) blocks: RwLock<HashMap<BlockId, Arc<Block>>>,
     refused: Mutex<LruCache<BlockId, ()>>,
+    /// Whether a shard is or was here.
+    pub(super) has_shards: AtomicBool,
     pub(super) filesystem: OnceLock<FilesystemId>,
     clock: Arc<dyn Clock>,
 }
@@ -56,6 +58,7 @@ impl Store {
     pub(super) fn of(drives: Vec<Arc<Drive>>, found: Vec<Block>, clock: Arc<dyn Clock>) -> Store {
         let damaged = found.iter().filter(|block| block.is_damaged());
         let changed = damaged.map(|block| block.id).collect();
+        let has_shards = AtomicBool::new(found.iter().any(|block| block.id.is_shard()));
         let blocks = found.into_iter().map(|block| (block.id, Arc::new(block)));
         Store {
             drives: Arc::new(RwLock::new(drives)),
@@ -69,6 +72,7 @@ impl Store {
             incoming: Mutex::default(),
             blocks: RwLock::new(blocks.collect()),
             refused: Mutex::new(LruCache::new(REFUSED_MAX)),
+            has_shards,
             filesystem: OnceLock::new(),
             clock,
         }
@@ -88,6 +92,11 @@ impl Store {
     /// The list that follows each change of the drives.
     pub(crate) fn shared_drives(&self) -> Drives {
         Arc::clone(&self.drives)
+    }
+
+    /// Whether a block without a replica here may still be readable through a shard.
+    pub(crate) fn has_shards(&self) -> bool {
+        self.has_shards.load(Ordering::Relaxed)
     }
 
     /// Looks up a local block.
@@ -228,6 +237,8 @@ impl Store {
 
     /// Inserts a block and returns the entry that it replaces.
     pub(super) fn put(&self, block: &Arc<Block>) -> Option<Arc<Block>> {
+        self.has_shards
+            .fetch_or(block.id.is_shard(), Ordering::Relaxed);
         self.blocks.write().insert(block.id, Arc::clone(block))
     }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dfs_proto::{
     block::{Capability, Piece, ReplicaState},
     checksum::Crc32c,
+    cold::{StripeNews, StripePlan},
     error::{BlockError, FsError},
     id::{BlockId, FilesystemId, InodeId, MinionId, SessionId},
     log::{StandbyReply, StandbyRequest},
@@ -69,6 +70,19 @@ impl Control for Master {
             incarnation: 1,
             access: None,
         })
+    }
+
+    async fn stripe(
+        self,
+        _: Context,
+        _: MinionId,
+        _: BlockId,
+    ) -> Result<Option<StripePlan>, FsError> {
+        Ok(None)
+    }
+
+    async fn stripe_news(self, _: Context, minion: MinionId, _: StripeNews) -> Result<(), FsError> {
+        Err(FsError::UnknownMinion(minion))
     }
 
     async fn describe(self, _: Context, _: Description) -> Result<(), FsError> {

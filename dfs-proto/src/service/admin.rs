@@ -2,8 +2,8 @@
 //! backups.
 
 use super::{
-    ClusterEvent, Condition, Erased, Fleet, Hindrances, LastCopies, Leave, Offsite, OffsiteChange,
-    Status,
+    ClusterEvent, ColdRule, ColdSetting, Condition, Erased, Fleet, Hindrances, LastCopies, Leave,
+    Offsite, OffsiteChange, Status,
 };
 use crate::{
     activity::Overview,
@@ -260,4 +260,10 @@ pub trait Admin {
 
     /// Changes the state of off-site backups, and returns it.
     async fn offsite(change: OffsiteChange) -> Result<Option<Offsite>, FsError>;
+
+    /// Changes a setting of cold data.
+    async fn set_cold(setting: ColdSetting) -> Result<(), FsError>;
+
+    /// The paths of the directories with a rule about cold data.
+    async fn cold_rules() -> Result<Vec<(Bytes, ColdRule)>, FsError>;
 }

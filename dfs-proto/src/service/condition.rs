@@ -1,6 +1,6 @@
 //! The leader's whole knowledge of the cluster's health, in one reply.
 
-use super::{AlarmLabel, Fleet, NamedSnapshots, Offsite, Status};
+use super::{AlarmLabel, ColdStatus, Fleet, NamedSnapshots, Offsite, Status};
 use crate::{id::MinionId, minion::DrainObstacle, mount::MountHealth};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,8 @@ pub struct Condition {
     pub named: NamedSnapshots,
     /// The off-site backups, if they are set up.
     pub offsite: Option<Offsite>,
+    /// Cold data; `None` from an earlier build.
+    pub cold: Option<ColdStatus>,
 }
 
 /// A condition with the labels of its alarms, and then those of its notes.
@@ -30,7 +32,7 @@ struct Packed(
     Vec<MountStatus>,
     Vec<DrainStatus>,
     Vec<AlarmLabel>,
-    (NamedSnapshots, Option<Offsite>),
+    (NamedSnapshots, Option<Offsite>, Option<ColdStatus>),
 );
 
 impl From<Condition> for Packed {
@@ -43,14 +45,14 @@ impl From<Condition> for Packed {
             all.mounts,
             all.drains,
             labels,
-            (all.named, all.offsite),
+            (all.named, all.offsite, all.cold),
         )
     }
 }
 
 impl From<Packed> for Condition {
     fn from(
-        Packed(mut status, mut fleet, mounts, drains, labels, (named, offsite)): Packed,
+        Packed(mut status, mut fleet, mounts, drains, labels, (named, offsite, cold)): Packed,
     ) -> Condition {
         for (alarm, label) in status.alarms.iter_mut().chain(&mut fleet.notes).zip(labels) {
             alarm.label = label;
@@ -62,6 +64,7 @@ impl From<Packed> for Condition {
             drains,
             named,
             offsite,
+            cold,
         }
     }
 }

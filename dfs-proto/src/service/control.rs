@@ -1,7 +1,9 @@
 //! The master's RPC service for minions: registration, heartbeats, block reports and log shipping.
 
 use crate::{
+    cold::{StripeNews, StripePlan},
     error::FsError,
+    id::{BlockId, MinionId},
     log::{StandbyReply, StandbyRequest},
     minion::{Description, Heartbeat, HeartbeatAnswer, Registered, Registration, Report},
 };
@@ -34,4 +36,11 @@ pub trait Control {
 
     /// Follows each registration, and each change of a drain. Needs revision 8.
     async fn describe(description: Description) -> Result<(), FsError>;
+
+    /// The stripe of a coded block or of a shard, if the minion has a part in it. This and the next call
+    /// need revision 8.
+    async fn stripe(minion: MinionId, subject: BlockId) -> Result<Option<StripePlan>, FsError>;
+
+    /// Precedes the end of an order about a stripe.
+    async fn stripe_news(minion: MinionId, news: StripeNews) -> Result<(), FsError>;
 }

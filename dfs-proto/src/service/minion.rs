@@ -179,4 +179,11 @@ pub trait Minion {
 
     /// Changes the disk at a path while the minion serves. Needs revision 8.
     async fn change_disk(path: String, change: DiskChange) -> Result<(), DiskRefusal>;
+
+    /// The offsets at which the data shards of a coded block begin, each with its holder. A read from that
+    /// minion takes no second hop. Needs revision 8.
+    async fn cuts(
+        capability: Capability,
+        block: BlockId,
+    ) -> Result<Vec<(u32, MinionId)>, BlockError>;
 }

@@ -3,6 +3,7 @@
 mod admin;
 mod alarm;
 mod check;
+mod cold;
 mod condition;
 mod consensus;
 mod control;
@@ -30,6 +31,7 @@ pub use check::{
     BLOCKS_PER_ANSWER_MAX, BlockRecord, ReplicaRecord, Standing, TableFault, TablesCheck,
     TablesCheckRequest,
 };
+pub use cold::{ColdAfter, ColdRule, ColdSetting, ColdStatus, ShapeStatus};
 pub use condition::{Condition, DrainStatus, LastCopies, MountState, MountStatus};
 pub use consensus::{
     AppendReply, Campaign, Consensus, ConsensusClient, ConsensusRequest, ConsensusResponse,

@@ -37,6 +37,8 @@ pub const SHARING_REVISION: u8 = 7;
 pub const UPKEEP_REVISION: u8 = 8;
 /// The first revision with named snapshots, reads of the past, clones and off-site backups.
 pub const PAST_REVISION: u8 = 8;
+/// The first revision with stripes.
+pub const COLD_REVISION: u8 = 8;
 
 const MAGIC: [u8; 4] = [0xd5, b'd', b'f', b's'];
 const HEAD_BYTES: usize = 16;

@@ -5,6 +5,7 @@
 //! docs/testing.md.
 
 mod client_cluster;
+mod cold;
 mod crash;
 mod daemons;
 mod down;

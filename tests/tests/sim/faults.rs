@@ -425,6 +425,15 @@ impl Faults {
     fn is_elsewhere(&self, name: &str, at: u64) -> bool {
         let others = self.world.machines.iter();
         let mut others = others.filter(|m| m.place != self.victim);
+        // A shard has no twin. Two others of its stripe show that it is not the last of a dropped one.
+        if let Some(stripe) = name
+            .strip_prefix("blocks/")
+            .filter(|id| id.starts_with('8'))
+            .and_then(|id| id.get(..14))
+        {
+            let files = others.flat_map(|other| other.disk.list("blocks").unwrap_or_default());
+            return files.filter(|file| file.starts_with(stripe)).count() >= 2;
+        }
         others.any(|other| {
             let len = other.disk.open(name).and_then(|file| file.len());
             len.is_ok_and(|len| len > at)

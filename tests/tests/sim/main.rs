@@ -161,7 +161,7 @@ fn one_seed() {
         .spawn(move || {
             machine::simulate(seed);
             logs::init(logs::LogFormat::Human, LOGGED);
-            steps.map_or_else(|| run(masters(seed), is_shared(seed)), run_directed)
+            steps.map_or_else(|| run(seed, masters(seed), is_shared(seed)), run_directed)
         });
     let report = one.expect("starts").join().expect("see the panic above");
     println!("seed {seed}: {report}");

@@ -4,7 +4,9 @@
 use crate::{
     client::Client,
     faults::Faults,
-    invariants::{copies, delivery, leftovers, promises, sessions::Ended, snapshots, tables},
+    invariants::{
+        copies, delivery, leftovers, promises, sessions::Ended, snapshots, stripes, tables,
+    },
     machine, masters,
     network::Simulated,
     progress,
@@ -27,7 +29,8 @@ const RECOVERY: Duration = Duration::from_secs(400);
 const TICK: Duration = Duration::from_millis(2);
 /// The interval between audits of the master's tables.
 const TABLES_EVERY: Duration = Duration::from_secs(2);
-const MINIONS: usize = 4;
+/// The numbers of minions in a storm, of which the seed picks one. A scenario has the first.
+const MINIONS: [usize; 6] = [4, 4, 4, 3, 6, 10];
 
 thread_local! {
     /// Panics in this run's tasks, most of which are never joined.
@@ -66,10 +69,13 @@ impl fmt::Display for Report {
 }
 
 /// Runs the simulation. Call it at most once, on a simulating thread.
-pub(crate) fn run(masters: usize, is_shared: bool) -> Report {
+pub(crate) fn run(seed: u64, masters: usize, is_shared: bool) -> Report {
     watch_panics();
-    let mut run = Run::new(masters, is_shared);
-    let mut faults = Faults::new(Rc::clone(&run.world), MINIONS);
+    let minions = MINIONS[usize::try_from(seed / 4 % 6).expect("is small")];
+    let mut run = Run::new(masters, minions, is_shared);
+    let mut faults = Faults::new(Rc::clone(&run.world), minions);
+    run.sim
+        .client("administrator", stripes::administer(Rc::clone(&run.world)));
     let ended = run.storm(&mut faults);
     run.report(ended, faults.struck)
 }
@@ -77,7 +83,7 @@ pub(crate) fn run(masters: usize, is_shared: bool) -> Report {
 /// Like [`run`], with a scenario in place of the storm.
 pub(crate) fn run_directed(scenario: Scenario) -> Report {
     watch_panics();
-    let mut run = Run::new(3, false);
+    let mut run = Run::new(3, MINIONS[0], false);
     let ended = run.follow(scenario);
     run.report(ended, 1)
 }
@@ -110,7 +116,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    fn new(masters: usize, is_shared: bool) -> Run {
+    fn new(masters: usize, minions: usize, is_shared: bool) -> Run {
         dfs_host::threads::simulate(machine::disk_latency);
         dfs_proto::wire::simulate(Rc::new(Simulated));
         let mut sim = turmoil::Builder::new()
@@ -121,7 +127,7 @@ impl Run {
             .max_message_latency(Duration::from_millis(3))
             .tcp_capacity(1 << 16)
             .build();
-        let world = World::new(masters, MINIONS, is_shared);
+        let world = World::new(masters, minions, is_shared);
         for place in world.places() {
             let world = Rc::clone(&world);
             sim.host(place.name(), move || live(Rc::clone(&world), place));
@@ -150,6 +156,7 @@ impl Run {
         }
         if now.as_millis().is_multiple_of(TABLES_EVERY.as_millis()) {
             tables::step(&self.world);
+            stripes::step(&self.world);
         }
         for panic in PANICS.take() {
             self.world
@@ -256,9 +263,9 @@ impl Run {
 
 /// Waits until the cluster reports recovery, then verifies the invariants.
 async fn look(world: &Rc<World>) {
-    let begun = world.elapsed();
+    let (begun, minions) = (world.elapsed(), world.minions());
     // Reading all replicas exposes unread rot and triggers its repair.
-    while let Err(error) = copies::look_at_all(MINIONS).await {
+    while let Err(error) = copies::look_at_all(minions).await {
         tracing::debug!(target: "sim", error, "cannot read all replicas yet");
         if world.elapsed() > begun + RECOVERY {
             return world
@@ -273,11 +280,11 @@ async fn look(world: &Rc<World>) {
             Ok(status) => world
                 .masters
                 .wants()
-                .unwrap_or_else(|| copies::wants(&status, MINIONS)),
+                .unwrap_or_else(|| copies::wants(&status, minions)),
             Err(error) => error,
         };
         let wants = match wants.is_empty() {
-            true => leftovers::look(world, MINIONS)
+            true => leftovers::look(world, minions)
                 .await
                 .unwrap_or_else(|error| error),
             false => wants,
@@ -299,10 +306,10 @@ async fn look(world: &Rc<World>) {
         promises::check(world, &dfs).await;
         delivery::check(world, &dfs).await;
     }
-    if let Err(wrong) = copies::check(MINIONS).await {
+    if let Err(wrong) = copies::check(minions).await {
         world.book().violated(wrong);
     }
-    if let Err(wrong) = snapshots::check(world, MINIONS).await {
+    if let Err(wrong) = snapshots::check(world, minions).await {
         world.book().violated(format!("the snapshots: {wrong}"));
     }
     tables::check(world).await;

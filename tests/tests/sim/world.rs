@@ -215,6 +215,14 @@ impl World {
         }
     }
 
+    /// The number of minions.
+    pub(crate) fn minions(&self) -> usize {
+        self.machines
+            .iter()
+            .filter(|one| matches!(one.place, Place::Minion(_)))
+            .count()
+    }
+
     /// The number of workload clients.
     pub(crate) fn clients(&self) -> usize {
         self.names.len()

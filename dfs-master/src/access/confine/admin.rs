@@ -73,6 +73,8 @@ fn check(bounds: Bounds<'_>, request: &mut AdminRequest) -> Result<Option<Attr>,
         | Call::NameSnapshot { .. }
         | Call::RemoveSnapshot { .. }
         | Call::Offsite { .. }
+        | Call::SetCold { .. }
+        | Call::ColdRules {}
         | Call::RemoveMaster { .. }
         | Call::RemoveMinion { .. }
         | Call::Blocks { .. }

@@ -107,6 +107,9 @@ impl Guard {
             ControlRequest::Report { report } => report.minion,
             ControlRequest::Keep { keep } => keep.minion,
             ControlRequest::Describe { description } => description.minion,
+            ControlRequest::Stripe { minion, .. } | ControlRequest::StripeNews { minion, .. } => {
+                *minion
+            }
         };
         let is_own = self.leader.trust.owners.of_minion(minion) == Some(identity);
         is_own.then_some(()).ok_or(FsError::UnknownMinion(minion))

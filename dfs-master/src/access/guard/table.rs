@@ -84,7 +84,7 @@ permit! { MasterRequest, MasterResponse,
 }
 
 permit! { ControlRequest, ControlResponse,
-    [OPEN, MINION] => [Register, Heartbeat, Report, Keep, Describe],
+    [OPEN, MINION] => [Register, Heartbeat, Report, Keep, Describe, Stripe, StripeNews],
 }
 
 permit! { AdminRequest, AdminResponse,
@@ -99,7 +99,8 @@ permit! { AdminRequest, AdminResponse,
     [OPEN, ADMIN, MINION] => [Leave, LastCopies],
     [OPEN, ADMIN, CLIENT, MINION, MASTER] => [Condition],
     [OPEN, ADMIN] => [Events, ExpectBackup, ClearMounts, NameSnapshot, RemoveSnapshot, Offsite],
-    [OPEN, ADMIN, CLIENT] => [Erase, CloneTree],
+    [OPEN, ADMIN, CLIENT] => [Erase, CloneTree, ColdRules],
+    [OPEN, ADMIN] => [SetCold],
 }
 
 // A plain link never manages trust: a token or key would outlast the closing of the file system.

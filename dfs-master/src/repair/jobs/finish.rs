@@ -68,11 +68,14 @@ impl Jobs {
                 self.stop_copy(block, minion);
                 return FollowUp::Log(ReplicaNews::Dropped { placement });
             }
-            Task::Copy { length, .. } if is_sealed && found == Some(length) && !is_damaged => {
+            Task::Copy { length, .. } | Task::Rebuild { length, .. }
+                if is_sealed && found == Some(length) && !is_damaged =>
+            {
                 self.end_copy(block, minion, length, now);
                 return FollowUp::Log(ReplicaNews::Copied { length });
             }
-            Task::Copy { .. } => self.fail_copy(block, minion, now),
+            Task::Copy { .. } | Task::Rebuild { .. } => self.fail_copy(block, minion, now),
+            Task::Encode(..) | Task::Verify(_) | Task::Describe => {}
             Task::Measure => self.record_length(block, minion, found),
             Task::Punch { count, .. } => self.record_punch(block, minion, count),
             Task::Compaction { .. } => self.set_stage(block, Stage::Copied(found.unwrap_or(0))),

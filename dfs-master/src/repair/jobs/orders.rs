@@ -87,7 +87,7 @@ impl OrderQueue {
     }
 
     /// Cancels a pending order.
-    pub(super) fn withdraw(&mut self, minion: MinionId, block: BlockId) {
+    pub(crate) fn withdraw(&mut self, minion: MinionId, block: BlockId) {
         if let Some(waiting) = self.waiting.get_mut(&minion) {
             waiting.remove(&block);
         }
@@ -106,8 +106,8 @@ impl OrderQueue {
         let mut orders: Vec<Order> = waiting.cloned().collect();
         let class = |order: &Order| match &order.task {
             Task::Copy { sources, .. } if sources.is_empty() => 2,
-            Task::Punch { .. } => 2,
-            Task::Copy { urgent: true, .. } => 0,
+            Task::Punch { .. } | Task::Describe => 2,
+            Task::Copy { urgent: true, .. } | Task::Rebuild { urgent: true, .. } => 0,
             _ => 1,
         };
         orders.sort_unstable_by_key(|order| (class(order), order.number));
@@ -144,7 +144,16 @@ impl OrderQueue {
     pub fn copies(&self, minion: MinionId, block: BlockId) -> bool {
         let waiting = self.waiting.get(&minion);
         let order = waiting.and_then(|waiting| waiting.get(&block));
-        order.is_some_and(|order| matches!(order.task, Task::Copy { .. }))
+        order.is_some_and(|order| matches!(order.task, Task::Copy { .. } | Task::Rebuild { .. }))
+    }
+
+    /// Whether a pending order makes the minion read the other shards of this one's stripe.
+    pub fn reads_stripe(&self, minion: MinionId, shard: BlockId) -> bool {
+        let order = self
+            .waiting
+            .get(&minion)
+            .and_then(|waiting| waiting.get(&shard));
+        order.is_some_and(|order| matches!(order.task, Task::Rebuild { .. } | Task::Verify(_)))
     }
 
     /// Returns the minions with a pending order for this block.

@@ -105,6 +105,15 @@ impl Jobs {
         (self.backlog.len() - rebalancing, rebalancing, running)
     }
 
+    /// Whether an under-replicated block is queued that has not failed repeatedly.
+    pub fn has_hopeful_repairs(&self) -> bool {
+        let mut urgent = self
+            .backlog
+            .blocks()
+            .take(self.backlog.len() - self.backlog.rebalancing());
+        urgent.any(|block| !self.is_hopeless(block))
+    }
+
     /// Records a completed copy.
     pub(super) fn end_copy(&mut self, block: BlockId, minion: MinionId, bytes: u32, now: Duration) {
         if self.stop_copy(block, minion) {
@@ -151,6 +160,11 @@ impl Jobs {
             }
             _ => None,
         })
+    }
+
+    /// Whether a copy to this minion is running.
+    pub fn is_copying(&self, minion: MinionId) -> bool {
+        self.running_copies().any(|(_, to, _)| to == minion)
     }
 
     fn is_at_copy_limit(&self, minion: MinionId) -> bool {

@@ -44,7 +44,7 @@ pub(crate) fn next(
     match row.state {
         BlockState::Collecting => Settling::Wait,
         BlockState::Open if !writer_gone => Settling::Wait,
-        BlockState::Sealed(length) => {
+        BlockState::Sealed(length) | BlockState::Coded(length, _) => {
             let is_kept = row.is_kept();
             // Until a replica confirms the seal, those that failed are measured and not retried.
             let unsealed = || {

@@ -29,6 +29,12 @@ pub(crate) fn equip(
             answer.access = Some(access(trust, &signer, Some(enforced)));
             sign_orders(&mut signer, minion, &mut answer.orders);
         }
+        (Reply::Stripe(Ok(Some(plan))), _) => {
+            for source in &mut plan.sources {
+                let shard = plan.outline.stripe.shard(source.index);
+                source.capability = signer.sign(Permit::Read(None), shard, &[source.minion]);
+            }
+        }
         _ => {}
     }
 }
@@ -51,6 +57,8 @@ fn sign_orders(signer: &mut Signer<'_>, minion: MinionId, orders: &mut [Order]) 
                 (Permit::Write(*session), Some(minion), chain)
             }
             Task::Seal { .. } | Task::Measure | Task::Drop { .. } | Task::Punch { .. } => continue,
+            // The plan of the stripe has their capabilities.
+            Task::Encode(..) | Task::Verify(_) | Task::Rebuild { .. } | Task::Describe => continue,
         };
         let peers = peers.iter().map(|(peer, _)| *peer);
         let minions: Vec<MinionId> = head.into_iter().chain(peers).collect();

@@ -19,4 +19,4 @@ mod punch;
 
 pub use compaction::{Move, alive, begin, end, moves, swap};
 pub use defragment::{Cut, cut};
-pub use punch::{Holes, carried_out, decide};
+pub use punch::{Holes, carried_out, decide, is_wasteful};

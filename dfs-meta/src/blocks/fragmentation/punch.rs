@@ -5,7 +5,7 @@ use crate::{
     blocks::space,
     tables::{
         damage::Damage,
-        rows::{BlockRow, FragmentedRow, HolesRow},
+        rows::{BlockRow, FragmentedRow, HolesRow, StripeRow},
         txn::{Rows, Txn},
     },
 };
@@ -44,12 +44,7 @@ pub fn decide(txn: &mut Txn<'_>, now: Timestamp, blocks: &[BlockId]) -> Result<(
         let live = space::live_ranges(txn, *block, &mut scanned)?;
         let has = txn.row::<HolesRow>(*block)?.unwrap_or_default();
         match policy::holes(length, &live, &has.ranges) {
-            None if policy::is_wasteful(
-                length,
-                policy::bytes(&live),
-                policy::bytes(&has.ranges),
-            ) =>
-            {
+            None if is_wasteful(txn, &row, policy::bytes(&live), &has)? => {
                 // Leave it marked until it can be compacted.
                 let fragmented = FragmentedRow {
                     since: now,
@@ -62,6 +57,29 @@ pub fn decide(txn: &mut Txn<'_>, now: Timestamp, blocks: &[BlockId]) -> Result<(
         }
     }
     Ok(())
+}
+
+/// Whether a block is worth compacting. A coded one is only once the new copies would be smaller.
+pub fn is_wasteful(
+    read: &impl Rows,
+    row: &BlockRow,
+    live: u32,
+    holes: &HolesRow,
+) -> Result<bool, Damage> {
+    let stripe = row
+        .stripe()
+        .map(|id| read.row::<StripeRow>(id))
+        .transpose()?
+        .flatten();
+    let saves = stripe.is_none_or(|StripeRow { outline, .. }| {
+        u64::from(live) * (u64::from(outline.shape.parity) + 1) < outline.stored_bytes()
+    });
+    Ok(saves
+        && policy::is_wasteful(
+            row.sealed().unwrap_or(0),
+            live,
+            policy::bytes(&holes.ranges),
+        ))
 }
 
 fn record_holes(

@@ -5,7 +5,7 @@ use crate::{
     tables::{
         damage::Damage,
         key::{Key, all},
-        rows::{BlockRow, FragmentedRow, HolesRow, UnusedRow},
+        rows::{BlockRow, FragmentedRow, HolesRow, StripeRow, UnusedRow},
         txn::Rows,
     },
 };
@@ -56,6 +56,21 @@ pub fn pending_garbage(read: &impl Rows, now: Timestamp) -> Result<Vec<Garbage>,
             _ if live.is_empty() => dead,
             more => policy::bytes(&more.unwrap_or_default()).saturating_sub(punched),
         };
+        let stripe = row
+            .stripe()
+            .map(|id| read.row::<StripeRow>(id))
+            .transpose()?
+            .flatten();
+        // A coded byte returns less space than a new one takes.
+        let share = |bytes: u32| {
+            let Some(StripeRow { outline, .. }) = &stripe else {
+                return bytes;
+            };
+            let copied = outline.kept_bytes() * (u64::from(outline.shape.parity) + 1);
+            u32::try_from(u64::from(bytes) * outline.stored_bytes() / copied.max(1))
+                .unwrap_or(bytes)
+        };
+        let (freed, dead) = (share(freed), share(dead));
         pending.push(Garbage { block, freed, dead });
         if scanned > USES_MAX {
             break;

@@ -160,3 +160,13 @@ pub fn versions() -> KeyBytes {
 pub fn outboxes() -> KeyBytes {
     KeyBytes::of(b'o')
 }
+
+/// All stripes.
+pub fn stripes() -> KeyBytes {
+    KeyBytes::of(b'z')
+}
+
+/// All spare stripes.
+pub fn spares() -> KeyBytes {
+    KeyBytes::of(b'y')
+}

@@ -47,6 +47,8 @@ pub enum Counter {
     Upkeep,
     /// `C q`: the pins of snapshots, and the off-site backups.
     Pins,
+    /// `C z`: the settings of cold data.
+    Cold,
 }
 
 impl Counter {
@@ -74,6 +76,7 @@ impl Counter {
             Counter::Late => b'c',
             Counter::Upkeep => b'v',
             Counter::Pins => b'q',
+            Counter::Cold => b'z',
         }
     }
 
@@ -101,6 +104,7 @@ impl Counter {
             b'o' => Counter::SnapshotSpace,
             b'v' => Counter::Upkeep,
             b'q' => Counter::Pins,
+            b'z' => Counter::Cold,
             _ => return None,
         })
     }

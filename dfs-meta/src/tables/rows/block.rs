@@ -13,6 +13,7 @@ use crate::tables::{
 };
 use dfs_proto::{
     block::{BlockPlace, Capability, Copies},
+    cold::StripeId,
     id::{BlockId, MinionId, SessionId},
     time::Timestamp,
 };
@@ -34,6 +35,8 @@ pub enum BlockState {
     Sealed(u32),
     /// Under garbage collection: minions drop the replicas, then the row is deleted.
     Collecting,
+    /// Sealed at this length, with this stripe as its form. Any replicas are coming or going.
+    Coded(u32, StripeId),
 }
 
 /// The known state of one replica.
@@ -108,10 +111,17 @@ pub struct BlockRow {
 }
 
 impl BlockRow {
-    /// Whether any replica is whole, which makes the length final.
+    /// Whether the block is coded or any replica is whole, which makes the length final.
     pub fn is_kept(&self) -> bool {
-        let mut healths = self.replicas.iter().map(|(_, health)| *health);
-        healths.any(|health| health == ReplicaHealth::Whole)
+        self.stripe().is_some() || self.whole() > 0
+    }
+
+    /// The stripe, if the block is coded.
+    pub fn stripe(&self) -> Option<StripeId> {
+        match self.state {
+            BlockState::Coded(_, stripe) => Some(stripe),
+            BlockState::Open | BlockState::Sealed(_) | BlockState::Collecting => None,
+        }
     }
 
     /// How many replicas are whole.
@@ -122,16 +132,16 @@ impl BlockRow {
             .count()
     }
 
-    /// Whether another minion has a whole replica.
+    /// Whether the block is coded, or another minion has a whole replica.
     pub fn is_kept_beside(&self, minion: MinionId) -> bool {
         let mut others = self.replicas.iter().filter(|(of, _)| *of != minion);
-        others.any(|(_, health)| *health == ReplicaHealth::Whole)
+        self.stripe().is_some() || others.any(|(_, health)| *health == ReplicaHealth::Whole)
     }
 
     /// The sealed length, if the block is sealed.
     pub fn sealed(&self) -> Option<u32> {
         match self.state {
-            BlockState::Sealed(length) => Some(length),
+            BlockState::Sealed(length) | BlockState::Coded(length, _) => Some(length),
             BlockState::Open | BlockState::Collecting => None,
         }
     }
@@ -158,12 +168,12 @@ impl BlockRow {
             .filter(|(_, health)| *health != ReplicaHealth::Lost)
     }
 
-    /// Whether the block is sealed, at least one replica is whole, and all others are whole or
+    /// Whether the block is sealed, has a stripe or a whole replica, and all replicas are whole or
     /// lost.
     pub fn is_settled(&self) -> bool {
         let mut counting = self.counting().peekable();
         self.sealed().is_some()
-            && counting.peek().is_some()
+            && (counting.peek().is_some() || self.stripe().is_some())
             && counting.all(|(_, health)| *health == ReplicaHealth::Whole)
     }
 

@@ -1,6 +1,7 @@
 //! The row types of the tables, each with a golden test of its on-disk encoding.
 
 mod block;
+mod cold;
 mod counter;
 mod dirent;
 mod extent;
@@ -21,6 +22,7 @@ pub use block::{
     AmpleRow, BlockRow, BlockState, FragmentedRow, HolesRow, ReplicaHealth, UnusedRow, Wants,
     WritingRow,
 };
+pub use cold::{ColdRow, DeclinedRow, Shard, SpareRow, StripeRow};
 pub use counter::{
     ChaptersRow, EpochsRow, FilesystemRow, KeyNumberRow, NumbersRow, PositionRow, RecoveredRow,
     ReservedInodesRow, TotalsRow,

@@ -27,7 +27,7 @@ async fn link(to: Place, service: ServiceKind) -> Result<dfs_proto::wire::Link, 
 }
 
 /// Connects to the master that leads.
-async fn admin() -> Result<AdminClient, String> {
+pub(crate) async fn admin() -> Result<AdminClient, String> {
     let (mut to, mut redirected) = (Address::Memory(Place::Master(1).name()), false);
     let greeting = Greeting {
         service: ServiceKind::Admin,

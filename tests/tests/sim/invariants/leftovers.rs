@@ -8,6 +8,7 @@ use crate::{
     world::{Place, World},
 };
 use dfs_host::disk::Disk;
+use dfs_proto::wire::within;
 use std::collections::BTreeSet;
 
 /// Describes the first leftover found. Empty if there is none.
@@ -33,6 +34,24 @@ pub(crate) async fn look(world: &World, minions: usize) -> Result<String, String
         }
     }
     let leader = world.masters.leader().ok_or("no leader")?;
+    let cold = copies::admin()
+        .await?
+        .condition(within(copies::PATIENCE), false)
+        .await;
+    let cold = cold
+        .map_err(|error| error.to_string())?
+        .map_err(|error| error.to_string())?
+        .cold
+        .unwrap_or_default();
+    if cold.failed_verifications > 0 {
+        world
+            .book()
+            .violated("a stripe has differed from its block".to_owned());
+    }
+    if cold.due_bytes + cold.under_way > 0 || !cold.is_counted {
+        return Ok(format!("conversions remain: {cold:?}"));
+    }
+    tracing::info!(target: "sim", shapes = ?cold.shapes, "all conversions have ended");
     let rows = leader.reader.has_garbage_rows();
     match rows.map_err(|error| error.to_string())? {
         true => Ok("uncollected rows remain".to_owned()),

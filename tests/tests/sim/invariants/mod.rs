@@ -8,4 +8,5 @@ pub(crate) mod promises;
 pub(crate) mod registers;
 pub(crate) mod sessions;
 pub(crate) mod snapshots;
+pub(crate) mod stripes;
 pub(crate) mod tables;

@@ -4,11 +4,12 @@ use crate::{
     invariants::copies::{self, PATIENCE},
     world::World,
 };
+use dfs_meta::cold::form;
 use dfs_meta::tables::{
     damage::Damage,
     key::all,
     past::Past,
-    rows::{BlockRow, Body, DirentRow, ExtentRow, HistoryRow, InlineRow, InodeRow},
+    rows::{Body, DirentRow, ExtentRow, HistoryRow, InlineRow, InodeRow},
     txn::{Read, Rows},
 };
 use dfs_proto::{
@@ -45,11 +46,8 @@ pub(crate) async fn check(world: &World, minions: usize) -> Result<(), String> {
     tracing::debug!(target: "sim", snapshots, ranges = ranges.len(), "reading the snapshots");
     let clients = copies::minions(minions).await?;
     for (block, start, end) in ranges {
-        let row: Option<BlockRow> = leader
-            .reader
-            .block(block)
-            .map_err(|error| error.to_string())?;
-        let replica = row.and_then(|row| row.place(block).replicas.first().copied());
+        let form = form(&leader.reader.view_tables(), block).map_err(|error| error.to_string())?;
+        let replica = form.and_then(|form| form.holders().first().copied());
         let client = replica.and_then(|minion| clients.get(&minion));
         let client = client.ok_or(format!("block {block} has no replica"))?;
         for from in (start..end).step_by(1 << 20) {

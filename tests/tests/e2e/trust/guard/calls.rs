@@ -106,6 +106,8 @@ pub(super) fn control(minion: MinionId) -> Calls<ControlRequest> {
         [Minion] Report { report: Report { minion, incarnation, page: 0, last: true, replicas } }
         [Minion] Keep { keep: StandbyRequest { minion, incarnation, have: None, receipt: None } }
         [Minion] Describe { description: dfs_proto::minion::Description { minion, incarnation, up_ms: 0, drains: vec![], open: vec![] } }
+        [Minion] Stripe { minion, subject: BlockId(1) }
+        [Minion] StripeNews { minion, news: dfs_proto::cold::StripeNews::Described(BlockId(1), None) }
         [Minion] Register { registration: registration(Some(minion), 1), accept_new_disks: true }
     }
 }
@@ -167,6 +169,8 @@ pub(super) fn admin() -> Calls<AdminRequest> {
         [Admin] NameSnapshot { name: Name::conflicts(), is_repeat: true }
         [Admin] RemoveSnapshot { name: Name::new(b"none").expect("is a name") }
         [Admin] Offsite { change: OffsiteChange::Renew(0) }
+        [Admin] SetCold { setting: dfs_proto::service::ColdSetting::RackLosses(None) }
+        [Client, Admin] ColdRules {}
         [Client, Admin] Erase { asker: Asker::privileged(), subject: subject(), below: vec![] }
         [Client, Admin] CloneTree { asker: Asker::privileged(), request: UndoRequest { token: 3, subject: subject(), new_name: None, scope: UndoScope::Latest, user: None }, to: InodeId::ROOT }
         [Client, Admin] ForgetAs { asker: Asker::privileged(), subject: subject(), below: vec![] }
@@ -241,6 +245,7 @@ pub(super) fn minion() -> Calls<MinionRequest> {
         [Client, Minion] Sync { capability: none(), block, end: 0 }
         [Client, Minion] Read { capability: none(), block, start: 0, end: 1 }
         [Client] ReadRanges { capability: none(), block, ranges: vec![(0, 1)] }
+        [Client] Cuts { capability: none(), block }
         [Minion] GivenUp { capability: none(), block }
         [Master, Admin] Measure { capability: none(), block }
         [Master, Admin] Look { capability: none(), block, look }

@@ -1,0 +1,349 @@
+//! Decides which blocks should change their form, and scans all blocks for them.
+
+use super::{
+    plan::Step,
+    scene::Scene,
+    state::{Census, Reason},
+};
+use crate::repair::{
+    replica_plan::RepairMinion,
+    state::{PAGE, Repair},
+};
+use dfs_meta::{
+    cold::{self, ColdChange, Form, Walk},
+    tables::{
+        key::{Key, all},
+        rows::{BlockRow, DeclinedRow, FactsRow, FilesystemRow, HolesRow, StripeRow},
+        txn::{Direction, Rows},
+    },
+};
+use dfs_proto::{
+    cold::StripeShape,
+    error::FsError,
+    id::{BlockId, MinionId},
+    minion::Liveness,
+    service::{ColdAfter, ColdRule, ShapeStatus},
+    time::Timestamp,
+};
+use std::{ops::ControlFlow, time::Duration};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The fills in thousandths above which `auto` takes blocks of a week, and of an hour.
+pub(super) const FILLS: [u64; 2] = [500, 750];
+/// No form grows above this fill: neither a stripe to a narrower one, nor back to copies.
+pub(super) const GROWTH_FILL_MAX: u64 = 850;
+/// The bytes that such a copy leaves free on its minion, for programs.
+const GROWTH_MARGIN: u64 = 128 << 20;
+/// The kind and subject of the event log's fact that the default is about to begin.
+pub(crate) const NOTICE: (&str, &str) = ("note", "cold");
+/// A missing minion counts as lost after this many repair delays, which are 15 minutes by default.
+const NARROWING_DELAYS: u32 = 15;
+/// New minions count as lasting after this time, or after a shorter age.
+const WIDENING_DELAY: Duration = Duration::from_secs(24 * 3600);
+/// The shortest block that is worth a conversion, and the shortest if the administrator wants it at once.
+const BLOCK_BYTES_MIN: [u64; 2] = [1 << 20, 4 << 10];
+/// The rows of the directories with a rule that one tick reads.
+const WALKED_ROWS: usize = 8192;
+
+/// The form that a block should get.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Wish {
+    Stay,
+    Code(Reason, StripeShape),
+    Copies,
+    /// A narrower stripe, for which the disks are too full.
+    Cramped,
+}
+
+impl Scene<'_> {
+    /// The age from which blocks without a rule are cold, if any is.
+    pub(super) fn age_min(&self) -> Option<Duration> {
+        let has_begun = self.settings.auto_from.is_some();
+        match self.settings.after {
+            ColdAfter::Age(age) => Some(age),
+            ColdAfter::Never => None,
+            ColdAfter::Auto if !has_begun => None,
+            ColdAfter::Auto if self.is_short => Some(Duration::ZERO),
+            ColdAfter::Auto if self.fill > FILLS[1] => Some(HOUR),
+            ColdAfter::Auto => (self.fill > FILLS[0]).then_some(WEEK),
+        }
+    }
+
+    /// Whether the default age waits for its beginning. Until then, no row stops an earlier build.
+    pub(crate) fn gives_notice(&self) -> bool {
+        self.settings.after == ColdAfter::Auto
+            && self.settings.auto_from.is_none()
+            && self.fill > FILLS[0]
+    }
+
+    /// That beginning: a week after the notice, or for a new file system an hour after its creation.
+    pub(super) fn beginning(&self) -> Result<Option<Timestamp>, FsError> {
+        let view = self.repair.reader.view_tables();
+        let mut facts = view.row::<FactsRow>(())?.unwrap_or_default().facts;
+        let since = facts
+            .remove(&(NOTICE.0.to_owned(), NOTICE.1.to_owned()))
+            .map(|(_, since)| since);
+        let created = view.row::<FilesystemRow>(())?.map(|row| row.created);
+        let begin = |(since, created): (Timestamp, Timestamp)| {
+            if since < created.after(WEEK) {
+                created.after(HOUR)
+            } else {
+                since.after(WEEK)
+            }
+        };
+        Ok(since.zip(created).map(begin))
+    }
+
+    /// Whether the minion has space to spare for a copy of a coded block.
+    pub(crate) fn spares_room(&self, minion: MinionId, form: &Form) -> bool {
+        let room = u64::from(form.row.sealed().unwrap_or(0)) + GROWTH_MARGIN;
+        let one = self.for_copies.0.iter().find(|one| one.minion == minion);
+        !self.is_short
+            && one.is_some_and(|one| one.may_take(room) && u64::from(one.fill) <= GROWTH_FILL_MAX)
+    }
+
+    /// Whether a silent minion has been so for long enough that stripes do without it.
+    pub(super) fn accepts_losses(&self) -> bool {
+        self.calm >= self.for_copies.1.patience * NARROWING_DELAYS
+    }
+
+    /// A staying minion that may return soon, so that a new stripe would be needlessly narrow.
+    pub(super) fn awaited(&self) -> Option<&str> {
+        let mut staying = self.minions.iter().filter(|one| !one.leaves);
+        let one = staying.find(|one| {
+            one.liveness == Liveness::Suspect
+                || one.liveness == Liveness::Dead && !self.accepts_losses()
+        });
+        one.map(|one| one.host.as_str())
+    }
+
+    /// The block's rule, if it is known. A walk misses the blocks that are younger than itself.
+    fn rule(&self, block: BlockId) -> Option<ColdRule> {
+        let cold = self.repair.cold.lock();
+        let is_walked = cold.walk.0.rules == self.settings.rules && cold.walk.1 >= Some(block);
+        (self.settings.rules.is_empty().then_some(ColdRule::Auto))
+            .or_else(|| is_walked.then(|| cold.rule(block)))
+    }
+
+    /// The live bytes of a sealed block, without its holes.
+    pub(super) fn kept_bytes(&self, form: &Form) -> Result<u64, FsError> {
+        let holes = match form.row.punched {
+            0 => HolesRow::default(),
+            _ => self
+                .repair
+                .reader
+                .view_tables()
+                .row(form.block)?
+                .unwrap_or_default(),
+        };
+        let dead: u32 = holes.ranges.iter().map(|(start, end)| end - start).sum();
+        Ok(form.row.sealed().unwrap_or(0).saturating_sub(dead).into())
+    }
+
+    pub(super) fn wish(&self, form: &Form) -> Result<Wish, FsError> {
+        let reason = match (&form.stripe, self.rule(form.block)) {
+            (Some(_), Some(ColdRule::Never)) => return Ok(Wish::Copies),
+            (Some(stripe), _) => match self.health(stripe).step(self.tolerance(&form.row)) {
+                Step::Narrow if !self.accepts_losses() => None,
+                Step::Narrow if self.fill > GROWTH_FILL_MAX => return Ok(Wish::Cramped),
+                Step::Narrow | Step::Recode => Some(Reason::Needed),
+                Step::Nothing if self.is_complete(form) => self.improvement(form, stripe)?,
+                _ => None,
+            },
+            (None, Some(rule)) => self.is_cold(form, rule)?.then_some(Reason::Cold),
+            (None, None) => None,
+        };
+        let copies = self.copies(&form.row);
+        let (Some(reason), Some(shape)) = (reason, reason.and_then(|_| self.shape(copies).1))
+        else {
+            return Ok(Wish::Stay);
+        };
+        let declined = self
+            .repair
+            .reader
+            .view_tables()
+            .row::<DeclinedRow>(form.block)?;
+        Ok(
+            match (
+                declined.is_some_and(|row| (row.shape, row.copies as usize) == (shape, copies)),
+                reason,
+            ) {
+                _ if !self.repair.reader.is_used(form.block)? => Wish::Stay,
+                (false, _) => Wish::Code(reason, shape),
+                (true, Reason::Needed) => Wish::Copies,
+                (true, _) => Wish::Stay,
+            },
+        )
+    }
+
+    fn is_cold(&self, form: &Form, rule: ColdRule) -> Result<bool, FsError> {
+        let (age, is_eager) = match (rule, self.age_min()) {
+            (ColdRule::Now, _) => (Duration::ZERO, true),
+            (ColdRule::Auto, Some(age)) => {
+                (age, self.settings.after == ColdAfter::Age(Duration::ZERO))
+            }
+            _ => return Ok(false),
+        };
+        if !form.row.is_settled() || self.kept_bytes(form)? < BLOCK_BYTES_MIN[usize::from(is_eager)]
+        {
+            return Ok(false);
+        }
+        let changed = cold::changed_at(&self.repair.reader.view_tables(), form.block)?;
+        Ok(changed.is_some_and(|at| age.is_zero() || at.after(age) <= self.repair.proposer.now()))
+    }
+
+    /// A reason to replace a complete stripe: dead bytes, more parity, or a tenth less space.
+    fn improvement(&self, form: &Form, stripe: &StripeRow) -> Result<Option<Reason>, FsError> {
+        let (had, now) = (stripe.outline.kept_bytes(), stripe.outline.shape);
+        let dead = had.saturating_sub(self.kept_bytes(form)?);
+        if dead > 0 && dead >= had / if self.is_short { 16 } else { 4 } && self.awaited().is_none()
+        {
+            return Ok(Some(Reason::Needed));
+        }
+        let delay = match self.settings.after {
+            ColdAfter::Age(age) => age.min(WIDENING_DELAY),
+            _ => WIDENING_DELAY,
+        };
+        let may_widen =
+            self.calm >= delay || self.is_short || self.rule(form.block) == Some(ColdRule::Now);
+        let is_better = |new: StripeShape| {
+            let cost = |one: StripeShape, other: StripeShape| {
+                u32::from(one.shards()) * u32::from(other.data)
+            };
+            new.parity > now.parity && !self.is_short || cost(new, now) * 10 <= cost(now, new) * 9
+        };
+        Ok(
+            (may_widen && self.shape(self.copies(&form.row)).1.is_some_and(is_better))
+                .then_some(Reason::Wider),
+        )
+    }
+}
+
+/// The scans that feed the queue of conversions.
+#[derive(Debug, Default)]
+pub(crate) struct Choice {
+    after: Option<BlockId>,
+    census: Census,
+    /// The walk in progress, and the last block at its start.
+    walk: Option<(Walk, Option<BlockId>)>,
+    /// The applied log index at the start of the last walk.
+    walked: u64,
+    /// Whether the rules were known at the start of this pass.
+    is_walked: bool,
+}
+
+impl Choice {
+    /// Runs one tick's share.
+    pub(crate) async fn step(&mut self, repair: &Repair) -> Result<(), FsError> {
+        let scene = Scene::of(repair)?;
+        announce(&scene).await?;
+        if scene.settings == Default::default()
+            && !repair.reader.view_tables().any(all::stripes().prefix())?
+        {
+            let mut cold = repair.cold.lock();
+            (cold.census, cold.is_counted) = (Census::default(), true);
+            return Ok(());
+        }
+        self.walk(&scene)?;
+        if self.after.is_none() {
+            self.is_walked = repair.cold.lock().walk.0.rules == scene.settings.rules;
+        }
+        let page = cold::forms(
+            &repair.reader.view_tables(),
+            self.after.unwrap_or(BlockId(0)),
+            PAGE,
+        )?;
+        for form in &page {
+            self.count(&scene, form)?;
+        }
+        self.after = page.get(PAGE - 1).map(|form| form.block);
+        if self.after.is_none() {
+            let mut cold = repair.cold.lock();
+            (cold.census, cold.is_counted) = (std::mem::take(&mut self.census), self.is_walked);
+        }
+        Ok(())
+    }
+
+    fn walk(&mut self, scene: &Scene<'_>) -> Result<(), FsError> {
+        let (repair, rules) = (scene.repair, &scene.settings.rules);
+        let applied = repair.reader.applied();
+        let view = repair.reader.view_tables();
+        let (mut walk, last) = match self.walk.take() {
+            Some(running) if running.0.rules == *rules => running,
+            _ if std::mem::replace(&mut self.walked, applied) == applied => return Ok(()),
+            _ => {
+                let mut last = None;
+                view.each(
+                    all::blocks().prefix(),
+                    Direction::Down,
+                    |key, _: BlockRow| {
+                        if let Key::Block(block) = key {
+                            last = Some(block);
+                        }
+                        ControlFlow::Break(())
+                    },
+                )?;
+                (Walk::new(rules.clone()), last)
+            }
+        };
+        let is_complete = walk.step(&view, WALKED_ROWS)?;
+        drop(view);
+        match is_complete {
+            true => repair.cold.lock().walk = (walk, last),
+            false => self.walk = Some((walk, last)),
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, scene: &Scene<'_>, form: &Form) -> Result<(), FsError> {
+        let (census, wish) = (&mut self.census, scene.wish(form)?);
+        if let Wish::Code(reason, _) = wish {
+            scene.repair.cold.lock().enqueue(reason, form.block);
+        }
+        if wish != Wish::Stay {
+            census.due_bytes += scene.kept_bytes(form)?;
+        }
+        census.cramped += u64::from(wish == Wish::Cramped);
+        let can_copy = |one: &RepairMinion| {
+            scene.spares_room(one.minion, form)
+                && form.row.counting().all(|(of, _)| *of != one.minion)
+        };
+        census.lacks_room |= wish == Wish::Copies
+            && !scene.minions.iter().any(can_copy)
+            && form.row.whole() < scene.copies(&form.row);
+        if let Some(StripeRow { outline, .. }) = &form.stripe {
+            let (shape, bytes) = (outline.shape, scene.kept_bytes(form)?);
+            let all = census.shapes.entry(shape).or_insert(ShapeStatus {
+                shape,
+                file_bytes: 0,
+                stored_bytes: 0,
+                copied_bytes: 0,
+            });
+            all.file_bytes += bytes;
+            all.stored_bytes += outline.stored_bytes();
+            all.copied_bytes += bytes * scene.copies(&form.row) as u64;
+            census.doubled += u64::from(
+                form.row
+                    .replicas
+                    .iter()
+                    .any(|(minion, _)| scene.serves(*minion)),
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Begins the default `auto` once its notice has run out.
+async fn announce(scene: &Scene<'_>) -> Result<(), FsError> {
+    if !scene.gives_notice() || !scene.outdated.is_empty() || scene.require_masters().is_err() {
+        return Ok(());
+    }
+    match scene
+        .beginning()?
+        .filter(|from| *from <= scene.repair.proposer.now())
+    {
+        Some(from) => scene.log(ColdChange::Announce(from)).await,
+        None => Ok(()),
+    }
+}

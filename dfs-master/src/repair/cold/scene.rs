@@ -1,0 +1,197 @@
+//! One tick's view of the minions and the settings, and the judgements about forms that follow from it.
+
+use super::{plan::Health, shape::Tolerance};
+use crate::{
+    folder,
+    leadership::COLD_LEVEL,
+    repair::{
+        replica_plan::{RepairMinion, Wanted},
+        state::Repair,
+    },
+};
+use dfs_meta::{
+    cold::{ColdChange, Form},
+    command::Act,
+    reader::{BlockRow, ReplicaHealth},
+    tables::{
+        rows::{ColdRow, StripeRow},
+        txn::Rows,
+    },
+};
+use dfs_proto::{cold::StripeShape, error::FsError, id::MinionId, minion::Liveness};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, time::Duration};
+
+/// The bytes that a minion must have free to count for the shape of a stripe. Growing files leave more.
+const ROOM_MIN: u64 = 24 << 20;
+
+/// The view.
+pub(crate) struct Scene<'a> {
+    pub(super) repair: &'a Repair,
+    /// The minions for copies.
+    pub(crate) for_copies: (Vec<RepairMinion>, Wanted),
+    /// The same for shards: a minion of an earlier build has no disk for them.
+    pub(super) minions: Vec<RepairMinion>,
+    /// The hosts of such minions.
+    pub(super) outdated: Vec<String>,
+    pub(super) settings: ColdRow,
+    /// The use of the staying minions' disks, in thousandths.
+    pub(super) fill: u64,
+    /// Whether writes wait for space.
+    pub(super) is_short: bool,
+    /// The time since a minion has last joined, left, died or returned.
+    pub(super) calm: Duration,
+    /// The tolerance and the widest shape for each number of copies.
+    shapes: Mutex<BTreeMap<usize, (Tolerance, Option<StripeShape>)>>,
+}
+
+impl<'a> Scene<'a> {
+    pub(crate) fn of(repair: &'a Repair) -> Result<Scene<'a>, FsError> {
+        let (for_copies, now) = (repair.planning_inputs(), repair.now());
+        let (mut minions, mut outdated, mut used, mut room) =
+            (for_copies.0.clone(), Vec::new(), 0, 0);
+        for one in minions
+            .iter_mut()
+            .filter(|one| !one.leaves && one.liveness != Liveness::Dead)
+        {
+            let roster = repair.minions.roster.lock();
+            let Some(member) = roster.get(one.minion) else {
+                continue;
+            };
+            (used, room) = (
+                used + u128::from(member.room() - member.free()),
+                room + u128::from(member.room()),
+            );
+            if one.liveness == Liveness::Alive && !member.knows_stripes() {
+                one.has_disk = false;
+                outdated.push(one.host.clone());
+            }
+        }
+        let members = minions
+            .iter()
+            .filter(|one| !one.leaves && one.has_disk && one.liveness != Liveness::Dead);
+        let members = Vec::from_iter(members.map(|one| one.minion));
+        let calm = {
+            let known = &mut repair.cold.lock().members;
+            // An announced absence postpones the conclusion that a machine is lost.
+            if known.0 != members || minions.iter().any(|one| one.is_away) {
+                *known = (members, now);
+            }
+            now.saturating_sub(known.1)
+        };
+        let settings = repair.reader.view_tables().row(())?.unwrap_or_default();
+        let fill = u64::try_from(used * 1000 / room.max(1)).unwrap_or(0);
+        let is_short = repair.space.grants.lock().is_short(now);
+        Ok(Scene {
+            repair,
+            for_copies,
+            minions,
+            outdated,
+            settings,
+            fill,
+            is_short,
+            calm,
+            shapes: Mutex::default(),
+        })
+    }
+
+    /// Logs a change. The first one waits for every master (M10), and makes earlier builds refuse the folder.
+    pub(super) async fn log(&self, change: ColdChange) -> Result<(), FsError> {
+        let repair = self.repair;
+        self.require_masters()?;
+        if !repair.cold.lock().has_raised_format {
+            folder::raise_format(&*repair.host.disk)
+                .map_err(|error| FsError::Unavailable(error.to_string()))?;
+            repair.cold.lock().has_raised_format = true;
+        }
+        repair.act(Act::Cold(change)).await.map(drop)
+    }
+
+    pub(super) fn require_masters(&self) -> Result<(), FsError> {
+        let exists = self.repair.reader.view_tables().has::<ColdRow>(())?;
+        self.repair.require_all(exists, COLD_LEVEL)
+    }
+
+    pub(super) fn minion(&self, minion: MinionId) -> Option<&RepairMinion> {
+        self.minions.iter().find(|one| one.minion == minion)
+    }
+
+    /// Whether the minion is alive, and has reported to this leader.
+    pub(super) fn serves(&self, minion: MinionId) -> bool {
+        self.minion(minion)
+            .is_some_and(|one| one.liveness == Liveness::Alive)
+    }
+
+    /// The minions that can take so many bytes of shards.
+    pub(super) fn takers(&self, room: u64) -> Vec<&RepairMinion> {
+        self.minions
+            .iter()
+            .filter(|one| one.may_take(room))
+            .collect()
+    }
+
+    /// The copies that the block's files want.
+    pub(super) fn copies(&self, row: &BlockRow) -> usize {
+        let staying = self.minions.iter().filter(|one| !one.leaves).count();
+        row.wants.copies(self.for_copies.1.copies, staying)
+    }
+
+    /// The tolerance of so many copies, and the widest shape that now meets it.
+    pub(super) fn shape(&self, copies: usize) -> (Tolerance, Option<StripeShape>) {
+        *self.shapes.lock().entry(copies).or_insert_with(|| {
+            let tolerance = Tolerance::of(copies, &self.minions, self.settings.rack_losses);
+            (tolerance, tolerance.widest(&self.takers(ROOM_MIN)))
+        })
+    }
+
+    pub(super) fn tolerance(&self, row: &BlockRow) -> Tolerance {
+        self.shape(self.copies(row)).0
+    }
+
+    pub(super) fn health<'s>(&'s self, stripe: &'s StripeRow) -> Health<'s> {
+        let is_damaged = |shard, minion| self.repair.replicas.is_damaged(shard, minion);
+        Health::of(
+            stripe,
+            &self.minions,
+            self.for_copies.1.patience,
+            is_damaged,
+        )
+    }
+
+    /// The minions that serve an intact copy.
+    pub(super) fn good_copies(&self, form: &Form) -> Vec<MinionId> {
+        let whole = form
+            .row
+            .replicas
+            .iter()
+            .filter(|(_, health)| *health == ReplicaHealth::Whole);
+        let is_good = |minion: &MinionId| {
+            self.serves(*minion) && !self.repair.replicas.is_damaged(form.block, *minion)
+        };
+        whole.map(|(minion, _)| *minion).filter(is_good).collect()
+    }
+
+    /// Whether the block's present form lacks nothing (C3).
+    pub(super) fn is_complete(&self, form: &Form) -> bool {
+        match &form.stripe {
+            Some(stripe) => self.health(stripe).is_complete(self.tolerance(&form.row)),
+            None => form.row.is_settled() && self.good_copies(form).len() >= self.copies(&form.row),
+        }
+    }
+
+    /// Whether the block's stripe or any of its copies may answer.
+    pub(super) fn may_be_readable(&self, form: &Form) -> bool {
+        let lengths = self.repair.jobs.lock().lengths(form.block);
+        let may_answer = |(minion, _): &(MinionId, ReplicaHealth)| {
+            lengths.get(minion) != Some(&None)
+                && self
+                    .minion(*minion)
+                    .is_some_and(|one| one.liveness != Liveness::Dead)
+        };
+        form.row.counting().any(may_answer)
+            || form
+                .stripe
+                .as_ref()
+                .is_some_and(|stripe| self.health(stripe).may_be_readable())
+    }
+}

@@ -1,0 +1,100 @@
+//! The status and the alarms of cold data.
+
+use super::{
+    choice::{FILLS, GROWTH_FILL_MAX},
+    scene::Scene,
+    state::Reason,
+};
+use crate::repair::state::{PAGE, Repair};
+use dfs_host::report::{Problem, span};
+use dfs_meta::cold;
+use dfs_proto::{
+    cold::StripeId,
+    error::FsError,
+    service::{Alarm, ColdAfter, ColdRule, ColdStatus},
+};
+use std::time::Duration;
+
+/// The alarm about a failed verification lasts this long.
+const MISMATCH_TERM: Duration = Duration::from_secs(24 * 3600);
+
+/// The form of the data, as of the last scan.
+pub(crate) fn status(repair: &Repair) -> Result<ColdStatus, FsError> {
+    let scene = Scene::of(repair)?;
+    let shape = scene
+        .shape(scene.for_copies.1.copies)
+        .1
+        .filter(|_| scene.awaited().is_none());
+    let lacks_room = repair.cold.lock().census.lacks_room.then(|| {
+        format!(
+            "stripes become copies only below {} % full: add disks, or remove a `--cold never` or a high `--copies` of `dfs policy list`",
+            GROWTH_FILL_MAX / 10
+        )
+    });
+    let no_shape = shape
+        .is_none()
+        .then(|| "too few minions have space for a stripe".to_owned());
+    let obstacle = lacks_room
+        .or(idleness(&scene)?)
+        .or_else(|| scene.obstacle(Reason::Cold))
+        .or(no_shape);
+    let spares = cold::spares(&repair.reader.view_tables(), StripeId(0), PAGE)?;
+    let cold = repair.cold.lock();
+    let spares = spares
+        .iter()
+        .filter(|one| !cold.conversions.contains_key(&one.outline.stripe))
+        .count();
+    Ok(ColdStatus {
+        after: scene.settings.after,
+        rack_losses: scene.settings.rack_losses,
+        shapes: cold.census.shapes.values().copied().collect(),
+        due_bytes: cold.census.due_bytes,
+        under_way: (cold.conversions.len() + spares) as u64 + cold.census.doubled,
+        is_counted: cold.is_counted,
+        shape,
+        obstacle,
+        failed_verifications: cold.mismatches.0,
+    })
+}
+
+/// The reason why the settings make no block cold.
+fn idleness(scene: &Scene<'_>) -> Result<Option<String>, FsError> {
+    if scene.age_min().is_some()
+        || scene
+            .settings
+            .rules
+            .values()
+            .any(|rule| *rule == ColdRule::Now)
+    {
+        return Ok(None);
+    }
+    let (now, fill) = (scene.repair.proposer.now(), scene.fill / 10);
+    Ok(match (scene.settings.after, scene.beginning()?) {
+        (ColdAfter::Never, _) => Some("`dfs cold after never` is set".to_owned()),
+        _ if scene.fill <= FILLS[0] => Some(format!("the disks are {fill} % full, and coding begins above {} %", FILLS[0] / 10)),
+        (_, from) => from.filter(|from| now < *from).map(|from| {
+            format!(
+                "coding begins in {}, or with `dfs cold after auto`; that ends the way back to 0.2.0",
+                span(from.millis_since(now))
+            )
+        }),
+    })
+}
+
+pub(crate) fn alarms(repair: &Repair) -> Vec<Alarm> {
+    let cold = repair.cold.lock();
+    let recent = cold
+        .mismatches
+        .1
+        .filter(|(.., at)| repair.now() < *at + MISMATCH_TERM);
+    let mismatch =
+        recent.map(|(encoder, verifier, _)| Problem::StripeDiffers { encoder, verifier });
+    let cramped = (cold.census.cramped > 0).then_some(Problem::StripesCramped {
+        number: cold.census.cramped,
+    });
+    mismatch
+        .into_iter()
+        .chain(cramped)
+        .map(Problem::alarm)
+        .collect()
+}

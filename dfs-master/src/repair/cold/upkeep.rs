@@ -1,0 +1,278 @@
+//! Keeps current stripes whole, and drops or revives the forms that a block has beside its own.
+
+use super::{choice::Wish, plan::Step, scene::Scene};
+use crate::repair::{garbage::grace_ago, state::PAGE};
+use dfs_meta::{
+    cold::{self, ColdChange, Form},
+    command::ReplicaNews,
+    reader::{BlockState, ReplicaHealth, is_due},
+    tables::{
+        rows::{DeclinedRow, StripeRow},
+        txn::Rows,
+    },
+};
+use dfs_proto::{
+    cold::StripeId,
+    error::FsError,
+    id::{BlockId, MinionId},
+    minion::{Liveness, Task},
+    service::ColdRule,
+};
+
+/// The most changes of form in one tick. Each is a synced log entry.
+const CHANGES_MAX: usize = 64;
+/// The most files that one tick gives up or drops.
+const DROPPED_MAX: usize = 1024;
+
+/// The steps that one tick has found.
+#[derive(Default)]
+pub(crate) struct Upkeep {
+    changes: Vec<ColdChange>,
+    news: Vec<(BlockId, MinionId, ReplicaNews)>,
+    /// Files to delete, each with its placement, and the block whose form must still be complete then.
+    drops: Vec<(BlockId, MinionId, u32, Option<BlockId>)>,
+}
+
+impl Scene<'_> {
+    /// Whether readers have had time to learn of the stripe's last change of role.
+    fn is_past_grace(&self, stripe: &StripeRow) -> bool {
+        grace_ago(self.repair).is_some_and(|moments| is_due(stripe.since, moments))
+    }
+
+    /// Whether a coded block should get copies.
+    pub(crate) fn wants_copies(&self, form: &Form) -> Result<bool, FsError> {
+        // These tests spare most blocks of each survey the whole judgement.
+        let is_declined = self
+            .repair
+            .reader
+            .view_tables()
+            .has::<DeclinedRow>(form.block)?;
+        let is_never = self.repair.cold.lock().rule(form.block) == ColdRule::Never;
+        Ok((is_declined || is_never) && self.wish(form)? == Wish::Copies)
+    }
+
+    /// Orders the rebuild of a queued shard, or takes the shard out of the queue.
+    pub(crate) async fn rebuild(&self, shard: BlockId) -> Result<(), FsError> {
+        let (repair, id) = (self.repair, StripeId::around(shard));
+        let stripe = repair.reader.view_tables().row::<StripeRow>(id)?;
+        let row = stripe
+            .as_ref()
+            .map(|stripe| repair.reader.block(stripe.outline.block))
+            .transpose()?
+            .flatten();
+        let current = stripe.zip(row).filter(|(_, row)| row.stripe() == Some(id));
+        let step = current.map(|(stripe, row)| {
+            (
+                self.health(&stripe).step(self.tolerance(&row)),
+                stripe.outline.shard_bytes,
+            )
+        });
+        match step {
+            Some((Step::Rebuild { index, to, left }, length)) if id.shard(index) == shard => {
+                let Some(to) = repair.jobs.lock().copy_target(shard, &to) else {
+                    return Ok(());
+                };
+                // Orders may depend only on synced log entries.
+                repair.settled().await?;
+                tracing::debug!(%shard, %to, "ordering a rebuild");
+                repair.jobs.lock().order_copy(
+                    shard,
+                    to,
+                    Task::Rebuild {
+                        length,
+                        urgent: left <= 1,
+                    },
+                    repair.now(),
+                );
+            }
+            _ => repair.jobs.lock().dequeue_copy(shard),
+        }
+        Ok(())
+    }
+}
+
+impl Upkeep {
+    /// Plans the steps of a coded block. Returns whether it should get copies.
+    pub(crate) fn look(
+        &mut self,
+        scene: &Scene<'_>,
+        form: &Form,
+        stripe: &StripeRow,
+    ) -> Result<bool, FsError> {
+        let (id, placement, health) = (
+            stripe.outline.stripe,
+            stripe.placement,
+            scene.health(stripe),
+        );
+        match health.step(scene.tolerance(&form.row)) {
+            Step::Rebuild { index, left, .. } => {
+                scene.repair.jobs.lock().want_copy(id.shard(index), left)
+            }
+            Step::GiveUp(index, minion) => {
+                self.news
+                    .push((id.shard(index), minion, ReplicaNews::Surplus { placement }))
+            }
+            Step::Remove(shards) => {
+                self.drops.extend(
+                    shards
+                        .into_iter()
+                        .map(|(index, minion)| (id.shard(index), minion, placement, None)),
+                );
+            }
+            Step::Nothing | Step::Narrow | Step::Recode => {}
+        }
+        let (wants_copies, good) = (scene.wants_copies(form)?, scene.good_copies(form));
+        if form.row.replicas.is_empty() {
+            return Ok(wants_copies);
+        }
+        let is_unfit = !stripe.is_verified || !health.may_be_readable();
+        if is_unfit && !good.is_empty() || wants_copies && good.len() >= scene.copies(&form.row) {
+            self.changes.push(ColdChange::Restore(form.block));
+        } else if !wants_copies && scene.is_complete(form) && scene.is_past_grace(stripe) {
+            self.release(scene, form, stripe.is_verified);
+        }
+        Ok(wants_copies)
+    }
+
+    /// Gives up a coded block's copies, and then drops them. Those of a dead minion wait for its return.
+    fn release(&mut self, scene: &Scene<'_>, form: &Form, is_verified: bool) {
+        let (block, placement) = (form.block, form.row.placement);
+        let reachable = form
+            .row
+            .replicas
+            .iter()
+            .filter(|(minion, _)| scene.serves(*minion) || scene.minion(*minion).is_none());
+        let (lost, whole): (Vec<_>, Vec<_>) =
+            reachable.partition(|(_, health)| *health == ReplicaHealth::Lost);
+        if is_verified && !whole.is_empty() {
+            self.changes.push(ColdChange::Release(
+                block,
+                placement,
+                whole.iter().map(|(minion, _)| *minion).collect(),
+            ));
+        }
+        self.drops.extend(
+            lost.iter()
+                .map(|(minion, _)| (block, *minion, placement, Some(block))),
+        );
+    }
+
+    /// Plans the steps of the next spare stripes.
+    pub(crate) fn look_at_spares(
+        &mut self,
+        scene: &Scene<'_>,
+        after: &mut Option<StripeId>,
+    ) -> Result<(), FsError> {
+        let repair = scene.repair;
+        let page = cold::spares(
+            &repair.reader.view_tables(),
+            after.unwrap_or(StripeId(0)),
+            PAGE,
+        )?;
+        *after = page.get(PAGE - 1).map(|stripe| stripe.outline.stripe);
+        for stripe in page {
+            let id = stripe.outline.stripe;
+            if stripe.is_dropped {
+                self.drops.extend(
+                    stripe
+                        .shards
+                        .iter()
+                        .map(|one| (id.shard(one.index), one.minion, stripe.placement, None)),
+                );
+            } else if !repair.cold.lock().conversions.contains_key(&id) {
+                let form = cold::form(&repair.reader.view_tables(), stripe.outline.block)?;
+                self.changes.extend(fate(scene, &stripe, form));
+            }
+        }
+        Ok(())
+    }
+
+    /// Logs the changes, and orders the deletions (N10).
+    pub(crate) async fn act(mut self, scene: &Scene<'_>) -> Result<(), FsError> {
+        let repair = scene.repair;
+        // Masters with unequal settings disagree about completeness.
+        if repair.host.has_unequal_settings() {
+            self.changes
+                .retain(|change| matches!(change, ColdChange::FallBack(_)));
+            (self.news, self.drops) = Default::default();
+        }
+        self.drops.truncate(DROPPED_MAX);
+        self.news.truncate(DROPPED_MAX);
+        for change in self.changes.into_iter().take(CHANGES_MAX) {
+            tracing::debug!(?change, "changing the form of a block");
+            scene.log(change).await?;
+        }
+        if !self.drops.is_empty() {
+            repair.settled().await?;
+            if repair.standby.wait_for_standby().await {
+                order_drops(&Scene::of(repair)?, &self.drops, &mut self.news)?;
+            }
+        }
+        repair.log_news(self.news).await
+    }
+}
+
+/// Decides about a spare stripe that no conversion is building.
+fn fate(scene: &Scene<'_>, stripe: &StripeRow, form: Option<Form>) -> Option<ColdChange> {
+    let (repair, id, health) = (scene.repair, stripe.outline.stripe, scene.health(stripe));
+    let Some(form) = form.filter(|form| form.row.state != BlockState::Collecting) else {
+        let is_spared = repair.may_be_lost(stripe.outline.block) || repair.may_be_lost(id.whole());
+        return (!is_spared).then_some(ColdChange::Drop(id));
+    };
+    let is_on_trust = form
+        .stripe
+        .as_ref()
+        .is_some_and(|current| !current.is_verified);
+    let is_readable = scene.may_be_readable(&form);
+    if health.may_be_readable() && (!is_readable || is_on_trust && stripe.is_verified) {
+        return Some(ColdChange::FallBack(id));
+    }
+    // No reader has used a stripe that this leader has abandoned. An unfinished one would pile up beside a weak form.
+    let is_abandoned = !stripe.is_verified && id.whole().epoch() == repair.ids.epoch();
+    let may_go = match is_abandoned {
+        true => scene.is_complete(&form) || is_readable && !health.may_be_readable(),
+        false => {
+            scene.is_complete(&form)
+                && scene.is_past_grace(stripe)
+                && !(is_on_trust && health.has_silent_holder())
+                && (stripe.is_verified || !repair.may_be_lost(id.whole()))
+        }
+    };
+    may_go.then_some(ColdChange::Drop(id))
+}
+
+fn order_drops(
+    scene: &Scene<'_>,
+    drops: &[(BlockId, MinionId, u32, Option<BlockId>)],
+    news: &mut Vec<(BlockId, MinionId, ReplicaNews)>,
+) -> Result<(), FsError> {
+    let repair = scene.repair;
+    for &(file, minion, placement, beside) in drops {
+        let is_current = match beside {
+            Some(block) => {
+                let form = cold::form(&repair.reader.view_tables(), block)?;
+                form.is_some_and(|form| form.row.placement == placement && scene.is_complete(&form))
+            }
+            None => repair
+                .reader
+                .view_tables()
+                .row::<StripeRow>(StripeId::around(file))?
+                .is_some_and(|row| row.placement == placement),
+        };
+        match scene.minion(minion).map(|one| one.liveness) {
+            _ if !is_current => {}
+            // A minion that returns reports the file, and it is then described and dropped.
+            None | Some(Liveness::Dead) => news.extend([
+                (file, minion, ReplicaNews::Lost),
+                (file, minion, ReplicaNews::Dropped { placement }),
+            ]),
+            Some(_) => {
+                let orders = &mut repair.jobs.lock().orders;
+                if !orders.copies(minion, file) {
+                    orders.issue(minion, file, Task::Drop { placement });
+                }
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,131 @@
+//! Reads a block together with its stripe, so that callers count copies and shards alike.
+
+use crate::{
+    blocks::uses::Use,
+    tables::{
+        damage::Damage,
+        key::{Key, KeyRange, all},
+        rows::{BlockRow, InodeRow, ReplicaHealth, SpareRow, StripeRow},
+        txn::Rows,
+    },
+};
+use dfs_proto::{
+    cold::StripeId,
+    id::{BlockId, MinionId},
+    time::Timestamp,
+};
+
+/// The references that decide a block's age. Its files were written at about the same time.
+const USES_MAX: usize = 16;
+
+/// A block with its current stripe, if it has one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Form {
+    /// The block.
+    pub block: BlockId,
+    /// Its row.
+    pub row: BlockRow,
+    /// Its stripe.
+    pub stripe: Option<StripeRow>,
+}
+
+impl Form {
+    fn of(read: &impl Rows, block: BlockId, row: BlockRow) -> Result<Form, Damage> {
+        let stripe = row
+            .stripe()
+            .map(|id| read.row::<StripeRow>(id))
+            .transpose()?
+            .flatten();
+        Ok(Form { block, row, stripe })
+    }
+
+    /// The id, minion and health of each replica and shard.
+    pub fn files(&self) -> impl Iterator<Item = (BlockId, MinionId, ReplicaHealth)> {
+        let replicas = self
+            .row
+            .replicas
+            .iter()
+            .map(|(minion, health)| (self.block, *minion, *health));
+        let shards = self.stripe.iter().flat_map(|stripe| {
+            let id = stripe.outline.stripe;
+            stripe
+                .shards
+                .iter()
+                .map(move |one| (id.shard(one.index), one.minion, one.health))
+        });
+        replicas.chain(shards)
+    }
+
+    /// The number of copies that the better form is worth, with the files that `is_good` accepts.
+    pub fn copies(&self, is_good: impl Fn(BlockId, MinionId) -> bool) -> usize {
+        let copies = self
+            .row
+            .counting()
+            .filter(|(minion, _)| is_good(self.block, *minion))
+            .count();
+        copies.max(
+            self.stripe
+                .as_ref()
+                .map_or(0, |stripe| stripe.copies(is_good)),
+        )
+    }
+
+    /// The minions that serve the block: those with a shard, then those with a copy.
+    pub fn holders(&self) -> Vec<MinionId> {
+        self.row.holders(self.stripe.as_ref())
+    }
+}
+
+/// One block.
+pub fn form(read: &impl Rows, block: BlockId) -> Result<Option<Form>, Damage> {
+    read.row(block)?
+        .map(|row| Form::of(read, block, row))
+        .transpose()
+}
+
+/// A page of all blocks after `after`.
+pub fn forms(read: &impl Rows, after: BlockId, limit: usize) -> Result<Vec<Form>, Damage> {
+    let range = KeyRange::after(all::blocks(), Key::Block(after));
+    let page = read.page(range, limit, |key, row| match key {
+        Key::Block(block) => (block, row),
+        _ => unreachable!("the range is of blocks"),
+    })?;
+    page.into_iter()
+        .map(|(block, row)| Form::of(read, block, row))
+        .collect()
+}
+
+/// A page of all stripes, from `from` on.
+pub fn stripes(read: &impl Rows, from: StripeId, limit: usize) -> Result<Vec<StripeRow>, Damage> {
+    read.page(
+        KeyRange::from(all::stripes(), Key::Stripe(from)),
+        limit,
+        |_, row| row,
+    )
+}
+
+/// A page of the spare stripes after `after`.
+pub fn spares(read: &impl Rows, after: StripeId, limit: usize) -> Result<Vec<StripeRow>, Damage> {
+    let range = KeyRange::after(all::spares(), Key::Spare(after));
+    let ids = read.page(range, limit, |key, _: SpareRow| match key {
+        Key::Spare(stripe) => stripe,
+        _ => unreachable!("the range is of spare stripes"),
+    })?;
+    ids.into_iter()
+        .filter_map(|id| read.row(id).transpose())
+        .collect()
+}
+
+/// When a program last changed one of the block's first files. `None` if no file has the block.
+pub fn changed_at(read: &impl Rows, block: BlockId) -> Result<Option<Timestamp>, Damage> {
+    let mut latest = None;
+    for one in read.page(all::uses(block).prefix(), USES_MAX, Use::of)? {
+        // A program can set the modification time to any value, but neither of its bounds.
+        let of_file = |row: InodeRow| row.mtime.max(row.btime).min(row.ctime);
+        latest = latest.max(match one.until {
+            Some(_) => one.version(read)?.map(|version| version.ended),
+            None => read.row(one.map.inode)?.map(of_file),
+        });
+    }
+    Ok(latest)
+}

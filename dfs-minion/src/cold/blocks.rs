@@ -1,0 +1,122 @@
+//! Reads a block in whichever form this minion has it: its own replica, or else the block's stripe.
+
+use super::{
+    links::{Links, RANGE_BYTES_MAX},
+    stripe::{Patience, Stripe},
+};
+use dfs_proto::{
+    error::BlockError,
+    id::{BlockId, MinionId},
+    payload::Gathered,
+    service::{BlockBytes, GivenUp},
+};
+use lru::LruCache;
+use parking_lot::Mutex;
+use std::{num::NonZeroUsize, sync::Arc, time::Duration};
+use tokio::{sync::OwnedSemaphorePermit, time::Instant};
+
+/// The most stripes whose manifests stay in memory. A full block's takes 100 KiB.
+const OPEN_MAX: NonZeroUsize = NonZeroUsize::new(384).expect("not zero");
+/// The interval in which the plan of a stripe with a failing source is fetched again.
+const DOUBTED_TERM: Duration = Duration::from_secs(5);
+
+/// An open stripe, and the time of the last attempt to open it. Concurrent reads share one attempt.
+type Slot = Arc<tokio::sync::Mutex<Option<(Arc<Stripe>, Instant)>>>;
+
+/// The readable blocks of this minion.
+pub(crate) struct Blocks {
+    pub(crate) links: Arc<Links>,
+    open: Mutex<LruCache<BlockId, Slot>>,
+}
+
+impl Blocks {
+    pub(crate) fn new(links: Links) -> Blocks {
+        Blocks {
+            links: Arc::new(links),
+            open: Mutex::new(LruCache::new(OPEN_MAX)),
+        }
+    }
+
+    fn may_be_coded(&self, block: BlockId) -> bool {
+        let store = &self.links.store;
+        store.has_shards() && store.replica(block).is_none()
+    }
+
+    /// The block's stripe. With `since`, only one that was opened after that time.
+    async fn stripe(
+        &self,
+        block: BlockId,
+        since: Option<Instant>,
+    ) -> Result<Arc<Stripe>, BlockError> {
+        let slot = Arc::clone(self.open.lock().get_or_insert(block, Slot::default));
+        let mut slot = slot.lock().await;
+        if let Some((stripe, at)) = &*slot
+            && since.is_none_or(|since| *at > since)
+            && !(stripe.is_doubted() && at.elapsed() > DOUBTED_TERM)
+        {
+            return Ok(Arc::clone(stripe));
+        }
+        let stripe = match (
+            Stripe::open(&self.links, block, Patience::READER).await,
+            slot.take(),
+        ) {
+            (Ok(stripe), _) => Arc::new(stripe),
+            // Reads continue without a master.
+            (Err(BlockError::Unavailable(_)), Some((stripe, _))) => stripe,
+            (Err(error), _) => return Err(error),
+        };
+        *slot = Some((Arc::clone(&stripe), Instant::now()));
+        Ok(stripe)
+    }
+
+    /// The whole pieces that cover `[start, end)` of a block or shard.
+    pub(crate) async fn read(
+        &self,
+        block: BlockId,
+        (start, end): (u32, u32),
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Result<BlockBytes, BlockError> {
+        let is_valid = start < end && end - start <= RANGE_BYTES_MAX;
+        if is_valid && block.is_shard() && self.links.store.block(block).is_none() {
+            return self.links.read_own(block, start, end).await;
+        }
+        if !is_valid || block.is_shard() || !self.may_be_coded(block) {
+            return self.links.store.read(block, start, end, permit).await;
+        }
+        let began = Instant::now();
+        let pieces = match self.stripe(block, None).await?.read(start, end).await {
+            // Shards move, stripes are replaced, and capabilities expire.
+            Err(BlockError::NotHere(_) | BlockError::Unavailable(_)) => {
+                self.stripe(block, Some(began))
+                    .await?
+                    .read(start, end)
+                    .await
+            }
+            read => read,
+        };
+        let (pieces, payloads) = pieces?.into_iter().unzip();
+        Ok(BlockBytes {
+            pieces,
+            bytes: Gathered(payloads),
+        })
+    }
+
+    /// The ranges that this minion cannot deliver.
+    pub(crate) async fn given_up(&self, block: BlockId) -> Result<GivenUp, BlockError> {
+        if !self.may_be_coded(block) {
+            return self.links.store.given_up(block);
+        }
+        // The master then repeats its last punch on a new copy.
+        let ranges = self
+            .stripe(block, Some(Instant::now()))
+            .await?
+            .manifest
+            .holes();
+        Ok(GivenUp { count: 0, ranges })
+    }
+
+    /// The block offsets at which the data shards begin, each with the minion to ask.
+    pub(crate) async fn cuts(&self, block: BlockId) -> Result<Vec<(u32, MinionId)>, BlockError> {
+        Ok(self.stripe(block, None).await?.cuts())
+    }
+}
