@@ -35,10 +35,11 @@ prints '*ACCESS_DENIED*' get private
 
 # Previous Versions have a replaced file, and none that is private by now.
 echo first | tee $other/draft > $other/closed
-dfs snapshot create
+is_in_snapshot() { version=$(ls $other/.snapshot | tail -n 1) && grep -qs first $other/.snapshot/$version/closed; }
+within 30 is_in_snapshot
 echo second > $other/draft
 chmod 600 $other/closed
-version=$(ls $other/.snapshot | tail -n 1 | sed 's/-/./g; s/T/-/; s/Z//; s/^/@GMT-/')
+version=$(sed 's/-/./g; s/T/-/; s/Z//; s/^/@GMT-/' <<< $version)
 prints "*$version*" smb 'allinfo draft'
 prints first get $version/draft
 prints '*NT_STATUS_*' get $version/closed
