@@ -2,14 +2,19 @@
 
 use crate::error::{Error, refuse};
 use dfs_proto::{
-    service::AdminClient,
-    wire::{Client, Greeting, Keyring, Masters, ServiceKind, dial_as},
+    id::FilesystemId,
+    wire::{Client, Greeting, Keyring, Masters, PoolSettings, dial_as},
 };
-use dfs_trust::Role;
+use dfs_trust::{Credentials, Role};
 use nix::mount::MsFlags;
-use std::{path::PathBuf, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, clap::Args)]
 #[group(id = "cluster")]
@@ -17,9 +22,9 @@ pub(crate) struct Settings {
     /// The driver's name
     #[arg(long, env = "DFS_DRIVER")]
     pub(crate) name: String,
-    /// The masters' addresses
-    #[arg(long, env = "DFS_MASTER", value_delimiter = ',', required = true)]
-    pub(crate) master: Vec<String>,
+    /// The masters' addresses [default: those in the file `address` of --identity]
+    #[arg(long, env = "DFS_MASTER", value_delimiter = ',')]
+    master: Vec<String>,
     /// Folder with tls.crt, tls.key and ca.crt
     #[arg(long, default_value = "/identity")]
     pub(crate) identity: PathBuf,
@@ -29,24 +34,60 @@ impl Settings {
     pub(crate) fn keyring(&self) -> Result<Keyring, Error> {
         dfs_host::identity::keyring(Some(&self.identity), Role::Client).map_err(Error::Refused)
     }
+
+    pub(crate) fn masters(&self) -> Result<Vec<String>, Error> {
+        let listed = match self.master.join(",") {
+            none if none.is_empty() => fs::read_to_string(self.identity.join("address"))
+                .or_else(|_| refuse("no master is known: set DFS_MASTER"))?,
+            named => named,
+        };
+        Ok(listed.trim().split(',').map(str::to_owned).collect())
+    }
 }
 
-/// Connects to the leader's admin service.
-pub(crate) async fn admin(masters: &Masters, keyring: &Keyring) -> Result<AdminClient, Error> {
+/// The file system of the identity in a folder.
+pub(crate) fn filesystem(identity: &Path) -> Option<String> {
+    let own = Credentials::load(identity).ok()??;
+    Some(FilesystemId(own.filesystem()).to_string())
+}
+
+/// Connects to a service of the leader among these masters.
+pub(crate) async fn reach<C: Client>(addresses: &[String], keyring: &Keyring) -> Result<C, Error> {
+    let addresses = addresses
+        .iter()
+        .map(|at| at.parse().or_else(|why| refuse(format!("{why}"))));
+    let pool = PoolSettings {
+        keyring: keyring.clone(),
+        ..PoolSettings::default()
+    };
+    leader(
+        &Masters::follow(pool, addresses.collect::<Result<_, _>>()?, None),
+        keyring,
+    )
+    .await
+}
+
+/// Connects to a service of the leader.
+pub(crate) async fn leader<C: Client>(masters: &Masters, keyring: &Keyring) -> Result<C, Error> {
     let greeting = Greeting {
-        service: ServiceKind::Admin,
+        service: C::SERVICE,
         filesystem: None,
     };
     let addresses = masters.target().await?.addresses;
     let dials = addresses
         .iter()
         .map(|at| Box::pin(dial_as(keyring, at, &greeting, DIAL_TIMEOUT)));
-    Ok(AdminClient::over(
-        futures::future::select_ok(Vec::from_iter(dials))
-            .await?
-            .0
-            .link,
-    ))
+    let (dialed, _) = futures::future::select_ok(Vec::from_iter(dials)).await?;
+    Ok(C::over(dialed.link))
+}
+
+/// Connects to Kubernetes. A watch needs a client of its own, because it may be silent for minutes.
+pub(crate) async fn kubernetes() -> Result<kube::Client, Error> {
+    let mut config = kube::Config::infer()
+        .await
+        .map_err(kube::Error::InferConfig)?;
+    config.read_timeout = Some(ANSWER_TIMEOUT);
+    Ok(config.try_into()?)
 }
 
 /// The flags of a volume's mount options. All volumes of a node share the other options.
@@ -56,7 +97,7 @@ pub(crate) fn mount_flags(options: &[String]) -> Result<MsFlags, Error> {
         "noexec" => Ok(MsFlags::MS_NOEXEC),
         "rw" | "nosuid" | "nodev" => Ok(MsFlags::empty()),
         other => refuse(format!(
-            "remove the mount option {other:?}: dfs volumes take only ro and noexec"
+            "remove the mount option {other:?}: dfs volumes take only ro"
         )),
     };
     options

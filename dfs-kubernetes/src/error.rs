@@ -8,6 +8,15 @@ pub(crate) enum Error {
     /// A person must act. The text has the remedy.
     #[error("{0}")]
     Refused(String),
+    /// Like `Refused`, for a volume without its directory.
+    #[error("{0}")]
+    Missing(String),
+    #[error("the volume is published with other options; create the pod again")]
+    Published,
+    #[error("dfs does not answer on this node: see `dfs status`, and the log of its pod dfs-node")]
+    Unavailable,
+    #[error(transparent)]
+    Settings(#[from] dfs_host::settings::SettingsError),
     #[error("dfs: {0}; see `dfs status`")]
     Client(#[from] dfs_client::Error),
     #[error("dfs: {0}")]

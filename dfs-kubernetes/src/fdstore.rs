@@ -6,7 +6,7 @@ use std::{
     fs::{self, File},
     io::Write,
     os::unix::fs::PermissionsExt,
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 use tokio::{
@@ -18,14 +18,35 @@ use tokio::{
 /// How long programs wait for a supervisor before they get ENOTCONN.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-pub(crate) async fn run(socket: &Path, stop: impl Future) -> Result<(), Error> {
+/// The socket for the node's read-only mount.
+pub(crate) fn of_read_only(socket: &Path) -> PathBuf {
+    socket.with_extension("ro")
+}
+
+fn listen(socket: &Path) -> Result<UnixListener, Error> {
     let _ = fs::remove_file(socket);
     let listener = UnixListener::bind(socket)?;
     fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
-    tokio::select! {
-        failed = serve(listener) => failed,
-        _ = stop => Ok(()),
-    }
+    Ok(listener)
+}
+
+/// Opens the file that a pod locks during a handover, so that the store does not end meanwhile (K5).
+pub(crate) fn handover_lock(socket: &Path) -> Result<File, Error> {
+    Ok(File::create(socket.with_extension("lock"))?)
+}
+
+pub(crate) async fn run(socket: &Path, stop: impl Future) -> Result<(), Error> {
+    let lock = handover_lock(socket)?;
+    let stopped = async {
+        stop.await;
+        spawn_blocking(move || lock.lock().map(|()| lock)).await
+    };
+    let _lock = tokio::select! {
+        failed = serve(listen(&of_read_only(socket))?) => return failed,
+        failed = serve(listen(socket)?) => return failed,
+        locked = stopped => locked??,
+    };
+    Ok(())
 }
 
 /// Serves one link at a time, so that two supervisors never have the files.

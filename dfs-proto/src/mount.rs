@@ -44,6 +44,9 @@ pub struct Lineage {
 /// The default name of the hidden directory that shows the snapshots.
 pub const SNAPDIR: &str = ".snapshot";
 
+/// Reading this extended attribute makes a mount keep the file until the kernel forgets it.
+pub const PIN_XATTR: &str = "trusted.dfs.pin";
+
 /// The words with which the purpose of a mount's session begins. The mount point follows.
 pub const PURPOSE: &str = "mount of ";
 

@@ -56,8 +56,8 @@ const LAYERS: &[(&str, Layers)] = &[
         "dfs-kubernetes",
         &[
             (0, &["error"]),
-            (1, &["cluster"]),
-            (2, &["fdstore", "node", "provisioner"]),
+            (1, &["child", "cluster", "fdstore", "probe"]),
+            (2, &["chart", "node", "provisioner"]),
             (3, &["main"]),
         ],
     ),

@@ -143,7 +143,7 @@ pub(super) const EXAMPLES: &[Example] = &[
         "Remove those files.",
     ),
     (
-        "sudo dfs kubernetes --image registry.example/dfs:0.2.0",
+        "sudo dfs kubernetes --image registry.example/dfs:0.3.0",
         "Print the driver's manifests.",
     ),
     ("dfs machine list", "Show each machine's state."),

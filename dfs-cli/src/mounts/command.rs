@@ -230,6 +230,7 @@ mod tests {
             root: PathBuf::from("/"),
             user: Some(0),
             fstype: "fuse.dfs".to_owned(),
+            is_read_only: false,
             source: String::new(),
             options: String::new(),
             master: Some("a:7400".to_owned()),

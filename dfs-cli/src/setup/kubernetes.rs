@@ -32,10 +32,28 @@ use dfs_trust::{Credentials, KeyHash, Role, Token};
 use serde_json::json;
 use std::{fs, io::Write, path::Path, sync::Arc};
 
-const MANIFESTS: &str = include_str!("kubernetes.yaml");
+/// Helm makes the namespace and the Secrets in other ways, and shares the rest.
+const MANIFESTS: &str = concat!(
+    "apiVersion: v1\nkind: Namespace\nmetadata:\n  name: \"$NAMESPACE\"\n",
+    "  labels: {pod-security.kubernetes.io/enforce: privileged}\n---\n$SECRETS\n",
+    include_str!("../../../packaging/chart/driver.yaml")
+);
+
+const PARTS: [&str; 2] = ["provisioner", "node"];
 
 fn failed(why: impl ToString) -> Failure {
     Failure::Declined(why.to_string())
+}
+
+/// The addresses of the masters that vote.
+async fn masters(trust: &Trust, leader: &str) -> Result<Vec<String>, Failure> {
+    let group = trust.admin.group().await?.unwrap_or_default().masters;
+    let followers = group
+        .into_iter()
+        .filter(|one| one.role == MasterRole::Follower);
+    let mut masters = Vec::from_iter(followers.map(|one| one.address).chain([leader.to_owned()]));
+    masters.sort();
+    Ok(masters)
 }
 
 /// Runs `dfs kubernetes`.
@@ -51,20 +69,7 @@ pub(crate) async fn run(args: &args::Kubernetes, out: &mut dyn Write) -> Result<
         &trust.admin.address.first_hop().to_string(),
         args.advertise.as_deref(),
     )?;
-    let group = trust
-        .admin
-        .group()
-        .await?
-        .unwrap_or_default()
-        .masters
-        .into_iter();
-    let mut masters: Vec<_> = group
-        .filter(|one| one.role == MasterRole::Follower)
-        .map(|one| one.address)
-        .chain([leader.clone()])
-        .collect();
-    masters.sort();
-
+    let masters = masters(&trust, &leader).await?;
     let home = paths::state().join(format!("kubernetes/{}-{}", args.name, status.filesystem));
     let _lock = folder::lock(&home)?;
     let mut saved = SettingsFile::open(&home.join("options.toml"))?;
@@ -79,9 +84,13 @@ pub(crate) async fn run(args: &args::Kubernetes, out: &mut dyn Write) -> Result<
         name: &args.name,
     };
     let (secrets, certificates) = driver.secrets(args.below.as_deref(), &home).await?;
+    for part in PARTS {
+        folder::note_addresses(&home.join(part), &[masters.join(",")]);
+    }
     saved.set("kubelet-dir", kubelet.clone());
     saved.save().map_err(machine("save the options"))?;
     let values = [
+        ("$NAMESPACE", format!("{}-system", args.name)),
         ("$NAME", args.name.clone()),
         ("$IMAGE", args.image.clone()),
         ("$KUBELET", kubelet),
@@ -122,7 +131,7 @@ impl Driver<'_> {
     ) -> Result<(String, KeyHash), Failure> {
         let (below, mut subtree) = (self.subtree(below).await?, None);
         let (mut secrets, mut certificates) = (String::new(), Vec::new());
-        for part in ["provisioner", "node"] {
+        for part in PARTS {
             let own = self.identity(part, &home.join(part)).await?;
             let directory = match subtree {
                 Some(known) => known,

@@ -180,7 +180,7 @@ pub(super) fn as_text(renewal: &Renewal) -> String {
         let remedy = match (one.external, renewal.previous_counts) {
             (true, _) => "needs a certificate from a new `dfs authority issuer`",
             _ if ["dfs-node", "dfs-provisioner"].contains(&&*one.machine) => {
-                "needs the output of `dfs kubernetes` applied again"
+                "needs the output of `dfs kubernetes` applied again, or a `helm upgrade`"
             }
             (false, true) => "changes when it next connects, if its folder is writable",
             (false, false) if one.principal.role == Role::Master => {

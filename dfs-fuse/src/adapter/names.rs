@@ -1,6 +1,7 @@
 //! Namespace requests: lookup, mknod, mkdir, symlink, link, rename, unlink and rmdir.
 
 mod directories;
+mod outage;
 
 use super::shared::{Adapter, asked, done, named};
 use crate::{answer::Request as Asked, attr, metrics::Verb};
@@ -12,6 +13,7 @@ use dfs_proto::{
     name::Name,
 };
 use fuser::{Errno, INodeNo, RenameFlags, ReplyAttr, ReplyEmpty, ReplyEntry};
+use outage::Lookup;
 use std::{ffi::OsStr, future::Future, os::unix::ffi::OsStrExt, sync::Arc};
 
 impl Adapter {
@@ -39,8 +41,8 @@ impl Adapter {
         let (dfs, replier) = (self.dfs.clone(), self.replier.clone());
         let looked_up = name.clone();
         let work = async move { absence(dfs.lookup(asked.inode, &looked_up).await) };
-        let respond = move |reply, found| replier.entry(reply, (asked.inode, &name), found);
-        self.answers.later(asked, reply, work, respond);
+        let respond = move |Lookup(reply), found| replier.entry(reply, (asked.inode, &name), found);
+        self.answers.later(asked, Lookup(reply), work, respond);
     }
 
     /// Looks up `.snapshot`. A real entry of that name wins.

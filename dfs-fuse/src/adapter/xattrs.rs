@@ -3,7 +3,7 @@
 use super::shared::{Adapter, STATFS_BLOCK_BYTES, asked, done};
 use crate::metrics::Verb;
 use bytes::Bytes;
-use dfs_proto::{change::XattrMode, id::InodeId};
+use dfs_proto::{change::XattrMode, id::InodeId, mount::PIN_XATTR};
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyStatfs, ReplyXattr, Request};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
@@ -43,6 +43,14 @@ impl Adapter {
             return self.get_past_xattr(inode, Some(name.as_bytes()), size, reply);
         }
         let asked = asked(Verb::Getxattr, inode);
+        if name == PIN_XATTR {
+            let (dfs, references) = (self.dfs.clone(), self.replier.references.clone());
+            let work = async move { dfs.pin(asked.inode).await };
+            return self.answers.later(asked, reply, work, move |reply, pin| {
+                references.inherit(pin);
+                sized(reply, &[], size);
+            });
+        }
         let known = self.dfs.try_getattr(asked.inode);
         if known.is_some_and(|attr| attr.xattrs == attr.acls.count()) {
             self.answers.metrics.hit(asked);

@@ -136,7 +136,7 @@ impl References {
         }
     }
 
-    /// Holds the pin of an earlier process.
+    /// Like [`References::keep`], also for a file that only an earlier process has shown to the kernel.
     pub(crate) fn inherit(&self, pin: Arc<OpenFile>) {
         self.files
             .lock()

@@ -29,6 +29,8 @@ pub struct Mount {
     pub source: String,
     /// The options of this mount point, such as `ro`, with commas between them.
     pub options: String,
+    /// Whether the file system itself is read-only, whatever the options of this mount point say.
+    pub is_read_only: bool,
 }
 
 impl Mount {
@@ -58,6 +60,7 @@ fn mount(line: &[u8]) -> Option<Mount> {
     let ours = source.to_str().filter(|_| *kind == FSTYPE.as_bytes());
     let options = fields.get(dash + 3).copied().unwrap_or_default();
     let mut options = options.split(|b| *b == b',');
+    let is_read_only = options.clone().any(|option| option == b"ro");
     let user = options.find_map(|option| option.strip_prefix(b"user_id="));
     Some(Mount {
         point: unescaped(fields.get(4)?).into(),
@@ -67,6 +70,7 @@ fn mount(line: &[u8]) -> Option<Mount> {
         fstype: String::from_utf8_lossy(kind).into_owned(),
         source: source.to_string_lossy().into_owned(),
         options: String::from_utf8_lossy(fields.get(5)?).into_owned(),
+        is_read_only,
         user: user.and_then(|id| std::str::from_utf8(id).ok()?.parse().ok()),
     })
 }

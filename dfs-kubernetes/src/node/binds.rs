@@ -2,9 +2,9 @@
 //!
 //! Only the calls that wait for dfs leave the runtime's one thread, so changes of mounts never overlap.
 
-use super::Settings;
+use super::mounts::{Mounts, Side};
 use crate::error::{Error, refuse};
-use dfs_host::procfs::mounts::{self, FSTYPE, Mount};
+use dfs_host::procfs::mounts::{self, Mount};
 use nix::{
     errno::Errno,
     fcntl::{OFlag, open, openat},
@@ -33,6 +33,9 @@ const DEADLINE: Duration = Duration::from_secs(15);
 /// The interval between checks for a new mount.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The interval between checks whether a mount has started.
+const START_INTERVAL: Duration = Duration::from_millis(50);
+
 /// A directory of this container alone. A bind gets its flags there, because a remount does not propagate.
 const STAGE: &str = "/stage";
 
@@ -41,37 +44,34 @@ const DIRECTORY: OFlag = OFlag::O_PATH
     .union(OFlag::O_NOFOLLOW)
     .union(OFlag::O_CLOEXEC);
 
-const UNAVAILABLE: &str =
-    "dfs does not answer on this node: see `dfs status`, and the log of its pod dfs-node";
-
-pub(super) struct Binds(pub(super) Settings);
+pub(super) struct Binds(pub(super) Mounts);
 
 pub(super) async fn in_time<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     timeout(DEADLINE, spawn_blocking(work))
         .await
-        .or_else(|_| refuse(UNAVAILABLE))??
+        .or(Err(Error::Unavailable))??
 }
 
 pub(super) fn open_path(path: &Path) -> Result<OwnedFd, Error> {
-    open(path, DIRECTORY, Mode::empty()).or_else(|_| refuse(UNAVAILABLE))
+    open(path, DIRECTORY, Mode::empty()).or(Err(Error::Unavailable))
 }
 
 /// Fails unless the directory is in a live FUSE mount (K1).
 pub(super) fn space(directory: &OwnedFd) -> Result<Statvfs, Error> {
     match fstatfs(directory).is_ok_and(|found| found.filesystem_type() == FUSE_SUPER_MAGIC) {
         true => Ok(fstatvfs(directory)?),
-        false => refuse(UNAVAILABLE),
+        false => Err(Error::Unavailable),
     }
 }
 
 /// Opens a directory strictly below `root`, and follows no link.
 fn descend(root: OwnedFd, handle: &str) -> Result<OwnedFd, Error> {
     let wrong = |why: &str| {
-        refuse(format!(
+        Err(Error::Missing(format!(
             "volumeHandle {handle:?} {why}; name a directory relative to the driver's subtree: \"a\" for /kubernetes/a"
-        ))
+        )))
     };
     let path = Path::new(handle.trim_start_matches('/'));
     if path.file_name().is_none() || path.components().any(|part| part == Component::ParentDir) {
@@ -84,7 +84,7 @@ fn descend(root: OwnedFd, handle: &str) -> Result<OwnedFd, Error> {
         Ok(directory) => Ok(directory),
         Err(Errno::ENOENT | Errno::ENAMETOOLONG) => wrong("does not exist"),
         Err(Errno::ENOTDIR | Errno::ELOOP) => wrong("leads through a file or a symbolic link"),
-        Err(why) => refuse(format!("{UNAVAILABLE} ({why})")),
+        Err(_) => Err(Error::Unavailable),
     }
 }
 
@@ -119,41 +119,60 @@ pub(super) fn unpublish(target: &Path) -> Result<(), Error> {
 }
 
 impl Binds {
-    /// The device number of the node's mount.
-    fn device(&self) -> Option<String> {
-        Some(mounts::at(&self.0.own("mnt")).ok()??.device)
+    async fn root(&self, side: Side) -> Result<OwnedFd, Error> {
+        let point = self.0.point(side);
+        in_time(move || open_path(&point).and_then(|root| space(&root).map(|_| root))).await
     }
 
-    async fn open(&self, handle: &str) -> Result<OwnedFd, Error> {
-        let (point, handle) = (self.0.own("mnt"), handle.to_owned());
-        in_time(move || {
-            let root = open_path(&point)?;
-            space(&root)?;
-            descend(root, &handle)
-        })
-        .await
+    /// Fails unless each mount answers.
+    pub(super) async fn ask_mounts(&self) -> Result<(), Error> {
+        for side in self.0.in_use() {
+            self.root(side).await?;
+        }
+        Ok(())
+    }
+
+    async fn open(&self, side: Side, handle: &str) -> Result<OwnedFd, Error> {
+        self.0.start(side).await?;
+        let started = async {
+            while !self.0.in_use().contains(&side) {
+                sleep(START_INTERVAL).await;
+            }
+        };
+        timeout(DEADLINE, started)
+            .await
+            .or(Err(Error::Unavailable))?;
+        let (root, handle) = (self.root(side).await?, handle.to_owned());
+        in_time(move || descend(root, &handle)).await
     }
 
     /// A dead bind is covered, so that the target is never a bare directory of the node.
     pub(super) async fn publish(
         &self,
-        handle: &str,
+        (side, handle): (Side, &str),
         target: &Path,
         flags: MsFlags,
     ) -> Result<(), Error> {
-        let directory = self.open(handle).await?;
-        match mounts::at(target)? {
-            Some(bound) if Some(&bound.device) == self.device().as_ref() => Ok(()),
-            _ => bind(&directory, target, flags),
+        if !target.starts_with(self.0.settings.pods()) {
+            let real = target.ancestors().nth(6).unwrap_or(target).display();
+            return refuse(format!(
+                "this node's kubelet has its folder at {real}: install the driver with --kubelet-dir {real}, \
+                 or with that kubeletDir in the chart"
+            ));
+        }
+        let directory = self.open(side, handle).await?;
+        match self.0.binds()?.0.iter().any(|live| live.point == target) {
+            true if flags_at(target)? == flags => Ok(()),
+            true => Err(Error::Published),
+            false => bind(&directory, target, flags),
         }
     }
 
     /// Renews the binds of each lost connection (K6). Never returns.
     pub(super) async fn keep_alive(&self) {
-        let mut renewed = None;
         loop {
-            if let Some(device) = self.device().filter(|now| renewed.as_ref() != Some(now)) {
-                renewed = self.renew(&device).await.ok().map(|()| device);
+            if let Err(why) = self.renew().await {
+                tracing::debug!("cannot renew a volume yet: {why}");
             }
             sleep(RENEWAL_INTERVAL).await;
         }
@@ -164,21 +183,21 @@ impl Binds {
         let record = fs::read(bound.point.with_file_name("vol_data.json")).ok()?;
         let record: serde_json::Value = serde_json::from_slice(&record).ok()?;
         let handle = record["volumeHandle"].as_str()?;
-        (record["driverName"] == self.0.cluster.name).then(|| handle.to_owned())
+        (record["driverName"] == self.0.settings.cluster.name).then(|| handle.to_owned())
     }
 
-    async fn renew(&self, device: &str) -> Result<(), Error> {
-        let (mut dead, mut outcome) = (mounts::all()?, Ok(()));
-        dead.retain(|one| {
-            one.fstype == FSTYPE
-                && one.device != device
-                && one.point.starts_with(self.0.kubelet.join("pods"))
-        });
-        for (bound, handle) in dead
+    async fn renew(&self) -> Result<(), Error> {
+        let ((live, dead), mut outcome) = (self.0.binds()?, Ok(()));
+        let uncovered = dead
             .iter()
-            .filter_map(|one| Some((one, self.handle_of(one)?)))
-        {
-            let opened = self.open(&handle).await;
+            .filter(|one| live.iter().all(|live| live.point != one.point));
+        for (bound, handle) in uncovered.filter_map(|one| Some((one, self.handle_of(one)?))) {
+            let side = if bound.is_read_only {
+                Side::ReadOnly
+            } else {
+                Side::Writable
+            };
+            let opened = self.open(side, &handle).await;
             if mounts::at(&bound.point)?.as_ref() != Some(bound) {
                 continue;
             }

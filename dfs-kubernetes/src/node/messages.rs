@@ -32,7 +32,7 @@ pub(super) struct Plugin {
     pub(super) version: String,
 }
 
-/// `NodeServiceCapability.RPC`.
+/// `NodeServiceCapability.RPC` and `VolumeCapability.AccessMode`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Kind {
     #[prost(int32, tag = "1")]
@@ -65,6 +65,8 @@ pub(super) struct MountVolume {
 pub(super) struct Access {
     #[prost(message, optional, tag = "2")]
     pub(super) mount: Option<MountVolume>,
+    #[prost(message, optional, tag = "3")]
+    pub(super) mode: Option<Kind>,
 }
 
 /// `NodePublishVolumeRequest`.

@@ -2,9 +2,12 @@
 
 mod binds;
 mod messages;
+mod mounts;
 mod plugin;
 mod pod;
 mod settings;
+mod subpaths;
+mod turn;
 
-pub(crate) use pod::{check, run};
+pub(crate) use pod::run;
 pub(crate) use settings::Settings;

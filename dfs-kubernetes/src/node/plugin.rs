@@ -6,6 +6,7 @@ use super::{
         Capabilities, Capability, Kind, Plugin, Publish, Published, Registered, Registration,
         Usage, Usages,
     },
+    mounts::Side,
 };
 use crate::{
     cluster::mount_flags,
@@ -19,7 +20,7 @@ use prost::Message;
 use std::{convert::Infallible, fs, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 use tokio::{net::UnixListener, task::JoinSet, time::timeout};
 use tonic::{
-    Status,
+    Code, Status,
     body::Body,
     server::{Grpc, UnaryService},
 };
@@ -32,10 +33,11 @@ const REBIND_INTERVAL: Duration = Duration::from_secs(5);
 const GET_VOLUME_STATS: i32 = 2;
 const BYTES: i32 = 1;
 const INODES: i32 = 2;
+const READER_ONLY: [i32; 2] = [2, 3];
 
 /// Listens until the future is dropped. Each new socket makes the kubelet register the plugin.
 pub(super) async fn serve(binds: Arc<Binds>) -> Result<(), Error> {
-    let (socket, mut links) = (binds.0.socket(), JoinSet::new());
+    let (socket, mut links) = (binds.0.settings.socket(), JoinSet::new());
     loop {
         let _ = fs::remove_file(&socket);
         let listener = UnixListener::bind(&socket)?;
@@ -54,6 +56,16 @@ pub(super) async fn serve(binds: Arc<Binds>) -> Result<(), Error> {
     }
 }
 
+fn code(error: &Error) -> Code {
+    match error {
+        Error::Refused(_) => Code::FailedPrecondition,
+        Error::Missing(_) => Code::NotFound,
+        Error::Published => Code::AlreadyExists,
+        Error::Unavailable => Code::Unavailable,
+        _ => Code::Internal,
+    }
+}
+
 /// The function behind one call.
 struct Once<F>(Option<F>);
 
@@ -68,7 +80,7 @@ impl<In, Out, F: FnOnce(In) -> Work, Work: Future<Output = Result<Out, Error>> +
         Box::pin(async {
             work.await
                 .map(tonic::Response::new)
-                .map_err(|why| Status::failed_precondition(why.to_string()))
+                .map_err(|why| Status::new(code(&why), why.to_string()))
         })
     }
 }
@@ -94,7 +106,7 @@ async fn route(
     binds: Arc<Binds>,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, Infallible> {
-    let name = binds.0.cluster.name.clone();
+    let name = binds.0.settings.cluster.name.clone();
     Ok(match request.uri().path() {
         "/pluginregistration.Registration/GetInfo" => {
             let (kind, versions) = ("CSIPlugin".to_owned(), vec!["1.0.0".to_owned()]);
@@ -124,7 +136,7 @@ async fn route(
         "/csi.v1.Identity/GetPluginCapabilities" | "/csi.v1.Identity/Probe" => {
             constant(request, ()).await
         }
-        "/csi.v1.Node/NodeGetInfo" => constant(request, binds.0.node.clone()).await,
+        "/csi.v1.Node/NodeGetInfo" => constant(request, binds.0.settings.node.clone()).await,
         "/csi.v1.Node/NodeGetCapabilities" => {
             let rpc = Some(Kind {
                 value: GET_VOLUME_STATS,
@@ -155,13 +167,14 @@ async fn registered(binds: Arc<Binds>, status: Registered) -> Result<(), Error> 
             status.error,
             "the kubelet has not registered the driver; trying again"
         );
-        fs::remove_file(binds.0.socket())?;
+        fs::remove_file(binds.0.settings.socket())?;
     }
     Ok(())
 }
 
 async fn publish(binds: Arc<Binds>, wish: Publish) -> Result<(), Error> {
-    let Some(mount) = wish.access.and_then(|access| access.mount) else {
+    let access = wish.access.unwrap_or_default();
+    let Some(mount) = access.mount else {
         return refuse("dfs has no block volumes: use volumeMode: Filesystem");
     };
     if let Some(key) = wish.attributes.keys().find(|key| !key.contains('/')) {
@@ -170,13 +183,27 @@ async fn publish(binds: Arc<Binds>, wish: Publish) -> Result<(), Error> {
         ));
     }
     let mut flags = mount_flags(&mount.flags)?;
+    if access
+        .mode
+        .is_some_and(|mode| READER_ONLY.contains(&mode.value))
+    {
+        flags |= MsFlags::MS_RDONLY;
+    }
+    // The runtime itself enforces a pod's readOnly, but clears the other flags of a bind (K10).
+    let side = match flags.contains(MsFlags::MS_RDONLY) && !wish.is_read_only {
+        true => Side::ReadOnly,
+        false => Side::Writable,
+    };
     flags.extend(wish.is_read_only.then_some(MsFlags::MS_RDONLY));
     binds
-        .publish(&wish.handle, wish.target.as_ref(), flags)
+        .publish((side, &wish.handle), wish.target.as_ref(), flags)
         .await
 }
 
 async fn usage(one: Published) -> Result<Usages, Error> {
+    if dfs_host::procfs::mounts::at(one.target.as_ref())?.is_none() {
+        return Err(Error::Missing(format!("no volume is at {}", one.target)));
+    }
     let space =
         binds::in_time(move || binds::space(&binds::open_path(one.target.as_ref())?)).await?;
     let of = |unit, size: u64, [total, free, available]: [u64; 3]| {

@@ -24,8 +24,9 @@ impl Settings {
             .join(name)
     }
 
-    pub(super) fn store(&self) -> PathBuf {
-        self.own("store/socket")
+    /// The folder in which the kubelet makes the pods' volumes.
+    pub(super) fn pods(&self) -> PathBuf {
+        self.kubelet.join("pods")
     }
 
     /// The kubelet sends this path as the HTTP/2 authority, which parses only with an `@` in it.

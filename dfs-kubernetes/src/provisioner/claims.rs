@@ -3,7 +3,7 @@
 use super::{
     directories::Source,
     released::is_due,
-    state::{FINALIZER, PROVISIONED_BY, Provisioner, REMOVING, is_kept, keeping, patch},
+    state::{FINALIZER, PROVISIONED_BY, Provisioner, REMOVING, is_kept, keeping, list, patch},
     terms::{self, Terms},
 };
 use crate::error::{Error, refuse};
@@ -44,18 +44,28 @@ fn volume_name(claim: &Claim) -> Option<&str> {
     claim.spec.as_ref()?.volume_name.as_deref()
 }
 
+/// The request of a bound claim, if it exceeds the present size.
+fn growth(claim: &Claim) -> Option<u64> {
+    let (wanted, present) = (bytes(request(claim)).ok()?, bytes(capacity(claim)).ok()?);
+    (0 < present && present < wanted).then_some(wanted)
+}
+
 impl Provisioner {
     pub(super) async fn settle_claim(&self, seen: &Claim) -> Result<(), Error> {
         let is_ours = |claim: &Claim| claim.annotations().get(PROVISIONER) == Some(&self.name);
-        if !is_ours(seen) || request(seen) == capacity(seen) && !is_kept(seen) {
+        let is_new = is_ours(seen) && (volume_name(seen).is_none() || is_kept(seen));
+        if !is_new && growth(seen).is_none() {
             return Ok(());
         }
         // The watch may lag behind this process's own changes.
         let namespace = seen.namespace().unwrap_or_default();
         let api = Api::<Claim>::namespaced(self.client.clone(), &namespace);
-        let Some(claim) = api.get_opt(&seen.name_any()).await?.filter(is_ours) else {
+        let Some(claim) = api.get_opt(&seen.name_any()).await? else {
             return Ok(());
         };
+        if !is_ours(&claim) {
+            return self.enlarge(&api, &claim).await;
+        }
         let uid = claim.uid().unwrap_or_default();
         let (name, volume) = (
             terms::directory(&namespace, &claim.name_any(), &uid)?,
@@ -85,14 +95,6 @@ impl Provisioner {
         volume: &str,
     ) -> Result<(), Error> {
         let spec = claim.spec.clone().unwrap_or_default();
-        if spec.volume_mode.as_deref() == Some("Block")
-            || spec.selector.is_some()
-            || spec.volume_attributes_class_name.is_some()
-        {
-            return refuse(
-                "create the claim again without volumeMode: Block, selector and volumeAttributesClassName",
-            );
-        }
         let legacy = claim
             .annotations()
             .get("volume.beta.kubernetes.io/storage-class")
@@ -101,25 +103,32 @@ impl Provisioner {
         let class = Api::<StorageClass>::all(self.client.clone())
             .get(&class)
             .await?;
+        // An exported claim retains the annotation of its former driver.
+        if class.provisioner != self.name {
+            return Ok(());
+        }
+        if spec.volume_mode.as_deref() == Some("Block")
+            || spec.selector.is_some()
+            || spec.volume_attributes_class_name.is_some()
+        {
+            return refuse(
+                "create the claim again without volumeMode: Block, selector and volumeAttributesClassName",
+            );
+        }
         let (terms, size) = (Terms::of(&class)?, bytes(request(claim))?);
         let source = self.source(api, claim).await?;
         patch(api, claim, keeping(true)).await?;
         self.directories.make(name, size, &terms, source).await?;
-        let mut options = class.mount_options.unwrap_or_default();
-        options.extend(
-            spec.access_modes
-                .as_ref()
-                .filter(|modes| *modes == &["ReadOnlyMany"])
-                .map(|_| "ro".to_owned()),
-        );
+        let is_retained = class.reclaim_policy.as_deref() == Some("Retain");
+        let finalizers = Vec::from_iter((!is_retained).then_some(FINALIZER));
         let volume = json!({
-            "metadata": { "name": volume, "annotations": { PROVISIONED_BY: self.name }, "finalizers": [FINALIZER] },
+            "metadata": { "name": volume, "annotations": { PROVISIONED_BY: self.name }, "finalizers": finalizers },
             "spec": {
-                "accessModes": spec.access_modes,
+                "accessModes": terms::writable_first(spec.access_modes.as_deref()),
                 "capacity": { "storage": request(claim) },
                 "claimRef": claim.object_ref(&()),
                 "csi": { "driver": self.name, "volumeHandle": name.to_string() },
-                "mountOptions": options,
+                "mountOptions": class.mount_options,
                 "persistentVolumeReclaimPolicy": class.reclaim_policy,
                 "storageClassName": class.metadata.name,
             },
@@ -146,15 +155,24 @@ impl Provisioner {
                 refuse("the annotation dfs/at needs a dataSource; remove it for an empty volume")
             });
         };
-        let is_claim = named.kind == "PersistentVolumeClaim"
-            && (named.namespace.is_none() || named.namespace == claim.namespace());
+        let is_local = named.namespace.is_none() || named.namespace == claim.namespace();
+        if is_local && named.kind == "VolumeSnapshot" {
+            if at.is_some() {
+                return refuse("remove the annotation dfs/at: a VolumeSnapshot has its own time");
+            }
+            let name = self
+                .snapshot_for(claim, &named.name, bytes(request(claim))?)
+                .await?;
+            return Ok(Some((name, None)));
+        }
+        let is_claim = is_local && named.kind == "PersistentVolumeClaim";
         let Some(volume) = self
             .volume_of(api, &named.name, claim)
             .await?
             .filter(|_| is_claim)
         else {
             return refuse(
-                "dataSource must name a bound PersistentVolumeClaim of this namespace; `dfs undo` restores a deleted one",
+                "dataSource must name a VolumeSnapshot or bound PersistentVolumeClaim of this namespace; `dfs undo` restores a deleted one",
             );
         };
         let Some(name) = self
@@ -203,23 +221,20 @@ impl Provisioner {
                     }
                 }
         };
-        let all = self.volumes().list(&Default::default()).await?;
-        Ok(all
-            .into_iter()
-            .filter(is_meant)
-            .max_by_key(ResourceExt::creation_timestamp))
+        let all = list(&self.volumes(), is_meant).await?;
+        Ok(all.into_iter().max_by_key(ResourceExt::creation_timestamp))
     }
 
     async fn enlarge(&self, api: &Api<Claim>, claim: &Claim) -> Result<(), Error> {
-        let (wanted, present) = (bytes(request(claim))?, bytes(capacity(claim))?);
-        let Some(volume) = volume_name(claim).filter(|_| 0 < present && present < wanted) else {
+        let Some((volume, wanted)) = volume_name(claim).zip(growth(claim)) else {
             return Ok(());
         };
-        let volume = self.volumes().get(volume).await?;
-        let Some(name) = self.made(&volume) else {
-            return refuse(
-                "this volume was not made for this claim; change its size with `dfs quota set`",
-            );
+        let volume = self.volumes().get_opt(volume).await?;
+        let Some(volume) = volume.filter(|volume| self.handle(volume).is_some()) else {
+            return Ok(());
+        };
+        let Some(name) = self.once_made(&volume) else {
+            return refuse("this is a static volume; change its size with `dfs quota set`");
         };
         self.directories.enlarge(&name, wanted).await?;
         let size = json!({ "capacity": { "storage": request(claim) } });

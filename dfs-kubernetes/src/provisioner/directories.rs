@@ -17,7 +17,7 @@ use dfs_proto::{
     },
     time::Timestamp,
     view::Limits,
-    wire::within,
+    wire::{PAST_REVISION, Revised, within},
 };
 use futures::future::try_join_all;
 use std::{
@@ -54,7 +54,11 @@ pub(super) struct Directories {
 
 impl Directories {
     async fn admin(&self) -> Result<AdminClient, Error> {
-        cluster::admin(self.dfs.masters(), self.dfs.keyring()).await
+        Ok(self.revised().await?.client)
+    }
+
+    async fn revised(&self) -> Result<Revised<AdminClient>, Error> {
+        cluster::leader(self.dfs.masters(), self.dfs.keyring()).await
     }
 
     pub(super) async fn find(&self, name: &Name) -> Result<Option<InodeId>, Error> {
@@ -74,6 +78,18 @@ impl Directories {
             .first()
             .filter(|own| own.directory == directory)
             .map(|own| own.limits))
+    }
+
+    /// The size and creation time of a complete directory.
+    pub(super) async fn describe(&self, name: &Name) -> Result<Option<(u64, Timestamp)>, Error> {
+        let Some(directory) = self.find(name).await? else {
+            return Ok(None);
+        };
+        let bytes = self
+            .limits(directory)
+            .await?
+            .and_then(|limits| limits.bytes);
+        Ok(bytes.zip(Some(self.dfs.getattr(directory).await?.ctime)))
     }
 
     /// The quota comes last, and marks the directory as complete (K7).
@@ -101,7 +117,11 @@ impl Directories {
                             name,
                             Make::Directory,
                             terms.mode.unwrap_or(0o777),
-                            ROOT_USER,
+                            Caller {
+                                uid: terms.uid,
+                                gid: terms.gid,
+                                umask: 0,
+                            },
                         )
                         .await?
                 }
@@ -145,14 +165,20 @@ impl Directories {
             .map(drop)?)
     }
 
-    /// Runs an undo to its end. Without a new name it is a dry run.
+    /// Runs a clone to its end. Without a new name it is a dry run.
     async fn undo(
         &self,
         name: Name,
         at: Timestamp,
         new_name: Option<Name>,
     ) -> Result<UndoState, Error> {
-        let (admin, is_dry) = (self.admin().await?, new_name.is_none());
+        let (
+            Revised {
+                client: admin,
+                revision,
+            },
+            is_dry,
+        ) = (self.revised().await?, new_name.is_none());
         let subject = Subject {
             directory: InodeId::ROOT,
             name: Some(name),
@@ -165,14 +191,22 @@ impl Directories {
             user: None,
         };
         loop {
-            let answer = admin
-                .undo_as(
-                    within(TIMEOUT),
-                    Asker::privileged(),
-                    request.clone(),
-                    is_dry,
-                )
-                .await??;
+            let (context, asker) = (within(TIMEOUT), Asker::privileged());
+            let answer = match is_dry || revision < PAST_REVISION {
+                true => {
+                    admin
+                        .undo_as(context, asker, request.clone(), is_dry)
+                        .await??
+                }
+                false => {
+                    admin
+                        .clone_tree(context, asker, request.clone(), InodeId::ROOT)
+                        .await??
+                }
+            };
+            if matches!(&answer.state, UndoState::Ended(report) if report.failure.is_some()) {
+                self.remove_tree(&request.hidden_name()).await?;
+            }
             if let UndoState::Ended(_) | UndoState::Refused(_) = answer.state {
                 return Ok(answer.state);
             }
@@ -191,6 +225,8 @@ impl Directories {
             UndoState::Ended(report) => report.failure.unwrap_or(
                 "the snapshots lack some of its files; see `dfs snapshot list`".to_owned(),
             ),
+            // The clone of an earlier provisioner has ended meanwhile.
+            UndoState::Refused(UndoRefusal::NameInUse) => return Err(FsError::Exists.into()),
             UndoState::Refused(UndoRefusal::Off) => {
                 "clones need snapshots: run `dfs snapshot keep 60m,24h,14d`".to_owned()
             }

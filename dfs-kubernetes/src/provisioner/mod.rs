@@ -4,6 +4,7 @@ mod claims;
 mod control;
 mod directories;
 mod released;
+mod snapshots;
 mod state;
 mod terms;
 

@@ -1,6 +1,9 @@
 //! Removes the directory of a released volume, and only one that this driver has made (K8).
 
-use super::state::{Provisioner, REMOVING, is_kept, keeping, patch};
+use super::{
+    state::{Provisioner, REMOVING, is_kept, keeping, list, patch},
+    terms,
+};
 use crate::error::{Error, refuse};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::{Api, Resource, ResourceExt};
@@ -10,12 +13,13 @@ fn phase(volume: &PersistentVolume) -> Option<&str> {
     volume.status.as_ref()?.phase.as_deref()
 }
 
+fn deletes(volume: &PersistentVolume) -> bool {
+    let spec = volume.spec.as_ref();
+    spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()) == Some("Delete")
+}
+
 pub(super) fn is_due(volume: &PersistentVolume) -> bool {
-    let policy = volume
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
-    (phase(volume), policy) == (Some("Released"), Some("Delete"))
+    phase(volume) == Some("Released") && deletes(volume)
 }
 
 fn is_leaving(volume: &PersistentVolume) -> bool {
@@ -38,15 +42,12 @@ impl Provisioner {
                 .spec
                 .as_ref()
                 .filter(|spec| spec.volume_name.is_none());
-            pending.and_then(|spec| Some(&spec.data_source_ref.as_ref()?.name))
-                == source.name.as_ref()
+            let named = pending.and_then(|spec| spec.data_source_ref.as_ref());
+            named.is_some_and(|named| {
+                named.kind == "PersistentVolumeClaim" && Some(&named.name) == source.name.as_ref()
+            })
         };
-        match claims
-            .list(&Default::default())
-            .await?
-            .into_iter()
-            .find(is_clone)
-        {
+        match list(&claims, is_clone).await?.pop() {
             Some(clone) => refuse(format!(
                 "the directory stays until its clone {} is bound or deleted",
                 clone.name_any()
@@ -55,9 +56,32 @@ impl Provisioner {
         }
     }
 
+    /// Corrects or reports the terms of a volume that an administrator or an earlier build has written.
+    async fn review(&self, volume: &PersistentVolume) -> Result<(), Error> {
+        let spec = volume.spec.clone().unwrap_or_default();
+        let modes = terms::writable_first(spec.access_modes.as_deref());
+        if spec.access_modes.is_some_and(|written| written != modes) {
+            patch(
+                &self.volumes(),
+                volume,
+                json!({ "spec": { "accessModes": modes } }),
+            )
+            .await?;
+        }
+        terms::require_enforceable(spec.mount_options.as_deref())
+    }
+
     pub(super) async fn settle_volume(&self, seen: &PersistentVolume) -> Result<(), Error> {
-        if self.handle(seen).is_none() || !is_due(seen) && !is_leaving(seen) {
+        if self.handle(seen).is_none() {
             return Ok(());
+        }
+        // A retained volume has no finalizer, so that it can be deleted without the driver.
+        let is_to_keep = deletes(seen) && self.made(seen).is_some();
+        if seen.meta().deletion_timestamp.is_none() && is_kept(seen) != is_to_keep {
+            return patch(&self.volumes(), seen, keeping(is_to_keep)).await;
+        }
+        if !is_due(seen) && !is_leaving(seen) {
+            return self.review(seen).await;
         }
         if is_due(seen)
             && let Some(name) = self.made(seen)
@@ -76,7 +100,7 @@ impl Provisioner {
         }
         // The decision rests on the present state. A changed volume causes another call.
         let api = self.volumes();
-        let all = api.list(&Default::default()).await?.items;
+        let all = list(&api, |one| self.handle(one).is_some()).await?;
         let Some(volume) = all.iter().find(|one| one.meta() == seen.meta()) else {
             return Ok(());
         };

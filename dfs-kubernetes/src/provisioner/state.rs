@@ -7,7 +7,7 @@ use dfs_proto::name::Name;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{
     Api, Client, ResourceExt,
-    api::{Patch, PatchParams},
+    api::{ListParams, Patch, PatchParams},
     runtime::events::Recorder,
 };
 use serde::de::DeserializeOwned;
@@ -23,6 +23,9 @@ pub(super) const REMOVING: &str = "dfs/removing";
 
 pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 
+/// The objects in one answer of Kubernetes.
+const PAGE: u32 = 500;
+
 pub(super) struct Provisioner {
     /// The driver's name.
     pub(super) name: String,
@@ -36,6 +39,14 @@ pub(super) struct Provisioner {
 impl Provisioner {
     pub(super) fn volumes(&self) -> Api<PersistentVolume> {
         Api::all(self.client.clone())
+    }
+
+    /// The directory of a volume, if this driver has made it for any claim.
+    pub(super) fn once_made(&self, volume: &PersistentVolume) -> Option<Name> {
+        let (handle, name) = (self.handle(volume)?, volume.name_any());
+        let is_made = *volume.annotations().get(PROVISIONED_BY)? == self.name
+            && handle.ends_with(name.strip_prefix("pvc-")?);
+        Name::new(handle.as_bytes()).ok().filter(|_| is_made)
     }
 
     /// The handle of a volume of this driver.
@@ -57,6 +68,22 @@ impl Provisioner {
         (*volume.annotations().get(PROVISIONED_BY)? == self.name
             && self.handle(volume)?.as_bytes() == name.as_bytes())
         .then_some(name)
+    }
+}
+
+/// Lists the present objects in pages, and returns those that `is_wanted` accepts.
+pub(super) async fn list<K: Clone + DeserializeOwned + Debug>(
+    api: &Api<K>,
+    is_wanted: impl Fn(&K) -> bool,
+) -> Result<Vec<K>, Error> {
+    let (mut found, mut next) = (Vec::new(), ListParams::default().limit(PAGE));
+    loop {
+        let page = api.list(&next).await?;
+        found.extend(page.items.into_iter().filter(&is_wanted));
+        match page.metadata.continue_ {
+            Some(token) if !token.is_empty() => next = next.continue_token(&token),
+            _ => return Ok(found),
+        }
     }
 }
 

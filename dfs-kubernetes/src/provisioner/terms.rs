@@ -10,6 +10,7 @@ use dfs_proto::{
     time::Timestamp,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
+use nix::mount::MsFlags;
 use std::num::NonZeroU64;
 
 /// The parameters of a class.
@@ -18,11 +19,13 @@ pub(super) struct Terms {
     pub(super) copies: Option<Copies>,
     pub(super) inodes: Option<u64>,
     pub(super) mode: Option<u16>,
+    pub(super) uid: u32,
+    pub(super) gid: u32,
 }
 
 impl Terms {
     pub(super) fn of(class: &StorageClass) -> Result<Terms, Error> {
-        mount_flags(class.mount_options.as_deref().unwrap_or_default())?;
+        require_enforceable(class.mount_options.as_deref())?;
         let mut terms = Terms::default();
         for (key, value) in class.parameters.iter().flatten() {
             let wrong = |remedy: &str| {
@@ -55,11 +58,36 @@ impl Terms {
                     terms.mode =
                         Some(mode.ok_or_else(|| wrong("with an octal mode such as \"0770\""))?);
                 }
-                _ => return Err(wrong("with only copies, inodes and mode")),
+                (which @ ("uid" | "gid"), number) => {
+                    let id = number.parse().ok().filter(|id| *id < u32::MAX);
+                    *if which == "uid" {
+                        &mut terms.uid
+                    } else {
+                        &mut terms.gid
+                    } = id.ok_or_else(|| wrong("with a number such as \"1000\""))?;
+                }
+                _ => return Err(wrong("with only copies, inodes, mode, uid and gid")),
             }
         }
         Ok(terms)
     }
+}
+
+/// Refuses the mount options that a container could escape.
+pub(super) fn require_enforceable(options: Option<&[String]>) -> Result<(), Error> {
+    match mount_flags(options.unwrap_or_default())?.contains(MsFlags::MS_NOEXEC) {
+        true => refuse(
+            "remove the mount option noexec: runc 1.2 and newer clear it, so it protects nothing",
+        ),
+        false => Ok(()),
+    }
+}
+
+/// The kubelet passes on only the first access mode, so ReadOnlyMany must not hide a writable one.
+pub(super) fn writable_first(modes: Option<&[String]>) -> Vec<String> {
+    let mut modes = modes.unwrap_or_default().to_vec();
+    modes.sort_by_key(|mode| mode == "ReadOnlyMany");
+    modes
 }
 
 /// Reads a positive quantity of Kubernetes, and rounds it up.
@@ -166,11 +194,14 @@ mod tests {
             })
         };
         assert_eq!(read("mode", " 2770").unwrap().mode, Some(0o2770));
+        assert_eq!(read("gid", "50").unwrap().gid, 50);
         for (key, value) in [
             ("mode", "999"),
             ("copies", "99"),
             ("inodes", "many"),
             ("replicas", "2"),
+            ("uid", "ann"),
+            ("gid", "4294967295"),
         ] {
             assert!(read(key, value).unwrap_err().to_string().contains(key));
         }

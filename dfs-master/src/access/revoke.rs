@@ -41,7 +41,12 @@ pub(super) async fn revoke(
 ) -> Result<Revocation, FsError> {
     let began = leader.now();
     let changing = leader.trust.changing.lock().await;
-    check(leader, &actor, identities).map_err(|why| FsError::Invalid(why.to_owned()))?;
+    // A short-lived administrator, such as that of the Helm chart, may retire its own identity.
+    let resigns =
+        !terms.is_suspected && matches!(actor, Actor::Identity(own) if identities == [own]);
+    if !resigns {
+        check(leader, &actor, identities).map_err(|why| FsError::Invalid(why.to_owned()))?;
+    }
     let has_master = terms.is_suspected
         && identities
             .iter()

@@ -232,3 +232,28 @@ fn the_birth_time_survives_writes_and_renames() {
     assert_eq!((later.mtime(), later.mtime_nsec()), (-2, 750_000_000));
     cluster.end();
 }
+
+mod as_root {
+    use super::*;
+
+    #[test]
+    fn a_pinned_file_survives_its_replacement_on_another_mount() {
+        let cluster = Cluster::with_mounts(2);
+        let [here, there] = cluster.paths::<2>();
+        fs::write(there.join("f"), "old").expect("writes");
+        let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
+        let held = nix::fcntl::open(&here.join("f"), flags, Mode::empty());
+        let held = fs::File::from(held.expect("O_PATH"));
+        dfs_tests::kernel::xattr(&here.join("f"), dfs_proto::mount::PIN_XATTR.as_ref())
+            .expect("pins");
+        shell::ok(&format!(
+            "cd {there:?}; echo new > g; mv g f; touch later; rm later"
+        ));
+        wait_for_inodes(&cluster, 3);
+        assert_eq!(fs::read(here.join("f")).expect("the name"), b"new\n");
+        assert_eq!(fs::read(path_of(&held)).expect("the pin"), b"old");
+        drop(held);
+        wait_for_inodes(&cluster, 2);
+        cluster.end();
+    }
+}

@@ -248,6 +248,7 @@ fn a_release_refuses_a_wrong_version_changelog_or_program() {
     in_repository(
         r#"refuses 'name a version' v99
         refuses 'is lower' 0.0.2
+        refuses 'needs a registry' 99.0.0 --push registry.example/dfs:latest
         scripts/release 99.0.0; commit
         refuses 'must begin with' 99.1.0
         mkdir ../bin; printf '#!/bin/sh\necho "dfs 99.0.0 (0123456789)"' > ../bin/dfs; chmod +x ../bin/dfs

@@ -1,5 +1,6 @@
 # Makes and deletes volumes while two provisioners are killed, and mounts 100 on one node.
 # shellcheck shell=bash disable=SC2016 # other shells expand the quoted scripts
+start_all
 driver scale deployment/dfs-provisioner --replicas 2
 directories() { dfs ls /kubernetes | grep -o 'default[.].*' | sort || true; }
 agrees() { # COUNT: each directory has a volume, and each volume a directory
@@ -29,6 +30,8 @@ kib=$(on a sh -c 'for pid in $(pgrep -f "^(dfs-kubernetes (node|fdstore)|dfs-fus
     | awk '/^Pss:/ { sum += $2 } END { print sum }')
 echo "the node's processes use $((kib / 1024)) MiB"
 ((0 < kib && kib < 100 * 1024))
+
+await says 'its own --name and --below' driver get events
 
 kubectl delete pod all
 kubectl delete pvc v{21..119} --wait=false > /dev/null &

@@ -1,4 +1,4 @@
-//! Runs the Kubernetes driver on two real kubelets, with the code blocks of docs/guides/kubernetes.md.
+//! Runs the Kubernetes driver on real kubelets, with the code blocks of docs/guides/kubernetes.md and helm.md.
 //!
 //! Each scenario is a shell script in this folder. `up` fetches Kubernetes at its first run.
 
@@ -31,4 +31,16 @@ fn pods_survive_the_replacement_of_each_part() {
 #[ignore = "needs Kubernetes: scripts/test --integrations"]
 fn a_hundred_volumes_survive_killed_provisioners_and_share_one_mount() {
     run("many");
+}
+
+#[test]
+#[ignore = "needs Kubernetes: scripts/test --integrations"]
+fn the_charts_cluster_survives_upgrades_a_reinstallation_and_a_lost_machine() {
+    run("chart");
+}
+
+#[test]
+#[ignore = "needs Kubernetes: scripts/test --integrations"]
+fn the_chart_joins_an_existing_cluster_with_a_token() {
+    run("token");
 }

@@ -1,23 +1,21 @@
 # Replaces and kills each part of the driver and a master, beside SQLite and a held lock.
 # shellcheck shell=bash
+start_all
 example 2
-# The pods borrow this machine's Python.
-mounts="" volumes=""
-for folder in usr lib lib64; do
-    [ -e /$folder ] || continue
-    mounts+="{name: $folder, mountPath: /$folder, readOnly: true}," volumes+="{name: $folder, hostPath: {path: /$folder}},"
-done
 bound shared
-pod first a shared "$mounts {name: data, mountPath: /part, subPath: part}" "$volumes"
-pod second b shared "$mounts" "$volumes"
-ready first second
+python_pod first a shared '{name: data, mountPath: /part, subPath: part}'
+python_pod second b shared
+claim viewed dfs | sed s/ReadWriteMany/ReadOnlyMany/ | apply
+bound viewed
+pod viewer a viewed
+ready first second viewer
 kubectl exec first -- python3 -c "$(< "${here:?}/load.py")" >> load 2>&1 &
 load=$!
 await inside second 'test -s /data/db'
-has_settled() { [ "$(driver get pods --no-headers | awk '{ print $2, $3 }' | uniq -c | xargs)" = '5 1/1 Running' ]; }
 survives() { # WHAT
     await has_settled
     inside first 'date > /part/alive'
+    says Read-only inside viewer 'touch /data/new'
     inside second '/usr/bin/flock -n -E 7 /data/lock true || test $? = 7; ! /usr/bin/flock -n /data/lock true'
     echo "after $1" >> load
 }
@@ -30,6 +28,25 @@ driver delete pod -l app=dfs-fdstore
 survives 'the store'
 driver delete pod -l app=dfs-node
 survives 'the deletion'
+driver set env daemonset/dfs-node DFS_FUSE_CACHE_BYTES=1GiBB
+await says 1GiBB driver get events
+driver rollout undo daemonset/dfs-node
+survives 'a wrong setting'
+# This mount passes the check, and fails only when it starts.
+mkdir fake
+cp cluster/image/root/bin/busybox fake
+printf '#!/fake/busybox sh\ncase "$*" in *--check-config) exit 0 ;; *) exit 1 ;; esac\n' > fake/dfs-fuse
+chmod +x fake/dfs-fuse
+driver patch daemonset/dfs-node -p "
+spec: {template: {spec: {
+  volumes: [{name: fake, hostPath: {path: $PWD/fake}}],
+  containers: [{name: node, volumeMounts: [{name: fake, mountPath: /fake}], env: [{name: PATH, value: '/fake:/usr/bin'}]}]}}}"
+await says 'the mount has ended' driver logs -l app=dfs-node
+await says BackOff driver get events
+inside first 'date > /part/alive'
+inside second 'date > /data/alive'
+driver rollout undo daemonset/dfs-node
+survives 'a failing successor'
 dfs authority renew
 IMAGE=localhost/dfs:2 example 1
 survives 'the renewal'

@@ -1,15 +1,16 @@
-# run.sh SCENARIO BIN: starts Kubernetes and a secured dfs, installs the driver, and runs SCENARIO.sh.
+# run.sh SCENARIO BIN: starts Kubernetes, and runs SCENARIO.sh.
 # shellcheck shell=bash
 set -Eeuo pipefail
 here=$(dirname "$(realpath "$0")") bin=$(realpath "$2") work=$(mktemp -d)
 top=$here/../../../../../..
-export KUBERNETES=$work/cluster IMAGE=localhost/dfs:1
+export KUBERNETES=$work/cluster IMAGE=localhost/dfs:1 CHART=$work/chart.tgz
 cd "$work"
 trap '"$here/down"; rm -rf --one-file-system "$work"' EXIT
 trap '[ $BASH_SUBSHELL != 0 ] || explain "${BASH_LINENO[*]} $LINENO: $BASH_COMMAND"' ERR
 
 on() { "$here/in" "$@"; }
 kubectl() { on control kubectl "$@"; }
+helm() { on control helm "$@"; }
 driver() { kubectl -n dfs-system "$@"; }
 sudo() { "$@"; }
 # Three installations share the loopback device. $machine selects one.
@@ -26,12 +27,14 @@ explain() {
     echo "failed in lines $1"
     kubectl get pods,pv,pvc -A | head -n 30 || true
     kubectl get events -A --field-selector type=Warning | tail || true
-    driver logs -l app --prefix --tail 12 || true
+    driver logs -l app --prefix --tail 12 --max-log-requests 20 || true
 }
-example() { eval "$(awk -v wanted="$1" '/^```/ { inside = !inside; n += inside; next } inside && n == wanted' "$top/docs/guides/kubernetes.md")"; }
+example() { # NUMBER [GUIDE]
+    eval "$(awk -v wanted="$1" '/^```/ { inside = !inside; n += inside; next } inside && n == wanted' "$top/docs/guides/${2:-kubernetes}.md")"
+}
 image() { # TAG
     "$top/packaging/kubernetes-image" "$bin" "$1" image.tar
-    for node in a b; do on $node ctr -n k8s.io images import image.tar; done
+    for node in "${nodes[@]}"; do on "$node" ctr -n k8s.io images import image.tar; done
 }
 apply() { kubectl apply -f - > /dev/null; }
 claim() { # NAME CLASS [FIELDS]
@@ -57,13 +60,34 @@ spec:
 END
 }
 
-"$here/up"
-image 1
-dfs init --advertise 127.0.0.1 --no-mount > /dev/null
-for n in 2 3; do dfs invite master --advertise 127.0.0.1 | machine=$n dfs join -; done
-await says '3 of 3 answer' dfs master list
-example 1
-await says 'this provisioner acts' driver logs deployment/dfs-provisioner
+python_pod() { # NAME NODE CLAIM [MOUNTS]: the pod borrows this machine's Python
+    local folder mounts="" volumes=""
+    for folder in usr lib lib64; do
+        [ -e /$folder ] || continue
+        mounts+="{name: $folder, mountPath: /$folder, readOnly: true}," volumes+="{name: $folder, hostPath: {path: /$folder}},"
+    done
+    pod "$1" "$2" "$3" "$mounts ${4:-}" "$volumes"
+}
+has_settled() { driver get pods --no-headers | awk '$2 $3 != "1/1Running" && $3 != "Completed" { bad = 1 } END { exit bad || !NR }'; }
+
+start_kubernetes() { # NODE...
+    nodes=("$@")
+    "$here/up" "$@"
+    image 1
+    "$top/packaging/kubernetes-chart" 1.0.0 "$CHART"
+}
+start_dfs() {
+    dfs init --advertise 127.0.0.1 --no-mount > /dev/null
+    for n in 2 3; do dfs invite master --advertise 127.0.0.1 | machine=$n dfs join -; done
+    await says '3 of 3 answer' dfs master list
+}
+start_all() {
+    start_kubernetes a b
+    start_dfs
+    example 1
+    await says 'this provisioner acts' driver logs deployment/dfs-provisioner
+}
+
 # shellcheck source=/dev/null
 . "$here/$1.sh"
 echo passed

@@ -1,11 +1,13 @@
-# The dfs driver, as `dfs kubernetes` prints it.
+# The dfs driver, for `dfs kubernetes` and the Helm chart.
+# GKE admits the critical priority classes only in a namespace with such a quota.
 apiVersion: v1
-kind: Namespace
-metadata:
-  name: "$NAME-system"
-  labels: {pod-security.kubernetes.io/enforce: privileged}
+kind: ResourceQuota
+metadata: {name: dfs-critical, namespace: "$NAMESPACE"}
+spec:
+  hard: {pods: "10k"}
+  scopeSelector:
+    matchExpressions: [{scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}]
 ---
-$SECRETS
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata: {name: "$NAME"}
@@ -20,7 +22,7 @@ allowVolumeExpansion: true
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata: {name: dfs-provisioner, namespace: "$NAME-system"}
+metadata: {name: dfs-provisioner, namespace: "$NAMESPACE"}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -30,17 +32,20 @@ rules:
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, patch]}
   - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [get]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, patch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [patch]}
   - {apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata: {name: "$NAME-provisioner"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "$NAME-provisioner"}
-subjects: [{kind: ServiceAccount, name: dfs-provisioner, namespace: "$NAME-system"}]
+subjects: [{kind: ServiceAccount, name: dfs-provisioner, namespace: "$NAMESPACE"}]
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: dfs-provisioner, namespace: "$NAME-system"}
+metadata: {name: dfs-provisioner, namespace: "$NAMESPACE"}
 spec:
   selector: {matchLabels: {app: dfs-provisioner}}
   template:
@@ -61,7 +66,9 @@ spec:
           env:
             - {name: DFS_DRIVER, value: "$NAME"}
             - {name: DFS_MASTER, value: $MASTERS}
-          resources: {requests: {cpu: 10m, memory: 32Mi}}
+            - {name: DFS_POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: DFS_POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+            - {name: DFS_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts: [{name: identity, mountPath: /identity}]
@@ -69,10 +76,10 @@ spec:
 ---
 apiVersion: apps/v1
 kind: DaemonSet
-metadata: {name: dfs-fdstore, namespace: "$NAME-system"}
+metadata: {name: dfs-fdstore, namespace: "$NAMESPACE"}
 spec:
   selector: {matchLabels: {app: dfs-fdstore}}
-  # This pod holds the mount while dfs-node is replaced, so an upgrade must leave it alone.
+  # This pod holds the mount while dfs-node is replaced. One of 0.2.0 would not wait for the end of that.
   updateStrategy: {type: OnDelete}
   template:
     metadata:
@@ -84,19 +91,21 @@ spec:
       nodeSelector: {kubernetes.io/os: linux}
       priorityClassName: system-node-critical
       tolerations: [{operator: Exists}]
+      terminationGracePeriodSeconds: 330
       containers:
         - name: fdstore
           image: "$IMAGE"
           imagePullPolicy: IfNotPresent
           args: [fdstore, /store/socket]
-          resources: {requests: {cpu: 1m, memory: 8Mi}}
+          # This reserves the room of dfs-node. Requests of a pod that surges would evict other pods.
+          resources: {requests: {cpu: 100m, memory: 256Mi}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: store, mountPath: /store}]
       volumes: [{name: store, hostPath: {path: "$KUBELET/plugins/$NAME/store", type: DirectoryOrCreate}}]
 ---
 apiVersion: apps/v1
 kind: DaemonSet
-metadata: {name: dfs-node, namespace: "$NAME-system"}
+metadata: {name: dfs-node, namespace: "$NAMESPACE"}
 spec:
   selector: {matchLabels: {app: dfs-node}}
   updateStrategy: {rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
@@ -126,8 +135,7 @@ spec:
             - {name: DFS_KUBELET, value: "$KUBELET"}
             - {name: DFS_NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           # A memory limit or a liveness probe would interrupt all volumes of the node.
-          resources: {requests: {cpu: 100m, memory: 256Mi}}
-          startupProbe: {exec: {command: [dfs-kubernetes, check]}, periodSeconds: 2, timeoutSeconds: 10, failureThreshold: 100000000}
+          startupProbe: {exec: {command: [dfs-kubernetes, check]}, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 100000000}
           securityContext: {privileged: true}
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:

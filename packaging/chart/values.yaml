@@ -1,0 +1,40 @@
+# The image, as the kubelets pull it. A released chart names its own.
+image: ""
+# Names of Secrets for its registry.
+imagePullSecrets: []
+
+# The name of the driver and of its StorageClass.
+name: dfs
+# The directory of all volumes in dfs. It cannot change later. Default: /kubernetes.
+below: ""
+# The kubelets' real folder, without symbolic links.
+kubeletDir: /var/lib/kubelet
+# Labels of the nodes that may run any pod of dfs.
+nodeSelector: {}
+
+# The output of `dfs invite admin`, to use an existing cluster. Without a token, the chart runs its own.
+token: ""
+# Or the name of a Secret with that output under the key `token`.
+tokenSecret: ""
+
+# The chart's own cluster.
+servers:
+  # The nodes that store data. The first three also run masters; with fewer nodes, the first one.
+  # Default: as before, or at first all Linux nodes without a taint.
+  nodes: []
+  # The folder on each node for keys, metadata and blocks. Default: as before, or /var/lib/NAME-server.
+  folder: ""
+  # Folders on each node for the blocks instead, one on each disk. They must exist.
+  disks: []
+  # The master of the first node has this port, and its minion 100 more. Each further node adds 1.
+  port: 7400
+  # Keys of master.toml and minion.toml, such as `copies: 2`.
+  master: {}
+  minion: {}
+  # Each part also takes resources, tolerations and priorityClassName.
+
+node:
+  # Keys of mount.toml, such as `cache-bytes: 1GiB`.
+  mount: {}
+provisioner: {}
+fdstore: {}
