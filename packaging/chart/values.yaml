@@ -24,9 +24,9 @@ servers:
   nodes: []
   # The folder on each node for keys, metadata and blocks. Default: as before, or /var/lib/NAME-server.
   folder: ""
-  # Folders on each node for the blocks instead, one on each disk. They must exist.
+  # Folders on each node for the blocks, one on each disk. They must exist. A folder that has blocks stays in use.
   disks: []
-  # The master of the first node has this port, and its minion 100 more. Each further node adds 1.
+  # The master of the first node has this port, and its minion 100 more. Each further node adds 1. It cannot change.
   port: 7400
   # Keys of master.toml and minion.toml, such as `copies: 2`.
   master: {}

@@ -9,7 +9,7 @@ use crate::{
 use dfs_host::{paths, settings::SettingsFile};
 use dfs_trust::Role;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{Api, Client};
+use kube::{Api, Client, api::Patch};
 use nix::{
     sys::{
         signal::{Signal, kill},
@@ -21,10 +21,11 @@ use serde_json::json;
 use std::{
     fs,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::PathBuf,
 };
 use tokio::task::spawn_blocking;
 
-/// The ConfigMap with the file system's id. Helm does not own it, so it outlasts the release.
+/// The ConfigMap with the file system's id and members. Helm does not own it, so it outlasts the release.
 pub(super) const RECORD: &str = "dfs-filesystem";
 
 #[derive(Debug, Clone, clap::Args)]
@@ -66,6 +67,23 @@ pub(super) fn direct(masters: &[String]) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+fn joined() -> PathBuf {
+    paths::settings().join("joined")
+}
+
+pub(super) fn has_joined() -> bool {
+    joined().exists()
+}
+
+pub(super) async fn record_members(client: &Client, names: &str) -> Result<(), Error> {
+    let records = Api::<ConfigMap>::default_namespaced(client.clone());
+    let change = Patch::Merge(json!({ "data": { "members": names } }));
+    Ok(records
+        .patch(RECORD, &Default::default(), &change)
+        .await
+        .map(drop)?)
 }
 
 /// Stops the daemons that `dfs init` and `dfs join` leave in the background. This process has adopted them.
@@ -164,11 +182,8 @@ impl Place {
             Tokens::new(client.clone()),
             Api::default_namespaced(client.clone()),
         );
-        let (own, done) = (self.configure()?, |step: &str| {
-            paths::settings().join(format!("{step}.done"))
-        });
-        let finish = |step| dfs_trust::replace_file(&done(step), "", |_| Ok(()));
-        if !done("join").exists() {
+        let own = self.configure()?;
+        if !has_joined() {
             if self.may_found(&tokens, &records).await? {
                 // The output contains tokens, which must stay out of the log.
                 let host = self.address.to_string();
@@ -189,7 +204,7 @@ impl Place {
                 )
                 .await?;
             }
-            finish("join")?;
+            dfs_trust::replace_file(&joined(), "", |_| Ok(()))?;
         }
         // Any of the pods can then run the administrator's commands.
         if cluster::filesystem(&paths::identity(Role::Admin)).is_none() {

@@ -19,14 +19,16 @@ use tokio::time::{Instant, sleep, timeout};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval between looks at the group of masters.
-const GROUP_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval between looks at the members of the cluster.
+const GROUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The longest wait for a safe stop. When all pods end at once, the mounts flush meanwhile.
 const STOP_WAIT: Duration = Duration::from_secs(30);
 
 /// The time for announcing the stop.
 const NOTICE_WAIT: Duration = Duration::from_secs(2);
+
+const RETIRED: &str = "this machine is retired: remove it from servers.nodes, or empty its folders to make it join again";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Machine {
@@ -66,6 +68,28 @@ async fn voters() -> Result<Vec<String>, Error> {
     );
     addresses.sort();
     Ok(addresses)
+}
+
+/// Tells this machine's daemons the masters, and the chart the machines that it must not drop.
+async fn note_members(client: &Client) -> Result<(), Error> {
+    let mut machines = listed("machine").await?;
+    machines.retain(|one| {
+        one["addresses"]
+            .as_array()
+            .is_some_and(|all| !all.is_empty())
+    });
+    if let masters @ [_, _, ..] = &voters().await?[..] {
+        admission::direct(masters)?;
+    }
+    let names = Vec::from_iter(machines.iter().flat_map(|one| one["name"].as_str()));
+    admission::record_members(client, &names.join(",")).await
+}
+
+fn explained(error: &Error) -> String {
+    match error.to_string() {
+        why if why.contains("is revoked") => RETIRED.to_owned(),
+        why => why,
+    }
 }
 
 /// Restarts each daemon that ends. Returns only if one cannot be started.
@@ -133,10 +157,10 @@ impl Machine {
         Ok(())
     }
 
-    /// Never returns.
-    async fn attend(&self, client: &Client) {
+    /// Returns only if the node's folder was emptied, which needs a new start.
+    async fn attend(&self, client: &Client) -> Error {
         let (mut is_published, mut next_look) = (false, Instant::now());
-        loop {
+        while admission::has_joined() {
             if !is_published {
                 is_published = self
                     .place
@@ -150,18 +174,20 @@ impl Machine {
             if is_published && probe::check().is_err() {
                 self.require_caught_up()
                     .await
-                    .map_or_else(probe::waits, |()| probe::ready());
+                    .map_or_else(|why| probe::waits(explained(&why)), |()| probe::ready());
             }
-            if Instant::now() >= next_look {
+            if is_published && Instant::now() >= next_look {
                 next_look = Instant::now() + GROUP_INTERVAL;
-                if let Ok(masters @ [_, _, ..]) = voters().await.as_deref()
-                    && let Err(why) = admission::direct(masters)
-                {
-                    tracing::warn!("cannot record the masters' addresses: {why}");
+                match note_members(client).await {
+                    // A shorter list of nodes removes the pod that is not ready.
+                    Err(why) if explained(&why) == RETIRED => probe::waits(RETIRED),
+                    Err(why) => tracing::debug!("cannot record the members: {why}"),
+                    Ok(()) => {}
                 }
             }
             sleep(INTERVAL).await;
         }
+        Error::Refused("this node's folder was emptied; the pod starts again".to_owned())
     }
 
     pub(crate) async fn run(self, stop: impl Future) -> Result<(), Error> {
@@ -192,7 +218,7 @@ impl Machine {
         };
         let outcome = tokio::select! {
             failed = supervise(&mut daemons) => failed,
-            () = self.attend(&client) => Ok(()),
+            failed = self.attend(&client) => Err(failed),
             () = leaving => Ok(()),
         };
         join_all(daemons.into_iter().map(|(_, child)| child.stop())).await;

@@ -19,10 +19,21 @@
     {{- end }}
   {{- end }}
   {{- if or (not $nodes) (gt (len $nodes) 50) }}{{ fail "set servers.nodes to the 1 to 50 nodes that store data" }}{{ end }}
-  {{- $dropped := list }}
-  {{- range $before }}{{ if not (has . $nodes) }}{{ $dropped = append $dropped . }}{{ end }}{{ end }}
-  {{- if gt (len $dropped) 1 }}
-    {{- fail (printf "servers.nodes lacks %s, which have data: retire and remove one node at a time" (join " and " $dropped)) }}
+  {{- $record := (lookup "v1" "ConfigMap" .Release.Namespace "dfs-filesystem").data | default dict }}
+  {{- $members := splitList "," ($record.members | default "") }}
+  {{- range $before }}
+    {{- if and (has . $members) (not (has . $nodes)) }}
+      {{- fail (printf "servers.nodes lacks %s, which has data: list it, or run `dfs machine retire %s` and wait 10 s" . .) }}
+    {{- end }}
+  {{- end }}
+  {{- /* `helm template` finds nothing at all. */}}
+  {{- if lookup "v1" "Namespace" "" "kube-system" }}
+    {{- range $nodes }}
+      {{- if not (or (has . $before) (lookup "v1" "Node" "" .)) }}{{ fail (printf "servers.nodes has %s, which is no node" .) }}{{ end }}
+    {{- end }}
+  {{- end }}
+  {{- if and $earlier (ne (toString .Values.servers.port) $earlier.port) }}
+    {{- fail (printf "servers.port cannot change: set it to %s" $earlier.port) }}
   {{- end }}
   {{- $folder := .Values.servers.folder | default $earlier.folder | default (printf "/var/lib/%s-server" .Values.name) | clean }}
   {{- if ne $folder ($earlier.folder | default $folder) }}

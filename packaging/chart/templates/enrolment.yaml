@@ -5,6 +5,8 @@ kind: Job
 metadata: {name: dfs-enrol-{{ .Release.Revision }}, namespace: {{ quote .Release.Namespace }}}
 spec:
   backoffLimit: 3
+  # Helm leaves the Job of a failed revision behind.
+  ttlSecondsAfterFinished: 86400
   template:
     metadata:
       labels: {app: dfs-enrol}
@@ -60,7 +62,7 @@ kind: Role
 metadata: {name: dfs-setup, namespace: {{ quote .Release.Namespace }}}
 rules:
   - {apiGroups: [""], resources: [secrets], verbs: [get, list, create, update, patch, delete]}
-  - {apiGroups: [""], resources: [configmaps], verbs: [get, create]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [get, create, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

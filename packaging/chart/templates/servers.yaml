@@ -50,7 +50,7 @@ spec:
             - {name: DFS_NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: DFS_ADDRESS, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
           resources: {requests: {cpu: 200m, memory: 512Mi}}
-          readinessProbe: {exec: {command: [dfs-kubernetes, check]}, periodSeconds: 2, timeoutSeconds: 10}
+          readinessProbe: {exec: {command: [dfs-kubernetes, check]}, periodSeconds: 2, timeoutSeconds: 10, failureThreshold: 1}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
@@ -82,5 +82,5 @@ metadata:
   name: dfs-servers
   namespace: {{ quote $.Release.Namespace }}
   annotations: {helm.sh/resource-policy: keep}
-data: {nodes: {{ join "," .nodes | quote }}, folder: {{ quote .folder }}}
+data: {nodes: {{ join "," .nodes | quote }}, folder: {{ quote .folder }}, port: {{ quote $.Values.servers.port }}}
 {{- end }}

@@ -54,7 +54,10 @@ kubectl delete pod restored
 image 2
 IMAGE=localhost/dfs:2 example 2 helm
 await is_whole
-says 'one node at a time' upgrade --set 'servers.nodes={a}'
+says 'retire c' upgrade --set 'servers.nodes={a,b}'
+says 'no node' upgrade --set 'servers.nodes={a,b,c,typo}'
+says 'cannot change' upgrade --set servers.port=7600
+says 'cannot change' upgrade --set below=/other
 says 'cannot change' upgrade --set servers.folder=/other
 says 'has its own servers' upgrade --set token=some
 upgrade --set servers.minion.flight=much

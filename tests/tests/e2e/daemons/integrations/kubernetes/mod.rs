@@ -44,3 +44,9 @@ fn the_charts_cluster_survives_upgrades_a_reinstallation_and_a_lost_machine() {
 fn the_chart_joins_an_existing_cluster_with_a_token() {
     run("token");
 }
+
+#[test]
+#[ignore = "needs Kubernetes: scripts/test --integrations"]
+fn the_charts_cluster_gains_and_retires_a_machine() {
+    run("nodes");
+}
