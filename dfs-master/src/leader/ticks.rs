@@ -50,6 +50,10 @@ pub async fn run(leader: Arc<Leader>, shutdown: CancellationToken) {
         loop {
             interval.tick().await;
             let failed = ticks.tick(&leader).await;
+            // A tick that the end of the leadership has overtaken is polled once more, and fails.
+            if shutdown.is_cancelled() {
+                return;
+            }
             // Log a persistent error only once.
             for (part, error) in failed
                 .iter()
