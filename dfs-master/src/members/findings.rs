@@ -5,7 +5,7 @@ use super::{
     links::Links,
     state::{Member, millis},
 };
-use crate::raft::ANSWERS_FOR;
+use crate::raft::{ANSWERS_FOR, Peer};
 use dfs_host::report::Problem;
 use dfs_proto::service::{Alarm, GroupStatus, Holder, LinkFault};
 use std::sync::atomic::Ordering;
@@ -101,15 +101,24 @@ impl Member {
             .unwrap_or_default()
     }
 
+    /// Whether a master without a log waits. It asks for a leader, or has found one that has ended since.
+    fn is_awaited(&self) -> bool {
+        let (group, now) = (&self.host.group, self.now());
+        let members = group.latest_membership().members;
+        let is_emptied = |peer: &Peer| {
+            !members.contains_key(&peer.state.member)
+                && (members.values()).any(|record| peer.answers_at(&record.address, now))
+        };
+        let asked = *self.awaited_at.lock();
+        asked.is_some_and(|at| now < at + ANSWERS_FOR) || group.peers.all().values().any(is_emptied)
+    }
+
     /// The alarm about a rollback that has stopped the group.
     pub fn rollback(&self) -> Option<Alarm> {
         let (group, now, last) = (&self.host.group, self.now(), self.host.group.appended());
         // A spare has no state to keep.
         let is_stuck = last > 0 && now > *self.led_at.lock() + SETTLED && !self.has_leader();
-        let is_awaited = self
-            .awaited_at
-            .lock()
-            .is_some_and(|at| now < at + ANSWERS_FOR);
+        let is_awaited = self.is_awaited();
         let newest = self.newest();
         let (history, own) = (group.peers.history.lock(), &self.host.name);
         let Some(holder) = history

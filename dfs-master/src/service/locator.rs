@@ -139,7 +139,8 @@ impl Locator for LocatorService {
         Findings {
             lineage,
             newer: Some(self.member.newest()).filter(|newest| *newest != host.name),
-            is_set_back: self.member.rollback().is_some(),
+            is_set_back: self.member.rollback().is_some()
+                || host.group.appended() == 0 && !self.member.has_leader(),
             alarms: self.member.findings(),
         }
     }

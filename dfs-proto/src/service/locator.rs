@@ -50,7 +50,7 @@ pub struct Outlook {
 /// The faults that a master sees without a leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Findings {
-    /// Whether a rollback has stopped the group.
+    /// Whether a rollback has stopped the group, or this master has neither a log nor a leader.
     pub is_set_back: bool,
     /// The machine whose state should be kept then, unless it is this master's.
     pub newer: Option<String>,

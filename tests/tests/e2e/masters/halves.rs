@@ -7,7 +7,7 @@ use std::time::Duration;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Drops the packets from other machines that meet an nft rule.
-fn filter(machine: &Machine, rule: &str) {
+pub(super) fn filter(machine: &Machine, rule: &str) {
     machine.ok(&format!("nft 'table inet fault {{ chain input {{ type filter hook input priority 0; iif eth0 {rule} drop; }}; }}'"));
 }
 

@@ -1,6 +1,6 @@
 //! Masters return from images, as clones, or after their revocation (M8, M16).
 
-use super::{kill, start, three_lines, until_whole};
+use super::{halves::filter, kill, start, three_lines, until_whole};
 use dfs_tests::cluster::{Machine, Machines};
 
 const DAEMONS: [&str; 3] = ["master", "minion", "mount"];
@@ -63,14 +63,27 @@ pub(super) fn keep_as_printed(machine: &Machine) {
     machine.ok("$(grep -o 'sudo dfs master keep.*' said | head -n 1)");
 }
 
-/// Empties the last two masters, and waits until the group stops for that reason.
-pub(super) fn lose_logs([kept, emptied @ ..]: [&Machine; 3]) {
-    emptied.iter().for_each(|one| kill(one, "master"));
-    for one in emptied {
-        one.ok("rm -r var/lib/dfs/master");
-        start(one, "master");
-    }
-    until_stopped(kept, "If none is, run on a: sudo dfs master keep");
+/// Empties the last two masters, and waits until the group stops for that reason. Only the last
+/// one stays running.
+pub(super) fn lose_logs([kept, late, early]: [&Machine; 3]) {
+    let empty = |one| {
+        kill(one, "master");
+        one.ok("rm -r var/lib/dfs/master var/log/dfs/master.log");
+    };
+    let until_advised = || until_stopped(kept, "If none is, run on a: sudo dfs master keep");
+    // This one finds a leader, which cannot send it the log.
+    empty(early);
+    filter(early, "tcp dport 7400");
+    start(early, "master");
+    early.until("grep 'serving filesystem' var/log/dfs/master.log");
+    // This one finds none.
+    empty(late);
+    kept.until("! DFS_TIMEOUT=1s dfs master list &> said && grep '1 of 3' said");
+    start(late, "master");
+    until_advised();
+    kill(late, "master");
+    early.ok("nft delete table inet fault");
+    until_advised();
 }
 
 mod waiting_as_root {

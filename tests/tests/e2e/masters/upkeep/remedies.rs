@@ -127,8 +127,9 @@ mod waiting_as_root {
         let (_machines, [a, b, c, d, e]) = Machines::named(["a", "b", "c", "d", "e"]);
         three_lines([&a, &b, &c]);
         past::lose_logs([&a, &b, &c]);
-        [&b, &c].iter().for_each(|one| kill(one, "master"));
         past::keep_as_printed(&a);
+        // A second master alone gets no vote.
+        kill(&c, "master");
         let invite = printed(&a, kind::MASTER_KEPT, "invite");
         [&d, &e].iter().for_each(|one| _ = one.ok(&a.ok(&invite)));
         until_ended(&a, kind::MASTER_KEPT);
