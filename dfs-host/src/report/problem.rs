@@ -364,9 +364,9 @@ problems! {
     };
 
     Conflicts CONFLICTS "conflicts" { folders: String } => say(
-        folders,
-        "Run `dfs conflicts` in that folder, then take or discard each file.",
-    );
+        "Late changes met newer work, and were set aside.",
+        format!("{folders} Run `dfs conflicts` in that folder, then take or discard each file."),
+    ).private();
     ChangesSaved CHANGES_SAVED "changes_saved" { file: String, paths: Result<String, String> } => match paths {
         Ok(paths) => say(
             format!("Saved changes of {paths} have not reached the cluster."),

@@ -41,8 +41,7 @@ pub(super) fn notes(fleet: &Fleet) -> Markup {
             h2 { "Notes" }
             @for note in &fleet.notes {
                 // A private remedy may name a file.
-                @let remedy = if note.label.is_private { "`sudo dfs status` has the remedy." } else { &note.remedy };
-                p.card.note { (with_commands(&note.what)) " " (with_commands(remedy)) }
+                p.card.note { (with_commands(&note.what)) " " (with_commands(note.public_remedy())) }
             }
         }
     }

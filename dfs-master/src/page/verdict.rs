@@ -24,7 +24,7 @@ pub(super) fn next_step<'a>(status: &'a Status, fleet: &Fleet) -> &'a str {
     let lacking = status.under_replicated.iter().any(|blocks| *blocks > 0);
     let failure = status.alarms.iter().find(|one| one.label.is_failure);
     if let Some(alarm) = failure.or(status.alarms.first()) {
-        &alarm.remedy
+        alarm.public_remedy()
     } else if fleet.machines.iter().any(|one| one.away_ms.is_some()) {
         "Finish the maintenance. `dfs machine reboot` waits until another machine can stop."
     } else if minions().any(|one| !one.confirmed) {
@@ -53,7 +53,7 @@ pub(super) fn alarms(status: &Status) -> Markup {
     let items = |alarms: &[Alarm]| {
         html! {
             @for alarm in alarms {
-                li { strong { (with_commands(&alarm.what)) } p { (with_commands(&alarm.remedy)) } }
+                li { strong { (with_commands(&alarm.what)) } p { (with_commands(alarm.public_remedy())) } }
             }
         }
     };

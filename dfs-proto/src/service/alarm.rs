@@ -23,7 +23,7 @@ pub struct AlarmLabel {
     pub subject: String,
     /// Whether a present file cannot be read or written.
     pub is_failure: bool,
-    /// Whether only administrators may read the text.
+    /// Whether clients get a general text. The page hides only the remedy, so file names belong there.
     pub is_private: bool,
     /// Words that the verdict always includes.
     pub clause: Option<String>,
@@ -33,6 +33,14 @@ impl Alarm {
     /// The kind and the subject.
     pub fn key(&self) -> (String, String) {
         (self.label.kind.clone(), self.label.subject.clone())
+    }
+
+    /// The remedy for readers of the page.
+    pub fn public_remedy(&self) -> &str {
+        match self.label.is_private {
+            true => "`sudo dfs status` has the remedy.",
+            false => &self.remedy,
+        }
     }
 
     /// Replaces a private text. The alarm stays, so that all callers get the same verdict.

@@ -1,8 +1,9 @@
 //! Tests `dfs conflicts` and `dfs sync`.
 
-use super::with_options;
+use super::start;
+use crate::daemons::page::page_with;
 use dfs_host::report::kind;
-use dfs_tests::{process::binary, shell};
+use dfs_tests::{cluster::Shape, process::binary, shell};
 use std::{
     fs::{self, File},
     os::unix::fs::FileExt,
@@ -10,7 +11,9 @@ use std::{
 
 #[test]
 fn a_writer_lists_takes_and_discards_its_files_and_sync_fails_until_then() {
-    let mut cluster = with_options(&[]);
+    let mut shape = Shape::default().with_short_terms();
+    shape.master.push("--metrics=0".to_owned());
+    let mut cluster = start(Shape { mounts: 2, ..shape });
     let [ours, theirs] = cluster.paths();
     let line = |words: &str| format!("cd {ours:?}; {:?} {words}", binary("dfs"));
     let succeeds = |words: &str| shell::run(&line(words)).status.success();
@@ -39,6 +42,8 @@ fn a_writer_lists_takes_and_discards_its_files_and_sync_fails_until_then() {
     assert!(shell::ok(&line("status")).contains("/gone, /text, /unwanted"));
     let note = shell::ok(&line("status --json"));
     assert!(note.contains(kind::CONFLICTS) && note.contains("Run `dfs conflicts` in that folder"));
+    let page = page_with(&cluster, &["Late changes met newer work"]);
+    assert!(!page.contains("/unwanted") && !page.contains("dfs-conflicts"));
     let listed: serde_json::Value =
         serde_json::from_str(&shell::ok(&line("conflicts --json"))).unwrap();
     assert_eq!(
