@@ -8,7 +8,10 @@ use crate::{
     status::masters_json,
     text::{print, printable, shell_word},
 };
-use dfs_proto::service::{GroupStatus, MasterRole, MasterStatus};
+use dfs_proto::{
+    service::{GroupStatus, MasterRole, MasterStatus},
+    wire::Address,
+};
 use std::{io::Write, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -16,6 +19,8 @@ use tokio::time::{Instant, sleep};
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each failed handover pauses the programs, so few are requested.
 const HANDOVER_REQUESTS_MAX: u32 = 3;
+/// Links through a relay that are passed over after a handover. The relay may be the master that leaves.
+const RELAYS_MAX: u32 = 2;
 /// Interval between checks for the new leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -77,7 +82,7 @@ async fn choose(args: &args::MasterNamed) -> Result<(Admin, GroupStatus, MasterS
 /// Returns a link to `chosen` once it leads. An election may lose the request, so it is repeated.
 async fn lead(mut admin: Admin, chosen: &MasterStatus) -> Result<Admin, Failure> {
     let (deadline, mut requests) = (Instant::now() + HANDOVER_TIMEOUT, 0);
-    let mut is_due = true;
+    let (mut is_due, mut relays) = (true, 0);
     while Instant::now() < deadline {
         if std::mem::take(&mut is_due) {
             requests += 1;
@@ -91,10 +96,13 @@ async fn lead(mut admin: Admin, chosen: &MasterStatus) -> Result<Admin, Failure>
             && let Ok(Some(group)) = next.group().await
             && let Some(leader) = group.leader()
         {
-            if leader.member == chosen.member {
+            if leader.member != chosen.member {
+                (admin, is_due) = (next, requests < HANDOVER_REQUESTS_MAX);
+            } else if matches!(next.address, Address::Relayed(_)) && relays < RELAYS_MAX {
+                relays += 1;
+            } else {
                 return Ok(next);
             }
-            (admin, is_due) = (next, requests < HANDOVER_REQUESTS_MAX);
         }
         sleep(POLL_INTERVAL).await;
     }

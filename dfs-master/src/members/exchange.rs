@@ -3,7 +3,8 @@
 
 use super::{
     fate::{self, Fate},
-    state::{Member, is_wildcard, socket_of},
+    findings::SETTLED,
+    state::{Member, is_wildcard, millis, socket_of},
 };
 use crate::raft::{ANSWERS_FOR, Contact};
 use dfs_host::notify;
@@ -266,6 +267,10 @@ impl Member {
                     theirs.membership.addresses(),
                 ))
             }
+            // Only the kept master says that it was kept, and its spare may answer first.
+            Some(Fate::Replaced(_))
+                if !theirs.membership.voters.contains(&theirs.member)
+                    && own.up_ms < millis(SETTLED) => {}
             Some(fate) => self.end_with(fate),
             None => {}
         }

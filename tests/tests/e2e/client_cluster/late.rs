@@ -98,7 +98,7 @@ impl World {
         let alarms = admin::status(&self.cluster.address).unwrap().alarms;
         alarms
             .iter()
-            .any(|alarm| alarm.what.contains("/dfs-conflicts"))
+            .any(|alarm| alarm.remedy.contains("/dfs-conflicts"))
     }
 }
 

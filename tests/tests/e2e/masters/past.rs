@@ -7,8 +7,9 @@ const DAEMONS: [&str; 3] = ["master", "minion", "mount"];
 const WRITE: &str = "seq 100000 > mnt/dfs/later; sync mnt/dfs/later";
 const READ: &str = "seq 100000 | cmp - mnt/dfs/later";
 
+/// The masters end last. Otherwise a minion could witness an entry that the first one killed lacks.
 fn cut_power(machines: &[&Machine]) {
-    for daemon in DAEMONS {
+    for daemon in DAEMONS.into_iter().rev() {
         machines.iter().for_each(|one| kill(one, daemon));
     }
 }
