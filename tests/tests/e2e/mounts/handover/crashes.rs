@@ -86,7 +86,7 @@ fn a_file_with_unflushed_writes_fails_and_retains_its_lock_until_the_close() {
             .status()
             .alarms
             .iter()
-            .any(|alarm| alarm.what.contains("lost writes to /lost"))
+            .any(|alarm| alarm.remedy.contains("lost writes to /lost"))
     });
     drop((clean, other));
     cluster.end();
