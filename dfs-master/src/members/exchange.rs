@@ -3,7 +3,6 @@
 
 use super::{
     fate::{self, Fate},
-    findings::SETTLED,
     state::{Member, is_wildcard, millis, socket_of},
 };
 use crate::raft::{ANSWERS_FOR, Contact};
@@ -270,7 +269,7 @@ impl Member {
             // Only the kept master says that it was kept, and its spare may answer first.
             Some(Fate::Replaced(_))
                 if !theirs.membership.voters.contains(&theirs.member)
-                    && own.up_ms < millis(SETTLED) => {}
+                    && own.up_ms < millis(ANSWERS_FOR) => {}
             Some(fate) => self.end_with(fate),
             None => {}
         }
