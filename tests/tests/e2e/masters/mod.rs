@@ -23,14 +23,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Starts an installed daemon again, as its unit would.
 fn start(machine: &Machine, daemon: &str) {
-    let point = if daemon == "mount" {
-        "$PWD/mnt/dfs"
-    } else {
-        ""
+    let (program, words) = match daemon {
+        "mount" => ("fuse", "--retry $PWD/mnt/dfs"),
+        _ => (daemon, ""),
     };
-    let program = if daemon == "mount" { "fuse" } else { daemon };
     machine.ok(&format!(
-        "setsid dfs-{program} --config $PWD/etc/dfs/{daemon}.toml {point} < /dev/null >> var/log/dfs/{daemon}.log 2>&1 &
+        "setsid dfs-{program} --config $PWD/etc/dfs/{daemon}.toml {words} < /dev/null >> var/log/dfs/{daemon}.log 2>&1 &
          echo $! > run/dfs/{daemon}.pid"
     ));
 }
