@@ -82,7 +82,7 @@ async fn choose(args: &args::MasterNamed) -> Result<(Admin, GroupStatus, MasterS
 /// Returns a link to `chosen` once it leads. An election may lose the request, so it is repeated.
 async fn lead(mut admin: Admin, chosen: &MasterStatus) -> Result<Admin, Failure> {
     let (deadline, mut requests) = (Instant::now() + HANDOVER_TIMEOUT, 0);
-    let (mut is_due, mut relays) = (true, 0);
+    let (mut is_due, mut relays, mut relayed) = (true, 0, None);
     while Instant::now() < deadline {
         if std::mem::take(&mut is_due) {
             requests += 1;
@@ -97,16 +97,16 @@ async fn lead(mut admin: Admin, chosen: &MasterStatus) -> Result<Admin, Failure>
             && let Some(leader) = group.leader()
         {
             if leader.member != chosen.member {
-                (admin, is_due) = (next, requests < HANDOVER_REQUESTS_MAX);
+                (admin, is_due, relayed) = (next, requests < HANDOVER_REQUESTS_MAX, None);
             } else if matches!(next.address, Address::Relayed(_)) && relays < RELAYS_MAX {
-                relays += 1;
+                (relays, relayed) = (relays + 1, Some(next));
             } else {
                 return Ok(next);
             }
         }
         sleep(POLL_INTERVAL).await;
     }
-    Err(Obstacle::NotHandedOver(printable(chosen.machine.as_bytes())).into())
+    relayed.ok_or_else(|| Obstacle::NotHandedOver(printable(chosen.machine.as_bytes())).into())
 }
 
 /// Moves the lead away from the masters that are leaving, if another can take it.
