@@ -40,6 +40,19 @@ fn record(id: u32, len: usize) -> Vec<u8> {
 /// `the_kernel_discards_a_size_that_an_invalidation_overtakes` provokes that.
 const PROMPT: Duration = Duration::from_millis(5);
 
+/// The same holds for slower replies. A mount delays an invalidation for them no longer than this.
+const ANSWERED: Duration = Duration::from_millis(20);
+
+/// Who appends to the log, as a reader's mount sees it.
+#[derive(Clone, Copy, PartialEq)]
+enum Writers {
+    Elsewhere,
+    /// `fstat` may count a record whose `write` has not returned. The kernel reads it only then.
+    Here,
+    /// The size may also shrink.
+    Both,
+}
+
 /// Reads a log from its beginning as it grows.
 #[derive(Default)]
 struct Tail {
@@ -51,13 +64,13 @@ struct Tail {
 }
 
 impl Tail {
-    /// Reads up to the file's reported size, which may shrink only on a mount that `writes` too.
-    fn follow(&mut self, file: &File, writes: bool) -> Result<(), String> {
-        let queued = wait::for_a_processor();
+    /// Reads up to the file's reported size.
+    fn follow(&mut self, file: &File, writers: Writers) -> Result<(), String> {
+        let (began, queued) = (wait::Stopwatch::start(), wait::for_a_processor());
         let size = file.metadata().map_err(|error| error.to_string())?.len();
         let known = self.at + self.rest.len() as u64;
         let more = match size.checked_sub(known) {
-            None if writes => 0,
+            None if writers == Writers::Both => 0,
             more => more.unwrap_or(u64::MAX),
         };
         if more == u64::MAX {
@@ -68,8 +81,11 @@ impl Tail {
         let there = there.map_err(|error| error.to_string())?;
         let queued = queued.zip(wait::for_a_processor());
         let was_prompt = queued.is_some_and(|(before, after)| after - before <= PROMPT);
-        if there < bytes.len() && !writes && was_prompt {
-            return Err(format!("{there} of {more} bytes from {known} on"));
+        let took = began.elapsed();
+        if there < bytes.len() && writers == Writers::Elsewhere && was_prompt && took < ANSWERED {
+            return Err(format!(
+                "{there} of {more} bytes from {known} on, in {took:?}"
+            ));
         }
         bytes.truncate(there);
         self.rest.append(&mut bytes);
@@ -170,14 +186,18 @@ fn append_and_follow(cluster: &Cluster, from: &[usize]) {
         });
         let writing: Vec<_> = writing.collect();
         let tails = paths.iter().enumerate().map(|(mount, path)| {
-            let writes = from.contains(&mount) && from.len() > 1;
+            let writers = match from.contains(&mount) {
+                false => Writers::Elsewhere,
+                true if from.len() == 1 => Writers::Here,
+                true => Writers::Both,
+            };
             scope.spawn(move || {
                 let file = File::open(path).expect("opens");
                 let mut tail = Tail::default();
                 let mut looks = 0;
                 while left.load(Ordering::SeqCst) > 0 {
                     looks += 1;
-                    tail.follow(&file, writes).map_err(|why| (looks, why))?;
+                    tail.follow(&file, writers).map_err(|why| (looks, why))?;
                     wait::last(PACE);
                 }
                 Ok::<usize, (usize, String)>(looks)
@@ -202,7 +222,7 @@ fn append_and_follow(cluster: &Cluster, from: &[usize]) {
             let file = File::open(path).expect("opens");
             let through = path.display();
             tail = Tail::default();
-            tail.follow(&file, false)
+            tail.follow(&file, Writers::Elsewhere)
                 .unwrap_or_else(|why| panic!("{through}, when all is written: {why}"));
             tail.found.len() >= wanted
         });
