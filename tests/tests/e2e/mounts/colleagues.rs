@@ -168,7 +168,8 @@ fn work_through_faults(cluster: u64, instants: usize) {
     if long() {
         laptop.ok(&command("laptop", "check"));
     }
-    office.ok("dfs check");
+    // A mount that thaws may eject a minion. Its next block gets the third copy after 20 s.
+    office.until("dfs check");
     println!(
         "{instants} faults in cluster {cluster} passed after {:.0?}",
         watch.elapsed()
