@@ -92,6 +92,9 @@ mod waiting {
         fs::write(cluster.path().join("tail-small"), b"small").expect("is written");
         let gone = File::options().append(true).open(&big).expect("opens");
         let lost = fs::metadata(&big).expect("there").ino();
+        // The first mount continues in a known block if that lies on the other minions. A new mount has none.
+        cluster.add_mount();
+        assert!(works(cluster.mounts[1].path(), "tail-block"));
         let holds: Vec<_> = others.iter().map(|one| blocks(&cluster, *one)).collect();
         cluster.master.kill();
         standbys.iter().for_each(|one| cluster.minions[*one].thaw());
@@ -122,7 +125,7 @@ mod waiting {
         println!("a handle of a lost file: {said}");
         verify(&files);
         cluster.add_mount();
-        verify(&through(&cluster, 1, &files));
+        verify(&through(&cluster, 2, &files));
         assert_unknown_blocks_expire(&cluster, &others, &holds);
         verify(&files);
         cluster.end();
