@@ -169,6 +169,11 @@ fn work_through_faults(cluster: u64, instants: usize) {
         laptop.ok(&command("laptop", "check"));
     }
     // A mount that thaws may eject a minion. Its next block gets the third copy after 20 s.
+    // Any other fault must fail at once, before a repair hides it.
+    let passing = "rows of the tables|is under-replicated: 2 good|faults? left";
+    office.ok(&format!(
+        "dfs check > said || {{ test $? = 4 && ! grep -Ev '{passing}' said; }}"
+    ));
     office.until("dfs check");
     println!(
         "{instants} faults in cluster {cluster} passed after {:.0?}",

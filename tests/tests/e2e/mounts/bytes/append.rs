@@ -40,10 +40,10 @@ fn record(id: u32, len: usize) -> Vec<u8> {
 /// `the_kernel_discards_a_size_that_an_invalidation_overtakes` provokes that.
 const PROMPT: Duration = Duration::from_millis(5);
 
-/// The same holds for slower replies. A mount delays an invalidation for them no longer than this.
+/// An invalidation may overtake a slower reply too: the mount's `QUIET_WAIT` has ended by then.
 const ANSWERED: Duration = Duration::from_millis(20);
 
-/// Who appends to the log, as a reader's mount sees it.
+/// The location of the log's writers, relative to a reader's mount.
 #[derive(Clone, Copy, PartialEq)]
 enum Writers {
     Elsewhere,
