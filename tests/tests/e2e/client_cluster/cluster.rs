@@ -106,10 +106,12 @@ impl Cluster {
         for (number, reserve) in (1..).zip(reserves) {
             cluster.start_minion(number, reserve).await;
         }
-        eventually("three minions are alive", async || {
+        // A minion is alive from its registration on, but its welcome lacks its id until it has
+        // synced its markers. A tap would repeat that welcome forever. The first heartbeat follows.
+        eventually("three minions have sent a heartbeat", async || {
             let minions = cluster.status().await.minions.into_iter();
             minions
-                .filter(|one| one.liveness == Liveness::Alive)
+                .filter(|one| one.liveness == Liveness::Alive && one.confirmed)
                 .count()
                 == 3
         })
