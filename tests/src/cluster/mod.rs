@@ -222,7 +222,7 @@ impl Cluster {
         &self.disks
     }
 
-    /// Starts one more minion.
+    /// Starts one more minion, and waits for its registration. Ids thus follow the order of `minions`.
     pub fn add_minion(&mut self) {
         let number = self.minions.len() + 1;
         let data = self.folder.path().join(format!("minion-{number}"));
@@ -245,6 +245,10 @@ impl Cluster {
         start(&mut minion, &data);
         keep_address(&mut minion, &data);
         self.minions.push(minion);
+        let host = format!("host-{number}");
+        wait::until(START, "the minion's registration", || {
+            self.status().minions.iter().any(|one| one.host == host)
+        });
     }
 
     /// Adds a mount.
