@@ -261,6 +261,11 @@ mod waiting {
     #[test]
     fn a_mount_dying_with_the_master_blocks_only_reads_of_its_dirty_files() {
         let (mut cluster, mine, others) = two_mounts(Shape::default());
+        // Not the root, whose listing fails if the starting master takes 0.7 s to answer.
+        let (mine, others) = (mine.join("top"), others.join("top"));
+        fs::create_dir(&others).expect("is made");
+        // Its creator would list it from the cache.
+        cluster.mounts[1].remount();
         fs::write(others.join("theirs"), version(1)).expect("writes");
         assert!(mine.join("theirs").exists());
         // Uses a subdirectory: listing the file's parent returns its size, and would wait for the
