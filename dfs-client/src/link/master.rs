@@ -423,6 +423,10 @@ impl Master {
         self.losses.subscribe()
     }
 
+    fn note_link_lost(&self) {
+        self.losses.send_modify(|losses| *losses += 1);
+    }
+
     fn reply<T>(&self, logged: Logged<T>, stamp: u64) -> Reply<T> {
         let Logged {
             index,
@@ -539,7 +543,7 @@ impl Master {
             Ok(dialed) => dialed,
             Err(error) => {
                 self.is_linked.store(false, Ordering::Relaxed);
-                self.losses.send_modify(|losses| *losses += 1);
+                self.note_link_lost();
                 return self.unreachable(&error);
             }
         };
@@ -552,7 +556,7 @@ impl Master {
             Ok(Err(error)) => Verdict::Refused(error),
             Err(error) => {
                 self.pool.drop_link(&target.addresses);
-                self.losses.send_modify(|losses| *losses += 1);
+                self.note_link_lost();
                 Verdict::Again(error.to_string())
             }
         }

@@ -39,7 +39,13 @@ impl Master {
             let target = self.masters.target().await?;
             let dialing = async {
                 match lane {
-                    Lane::Requests => self.pool.control(&target.addresses).await,
+                    Lane::Requests => {
+                        // A new link may lead to a new master, even if no call has failed.
+                        if !self.pool.has_control(&target.addresses) {
+                            self.note_link_lost();
+                        }
+                        self.pool.control(&target.addresses).await
+                    }
                     Lane::Events => self.pool.bulk(&target.addresses, 0).await,
                 }
             };

@@ -162,6 +162,14 @@ impl<C: Client> Peer<C> {
         dialing.await
     }
 
+    /// Whether slot `at` has an open link.
+    pub(super) fn is_open(&self, at: usize) -> bool {
+        let client = &self.slots[at].lock().client;
+        client
+            .as_ref()
+            .is_some_and(|(_, link)| link.watch.is_open())
+    }
+
     /// Drops the clients of closed links. Returns whether there were any.
     pub(super) fn drop_ended(&self) -> bool {
         let mut any = false;

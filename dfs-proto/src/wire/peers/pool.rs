@@ -52,6 +52,11 @@ impl<C: Client> Pool<C> {
         self.peer(Expected::default(), peer).client(0).await
     }
 
+    /// Whether the link of [`Pool::control`] is open.
+    pub fn has_control(&self, peer: &[Address]) -> bool {
+        self.peer(Expected::default(), peer).is_open(0)
+    }
+
     /// The bulk link to the peer at these addresses. Equal keys use the same link.
     pub async fn bulk(&self, peer: &[Address], key: u64) -> Result<C, DialError> {
         self.peer(Expected::default(), peer)

@@ -330,3 +330,40 @@ async fn a_minion_frozen_under_a_writer_and_a_reader() {
     };
     futures::future::join_all([0, 1, 2].map(freeze)).await;
 }
+
+/// The commit is the writer's first request after the restart, so none of its requests fails.
+#[tokio::test]
+async fn a_recall_continues_at_once_under_a_restarted_master() {
+    let mut cluster = Tapped::simulated().await;
+    let (writer, reader) = (cluster.client().await, cluster.client().await);
+    let (file, data) = (create(&writer, "file").await, bytes(1, 100_000));
+    write(&file, 0, &data).await;
+    let gates = cluster.minions.iter().map(|tap| tap.gate.write());
+    let gates = futures::future::join_all(gates).await;
+    let is_placed = Arc::new(AtomicBool::new(false));
+    let placed = is_placed.clone();
+    cluster.master.on_reply(move |reply| {
+        if let MasterResponse::Change(Ok(logged)) = reply
+            && let Changed::Placed { .. } = logged.answer
+        {
+            placed.store(true, Ordering::SeqCst);
+        }
+        true
+    });
+    let daemons = &mut cluster.cluster;
+    let restart = async {
+        eventually("the recall's block", async || {
+            is_placed.load(Ordering::SeqCst)
+        })
+        .await;
+        daemons.stop_master().await;
+        daemons.start_master().await;
+        drop(gates);
+        daemons.clock.monotonic()
+    };
+    let reading = async { read(&*open(&reader, file.inode()).await, 0, 200_000).await };
+    let (found, restarted) = tokio::join!(reading, restart);
+    assert!(found == data);
+    let pause = daemons.clock.monotonic() - restarted;
+    assert!(pause < Duration::from_millis(500), "{pause:?}");
+}
