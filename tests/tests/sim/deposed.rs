@@ -73,7 +73,8 @@ fn patient_leader(run: &mut Run) -> Option<Place> {
         if world.masters.election_timeout(leader) == Some(ELECTION_TIMEOUT) {
             return true;
         }
-        if world.elapsed() > last.get() + Duration::from_secs(3) {
+        // Not a multiple of the follower's housekeeping interval, which could then undo every attempt.
+        if world.elapsed() > last.get() + Duration::from_millis(3100) {
             last.set(world.elapsed());
             let follower = world
                 .masters
