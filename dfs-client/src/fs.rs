@@ -241,7 +241,7 @@ impl Dfs {
 
     /// Whether the master replies to a non-blocking request within this time.
     pub async fn is_heard(&self, within: Duration) -> bool {
-        let asked = self.core.master.statfs(InodeId::ROOT, within).await;
+        let asked = self.core.master.statfs_now(InodeId::ROOT, within).await;
         asked.is_some()
     }
 

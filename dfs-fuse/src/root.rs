@@ -14,8 +14,13 @@ use dfs_proto::{
     view::{Cookie, ENTRIES_PER_ANSWER_MAX, Listing},
 };
 use parking_lot::Mutex;
-use std::{future::Future, time::Duration};
-use tokio::time::Instant;
+use std::{
+    future::Future,
+    pin::pin,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Timeout of a request for the root.
 const TIMEOUT: Duration = Duration::from_millis(600);
@@ -37,6 +42,8 @@ pub(crate) struct Root {
     default: Mutex<Option<FoundAcl>>,
     /// When a request timed out, unless a later one succeeded.
     silent: Mutex<Option<Instant>>,
+    /// The master answered a probe while that request waited.
+    was_heard: AtomicBool,
 }
 
 impl Root {
@@ -60,6 +67,7 @@ impl Root {
             access: Mutex::new(access),
             default: Mutex::new(default),
             silent: Mutex::default(),
+            was_heard: AtomicBool::default(),
         })
     }
 
@@ -76,6 +84,7 @@ impl Root {
             access: Mutex::default(),
             default: Mutex::default(),
             silent: Mutex::default(),
+            was_heard: AtomicBool::default(),
         })
     }
 
@@ -94,7 +103,7 @@ impl Root {
         if inode != InodeId::ROOT {
             return dfs.getattr_of_open(inode).await;
         }
-        match self.answer(dfs.getattr(inode)).await {
+        match self.answer(dfs, dfs.getattr(inode)).await {
             Some(attr) => {
                 let attr = attr?;
                 self.attr.lock().clone_from(&attr);
@@ -124,7 +133,10 @@ impl Root {
                 *self.listing.lock() = (listing.clone(), version(dfs));
             }
         };
-        match self.answer(dfs.readdir(inode, after, limit, attrs)).await {
+        match self
+            .answer(dfs, dfs.readdir(inode, after, limit, attrs))
+            .await
+        {
             Some(listing) => {
                 let listing = listing?;
                 keep(&listing);
@@ -138,7 +150,7 @@ impl Root {
                     // Do not skip entries created since the listing was saved.
                     known.next = Cookie::MAX;
                 }
-                if !known.complete && dfs.is_heard(OUTAGE_TIMEOUT).await {
+                if !known.complete && self.is_master_up(dfs).await {
                     // The master is up. The listing is slow because it waits for other mounts'
                     // writes.
                     let listing = dfs.readdir(inode, after, limit, attrs).await?;
@@ -169,7 +181,9 @@ impl Root {
             return dfs.getxattr(inode, name).await;
         }
         let none = Err(Error::Refused(FsError::NoAttribute));
-        self.answer(dfs.getxattr(inode, name)).await.unwrap_or(none)
+        self.answer(dfs, dfs.getxattr(inode, name))
+            .await
+            .unwrap_or(none)
     }
 
     /// Returns an ACL. The root falls back to its last known one.
@@ -191,12 +205,12 @@ impl Root {
             AclKind::Access => &self.access,
             AclKind::Default => &self.default,
         };
-        let answer = self.answer(dfs.acl(inode, kind)).await;
+        let answer = self.answer(dfs, dfs.acl(inode, kind)).await;
         let last = known().lock().clone();
         let found = match answer {
             Some(found) => found?,
             None if last.is_some() => return Ok(last),
-            None if dfs.is_heard(OUTAGE_TIMEOUT).await => {
+            None if self.is_master_up(dfs).await => {
                 // The master is only slow.
                 let found = dfs.acl(inode, kind).await?;
                 *self.silent.lock() = None;
@@ -225,12 +239,22 @@ impl Root {
             return dfs.listxattr(inode).await;
         }
         let none = Ok(Vec::new());
-        self.answer(dfs.listxattr(inode)).await.unwrap_or(none)
+        self.answer(dfs, dfs.listxattr(inode)).await.unwrap_or(none)
+    }
+
+    /// Probes the master after a timeout. A busy or distant one needs more time than an outage allows.
+    async fn is_master_up(&self, dfs: &Dfs) -> bool {
+        let patience = match self.was_heard.load(Ordering::Relaxed) {
+            true => TIMEOUT,
+            false => OUTAGE_TIMEOUT,
+        };
+        dfs.is_heard(patience).await
     }
 
     /// Runs `work`. Returns `None` on timeout or cluster failure.
     async fn answer<T>(
         &self,
+        dfs: &Dfs,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Option<Result<T, Error>> {
         let was_silent = self.is_silent(InodeId::ROOT);
@@ -238,11 +262,21 @@ impl Root {
             true => OUTAGE_TIMEOUT,
             false => TIMEOUT,
         };
-        let answer = tokio::time::timeout(patience, work).await.ok();
+        let probe = async {
+            sleep(OUTAGE_TIMEOUT).await;
+            dfs.is_heard(TIMEOUT).await
+        };
+        let mut work = pin!(timeout(patience, work));
+        let (answer, is_heard) = tokio::select! {
+            biased;
+            answer = &mut work => (answer.ok(), false),
+            is_heard = probe => (work.await.ok(), is_heard),
+        };
         let answer = answer.filter(|answer| !answer.as_ref().is_err_and(errno::is_alarming));
         if answer.is_some() {
             *self.silent.lock() = None;
         } else if !was_silent {
+            self.was_heard.store(is_heard, Ordering::Relaxed);
             *self.silent.lock() = Some(Instant::now());
         }
         answer

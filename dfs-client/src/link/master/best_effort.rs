@@ -6,19 +6,32 @@ use dfs_proto::{
     id::{InodeId, SessionId},
     mount::MountHealth,
     session::BadReplica,
+    view::Space,
     wire::{Revised, UPKEEP_REVISION, within},
 };
 use std::time::Duration;
 
 impl Master {
-    /// Requests statfs, without a session or retries.
+    /// Requests statfs after the deferred changes, without a session or retries.
     pub(crate) async fn statfs(
         &self,
         inode: InodeId,
         timeout: Duration,
-    ) -> Option<Result<dfs_proto::view::Space, FsError>> {
+    ) -> Option<Result<Space, FsError>> {
         let ask = async {
             self.drain_current().await.ok()?;
+            self.statfs_now(inode, timeout).await
+        };
+        tokio::time::timeout(timeout, ask).await.ok()?
+    }
+
+    /// Like [`Master::statfs`], ahead of the deferred changes.
+    pub(crate) async fn statfs_now(
+        &self,
+        inode: InodeId,
+        timeout: Duration,
+    ) -> Option<Result<Space, FsError>> {
+        let ask = async {
             let (target, Revised { client, .. }) = self.dial(Lane::Requests).await.ok()?;
             target
                 .call(client.statfs(within(timeout), inode))
