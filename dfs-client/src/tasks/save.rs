@@ -132,6 +132,8 @@ impl Saver {
         for turn in (1..=SEARCH_EVERY).cycle() {
             sleep(SAVE_INTERVAL).await;
             match self.update(turn == SEARCH_EVERY).await {
+                // A shutdown has overtaken this update. Its own update reports any failure.
+                Err(_) if self.core.master.stopped.is_cancelled() => {}
                 Err(why) if !std::mem::replace(&mut has_failed, true) => {
                     tracing::warn!("unsent changes cannot be saved in {why}")
                 }
