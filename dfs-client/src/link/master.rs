@@ -94,7 +94,7 @@ pub(crate) struct Master {
     synced_index: AtomicU64,
     /// The last processed event.
     heard: AtomicU64,
-    /// Counts calls that found no link, or one that broke.
+    /// Counts requests that had to dial, and those whose link broke.
     losses: watch::Sender<u64>,
     grant: Mutex<Option<SessionGrant>>,
     /// Whether the last call reached the master.
@@ -418,7 +418,7 @@ impl Master {
         }
     }
 
-    /// Changes whenever a call finds no link, or one that breaks.
+    /// Changes whenever a request must dial, or its link breaks.
     pub(crate) fn losses(&self) -> watch::Receiver<u64> {
         self.losses.subscribe()
     }
