@@ -12,6 +12,7 @@ use dfs_tests::{
     cluster::{Machine, Machines},
     kernel, shell,
 };
+use std::os::unix::process::ExitStatusExt;
 
 const INIT: &str = "dfs offsite init $PWD/../repository --key ../key --no-timer";
 
@@ -27,11 +28,13 @@ fn destroy(machine: &Machine) {
 /// Starts a command, and kills it with its children once restic works on this verb and `until` holds.
 fn interrupt(machine: &Machine, command: &str, verb: &str, until: &str) {
     let running = machine.start(&format!("echo $$ > pid; exec {command}"));
-    machine.ok(&format!(
+    let killer = machine.start(&format!(
         "until test -s pid && pgrep -P $(< pid) -f 'restic.* {verb} ' > child && {until}; do sleep 0.02; done
          kill -9 $(< pid) $(< child); rm pid"
     ));
-    assert!(!running.end(shell::PATIENCE).status.success());
+    let ended = running.end(shell::PATIENCE);
+    assert_eq!(ended.status.signal(), Some(libc::SIGKILL), "{ended:?}");
+    killer.end(shell::PATIENCE).assert_success();
 }
 
 mod waiting_as_root {
