@@ -101,12 +101,13 @@ fn choose<'a>(
 
 /// Requires an empty directory, or the unfinished restore that this `marker` describes.
 fn check_target(target: &Path, found: Option<&str>, marker: &str) -> Result<(), Failure> {
-    let (shown, entries) = (
-        shell_word(target),
-        fs::read_dir(target).into_iter().flatten(),
-    );
+    let shown = shell_word(target);
+    let entries = match fs::read_dir(target).and_then(Iterator::collect) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        listed => listed.map_err(machine(format!("list {shown}")))?,
+    };
     let is_used = entries
-        .flatten()
+        .iter()
         .any(|one| !["lost+found", MARKER].contains(&&*one.file_name().to_string_lossy()));
     match found {
         Some(found) if found == marker => Ok(()),

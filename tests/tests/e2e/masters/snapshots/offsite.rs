@@ -29,7 +29,7 @@ fn destroy(machine: &Machine) {
 fn interrupt(machine: &Machine, command: &str, verb: &str, until: &str) {
     let running = machine.start(&format!("echo $$ > pid; exec {command}"));
     let killer = machine.start(&format!(
-        "until test -s pid && pgrep -P $(< pid) -f 'restic.* {verb} ' > child && {until}; do sleep 0.02; done
+        "until test -s pid && {until} && pgrep -P $(< pid) -f 'restic.* {verb} ' > child; do sleep 0.02; done
          kill -9 $(< pid) $(< child); rm pid"
     ));
     let ended = running.end(shell::PATIENCE);
@@ -126,7 +126,12 @@ mod waiting_as_root {
             "dfs offsite restore saved two --at 2001-01-01",
             "no complete backup",
         );
-        b.ok("test ! -e two");
+        b.ok("test ! -e two; mkdir -p used/all; echo newer > used/all/small");
+        b.fails(
+            "strace -o /dev/null -P $PWD/used -e inject=getdents64:error=EIO dfs offsite restore saved used",
+            "Input/output error",
+        );
+        b.ok("grep -x newer used/all/small");
         a.ok("rm mnt/dfs/all/small; dfs forget mnt/dfs/all/small | grep 'off-site backups still'");
     }
 
