@@ -67,7 +67,6 @@ impl Admin for AdminService {
         if path.first() != Some(&b'/') {
             return Err(FsError::Invalid("the path must begin with /".to_owned()));
         }
-        self.leader.sessions.drain_all().await?;
         let reader = &self.leader.reader;
         let mut attr = reader.getattr(InodeId::ROOT)?.answer;
         for part in path

@@ -11,11 +11,11 @@ use crate::{
     service::AdminService,
     trust::capability,
 };
-use dfs_proto::error::FsError;
 use dfs_proto::service::{
     Admin, AdminRequest, AdminResponse, Join, JoinRequest, JoinResponse, Trust, TrustRequest,
     TrustResponse,
 };
+use dfs_proto::{error::FsError, id::InodeId};
 use dfs_trust::Role;
 use std::time::Duration;
 use tarpc::{ServerError, context::Context, server::Serve};
@@ -112,6 +112,14 @@ impl Serve for Guarded<AdminService> {
         let rights = (!manages).then(|| guard.access.rights());
         let rights =
             rights.filter(|rights| guard.is_certified() || is_past || rights.below.is_some());
+        // A limited client's path is resolved during its admission, so the wait comes first.
+        if let AdminRequest::Find { path } = &request {
+            let root = rights.and_then(|rights| rights.below);
+            let (sessions, root) = (&guard.leader.sessions, root.unwrap_or(InodeId::ROOT));
+            if let Err(error) = sessions.drain_path(root, path).await {
+                return Ok(request.refuse(error));
+            }
+        }
         let confined =
             match confine::admit_admin(&guard.leader, rights.unwrap_or_default(), &mut request) {
                 Ok(confined) => confined,

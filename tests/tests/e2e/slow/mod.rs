@@ -1,6 +1,8 @@
 //! Tests daemons and networks that are slow but alive, and reads that bypass the minion.
 
+mod commands;
 mod disk;
+mod distance;
 mod loans;
 mod network;
 mod reads;
