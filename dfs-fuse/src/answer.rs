@@ -136,7 +136,10 @@ impl Answers {
                 metrics.record(request, since.elapsed());
                 return match outcome {
                     Ok(value) => done(reply, value),
-                    Err(error) => refuse(&metrics, request, reply, &error),
+                    Err(error) => {
+                        let error = as_if_local(&self.directories, request, error);
+                        refuse(&metrics, request, reply, &error);
+                    }
                 };
             }
         }
@@ -147,10 +150,10 @@ impl Answers {
             metrics.record(request, since.elapsed());
             match outcome {
                 Ok(Ok(value)) => done(reply, value),
-                Ok(Err(error)) if is_in_removed(&directories, request, &error) => {
-                    refuse(&metrics, request, reply, &FsError::NotFound.into());
+                Ok(Err(error)) => {
+                    let error = as_if_local(&directories, request, error);
+                    refuse(&metrics, request, reply, &error);
                 }
-                Ok(Err(error)) => refuse(&metrics, request, reply, &error),
                 Err(_) => {
                     let (verb, inode) = (request.verb.name(), request.inode);
                     tracing::warn!(%inode, "{verb} timed out after {deadline:?}: the cluster did not answer");
@@ -165,18 +168,21 @@ impl Answers {
     }
 }
 
-/// Whether a request met an open directory that another mount has removed. It is then empty, as on a
-/// local disk. Any other directory gets ESTALE, on which the kernel resolves the path again.
-fn is_in_removed(directories: &Handles<OpenDirectory>, request: Request, error: &Error) -> bool {
+/// Makes an open directory that another mount has removed look empty, as on a local disk. Any other
+/// directory gets ESTALE, on which the kernel resolves the path again.
+fn as_if_local(directories: &Handles<OpenDirectory>, request: Request, error: Error) -> Error {
     let mut is_open = false;
     // A create reports a lost race in the same way. A removed root must not look empty.
-    if let Error::Refused(FsError::Stale(inode)) = *error
+    if let Error::Refused(FsError::Stale(inode)) = error
         && request.verb != Verb::Create
         && inode != InodeId::ROOT
     {
         directories.each(|directory| is_open |= directory.inode == inode);
     }
-    is_open
+    match is_open {
+        true => FsError::NotFound.into(),
+        false => error,
+    }
 }
 
 /// Whether leases often let the client finish this request without waiting.
@@ -199,4 +205,40 @@ pub(crate) fn refuse<R: Refuse>(metrics: &Metrics, request: Request, reply: R, e
         tracing::debug!(%inode, "{verb}: {error}");
     }
     reply.refuse(errno);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_host::clock::SystemClock;
+    use tokio::{sync::oneshot, task::yield_now};
+
+    impl Refuse for oneshot::Sender<i32> {
+        fn refuse(self, errno: Errno) {
+            self.send(errno.code()).expect("is awaited");
+        }
+    }
+
+    /// The master's reply can arrive before the first poll ends, if the thread is preempted.
+    #[tokio::test]
+    async fn a_removed_open_directory_is_empty_however_soon_the_reply_comes() {
+        let board = Board::new(Arc::new(SystemClock));
+        let answers = Answers::new(Handle::current(), Duration::from_secs(60), board);
+        let (open, closed) = (InodeId(7), InodeId(8));
+        let directory = OpenDirectory::new(open, false, false);
+        answers.directories.insert(1, directory);
+        for (inode, expected) in [(open, libc::ENOENT), (closed, libc::ESTALE)] {
+            for waits in [false, true] {
+                let work = async move {
+                    if waits {
+                        yield_now().await;
+                    }
+                    Err(FsError::Stale(inode).into())
+                };
+                let (verb, (reply, errno)) = (Verb::Readdir, oneshot::channel());
+                answers.later(Request { verb, inode }, reply, work, |_, ()| {});
+                assert_eq!(errno.await, Ok(expected), "{inode}, waits: {waits}");
+            }
+        }
+    }
 }
