@@ -31,6 +31,8 @@ const REST_FACTOR: u32 = 10;
 
 /// Writes wait this long for the space that conversions free, before any file is evicted.
 const CONVERSION_WAIT: Duration = Duration::from_secs(20);
+/// They wait this long before they fail. A mount gives up after 60 s.
+const CONVERSION_WAIT_MAX: Duration = Duration::from_secs(55);
 
 /// The survey and the eviction in progress.
 #[derive(Debug, Default)]
@@ -208,12 +210,12 @@ impl Evictor {
         }
         self.surveyed = None;
         need.garbage = self.garbage(snapshots, now)?;
-        let is_freeing = need.waited.is_none_or(|waited| waited < CONVERSION_WAIT)
-            && snapshots.repair.cold.lock().is_freeing(now);
-        if is_freeing || since > Some(began) || snapshots.reader.has_garbage_rows()? {
+        let is_freeing = snapshots.repair.cold.lock().is_freeing(now);
+        let awaits = |limit| is_freeing && need.waited.is_none_or(|waited| waited < limit);
+        if awaits(CONVERSION_WAIT) || since > Some(began) || snapshots.reader.has_garbage_rows()? {
             return Ok(Vec::new());
         }
-        if need.is_hopeless(evictable) {
+        if need.is_hopeless(evictable) && !awaits(CONVERSION_WAIT_MAX) {
             snapshots.space.grants.lock().shortage.give_up(began, now);
         }
         if held == 0 {

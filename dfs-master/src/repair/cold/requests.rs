@@ -106,6 +106,7 @@ pub(crate) async fn set(repair: &Repair, setting: ColdSetting) -> Result<(), FsE
     refusal.map_or(Ok(()), |why| Err(FsError::Invalid(why)))?;
     scene.log(ColdChange::Set(setting)).await?;
     repair.cold.lock().is_counted = false;
+    repair.space.grants.lock().shortage.hope();
     tracing::info!(?setting, "a setting of cold data was changed");
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Tests daemons and networks that are slow but alive, and reads that bypass the minion.
 
+mod coding;
 mod commands;
 mod disk;
 mod distance;
