@@ -17,6 +17,9 @@ use tokio::{runtime::Handle, time::sleep};
 /// Timeout of a read from one replica.
 const ATTEMPT_MAX: Duration = Duration::from_secs(3);
 
+/// The longest wait for a minion whose heartbeats the master misses, before the next replica is asked.
+const MISSED_WAIT: Duration = Duration::from_millis(500);
+
 /// Interval for rechecking the budget and the minion's responsiveness.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -131,11 +134,21 @@ fn lose(minions: &Minions, range: Range<'_>, waiting: &[Asked]) {
 
 /// Waits until this request should be hedged.
 async fn lateness(minions: &Minions, asked: Asked) {
-    sleep(asked.late_at().saturating_sub(minions.now())).await;
-    while !minions.may_ask_more() {
+    loop {
+        let waited = minions.now().saturating_sub(asked.at);
+        // Reads that hang on a frozen minion resemble a slow link, and stretch the delays below.
+        if waited >= MISSED_WAIT && minions.is_missed(asked.minion) {
+            return minions.passed_over(asked.minion);
+        }
+        if waited < asked.patience.late {
+            sleep((asked.patience.late - waited).min(MISSED_WAIT)).await;
+            continue;
+        }
+        if minions.may_ask_more() {
+            return;
+        }
         // On a slow link, the reply itself may take longer than the delay at the request.
         let silence = asked.patience.silent.max(minions.behind());
-        let waited = minions.now().saturating_sub(asked.at);
         if waited >= silence && !minions.has_answered(asked.minion, asked.at) {
             return minions.passed_over(asked.minion);
         }
@@ -202,4 +215,42 @@ fn verify(answer: BlockBytes, start: u32, end: u32) -> Result<Run, String> {
     }
     let run = Run::of(begin, bytes.slice(..at)).filter(|run| run.covers(start, end));
     run.ok_or_else(|| format!("it does not cover [{start}, {end})"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Settings;
+    use dfs_host::{board::Board, clock::SystemClock};
+    use dfs_proto::minion::{Liveness, MinionEntry};
+    use tokio::time::timeout;
+
+    #[tokio::test]
+    async fn a_suspect_minion_is_bypassed_however_slow_the_link_seems() {
+        let (clock, minion) = (Arc::new(SystemClock), MinionId(1));
+        let (settings, waits) = (Settings::default(), Board::new(clock.clone()));
+        let minions = Minions::new(&settings, clock, Arc::default(), waits, Default::default());
+        let learn = |liveness| {
+            minions.learn(vec![MinionEntry {
+                minion,
+                addresses: Vec::new(),
+                host: "far".to_owned(),
+                liveness,
+                identity: None,
+            }]);
+        };
+        learn(Liveness::Alive);
+        let (late, silent) = (Duration::from_secs(3600), Duration::from_secs(3600));
+        let (at, patience) = (minions.now(), Patience { late, silent });
+        let asked = Asked {
+            minion,
+            at,
+            patience,
+        };
+        let mut waiting = Box::pin(lateness(&minions, asked));
+        assert!(timeout(MISSED_WAIT * 2, &mut waiting).await.is_err());
+        learn(Liveness::Suspect);
+        let bypassed = timeout(Duration::from_secs(60), waiting).await;
+        assert!(bypassed.is_ok());
+    }
 }

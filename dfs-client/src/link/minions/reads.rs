@@ -115,6 +115,13 @@ impl Minions {
         peer.is_some_and(|p| p.health.lock().has_answered(since))
     }
 
+    /// Whether the master misses a minion's heartbeats.
+    pub(crate) fn is_missed(&self, minion: MinionId) -> bool {
+        let peers = self.peers.read();
+        let peer = peers.get(&minion);
+        peer.is_some_and(|p| p.entry.liveness != Liveness::Alive)
+    }
+
     /// Records that an unresponsive minion was bypassed.
     pub(crate) fn passed_over(&self, minion: MinionId) {
         Counts::count(&self.counts.passed);
