@@ -111,7 +111,10 @@ impl Upkeep {
         let mut followed = Ok(());
         if own.epoch.is_some() {
             self.reserve = None;
-        } else if let Some(timeout) = self.next_timeout(election_timeout, &own, &states, now) {
+        } else if let Some(timeout) = self.next_timeout(election_timeout, &own, &states, now)
+            // A winner needs several syncs before it serves, and would lose the lead by reopening.
+            && !group.is_elected()
+        {
             tracing::info!("the election timeout follows the disks' speed: {timeout:?}");
             let group = Arc::clone(group);
             let reopening = tokio::spawn(async move { group.set_election_timeout(timeout).await });

@@ -88,6 +88,12 @@ fn leads(metrics: &RaftMetrics<TypeConfig>) -> bool {
 }
 
 impl Group {
+    /// Whether this member has won the latest election. It may not serve yet.
+    pub fn is_elected(&self) -> bool {
+        self.raft()
+            .is_ok_and(|raft| leads(&raft.metrics().borrow_watched()))
+    }
+
     /// Waits until this member is elected. `ended` becomes the term's token.
     pub async fn elected(&self, ended: CancellationToken) -> Result<Term, GroupError> {
         let mut instances = self.instance.subscribe();

@@ -90,6 +90,15 @@ impl Masters {
             .election_timeout()
     }
 
+    /// A master that has won an election, with its election timeout.
+    pub(crate) fn elected(&self) -> Option<(Place, Duration)> {
+        let running = self.running.borrow();
+        let (place, _) = running
+            .iter()
+            .find(|(_, one)| one.member.host.group.is_elected())?;
+        Some((*place, self.election_timeout(*place)?))
+    }
+
     pub(crate) fn leader(&self) -> Option<Arc<Leader>> {
         Some(self.leading()?.1)
     }

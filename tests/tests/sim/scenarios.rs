@@ -57,6 +57,7 @@ scenarios! {
     no_half_failure_of_a_minion_stops_a_client:
         |run| run.endure(Half::draw(Place::Minion(1 + below(4)), Place::Client(1))),
     a_client_of_a_deposed_leader_reads_nothing_stale: crate::deposed::stay_with_leader,
+    masters_on_slow_disks_elect_a_leader_that_stays: slow_elections,
     a_stale_minority_catches_up_each_time: stale_minority,
     a_stale_majority_follows_the_intact_master: beside_intact_master,
     a_stale_majority_waits_beside_a_restarted_minion: |run| beside(run, Place::Minion(1)),
@@ -97,6 +98,35 @@ fn none_serves(run: &mut Run) -> Option<()> {
     run.throughout(LASTING, |world| {
         let serving = world.masters.serving();
         serving.map(|place| format!("{place:?} serves beside a witness of a later state"))
+    })
+}
+
+/// A handover fails on disks that have just become slow. Its winner must not reopen (G9).
+fn slow_elections(run: &mut Run) -> Option<()> {
+    const SLOW_FOR: Duration = Duration::from_secs(40);
+    let (slowest, until) = (Some(Duration::from_secs(2)), run.world.elapsed() + SLOW_FOR);
+    for place in run.world.masters.places() {
+        machine::delay_disk(
+            run.sim.lookup(place.name()),
+            machine::Delay { slowest, until },
+        );
+    }
+    let first = run.world.masters.leader().expect("they are settled");
+    let mut voters = first.host.group.membership().voters.into_iter();
+    let successor = voters.find(|id| *id != first.member.id());
+    first.term.resign(successor.expect("there are three"));
+    drop(first);
+    let mut winner = None;
+    run.throughout(SLOW_FOR, |world| {
+        if let Some((place, before)) = winner
+            && world.masters.election_timeout(place)? != before
+        {
+            return Some(format!(
+                "{place:?} was elected, and changed its election timeout"
+            ));
+        }
+        winner = world.masters.elected();
+        None
     })
 }
 
