@@ -15,8 +15,10 @@ use dfs_proto::{
 use std::{io::Write, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// Time for a handover, including an election if it fails.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for one request, including an election on slow disks if the handover fails.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(40);
+/// Time for one search for the leader.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Each failed handover pauses the programs, so few are requested.
 const HANDOVER_REQUESTS_MAX: u32 = 3;
 /// Links through a relay that are passed over after a handover. The relay may be the master that leaves.
@@ -81,18 +83,18 @@ async fn choose(args: &args::MasterNamed) -> Result<(Admin, GroupStatus, MasterS
 
 /// Returns a link to `chosen` once it leads. An election may lose the request, so it is repeated.
 async fn lead(mut admin: Admin, chosen: &MasterStatus) -> Result<Admin, Failure> {
-    let (deadline, mut requests) = (Instant::now() + HANDOVER_TIMEOUT, 0);
+    let (mut deadline, mut requests) = (Instant::now() + HANDOVER_TIMEOUT, 0);
     let (mut is_due, mut relays, mut relayed) = (true, 0, None);
     while Instant::now() < deadline {
         if std::mem::take(&mut is_due) {
-            requests += 1;
+            (deadline, requests) = (Instant::now() + HANDOVER_TIMEOUT, requests + 1);
             match ask!(admin, "the handover", lead(chosen.member)).await {
                 // The handover may close the link before the reply.
                 Ok(()) | Err(Failure::Unreachable { .. }) => {}
                 Err(refused) => return Err(refused),
             }
         }
-        if let Ok(next) = Admin::reach(admin.masters.clone(), HANDOVER_TIMEOUT / 5).await
+        if let Ok(next) = Admin::reach(admin.masters.clone(), SEARCH_TIMEOUT).await
             && let Ok(Some(group)) = next.group().await
             && let Some(leader) = group.leader()
         {

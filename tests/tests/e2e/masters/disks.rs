@@ -1,12 +1,14 @@
-//! One of three machines has a paused or full disk.
+//! The disks of three machines are paused, slow or full.
 
-use super::three_lines;
+use super::{leader, three_lines, until_whole};
+use crate::slow::disk::SlowDisk;
 use dfs_tests::{
     cluster::{Machine, Machines},
     shell,
     space::SmallDisk,
+    wait,
 };
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 const WRITE: &str = "seq 100000 > mnt/dfs/numbers; sync mnt/dfs/numbers";
 
@@ -51,6 +53,23 @@ mod waiting_as_root {
         b.fails("dfs machine can-stop", "writes need 2 minions");
         drop(frozen);
         b.until("dfs status --check");
+    }
+
+    #[test]
+    fn a_handover_outwaits_an_election_on_slow_disks() {
+        let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
+        three_lines([&a, &b, &c]);
+        until_whole(&a);
+        a.ok("dfs master lead a");
+        let slow = [&a, &b, &c].map(|machine| {
+            let pid = machine.ok("cat run/dfs/master.pid").trim().parse();
+            SlowDisk::of_process(pid.expect("a pid"), "fdatasync", Duration::from_secs(1))
+        });
+        let moving = a.start("dfs master lead b");
+        wait::last(Duration::from_secs(15));
+        drop(slow);
+        moving.end(shell::PATIENCE).assert_success();
+        assert_eq!(leader(&a), "b");
     }
 
     #[test]

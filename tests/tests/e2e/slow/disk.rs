@@ -3,15 +3,19 @@
 use dfs_tests::{cluster::Cluster, kernel, shell, wait};
 use std::{fs, time::Duration};
 
-/// Delays a minion's system calls until dropped.
-pub(super) struct SlowDisk {
+/// Delays a daemon's system calls until dropped.
+pub(crate) struct SlowDisk {
     tracer: u32,
     strace: Option<shell::Running>,
 }
 
 impl SlowDisk {
     pub(super) fn of(cluster: &Cluster, minion: usize, calls: &str, delay: Duration) -> SlowDisk {
-        let (pid, delay) = (cluster.minions[minion].pid(), delay.as_micros());
+        SlowDisk::of_process(cluster.minions[minion].pid(), calls, delay)
+    }
+
+    pub(crate) fn of_process(pid: u32, calls: &str, delay: Duration) -> SlowDisk {
+        let delay = delay.as_micros();
         let traced = || {
             let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
             let tracer = status.lines().find_map(|l| l.strip_prefix("TracerPid:"))?;

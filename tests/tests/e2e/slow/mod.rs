@@ -2,7 +2,7 @@
 
 mod coding;
 mod commands;
-mod disk;
+pub(crate) mod disk;
 mod distance;
 mod loans;
 mod network;
