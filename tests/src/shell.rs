@@ -103,6 +103,12 @@ impl Running {
         }
     }
 
+    /// Kills a script that has replaced its shell with `exec`.
+    pub fn kill(mut self) {
+        self.child.kill().expect("a child of ours");
+        self.end(PATIENCE);
+    }
+
     /// Returns the output so far.
     fn output(&self) -> String {
         let text = fs::read(self.capture.path()).expect("the output can be read back");

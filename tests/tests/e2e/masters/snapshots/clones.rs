@@ -4,7 +4,7 @@ use super::{
     super::{kill, one_master, three_lines},
     EVERYTHING, manifest,
 };
-use dfs_tests::cluster::Machines;
+use dfs_tests::{cluster::Machines, wait};
 
 mod waiting_as_root {
     use super::*;
@@ -38,14 +38,19 @@ mod waiting_as_root {
     fn a_clone_appears_whole_after_its_command_and_the_leader_are_killed() {
         let (_machines, [a, b, c]) = Machines::named(["a", "b", "c"]);
         three_lines([&a, &b, &c]);
-        a.ok("dfs master lead a; cd mnt/dfs; mkdir -p 0/a; touch 0/a/{1..500}
-              for n in 1 2 3 4 5; do mkdir $n; dfs clone $((n - 1)) $n/a; dfs clone $((n - 1)) $n/b; done");
-        let cloning = a.start("exec dfs clone mnt/dfs/5 mnt/dfs/copy");
-        b.ok("until ls -A mnt/dfs | grep -E 'dfs-clone|copy' > seen; do :; done");
-        drop(cloning);
+        a.ok("dfs master lead a; cd mnt/dfs; mkdir -p 0/a; for n in {1..500}; do : > 0/a/$n; done
+              for n in 1 2 3; do mkdir $n; dfs clone $((n - 1)) $n/a; dfs clone $((n - 1)) $n/b; done");
+        let mut watching =
+            b.start("until ls -A mnt/dfs | grep -E 'dfs-clone|copy' > seen; do :; done");
+        let mut cloning = a.start("exec dfs clone mnt/dfs/3 mnt/dfs/copy");
+        wait::until(wait::PATIENCE, "the clone begins", || {
+            !watching.runs() || !cloning.runs()
+        });
+        assert!(cloning.runs(), "{}", cloning.end(wait::PATIENCE).output);
+        cloning.kill();
         kill(&a, "master");
         b.ok("grep dfs-clone seen");
         b.until("test -e mnt/dfs/copy");
-        b.ok("test $(find mnt/dfs/copy -type f | wc -l) = 16000; test \"$(ls -A mnt/dfs | xargs)\" = '0 1 2 3 4 5 copy'");
+        b.ok("test $(find mnt/dfs/copy -type f | wc -l) = 4000; test \"$(ls -A mnt/dfs | xargs)\" = '0 1 2 3 copy'");
     }
 }
