@@ -6,7 +6,7 @@ use crate::{
     args,
     failure::{Failure, NO_REPLY},
     keyring::{catch_up, keyring, keyring_for, recertified, renewer},
-    mounts::relay::relay,
+    mounts::relay::{self, Root, relay},
     place::{self, Masters, Place},
     text::printable,
 };
@@ -52,6 +52,21 @@ macro_rules! ask {
     };
 }
 pub(crate) use ask;
+
+/// Returns `None` for a call that this identity may not make, or that an earlier build lacks.
+pub(crate) fn if_offered<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match answer {
+        Err(
+            Failure::Untrusted(_)
+            | Failure::Declined(_)
+            | Failure::Refused {
+                source: FsError::Denied(_) | FsError::Invalid(_),
+                ..
+            },
+        ) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
 
 /// A connection to a master.
 pub(crate) struct Admin {
@@ -119,17 +134,21 @@ impl Admin {
     /// identity may have another root; it then resolves the path itself.
     pub(crate) async fn of_place(place: &Place, timeout: Duration) -> Result<Admin, Failure> {
         let mut admin = Admin::reach(place.masters.clone(), timeout).await?;
-        if let Some(point) = &place.mounted
-            && admin.relayed.is_none()
-            && let Some(mount) = relay(point).await
-            && let Ok(Ok(root)) = mount.client.find(within(timeout / 2), "/".into()).await
-            && root.btime != admin.find_exact(b"/").await?.btime
-        {
-            (admin.client, admin.revision) = (mount.client, mount.revision);
-            admin.relayed = Some(format!(
-                "{} has the root of another identity: use --master and the whole path",
-                point.display()
-            ));
+        let (Some(point), None) = (&place.mounted, &admin.relayed) else {
+            return Ok(admin);
+        };
+        let remedy = |why| format!("{} {why}: use --master and the whole path", point.display());
+        match relay::root(point, timeout).await {
+            Root::Found(mount, root) if root.btime != admin.find_exact(b"/").await?.btime => {
+                (admin.client, admin.revision) = (mount.client, mount.revision);
+                admin.relayed = Some(remedy("has the root of another identity"));
+            }
+            // The path could name another file below this identity's root.
+            Root::Unanswered => {
+                let why = remedy("does not answer (see `dfs mounts`), so its root is unknown");
+                return Err(Failure::SilentMount(why));
+            }
+            _ => {}
         }
         Ok(admin)
     }
@@ -225,21 +244,19 @@ impl Admin {
     }
 
     /// Whether the leader and any relay have the calls about the past. A relay states no revision.
-    pub(crate) async fn has_past(&self) -> bool {
+    pub(crate) async fn has_past(&self) -> Result<bool, Failure> {
         if self.relayed.is_none() {
-            return self.has_upkeep();
+            return Ok(self.has_upkeep());
         }
         let client = self.own_link().await;
-        matches!(
-            client.condition(within(PAGE_TIMEOUT), true).await,
-            Ok(Ok(_))
-        )
+        let asked = self.call("status", client.condition(within(PAGE_TIMEOUT), true));
+        Ok(if_offered(asked.await)?.is_some())
     }
 
     /// Rejects the calls about the past for an earlier master or relay.
     pub(crate) async fn require_past(&self) -> Result<(), Failure> {
         let why = "a master or this mount runs an earlier release; upgrade all masters first, then run `dfs reload`";
-        let has_past = self.has_past().await.then_some(());
+        let has_past = self.has_past().await?.then_some(());
         has_past.ok_or_else(|| Failure::Declined(why.to_owned()))
     }
 
@@ -261,7 +278,7 @@ impl Admin {
         }
         Ok(Condition {
             status: ask!(self, "status", status(), left).await?,
-            fleet: self.fleet().await.unwrap_or_default(),
+            fleet: if_offered(self.fleet().await)?.unwrap_or_default(),
             mounts: Vec::new(),
             drains: Vec::new(),
             named: Default::default(),

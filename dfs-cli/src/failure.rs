@@ -38,6 +38,9 @@ pub(crate) enum Failure {
         /// Why this address was chosen.
         asked: String,
     },
+    /// A mount has not answered in time. The text has the remedy.
+    #[error("{0}")]
+    SilentMount(String),
     /// The command names no master, and discovery found more than one.
     #[error("this machine uses several masters; choose one:\n  {}", .0.join("\n  "))]
     SeveralClusters(Vec<String>),
@@ -270,6 +273,7 @@ impl Failure {
             | Failure::NotAbsolute(_)
             | Failure::NoDirectory(_) => 2,
             Failure::Unreachable { .. }
+            | Failure::SilentMount(_)
             | Failure::TokenUnreachable(_)
             | Failure::SeveralClusters(_) => 3,
             Failure::Needed(_) | Failure::NeedsAttention => 4,

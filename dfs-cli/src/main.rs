@@ -6,11 +6,13 @@ mod backup;
 mod bench;
 mod check;
 mod complete;
+mod deadline;
 mod failure;
 mod files;
 mod history;
 mod keyring;
 mod launch;
+mod listing;
 mod local;
 mod machine;
 mod manual;
@@ -46,7 +48,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Successive runs of a repeatable command that fail alike. Another failure shows a new leader.
 const ATTEMPTS_MAX: u32 = 3;
-/// The time after which a series of failovers ends a repeatable command, as it ends a mount's call.
+/// The time after which a series of failovers ends a repeatable command, as it ends a client's call.
 const FAILOVERS_FOR: Duration = Duration::from_secs(75);
 
 fn main() -> ExitCode {

@@ -17,8 +17,6 @@ use tokio::time::{Instant, sleep};
 
 /// Time for one request, including an election on slow disks if the handover fails.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(40);
-/// Time for one search for the leader.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Each failed handover pauses the programs, so few are requested.
 const HANDOVER_REQUESTS_MAX: u32 = 3;
 /// Links through a relay that are passed over after a handover. The relay may be the master that leaves.
@@ -94,7 +92,7 @@ async fn lead(mut admin: Admin, chosen: &MasterStatus) -> Result<Admin, Failure>
                 Err(refused) => return Err(refused),
             }
         }
-        if let Ok(next) = Admin::reach(admin.masters.clone(), SEARCH_TIMEOUT).await
+        if let Ok(next) = Admin::reach(admin.masters.clone(), leader::DIAL_TIMEOUT).await
             && let Ok(Some(group)) = next.group().await
             && let Some(leader) = group.leader()
         {

@@ -154,7 +154,7 @@ pub(crate) fn refuse_bare(path: &Path, expected: Option<&Path>) -> Result<(), Fa
 
 /// Refuses a folder inside a dfs mount for data that the file system itself depends on.
 pub(crate) fn refuse_mounted(folder: &Path) -> Result<(), Failure> {
-    let all = mounts::all().unwrap_or_default();
+    let all = mounts::table()?;
     match mounts::enter(folder, &all, |at| std::fs::read_link(at).ok()) {
         Some(_) => Err(Failure::Declined(format!(
             "{folder:?} is inside a dfs mount; name a folder on another disk"

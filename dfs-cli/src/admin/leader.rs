@@ -25,8 +25,11 @@ const ELECTION: Duration = Duration::from_secs(4);
 const STAGGER: Duration = Duration::from_millis(200);
 /// The pause before all masters are dialed again.
 const RETRY: Duration = Duration::from_millis(50);
-/// Time for a master to describe its group.
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of a dial that `--timeout` does not cover. A dial takes up to five round trips, which
+/// must fit several times on a link of 400 ms with loss.
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The wait for one master's view of its group before the next master is asked too.
+const HEAD_START: Duration = Duration::from_secs(2);
 
 /// The state of a search among the masters of a group.
 struct Search<'a> {
@@ -179,16 +182,29 @@ impl Search<'_> {
 }
 
 /// Asks any master for its view of the group.
-pub(crate) async fn describe(keyring: &Keyring, master: &Address) -> Option<GroupStatus> {
+async fn describe(keyring: &Keyring, master: &Address) -> Option<GroupStatus> {
     let dialed = dial_as(
         keyring,
         master,
         &greeting(ServiceKind::Locator),
-        DESCRIBE_TIMEOUT,
+        DIAL_TIMEOUT,
     )
     .await;
     let locator = LocatorClient::over(dialed.ok()?.link);
-    locator.masters(within(DESCRIBE_TIMEOUT)).await.ok()?.ok()
+    locator.masters(within(DIAL_TIMEOUT)).await.ok()?.ok()
+}
+
+/// The view of the first of these masters that answers.
+pub(crate) async fn describe_any(keyring: &Keyring, masters: &[Address]) -> Option<GroupStatus> {
+    let (mut waiting, mut asked) = (masters.iter(), FuturesUnordered::new());
+    loop {
+        asked.extend(waiting.next().map(|master| describe(keyring, master)));
+        if let Ok(answer) = timeout(HEAD_START, asked.next()).await
+            && let Some(group) = answer?
+        {
+            return Some(group);
+        }
+    }
 }
 
 /// Asks any master for the faults that it sees.
@@ -197,11 +213,11 @@ pub(crate) async fn findings(keyring: &Keyring, master: &Address) -> Findings {
         keyring,
         master,
         &greeting(ServiceKind::Locator),
-        DESCRIBE_TIMEOUT,
+        DIAL_TIMEOUT,
     )
     .await
     {
-        Ok(dialed) => wire::findings(dialed, DESCRIBE_TIMEOUT).await,
+        Ok(dialed) => wire::findings(dialed, DIAL_TIMEOUT).await,
         Err(_) => Findings::default(),
     }
 }

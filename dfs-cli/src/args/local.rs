@@ -85,6 +85,9 @@ pub(crate) struct Reload {
 pub(crate) struct SyncMount {
     /// A path in the mount [default: every mount of this machine]
     pub(crate) dir: Option<PathBuf>,
+    /// Time to wait for each mount
+    #[arg(long, default_value = "75s", value_name = "TIME", value_parser = parse_timeout)]
+    pub(crate) timeout: Duration,
 }
 
 #[derive(Debug, Args)]

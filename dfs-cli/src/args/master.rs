@@ -14,7 +14,7 @@ pub(crate) struct Master {
     pub(crate) master: Vec<String>,
 
     /// Time to wait for a reply
-    #[arg(long, env = "DFS_TIMEOUT", default_value = "900ms", value_name = "TIME", value_parser = parse_timeout)]
+    #[arg(long, env = "DFS_TIMEOUT", default_value = "10s", value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
 }
 

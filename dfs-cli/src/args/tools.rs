@@ -35,6 +35,8 @@ pub(crate) struct Completions {
 }
 
 #[derive(Debug, Args)]
+// A person waits at the prompt.
+#[command(mut_arg("timeout", |timeout| timeout.default_value("3s")))]
 pub(crate) struct Candidates {
     #[command(flatten)]
     pub(crate) master: Master,

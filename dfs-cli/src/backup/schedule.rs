@@ -6,7 +6,7 @@ use crate::{
     args,
     failure::{Failure, machine},
     launch::Timer,
-    mounts, place,
+    listing, mounts, place,
     text::print,
 };
 use dfs_host::{
@@ -83,13 +83,8 @@ fn expire(latest: &Path, prefix: &str, keep: usize) -> io::Result<()> {
                 .all(|byte| byte.is_ascii_digit() || byte == b'-')
         })
     };
-    let all = fs::read_dir(latest.with_file_name("."))?
-        .flatten()
-        .map(|entry| entry.path());
-    let mut earlier: Vec<_> = all
-        .filter(|path| is_dated(path) && path != latest)
-        .collect();
-    earlier.sort();
+    let mut earlier = listing::try_entries(&latest.with_file_name("."))?;
+    earlier.retain(|path| is_dated(path) && path != latest);
     earlier
         .iter()
         .rev()

@@ -6,7 +6,10 @@ use super::{
     judge::{self, Fault, Seen},
     minions::Minions,
 };
-use crate::{admin::ask, failure::Failure};
+use crate::{
+    admin::{ask, if_offered},
+    failure::Failure,
+};
 use dfs_host::progress::{Progress, Unit};
 use dfs_proto::{
     block::ReplicaState,
@@ -236,7 +239,11 @@ async fn compare(
             .find(|record: &&BlockRecord| record.block == block)
     };
     let spares_before = match records.len() < held.len() {
-        true => asker.admin.fleet().await.unwrap_or_default().spares_before,
+        true => {
+            if_offered(asker.admin.fleet().await)?
+                .unwrap_or_default()
+                .spares_before
+        }
         false => 0,
     };
     let faults = held

@@ -191,6 +191,7 @@ impl<'a> Minions<'a> {
         let permit = &self.all.get(&minion)?.permit;
         let asked =
             permit.present(|capability| client.measure(within(CALL_TIMEOUT), capability, block));
-        asked.await.ok()?.ok()
+        let answer = asked.await.map_err(|why| self.note_silent(minion, &why));
+        answer.ok()?.ok()
     }
 }

@@ -24,7 +24,7 @@ use std::{
 /// Runs `dfs locate`.
 pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
     let (admin, place) = Admin::of_path(&args.master, &args.path).await?;
-    let status = admin.status().await?;
+    let status = admin.status_again().await?;
     let attr = admin.find(&place, true).await?;
     let path = printable(&place.path);
     if attr.kind != FileKind::File {

@@ -2,7 +2,7 @@
 
 use super::cold;
 use crate::{
-    admin::{Admin, PAGE_TIMEOUT, ask},
+    admin::{Admin, PAGE_TIMEOUT, ask, if_offered},
     args,
     failure::{Failure, machine},
     place::Place,
@@ -70,18 +70,22 @@ async fn exclude(admin: &Admin, path: &str, attr: &Attr, is_excluded: bool) -> R
 }
 
 /// The directories with `--snapshots none`. An earlier master has none.
-async fn exclusions(admin: &Admin) -> Vec<Vec<u8>> {
+async fn exclusions(admin: &Admin) -> Result<Vec<Vec<u8>>, Failure> {
     if admin.require_recent("policies").is_err() {
-        return Vec::new();
+        return Ok(Vec::new());
     }
-    let paths = ask!(admin, "policies", exclusions()).await;
-    paths.into_iter().flatten().map(Vec::from).collect()
+    let paths = ask!(admin, "policies", exclusions()).await?;
+    Ok(paths.into_iter().map(Vec::from).collect())
 }
 
 async fn show(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
     let (admin, place, attr) = Admin::of_file(&args.master, &args.path).await?;
     show_copies(&admin, &place, &attr, out).await?;
-    let rules = cold::rules(&admin).await.unwrap_or_default();
+    let rules = if_offered(cold::rules(&admin).await)?;
+    let (Some(rules), Some(all)) = (rules, if_offered(exclusions(&admin).await)?) else {
+        eprintln!("dfs: only an administrator sees the policies of --snapshots and --cold");
+        return Ok(());
+    };
     if let Some((above, rule)) = rules
         .iter()
         .filter(|(above, _)| is_below(&place.path, above))
@@ -93,7 +97,6 @@ async fn show(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> {
             format!("{path}: {}, by the policy of {above}", cold::effect(*rule)),
         )?;
     }
-    let all = exclusions(&admin).await;
     let Some(above) = all.iter().find(|one| is_below(&place.path, one)) else {
         return Ok(());
     };
@@ -109,7 +112,7 @@ async fn show_copies(
 ) -> Result<(), Failure> {
     let path = printable(&place.path);
     let Some(copies) = attr.policy else {
-        let status = admin.status().await?;
+        let status = admin.status_again().await?;
         let usual = Copies {
             wanted: status.copies,
             least: status.copies_min,
@@ -133,7 +136,7 @@ async fn show_copies(
 async fn list(args: &args::PolicyList, out: &mut dyn Write) -> Result<(), Failure> {
     let admin = Admin::of(&args.master).await?;
     print(&admin.policies().await?, out)?;
-    for path in exclusions(&admin).await {
+    for path in exclusions(&admin).await? {
         text::print(out, format!("{}: {EXCLUDED}", printable(&path)))?;
     }
     for (path, rule) in cold::rules(&admin).await? {
@@ -146,7 +149,7 @@ async fn remove(args: &args::Named, out: &mut dyn Write) -> Result<(), Failure> 
     let (admin, place, attr) = Admin::of_file(&args.master, &args.path).await?;
     let path = printable(&place.path);
     let removed = ask!(admin, &path, set_policy(attr.inode, None)).await;
-    let is_excluded = exclusions(&admin).await.contains(&place.path);
+    let is_excluded = exclusions(&admin).await?.contains(&place.path);
     let has_rule = cold::rules(&admin)
         .await?
         .iter()

@@ -3,8 +3,9 @@
 use super::instant::{Instant, unknown};
 use crate::{
     args,
+    deadline::{self, in_time},
     failure::{Failure, machine},
-    mounts,
+    listing, mounts,
     text::{count, printable, shell_word},
 };
 use dfs_host::report::{is_snapshot_time, snapshot_time};
@@ -28,7 +29,7 @@ struct Subject {
 impl Subject {
     fn of(args: &args::Diff) -> Result<Subject, Failure> {
         let absolute = std::path::absolute(&args.path).map_err(machine("name the path"))?;
-        let all = mounts::all().unwrap_or_default();
+        let all = mounts::table()?;
         let found = mounts::enter(&absolute, &all, |at| fs::read_link(at).ok());
         let (mount, _) = found.ok_or_else(|| {
             Failure::Declined(format!(
@@ -39,9 +40,9 @@ impl Subject {
         // The last names may be removed.
         let present = absolute
             .ancestors()
-            .find_map(|at| Some((at, at.canonicalize().ok()?)));
+            .find_map(|at| Some((at, in_time(|| at.canonicalize()).ok()?)));
         let (at, real) = present.unwrap_or((&absolute, absolute.clone()));
-        if real.metadata().is_ok_and(|found| found.ino() >> 63 == 1) {
+        if in_time(|| real.metadata()).is_ok_and(|found| found.ino() >> 63 == 1) {
             let why = "this path is in a snapshot; name the present one, with --from and --to";
             return Err(Failure::Declined(why.to_owned()));
         }
@@ -57,34 +58,32 @@ impl Subject {
     }
 
     /// The hidden directories from the path upwards, each with the rest of the path. A real entry has a small number.
-    fn snapdirs(&self) -> impl Iterator<Item = (PathBuf, &Path)> {
-        let above = self
+    fn snapdirs(&self) -> Result<Vec<(PathBuf, &Path)>, Failure> {
+        let mut found = Vec::new();
+        for at in self
             .path
             .ancestors()
-            .take_while(|at| at.starts_with(&self.point));
-        let snapdirs = above.map(|at| {
-            (
-                at.join(&self.snapdir),
-                self.path.strip_prefix(at).expect("is an ancestor"),
-            )
-        });
-        snapdirs.filter(|(snapdir, _)| {
-            snapdir
-                .symlink_metadata()
-                .is_ok_and(|found| found.ino() >> 63 == 1)
-        })
+            .take_while(|at| at.starts_with(&self.point))
+        {
+            let snapdir = at.join(&self.snapdir);
+            if visible(&snapdir)?.is_some_and(|found| found.ino() >> 63 == 1) {
+                found.push((snapdir, self.path.strip_prefix(at).expect("is an ancestor")));
+            }
+        }
+        Ok(found)
     }
 
     /// The path in a snapshot. A directory that has moved brings along its past.
     fn at(&self, text: &str) -> Result<PathBuf, Failure> {
-        let (top, _) = self.snapdirs().last().ok_or_else(|| {
+        let snapdirs = self.snapdirs()?;
+        let (top, _) = snapdirs.last().ok_or_else(|| {
             Failure::Declined("this mount shows no snapshots: upgrade all masters first, run `dfs reload`, or name its --snapdir".to_owned())
         })?;
-        let names = fs::read_dir(&top).map_err(machine(format!("list {}", top.display())))?;
+        let names = listing::entries(top)?;
         let names = BTreeSet::from_iter(
             names
-                .flatten()
-                .filter_map(|entry| entry.file_name().into_string().ok()),
+                .iter()
+                .filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())),
         );
         let name = match Instant::parse(text)? {
             Instant::Name(name) => names.get(&name).ok_or_else(|| unknown(&name))?,
@@ -99,19 +98,27 @@ impl Subject {
                 })?
             }
         };
-        let mut trees = self
-            .snapdirs()
-            .map(|(snapdir, rest)| (snapdir.join(name), rest));
-        let (tree, rest) = trees
-            .find(|(tree, _)| tree.is_dir())
-            .ok_or_else(|| unknown(name))?;
-        Ok(tree.iter().chain(rest).collect())
+        for (snapdir, rest) in &snapdirs {
+            let tree = snapdir.join(name);
+            if visible(&tree)?.is_some_and(|found| found.is_dir()) {
+                return Ok(tree.iter().chain(*rest).collect());
+            }
+        }
+        Err(unknown(name))
+    }
+}
+
+/// Like [`stat`], but also `None` for a path that is hidden from this user.
+fn visible(path: &Path) -> Result<Option<Metadata>, Failure> {
+    match stat(path) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
+        found => found.map_err(machine(format!("look up {}", shell_word(path)))),
     }
 }
 
 /// The attributes of a path, or `None` if it does not exist.
 fn stat(path: &Path) -> io::Result<Option<Metadata>> {
-    match path.symlink_metadata() {
+    match in_time(|| path.symlink_metadata()) {
         Err(error)
             if matches!(
                 error.kind(),
@@ -203,12 +210,13 @@ impl Comparison<'_> {
                     self.report("changed", path, old.is_dir())?;
                 }
                 for side in both.iter().filter(|_| old.is_dir()) {
-                    let listed = fs::read_dir(side).and_then(|all| {
-                        all.map(|entry| Ok(entry?.file_name()))
-                            .collect::<io::Result<Vec<_>>>()
-                    });
-                    match listed {
-                        Ok(listed) => names.extend(listed),
+                    match listing::try_entries(side) {
+                        Ok(listed) => names.extend(
+                            listed
+                                .iter()
+                                .filter_map(|path| path.file_name())
+                                .map(OsString::from),
+                        ),
                         Err(error) => return Ok(Err(error)),
                     }
                 }
@@ -246,6 +254,7 @@ impl Comparison<'_> {
 
 /// Runs `dfs diff`.
 pub(crate) fn run(args: &args::Diff, out: &mut dyn Write) -> Result<(), Failure> {
+    deadline::watch(deadline::USUAL);
     let subject = Subject::of(args)?;
     let new = args
         .to

@@ -24,7 +24,7 @@ async fn erase(target: &Target, subject: Subject) -> Result<Erased, Failure> {
     let progress = Progress::begin("forgetting", Unit::Time, None);
     let (client, asker) = (target.admin.revised(), target.asker(&subject));
     let (context, below) = (within(TIMEOUT), target.below.clone());
-    let erased = match target.admin.has_past().await {
+    let erased = match target.admin.has_past().await? {
         true => client.client.erase(context, asker, subject, below).await,
         false => {
             let reply = client.forget(context, asker, subject, below).await;

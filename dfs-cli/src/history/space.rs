@@ -2,7 +2,7 @@
 
 use super::times::local;
 use crate::{
-    admin::{Admin, ask},
+    admin::{Admin, ask, if_offered},
     args,
     failure::Failure,
     text::{Table, count, print, printable, span},
@@ -63,19 +63,23 @@ impl Summary {
         admin: &Admin,
         named: NamedSnapshots,
         offsite: Option<Offsite>,
-    ) -> Option<Summary> {
-        admin.require_recent("status").ok()?;
-        let space = ask!(admin, "status", snapshot_space()).await.ok()?;
+    ) -> Result<Option<Summary>, Failure> {
+        if admin.require_recent("status").is_err() {
+            return Ok(None);
+        }
+        let Some(space) = if_offered(ask!(admin, "status", snapshot_space()).await)? else {
+            return Ok(None);
+        };
         let evictions = match space.evicted_files {
             0 => Vec::new(),
-            _ => ask!(admin, "status", evictions()).await.unwrap_or_default(),
+            _ => if_offered(ask!(admin, "status", evictions()).await)?.unwrap_or_default(),
         };
-        Some(Summary {
+        Ok(Some(Summary {
             space,
             evictions,
             named,
             offsite,
-        })
+        }))
     }
 
     /// The lines of `dfs status`.

@@ -4,7 +4,9 @@
 
 use crate::{
     args::{self, Settle},
+    deadline::{self, in_time},
     failure::{Failure, machine},
+    listing::try_entries,
     mounts::{reload::chosen, saved},
     text::printable,
 };
@@ -50,14 +52,6 @@ fn is_top(path: &Path) -> bool {
     is_numbered(path.file_name(), Name::conflicts().as_bytes())
 }
 
-fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut paths = fs::read_dir(dir)?
-        .map(|entry| Ok(entry?.path()))
-        .collect::<io::Result<Vec<_>>>()?;
-    paths.sort();
-    Ok(paths)
-}
-
 impl Folder {
     fn around(path: &Path) -> Option<Folder> {
         let path = path
@@ -72,8 +66,8 @@ impl Folder {
 
     /// The files and empty directories at or below `path`.
     fn leaves(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
-        let below = if fs::symlink_metadata(path)?.is_dir() {
-            entries(path)?
+        let below = if in_time(|| fs::symlink_metadata(path))?.is_dir() {
+            try_entries(path)?
         } else {
             Vec::new()
         };
@@ -187,6 +181,7 @@ impl Folder {
 
 /// Runs `dfs conflicts`.
 pub(crate) fn run(args: &args::Conflicts, out: &mut dyn Write) -> Result<(), Failure> {
+    deadline::watch(deadline::USUAL);
     let (paths, replace) = match &args.settle {
         None => return list(args, out),
         Some(Settle::Take { paths, replace }) => (paths, Some(*replace)),
@@ -195,7 +190,8 @@ pub(crate) fn run(args: &args::Conflicts, out: &mut dyn Write) -> Result<(), Fai
     let mut failures = Vec::new();
     for path in paths {
         chosen(Some(path))?;
-        let settled = resolved(path).and_then(|path| settle(&path, replace, out, &mut failures));
+        let settled =
+            in_time(|| resolved(path)).and_then(|path| settle(&path, replace, out, &mut failures));
         failures.extend(
             settled
                 .err()
@@ -253,6 +249,23 @@ fn settle(
     Ok(())
 }
 
+/// The entries of a directory, or `None` for a file and for a directory that this user may not list.
+fn visible(dir: &Path) -> Result<Option<Vec<PathBuf>>, Failure> {
+    match try_entries(dir) {
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::NotADirectory | ErrorKind::PermissionDenied
+            ) =>
+        {
+            Ok(None)
+        }
+        listed => listed
+            .map(Some)
+            .map_err(machine(format!("list {}", shown(dir)))),
+    }
+}
+
 /// The folders in the root of the chosen mounts, and in each directory on the way to the named one.
 fn folders(dir: Option<&Path>) -> Result<Vec<Folder>, Failure> {
     let dir = dir.map(Path::to_owned).or_else(|| {
@@ -264,29 +277,22 @@ fn folders(dir: Option<&Path>) -> Result<Vec<Folder>, Failure> {
     for mount in chosen(dir.as_deref())? {
         let start = dir
             .as_ref()
-            .map_or(Ok(mount.point.clone()), fs::canonicalize)
+            .map_or(Ok(mount.point.clone()), |dir| {
+                in_time(|| dir.canonicalize())
+            })
             .map_err(machine("find the directory"))?;
         for home in start
             .ancestors()
             .take_while(|one| one.starts_with(&mount.point))
         {
+            // The user may be able to enter a directory, but not to list it.
             let names =
-                entries(home).unwrap_or_else(|_| vec![home.join(Name::conflicts().to_string())]);
+                visible(home)?.unwrap_or_else(|| vec![home.join(Name::conflicts().to_string())]);
             for top in names.iter().filter(|one| is_top(one)) {
-                match entries(top) {
-                    Ok(paths) => folders.extend(paths.into_iter().map(|path| Folder {
-                        path,
-                        home: home.to_owned(),
-                    })),
-                    Err(error)
-                        if [
-                            ErrorKind::NotFound,
-                            ErrorKind::NotADirectory,
-                            ErrorKind::PermissionDenied,
-                        ]
-                        .contains(&error.kind()) => {}
-                    Err(error) => return Err(machine(format!("list {}", shown(top)))(error)),
-                }
+                folders.extend(visible(top)?.into_iter().flatten().map(|path| Folder {
+                    path,
+                    home: home.to_owned(),
+                }));
             }
         }
     }
@@ -320,10 +326,10 @@ fn list(args: &args::Conflicts, out: &mut dyn Write) -> Result<(), Failure> {
             let place = folder.place(&file);
             let exists = place
                 .as_ref()
-                .is_ok_and(|place| fs::symlink_metadata(place).is_ok());
+                .is_ok_and(|place| in_time(|| fs::symlink_metadata(place)).is_ok());
             let changes = folder
                 .is_report(&file)
-                .then(|| report(&file).ok())
+                .then(|| in_time(|| report(&file)).ok())
                 .flatten()
                 .unwrap_or_default();
             let note = match &place {

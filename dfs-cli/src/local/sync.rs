@@ -1,10 +1,17 @@
 //! `dfs sync`: makes all changes of this machine's mounts durable.
 
-use crate::{args, failure::Failure, mounts::reload::chosen, text::printable};
+use crate::{
+    args,
+    deadline::{self, in_time},
+    failure::Failure,
+    mounts::reload::chosen,
+    text::printable,
+};
 use std::{fs::File, io, os::unix::ffi::OsStrExt, path::Path};
 
 /// Runs `dfs sync`.
 pub(crate) fn run(args: &args::SyncMount) -> Result<(), Failure> {
+    deadline::watch(args.timeout);
     let mounts = chosen(args.dir.as_deref())?;
     let mut failures = Vec::from_iter(
         mounts
@@ -13,8 +20,8 @@ pub(crate) fn run(args: &args::SyncMount) -> Result<(), Failure> {
     );
     for mount in &mounts {
         // The user may be unable to read the mount's root.
-        let named = args.dir.as_deref().filter(|dir| dir.is_dir());
-        let Err(error) = sync(named.unwrap_or(&mount.point)) else {
+        let named = args.dir.as_deref().filter(|dir| in_time(|| dir.is_dir()));
+        let Err(error) = in_time(|| sync(named.unwrap_or(&mount.point))) else {
             continue;
         };
         let why = match error.raw_os_error() {

@@ -16,6 +16,7 @@ pub(crate) use {
     dfs_host::procfs::mounts::{Mount, all},
 };
 
+use crate::failure::{Failure, machine};
 use std::{
     ffi::OsString,
     os::unix::ffi::OsStrExt,
@@ -24,6 +25,11 @@ use std::{
 
 /// Maximum number of symbolic links followed in one path.
 const LINKS_MAX: u32 = 40;
+
+/// All mounts, for a decision that an unreadable table would falsify.
+pub(crate) fn table() -> Result<Vec<Mount>, Failure> {
+    all().map_err(machine("read the table of mounts"))
+}
 
 /// Returns the mount that contains an absolute, link-free path: the deepest, then the newest.
 pub(crate) fn mount_of<'a>(path: &Path, mounts: &'a [Mount]) -> Option<&'a Mount> {

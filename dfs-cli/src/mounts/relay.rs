@@ -3,15 +3,54 @@
 use super::ask::sockets;
 use dfs_host::disk::send_file;
 use dfs_proto::{
+    attr::Attr,
+    error::FsError,
     mount::{proving_relay_names, relay_names},
     service::AdminClient,
-    wire::{Client, Link, PROTOCOL_VERSION, Revised},
+    wire::{Client, Link, PROTOCOL_VERSION, Revised, within},
 };
 use std::{fs::File, os::unix::fs::OpenOptionsExt, path::Path, time::Duration};
-use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
+use tarpc::client::RpcError;
+use tokio::{
+    io::AsyncReadExt,
+    net::UnixStream,
+    time::{Instant, sleep, timeout},
+};
 
 /// Time for a mount to say whether it needs a proof. After it, the plain socket is used.
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause before a mount without a master is asked again.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// The answer of a mount about its root.
+pub(crate) enum Root {
+    /// The mount's relay, and the root's attributes.
+    Found(Revised<AdminClient>, Box<Attr>),
+    /// The mount has no relay, or refuses this user.
+    NotRelayed,
+    /// The mount is frozen, or reaches no master.
+    Unanswered,
+}
+
+/// Asks the mount on `point` for its root, which may be any directory of the file system.
+pub(crate) async fn root(point: &Path, patience: Duration) -> Root {
+    let until = Instant::now() + patience;
+    while Instant::now() < until {
+        let Some(mount) = relay(point).await else {
+            return Root::NotRelayed;
+        };
+        let left = until.duration_since(Instant::now());
+        match mount.client.find(within(left), "/".into()).await {
+            Ok(Ok(root)) => return Root::Found(mount, root.into()),
+            Ok(Err(FsError::Unavailable(_))) | Err(RpcError::DeadlineExceeded) => {
+                sleep(RETRY).await
+            }
+            _ => return Root::NotRelayed,
+        }
+    }
+    Root::Unanswered
+}
 
 /// Connects to the relay of the mount on `point`. A mount of an open TCP port has none.
 pub(crate) async fn relay(point: &Path) -> Option<Revised<AdminClient>> {

@@ -57,7 +57,9 @@ pub(super) async fn all(restic: &Restic) -> Result<Vec<Backup>, Fault> {
     restic.id().await?;
     let said = restic.call(&["snapshots", "--no-lock"], STALL).await?;
     let listed = said.values().find_map(|value| value.as_array().cloned());
-    let mut all = Vec::from_iter(listed.iter().flatten().filter_map(backup));
+    let listed =
+        listed.ok_or_else(|| Fault::new("restic has printed no list of backups", said.errors()))?;
+    let mut all = Vec::from_iter(listed.iter().filter_map(backup));
     all.sort_by_key(|one| one.at);
     Ok(all)
 }

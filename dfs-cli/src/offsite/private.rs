@@ -76,6 +76,8 @@ impl Mount {
             .args(["--master", &masters.listed(), "-o", options]);
         command.args([
             "--tethered",
+            // No person watches a backup, so an outage must end it.
+            "--op-timeout=75s",
             "-o",
             "owner_only,snapdir=none",
             "--metrics",

@@ -11,9 +11,10 @@ use super::{
 use crate::{
     admin::{Admin, ask},
     args,
+    deadline::{self, in_time},
     failure::{Failure, machine},
     history::times::{self, local},
-    mounts, place,
+    listing, mounts, place,
     text::{print, printable, shell_word},
 };
 use dfs_host::{
@@ -102,13 +103,9 @@ fn choose<'a>(
 /// Requires an empty directory, or the unfinished restore that this `marker` describes.
 fn check_target(target: &Path, found: Option<&str>, marker: &str) -> Result<(), Failure> {
     let shown = shell_word(target);
-    let entries = match fs::read_dir(target).and_then(Iterator::collect) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        listed => listed.map_err(machine(format!("list {shown}")))?,
-    };
-    let is_used = entries
+    let is_used = listing::entries(target)?
         .iter()
-        .any(|one| !["lost+found", MARKER].contains(&&*one.file_name().to_string_lossy()));
+        .any(|path| !path.ends_with("lost+found") && !path.ends_with(MARKER));
     match found {
         Some(found) if found == marker => Ok(()),
         Some(_) if is_used => decline(format!(
@@ -143,7 +140,9 @@ pub(super) async fn restore(
     let (restic, only) = (Restic::with(Key::load(&args.key)?)?, only(args)?);
     let target = std::path::absolute(&args.directory).map_err(machine("name the directory"))?;
     place::refuse_bare(&target, None)?;
-    let found = fs::read_to_string(target.join(MARKER)).ok();
+    // The files pass through a private mount, but the marker passes through the caller's.
+    deadline::watch(deadline::USUAL);
+    let found = in_time(|| fs::read_to_string(target.join(MARKER))).ok();
     let all = backups::all(&restic).await?;
     let backup = choose(
         args,
@@ -169,7 +168,8 @@ pub(super) async fn restore(
             printable(only.as_os_str().as_bytes())
         ));
     }
-    let written = fs::create_dir_all(&target).and_then(|()| {
+    let written = in_time(|| {
+        fs::create_dir_all(&target)?;
         let mut file = File::create(target.join(MARKER))?;
         file.write_all(marker.as_bytes())
             .and_then(|()| file.sync_all())
@@ -311,16 +311,18 @@ async fn enter(
     let bind = |from: &Path| {
         private::bind(from, seen).map_err(machine(format!("bind {}", shell_word(target))))
     };
-    if mounts::mount_of(target, &mounts::all().unwrap_or_default())
-        .is_none_or(|mount| mount.master.is_none())
-    {
+    if mounts::mount_of(target, &mounts::table()?).is_none_or(|mount| mount.master.is_none()) {
         return bind(target).map(|()| None);
     }
     let (admin, place) = Admin::of_path(&args.master, target).await?;
     let mount = Mount::new(&place.masters, folder.join("dfs"), "rw").await?;
     let inside = Path::new(OsStr::from_bytes(&place.path));
     let own = mount.point.join(inside.strip_prefix("/").unwrap_or(inside));
-    let identity = |path: &Path| path.join(MARKER).metadata().ok().map(|found| found.ino());
+    let identity = |path: &Path| {
+        in_time(|| path.join(MARKER).metadata())
+            .ok()
+            .map(|found| found.ino())
+    };
     if identity(&own) != identity(target) {
         return decline(format!(
             "{} is on a mount with another identity than this machine's; restore on a master's machine",
@@ -339,8 +341,8 @@ async fn enter(
 }
 
 fn sync(directory: &Path) -> Result<(), Failure> {
-    let is_dfs = mounts::mount_of(directory, &mounts::all().unwrap_or_default())
-        .is_some_and(|mount| mount.master.is_some());
+    let is_dfs =
+        mounts::mount_of(directory, &mounts::table()?).is_some_and(|mount| mount.master.is_some());
     let synced = match is_dfs {
         true => crate::local::sync::sync(directory),
         false => File::open(directory).and_then(|file| Ok(nix::unistd::syncfs(file)?)),

@@ -2,6 +2,7 @@
 
 use crate::{
     failure::{Failure, machine},
+    listing,
     obstacle::Obstacle,
 };
 use dfs_host::folder;
@@ -69,18 +70,18 @@ pub(super) fn is_locked(data: &Path) -> bool {
 }
 
 /// The entries of a folder, without that of the local file system.
-pub(super) fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let all = fs::read_dir(folder).into_iter().flatten().flatten();
-    all.map(|entry| entry.path())
-        .filter(|path| !path.ends_with("lost+found"))
+pub(super) fn entries(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let mut all = listing::entries(folder)?;
+    all.retain(|path| !path.ends_with("lost+found"));
+    Ok(all)
 }
 
 /// Refuses a new data folder with other files, because the minion's user becomes its owner.
-pub(super) fn check_unused(data: &Path) -> Result<(), Obstacle> {
-    let of_minion = |path: PathBuf| MINION_ENTRIES.iter().any(|name| path.ends_with(name));
-    match Disk::at(data).is_some() || entries(data).all(of_minion) {
+pub(super) fn check_unused(data: &Path) -> Result<(), Failure> {
+    let of_minion = |path: &PathBuf| MINION_ENTRIES.iter().any(|name| path.ends_with(name));
+    match Disk::at(data).is_some() || entries(data)?.iter().all(of_minion) {
         true => Ok(()),
-        false => Err(Obstacle::DataInUse(data.display().to_string())),
+        false => Err(Obstacle::DataInUse(data.display().to_string()).into()),
     }
 }
 
@@ -201,6 +202,21 @@ pub(super) fn remove(path: &Path) -> Result<(), Failure> {
     match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other.map_err(machine(format!("remove {}", path.display()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_folder_is_not_unused() {
+        let disk = tempfile::tempdir().unwrap();
+        let data = disk.path().join("data");
+        check_unused(&data).expect("a missing folder is unused");
+        // Even root cannot list a link to itself.
+        std::os::unix::fs::symlink(&data, &data).unwrap();
+        check_unused(&data).expect_err("its entries are unknown");
     }
 }
 

@@ -158,10 +158,6 @@ pub(super) async fn is_accepted(credentials: &Credentials, masters: &str) -> boo
 /// The group of the first of these masters that answers.
 pub(super) async fn group_of(credentials: &Credentials, masters: &[String]) -> Option<GroupStatus> {
     let keyring = Keyring::of(credentials.clone());
-    for address in masters.iter().flat_map(|text| text.parse()) {
-        if let Some(group) = leader::describe(&keyring, &address).await {
-            return Some(group);
-        }
-    }
-    None
+    let addresses = Vec::from_iter(masters.iter().flat_map(|text| text.parse()));
+    leader::describe_any(&keyring, &addresses).await
 }

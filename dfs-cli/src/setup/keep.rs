@@ -13,7 +13,7 @@ use std::io::Write;
 
 /// Stops the master, makes it the only one, and starts it. The other masters then join it anew.
 pub(crate) async fn run(discard_newer: bool, out: &mut dyn Write) -> Result<(), Failure> {
-    let site = Installation::open(&[])?;
+    let site = Installation::read()?;
     let (master, decline) = (&site.master, |why: &str| {
         Err(Failure::Declined(why.to_owned()))
     });

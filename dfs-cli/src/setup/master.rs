@@ -98,7 +98,9 @@ fn clear(part: &Part, group: &GroupStatus) -> Result<(), Failure> {
         }
     }
     match *data == paths::master_data() {
-        true => disks::entries(&paths::authority()).try_for_each(|path| disks::remove(&path)),
+        true => disks::entries(&paths::authority())?
+            .iter()
+            .try_for_each(|path| disks::remove(path)),
         false => disks::remove(&data.join("authority")),
     }
 }

@@ -67,7 +67,7 @@ pub(super) async fn discard(site: &Installation) -> Result<bool, Failure> {
         state.extend(Credentials::FILES.map(|name| folder.join(name)));
     }
     if *master == paths::master_data() {
-        state.extend(disks::entries(&paths::authority()));
+        state.extend(disks::entries(&paths::authority())?);
     }
     let of_master = [
         "log",

@@ -82,17 +82,7 @@ pub(crate) fn has_servers() -> bool {
 impl Installation {
     /// Reads the settings. `data` replaces those of the minion's folders that are still unused.
     pub(super) fn open(data: &[PathBuf]) -> Result<Installation, Failure> {
-        if !may_install() {
-            return Err(Obstacle::NeedsRoot.into());
-        }
-        // The daemons' user must be able to pass through new parent folders.
-        umask(Mode::from_bits_truncate(0o022));
-        let units = paths::root().is_none() && has_units();
-        let mut site = Installation {
-            master: Part::installed(Role::Master, units)?,
-            minion: Part::installed(Role::Minion, units)?,
-            mount: Part::installed(Role::Client, units)?,
-        };
+        let mut site = Installation::read()?;
         if !data.is_empty() {
             site.minion.use_folders(data)?;
         }
@@ -100,13 +90,29 @@ impl Installation {
             .data
             .iter()
             .try_for_each(|data| disks::check_unused(data))?;
-        if units {
-            let folders = site.minion.data.iter().chain(&site.master.data);
-            folders
-                .filter(|folder| disks::entries(folder).next().is_none())
-                .try_for_each(|new| disks::check_for_unit(new))?;
+        if let Daemon::Unit(_) = site.minion.daemon {
+            for folder in site.minion.data.iter().chain(&site.master.data) {
+                if disks::entries(folder)?.is_empty() {
+                    disks::check_for_unit(folder)?;
+                }
+            }
         }
         Ok(site)
+    }
+
+    /// Like [`Installation::open`], but a broken data folder is no obstacle.
+    pub(super) fn read() -> Result<Installation, Failure> {
+        if !may_install() {
+            return Err(Obstacle::NeedsRoot.into());
+        }
+        // The daemons' user must be able to pass through new parent folders.
+        umask(Mode::from_bits_truncate(0o022));
+        let units = paths::root().is_none() && has_units();
+        Ok(Installation {
+            master: Part::installed(Role::Master, units)?,
+            minion: Part::installed(Role::Minion, units)?,
+            mount: Part::installed(Role::Client, units)?,
+        })
     }
 
     /// The file system in the master's data folder.

@@ -122,7 +122,7 @@ pub(super) async fn mount(
         .settings
         .get("options")
         .is_some_and(|options| options.contains("nonempty"));
-    if is_bare && !hides && disks::entries(point).next().is_some() {
+    if is_bare && !hides && !disks::entries(point)?.is_empty() {
         return Err(Failure::Declined(format!(
             "{} is not empty: move its files away",
             point.display()

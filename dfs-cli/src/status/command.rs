@@ -30,7 +30,7 @@ pub(crate) async fn run(args: &args::Status, out: &mut dyn Write) -> Result<(), 
             cold,
             ..
         } = condition;
-        let snapshots = Summary::of(admin, named, offsite).await;
+        let snapshots = Summary::of(admin, named, offsite).await?;
         let group = admin.group().await?.unwrap_or_default();
         Ok((status, fleet, (snapshots, cold), group))
     };

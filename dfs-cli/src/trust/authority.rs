@@ -80,7 +80,7 @@ async fn issuer(args: &args::AuthorityIssuer, out: &mut dyn Write) -> Result<(),
 
 /// A key replaces no file, and never goes where clients and minions could read it.
 fn check_place(file: &Path) -> Result<(), Failure> {
-    let mounts = mounts::all().unwrap_or_default();
+    let mounts = mounts::table()?;
     let absolute = std::path::absolute(file).unwrap_or_default();
     let why = if mounts::enter(&absolute, &mounts, |at| fs::read_link(at).ok()).is_some() {
         "other machines can read a dfs mount; choose a local disk"

@@ -19,8 +19,7 @@ use dfs_proto::{
 use std::{os::unix::ffi::OsStringExt, path::Path, time::Duration};
 use tarpc::{client::RpcError, context::Context};
 
-/// Timeout of a dial that follows a successful one, or that must not fail on a busy machine.
-pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) use crate::admin::leader::DIAL_TIMEOUT;
 
 /// The deadline of a call. A revocation waits for the minions.
 pub(crate) fn soon() -> Context {

@@ -3,6 +3,7 @@
 use crate::{
     failure::{Failure, machine},
     launch::Detached,
+    listing,
     text::shell_word,
 };
 use dfs_host::folder::{self, FolderLock};
@@ -30,7 +31,12 @@ impl Cluster {
 
     /// Excludes other runs of `dfs up` and `dfs down`, and marks the folder as a cluster.
     pub(super) fn lock(&self) -> Result<FolderLock, Failure> {
-        Ok(folder::lock(&self.data.join("run"))?)
+        let run = self.data.join("run");
+        let lock = folder::lock(&run)?;
+        // The list of daemons comes from these two folders, and must not lack one.
+        listing::entries(&self.data)
+            .and(listing::entries(&run))
+            .map(|_| lock)
     }
 
     /// Whether the cluster was started and not stopped. It may have crashed since.
@@ -186,7 +192,8 @@ impl Cluster {
             let removed = match path.symlink_metadata() {
                 Ok(entry) if entry.is_dir() => fs::remove_dir_all(&path),
                 Ok(_) => fs::remove_file(&path),
-                Err(_) => continue,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                Err(error) => Err(error),
             };
             removed.map_err(machine(format!("delete {}", path.display())))?;
         }

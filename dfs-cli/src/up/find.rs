@@ -106,10 +106,11 @@ fn unique_name(dir: &Path) -> String {
     format!("{letters}-{checksum:08x}")
 }
 
-/// An absolute path without links, whose last components need not exist.
+/// An absolute path without links, whose last components need not exist. Names inside a dfs mount
+/// are not looked up, because that would wait through an outage.
 fn resolved(path: &Path) -> Result<PathBuf, Failure> {
     let doing = format!("resolve {}", path.display());
-    let mut real = PathBuf::new();
+    let (mut real, all) = (PathBuf::new(), mounts::table()?);
     for component in std::path::absolute(path)
         .map_err(machine(doing))?
         .components()
@@ -118,7 +119,9 @@ fn resolved(path: &Path) -> Result<PathBuf, Failure> {
             real.pop();
         } else {
             real.push(component);
-            real = real.canonicalize().unwrap_or(real);
+            if mounts::mount_of(&real, &all).is_none_or(|mount| mount.master.is_none()) {
+                real = real.canonicalize().unwrap_or(real);
+            }
         }
     }
     Ok(real)

@@ -1,7 +1,9 @@
 //! The checks of `dfs up` before it creates a file or starts a daemon.
 
 use super::{cluster::Cluster, find};
-use crate::{mounts::Mount, obstacle::Obstacle, text::shell_word};
+use crate::{
+    failure::Failure, listing::entries, mounts::Mount, obstacle::Obstacle, text::shell_word,
+};
 use nix::{
     errno::Errno,
     unistd::{AccessFlags, access, geteuid},
@@ -9,7 +11,7 @@ use nix::{
 use std::{env, fs, path::Path};
 
 /// Checks that this user can run the cluster and mount it at `dir`.
-pub(super) fn check(cluster: &Cluster, dir: &Path) -> Result<(), Obstacle> {
+pub(super) fn check(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
     check_fuse()?;
     check_data(cluster)?;
     check_mount_point(cluster, dir)
@@ -26,19 +28,20 @@ fn check_fuse() -> Result<(), Obstacle> {
     }
 }
 
-fn check_data(cluster: &Cluster) -> Result<(), Obstacle> {
+fn check_data(cluster: &Cluster) -> Result<(), Failure> {
     let data = &cluster.data;
     if !find::fits_address(data) {
-        return Err(Obstacle::DataPath(shell_word(data)));
+        return Err(Obstacle::DataPath(shell_word(data)).into());
     }
-    match cluster.owner() {
-        None if has_files(data) => Err(Obstacle::NotACluster(shell_word(data))),
-        Some(owner) if owner != geteuid().as_raw() => Err(Obstacle::OtherOwner(data.clone())),
+    let obstacle = match cluster.owner() {
+        None if !entries(data)?.is_empty() => Obstacle::NotACluster(shell_word(data)),
+        Some(owner) if owner != geteuid().as_raw() => Obstacle::OtherOwner(data.clone()),
         Some(_) if has_open_ports(cluster) && cluster.runs() => {
-            Err(Obstacle::OpenPorts(cluster.as_arguments()))
+            Obstacle::OpenPorts(cluster.as_arguments())
         }
-        _ => Ok(()),
-    }
+        _ => return Ok(()),
+    };
+    Err(obstacle.into())
 }
 
 /// Whether the last start was by release 0.1.0, which used TCP without TLS.
@@ -48,22 +51,19 @@ fn has_open_ports(cluster: &Cluster) -> bool {
     has_port && !cluster.data.join("identity").exists()
 }
 
-fn check_mount_point(cluster: &Cluster, dir: &Path) -> Result<(), Obstacle> {
+fn check_mount_point(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
     let is_recorded = cluster.dir().as_deref() == Some(dir);
     if !is_recorded && cluster.mount().pid().is_some() {
-        return Err(Obstacle::MountedElsewhere(cluster.as_arguments()));
+        return Err(Obstacle::MountedElsewhere(cluster.as_arguments()).into());
     }
-    match find::mount_at(dir) {
+    let obstacle = match find::mount_at(dir) {
         Some(Mount {
             master: Some(_), ..
-        }) if is_recorded => Ok(()),
-        Some(_) => Err(Obstacle::PointMounted(shell_word(dir))),
-        None if has_files(dir) => Err(Obstacle::PointHasFiles(shell_word(dir))),
-        None if cluster.data.starts_with(dir) => Err(Obstacle::DataBelowPoint),
-        None => Ok(()),
-    }
-}
-
-fn has_files(folder: &Path) -> bool {
-    fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some())
+        }) if is_recorded => return Ok(()),
+        Some(_) => Obstacle::PointMounted(shell_word(dir)),
+        None if !entries(dir)?.is_empty() => Obstacle::PointHasFiles(shell_word(dir)),
+        None if cluster.data.starts_with(dir) => Obstacle::DataBelowPoint,
+        None => return Ok(()),
+    };
+    Err(obstacle.into())
 }

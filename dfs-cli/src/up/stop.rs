@@ -117,7 +117,7 @@ fn is_error(line: &str) -> bool {
 
 /// Detaches the mount of a killed daemon, and flushes and detaches those of `dfs mount`.
 async fn detach_remaining(cluster: &Cluster) -> Result<(), Failure> {
-    for mount in mounts::all().unwrap_or_default().into_iter().rev() {
+    for mount in mounts::table()?.into_iter().rev() {
         let is_ours = find::of_mount(&mount).as_ref() == Some(cluster);
         // A mount of release 0.1.0 names a port instead of the cluster's socket.
         let is_at_dir = mount.master.is_some() && cluster.dir().as_ref() == Some(&mount.point);

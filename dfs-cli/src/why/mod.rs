@@ -22,7 +22,7 @@ pub(crate) async fn run(args: &args::Named, out: &mut dyn Write) -> Result<(), F
     let (sentences, failed) = match diagnose(&place, args.master.timeout).await {
         Ok(sentences) => (sentences, Ok(())),
         // The mount can report its pending requests without a master.
-        Err(failure @ Failure::Unreachable { .. }) => {
+        Err(failure @ (Failure::Unreachable { .. } | Failure::SilentMount(_))) => {
             (mounts::waiting(mounted, None).await, Err(failure))
         }
         Err(failure) => return Err(failure),

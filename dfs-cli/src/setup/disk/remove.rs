@@ -17,7 +17,12 @@ use dfs_proto::{
     minion::{DrainObstacle, Liveness},
     service::{DiskChange, Leave, MinionStatus},
 };
-use std::{io::Write, os::unix::fs::FileTypeExt, path::Path, time::Duration};
+use std::{
+    io::Write,
+    os::unix::fs::FileTypeExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
 
 /// The absence for a removal. It ends earlier, with the minion's report.
@@ -31,8 +36,10 @@ const NOTICE_WAIT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-fn has_files(folder: &Path) -> bool {
-    disks::entries(folder).any(|path| !path.is_dir() || has_files(&path))
+/// Whether a tree has a file, or a folder that cannot be listed. A broken disk must stay removable.
+fn may_have_files(folder: &Path) -> bool {
+    let is_file = |path: &PathBuf| !path.is_dir() || may_have_files(path);
+    !disks::entries(folder).is_ok_and(|all| !all.iter().any(is_file))
 }
 
 /// Refuses a disk with blocks that exist nowhere else and cannot be read, unless they may be lost.
@@ -115,7 +122,7 @@ pub(super) async fn remove(
         .disk
         .as_ref()
         .is_some_and(|disk| disk.failed.is_some());
-    let has_blocks = !has_failed && has_files(&dir.join("blocks")) || is_hidden(&sight, dir);
+    let has_blocks = !has_failed && may_have_files(&dir.join("blocks")) || is_hidden(&sight, dir);
     if has_failed || Disk::at(dir).is_none() {
         check_unreadable(&sight, dir, lose_blocks).await?;
     }
@@ -159,4 +166,19 @@ pub(super) async fn remove(
             false => "is out of use, and can be unmounted",
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_disk_may_have_blocks() {
+        let disk = tempfile::tempdir().unwrap();
+        let blocks = disk.path().join("blocks");
+        assert!(!may_have_files(&blocks));
+        // Even root cannot list a link to itself.
+        std::os::unix::fs::symlink(&blocks, &blocks).unwrap();
+        assert!(may_have_files(&blocks));
+    }
 }

@@ -94,6 +94,26 @@ mod as_root {
     }
 
     #[test]
+    fn an_unreadable_folder_does_not_count_as_empty() {
+        let script = r#"mkdir closed; touch closed/file; chmod 300 closed
+            refuses 'cannot list' up closed; refuses 'cannot list' up --data closed; all_stopped"#;
+        on_a_machine(&binary("dfs"), NOBODY, script);
+    }
+
+    #[test]
+    fn commands_end_in_an_outage() {
+        let script = r#"DFS_FUSE_STOP_TIMEOUT=100ms dfs up --data data --minions 1; mkdir dfs/sub; cd dfs/sub
+            ends() { code=0; timeout -s KILL 30 dfs "${@:2}" 2> ~/said || code=$?; cat ~/said; test $code = $1; }
+            mount=$(pgrep -P $(< ~/data/run/mount.pid)); kill -STOP $mount
+            ends 3 quota set --timeout 2s ~/dfs/sub --bytes 1GiB; grep 'its root is unknown' ~/said
+            kill -CONT $mount; crash ~/data/run/{master,minion-1}.pid
+            ends 3 status; ends 3 ls .; ends 0 candidates bash 'dfs ls '
+            ends 3 sync --timeout 1s ~/dfs/unknown; grep 'has not answered' ~/said
+            cd; timeout -s KILL 30 dfs down --data dfs/unknown/../../data || test $? = 1; all_stopped"#;
+        on_a_machine(&binary("dfs"), ROOT, script);
+    }
+
+    #[test]
     fn a_failed_flush_is_reported() {
         // The writer keeps its file open, because a close would wait for the flush.
         let script = r#"DFS_FUSE_STOP_TIMEOUT=100ms dfs up --data data --minions 1

@@ -3,6 +3,7 @@
 //! Most tests take each snapshot themselves, because they depend on which states are retained.
 
 mod commands;
+mod diff;
 mod eviction;
 mod mishaps;
 mod programs;

@@ -37,9 +37,9 @@ async fn delay(mut near: TcpStream, master: String, latency: Duration) -> io::Re
     }
 }
 
-/// Starts a mount with this latency. The runtime serves its proxy.
-pub(super) fn distant_mount(cluster: &Cluster, latency: Duration) -> (Runtime, Mount) {
-    // The new mount would move to the socket.
+/// Returns an address of the master with this latency. The runtime serves its proxy.
+pub(super) fn distant_master(cluster: &Cluster, latency: Duration) -> (Runtime, String) {
+    // A new mount would move to the socket.
     fs::remove_file(cluster.master_data().join("socket")).expect("is removed");
     let runtime = Runtime::new().expect("a runtime");
     let listener = runtime
@@ -52,6 +52,12 @@ pub(super) fn distant_mount(cluster: &Cluster, latency: Duration) -> (Runtime, M
             tokio::spawn(delay(near, master.clone(), latency));
         }
     });
+    (runtime, address)
+}
+
+/// Starts a mount with this latency. The runtime serves its proxy.
+pub(super) fn distant_mount(cluster: &Cluster, latency: Duration) -> (Runtime, Mount) {
+    let (runtime, address) = distant_master(cluster, latency);
     let point = cluster.folder().join("distant");
     let log = point.with_extension("log");
     let mut mount = Mount::to_be("distant", &point, &address, &[], log);
