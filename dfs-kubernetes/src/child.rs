@@ -87,11 +87,5 @@ pub(crate) async fn output(command: &mut Command, input: &str) -> Result<String,
 
 /// Runs the command `dfs`.
 pub(crate) async fn dfs(arguments: &[&str], input: &str) -> Result<String, Error> {
-    output(
-        Command::new("dfs")
-            .args(arguments)
-            .env("DFS_TIMEOUT", "10s"),
-        input,
-    )
-    .await
+    output(Command::new("dfs").args(arguments), input).await
 }

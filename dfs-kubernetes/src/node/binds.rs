@@ -23,12 +23,17 @@ use std::{
     time::Duration,
 };
 use tokio::{
+    sync::Semaphore,
     task::spawn_blocking,
     time::{sleep, timeout},
 };
 
 /// The longest wait for dfs in a call of the kubelet, which repeats it.
 const DEADLINE: Duration = Duration::from_secs(15);
+
+/// In an outage, a call stays in the mount after its deadline. Without a bound, the kubelet's retries
+/// would take all 512 threads of the runtime, which also awaits this pod's processes with them.
+const CALLS_MAX: usize = 128;
 
 /// The interval between checks for a new mount.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,7 +54,16 @@ pub(super) struct Binds(pub(super) Mounts);
 pub(super) async fn in_time<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    timeout(DEADLINE, spawn_blocking(work))
+    static CALLS: Semaphore = Semaphore::const_new(CALLS_MAX);
+    let call = async {
+        let permit = CALLS.acquire().await;
+        spawn_blocking(move || {
+            let _permit = permit;
+            work()
+        })
+        .await
+    };
+    timeout(DEADLINE, call)
         .await
         .or(Err(Error::Unavailable))??
 }
@@ -240,6 +254,19 @@ fn flags_at(point: &Path) -> Result<MsFlags, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn calls_that_never_return_leave_threads_for_other_work() {
+        let outage = std::sync::Arc::new(tokio::sync::RwLock::new(()));
+        let _lasting = outage.write().await;
+        for _ in 0..600 {
+            let outage = outage.clone();
+            // The caller stops waiting, as it does at the deadline.
+            let call = in_time(move || Ok(*outage.blocking_read()));
+            assert!(futures::FutureExt::now_or_never(tokio::task::unconstrained(call)).is_none());
+        }
+        assert!(timeout(DEADLINE, spawn_blocking(|| ())).await.is_ok());
+    }
 
     #[test]
     fn a_handle_names_only_a_real_directory_below_the_root() {
