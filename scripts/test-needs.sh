@@ -104,6 +104,7 @@ lacks() {
     needs "RWF_NOWAIT on the build's disk, as in overlayfs" 'test(a_loan_delivers_only_verified_bytes)' \
         reads_without_waiting "${CARGO_TARGET_DIR:-target}/debug/dfs"
     needs "restic 0.17 and minio, or micromamba to fetch them" 'test(snapshots::offsite::)' has_offsite_tools
+    needs "the history of git, as in a shallow clone" 'test(masters::upgrade::)' scripts/earlier-builds --check
     needs autofs 'test(an_automounter_mounts)' sh -c 'grep -qw autofs /proc/filesystems || modprobe autofs4'
     needs "Linux 6.6" 'test(the_birth_time_survives)' sh -c '{ echo 6.6; uname -r; } | sort -CV'
     needs systemd-analyze 'test(units_are_clean)' has systemd-analyze

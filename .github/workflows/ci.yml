@@ -22,6 +22,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # The tests of rolling upgrades build earlier commits.
+          fetch-depth: 0
       - name: Update Rust
         run: rustup toolchain install stable --profile minimal --component clippy,rustfmt --no-self-update
       # Without root, the tests that need namespaces, other users or small disks are skipped.

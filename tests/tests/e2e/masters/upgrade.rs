@@ -1,7 +1,10 @@
 //! A secured cluster of an earlier build is upgraded machine by machine, and grows to three masters.
+//!
+//! scripts/earlier-builds reads the commits from the constants of this file.
 
 use super::{kill, leader, start, under_load, until_whole};
-use dfs_tests::{cluster::Machines, shell};
+use dfs_tests::cluster::Machines;
+use std::path::Path;
 
 /// The last build with one master whose protocol is still supported.
 const EARLIER: &str = "4455e92";
@@ -9,25 +12,21 @@ const EARLIER: &str = "4455e92";
 /// The first release with groups of masters.
 const FIRST_GROUP: &str = "a0225a8";
 
-/// The folder of a commit's programs: the one in this environment variable, or else a build.
+/// The folder of a commit's programs: the one in this environment variable, or else that of the script.
 fn programs(commit: &str, variable: &str) -> String {
-    std::env::var(variable).unwrap_or_else(|_| {
-        let folder = format!("{}/{commit}", env!("CARGO_TARGET_TMPDIR"));
-        let building = shell::start(&format!(
-            "mkdir -p '{folder}'; git -C '{}/..' archive {commit} | tar -C '{folder}' -x; cd '{folder}'
-             cargo build --quiet --locked --bins --target-dir target -p=dfs-{{master,minion,fuse,cli}}",
-            env!("CARGO_MANIFEST_DIR")
-        ));
-        building.end(shell::PATIENCE * 8).assert_success();
-        format!("{folder}/target/debug")
-    })
+    let built = || format!("{}/../earlier/{commit}", env!("CARGO_TARGET_TMPDIR"));
+    let folder = std::env::var(variable).unwrap_or_else(|_| built());
+    assert!(
+        Path::new(&folder).is_dir(),
+        "{folder} is missing: run scripts/earlier-builds"
+    );
+    folder
 }
 
 mod as_root {
     use super::*;
 
     #[test]
-    #[ignore = "needs a build of an earlier commit"]
     fn a_group_is_upgraded_under_load_without_a_remount() {
         let earlier = programs(FIRST_GROUP, "DFS_FIRST_GROUP_BIN");
         let (_machines, all) = Machines::named(["alpha", "beta", "gamma"]);
@@ -69,7 +68,6 @@ mod as_root {
     }
 
     #[test]
-    #[ignore = "needs a build of an earlier commit"]
     fn a_cluster_with_one_master_is_upgraded_and_grows_under_load() {
         let earlier = |script: &str| {
             format!(
