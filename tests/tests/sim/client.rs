@@ -1,6 +1,7 @@
 //! The simulated client workload: runs random file operations and records their results in the
 //! oracles.
 
+mod finish;
 mod old;
 mod registers;
 pub(crate) mod trees;
@@ -18,7 +19,8 @@ use dfs_proto::{
     name::Name,
     view::Cookie,
 };
-use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
+pub(crate) use finish::finish;
+use std::{collections::BTreeSet, ops::Range, rc::Rc, sync::Arc, time::Duration};
 
 /// The user of all calls.
 pub(crate) const CALLER: Caller = Caller {
@@ -32,8 +34,8 @@ const FILES: usize = 6;
 const STRIPES: usize = 400;
 /// The maximum length of a read or write, in stripes.
 const STRIPES_AT_ONCE: usize = 130;
-/// The limit for any operation under any fault: about twice the client's operation timeout.
-const PATIENCE: Duration = Duration::from_secs(45);
+/// That length for one in ten transfers of a run with slow links: 3 MiB, or 13 s at the lowest rate.
+const STRIPES_AT_MOST: usize = 6144;
 /// A machine that has had no fault for this long still has its session and its writes.
 const CALM: Duration = Duration::from_secs(60);
 
@@ -82,8 +84,9 @@ impl Client {
                 client.verify_names(cuts).await;
                 client.read_old(number).await;
             }
-            // A run with outages lasts longer, and should cost no more.
-            let pause_ms = if client.world.has_outages { 400 } else { 60 };
+            // A run with outages or slow links lasts longer, and should cost no more.
+            let is_long = client.world.has_outages || client.world.is_slow;
+            let pause_ms = if is_long { 400 } else { 60 };
             let pause = Duration::from_millis(below(pause_ms) as u64);
             tokio::time::sleep(pause).await;
         }
@@ -162,7 +165,7 @@ impl Client {
     /// Passes the session to a new client, unless a fault prevents it.
     async fn hand_over(&mut self) {
         let handover = self.dfs.prepare_handover().await;
-        let synced = tokio::time::timeout(PATIENCE, handover.sync()).await;
+        let synced = tokio::time::timeout(finish::patience(&self.world), handover.sync()).await;
         if synced == Ok(Ok(())) && self.unsent.is_empty() && handover.finish().await.is_ok() {
             // The successor closes these files, whose flushes may have failed.
             for open in self.open.drain(..) {
@@ -190,6 +193,11 @@ impl Client {
     fn pick(&self) -> Option<(InodeId, Arc<OpenFile>)> {
         let open = self.open.get(below(self.open.len().max(1)))?;
         Some((open.inode, Arc::clone(&open.file)))
+    }
+
+    fn draw_stripes(&self) -> Range<usize> {
+        let (first, is_large) = (below(STRIPES), self.world.is_slow && below(10) == 0);
+        first..first + 1 + below([STRIPES_AT_ONCE, STRIPES_AT_MOST][usize::from(is_large)])
     }
 
     async fn create(&mut self) {
@@ -309,10 +317,9 @@ impl Client {
         let Some((inode, file)) = self.pick() else {
             return;
         };
-        let first = below(STRIPES);
-        let stripes = first..first + 1 + below(STRIPES_AT_ONCE);
+        let stripes = self.draw_stripes();
         let (bytes, promise) = self.world.book().write(inode, stripes.clone());
-        let at = (first * STRIPE) as u64;
+        let at = (stripes.start * STRIPE) as u64;
         let write = async {
             match file.try_write(Some(at), &bytes, false) {
                 Some(done) => done.map(drop),
@@ -412,8 +419,8 @@ impl Client {
     }
 
     async fn read(&self, inode: InodeId, file: &OpenFile, how: Expecting) {
-        let first = below(STRIPES);
-        let stripes = first..first + 1 + below(STRIPES_AT_ONCE);
+        let stripes = self.draw_stripes();
+        let first = stripes.start;
         let least = self.world.book().expect(inode, stripes.clone(), how);
         let cuts = self.world.book().cuts;
         let read = read(file, first * STRIPE, stripes.len() * STRIPE);
@@ -452,7 +459,8 @@ impl Client {
         if found == inode && self.world.book().knows(inode) {
             let mut calm = self.world.masters.places();
             calm.extend([Place::Client(other), Place::Client(self.number)]);
-            let how = match calm.iter().all(|place| self.world.calm(*place) > CALM) {
+            let is_calm = calm.iter().all(|place| self.world.calm(*place) > CALM);
+            let how = match is_calm || self.world.is_slow {
                 true => Expecting::Written,
                 false => Expecting::Promised,
             };
@@ -510,30 +518,6 @@ impl Client {
         world.client_is_done();
         std::future::pending::<()>().await;
     }
-}
-
-/// Runs a client's operation and records its result. A timeout is a violation.
-pub(crate) async fn finish<T>(
-    world: &World,
-    number: usize,
-    what: &str,
-    operation: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    let ended = tokio::time::timeout(PATIENCE, operation).await;
-    let client_name = Place::Client(number).name();
-    let result = ended.unwrap_or_else(|_| {
-        world
-            .book()
-            .violated(format!("{client_name}: {what} hangs"));
-        Err(Error::ShutDown)
-    });
-    if let Err(error) = &result {
-        tracing::debug!(target: "sim", %error, client_name, what);
-    }
-    world
-        .book()
-        .note(&format!("{client_name} {what}"), result.is_ok());
-    result
 }
 
 async fn make_home(dfs: &Dfs, number: usize) -> Result<(InodeId, InodeId), Error> {

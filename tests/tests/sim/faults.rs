@@ -13,6 +13,7 @@ mod past;
 
 use crate::{
     book::below,
+    distance::{self, Distance},
     halves::Half,
     machine,
     masters::{self, Image},
@@ -44,6 +45,7 @@ enum Undo {
     /// Resets the streams of a partition that has outlasted the TCP timeout.
     Cut(Place, Place),
     RestoreLatency(Place, Place),
+    RestoreLink(Place),
     RepairDisk(Place),
     EmptyDisk(Place, Duration),
     SpeedDisks,
@@ -175,6 +177,7 @@ impl Faults {
             31..=33 => self.cut_all(sim, Crash::Power),
             34..=42 => self.await_promise(),
             43..=72 => self.part(sim, place),
+            73..=79 if matches!(place, Place::Client(_)) => self.narrow(sim, place),
             73..=79 => self.slow(sim, place),
             80..=87 => self.rot(),
             88..=93 => self.break_disk(),
@@ -399,6 +402,14 @@ impl Faults {
         self.later(length, Undo::RestoreLatency(place, other));
     }
 
+    fn narrow(&mut self, sim: &Sim<'_>, client: Place) {
+        let (link, length) = (Distance::draw(), ms(20_000));
+        self.world.trouble_for(client, length);
+        distance::set(sim.lookup(client.name()), Some(link));
+        tracing::info!(target: "sim", ?client, ?link, "link changed");
+        self.later(length, Undo::RestoreLink(client));
+    }
+
     fn rot(&mut self) {
         let disk = &self.world.machine(self.victim).disk;
         let files = disk.list("blocks").unwrap_or_default();
@@ -498,6 +509,7 @@ impl Faults {
                 self.world.trouble(b);
                 sim.set_link_max_message_latency(a.name(), b.name(), LATENCY);
             }
+            Undo::RestoreLink(client) => distance::set(sim.lookup(client.name()), None),
             Undo::RepairDisk(place) => {
                 self.world.trouble(place);
                 self.world.machine(place).disk.clear_faults();

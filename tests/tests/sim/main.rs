@@ -12,6 +12,7 @@
 mod book;
 mod client;
 mod deposed;
+mod distance;
 mod faults;
 mod halves;
 mod invariants;
@@ -32,6 +33,7 @@ use dfs_host::{
 };
 use dfs_tests::wait::Stopwatch;
 use run::{run, run_directed};
+use world::Kind;
 
 use std::{
     process::{Command, Output},
@@ -60,16 +62,25 @@ fn masters(seed: u64) -> usize {
     usize::try_from(count).expect("is small")
 }
 
-/// Seeds 3 and 4 of every four work in one shared tree, unless `DFS_SHARED` is 0 or 1.
-fn is_shared(seed: u64) -> bool {
-    from_environment("DFS_SHARED").map_or(matches!(seed % 4, 0 | 3), |shared| shared > 0)
+/// Seeds 3 and 4 of every four work in one shared tree, and seeds 6 and 13 of every sixteen have only
+/// slow links. `DFS_SHARED` and `DFS_SLOW` override that with 0 or 1.
+fn kind(seed: u64) -> Kind {
+    let chosen = ["DFS_SLOW", "DFS_SHARED"].map(from_environment);
+    match chosen {
+        [Some(1..), _] => Kind::Slow,
+        [_, Some(1..)] => Kind::Shared,
+        [None, _] if matches!(seed % 16, 6 | 13) => Kind::Slow,
+        [_, None] if matches!(seed % 4, 0 | 3) => Kind::Shared,
+        _ => Kind::Separate,
+    }
 }
 
 /// The command that repeats a run.
 fn repeat(seed: u64, scenario: &str) -> String {
-    let (masters, shared) = (masters(seed), u8::from(is_shared(seed)));
+    let [shared, slow] = [Kind::Shared, Kind::Slow].map(|one| u8::from(kind(seed) == one));
+    let masters = masters(seed);
     let kind = match scenario {
-        STORM => format!("DFS_MASTERS={masters} DFS_SHARED={shared}"),
+        STORM => format!("DFS_MASTERS={masters} DFS_SHARED={shared} DFS_SLOW={slow}"),
         name => format!("DFS_SCENARIO={name}"),
     };
     format!(
@@ -161,7 +172,7 @@ fn one_seed() {
         .spawn(move || {
             machine::simulate(seed);
             logs::init(logs::LogFormat::Human, LOGGED);
-            steps.map_or_else(|| run(seed, masters(seed), is_shared(seed)), run_directed)
+            steps.map_or_else(|| run(seed, masters(seed), kind(seed)), run_directed)
         });
     let report = one.expect("starts").join().expect("see the panic above");
     println!("seed {seed}: {report}");

@@ -4,7 +4,10 @@
 //! outlasts the TCP timeout, [`cut`] resets the streams at both ends. A [`Filter`] stalls one
 //! direction of a stream at its receiver, so the sender notices nothing.
 
-use crate::machine;
+use crate::{
+    distance::{self, Distant},
+    machine,
+};
 use dfs_proto::wire::{Dialing, Link, Network};
 use std::{
     cell::RefCell,
@@ -126,6 +129,9 @@ impl Network for Simulated {
             while machine::here().is_some_and(|from| !can_dial(from, to)) {
                 sleep(RETRANSMISSION).await;
             }
+            if let Some(round_trip) = machine::here().and_then(distance::round_trip) {
+                sleep(round_trip).await;
+            }
             let stream = TcpStream::connect((name.as_str(), PORT)).await?;
             Ok(Link::other(Stream::over(stream)?, &name))
         })
@@ -146,18 +152,20 @@ struct Stream {
 }
 
 impl Stream {
-    fn over(stream: TcpStream) -> io::Result<Stream> {
+    fn over(stream: TcpStream) -> io::Result<Distant<Stream>> {
         let (local, peer) = (stream.local_addr()?, stream.peer_addr()?);
         let pair = pair(local.ip(), peer.ip());
         let end = ENDS.with_borrow_mut(|ends| ends.entry(pair).or_default().clone());
-        Ok(Stream {
+        let way = (peer.ip(), local.ip());
+        let stream = Stream {
             stream,
             end: Box::pin(end.cancelled_owned()),
-            way: (peer.ip(), local.ip()),
+            way,
             is_accepted: local.port() == PORT,
             held: Vec::new(),
             stall: None,
-        })
+        };
+        Ok(Distant::new(stream, way))
     }
 
     /// Waits until no filter drops the next incoming packet.

@@ -2,7 +2,9 @@
 //! recover. A group of masters must then work beside one half failure.
 
 use crate::{
+    book::below,
     client::Client,
+    distance::{self, Distance},
     faults::Faults,
     invariants::{
         copies, delivery, leftovers, promises, sessions::Ended, snapshots, stripes, tables,
@@ -12,7 +14,7 @@ use crate::{
     progress,
     scenarios::Scenario,
     shared,
-    world::{Place, World},
+    world::{Kind, Place, World},
 };
 use std::{
     cell::{Cell, RefCell},
@@ -25,6 +27,8 @@ use std::{
 const CLIENTS_END: Duration = Duration::from_secs(240);
 /// Timeout for full recovery after the clients finish.
 const RECOVERY: Duration = Duration::from_secs(400);
+/// The time for which the clients work across slow links.
+const SLOW_FOR: Duration = Duration::from_secs(120);
 /// The simulation's time step.
 const TICK: Duration = Duration::from_millis(2);
 /// The interval between audits of the master's tables.
@@ -69,21 +73,24 @@ impl fmt::Display for Report {
 }
 
 /// Runs the simulation. Call it at most once, on a simulating thread.
-pub(crate) fn run(seed: u64, masters: usize, is_shared: bool) -> Report {
+pub(crate) fn run(seed: u64, masters: usize, kind: Kind) -> Report {
     watch_panics();
     let minions = MINIONS[usize::try_from(seed / 4 % 6).expect("is small")];
-    let mut run = Run::new(masters, minions, is_shared);
+    let mut run = Run::new(masters, minions, kind);
     let mut faults = Faults::new(Rc::clone(&run.world), minions);
     run.sim
         .client("administrator", stripes::administer(Rc::clone(&run.world)));
-    let ended = run.storm(&mut faults);
+    let ended = match kind {
+        Kind::Slow => run.slow_down(&mut faults.struck),
+        _ => run.storm(&mut faults),
+    };
     run.report(ended, faults.struck)
 }
 
 /// Like [`run`], with a scenario in place of the storm.
 pub(crate) fn run_directed(scenario: Scenario) -> Report {
     watch_panics();
-    let mut run = Run::new(3, MINIONS[0], false);
+    let mut run = Run::new(3, MINIONS[0], Kind::Separate);
     let ended = run.follow(scenario);
     run.report(ended, 1)
 }
@@ -116,7 +123,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    fn new(masters: usize, minions: usize, is_shared: bool) -> Run {
+    fn new(masters: usize, minions: usize, kind: Kind) -> Run {
         dfs_host::threads::simulate(machine::disk_latency);
         dfs_proto::wire::simulate(Rc::new(Simulated));
         let mut sim = turmoil::Builder::new()
@@ -127,7 +134,7 @@ impl Run {
             .max_message_latency(Duration::from_millis(3))
             .tcp_capacity(1 << 16)
             .build();
-        let world = World::new(masters, minions, is_shared);
+        let world = World::new(masters, minions, kind);
         for place in world.places() {
             let world = Rc::clone(&world);
             sim.host(place.name(), move || live(Rc::clone(&world), place));
@@ -232,6 +239,23 @@ impl Run {
             self.follow(|run| run.endure(run.draw_half()))?;
         }
         Some(())
+    }
+
+    /// Changes the clients' links at random, and counts the changes. The last ones stay to the end.
+    fn slow_down(&mut self, changes: &mut u64) -> Option<()> {
+        while self.sim.elapsed() < SLOW_FOR {
+            let client = Place::Client(1 + below(self.world.clients()));
+            let link = (below(5) > 0).then(Distance::draw);
+            tracing::info!(target: "sim", ?client, ?link, "link changed");
+            distance::set(self.sim.lookup(client.name()), link);
+            *changes += 1;
+            self.throughout(Duration::from_millis(below(15_000) as u64), |_| None)?;
+        }
+        self.world.end();
+        self.until("clients still run", CLIENTS_END, World::clients_are_done)?;
+        self.errand("the verifier", 2 * RECOVERY, async |world| {
+            look(&world).await
+        })
     }
 
     fn follow(&mut self, scenario: Scenario) -> Option<()> {

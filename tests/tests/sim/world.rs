@@ -40,6 +40,17 @@ pub(crate) const RESTART: Duration = Duration::from_secs(1);
 /// The folder of saved changes on a client's disk.
 const UNSENT: &str = "unsent";
 
+/// The workload and the faults of a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Each client works mostly in its own directory, under all faults.
+    Separate,
+    /// The clients work in one tree.
+    Shared,
+    /// Like `Separate`, with larger transfers. The clients' links are slow, and nothing fails.
+    Slow,
+}
+
 /// Identifies a machine by its role.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub(crate) enum Place {
@@ -120,6 +131,8 @@ pub(crate) struct World {
     pub(crate) has_outages: bool,
     /// Whether the clients work in one tree, with its own faults and oracles.
     pub(crate) is_shared: bool,
+    /// Whether slow links are the only fault, so that no call may fail.
+    pub(crate) is_slow: bool,
     shared: RefCell<Model>,
     /// The masters.
     pub(crate) masters: Masters,
@@ -137,7 +150,8 @@ pub(crate) struct World {
 
 impl World {
     /// Creates the machines with empty disks.
-    pub(crate) fn new(masters: usize, minions: usize, is_shared: bool) -> Rc<World> {
+    pub(crate) fn new(masters: usize, minions: usize, kind: Kind) -> Rc<World> {
+        let is_shared = kind == Kind::Shared;
         let clients = if is_shared { 3 } else { 2 };
         let places = (1..=masters)
             .map(Place::Master)
@@ -154,7 +168,8 @@ impl World {
             machines: places.map(machine).collect(),
             clone: machine(Place::Clone),
             progress: Progress::default(),
-            has_outages: !is_shared && below(4) == 0,
+            has_outages: kind == Kind::Separate && below(4) == 0,
+            is_slow: kind == Kind::Slow,
             is_shared,
             shared: RefCell::default(),
             masters: Masters::new(masters),
@@ -394,13 +409,15 @@ impl World {
 
     fn client_settings(&self, number: usize) -> (Settings, Arc<MachineClock>) {
         let machine = self.machine(Place::Client(number));
-        let settings = Settings {
+        let mut settings = Settings {
             master: self.masters.addresses(),
             host: machine.place.name(),
             purpose: machine.place.name(),
-            operation_timeout: Duration::from_secs(20),
             ..Settings::default()
         };
+        if !self.is_slow {
+            settings.operation_timeout = Duration::from_secs(20);
+        }
         (settings, Arc::new(machine.clock.clone()))
     }
 
