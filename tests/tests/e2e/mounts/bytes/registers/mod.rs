@@ -5,6 +5,7 @@
 //! local disk. A direct read, and any read of a file renamed into place, must return a single
 //! version throughout.
 
+mod distant;
 mod judge;
 mod partitions;
 mod versions;
@@ -18,12 +19,12 @@ use dfs_tests::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
     fs::{self, File, OpenOptions},
-    io,
+    io::{self, Write},
     os::unix::fs::{FileExt, OpenOptionsExt},
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     thread,
     time::Duration,
@@ -32,6 +33,9 @@ use versions::{ALL, IN_PLACE, PAGE, REPLACED, Register, content, values};
 
 /// The initial value of every register.
 const FIRST: Value = 1;
+
+/// The operations that each thread makes at least, however slow its mount is.
+const STEPS_MIN: usize = 30;
 
 /// Threads on each mount.
 const THREADS: usize = 2;
@@ -47,11 +51,6 @@ enum Seen {
 
 /// The history label of a read that bypasses the page cache.
 const DIRECT_READ: &str = "open O_DIRECT and read";
-
-/// Returns a register's path. Each register has its own directory.
-fn file_of(mount: &Path, register: Register) -> PathBuf {
-    mount.join(register.name).join("file")
-}
 
 /// A buffered read that returned a page matching no single version.
 struct Mixture {
@@ -99,7 +98,7 @@ impl Player {
     }
 
     fn path(&self, register: usize) -> PathBuf {
-        file_of(&self.mount, self.registers[register])
+        self.mount.join(self.registers[register].name)
     }
 
     /// Records one operation per page.
@@ -370,19 +369,21 @@ struct Game {
 /// Runs players on every mount until `meanwhile` returns, then checks their history. Returns the
 /// duration of the longest operation.
 fn play(cluster: &mut Cluster, game: Game, meanwhile: impl FnOnce(&mut Cluster)) -> Duration {
+    let mounts: Vec<PathBuf> = cluster.mounts.iter().map(|m| m.path().into()).collect();
+    play_in(&mounts, game, || meanwhile(cluster))
+}
+
+/// Like [`play`], in these views of one directory, which must not have the registers yet.
+fn play_in(mounts: &[PathBuf], game: Game, meanwhile: impl FnOnce()) -> Duration {
     let Game {
         registers,
         seen,
         seed,
         cut_off,
     } = game;
-    let mounts: Vec<PathBuf> = cluster.mounts.iter().map(|m| m.path().into()).collect();
-    for register in registers {
-        let file = file_of(&mounts[0], *register);
-        fs::create_dir(file.parent().expect("below the mount")).expect("made");
-        fs::write(file, content(FIRST, register.bytes)).expect("is written");
-    }
-    let over = Arc::new(AtomicBool::new(false));
+    prepare(mounts, registers);
+    // All threads go on until each has made its operations, and `meanwhile` has returned.
+    let unfinished = Arc::new(AtomicUsize::new(mounts.len() * THREADS + 1));
     let clock = Stopwatch::start();
     let many = mounts.len();
     let places = (0..many).flat_map(|at| (0..THREADS).map(move |thread| (at, thread)));
@@ -391,7 +392,6 @@ fn play(cluster: &mut Cluster, game: Game, meanwhile: impl FnOnce(&mut Cluster))
         .map(|((at, thread), number)| {
             let mount = mounts[at].clone();
             let name = format!("mount {} thread {thread}", at + 1);
-            fs::create_dir(mount.join(format!("new-{number}"))).expect("made");
             let mut player = Player {
                 name,
                 mount,
@@ -416,9 +416,11 @@ fn play(cluster: &mut Cluster, game: Game, meanwhile: impl FnOnce(&mut Cluster))
             for register in 0..registers.len() {
                 player.hold(register).expect("opens");
             }
-            let over = over.clone();
+            let unfinished = unfinished.clone();
             thread::spawn(move || {
-                while !over.load(Ordering::SeqCst) {
+                (0..STEPS_MIN).for_each(|_| player.step_or_note(at < cut_off));
+                unfinished.fetch_sub(1, Ordering::SeqCst);
+                while unfinished.load(Ordering::SeqCst) > 0 {
                     player.step_or_note(at < cut_off);
                 }
                 player.held.clear();
@@ -426,12 +428,26 @@ fn play(cluster: &mut Cluster, game: Game, meanwhile: impl FnOnce(&mut Cluster))
             })
         })
         .collect();
-    meanwhile(cluster);
-    over.store(true, Ordering::SeqCst);
+    meanwhile();
+    unfinished.fetch_sub(1, Ordering::SeqCst);
     let players = players
         .into_iter()
         .map(|player| player.join().expect("ends"));
     judge::judge(registers, players.collect())
+}
+
+/// Creates the registers, and a directory for each thread's new files.
+fn prepare(mounts: &[PathBuf], registers: &[Register]) {
+    for register in registers {
+        let path = mounts[0].join(register.name);
+        fs::create_dir_all(path.parent().expect("below the mount")).expect("made");
+        let mut file = File::create_new(path).expect("the register is new");
+        file.write_all(&content(FIRST, register.bytes))
+            .expect("is written");
+    }
+    for player in 0..mounts.len() * THREADS {
+        fs::create_dir(mounts[player / THREADS].join(format!("new-{}", player + 2))).expect("made");
+    }
 }
 
 fn cluster(mounts: usize) -> Cluster {

@@ -13,6 +13,7 @@ pub(super) const ABSENT: Value = 0;
 /// A file, and how it is written.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Register {
+    /// The file's path in the mount.
     pub(super) name: &'static str,
     pub(super) bytes: usize,
     /// Whether the file is replaced by rename rather than written in place.
@@ -21,12 +22,12 @@ pub(super) struct Register {
 
 pub(super) const IN_PLACE: &[Register] = &[
     Register {
-        name: "small",
+        name: "small/file",
         bytes: 100,
         replaced: false,
     },
     Register {
-        name: "large",
+        name: "large/file",
         bytes: 20_000,
         replaced: false,
     },
@@ -34,12 +35,12 @@ pub(super) const IN_PLACE: &[Register] = &[
 
 pub(super) const REPLACED: &[Register] = &[
     Register {
-        name: "small-replaced",
+        name: "small-replaced/file",
         bytes: 100,
         replaced: true,
     },
     Register {
-        name: "large-replaced",
+        name: "large-replaced/file",
         bytes: 20_000,
         replaced: true,
     },
@@ -47,29 +48,59 @@ pub(super) const REPLACED: &[Register] = &[
 
 pub(super) const ALL: &[Register] = &[IN_PLACE[0], IN_PLACE[1], REPLACED[0], REPLACED[1]];
 
+/// Also files in the root, and one whose transfer takes seconds. Of two mounts, the second replaces
+/// the root's file, so the first must notice each new name.
+pub(super) const FOR_SLOW_LINKS: &[Register] = &[
+    Register {
+        name: "root-small",
+        ..IN_PLACE[0]
+    },
+    Register {
+        name: "root-replaced",
+        ..REPLACED[1]
+    },
+    Register {
+        name: "root-large",
+        ..IN_PLACE[1]
+    },
+    Register {
+        name: "huge/file",
+        bytes: 600_000,
+        replaced: false,
+    },
+    IN_PLACE[0],
+    IN_PLACE[1],
+    REPLACED[0],
+    REPLACED[1],
+];
+
 /// Returns a version's content. Each page starts with the value, and the rest is derived from it.
 pub(super) fn content(value: Value, bytes: usize) -> Vec<u8> {
     let mut content = vec![0; bytes];
     for (at, page) in (0..).zip(content.chunks_mut(PAGE)) {
-        pattern::fill(pattern::mix(value), at * PAGE as u64, page);
-        page[..8].copy_from_slice(&value.to_le_bytes());
+        fill(value, at, page);
     }
     content
+}
+
+fn fill(value: Value, at: usize, page: &mut [u8]) {
+    pattern::fill(pattern::mix(value), (at * PAGE) as u64, page);
+    page[..8].copy_from_slice(&value.to_le_bytes());
 }
 
 /// Returns the value of each page read, or a description of the first invalid page.
 pub(super) fn values(found: &[u8], register: Register) -> Result<Vec<Value>, String> {
     let mut values = vec![ABSENT; register.bytes.div_ceil(PAGE)];
     for (at, page) in found.chunks(PAGE).enumerate() {
-        let of = |value| content(value, register.bytes)[at * PAGE..].to_vec();
         let head = page
             .first_chunk::<8>()
             .map(|head| Value::from_le_bytes(*head));
         let Some(value) = head else {
             return Err(format!("page {at} has {} bytes", page.len()));
         };
-        let wanted = of(value);
-        let wanted = &wanted[..wanted.len().min(PAGE)];
+        let wanted = &mut [0; PAGE][..PAGE.min(register.bytes - at * PAGE)];
+        fill(value, at, wanted);
+        let wanted = &*wanted;
         if page != wanted {
             let differs = page.iter().zip(wanted).position(|(a, b)| a != b);
             let first = differs.unwrap_or(page.len().min(wanted.len()));
