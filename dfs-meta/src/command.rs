@@ -254,6 +254,8 @@ pub enum LateChange {
     Apply(Box<Late>),
     /// Stores the other changes for their writers.
     SetAside(Box<Delivery>),
+    /// Like `Lapse`, and the session loses its locks on this file.
+    TakeLocks(InodeId),
 }
 
 /// The files that stand for late changes which are set aside.

@@ -78,7 +78,7 @@ pub fn operate(
         }
         Change::LeaseIds => lease_ids(txn, session, grant),
         Change::Sync => Ok(Changed::Done),
-        Change::Outbox(change) => lapse::report(txn, now, session, *change).map(|()| Changed::Done),
+        Change::Outbox(change) => lapse::report(txn, now, session, *change),
         Change::Reset { locks } => session::reset(txn, now, session, locks).map(|()| Changed::Done),
         Change::EndSession => session::end(txn, now, session).map(|()| Changed::Done),
         Change::Fallocate { .. } | Change::CloneRange { .. } => ranges(txn, now, session, change),
@@ -224,6 +224,10 @@ fn locks(txn: &mut Txn<'_>, session: SessionId, change: &Change) -> Result<Chang
                 number: *owner,
             };
             locks::unlock(txn, *inode, owner, *range).map(|()| Changed::Done)
+        }
+        // The client sent these before it learned of their loss.
+        Change::Locks { inode, .. } if outbox::has_lost_locks(txn, session, *inode)? => {
+            Ok(Changed::Done)
         }
         Change::Locks { inode, held } => {
             locks::replace(txn, session, *inode, held).map(|()| Changed::Done)

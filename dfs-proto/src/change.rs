@@ -452,7 +452,7 @@ pub enum Change {
         /// The locks that replace all of the session's.
         locks: Vec<(InodeId, LockWish)>,
     },
-    /// Reports on the session's unsent changes. Returns `Done`. Needs revision 5.
+    /// Reports on the session's unsent changes. Returns `Done` or `Held`. Needs revision 5.
     Outbox(crate::session::OutboxChange),
 }
 
@@ -558,7 +558,8 @@ pub enum Changed {
     },
     /// Reply to `LeaseIds`.
     Ids(Range<u64>),
-    /// The inodes that an acquisition has opened. Only the reply cache holds this variant.
+    /// Reply to `Outbox`: the files whose locks are lost. The reply cache also uses it for the inodes
+    /// that an acquisition has opened.
     Held(Vec<InodeId>),
 }
 

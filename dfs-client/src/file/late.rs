@@ -84,9 +84,9 @@ impl File {
         true
     }
 
-    /// Whether the end of its session has taken the file's locks.
+    /// Whether another client, or the end of the session, has taken locks that the file relies on.
     pub(crate) fn has_lost_lock(&self) -> bool {
-        self.locks.any() && self.session().ended.is_cancelled()
+        self.locks.are_lost() || self.locks.any() && self.session().ended.is_cancelled()
     }
 
     /// Makes the handles fail. The backlog has the file's dirty data.

@@ -57,7 +57,7 @@ pub(crate) struct Table {
     opening: Mutex<HashSet<InodeId>>,
     /// Files whose close did not reach the master.
     unreported: Mutex<Vec<Arc<File>>>,
-    /// Files whose locks ended with their session.
+    /// Files that have lost their locks.
     unlocked: Mutex<Vec<Weak<File>>>,
     /// Signals that an inode has left `closing` or `opening`.
     closed: Notify,

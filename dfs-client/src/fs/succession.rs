@@ -441,7 +441,7 @@ impl Successor {
         let Dfs { core, saver, .. } = &self.dfs;
         core.master.backlog.collect(
             core.master.backlog.round(),
-            Vec::new(),
+            Default::default(),
             !inheritance.locks().is_empty(),
         );
         let has_folder = folder.is_some_and(|folder| saver.open(folder, None));

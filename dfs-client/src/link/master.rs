@@ -36,7 +36,7 @@ use dfs_proto::{
     view::View,
     wire::{
         Address, DialError, Keyring, Masters, Pool, PoolSettings, Remembered, Renewer, Revised,
-        within,
+        unless_silent, within,
     },
 };
 use parking_lot::{Mutex, RwLock};
@@ -65,8 +65,11 @@ macro_rules! ask {
 }
 pub(crate) use ask;
 
-/// Timeout of one attempt, after which the request is resent over a new link.
-const ATTEMPT_MAX: Duration = Duration::from_secs(15);
+/// The silence of its link after which a request is resent.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// The time after which it is resent over a busy link.
+const ATTEMPT_MAX: Duration = Duration::from_secs(120);
 
 /// Timeout of a best-effort report to the master.
 const REPORT_MAX: Duration = Duration::from_secs(5);
@@ -268,6 +271,7 @@ impl Master {
             tickets: Tickets::new(grant.session, 1),
             synced: AtomicU64::new(0),
             has_outbox: AtomicBool::new(false),
+            can_lose_locks: AtomicBool::new(false),
             has_short_leases: AtomicBool::new(false),
             confirmed_epoch: AtomicU64::new(0),
         });
@@ -338,14 +342,16 @@ impl Master {
 
     /// Reports that all writes before event `number` are committed. If the report is lost, the
     /// later acknowledgement of the event implies it.
-    pub(crate) async fn committed(&self, session: &Session, number: u64) {
+    pub(crate) async fn committed(&self, session: &Session, number: u64) -> bool {
         let Ok((target, Revised { client, .. })) = self.dial(Lane::Requests).await else {
-            return;
+            return false;
         };
         let reply = client.committed(within(REPORT_MAX), session.id, number);
         if let Err(error) = target.call(reply).await {
             tracing::debug!("could not report the completed flush to the master: {error}");
+            return false;
         }
+        true
     }
 
     /// Sends a read-only request, after the deferred changes of the inode that it is `about`.
@@ -547,7 +553,10 @@ impl Master {
                 return self.unreachable(&error);
             }
         };
-        let reply = target.call(pin!(send(client, within(left)))).await;
+        let progress = || self.pool.progress(&target.addresses, false);
+        let sent = pin!(send(client, within(left)));
+        let reply = unless_silent(SILENCE_MAX, progress, target.call(sent)).await;
+        let reply = reply.unwrap_or(Err(RpcError::DeadlineExceeded));
         self.is_linked.store(reply.is_ok(), Ordering::Relaxed);
         match reply {
             Ok(Ok(answer)) => Verdict::Answer(answer),

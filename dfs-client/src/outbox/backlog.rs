@@ -3,7 +3,10 @@
 //! An *interruption* begins a round, in which no earlier change may rely on its leases. The master
 //! fences the requests in flight, the files' dirty data is collected, and the sender delivers it all.
 
-use super::entry::{Entry, Places, Unsent};
+use super::{
+    entry::{Entry, Places, Unsent},
+    unlocked::Unlocked,
+};
 use dfs_host::journal::{Journal, Recorded};
 use dfs_proto::{change::Change, error::FsError};
 use dfs_proto::{
@@ -12,7 +15,7 @@ use dfs_proto::{
 };
 use parking_lot::Mutex;
 use std::{
-    collections::HashSet,
+    collections::{BTreeSet, HashSet, VecDeque},
     sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     time::Duration,
 };
@@ -23,6 +26,8 @@ use tokio::{
 
 /// The time after which calls about other inodes stop waiting.
 const STALL: Duration = Duration::from_secs(3);
+/// The rounds whose lost locks are retained, for the calls that began before them.
+const UNLOCKED_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 struct State {
@@ -45,6 +50,8 @@ struct State {
 pub(crate) struct Backlog {
     state: Mutex<State>,
     journal: Journal,
+    /// The lost locks with the round that has learned of them, newest first. Lock order: after `state`.
+    unlocked: Mutex<VecDeque<(u64, Unlocked)>>,
     /// The last rounds that have begun, that the master has fenced, and that are collected.
     rounds: [AtomicU64; 3],
     has_entries: AtomicBool,
@@ -147,8 +154,36 @@ impl Backlog {
         });
     }
 
-    /// Completes a round with the files' dirty data. After a `lost_lock`, all changes are set aside.
-    pub(crate) fn collect(&self, round: u64, writes: Vec<Entry>, lost_lock: bool) {
+    /// Records the locks that were lost before the fence of this round.
+    pub(crate) fn note_unlocked(&self, round: u64, unlocked: Unlocked) {
+        let mut all = self.unlocked.lock();
+        all.push_front((round, unlocked));
+        all.truncate(UNLOCKED_MAX);
+    }
+
+    /// A file whose locks were lost since `round`, if a change of that round relies on them.
+    pub(crate) fn unlocked_under(&self, round: u64, change: &Change) -> Option<InodeId> {
+        let all = self.unlocked.lock();
+        let (_, unlocked) = all
+            .iter()
+            .find(|(at, unlocked)| *at > round && unlocked.covers(change))?;
+        unlocked.inodes.first().copied()
+    }
+
+    /// Whether an entry must be set aside.
+    pub(crate) fn has_void(&self) -> bool {
+        let state = self.state.lock();
+        state.unsent.entries.iter().any(|entry| entry.step.is_void)
+    }
+
+    /// Completes a round with the dirty data of the `open` files. If locks have ended with their
+    /// session, a `lost_lock` sets all changes aside.
+    pub(crate) fn collect(
+        &self,
+        round: u64,
+        (writes, open): (Vec<Entry>, BTreeSet<InodeId>),
+        lost_lock: bool,
+    ) {
         self.update(|state| {
             let (origin, adopted) = (state.origin.take(), std::mem::take(&mut state.adopted));
             self.append(
@@ -158,28 +193,34 @@ impl Backlog {
                     ..entry
                 }),
             );
-            self.void(state, |_| lost_lock);
+            self.void(state, |_, _| lost_lock);
+            let all = self.unlocked.lock();
+            for (_, unlocked) in all.iter().filter(|(at, _)| *at > self.collected()) {
+                let selected = unlocked.select(&state.unsent.entries, &open);
+                self.void(state, |at, _| selected[at]);
+            }
             self.append(state, adopted);
             self.rounds[2].fetch_max(round, SeqCst);
         });
     }
 
-    fn void(&self, state: &mut State, is_void: impl Fn(&Entry) -> bool) {
-        for (entry, record) in state.unsent.entries.iter_mut().zip(&mut state.records.0) {
-            if is_void(entry) {
+    fn void(&self, state: &mut State, is_void: impl Fn(usize, &Entry) -> bool) {
+        let entries = state.unsent.entries.iter_mut().zip(&mut state.records.0);
+        for (at, (entry, record)) in entries.enumerate() {
+            if is_void(at, entry) {
                 entry.step.is_void = true;
                 *record = self.journal.write(entry);
             }
         }
     }
 
-    /// Removes the first `count` entries. If some were `set_aside`, so is the rest of their session.
+    /// Removes the first `count` entries. If newer work had some `set_aside`, so is the rest of their session.
     pub(crate) fn remove(&self, count: usize, set_aside: Option<SessionId>) {
         self.update(|state| {
             state.shortage = None;
             state.unsent.entries.drain(..count);
             state.records.0.drain(..count);
-            self.void(state, |entry| Some(entry.origin) == set_aside);
+            self.void(state, |_, entry| Some(entry.origin) == set_aside);
             let left = state.unsent.inodes();
             state.affected.retain(|inode| left.contains(inode));
             self.append(state, []);

@@ -11,6 +11,7 @@ pub(crate) mod legacy;
 mod lost;
 mod queue;
 mod store;
+mod unlocked;
 mod window;
 
 pub(crate) use backlog::Backlog;
@@ -19,4 +20,5 @@ pub(crate) use leases::{ACQUIRED_IDLE_MAX, Terms};
 pub(crate) use lost::{Losses, Observer};
 pub(crate) use store::Store;
 pub use store::{SavedChanges, saved_changes};
+pub(crate) use unlocked::Unlocked;
 pub(crate) use window::{Window, WindowState, modified_by};

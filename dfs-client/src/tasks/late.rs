@@ -5,11 +5,11 @@ use crate::{
     error::Error,
     file::{core::Core, table::Table},
     link::{Session, Wait},
-    outbox::{Places, Unsent},
+    outbox::{Backlog, Entry, Places, Unsent},
 };
 use dfs_proto::{
     attr::FileKind,
-    change::Change,
+    change::{Change, Changed},
     error::FsError,
     id::InodeId,
     name::Name,
@@ -65,7 +65,19 @@ pub(super) async fn fence(core: &Core, table: &Table, session: &Session) {
         if !backlog.unsent().entries.is_empty() || table.all().iter().any(|file| file.is_unsent()) {
             report(core, session, OutboxChange::Pin).await;
         }
-        report(core, session, OutboxChange::Resume).await;
+        if let Some(Changed::Held(files)) = report(core, session, OutboxChange::Resume).await {
+            let unlocked = table.lose_locks(&backlog.unsent().places, files).await;
+            backlog.note_unlocked(round, unlocked);
+            backlog.note_fenced(round);
+            // Until here, a successor must learn of the loss too.
+            let is_done = |backlog: &Backlog| !backlog.is_interrupted() && !backlog.has_void();
+            backlog
+                .until(|backlog| backlog.round() > round || is_done(backlog))
+                .await;
+            if backlog.round() == round {
+                report(core, session, OutboxChange::NoteLostLocks).await;
+            }
+        }
         backlog.note_fenced(round);
         backlog
             .until(|backlog| !backlog.is_pending() || backlog.round() > round)
@@ -76,11 +88,16 @@ pub(super) async fn fence(core: &Core, table: &Table, session: &Session) {
     }
 }
 
-/// A master that refuses the report knows no lapses.
-async fn report(core: &Core, session: &Session, change: OutboxChange) {
-    while let Err(Error::TimedOut { .. }) =
-        core.master.change(session, Change::Outbox(change)).await
-    {}
+/// Returns `None` for a refusal. The master then knows no lapses, or another round follows.
+async fn report(core: &Core, session: &Session, change: OutboxChange) -> Option<Changed> {
+    let (master, change) = (&core.master, Change::Outbox(change));
+    loop {
+        let round = master.backlog.fenced();
+        match master.change_in((session, round), &change).await {
+            Err(Error::TimedOut { .. }) => {}
+            reply => return reply.ok().map(|reply| reply.answer),
+        }
+    }
 }
 
 /// Sends the backlog whenever it is complete. Never returns.
@@ -132,15 +149,17 @@ pub(super) async fn deliver(core: &Core, table: &Table, session: &Arc<Session>) 
     }
 }
 
-/// The first entries that have one origin and fit into a request.
+/// The first entries that have one origin and fit into a request. Void ones travel apart, because
+/// the master sets aside all that follows them in a request.
 fn next_request(
     Unsent {
         mut entries,
         places,
     }: Unsent,
 ) -> Unsent {
-    let runs = entries
-        .chunk_by(|one, next| one.origin == next.origin && one.step.number < next.step.number);
+    let kind = |entry: &Entry| (entry.origin, entry.step.is_void);
+    let runs =
+        entries.chunk_by(|one, next| kind(one) == kind(next) && one.step.number < next.step.number);
     entries.truncate(runs.map(<[_]>::len).next().unwrap_or(0));
     let mut bytes = 0;
     let fitting = entries.iter().take(STEPS_MAX).take_while(|entry| {
@@ -206,6 +225,7 @@ async fn deliver_next(core: &Core, table: &Table, session: &Arc<Session>) -> Res
             .iter()
             .any(|inode| !master.backlog.affects(*inode)),
     );
+    let is_void = next.entries.iter().all(|entry| entry.step.is_void);
     match &aside {
         None => tracing::info!("the late changes of {} are applied", next.describe()),
         Some(aside) => note_set_aside(core, table, next, aside).await,
@@ -217,7 +237,10 @@ async fn deliver_next(core: &Core, table: &Table, session: &Arc<Session>) -> Res
     if is_unblocked {
         master.interrupt(session);
     }
-    master.backlog.remove(count, aside.map(|_| origin));
+    let has_met_newer_work = aside.is_some() && !is_void;
+    master
+        .backlog
+        .remove(count, has_met_newer_work.then_some(origin));
     if origin != session.id
         && master
             .backlog

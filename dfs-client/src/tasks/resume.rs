@@ -79,6 +79,8 @@ pub(crate) fn collect(core: &Core, table: &Table, session: &Session, round: u64)
         return;
     }
     let (files, affected) = (table.all(), backlog.blocked());
+    let open = files.iter().filter(|file| !file.is_idle());
+    let open = open.map(|file| file.inode).collect();
     let (writes, _records): (Vec<_>, Vec<_>) = files
         .iter()
         .map(|file| file.collect(affected.contains(&file.inode)))
@@ -93,15 +95,18 @@ pub(crate) fn collect(core: &Core, table: &Table, session: &Session, round: u64)
     let lost_lock = files
         .iter()
         .any(|file| file.is_between_sessions() && file.locks.are_relied_on());
-    let unlocked = Vec::from_iter(files.into_iter().filter(|file| file.has_lost_lock()));
+    // In a session that continues, the table retains a lost file until it is closed.
+    let is_new = |file: &File| file.check_lost().is_ok() || file.session().ended.is_cancelled();
+    let mut unlocked = files;
+    unlocked.retain(|file| file.has_lost_lock() && is_new(file));
     if !unlocked.is_empty() {
         table.lose_journals(&backlog.unsent().places, &unlocked);
     }
     for file in unlocked {
-        tracing::warn!(inode = %file.inode, "its session ended: the file must be opened again");
+        tracing::warn!(inode = %file.inode, "open file lost: another mount may have its lock");
         drop_file(table, &file);
     }
-    backlog.collect(round, writes, lost_lock);
+    backlog.collect(round, (writes, open), lost_lock);
 }
 
 fn drop_file(table: &Table, file: &Arc<File>) {

@@ -15,6 +15,8 @@ pub(crate) const CHAPTER_LEVEL: u32 = 5;
 pub(crate) const UPKEEP_LEVEL: u32 = 6;
 /// The first level with stripes.
 pub(crate) const COLD_LEVEL: u32 = 6;
+/// The first level in which a session loses the locks of single files.
+pub(crate) const LOST_LOCKS_LEVEL: u32 = 7;
 
 impl Leadership {
     /// Fails while a master that answers has a lower level.

@@ -11,7 +11,8 @@ mod state;
 
 pub use host::Host;
 pub(crate) use level::{
-    ACQUIRE_LEVEL, CHAPTER_LEVEL, COLD_LEVEL, LATE_LEVEL, MACHINES_LEVEL, UPKEEP_LEVEL,
+    ACQUIRE_LEVEL, CHAPTER_LEVEL, COLD_LEVEL, LATE_LEVEL, LOST_LOCKS_LEVEL, MACHINES_LEVEL,
+    UPKEEP_LEVEL,
 };
 pub use positions::LogPositions;
 pub use proposer::{Proposal, Proposed, Proposer};

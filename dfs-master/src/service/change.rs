@@ -20,7 +20,7 @@ use dfs_proto::{
     error::FsError,
     extent::BLOCK_BYTES_MAX,
     id::{InodeId, MinionId, SessionId},
-    session::batch::LEASED_IDS_MAX,
+    session::{OutboxChange, batch::LEASED_IDS_MAX},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -153,6 +153,9 @@ impl Leader {
         self.space.account_before(footprint)?;
         match change {
             Change::Reset { .. } => self.require_level(MACHINES_LEVEL)?,
+            Change::Outbox(OutboxChange::OpenWithLocks | OutboxChange::NoteLostLocks) => {
+                self.sessions.require_lost_locks()?;
+            }
             Change::Outbox(_) => self.require_level(LATE_LEVEL)?,
             Change::LeaseIds => self.space.review_deferral(None).await?,
             Change::Make { parent, .. }
@@ -276,7 +279,7 @@ impl Leader {
     /// Tries to grant a read lease on a file that the session opens.
     async fn lease_opened(&self, session: SessionId, inode: InodeId) -> Result<bool, FsError> {
         if !self.sessions.has_confirmed(session) {
-            self.sessions.share_briefly(session, &[inode]).await;
+            self.sessions.share(session, &[inode]).await;
             return Ok(false);
         }
         self.sessions.wait_for_inherited_writes(inode).await?;

@@ -145,7 +145,7 @@ impl Master for MasterService {
     }
 
     async fn committed(self, _: Context, session: SessionId, number: u64) -> Result<(), FsError> {
-        self.leader.sessions.table.lock().committed(session, number);
+        self.leader.sessions.note_flush(session, number);
         Ok(())
     }
 
@@ -440,10 +440,7 @@ impl Master for MasterService {
             if written.is_empty() || rounds == SHARE_ROUNDS {
                 return self.reveal(session, Ok(listing));
             }
-            match may_lease {
-                true => leader.sessions.share(session, &written).await,
-                false => leader.sessions.share_briefly(session, &written).await,
-            }
+            leader.sessions.share(session, &written).await;
         }
     }
 

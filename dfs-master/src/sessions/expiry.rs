@@ -1,7 +1,7 @@
 //! Makes silent sessions dormant, and ends those that should no longer be retained.
 //!
 //! A dormant session costs its client nothing if it returns. A request that needs one of its locks
-//! ends it at once.
+//! takes that file's locks at once.
 
 use super::state::Sessions;
 use dfs_meta::{command::Act, tables::rows::SessionRow};

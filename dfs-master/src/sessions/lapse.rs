@@ -1,20 +1,23 @@
 //! Takes the leases of a silent session without ending it (W8).
 //!
 //! The lapse is logged before another session passes those leases. The session retains its open
-//! files and locks, and sends its unsent changes as late ones.
+//! files, and sends its unsent changes as late ones. It loses only the locks of contested files.
 
 use super::state::Sessions;
+use crate::leadership::LOST_LOCKS_LEVEL;
 use dfs_meta::{
     command::{Act, LateChange},
     namespace::outbox,
     tables::{
-        rows::{OpenRow, OutboxRow},
+        key::all,
+        rows::{LockedRow, OpenRow, OutboxRow},
         txn::Rows,
     },
 };
 use dfs_proto::{
     error::FsError,
     id::{InodeId, SessionId},
+    session::Event,
 };
 
 impl Sessions {
@@ -39,6 +42,41 @@ impl Sessions {
             self.act(Act::Late(session, LateChange::Lapse)).await?;
         }
         self.table.lock().note_voided(session);
+        Ok(true)
+    }
+
+    /// Fails until each master can apply the loss of a file's locks (M10).
+    pub(crate) fn require_lost_locks(&self) -> Result<(), FsError> {
+        let exists = self.reader.view_tables().any(all::lost_locks().prefix())?;
+        self.require_all(exists, LOST_LOCKS_LEVEL)
+    }
+
+    /// Lapses a silent session and takes its locks on a file. Returns false if its client could not
+    /// learn of that, so that the session must end.
+    pub(super) async fn take_locks(
+        &self,
+        session: SessionId,
+        file: InodeId,
+    ) -> Result<bool, FsError> {
+        if !self
+            .reader
+            .view_tables()
+            .has::<LockedRow>((session, file))?
+        {
+            return Ok(true);
+        }
+        if !outbox::can_lose_locks(&self.reader.view_tables(), session)? {
+            return Ok(false);
+        }
+        tracing::info!(%session, %file, "a silent session loses its locks on a contested file");
+        self.table.lock().note_lapse(session);
+        self.act(Act::Late(session, LateChange::TakeLocks(file)))
+            .await?;
+        self.wait_queues.lock().wake(file);
+        let mut table = self.table.lock();
+        table.note_voided(session);
+        // The event ends the poll of a client that has just returned.
+        table.send_event(session, Event::LockContended(file));
         Ok(true)
     }
 

@@ -9,7 +9,7 @@ use super::{
     state::Sessions,
     table::Heard,
 };
-use dfs_meta::locks;
+use dfs_meta::{locks, namespace::outbox};
 use dfs_proto::{
     change::{Change, Logged},
     error::FsError,
@@ -80,7 +80,7 @@ pub(crate) async fn wait(
         if !sessions.table.lock().is_open(session) {
             return Err(FsError::SessionEnded(session));
         }
-        sessions.fence_dormant_holders(inode, owner, &wish).await?;
+        sessions.take_dormant_locks(inode, owner, &wish).await?;
         news.borrow_and_update();
         match sessions.judge_lock((inode, owner), &wish, Some(place))? {
             Verdict::Free => {
@@ -150,7 +150,7 @@ pub(crate) async fn test(
         number: wish.owner,
     };
     sessions.collect_locks(session, inode).await?;
-    sessions.fence_dormant_holders(inode, owner, wish).await?;
+    sessions.take_dormant_locks(inode, owner, wish).await?;
     let mut found = sessions.reader.lock_in_the_way(inode, owner, wish)?;
     // close(2) returns before the holder's mount learns of it, so the lock may be obsolete.
     let until = Instant::now() + RELEASE_WAIT;
@@ -214,6 +214,11 @@ impl Sessions {
         let &Change::Lock { inode, wish, .. } = change else {
             return Ok(None);
         };
+        if outbox::has_lost_locks(&self.reader.view_tables(), session, inode)? {
+            // The client would take a new lock for one of those that it has lost.
+            let why = "the session has yet to note its lost locks on the file";
+            return Err(FsError::Unavailable(why.to_owned()));
+        }
         self.wait_queues.lock().tries(inode);
         let attempt = Attempt {
             sessions: self,
@@ -225,7 +230,7 @@ impl Sessions {
             session,
             number: wish.owner,
         };
-        self.fence_dormant_holders(inode, owner, &wish).await?;
+        self.take_dormant_locks(inode, owner, &wish).await?;
         self.check_grantable(inode, owner, &wish)?;
         Ok(Some(attempt))
     }
@@ -243,12 +248,12 @@ impl Sessions {
             }
             unconfirmed.changes().await;
         }
-        // Treat inherited sessions that have not confirmed within a lease term like writers: fence
-        // them unless they respond.
+        // Treat inherited sessions that have not confirmed within a lease term like writers: they
+        // lose the file's locks unless they respond.
         let silent = self.table.lock().are_unconfirmed();
         for other in self.lock_holders(&silent, session, inode)? {
             let event = self.table.lock().first();
-            self.wait_until_shared(other, event, false).await;
+            self.wait_until_shared(other, event, Some(inode)).await;
         }
         if self.are_locked_by_others(session, inode)? {
             self.share(session, &[inode]).await;
@@ -265,15 +270,15 @@ impl Sessions {
                         .then(|| table.unanswered_recall(other, inode))
                 };
                 if let Some(event) = event.flatten() {
-                    self.wait_until_shared(other, event, false).await;
+                    self.wait_until_shared(other, event, Some(inode)).await;
                 }
             }
         }
         Ok(())
     }
 
-    /// Ends the dormant sessions whose locks conflict with a request.
-    async fn fence_dormant_holders(
+    /// Takes a file's locks from the dormant sessions that conflict with a request.
+    async fn take_dormant_locks(
         &self,
         inode: InodeId,
         owner: LockOwner,
@@ -284,6 +289,7 @@ impl Sessions {
             if session != owner.session
                 && locks::in_the_way(&[lock], owner, wish).is_some()
                 && self.table.lock().is_dormant(session, self.now())
+                && !self.take_locks(session, inode).await?
             {
                 tracing::info!(%session, "another session needs a dormant session's lock: fenced");
                 self.end_session(session).await?;

@@ -183,7 +183,7 @@ impl Sessions {
         let mut absent = Vec::new();
         for (other, number) in sent {
             if begun.writers.contains(&other) {
-                self.wait_until_shared(other, number, true).await;
+                self.wait_until_shared(other, number, None).await;
             } else if !self.wait_until_heard(other, number).await {
                 absent.push(other);
             }

@@ -34,9 +34,6 @@ const CLAIM_ROUNDS: u32 = 8;
 const LEASED_WAIT: Duration = Duration::from_secs(1);
 /// Maximum wait of a data read for other sessions' changes.
 const CHANGES_WAIT: Duration = Duration::from_secs(10);
-/// Maximum wait of an unconfirmed session for the commits of other sessions, which it may be
-/// blocking.
-const COMMITS_WAIT: Duration = Duration::from_secs(3);
 /// The response time given to a writer that was already silent. The master itself may have stalled,
 /// with renewals still unread.
 const NOTICE: Duration = Duration::from_secs(1);
@@ -71,7 +68,6 @@ impl Sessions {
         of: impl Fn(&T) -> Inodes,
     ) -> Result<Logged<T>, FsError> {
         let until = Instant::now() + CHANGES_WAIT;
-        let patience = Instant::now() + COMMITS_WAIT;
         let kept = Instant::now() + LEASED_WAIT;
         let mut shared: Vec<InodeId> = Vec::new();
         let (mut guard, mut is_last) = (None, false);
@@ -91,8 +87,7 @@ impl Sessions {
             let mut lease = ReadLease::Denied;
             let read = |view: &TablesView<'_>| {
                 let answer = read(view)?;
-                let waits = (may_lease || Instant::now() < patience)
-                    && unconfirmed.may_have_written(view, of(&answer))?;
+                let waits = unconfirmed.may_have_written(view, of(&answer))?;
                 Ok((answer, waits))
             };
             let answer = self.reader.lent(read, |(answer, waits)| {
@@ -107,18 +102,14 @@ impl Sessions {
             // The sessions awaited below may themselves be in this wait queue.
             drop(guard.take());
             if waits {
-                let changes = unconfirmed.changes();
-                match may_lease {
-                    true => changes.await,
-                    false => drop(timeout_at(patience, changes).await),
-                }
+                unconfirmed.changes().await;
                 continue;
             }
             match lease {
                 ReadLease::Granted | ReadLease::Denied => return Ok(answer),
                 ReadLease::Written(written) if written.is_empty() => return Ok(answer),
                 ReadLease::Written(written) if !may_lease => {
-                    self.share_briefly(session, &written).await;
+                    self.share(session, &written).await;
                     shared = written;
                 }
                 // Every write that returned before this request is committed, so the reply is valid
@@ -189,15 +180,10 @@ impl Sessions {
         inodes.into_iter().filter(has_writer).collect()
     }
 
-    /// Like [`Self::share`] for an unconfirmed session, for which the writers may be waiting.
-    pub(crate) async fn share_briefly(&self, session: SessionId, written: &[InodeId]) {
-        let _ = timeout(COMMITS_WAIT, self.share(session, written)).await;
-    }
-
     /// Makes the writers of these files commit and release their write leases.
     pub(crate) async fn share(&self, session: SessionId, written: &[InodeId]) {
         for (inode, writer, claim, number) in self.ask_to_share(session, written) {
-            self.wait_until_shared(writer, number, true).await;
+            self.wait_until_shared(writer, number, None).await;
             self.leases.lock().shared(inode, claim);
         }
     }
@@ -254,9 +240,14 @@ impl Sessions {
         }
     }
 
-    /// Waits until a writer has committed and acknowledged an event. A silent writer lapses if it
-    /// `may_lapse`. Otherwise it is fenced, like a slow one.
-    pub(super) async fn wait_until_shared(&self, writer: SessionId, number: u64, may_lapse: bool) {
+    /// Waits until a writer has committed and acknowledged an event. A silent writer lapses, and
+    /// loses its locks on the `contested` file. A slow one is fenced.
+    pub(super) async fn wait_until_shared(
+        &self,
+        writer: SessionId,
+        number: u64,
+        contested: Option<InodeId>,
+    ) {
         let soon = self.now() + self.check_lapse(writer).map_or(Duration::ZERO, |()| NOTICE);
         loop {
             let now = self.now();
@@ -276,8 +267,17 @@ impl Sessions {
                     let _ = timeout(wait, change.changed()).await;
                 }
                 Heard::Silent if now < soon && !is_dormant => sleep(NOTICE / 10).await,
-                Heard::Silent if may_lapse && self.lapse(writer).await == Ok(true) => return,
-                Heard::Silent | Heard::NotYet(..) => self.fence(writer).await,
+                Heard::Silent => {
+                    let lapsed = match contested {
+                        Some(file) => self.take_locks(writer, file).await,
+                        None => self.lapse(writer).await,
+                    };
+                    if lapsed == Ok(true) {
+                        return;
+                    }
+                    self.fence(writer).await;
+                }
+                Heard::NotYet(..) => self.fence(writer).await,
             }
         }
     }

@@ -45,6 +45,7 @@ pub fn rows(bytes: &[u8]) -> Verdict {
         Key::Fragmented(_) => row::<FragmentedRow>(key, value),
         Key::Holes(_) => row::<HolesRow>(key, value),
         Key::Outbox(_) => row::<crate::tables::rows::OutboxRow>(key, value),
+        Key::LostLocks(_) => row::<crate::tables::rows::LostLocksRow>(key, value),
         Key::Counter(Counter::Late) => row::<crate::tables::rows::LateRow>(key, value),
         Key::Abandoned(_) => row::<AbandonedRow>(key, value),
         Key::Session(_) => row::<SessionRow>(key, value),

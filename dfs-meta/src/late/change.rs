@@ -29,6 +29,7 @@ pub fn apply(
 ) -> Result<(), FsError> {
     let late = match change {
         LateChange::Lapse => return lapse::begin(txn, now, session),
+        LateChange::TakeLocks(file) => return lapse::take_locks(txn, now, session, *file),
         _ if !session::is_alive(txn, session)? => return Err(FsError::SessionEnded(session)),
         LateChange::Apply(late) => &**late,
         LateChange::SetAside(delivery) => &delivery.late,

@@ -3,7 +3,7 @@
 use crate::tables::{past::Past, rows::HistoryRow};
 use crate::{history::late_pins, tables::rows::DirentRow};
 use crate::{
-    namespace::directory,
+    namespace::{directory, outbox},
     quota::account,
     tables::{
         damage::Damage,
@@ -127,6 +127,7 @@ pub(super) fn visible(
 }
 
 /// Another session's lock counts as a change, because its holder relies on the bytes that it has read.
+/// So does a lost lock: a request that was already on its way does not mark its steps as void.
 fn is_unchanged<R: Rows>(
     (read, pin): (&R, Option<&Past<'_, R>>),
     session: SessionId,
@@ -150,7 +151,8 @@ fn is_unchanged<R: Rows>(
                 && pinned.is_some_and(|pinned| pinned.data_version == row.data_version),
         )
     };
-    Ok(!is_foreign.contains(&true) && row.is_some_and(matches))
+    let is_unlocked = outbox::has_lost_locks(read, late.origin, stamp.inode)?;
+    Ok(!is_unlocked && !is_foreign.contains(&true) && row.is_some_and(matches))
 }
 
 /// Whether the directories above the changes have retained their places and permissions. The client's

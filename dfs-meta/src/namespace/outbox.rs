@@ -1,9 +1,9 @@
-//! The row that records a session's delivered changes, its unused inode ids and its lapse.
+//! The rows that record a session's delivered changes, unused inode ids, lapse and lost locks.
 
 use crate::tables::{
     damage::Damage,
     key::{Key, all},
-    rows::OutboxRow,
+    rows::{LostLocksRow, OutboxRow},
     txn::{Rows, Txn},
 };
 use dfs_proto::{
@@ -19,6 +19,8 @@ const RETAINED_SECONDS: i64 = 90 * 86_400;
 const SWEPT_MAX: usize = 256;
 /// The leases of ids that late changes may use. A request for new ids can overtake them.
 const RANGES_MAX: usize = 4;
+/// The lost files that fit into one row and one reply. A session that loses more ends.
+const LOST_FILES_MAX: usize = 16_384;
 
 /// Edits the row of a session that has one.
 pub fn edit(
@@ -40,6 +42,18 @@ pub fn is_lapsed(read: &impl Rows, session: SessionId) -> Result<bool, Damage> {
         .is_some_and(|row| row.is_lapsed))
 }
 
+/// Whether a session can continue after the loss of another file's locks.
+pub fn can_lose_locks(read: &impl Rows, session: SessionId) -> Result<bool, Damage> {
+    let row = read.row::<LostLocksRow>(session)?;
+    Ok(row.is_some_and(|row| !row.is_outdated && row.files.len() < LOST_FILES_MAX))
+}
+
+/// Whether a session has lost its locks on a file, and its client may still rely on them.
+pub fn has_lost_locks(read: &impl Rows, session: SessionId, file: InodeId) -> Result<bool, Damage> {
+    let row = read.row::<LostLocksRow>(session)?;
+    Ok(row.is_some_and(|row| row.files.contains(&file)))
+}
+
 /// Records a lease of inode ids.
 pub fn lease_ids(row: &mut OutboxRow, ids: Range<u64>) {
     row.ids.insert(0, ids);
@@ -59,6 +73,9 @@ pub(super) fn end(
     session: SessionId,
     owner: Option<IdentityId>,
 ) -> Result<(), Damage> {
+    if txn.has::<LostLocksRow>(session)? {
+        txn.delete::<LostLocksRow>(session);
+    }
     let Some(row) = txn.row::<OutboxRow>(session)? else {
         return Ok(());
     };

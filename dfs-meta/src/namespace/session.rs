@@ -8,7 +8,9 @@ use crate::{
     namespace::open,
     tables::{
         key::{Key, all},
-        rows::{AbandonedRow, OpenRow, ProgressRow, ReplyRow, SessionRow, WritingRow},
+        rows::{
+            AbandonedRow, LostLocksRow, OpenRow, ProgressRow, ReplyRow, SessionRow, WritingRow,
+        },
         txn::{Direction, Read, Rows, Txn},
     },
 };
@@ -96,15 +98,19 @@ pub fn is_alive(read: &impl Rows, session: SessionId) -> Result<bool, FsError> {
     Ok(row.is_some_and(|row| !row.ended))
 }
 
-/// Passes a session to another process, which holds exactly the locks in `held`.
+/// Passes a session to another process, which holds the locks in `held` except the lost ones.
 pub fn reset(
     txn: &mut Txn<'_>,
     now: Timestamp,
     session: SessionId,
     held: &[(InodeId, LockWish)],
 ) -> Result<(), FsError> {
+    let lost = txn.row::<LostLocksRow>(session)?.unwrap_or_default();
+    if lost.is_outdated && !lost.files.is_empty() {
+        return Err(FsError::Locked);
+    }
     locks::release_all(txn, session)?;
-    for (inode, wish) in held {
+    for (inode, wish) in held.iter().filter(|(file, _)| !lost.files.contains(file)) {
         locks::lock(txn, session, *inode, wish)?;
     }
     replace_ids(txn, session, None)?;

@@ -2,20 +2,45 @@
 
 use crate::{
     history::{self, HistoryChange, late_pins},
+    locks,
     namespace::{outbox, session},
     tables::{
         key::all,
-        rows::OutboxRow,
+        rows::{LostLocksRow, OutboxRow},
         txn::{Rows, Txn},
     },
 };
-use dfs_proto::change::{Change, Ticket};
-use dfs_proto::{error::FsError, id::SessionId, session::late::OutboxChange, time::Timestamp};
+use dfs_proto::change::{Change, Changed, Ticket};
+use dfs_proto::{
+    error::FsError,
+    id::{InodeId, SessionId},
+    session::late::OutboxChange,
+    time::Timestamp,
+};
 
 /// Refuses the session's changes from now on. Ignores a session without an outbox.
 pub fn begin(txn: &mut Txn<'_>, now: Timestamp, session: SessionId) -> Result<(), FsError> {
     outbox::edit(txn, session, |row| row.is_lapsed = true)?;
     pin(txn, now, session)
+}
+
+/// Begins a lapse in which the session loses its locks on a file.
+pub fn take_locks(
+    txn: &mut Txn<'_>,
+    now: Timestamp,
+    session: SessionId,
+    file: InodeId,
+) -> Result<(), FsError> {
+    if !outbox::can_lose_locks(txn, session)? {
+        return Err(FsError::NotPermitted);
+    }
+    let mut lost = txn.row::<LostLocksRow>(session)?.unwrap_or_default();
+    if !lost.files.contains(&file) {
+        lost.files.push(file);
+        txn.put(session, &lost);
+    }
+    locks::release(txn, session, file)?;
+    begin(txn, now, session)
 }
 
 /// Ends a session that may still have unsent changes.
@@ -39,6 +64,8 @@ pub fn admit(txn: &mut Txn<'_>, ticket: Ticket, change: &Change) -> Result<(), F
         Outbox(OutboxChange::Resume) => Ok(outbox::edit(txn, ticket.session, |row| {
             row.resumed = row.resumed.max(ticket.sequence)
         })?),
+        // The note must not cover the losses of a later lapse.
+        Outbox(OutboxChange::NoteLostLocks) => check(txn, ticket),
         Commit { files, .. } if files.is_empty() => Ok(()),
         Access { .. }
         | Allocate { .. }
@@ -70,10 +97,10 @@ pub(super) fn report(
     now: Timestamp,
     session: SessionId,
     change: OutboxChange,
-) -> Result<(), FsError> {
+) -> Result<Changed, FsError> {
     let mut row = txn.row::<OutboxRow>(session)?.unwrap_or_default();
     match change {
-        OutboxChange::Open => {}
+        OutboxChange::Open | OutboxChange::OpenWithLocks | OutboxChange::NoteLostLocks => {}
         // The batch was delayed on its way, and its changes have arrived as late ones.
         OutboxChange::Sent(last) if last <= row.delivered => return Err(FsError::Lapsed),
         OutboxChange::Sent(last) => row.delivered = last,
@@ -83,5 +110,26 @@ pub(super) fn report(
         OutboxChange::Unpin(origin) => late_pins::remove(txn, origin)?,
     }
     txn.put(session, &row);
-    Ok(())
+    report_locks(txn, session, change)
+}
+
+/// Applies the part of a report that concerns lost locks. Names them until the client has noted them.
+fn report_locks(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    change: OutboxChange,
+) -> Result<Changed, FsError> {
+    let (files, is_outdated) = match (change, txn.row::<LostLocksRow>(session)?) {
+        (OutboxChange::OpenWithLocks, lost) => (lost.unwrap_or_default().files, false),
+        (OutboxChange::Open, Some(lost)) => (lost.files, true),
+        (OutboxChange::Resume, Some(lost)) => (lost.files, lost.is_outdated),
+        (OutboxChange::NoteLostLocks, Some(lost)) => (Vec::new(), lost.is_outdated),
+        _ => return Ok(Changed::Done),
+    };
+    let lost = LostLocksRow { files, is_outdated };
+    txn.put(session, &lost);
+    Ok(match lost.files.is_empty() || is_outdated {
+        true => Changed::Done,
+        false => Changed::Held(lost.files),
+    })
 }

@@ -106,6 +106,8 @@ pub enum Key<'a> {
     Abandoned(SessionId),
     /// `o session`: the progress of a session's unsent changes.
     Outbox(SessionId),
+    /// `k session`: the files whose locks a session has lost.
+    LostLocks(SessionId),
     /// `e number`: an entry of the event log.
     Event(u64),
     /// `O session inode`: an inode that a session holds open.
@@ -352,6 +354,7 @@ impl Key<'_> {
             Key::Declined(block) => of(b'n').u64(block.0),
             Key::Abandoned(session) => of(b'a').u64(session.0),
             Key::Outbox(session) => of(b'o').u64(session.0),
+            Key::LostLocks(session) => of(b'k').u64(session.0),
             Key::Session(session) => of(b'S').u64(session.0),
             Key::Open { session, inode } => of(b'O').u64(session.0).u64(inode.0),
             Key::Lock {
@@ -408,6 +411,7 @@ impl Key<'_> {
             b'n' => parts.u64().map(|id| Key::Declined(BlockId(id))),
             b'a' => parts.u64().map(|id| Key::Abandoned(SessionId(id))),
             b'o' => parts.u64().map(|id| Key::Outbox(SessionId(id))),
+            b'k' => parts.u64().map(|id| Key::LostLocks(SessionId(id))),
             b'S' => parts.u64().map(|session| Key::Session(SessionId(session))),
             b'O' => parts.pair().map(|(session, inode)| Key::Open {
                 session: SessionId(session),

@@ -15,6 +15,11 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
+/// A number for `committed`: the flush that answers an event makes progress. Earlier masters ignore it.
+pub const FLUSH_PROGRESSES: u64 = 0;
+/// A number for `committed`: the session is about to acknowledge a `Drain` whose changes it cannot send.
+pub const DRAIN_STALLED: u64 = 1;
+
 /// A client's request to open a session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SessionHello {
@@ -196,8 +201,13 @@ pub enum OutboxChange {
     Sent(u64),
     /// Late changes will follow. The master retains the present content of all files for them.
     Pin,
-    /// Ends a lapse. The session will send all earlier changes as late ones.
+    /// Ends a lapse. The session will send all earlier changes as late ones. Returns `Held` with the
+    /// files whose locks the session has lost, if there are any.
     Resume,
     /// This session of the same client has no late changes left.
     Unpin(SessionId),
+    /// Like `Open`, and the session can lose the locks of single files. Replies like `Resume`. Needs revision 9.
+    OpenWithLocks,
+    /// The client has acted on all lost locks that the last `Resume` has named. Needs revision 9.
+    NoteLostLocks,
 }

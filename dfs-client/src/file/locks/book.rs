@@ -80,6 +80,8 @@ pub(super) struct Book {
     authority: Authority,
     /// Calls that wait for a lock at the master.
     pub(super) waiting: u32,
+    /// Counts the times that the master has taken the file's locks.
+    pub(super) losses: u64,
     /// A request got no reply and may still take effect.
     lost_track: bool,
 }
@@ -249,6 +251,12 @@ impl Book {
             }
         }
         self.tidy(owner);
+    }
+
+    /// Like [`Book::leave`], unless the owner's number is in use through another handle.
+    pub(super) fn leave_if_only(&mut self, owner: u64, handle: u64) -> bool {
+        let is_alone = |entry: &Owner| entry.handles.iter().all(|one| *one == handle);
+        self.owners.get(&owner).is_some_and(is_alone) && self.leave(owner)
     }
 
     /// Starts releasing all locks of an owner. Returns `false` if it has none, or a release is in

@@ -4,7 +4,7 @@ use super::book::{Begun, Outcome};
 use crate::{
     error::Error,
     file::state::File,
-    link::{Reply, Source},
+    link::{Reply, Session, Source},
 };
 use dfs_proto::{
     attr::Attr,
@@ -55,13 +55,9 @@ impl File {
             self.locks.book.lock().record_downgrade(&wish);
             let leave = self.locks.leaving();
             let session = self.session();
-            let lock = Change::Lock {
-                inode: self.inode,
-                wish,
-                known: self.known_version(),
+            let Some(locked) = self.request_lock(&session, &wish).await else {
+                continue;
             };
-            let locked = self.core.master.change(&session, lock).await;
-            self.locks.book.lock().tried(&wish, outcome(&locked));
             if locked.as_ref().is_err_and(is_locked) {
                 self.locks.note_conflict();
             }
@@ -108,6 +104,32 @@ impl File {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Sends a lock request and records its outcome. Returns `None` if the master has taken the
+    /// file's locks meanwhile, perhaps with this one.
+    async fn request_lock(
+        &self,
+        session: &Session,
+        wish: &LockWish,
+    ) -> Option<Result<Reply<Changed>, Error>> {
+        let losses = self.locks.book.lock().losses;
+        let lock = Change::Lock {
+            inode: self.inode,
+            wish: *wish,
+            known: self.known_version(),
+        };
+        let locked = match self.locks.are_lost() {
+            true => Err(Error::HandleLost(self.inode)),
+            false => self.core.master.change(session, lock).await,
+        };
+        let mut book = self.locks.book.lock();
+        if book.losses != losses {
+            book.tried(wish, Outcome::Refused);
+            return None;
+        }
+        book.tried(wish, outcome(&locked));
+        Some(locked)
     }
 
     /// Waits until a lock may be available. Cancel-safe.
@@ -203,6 +225,13 @@ impl File {
         }
     }
 
+    /// Releases a lock that was granted after its handle had been closed, as by a killed program.
+    pub(crate) fn unlock_late(self: &Arc<Self>, owner: u64, handle: u64) {
+        if self.locks.book.lock().leave_if_only(owner, handle) {
+            self.unlock_soon(owner);
+        }
+    }
+
     /// Waits, for a bounded time, until closed handles of this client hold no locks.
     pub(crate) async fn finish_releases(&self) {
         if self.locks.book.lock().any_maybe_closed() {
@@ -231,6 +260,10 @@ impl File {
 
     async fn send_unlock(&self, owner: u64, range: FileRange) -> Result<(), Error> {
         loop {
+            if self.locks.are_lost() {
+                // The owner may have locked the file again, through a new handle.
+                return Err(Error::HandleLost(self.inode));
+            }
             if self.unlock_here(owner, range).is_some() {
                 return Ok(());
             }

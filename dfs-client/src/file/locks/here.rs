@@ -100,6 +100,18 @@ impl File {
         }
     }
 
+    /// Records that the master has taken the file's locks, with their delegation.
+    pub(crate) async fn lose_locks(&self) {
+        // The master ignores a handover only until the client has noted the loss.
+        let _none = self.locks.handing_over.lock().await;
+        let mut book = self.locks.book.lock();
+        book.losses += 1;
+        book.note_handed_over();
+        if book.any() {
+            self.locks.note_lost();
+        }
+    }
+
     /// Retries [`File::hand_locks_over`] until it succeeds or the session ends.
     pub(crate) async fn give_up_locks(&self) {
         while let Err(error) = self.hand_locks_over().await {

@@ -31,6 +31,8 @@ pub(crate) struct Locks {
     left: Notify,
     /// The file lost its data in a crash, and the master still has its locks (J4).
     pub(super) outlast_loss: AtomicBool,
+    /// Another client has taken locks that were held here. The book retains them for a successor.
+    are_lost: AtomicBool,
     /// The exclusive locks that the master has granted.
     granted: AtomicU32,
     /// The number of further blocking requests that join the queue first.
@@ -94,6 +96,16 @@ impl Locks {
     /// Whether a lock was ever requested.
     pub(crate) fn ever(&self) -> bool {
         self.ever.load(Ordering::Acquire)
+    }
+
+    /// Records that the file relies on locks which another client has taken.
+    pub(crate) fn note_lost(&self) {
+        self.are_lost.store(true, Ordering::Release);
+    }
+
+    /// See [`Locks::note_lost`].
+    pub(crate) fn are_lost(&self) -> bool {
+        self.are_lost.load(Ordering::Acquire)
     }
 
     /// Whether an owner may hold locks.

@@ -5,14 +5,34 @@
 
 use super::Table;
 use crate::file::File;
-use crate::outbox::Places;
+use crate::outbox::{Places, Unlocked};
 use dfs_proto::{id::InodeId, name::Name};
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// The endings that SQLite adds to the name of a database.
 const SUFFIXES: [&[u8]; 2] = [b"-journal", b"-wal"];
 
 impl Table {
+    /// Ends the locks that another client has taken on these files. The next collection makes the
+    /// handles fail that relied on them.
+    pub(crate) async fn lose_locks(&self, places: &Places, files: Vec<InodeId>) -> Unlocked {
+        let mut names = Vec::new();
+        for file in files.iter().filter_map(|inode| self.get(*inode)) {
+            file.lose_locks().await;
+            if let Some(place) = places.0.get(&file.inode).filter(|_| file.has_lost_lock()) {
+                names.extend(journals_of(&place.name).map(|name| (place.parent, name)));
+            }
+        }
+        let mut inodes = BTreeSet::from_iter(files);
+        for (inode, place) in &places.0 {
+            if names.contains(&(place.parent, place.name.clone())) {
+                inodes.insert(*inode);
+                self.get(*inode).inspect(|file| file.locks.note_lost());
+            }
+        }
+        Unlocked { inodes, names }
+    }
+
     /// Makes the open journals of these files fail, and protects their names while the files are open.
     pub(crate) fn lose_journals(&self, places: &Places, unlocked: &[Arc<File>]) {
         let mut known = self.unlocked.lock();
@@ -38,8 +58,16 @@ impl Table {
             let mut open = known.iter().filter_map(|file| file.upgrade());
             return open.any(|file| file.inode == inode && !file.is_idle());
         };
-        current.session().ended.is_cancelled()
+        current.has_lost_lock()
     }
+}
+
+/// The names of the journals that the locks of a database, or of its WAL index, protect.
+fn journals_of(locked: &Name) -> impl Iterator<Item = Name> {
+    let locked = locked.as_bytes();
+    let database = locked.strip_suffix(b"-shm").unwrap_or(locked);
+    let names = SUFFIXES.map(|suffix| Name::new(&[database, suffix].concat()[..]).ok());
+    names.into_iter().flatten()
 }
 
 /// The name of the database whose journal would have this name.

@@ -5,6 +5,7 @@
 
 use super::Master;
 use crate::{
+    call::Call,
     error::Error,
     link::{lease::Reply, session::Session},
     outbox::modified_by,
@@ -23,7 +24,7 @@ use dfs_proto::{
 };
 use dfs_proto::{
     session::late::{Late, OutboxChange, SetAside},
-    wire::LATE_REVISION,
+    wire::{LATE_REVISION, LOST_LOCKS_REVISION},
 };
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -118,6 +119,9 @@ impl Master {
                 Err(Error::Refused(FsError::Lapsed)) => self.outwait_lapse(session, round).await?,
                 outcome => return outcome,
             }
+            if let Some(file) = self.backlog.unlocked_under(round, &change) {
+                return Err(Error::HandleLost(file));
+            }
         }
     }
 
@@ -150,22 +154,34 @@ impl Master {
         let Ok(taken) = timeout(after, session.tickets.take(releases_lease(change))).await else {
             return Err(self.timed_out("a slot for another change", after, "too many unanswered"));
         };
-        if modifies(change) {
+        if modifies(change) || matches!(change, Change::Lock { .. } | Change::Unlock { .. }) {
             self.check_round(session, round)?;
         }
-        let send = |Revised { client, revision }: Revised<MasterClient>, context| {
-            let (ticket, change) = (taken.ticket(), change.for_revision(revision));
-            async move {
-                match change {
-                    Change::Outbox(_) if revision < LATE_REVISION => Ok(Err(outdated())),
-                    _ => client.change(context, ticket, change).await,
+        // A commit sends writes that have returned, so it belongs to no call.
+        let is_of_call = modifies(change) && !matches!(change, Change::Commit { .. });
+        if is_of_call {
+            Call::note_sent(true)?;
+        }
+        let send =
+            |Revised { client, revision }: Revised<MasterClient>, context| {
+                let (ticket, change) = (taken.ticket(), change.for_revision(revision));
+                async move {
+                    match change {
+                        Change::Outbox(_) if revision < LATE_REVISION => Ok(Err(outdated())),
+                        Change::Outbox(
+                            OutboxChange::OpenWithLocks | OutboxChange::NoteLostLocks,
+                        ) if revision < LOST_LOCKS_REVISION => Ok(Err(outdated())),
+                        _ => client.change(context, ticket, change).await,
+                    }
                 }
-            }
-        };
+            };
         let unanswered = Unanswered(self, session, round);
         let answer = self.until_answered("a change", Some(session), send).await;
         if !matches!(answer, Err(Error::TimedOut { .. })) || matches!(change, Change::Outbox(_)) {
             std::mem::forget(unanswered);
+        }
+        if is_of_call && matches!(answer, Err(Error::Refused(_))) {
+            Call::note_sent(false)?;
         }
         let reply = self.outcome((session, round), answer, stamp)?;
         if modifies(change) {
@@ -184,16 +200,27 @@ impl Master {
         }
     }
 
-    /// Asks the master to accept the session's late changes. One of an earlier release refuses.
+    /// Asks the master to accept the session's late changes, and to take only the locks of contested
+    /// files. A master of an earlier release refuses the latter, or both.
     pub(crate) async fn open_outbox(&self, session: &Session) {
-        if !session.read_only
-            && !session.has_outbox.load(Ordering::Relaxed)
-            && self
-                .change(session, Change::Outbox(OutboxChange::Open))
-                .await
-                .is_ok()
-        {
-            session.has_outbox.store(true, Ordering::Relaxed);
+        if session.read_only || session.can_lose_locks.load(Ordering::Relaxed) {
+            return;
+        }
+        let report = |change| self.change(session, Change::Outbox(change));
+        match report(OutboxChange::OpenWithLocks).await {
+            Ok(reply) => {
+                session.has_outbox.store(true, Ordering::Relaxed);
+                session.can_lose_locks.store(true, Ordering::Relaxed);
+                if matches!(reply.answer, Changed::Held(_)) {
+                    // A predecessor has not noted its lost locks.
+                    self.interrupt(session);
+                }
+            }
+            Err(Error::Refused(_)) if !session.has_outbox.load(Ordering::Relaxed) => {
+                let is_open = report(OutboxChange::Open).await.is_ok();
+                session.has_outbox.fetch_or(is_open, Ordering::Relaxed);
+            }
+            Err(_) => {}
         }
     }
 

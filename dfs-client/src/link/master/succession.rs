@@ -71,6 +71,7 @@ impl Master {
             tickets: Tickets::new(record.id, self.journal.first_number()),
             synced: 0.into(),
             has_outbox: false.into(),
+            can_lose_locks: false.into(),
             confirmed_epoch: 0.into(),
             has_short_leases: record.has_short_leases.into(),
         })

@@ -8,11 +8,11 @@ use dfs_master::{
     service::MasterService,
 };
 use dfs_proto::{
-    change::Change,
+    change::{Change, Changed},
     error::FsError,
     id::{InodeId, SessionId},
     service::Master,
-    session::{Event, FLOCK_RANGE, LockKind, LockWish, SessionHello},
+    session::{Event, FLOCK_RANGE, LockKind, LockWish, OutboxChange, SessionHello},
     wire::within,
 };
 use std::time::Duration;
@@ -115,6 +115,77 @@ async fn a_dormant_session_retains_its_lock_until_one_conflicts() {
     assert!(shared.is_ok() && is_open(&service, holder));
     let exclusive = change(&service, other, 102, lock(inode, LockKind::Exclusive)).await;
     assert!(exclusive.is_ok() && !is_open(&service, holder));
+}
+
+/// Has another session take the lock of a dormant one that has sent these `reports`.
+async fn contest(world: &World, reports: &[OutboxChange]) -> (MasterService, SessionId, InodeId) {
+    let (service, [holder, other], inode) = a_writer_and_another(world).await;
+    for (sequence, report) in (10..).zip(reports) {
+        let reported = change(&service, holder, sequence, Change::Outbox(*report)).await;
+        reported.expect("accepted");
+    }
+    let locked = change(&service, holder, 100, lock(inode, LockKind::Exclusive)).await;
+    locked.expect("locked");
+    pass(world, &service, other, 31).await;
+    let taken = change(&service, other, 100, lock(inode, LockKind::Exclusive)).await;
+    taken.expect("taken");
+    let ended = change(&service, other, 101, Change::EndSession).await;
+    ended.expect("ends");
+    (service, holder, inode)
+}
+
+#[tokio::test]
+async fn a_client_of_an_earlier_release_loses_its_session_with_a_lock() {
+    use OutboxChange::{Open, OpenWithLocks};
+    for reports in [&[Open][..], &[OpenWithLocks, Open]] {
+        let world = World::new();
+        let (service, holder, _) = contest(&world, reports).await;
+        assert!(!is_open(&service, holder));
+    }
+}
+
+#[tokio::test]
+async fn a_lost_lock_is_reported_and_stays_lost_until_the_client_notes_it() {
+    use OutboxChange::{NoteLostLocks, Open, OpenWithLocks, Resume};
+    let world = World::new();
+    let (service, holder, inode) = contest(&world, &[OpenWithLocks]).await;
+    let service = world.restart(service).await;
+    assert_eq!(poll(&service, holder, 0).await, Err(FsError::Lapsed));
+    let mut sequence = 100;
+    let mut send = async |request| {
+        sequence += 1;
+        let reply = change(&service, holder, sequence, request).await;
+        reply.map(|reply| reply.answer)
+    };
+    let (relock, named) = (
+        lock(inode, LockKind::Shared),
+        Ok(Changed::Held(vec![inode])),
+    );
+    let Change::Lock { wish, .. } = relock else {
+        unreachable!()
+    };
+    let reset = Change::Reset {
+        locks: vec![(inode, wish)],
+    };
+    let early = send(Change::Outbox(NoteLostLocks)).await;
+    assert_eq!(early, Err(FsError::Lapsed));
+    // The first reply may be lost.
+    assert_eq!(send(Change::Outbox(Resume)).await, named);
+    assert_eq!(send(Change::Outbox(Resume)).await, named);
+    // A successor of an earlier release cannot continue the session.
+    assert_eq!(send(Change::Outbox(Open)).await, Ok(Changed::Done));
+    assert_eq!(send(reset.clone()).await, Err(FsError::Locked));
+    assert_eq!(send(Change::Outbox(OpenWithLocks)).await, named);
+    let held = vec![wish];
+    for restoring in [reset, Change::Locks { inode, held }] {
+        assert_eq!(send(restoring).await, Ok(Changed::Done));
+        assert_eq!(service.leader.reader.locks(inode).expect("reads"), []);
+    }
+    let refused = send(relock.clone()).await;
+    assert!(matches!(refused, Err(FsError::Unavailable(_))));
+    send(Change::Outbox(NoteLostLocks)).await.expect("noted");
+    assert_eq!(send(Change::Outbox(Resume)).await, Ok(Changed::Done));
+    send(relock).await.expect("locked");
 }
 
 #[tokio::test]

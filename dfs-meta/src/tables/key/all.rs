@@ -156,6 +156,11 @@ pub fn versions() -> KeyBytes {
     KeyBytes::of(b'v')
 }
 
+/// The lost locks of all sessions.
+pub fn lost_locks() -> KeyBytes {
+    KeyBytes::of(b'k')
+}
+
 /// The outboxes of all sessions.
 pub fn outboxes() -> KeyBytes {
     KeyBytes::of(b'o')

@@ -1,4 +1,4 @@
-//! The rows of late changes: `o session` for each outbox, and `C c` for pins and conflicts.
+//! The rows of late changes: `o session` for each outbox, `k session` for lost locks, and `C c` for pins and conflicts.
 
 use super::counter::counter;
 use crate::tables::{
@@ -32,6 +32,17 @@ pub struct OutboxRow {
 }
 
 row!(OutboxRow, "outbox", session: SessionId => Key::Outbox(session));
+
+/// The locks that other sessions have taken from a silent one. A session without this row ends instead.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LostLocksRow {
+    /// The files, until the client has acted on their loss.
+    pub files: Vec<InodeId>,
+    /// A process of an earlier release has taken over the session, and cannot learn of the files.
+    pub is_outdated: bool,
+}
+
+row!(LostLocksRow, "lost locks", session: SessionId => Key::LostLocks(session));
 
 /// The late changes that are expected, and those that were set aside.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -68,6 +79,11 @@ mod tests {
             "6f0000000000000002",
             "010901080901070203040506010400",
         );
+        let lost = LostLocksRow {
+            files: vec![InodeId(7)],
+            is_outdated: false,
+        };
+        golden::check(SessionId(2), &lost, "6b0000000000000002", "01010700");
         let late = LateRow {
             pins: vec![(SessionId(2), Some(3))],
             folders: vec![(InodeId(7), "a".to_owned())],

@@ -35,7 +35,7 @@ pub use history::{
 };
 pub use inline::InlineRow;
 pub use inode::{Body, Exclusion, InodeRow};
-pub use late::{LateRow, OutboxRow};
+pub use late::{LateRow, LostLocksRow, OutboxRow};
 pub use lock::{LockRow, LockedRow};
 pub use machines::{
     Absence, EventRow, Fact, FactsRow, MachinesRow, MountRecord, StoredToken, UpkeepRow,

@@ -3,6 +3,7 @@
 //! The writing client has a runtime of its own, and is frozen whenever the test does not drive that.
 
 mod lapses;
+mod lost_locks;
 
 use super::{
     CALLER, Cluster,

@@ -135,7 +135,7 @@ fn go_on(others: &Path, waits: &mut Waits) {
     assert!(waits.time("read", || fs::read(at("new"))) == version(3));
 }
 
-/// Takes the failed mount's lock, which proves that its session has ended.
+/// Takes the failed mount's lock.
 fn take_lock(others: &Path, waits: &mut Waits) -> File {
     let mut options = OpenOptions::new();
     let opened = options.read(true).write(true).open(others.join("locked"));
@@ -205,15 +205,15 @@ fn overtake_a_frozen_mount(restart_again: bool) {
     cluster.end();
 }
 
-/// Asserts that the mount logs the end of its session and rejects writes under the lost lock.
+/// Asserts that the mount logs the loss of its lock, and rejects writes under it.
 fn fenced(cluster: &mut Cluster, held: &Held) {
     let log = cluster.mounts[0].daemon().log().to_owned();
     wait::until(
         2 * Timing::DEFAULT.session,
-        "the mount to say that its session is over",
+        "the mount to say that its lock is lost",
         || {
             let mut lines = logs::lines(&log).into_iter();
-            lines.any(|line| line.text.contains("its session ended"))
+            lines.any(|line| line.text.contains("open file lost"))
         },
     );
     let written = held.locked.write_at(b"x", 0);

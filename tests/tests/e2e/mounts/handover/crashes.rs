@@ -92,6 +92,33 @@ fn a_file_with_unflushed_writes_fails_and_retains_its_lock_until_the_close() {
     cluster.end();
 }
 
+#[test]
+fn a_successor_learns_which_lock_its_frozen_predecessor_has_lost() {
+    let mut cluster = two_mounts(&[]);
+    cluster.announce(&[logs::MOUNT_DOWN, logs::SESSION_LOST].concat());
+    let [here, there] = cluster.paths();
+    let [lost, kept] = ["lost", "kept"].map(|name| open_for_update(&here.join(name)));
+    for file in [&lost, &kept] {
+        file.write_all_at(b"old", 0).unwrap();
+        file.sync_all().unwrap();
+        file.lock().unwrap();
+    }
+    kept.write_all_at(b"new", 0).unwrap();
+    cluster.mounts[0].daemon().freeze();
+    // The lock is free again when the successor starts.
+    File::open(there.join("lost")).unwrap().lock().unwrap();
+    crash(&mut cluster);
+    kept.write_all_at(b"er", 3).unwrap();
+    kept.sync_all().unwrap();
+    assert!(lost.write_all_at(b"new", 0).is_err());
+    assert!(File::open(there.join("kept")).unwrap().try_lock().is_err());
+    File::open(there.join("lost")).unwrap().try_lock().unwrap();
+    assert_eq!(fs::read(there.join("kept")).unwrap(), b"newer");
+    assert_eq!(fs::read(there.join("lost")).unwrap(), b"old");
+    drop((lost, kept));
+    cluster.end();
+}
+
 fn open_for_update(path: &Path) -> File {
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false);

@@ -187,14 +187,14 @@ mod waiting {
         set(&theirs, UNLOCKED, 0, 0).expect("held");
         set(&ours, UNLOCKED, 0, 0).expect("held");
         drop(theirs);
-        // The delegated locks of an unresponsive mount stay in force until its session ends.
+        // The delegated locks of an unresponsive mount stay in force for the lease wait.
         lock_unseen(&ours);
         cluster.mounts[0].daemon().freeze();
         cluster.restart_master();
         let theirs = open(&paths[1]);
-        set_and_wait(&theirs, EXCLUSIVE, 20, 10).expect("the session is ended");
+        set_and_wait(&theirs, EXCLUSIVE, 20, 10).expect("the lock is taken");
         cluster.mounts[0].daemon().thaw();
-        wait::until(SOON, "the mount to learn that its session is over", || {
+        wait::until(SOON, "the mount to learn that its lock is lost", || {
             ours.write_all_at(b"x", 0).is_err()
         });
         assert_eq!(errno(set(&ours, SHARED, 100, 1)), Some(libc::EIO));

@@ -326,9 +326,9 @@ fn a_file_whose_lock_was_lost_fails_until_it_is_closed() {
     let (ours, theirs) = (open(&paths[0]), open(&paths[1]));
     set(&ours, EXCLUSIVE, 0, 10).expect("free");
     cluster.mounts[0].daemon().freeze();
-    set_and_wait(&theirs, EXCLUSIVE, 0, 10).expect("the session expires");
+    set_and_wait(&theirs, EXCLUSIVE, 0, 10).expect("the lock is taken");
     cluster.mounts[0].daemon().thaw();
-    wait::until(SOON, "the mount to learn that its session is over", || {
+    wait::until(SOON, "the mount to learn that its lock is lost", || {
         ours.write_all_at(b"x", 0).is_err()
     });
     assert_eq!(errno(ours.write_all_at(b"x", 0)), Some(libc::EIO));
